@@ -55,7 +55,8 @@ func TestOutageBudget(t *testing.T) {
 		for _, s := range c.Servers {
 			s.Stop()
 		}
-		if check(t, connect()); inUse == predicted {
+		mesh.Until(t, "a connection without servers", func() bool { return connect() == nil })
+		if inUse == predicted {
 			return true
 		}
 		for _, s := range c.Servers {

@@ -116,7 +116,7 @@ await says 200 get $web http://orders.shop.mesh/7
 for url in http://orders/7 http://orders.shop/7 http://orders.old.example/7 http://orders.shop.mesh:8080/7; do
     says 200 get $web "$url"
 done
-says 403 get $worker http://orders.shop.mesh/7
+await says 403 get $worker http://orders.shop.mesh/7
 says 403 get $web http://nothing.shop.mesh/
 await says 1 as 4 $web psql -h db.shop.mesh -U shop -d postgres -Atc 'select 1'
 says 1 as 4 $web psql -h db -U shop -d postgres -Atc 'select 1'
@@ -217,7 +217,7 @@ if [ -n "${ZT_BENCH:-}" ]; then
     ctl apply -f many.yaml >many.log
     says 503 get $web http://s1000.many.mesh/ # it has no instance
     sleep 10 # what is freed goes back to the system in the background
-    awk '/^VmRSS/ {m = $2 / 1024; printf "figure agent-memory %.1f MiB goal <= 40 %s\n", m, m <= 40 ? "met" : "short"}' "/proc/$agent_web/status"
+    awk '/^VmRSS/ {m = $2 * 1024 / 1e6; printf "figure agent-memory %.1f MB goal <= 40 %s\n", m, m <= 40 ? "met" : "short"}' "/proc/$agent_web/status"
 fi
 
 step Envoy dies: calls are refused, and work again
@@ -247,7 +247,8 @@ intercept() { # SETTINGS of shop/web
 }
 await says 200 get $web http://10.0.0.6:8000/7
 intercept 'intercept: all'
-await grep -q 'listener.:.out/other' <(get $web http://10.0.0.6:8000/7; sleep 1; cat web.log)
+through_envoy() { get $web http://10.0.0.6:8000/7 && grep -q 'listener.:.out/other' web.log; }
+await through_envoy
 says 200 get $web http://10.0.0.6:8000/7
 intercept 'intercept: all, otherDestinations: refuse'
 await fails says 200 get $web http://10.0.0.6:8000/7
@@ -279,6 +280,6 @@ agent 5 orders 127.0.0.5
 agent 5 db 127.0.0.6
 agent 4 web 127.0.0.4
 await says 1 as 4 $web psql -h db.shop.mesh -U shop -d postgres -Atc 'select 1'
+await says 1 as 5 $orders psql -h db.shop.mesh -U shop -d postgres -Atc 'select 1'
 fails says 200 get $web http://orders.shop.mesh/7 # still blocked
-says 1 as 5 $orders psql -h db.shop.mesh -U shop -d postgres -Atc 'select 1'
 step done

@@ -251,8 +251,11 @@ func (r *Registrar) putBundle(ctx context.Context, st *state.State, b *logv1.Tru
 	if err := r.cfg.Readable(state.Bundles); err != nil {
 		return err
 	}
+	if err := r.propose(ctx, &logv1.PutBundle{Bundle: b}); err != nil {
+		return err
+	}
 	r.cfg.Logger.Info("the bundle of SPIRE has changed", "authorities", len(b.GetX509Authorities()))
-	return r.propose(ctx, &logv1.PutBundle{Bundle: b})
+	return nil
 }
 
 func (r *Registrar) propose(ctx context.Context, op *logv1.PutBundle) error {

@@ -233,6 +233,7 @@ func TestSPIREEntries(t *testing.T) {
 	follows(1000)
 
 	apply(1000, "b") // every entry is updated
+	reaches(t, "updated entries", 1000, func() int { return strings.Count(string(s.run("entry", "show")), "unix:user:b") })
 	follows(1000)
 
 	s.server.Kill()
@@ -273,14 +274,14 @@ type moving struct {
 
 func (v *moving) apply(issuers map[string]string, more string) (revision uint64) {
 	v.t.Helper()
-	spec := fmt.Sprintf(spireSpec, v.s.address, "ztmesh")
+	spec := fmt.Sprintf(spireSpec, v.s.address, issuers["web"]) // web follows the Mesh, and orders decides for itself
 	for _, w := range []string{"web", "orders"} {
 		serves := ""
 		if w == "orders" {
-			serves = fmt.Sprintf("serves: [{name: http, port: 8080, protocol: http, target: %q}], ", v.app)
+			serves = fmt.Sprintf("serves: [{name: http, port: 8080, protocol: http, target: %q}], identity: %s, ", v.app, issuers[w])
 		}
 		spec += fmt.Sprintf("---\napiVersion: ztmesh.dev/v1alpha1\nkind: Workload\nmetadata: {namespace: shop, name: %s}\n"+
-			"spec: {%sidentity: %s, attest: {spire: {parent: %q, selectors: [%q]}}}\n", w, serves, issuers[w], spireHost, "unix:path:"+v.program[w])
+			"spec: {%sattest: {spire: {parent: %q, selectors: [%q]}}}\n", w, serves, spireHost, "unix:path:"+v.program[w])
 	}
 	return v.m.Apply(spec + `---
 apiVersion: ztmesh.dev/v1alpha1

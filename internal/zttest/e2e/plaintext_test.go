@@ -93,7 +93,11 @@ func TestMovingInSteps(t *testing.T) {
 			})
 			return resp.Ports
 		}
-		m.Until(fmt.Sprintf("%s tells of both callers", s), func() bool { got := list(); return len(got) == 2 && len(got[0].Callers) == 2 })
+		m.Until(fmt.Sprintf("%s tells of both callers", s), func() bool {
+			got := list()
+			return len(got) == 2 && len(got[0].Callers) == 2 &&
+				slices.ContainsFunc(got[0].Callers, func(c *ztv1.PlaintextCaller) bool { return c.Address == web.Address && c.Count >= 2 })
+		})
 		called, idle := resp.Ports[0], resp.Ports[1]
 		if called.Port != "http" || idle.Port != "idle" || len(idle.Callers) != 0 || len(idle.Exceptions) != 1 || idle.Exceptions[0].Name != "shop/idle" {
 			t.Errorf("%s reports the ports %v", s, resp.Ports)

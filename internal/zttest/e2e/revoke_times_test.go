@@ -288,6 +288,7 @@ func TestRevocationTimes(t *testing.T) {
 		m.Until("web may call", func() bool { return in.Raw(8080, asWeb, mesh.Request("GET", "all.cut.mesh", "/")).Status == 200 })
 		h := openEachKind(t, in, asWeb)
 		maps.Copy(h, newEachKind(in, asWeb))
+		check(t, h["resumed"]()) // so that it has a session, if the proxy offers one
 		return h
 	}
 
@@ -332,6 +333,8 @@ spec: {trustDomain: shop.example, svidTTL: 60s, maxConnectionAge: 30s}
 	clk.advance(-35 * time.Second) // the shortest svidTTL is a minute
 	web := m.EnrolAgent("cut/web")
 	h := openEachKind(t, in, web.SVID)
+	maps.Copy(h, newEachKind(in, web.SVID))
+	check(t, h["resumed"]())
 	began := time.Now()
 	_, err := m.Admin().DeregisterInstance(t.Context(), &ztv1.DeregisterInstanceRequest{Instance: web.ID})
 	check(t, err)
@@ -345,6 +348,5 @@ spec: {trustDomain: shop.example, svidTTL: 60s, maxConnectionAge: 30s}
 	for _, stream := range []string{"WebSocket", "gRPC stream, silent"} { // running requests; only a Block ends them
 		delete(h, stream)
 	}
-	maps.Copy(h, newEachKind(in, web.SVID))
 	h.waitCut(t, "certificate ended", ends)
 }

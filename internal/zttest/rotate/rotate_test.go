@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"os"
@@ -32,6 +33,11 @@ import (
 
 // spec is a service and two callers: one whose proxies have an agent, and one whose proxies have none.
 const spec = `apiVersion: ztmesh.dev/v1alpha1
+kind: Mesh
+metadata: {namespace: mesh, name: mesh}
+spec: {trustDomain: shop.example, svidTTL: 60s} # the shortest, so that certificates are also renewed by themselves
+---
+apiVersion: ztmesh.dev/v1alpha1
 kind: Workload
 metadata: {namespace: shop, name: orders}
 spec:
@@ -104,7 +110,7 @@ func TestRotate(t *testing.T) {
 			client.CloseIdleConnections()
 		})
 	}
-	serials := map[string]bool{}
+	serials := map[string]string{}
 	for range leaves - roots {
 		r.renewIntermediates()
 		r.waitNewLeaves(callees, serials)
@@ -118,10 +124,11 @@ func TestRotate(t *testing.T) {
 	for _, f := range r.failures[:min(len(r.failures), 10)] {
 		t.Error(f)
 	}
-	t.Logf("%d leaves of %d callees, %d and more intermediates of each server, %d roots: %d connections and %d requests, %d failed",
-		len(serials), len(callees), leaves, roots, r.connections.Load(), r.requests.Load(), len(r.failures))
-	if len(serials) < leaves*len(callees) || leaves < intermediates {
-		t.Errorf("%d leaves were seen", len(serials))
+	issuers := len(slices.Compact(slices.Sorted(maps.Values(serials))))
+	t.Logf("%d leaves of %d callees, %d intermediates, %d roots: %d connections and %d requests, %d failed",
+		len(serials), len(callees), issuers, roots, r.connections.Load(), r.requests.Load(), len(r.failures))
+	if len(serials) < leaves*len(callees) || issuers < intermediates*len(callees) {
+		t.Errorf("%d leaves of %d intermediates were seen", len(serials), issuers)
 	}
 }
 
@@ -230,23 +237,24 @@ func (r *run) renewIntermediates() {
 	})
 }
 
-// waitNewLeaves waits until each callee shows a certificate that is not in seen, and adds it.
-func (r *run) waitNewLeaves(callees []string, seen map[string]bool) {
+// waitNewLeaves waits until each callee shows a certificate that is not in seen, and adds it with its issuer.
+func (r *run) waitNewLeaves(callees []string, seen map[string]string) {
 	r.t.Helper()
 	for _, callee := range callees {
 		r.Until("a new certificate of "+callee, func() bool {
-			var serial string
+			var serial, issuer string
 			config := &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(cs tls.ConnectionState) error { // only looks
 				serial = hex.EncodeToString(cs.PeerCertificates[0].SerialNumber.Bytes())
+				issuer = hex.EncodeToString(cs.PeerCertificates[0].AuthorityKeyId)
 				return nil
 			}}
 			if c, err := tls.Dial("tcp", net.JoinHostPort(callee, "9000"), config); err == nil {
 				c.Close()
 			}
-			if serial == "" || seen[serial] {
+			if serial == "" || seen[serial] != "" {
 				return false
 			}
-			seen[serial] = true
+			seen[serial] = issuer
 			return true
 		})
 	}
