@@ -118,17 +118,22 @@ func ParseContexts(raw []byte) (*Contexts, error) {
 // SaveContexts replaces the file atomically, with mode 0600. It creates the folder, with mode
 // 0700, if needed.
 func SaveContexts(path string, c *Contexts) error {
-	if err := c.Validate(); err != nil {
-		return err
-	}
-	raw, err := yaml.Marshal(c)
+	raw, err := c.Encode()
 	if err != nil {
-		return fmt.Errorf("encoding contexts: %w", err)
+		return err
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
 	return privatefile.Write(path, raw)
+}
+
+// Encode returns a contexts file, with its keys.
+func (c *Contexts) Encode() ([]byte, error) {
+	if err := c.Validate(); err != nil {
+		return nil, err
+	}
+	return yaml.Marshal(c)
 }
 
 // Validate returns all problems of the contexts, joined. It does not check the certificates.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/reach"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -29,6 +30,7 @@ the given namespaces. A viewer may only read.`,
 func (a *app) newAdminAdd() *cobra.Command {
 	req := &ztv1.AddAdminRequest{}
 	var out string
+	var servers []string
 	cmd := &cobra.Command{
 		Use:   "add NAME --role admin|editor|viewer",
 		Short: "Give someone a role, and make a credential for them",
@@ -45,13 +47,19 @@ credential.`,
 			if (req.Role == "editor") != (len(req.Namespaces) > 0) {
 				return errors.New("--namespaces is for --role editor, which needs it")
 			}
-			return a.addAdmin(cmd.Context(), req, out)
+			for _, s := range servers {
+				if err := reach.Admin.Check(s); err != nil {
+					return fmt.Errorf("server %w", err)
+				}
+			}
+			return a.addAdmin(cmd.Context(), req, out, servers)
 		},
 	}
 	f := cmd.Flags()
 	f.StringVar(&req.Role, "role", "", "`ROLE`: admin, editor or viewer")
 	f.StringSliceVar(&req.Namespaces, "namespaces", nil, "`NAMESPACE`s that an editor may change; repeatable or comma-separated")
-	f.StringVar(&out, "out", "", "new `FILE` for the context (mode 0600)")
+	f.StringVar(&out, "out", "", "new `FILE` for the context (mode 0600), or - for stdout")
+	f.StringSliceVar(&servers, "server", nil, "`HOST:PORT` where NAME reaches the servers, for the context; repeatable (default: where you do)")
 	idempotencyKeyFlag(cmd, &req.IdempotencyKey)
 	if err := cmd.MarkFlagRequired("role"); err != nil {
 		panic(err) // the flag is defined above
@@ -60,7 +68,7 @@ credential.`,
 	return cmd
 }
 
-func (a *app) addAdmin(ctx context.Context, req *ztv1.AddAdminRequest, out string) error {
+func (a *app) addAdmin(ctx context.Context, req *ztv1.AddAdminRequest, out string, servers []string) error {
 	return a.withClient(func(c *client) error {
 		var key identity.PrivateKey
 		if out != "" {
@@ -80,8 +88,15 @@ func (a *app) addAdmin(ctx context.Context, req *ztv1.AddAdminRequest, out strin
 			return err
 		}
 		if out != "" {
-			if err := writeAdminContext(out, c.context, req.Name, key, resp); err != nil {
+			like := c.context
+			if servers != nil {
+				like.Servers = servers
+			}
+			if err := a.writeAdminContext(out, like, req.Name, key, resp); err != nil {
 				return fmt.Errorf("%s has the role %s, but no credential: %w", req.Name, req.Role, err)
+			}
+			if out == "-" { // nothing else may be printed
+				return nil
 			}
 			a.note("context of %s written to %s; its certificate expires on %s", req.Name, out, resp.NotAfter.AsTime().Format(time.DateOnly))
 		}
@@ -117,7 +132,7 @@ func newContext(trustDomain string, servers []string, key identity.PrivateKey, c
 }
 
 // writeAdminContext writes a contexts file for another admin of the cluster of own.
-func writeAdminContext(path string, own identity.Context, name string, key identity.PrivateKey, issued *ztv1.AddAdminResponse) error {
+func (a *app) writeAdminContext(path string, own identity.Context, name string, key identity.PrivateKey, issued *ztv1.AddAdminResponse) error {
 	x, err := newContext(own.TrustDomain, own.Servers, key, issued.Chain, issued.Roots)
 	if err != nil {
 		return err
@@ -125,7 +140,14 @@ func writeAdminContext(path string, own identity.Context, name string, key ident
 	x.Name = name + "@" + own.TrustDomain
 	all := &identity.Contexts{}
 	all.Put(x)
-	return identity.SaveContexts(path, all)
+	if path != "-" {
+		return identity.SaveContexts(path, all)
+	}
+	raw, err := all.Encode()
+	if err == nil {
+		_, err = a.out.Write(raw)
+	}
+	return err
 }
 
 func (a *app) newAdminList() *cobra.Command {
