@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # layers.sh DIR: writes the layers of the images for $ARCH as tar files into DIR. The programs are in $BUILD.
-# Only Envoy needs files of a distribution, a C library. It comes from Debian 12, as the CAs do.
+# Only Envoy needs files of a distribution, a C library and time zones. They come from Debian 12, as the CAs do.
 set -euo pipefail
 
 mkdir -p "$1"
@@ -33,7 +33,7 @@ command -v mmdebstrap >/dev/null || {
   exit 1
 }
 mkdir "$work/debian"
-mmdebstrap --quiet --variant=extract --architectures="$ARCH" --include=libc6,ca-certificates bookworm - |
+mmdebstrap --quiet --variant=extract --architectures="$ARCH" --include=libc6,ca-certificates,tzdata bookworm - |
   tar -C "$work/debian" -x --exclude='./dev/*'
 cd "$work/debian"
 
@@ -47,6 +47,7 @@ layer base
 
 mkdir "$work/envoy"
 cp -d --parents lib*/ld-linux-* lib/*-linux-gnu/{ld-linux-*,lib{c,dl,m,pthread,rt}.so.*} usr/share/doc/libc6/copyright "$work/envoy"
+cp -a --parents usr/share/zoneinfo "$work/envoy" # without it, grants with windows never match
 install -D -m 0755 "$BUILD/envoy" "$work/envoy/usr/lib/ztmesh/envoy"
 layer envoy
 

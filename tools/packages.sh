@@ -112,7 +112,7 @@ image() {
   archive "$dist/ztmesh-$1_$VERSION.oci.tar" "$work/image-$1" .
 }
 if [[ " ${FORMATS:-} " == *" oci "* ]]; then
-  image server base server
+  image server base server cli
   image agent base envoy agent
   image cli base cli
 fi
