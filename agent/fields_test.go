@@ -38,6 +38,7 @@ spec:
   dnsSuffixes: [{suffix: corp.example, namespace: shop}]
   spire: {server: "spire.shop.example:8081", parents: [{namespace: yard, parents: ["spiffe://shop.example/hosts/*"]}]}
   trustDomainAliases: [old.example]
+  kubernetes: [{name: east}]
   federation: [{trustDomain: partner.example, bundle: $CA1}, {trustDomain: other.example, bundle: $CA2}]
 ---
 apiVersion: ztmesh.dev/v1alpha1
@@ -142,6 +143,7 @@ metadata: {namespace: yard, name: cart}
 spec:
   attest:
     user: cart
+    kubernetes: {cluster: east}
     x509: [{ca: $CA1, names: ["*.hosts.example"]}]
     tokens: [{instanceClaim: team, users: {subjects: [cart], provider: idp}}]
     aws: [{accounts: ["111122223333"], regions: [eu-central-1], certificates: $CA2}]
@@ -335,6 +337,17 @@ var edits = map[protoreflect.FullName]edit{
 	"SPIREParents.namespace":    {"{namespace: yard, parents: [", "{namespace: ward, parents: [\"spiffe://shop.example/ward/*\"]}, {namespace: yard, parents: [", true},
 	"SPIREParents.parents":      {"spiffe://shop.example/hosts/*", "spiffe://shop.example/hosts/1", true},
 	"Mesh.federation":           {", {trustDomain: other.example, bundle: $CA2}", "", false},
+
+	"Mesh.kubernetes":                    {"{name: east}", "{name: east}, {name: west}", true},
+	"KubernetesCluster.name":             {"{name: east}", "{name: west}", true},
+	"KubernetesCluster.owns":             {"{name: east}", "{name: east, owns: [pods]}", true},
+	"KubernetesCluster.pods_belong_to":   {"{name: east}", "{name: east, podsBelongTo: {pods: yard}}", true},
+	"KubernetesCluster.domain":           {"{name: east}", "{name: east, domain: east.example}", true},
+	"KubernetesCluster.provider":         {"{name: east}", "{name: east, provider: idp}", true},
+	"Attest.kubernetes":                  {"    kubernetes: {cluster: east}\n", "", true},
+	"KubernetesEvidence.cluster":         {"{cluster: east}", "{cluster: west}", true},
+	"KubernetesEvidence.namespace":       {"{cluster: east}", "{cluster: east, namespace: yard}", true},
+	"KubernetesEvidence.service_account": {"{cluster: east}", "{cluster: east, serviceAccount: carts}", true},
 
 	"FederatedTrustDomain.trust_domain": {"{trustDomain: partner.example, bundle: $CA1}", "{trustDomain: partner.example, bundle: $CA1}, {trustDomain: third.example, bundle: $CA2}", false},
 	"FederatedTrustDomain.bundle":       {"partner.example, bundle: $CA1", "partner.example, bundle: $CA3", true},

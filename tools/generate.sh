@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# generate.sh [--check]: writes the code, the API document and the reference of the
+# generate.sh [--check]: writes the code, the API document, the CRDs and the reference of the
 # spec that the .proto files stand for, and removes what no .proto file stands for
 # any more. With --check it writes nothing, and names what `make generate` would
 # change.
@@ -13,12 +13,13 @@ for template in buf.gen.yaml buf.gen.openapi.yaml; do
   buf generate --template "$template" -o "$new"
 done
 buf build proto -o "$new/spec.binpb"
-mkdir -p "$new/docs/spec"
+mkdir -p "$new/docs/spec" "$new/deploy/helm/ztmesh"
 GOWORK=off go run -C tools ./specref <"$new/spec.binpb" >"$new/docs/spec/reference.md"
+GOWORK=off go run -C tools ./specref -crds <"$new/spec.binpb" >"$new/deploy/helm/ztmesh/crds.yaml"
 
 # listed ROOT: the generated files below ROOT, by their paths in the repository.
 listed() {
-  (cd "$1" && find proto docs -name '*.pb.go' -o -name '*.pb.gw.go' -o -name '*.swagger.json' -o -path docs/spec/reference.md) | sort
+  (cd "$1" && find proto docs deploy -path deploy/helm/ztmesh/crds.yaml -o -name '*.pb.go' -o -name '*.pb.gw.go' -o -name '*.swagger.json' -o -path docs/spec/reference.md) | sort
 }
 
 stale=0

@@ -37,6 +37,7 @@ func normalized(d *ztv1.Document) *ztv1.Document {
 			return cmp.Or(cmp.Compare(a.GetTrustDomain(), b.GetTrustDomain()), cmp.Compare(a.GetBundle(), b.GetBundle()))
 		})
 		slices.SortFunc(d.GetMesh().GetSpire().GetParents(), func(a, b *ztv1.SPIREParents) int { return bytes.Compare(marshal(a), marshal(b)) })
+		slices.SortStableFunc(d.GetMesh().GetKubernetes(), func(a, b *ztv1.KubernetesCluster) int { return cmp.Compare(a.GetName(), b.GetName()) })
 	case d.GetWorkload() != nil:
 		slices.SortFunc(d.GetWorkload().GetTcpCalls(), func(a, b *ztv1.TCPCall) int {
 			return cmp.Or(cmp.Compare(a.GetLocalPort(), b.GetLocalPort()), cmp.Compare(a.GetService(), b.GetService()))

@@ -235,6 +235,11 @@ func (c *setChecker) checkDocument(d *Document) {
 			c.checkUsers(d, path, l.GetUsers())
 			c.checkPublicIssuer(d, path, l.GetUsers())
 		}
+		for i, k := range d.GetMesh().GetKubernetes() {
+			if k.GetProvider() != "" {
+				c.findProvider(d, itemPath("spec.kubernetes", i)+".provider", k.GetProvider())
+			}
+		}
 		for i, f := range d.GetMesh().GetFederation() {
 			c.checkAddress(d, itemPath("spec.federation", i)+".endpoint.url", f.GetEndpoint().GetUrl())
 		}
@@ -260,6 +265,7 @@ func (c *setChecker) checkDocument(d *Document) {
 func (c *setChecker) checkWorkload(d *Document, w *ztv1.Workload) {
 	c.checkAttest(d, w.GetAttest())
 	c.checkWorkloadSPIRE(d, w)
+	c.checkPods(d)
 	for i, call := range w.GetTcpCalls() {
 		c.checkTCPCall(d, itemPath("spec.tcpCalls", i)+".service", call.GetService())
 	}

@@ -30,7 +30,7 @@ func (r *documentChecker) checkAttest(a *ztv1.Attest) {
 			}
 		}
 	}
-	if a.GetNoJoinTokens() && len(a.GetX509())+len(a.GetTokens())+len(a.GetAws()) == 0 && a.GetSpire() == nil {
+	if a.GetNoJoinTokens() && len(a.GetX509())+len(a.GetTokens())+len(a.GetAws()) == 0 && a.GetSpire() == nil && a.GetKubernetes() == nil {
 		r.report(codeNoEvidence, path+".noJoinTokens", "", "join tokens are refused, and no other evidence is accepted")
 	}
 }
@@ -84,8 +84,13 @@ type machines struct{ takes, excludes []string }
 
 // machinesOf returns the machines that a workload accepts. Rules that differ in what they look at may still accept
 // the same machine, which then enrols for one of them.
-func machinesOf(a *ztv1.Attest) []machines {
+func machinesOf(d *Document) []machines {
 	var out []machines
+	if account, ok := d.ServiceAccount(); ok {
+		key := []string{"kubernetes\n" + account.String()}
+		out = append(out, machines{key, key})
+	}
+	a := d.GetWorkload().GetAttest()
 	name := func(parts ...string) string { return strings.Join(append(parts, a.GetUser()), "\n") }
 	same := func(parts ...string) {
 		key := []string{name(parts...)}
@@ -140,7 +145,7 @@ func machinesOf(a *ztv1.Attest) []machines {
 
 // addMachines adds the machines of a workload, which no other workload may accept for the same Unix user.
 func (c *setChecker) addMachines(d *Document) {
-	for _, m := range machinesOf(d.GetWorkload().GetAttest()) {
+	for _, m := range machinesOf(d) {
 		for _, key := range m.excludes {
 			if other := c.machines[key]; other != nil && other != d {
 				change, keep := c.resolveClash(d, other)

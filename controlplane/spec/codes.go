@@ -199,6 +199,13 @@ const (
 	codeSPIRETwice      = "ZT2106"
 )
 
+// Kubernetes. Raised by Parse and Check (kubernetes.go).
+const (
+	codeClusterTwice = "ZT2201"
+	codeOwnedTwice   = "ZT2202"
+	codeForeignPods  = "ZT2203"
+)
+
 // Failed assertions. Raised by package policy.
 const (
 	CodeTestFailed = "ZT2001"
@@ -227,6 +234,7 @@ const (
 	CodeOperatorBlock = "ZT4002"
 	CodeNoConfig      = "ZT4003"
 	CodeNewField      = "ZT4004"
+	CodeOtherOwner    = "ZT4005"
 )
 
 // codeGroups has every problem code of ztmesh, in order. docs/problems.md is generated from it.
@@ -395,6 +403,11 @@ var codeGroups = []codeGroup{
 		{codeSPIRESelector, "The value is not a selector of SPIRE", "Write type:value, such as \"unix:user:orders\"."},
 		{codeSPIRETwice, "Two workloads have the same parent and selectors, so each could use the identity of the other", "Run them as different Unix users, and select these."},
 	}},
+	{"Kubernetes", "", []codeInfo{
+		{codeClusterTwice, "Two clusters have the same name or provider", "Give each cluster one item, and a provider of its own."},
+		{codeOwnedTwice, "Two clusters own the same namespace", "Keep its documents in one of them. Its workloads may run in both."},
+		{codeForeignPods, "The pods belong to another namespace of the mesh", "Move the Workload there, or have an administrator change podsBelongTo of the cluster in the Mesh."},
+	}},
 	{"Warnings", "`ztctl lint`, `ztctl apply`", []codeInfo{
 		{WarnLinear, "More than 100 grants differ only in conditions that the proxy tries one by one", "Combine the values in one grant, or let the grants differ in caller, method, path or a string claim."},
 		{WarnWideGrant, "A grant applies across namespaces", "Let the owners of the services write grants of their own."},
@@ -409,6 +422,7 @@ var codeGroups = []codeGroup{
 		{CodeOperatorBlock, "An active Block made by `ztctl block` has the same name", "Lift it with `ztctl unblock`, or choose another name."},
 		{CodeNoConfig, "The spec has no valid proxy configuration", "Please report this bug."},
 		{CodeNewField, "A server with an older version cannot read a field", "Upgrade or remove that server, and apply again."},
+		{CodeOtherOwner, "The namespace has another owner", "Change it where its documents are kept, or change owns of the cluster in the Mesh."},
 	}},
 }
 

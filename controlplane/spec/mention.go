@@ -38,7 +38,7 @@ func Mentions(d *Document) []Mention {
 			m.name(c.GetService())
 		}
 		m.hosts(d.GetWorkload().GetAliases())
-		for _, accepted := range machinesOf(d.GetWorkload().GetAttest()) {
+		for _, accepted := range machinesOf(d) {
 			for _, key := range accepted.takes {
 				m.add(MentionMachines, key)
 			}

@@ -44,6 +44,7 @@ func (r *documentChecker) checkMesh(m *ztv1.Mesh) {
 	}
 	r.checkNames(m)
 	r.checkSPIRE(m)
+	r.checkClusters(m)
 	for i, l := range m.GetAdminLogins() {
 		r.checkAdminLogin(itemPath("spec.adminLogins", i), l)
 	}

@@ -55,6 +55,7 @@ func (r *documentChecker) checkWorkload(w *ztv1.Workload) {
 		r.checkAuthorizer(w, a)
 	}
 	r.checkAttest(w.GetAttest())
+	r.checkInPods(w)
 }
 
 // checkTCPCalls checks tcpCalls. targets has the ports of applications that peers reach, with

@@ -33,3 +33,8 @@ func Instance(i *logv1.Instance) policy.Instance {
 	}
 	return out
 }
+
+// AccountOf returns the service account of a pod.
+func AccountOf(p *logv1.Pod) spec.ServiceAccount {
+	return spec.ServiceAccount{Cluster: p.Cluster, Namespace: p.Namespace, Name: p.ServiceAccount}
+}

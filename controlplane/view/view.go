@@ -19,6 +19,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/parallel"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -61,6 +62,24 @@ func (v *View) Documents() []*spec.Document {
 		out = append(out, d)
 	}
 	return out
+}
+
+// Mesh returns the Mesh; nil if there is none.
+func (v *View) Mesh() *ztv1.Mesh {
+	for d := range v.OfKind(spec.KindMesh) {
+		return d.GetMesh()
+	}
+	return nil
+}
+
+// ServiceAccount returns the service account whose pods are instances of a workload; false if there is none.
+func (v *View) ServiceAccount(workload spec.Ref) (spec.ServiceAccount, bool) {
+	d, ok := v.Document(spec.Key{Kind: spec.KindWorkload, Namespace: workload.Namespace, Name: workload.Name})
+	if !ok {
+		return spec.ServiceAccount{}, false
+	}
+	a, ok := d.ServiceAccount()
+	return a, ok && spec.PodsBelongTo(v.Mesh(), a.Cluster, a.Namespace) == workload.Namespace
 }
 
 // OfKind returns the documents of a kind, sorted by key.

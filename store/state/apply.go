@@ -164,6 +164,8 @@ func (s *State) apply(e *logv1.Entry) Result {
 		return s.applyPutJWTKeys(op.PutJwtKeys)
 	case *logv1.Entry_Attest:
 		return s.applyAttest(op.Attest)
+	case *logv1.Entry_KubernetesFacts:
+		return s.applyKubernetesFacts(op.KubernetesFacts)
 	case *logv1.Entry_Access:
 		return Result{}
 	default:

@@ -287,6 +287,14 @@ func (a *about) addCluster(e *logv1.Entry) {
 			a.add("Root", "", rootName(r))
 		}
 		a.detail = describeRoots(op.ChangeRoots.GetRoots())
+	case *logv1.Entry_KubernetesFacts:
+		f := op.KubernetesFacts
+		a.add("Kubernetes", "", f.GetCluster())
+		for _, id := range f.GetGone() {
+			a.add("Instance", "", id)
+		}
+		a.detail = fmt.Sprintf("pods: %d gone, %d changed; Services: %d gone, %d changed",
+			len(f.GetGone()), len(f.GetPods()), len(f.GetDeleteServices()), len(f.GetPutServices()))
 	case *logv1.Entry_PutBundle:
 		a.add("Bundle", "", op.PutBundle.GetBundle().GetTrustDomain())
 	case *logv1.Entry_PutJwtKeys:

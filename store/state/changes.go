@@ -60,13 +60,14 @@ type Changes struct {
 	Journals    bool // anchors of issuance journals
 	Bundles     bool // of other trust domains, and the keys of JWT-SVIDs
 
-	VirtualAddresses bool
+	VirtualAddresses   bool
+	KubernetesServices bool
 }
 
 // Empty reports whether nothing differs.
 func (c Changes) Empty() bool {
 	return len(c.Keys) == 0 && len(c.InstanceIDs) == 0 && len(c.Proposals) == 0 && !c.Trust && !c.Tokens && !c.Admins && !c.Servers && !c.Journals &&
-		!c.VirtualAddresses && !c.Bundles
+		!c.VirtualAddresses && !c.Bundles && !c.KubernetesServices
 }
 
 // Union returns everything that c or one of the others names.
@@ -80,6 +81,7 @@ func (c Changes) Union(others ...Changes) Changes {
 		u.Journals = u.Journals || o.Journals
 		u.VirtualAddresses = u.VirtualAddresses || o.VirtualAddresses
 		u.Bundles = u.Bundles || o.Bundles
+		u.KubernetesServices = u.KubernetesServices || o.KubernetesServices
 	}
 	for _, o := range others {
 		u.Keys = append(u.Keys, o.Keys...)
@@ -109,7 +111,8 @@ func Diff(old, s *State) Changes {
 
 		Bundles: len(diff(old.bundles, s.bundles, sameMessage))+len(diff(old.jwtKeys, s.jwtKeys, sameMessage)) > 0,
 
-		VirtualAddresses: len(diff(old.addresses, s.addresses, func(a, b uint32) bool { return a == b })) > 0,
+		VirtualAddresses:   len(diff(old.addresses, s.addresses, func(a, b uint32) bool { return a == b })) > 0,
+		KubernetesServices: len(DiffKubernetesServices(old, s)) > 0,
 	}
 	c.Keys = DiffDocuments(old, s)
 	c.InstanceIDs = diff(old.instances, s.instances, sameMessage)

@@ -51,7 +51,7 @@ func FormatOf(e *logv1.Entry) uint32 {
 func formatOfOperation(e *logv1.Entry) uint32 {
 	switch op := e.GetOp().(type) {
 	case *logv1.Entry_SetInstanceState, *logv1.Entry_RenewKey, *logv1.Entry_ChangeRoots, *logv1.Entry_PutBundle, *logv1.Entry_PutJwtKeys,
-		*logv1.Entry_Attest:
+		*logv1.Entry_Attest, *logv1.Entry_KubernetesFacts:
 		return 4
 	case *logv1.Entry_ReplaceRootKey:
 		if len(op.ReplaceRootKey.GetOthers()) > 0 {
@@ -126,7 +126,7 @@ func formatOfServer(v *logv1.Server) uint32 {
 func formatOfInstance(in *logv1.Instance) uint32 {
 	switch {
 	case in.GetState() != 0 || in.GetDialAddress() != "" || in.GetAttestation() != "" || in.GetSuspendedUntil() != nil,
-		len(in.GetRenewedKeyHash()) > 0, in.GetIntercepts(), in.GetProxyless(), len(in.GetRoot()) > 0, len(in.GetEvidence()) > 0:
+		len(in.GetRenewedKeyHash()) > 0, in.GetIntercepts(), in.GetProxyless(), len(in.GetRoot()) > 0, len(in.GetEvidence()) > 0, in.GetPod() != nil:
 		return 4
 	case in.GetZone() != "" || in.GetWeight() != 0:
 		return 3

@@ -34,6 +34,7 @@ type loader struct {
 	jwtKeys      *txn[*logv1.PutJWTKeys]
 	evidence     *txn[*logv1.UsedEvidence]
 	evidenceEnd  *iradix.Txn[string]
+	kubernetes   *txn[*logv1.KubernetesService]
 	namespaces   *txn[uint64]
 	history      *txn[*logv1.Revision]
 	outcomes     *txn[*logv1.Outcome]
@@ -52,7 +53,7 @@ func newLoader() *loader {
 		outcomes: s.outcomes.Txn(), outcomeOrder: s.outcomeOrder.Txn(), retired: s.retired.Txn(), retiredEnd: s.retiredEnd.Txn(),
 		proposals: s.proposals.Txn(), anchors: s.anchors.Txn(), addresses: s.addresses.Txn(),
 		bundles: s.bundles.Txn(), jwtKeys: s.jwtKeys.Txn(), evidence: s.evidence.Txn(), evidenceEnd: s.evidenceEnd.Txn(),
-		newest: make(map[Key][]byte),
+		kubernetes: s.kubernetes.Txn(), newest: make(map[Key][]byte),
 	}
 }
 
@@ -163,6 +164,10 @@ func (l *loader) add(rec *logv1.Record) error {
 		l.evidence.Insert(r.UsedEvidence.GetId(), r.UsedEvidence)
 		l.evidenceEnd.Insert(evidenceKey(r.UsedEvidence), string(r.UsedEvidence.GetId()))
 		return l.ascend(36, r.UsedEvidence.GetId())
+	case *logv1.Record_KubernetesService:
+		key := []byte(KubernetesServiceKey(r.KubernetesService))
+		l.kubernetes.Insert(key, r.KubernetesService)
+		return l.ascend(37, key)
 	default:
 		return errors.New("a record of an unknown kind")
 	}
@@ -225,7 +230,7 @@ func (l *loader) commit() (*State, error) {
 	s.admins, s.servers, s.namespaces, s.history = l.admins.Commit(), l.servers.Commit(), l.namespaces.Commit(), l.history.Commit()
 	s.outcomes, s.outcomeOrder = l.outcomes.Commit(), l.outcomeOrder.Commit()
 	s.retired, s.retiredEnd, s.proposals = l.retired.Commit(), l.retiredEnd.Commit(), l.proposals.Commit()
-	s.anchors, s.addresses = l.anchors.Commit(), l.addresses.Commit()
+	s.anchors, s.addresses, s.kubernetes = l.anchors.Commit(), l.addresses.Commit(), l.kubernetes.Commit()
 	s.bundles, s.jwtKeys, s.evidence, s.evidenceEnd = l.bundles.Commit(), l.jwtKeys.Commit(), l.evidence.Commit(), l.evidenceEnd.Commit()
 	return s, s.checkAddresses()
 }

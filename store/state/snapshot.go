@@ -26,7 +26,7 @@ var marshal = proto.MarshalOptions{Deterministic: true}
 // WriteTo writes the state as a snapshot. Equal states have equal bytes. A snapshot consists of
 // messages zt.log.v1.Record, each after its length as a varint: a Header, then documents,
 // tokens, instances, admins, servers, namespaces, revisions, outcomes, retired names,
-// proposals, anchors, virtual addresses, bundles, keys of JWT-SVIDs and used evidence, each sorted
+// proposals, anchors, virtual addresses, bundles, keys of JWT-SVIDs, used evidence and Services of Kubernetes, each sorted
 // (outcomes by time), then an End with the number and the SHA-256 of all records before it.
 func (s *State) WriteTo(w io.Writer) (int64, error) {
 	sw := &snapshotWriter{w: w, sum: sha256.New()}
@@ -78,6 +78,9 @@ func (s *State) WriteTo(w io.Writer) (int64, error) {
 	}
 	for e := range values(s.evidence) {
 		sw.put(&logv1.Record{Record: &logv1.Record_UsedEvidence{UsedEvidence: e}})
+	}
+	for k := range values(s.kubernetes) {
+		sw.put(&logv1.Record{Record: &logv1.Record_KubernetesService{KubernetesService: k}})
 	}
 	sw.put(&logv1.Record{Record: &logv1.Record_End{End: &logv1.End{Records: sw.records, Sha256: sw.sum.Sum(nil)}}})
 	return sw.n, sw.err

@@ -40,7 +40,7 @@ import (
 //	   key; the audit chain, and anchors of issuance journals; the formats that servers read, and read replicas
 //	4  states of instances, the addresses that peers dial, and how instances were attested; virtual addresses; the
 //	   keys of admins, and rights that are checked again when an entry is applied; documents with newer fields;
-//	   several roots, bundles of trust domains, keys of JWT-SVIDs, attested instances, and admins who log in
+//	   several roots, bundles of trust domains, keys of JWT-SVIDs, attested instances, admins who log in, pods and Services of Kubernetes
 const Format = 4
 
 // Bounds of what is kept.
@@ -83,15 +83,16 @@ type State struct {
 	suspendedEnd *iradix.Tree[string]   // until, then instance id → instance id
 	admins       *tree[*logv1.Admin]
 	servers      *tree[*logv1.Server]
-	retired      *tree[*logv1.Retired]       // by workload; some may have expired
-	retiredEnd   *iradix.Tree[string]        // until, then workload → workload
-	proposals    *tree[*logv1.Proposal]      // by namespace
-	anchors      *tree[*logv1.JournalAnchor] // by server
-	addresses    *tree[uint32]               // service → number of its virtual address
-	bundles      *tree[*logv1.TrustBundle]   // by trust domain
-	jwtKeys      *tree[*logv1.PutJWTKeys]    // by server
-	evidence     *tree[*logv1.UsedEvidence]  // by its id
-	evidenceEnd  *iradix.Tree[string]        // until, then id → id, of evidence that has not ended
+	retired      *tree[*logv1.Retired]           // by workload; some may have expired
+	retiredEnd   *iradix.Tree[string]            // until, then workload → workload
+	proposals    *tree[*logv1.Proposal]          // by namespace
+	anchors      *tree[*logv1.JournalAnchor]     // by server
+	addresses    *tree[uint32]                   // service → number of its virtual address
+	bundles      *tree[*logv1.TrustBundle]       // by trust domain
+	jwtKeys      *tree[*logv1.PutJWTKeys]        // by server
+	evidence     *tree[*logv1.UsedEvidence]      // by its id
+	evidenceEnd  *iradix.Tree[string]            // until, then id → id, of evidence that has not ended
+	kubernetes   *tree[*logv1.KubernetesService] // by KubernetesServiceKey
 
 	needs uint32 // newest format of an entry that took effect, if that is at least stickyFormat; else 0
 
@@ -128,6 +129,7 @@ func New() *State {
 		jwtKeys:      newTree(encodeMessage[*logv1.PutJWTKeys]),
 		evidence:     newTree(encodeMessage[*logv1.UsedEvidence]),
 		evidenceEnd:  iradix.New[string](),
+		kubernetes:   newTree(encodeMessage[*logv1.KubernetesService]),
 	}
 }
 
@@ -316,7 +318,7 @@ func (s *State) membersOf(workload string, wanted func(*logv1.Instance) bool) it
 // Serving reports whether an instance takes new calls as far as the log knows: it has not
 // announced that it leaves, its workload exists, and the liveness rule has not withdrawn it.
 func Serving(in *logv1.Instance) bool {
-	return in.GetState() == logv1.InstanceState_INSTANCE_STATE_SERVING && !in.GetWithdrawn()
+	return in.GetState() == logv1.InstanceState_INSTANCE_STATE_SERVING && !in.GetWithdrawn() && (in.GetPod() == nil || in.GetPod().GetReady())
 }
 
 // DialAddress returns the address that peers dial to reach an instance.

@@ -1,6 +1,6 @@
 // Command specref writes the reference of the spec in Markdown: every kind with its
 // fields, types, limits and comments from spec.proto. It reads a descriptor set with
-// comments, as `buf build` makes it.
+// comments, as `buf build` makes it. With -crds it writes the same for Kubernetes.
 //
 //	specref < set.binpb > reference.md
 package main
@@ -8,6 +8,7 @@ package main
 import (
 	"bytes"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -22,13 +23,15 @@ import (
 )
 
 func main() {
-	if err := run(os.Stdin, os.Stdout); err != nil {
+	crds := flag.Bool("crds", false, "write CustomResourceDefinitions")
+	flag.Parse()
+	if err := run(os.Stdin, os.Stdout, *crds); err != nil {
 		fmt.Fprintln(os.Stderr, "specref:", err)
 		os.Exit(1)
 	}
 }
 
-func run(in io.Reader, out io.Writer) error {
+func run(in io.Reader, out io.Writer, crds bool) error {
 	set, err := io.ReadAll(in)
 	if err != nil {
 		return err
@@ -36,6 +39,9 @@ func run(in io.Reader, out io.Writer) error {
 	r, err := load(set)
 	if err != nil {
 		return err
+	}
+	if crds {
+		return r.writeCRDs(out)
 	}
 	_, err = out.Write(r.markdown())
 	return err

@@ -24,7 +24,7 @@ var never = []string{
 	"Document.assertion",
 	"FederatedTrustDomain.endpoint", "Mesh.admin_logins", "Mesh.jwt_issuer", "Mesh.jwt_ttl", "Mesh.return_within",
 	"Attest.x509", "Attest.tokens", "Attest.no_join_tokens", "AWSEvidence.regions", "AWSEvidence.certificates",
-	"IdentityProvider.login_client", "IdentityProvider.login_redirect",
+	"IdentityProvider.login_client", "IdentityProvider.login_redirect", "Mesh.kubernetes", "Attest.kubernetes",
 }
 
 // TestSound checks that most random documents are valid, and that all fields are used.

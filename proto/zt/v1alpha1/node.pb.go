@@ -183,6 +183,7 @@ type Evidence struct {
 	//	*Evidence_Token
 	//	*Evidence_Aws
 	//	*Evidence_Spire
+	//	*Evidence_Kubernetes
 	Proof         isEvidence_Proof `protobuf_oneof:"proof"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -268,6 +269,15 @@ func (x *Evidence) GetSpire() *KeyProof {
 	return nil
 }
 
+func (x *Evidence) GetKubernetes() *PodToken {
+	if x != nil {
+		if x, ok := x.Proof.(*Evidence_Kubernetes); ok {
+			return x.Kubernetes
+		}
+	}
+	return nil
+}
+
 type isEvidence_Proof interface {
 	isEvidence_Proof()
 }
@@ -292,6 +302,10 @@ type Evidence_Spire struct {
 	Spire *KeyProof `protobuf:"bytes,5,opt,name=spire,proto3,oneof"`
 }
 
+type Evidence_Kubernetes struct {
+	Kubernetes *PodToken `protobuf:"bytes,6,opt,name=kubernetes,proto3,oneof"`
+}
+
 func (*Evidence_X509) isEvidence_Proof() {}
 
 func (*Evidence_Token) isEvidence_Proof() {}
@@ -299,6 +313,62 @@ func (*Evidence_Token) isEvidence_Proof() {}
 func (*Evidence_Aws) isEvidence_Proof() {}
 
 func (*Evidence_Spire) isEvidence_Proof() {}
+
+func (*Evidence_Kubernetes) isEvidence_Proof() {}
+
+// PodToken is a service account token that Kubernetes has bound to a pod.
+type PodToken struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whose token it is. Several clusters may have the same issuer.
+	Cluster       string `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Token         string `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PodToken) Reset() {
+	*x = PodToken{}
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PodToken) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PodToken) ProtoMessage() {}
+
+func (x *PodToken) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PodToken.ProtoReflect.Descriptor instead.
+func (*PodToken) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *PodToken) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *PodToken) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
 
 // KeyProof proves that the caller has the key of a certificate.
 type KeyProof struct {
@@ -315,7 +385,7 @@ type KeyProof struct {
 
 func (x *KeyProof) Reset() {
 	*x = KeyProof{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[2]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -327,7 +397,7 @@ func (x *KeyProof) String() string {
 func (*KeyProof) ProtoMessage() {}
 
 func (x *KeyProof) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[2]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -340,7 +410,7 @@ func (x *KeyProof) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyProof.ProtoReflect.Descriptor instead.
 func (*KeyProof) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{2}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *KeyProof) GetChain() [][]byte {
@@ -385,7 +455,7 @@ type EnrolResponse struct {
 
 func (x *EnrolResponse) Reset() {
 	*x = EnrolResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[3]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -397,7 +467,7 @@ func (x *EnrolResponse) String() string {
 func (*EnrolResponse) ProtoMessage() {}
 
 func (x *EnrolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[3]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -410,7 +480,7 @@ func (x *EnrolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnrolResponse.ProtoReflect.Descriptor instead.
 func (*EnrolResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{3}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *EnrolResponse) GetInstance() string {
@@ -486,7 +556,7 @@ type Issued struct {
 
 func (x *Issued) Reset() {
 	*x = Issued{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[4]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -498,7 +568,7 @@ func (x *Issued) String() string {
 func (*Issued) ProtoMessage() {}
 
 func (x *Issued) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[4]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -511,7 +581,7 @@ func (x *Issued) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Issued.ProtoReflect.Descriptor instead.
 func (*Issued) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{4}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Issued) GetNodeChain() [][]byte {
@@ -550,16 +620,18 @@ func (x *Issued) GetRoots() [][]byte {
 }
 
 type RenewRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	NodeCsr       []byte                 `protobuf:"bytes,1,opt,name=node_csr,json=nodeCsr,proto3" json:"node_csr,omitempty"`
-	SvidCsr       []byte                 `protobuf:"bytes,2,opt,name=svid_csr,json=svidCsr,proto3" json:"svid_csr,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	NodeCsr []byte                 `protobuf:"bytes,1,opt,name=node_csr,json=nodeCsr,proto3" json:"node_csr,omitempty"`
+	SvidCsr []byte                 `protobuf:"bytes,2,opt,name=svid_csr,json=svidCsr,proto3" json:"svid_csr,omitempty"`
+	// Of an instance in a pod. Servers that cannot see the pod renew only with a current one.
+	Pod           *PodToken `protobuf:"bytes,3,opt,name=pod,proto3" json:"pod,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -571,7 +643,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -584,7 +656,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{5}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *RenewRequest) GetNodeCsr() []byte {
@@ -597,6 +669,13 @@ func (x *RenewRequest) GetNodeCsr() []byte {
 func (x *RenewRequest) GetSvidCsr() []byte {
 	if x != nil {
 		return x.SvidCsr
+	}
+	return nil
+}
+
+func (x *RenewRequest) GetPod() *PodToken {
+	if x != nil {
+		return x.Pod
 	}
 	return nil
 }
@@ -614,7 +693,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -626,7 +705,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -639,7 +718,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{6}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RenewResponse) GetCertificates() *Issued {
@@ -677,7 +756,7 @@ type ReturnRequest struct {
 
 func (x *ReturnRequest) Reset() {
 	*x = ReturnRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -689,7 +768,7 @@ func (x *ReturnRequest) String() string {
 func (*ReturnRequest) ProtoMessage() {}
 
 func (x *ReturnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -702,7 +781,7 @@ func (x *ReturnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReturnRequest.ProtoReflect.Descriptor instead.
 func (*ReturnRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{7}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReturnRequest) GetInstance() string {
@@ -745,7 +824,7 @@ type ReturnResponse struct {
 
 func (x *ReturnResponse) Reset() {
 	*x = ReturnResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -757,7 +836,7 @@ func (x *ReturnResponse) String() string {
 func (*ReturnResponse) ProtoMessage() {}
 
 func (x *ReturnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -770,7 +849,7 @@ func (x *ReturnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReturnResponse.ProtoReflect.Descriptor instead.
 func (*ReturnResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{8}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReturnResponse) GetCertificates() *Issued {
@@ -803,7 +882,7 @@ type IssueJWTRequest struct {
 
 func (x *IssueJWTRequest) Reset() {
 	*x = IssueJWTRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -815,7 +894,7 @@ func (x *IssueJWTRequest) String() string {
 func (*IssueJWTRequest) ProtoMessage() {}
 
 func (x *IssueJWTRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -828,7 +907,7 @@ func (x *IssueJWTRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueJWTRequest.ProtoReflect.Descriptor instead.
 func (*IssueJWTRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{9}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *IssueJWTRequest) GetAudiences() []string {
@@ -848,7 +927,7 @@ type IssueJWTResponse struct {
 
 func (x *IssueJWTResponse) Reset() {
 	*x = IssueJWTResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -860,7 +939,7 @@ func (x *IssueJWTResponse) String() string {
 func (*IssueJWTResponse) ProtoMessage() {}
 
 func (x *IssueJWTResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -873,7 +952,7 @@ func (x *IssueJWTResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueJWTResponse.ProtoReflect.Descriptor instead.
 func (*IssueJWTResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{10}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *IssueJWTResponse) GetToken() string {
@@ -900,7 +979,7 @@ type GetTrustRequest struct {
 
 func (x *GetTrustRequest) Reset() {
 	*x = GetTrustRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -912,7 +991,7 @@ func (x *GetTrustRequest) String() string {
 func (*GetTrustRequest) ProtoMessage() {}
 
 func (x *GetTrustRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -925,7 +1004,7 @@ func (x *GetTrustRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTrustRequest.ProtoReflect.Descriptor instead.
 func (*GetTrustRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{11}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GetTrustRequest) GetVersion() string {
@@ -946,7 +1025,7 @@ type GetTrustResponse struct {
 
 func (x *GetTrustResponse) Reset() {
 	*x = GetTrustResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -958,7 +1037,7 @@ func (x *GetTrustResponse) String() string {
 func (*GetTrustResponse) ProtoMessage() {}
 
 func (x *GetTrustResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -971,7 +1050,7 @@ func (x *GetTrustResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTrustResponse.ProtoReflect.Descriptor instead.
 func (*GetTrustResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{12}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetTrustResponse) GetVersion() string {
@@ -1002,7 +1081,7 @@ type TrustedDomain struct {
 
 func (x *TrustedDomain) Reset() {
 	*x = TrustedDomain{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[13]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1014,7 +1093,7 @@ func (x *TrustedDomain) String() string {
 func (*TrustedDomain) ProtoMessage() {}
 
 func (x *TrustedDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[13]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1027,7 +1106,7 @@ func (x *TrustedDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustedDomain.ProtoReflect.Descriptor instead.
 func (*TrustedDomain) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{13}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TrustedDomain) GetTrustDomain() string {
@@ -1078,7 +1157,7 @@ type AuthorizeRequest struct {
 
 func (x *AuthorizeRequest) Reset() {
 	*x = AuthorizeRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[14]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1090,7 +1169,7 @@ func (x *AuthorizeRequest) String() string {
 func (*AuthorizeRequest) ProtoMessage() {}
 
 func (x *AuthorizeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[14]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1103,7 +1182,7 @@ func (x *AuthorizeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthorizeRequest.ProtoReflect.Descriptor instead.
 func (*AuthorizeRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{14}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AuthorizeRequest) GetCaller() string {
@@ -1187,7 +1266,7 @@ type AuthorizeResponse struct {
 
 func (x *AuthorizeResponse) Reset() {
 	*x = AuthorizeResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[15]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1199,7 +1278,7 @@ func (x *AuthorizeResponse) String() string {
 func (*AuthorizeResponse) ProtoMessage() {}
 
 func (x *AuthorizeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[15]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1212,7 +1291,7 @@ func (x *AuthorizeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthorizeResponse.ProtoReflect.Descriptor instead.
 func (*AuthorizeResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{15}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AuthorizeResponse) GetAllowed() bool {
@@ -1270,7 +1349,7 @@ type PlaceRequest struct {
 
 func (x *PlaceRequest) Reset() {
 	*x = PlaceRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[16]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1282,7 +1361,7 @@ func (x *PlaceRequest) String() string {
 func (*PlaceRequest) ProtoMessage() {}
 
 func (x *PlaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[16]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1295,7 +1374,7 @@ func (x *PlaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceRequest.ProtoReflect.Descriptor instead.
 func (*PlaceRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{16}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PlaceRequest) GetZone() string {
@@ -1359,7 +1438,7 @@ type PlaceResponse struct {
 
 func (x *PlaceResponse) Reset() {
 	*x = PlaceResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[17]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1371,7 +1450,7 @@ func (x *PlaceResponse) String() string {
 func (*PlaceResponse) ProtoMessage() {}
 
 func (x *PlaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[17]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1384,7 +1463,7 @@ func (x *PlaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceResponse.ProtoReflect.Descriptor instead.
 func (*PlaceResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{17}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PlaceResponse) GetServers() []string {
@@ -1430,7 +1509,7 @@ type LeaveRequest struct {
 
 func (x *LeaveRequest) Reset() {
 	*x = LeaveRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1442,7 +1521,7 @@ func (x *LeaveRequest) String() string {
 func (*LeaveRequest) ProtoMessage() {}
 
 func (x *LeaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1455,7 +1534,7 @@ func (x *LeaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaveRequest.ProtoReflect.Descriptor instead.
 func (*LeaveRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{18}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{19}
 }
 
 type LeaveResponse struct {
@@ -1466,7 +1545,7 @@ type LeaveResponse struct {
 
 func (x *LeaveResponse) Reset() {
 	*x = LeaveResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1478,7 +1557,7 @@ func (x *LeaveResponse) String() string {
 func (*LeaveResponse) ProtoMessage() {}
 
 func (x *LeaveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1491,7 +1570,7 @@ func (x *LeaveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaveResponse.ProtoReflect.Descriptor instead.
 func (*LeaveResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{19}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{20}
 }
 
 type DeregisterRequest struct {
@@ -1502,7 +1581,7 @@ type DeregisterRequest struct {
 
 func (x *DeregisterRequest) Reset() {
 	*x = DeregisterRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1514,7 +1593,7 @@ func (x *DeregisterRequest) String() string {
 func (*DeregisterRequest) ProtoMessage() {}
 
 func (x *DeregisterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1527,7 +1606,7 @@ func (x *DeregisterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeregisterRequest.ProtoReflect.Descriptor instead.
 func (*DeregisterRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{20}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{21}
 }
 
 type DeregisterResponse struct {
@@ -1538,7 +1617,7 @@ type DeregisterResponse struct {
 
 func (x *DeregisterResponse) Reset() {
 	*x = DeregisterResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1550,7 +1629,7 @@ func (x *DeregisterResponse) String() string {
 func (*DeregisterResponse) ProtoMessage() {}
 
 func (x *DeregisterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1563,7 +1642,7 @@ func (x *DeregisterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeregisterResponse.ProtoReflect.Descriptor instead.
 func (*DeregisterResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{21}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{22}
 }
 
 type EnrolServerRequest struct {
@@ -1588,7 +1667,7 @@ type EnrolServerRequest struct {
 
 func (x *EnrolServerRequest) Reset() {
 	*x = EnrolServerRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1600,7 +1679,7 @@ func (x *EnrolServerRequest) String() string {
 func (*EnrolServerRequest) ProtoMessage() {}
 
 func (x *EnrolServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1613,7 +1692,7 @@ func (x *EnrolServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnrolServerRequest.ProtoReflect.Descriptor instead.
 func (*EnrolServerRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{22}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *EnrolServerRequest) GetToken() string {
@@ -1687,7 +1766,7 @@ type EnrolServerResponse struct {
 
 func (x *EnrolServerResponse) Reset() {
 	*x = EnrolServerResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1699,7 +1778,7 @@ func (x *EnrolServerResponse) String() string {
 func (*EnrolServerResponse) ProtoMessage() {}
 
 func (x *EnrolServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1712,7 +1791,7 @@ func (x *EnrolServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnrolServerResponse.ProtoReflect.Descriptor instead.
 func (*EnrolServerResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{23}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *EnrolServerResponse) GetTrustDomain() string {
@@ -1787,7 +1866,7 @@ type ConfirmRequest struct {
 
 func (x *ConfirmRequest) Reset() {
 	*x = ConfirmRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1799,7 +1878,7 @@ func (x *ConfirmRequest) String() string {
 func (*ConfirmRequest) ProtoMessage() {}
 
 func (x *ConfirmRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1812,7 +1891,7 @@ func (x *ConfirmRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{24}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ConfirmRequest) GetAsk() uint64 {
@@ -1894,7 +1973,7 @@ type ConfirmResponse struct {
 
 func (x *ConfirmResponse) Reset() {
 	*x = ConfirmResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1906,7 +1985,7 @@ func (x *ConfirmResponse) String() string {
 func (*ConfirmResponse) ProtoMessage() {}
 
 func (x *ConfirmResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1919,7 +1998,7 @@ func (x *ConfirmResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{25}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ConfirmResponse) GetAsk() uint64 {
@@ -1977,7 +2056,7 @@ type Lifetimes struct {
 
 func (x *Lifetimes) Reset() {
 	*x = Lifetimes{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1989,7 +2068,7 @@ func (x *Lifetimes) String() string {
 func (*Lifetimes) ProtoMessage() {}
 
 func (x *Lifetimes) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2002,7 +2081,7 @@ func (x *Lifetimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lifetimes.ProtoReflect.Descriptor instead.
 func (*Lifetimes) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{26}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Lifetimes) GetSvidNotAfter() *timestamppb.Timestamp {
@@ -2057,7 +2136,7 @@ type ProxyReading struct {
 
 func (x *ProxyReading) Reset() {
 	*x = ProxyReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2148,7 @@ func (x *ProxyReading) String() string {
 func (*ProxyReading) ProtoMessage() {}
 
 func (x *ProxyReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2161,7 @@ func (x *ProxyReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProxyReading.ProtoReflect.Descriptor instead.
 func (*ProxyReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{27}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ProxyReading) GetError() string {
@@ -2124,7 +2203,7 @@ type ClusterReading struct {
 
 func (x *ClusterReading) Reset() {
 	*x = ClusterReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2136,7 +2215,7 @@ func (x *ClusterReading) String() string {
 func (*ClusterReading) ProtoMessage() {}
 
 func (x *ClusterReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2149,7 +2228,7 @@ func (x *ClusterReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterReading.ProtoReflect.Descriptor instead.
 func (*ClusterReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{28}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ClusterReading) GetName() string {
@@ -2185,7 +2264,7 @@ type HostReading struct {
 
 func (x *HostReading) Reset() {
 	*x = HostReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2197,7 +2276,7 @@ func (x *HostReading) String() string {
 func (*HostReading) ProtoMessage() {}
 
 func (x *HostReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2210,7 +2289,7 @@ func (x *HostReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReading.ProtoReflect.Descriptor instead.
 func (*HostReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{29}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *HostReading) GetAddress() string {
@@ -2276,14 +2355,20 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\n" +
 	"intercepts\x18\v \x01(\bR\n" +
 	"intercepts\x121\n" +
-	"\bevidence\x18\f \x01(\v2\x15.zt.v1alpha1.EvidenceR\bevidence\"\xce\x01\n" +
+	"\bevidence\x18\f \x01(\v2\x15.zt.v1alpha1.EvidenceR\bevidence\"\x87\x02\n" +
 	"\bEvidence\x12\x1b\n" +
 	"\x04user\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18 R\x04user\x12+\n" +
 	"\x04x509\x18\x02 \x01(\v2\x15.zt.v1alpha1.KeyProofH\x00R\x04x509\x12!\n" +
 	"\x05token\x18\x03 \x01(\tB\t\xbaH\x06r\x04\x18\x80\x80\x01H\x00R\x05token\x12\x1d\n" +
 	"\x03aws\x18\x04 \x01(\tB\t\xbaH\x06r\x04\x18\x80\x80\x01H\x00R\x03aws\x12-\n" +
-	"\x05spire\x18\x05 \x01(\v2\x15.zt.v1alpha1.KeyProofH\x00R\x05spireB\a\n" +
-	"\x05proof\"\x8b\x01\n" +
+	"\x05spire\x18\x05 \x01(\v2\x15.zt.v1alpha1.KeyProofH\x00R\x05spire\x127\n" +
+	"\n" +
+	"kubernetes\x18\x06 \x01(\v2\x15.zt.v1alpha1.PodTokenH\x00R\n" +
+	"kubernetesB\a\n" +
+	"\x05proof\"N\n" +
+	"\bPodToken\x12!\n" +
+	"\acluster\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18?R\acluster\x12\x1f\n" +
+	"\x05token\x18\x02 \x01(\tB\t\xbaH\x06r\x04\x18\x80\x80\x01R\x05token\"\x8b\x01\n" +
 	"\bKeyProof\x12\x1e\n" +
 	"\x05chain\x18\x01 \x03(\fB\b\xbaH\x05\x92\x01\x02\x10\bR\x05chain\x127\n" +
 	"\tsigned_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bsignedAt\x12&\n" +
@@ -2306,10 +2391,11 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\n" +
 	"svid_chain\x18\x03 \x03(\fR\tsvidChain\x12@\n" +
 	"\x0esvid_not_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\fsvidNotAfter\x12\x14\n" +
-	"\x05roots\x18\x05 \x03(\fR\x05roots\"X\n" +
+	"\x05roots\x18\x05 \x03(\fR\x05roots\"\x81\x01\n" +
 	"\fRenewRequest\x12#\n" +
 	"\bnode_csr\x18\x01 \x01(\fB\b\xbaH\x05z\x03\x18\x80@R\anodeCsr\x12#\n" +
-	"\bsvid_csr\x18\x02 \x01(\fB\b\xbaH\x05z\x03\x18\x80@R\asvidCsr\"v\n" +
+	"\bsvid_csr\x18\x02 \x01(\fB\b\xbaH\x05z\x03\x18\x80@R\asvidCsr\x12'\n" +
+	"\x03pod\x18\x03 \x01(\v2\x15.zt.v1alpha1.PodTokenR\x03pod\"v\n" +
 	"\rRenewResponse\x127\n" +
 	"\fcertificates\x18\x01 \x01(\v2\x13.zt.v1alpha1.IssuedR\fcertificates\x12\x18\n" +
 	"\aservers\x18\x02 \x03(\tR\aservers\x12\x12\n" +
@@ -2476,100 +2562,103 @@ func file_zt_v1alpha1_node_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_node_proto_rawDescData
 }
 
-var file_zt_v1alpha1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_zt_v1alpha1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_zt_v1alpha1_node_proto_goTypes = []any{
 	(*EnrolRequest)(nil),          // 0: zt.v1alpha1.EnrolRequest
 	(*Evidence)(nil),              // 1: zt.v1alpha1.Evidence
-	(*KeyProof)(nil),              // 2: zt.v1alpha1.KeyProof
-	(*EnrolResponse)(nil),         // 3: zt.v1alpha1.EnrolResponse
-	(*Issued)(nil),                // 4: zt.v1alpha1.Issued
-	(*RenewRequest)(nil),          // 5: zt.v1alpha1.RenewRequest
-	(*RenewResponse)(nil),         // 6: zt.v1alpha1.RenewResponse
-	(*ReturnRequest)(nil),         // 7: zt.v1alpha1.ReturnRequest
-	(*ReturnResponse)(nil),        // 8: zt.v1alpha1.ReturnResponse
-	(*IssueJWTRequest)(nil),       // 9: zt.v1alpha1.IssueJWTRequest
-	(*IssueJWTResponse)(nil),      // 10: zt.v1alpha1.IssueJWTResponse
-	(*GetTrustRequest)(nil),       // 11: zt.v1alpha1.GetTrustRequest
-	(*GetTrustResponse)(nil),      // 12: zt.v1alpha1.GetTrustResponse
-	(*TrustedDomain)(nil),         // 13: zt.v1alpha1.TrustedDomain
-	(*AuthorizeRequest)(nil),      // 14: zt.v1alpha1.AuthorizeRequest
-	(*AuthorizeResponse)(nil),     // 15: zt.v1alpha1.AuthorizeResponse
-	(*PlaceRequest)(nil),          // 16: zt.v1alpha1.PlaceRequest
-	(*PlaceResponse)(nil),         // 17: zt.v1alpha1.PlaceResponse
-	(*LeaveRequest)(nil),          // 18: zt.v1alpha1.LeaveRequest
-	(*LeaveResponse)(nil),         // 19: zt.v1alpha1.LeaveResponse
-	(*DeregisterRequest)(nil),     // 20: zt.v1alpha1.DeregisterRequest
-	(*DeregisterResponse)(nil),    // 21: zt.v1alpha1.DeregisterResponse
-	(*EnrolServerRequest)(nil),    // 22: zt.v1alpha1.EnrolServerRequest
-	(*EnrolServerResponse)(nil),   // 23: zt.v1alpha1.EnrolServerResponse
-	(*ConfirmRequest)(nil),        // 24: zt.v1alpha1.ConfirmRequest
-	(*ConfirmResponse)(nil),       // 25: zt.v1alpha1.ConfirmResponse
-	(*Lifetimes)(nil),             // 26: zt.v1alpha1.Lifetimes
-	(*ProxyReading)(nil),          // 27: zt.v1alpha1.ProxyReading
-	(*ClusterReading)(nil),        // 28: zt.v1alpha1.ClusterReading
-	(*HostReading)(nil),           // 29: zt.v1alpha1.HostReading
-	nil,                           // 30: zt.v1alpha1.AuthorizeRequest.HeadersEntry
-	nil,                           // 31: zt.v1alpha1.ConfirmRequest.DigestsEntry
-	nil,                           // 32: zt.v1alpha1.ConfirmRequest.RoutesEntry
-	nil,                           // 33: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
-	nil,                           // 34: zt.v1alpha1.ConfirmRequest.LayersEntry
-	(*timestamppb.Timestamp)(nil), // 35: google.protobuf.Timestamp
+	(*PodToken)(nil),              // 2: zt.v1alpha1.PodToken
+	(*KeyProof)(nil),              // 3: zt.v1alpha1.KeyProof
+	(*EnrolResponse)(nil),         // 4: zt.v1alpha1.EnrolResponse
+	(*Issued)(nil),                // 5: zt.v1alpha1.Issued
+	(*RenewRequest)(nil),          // 6: zt.v1alpha1.RenewRequest
+	(*RenewResponse)(nil),         // 7: zt.v1alpha1.RenewResponse
+	(*ReturnRequest)(nil),         // 8: zt.v1alpha1.ReturnRequest
+	(*ReturnResponse)(nil),        // 9: zt.v1alpha1.ReturnResponse
+	(*IssueJWTRequest)(nil),       // 10: zt.v1alpha1.IssueJWTRequest
+	(*IssueJWTResponse)(nil),      // 11: zt.v1alpha1.IssueJWTResponse
+	(*GetTrustRequest)(nil),       // 12: zt.v1alpha1.GetTrustRequest
+	(*GetTrustResponse)(nil),      // 13: zt.v1alpha1.GetTrustResponse
+	(*TrustedDomain)(nil),         // 14: zt.v1alpha1.TrustedDomain
+	(*AuthorizeRequest)(nil),      // 15: zt.v1alpha1.AuthorizeRequest
+	(*AuthorizeResponse)(nil),     // 16: zt.v1alpha1.AuthorizeResponse
+	(*PlaceRequest)(nil),          // 17: zt.v1alpha1.PlaceRequest
+	(*PlaceResponse)(nil),         // 18: zt.v1alpha1.PlaceResponse
+	(*LeaveRequest)(nil),          // 19: zt.v1alpha1.LeaveRequest
+	(*LeaveResponse)(nil),         // 20: zt.v1alpha1.LeaveResponse
+	(*DeregisterRequest)(nil),     // 21: zt.v1alpha1.DeregisterRequest
+	(*DeregisterResponse)(nil),    // 22: zt.v1alpha1.DeregisterResponse
+	(*EnrolServerRequest)(nil),    // 23: zt.v1alpha1.EnrolServerRequest
+	(*EnrolServerResponse)(nil),   // 24: zt.v1alpha1.EnrolServerResponse
+	(*ConfirmRequest)(nil),        // 25: zt.v1alpha1.ConfirmRequest
+	(*ConfirmResponse)(nil),       // 26: zt.v1alpha1.ConfirmResponse
+	(*Lifetimes)(nil),             // 27: zt.v1alpha1.Lifetimes
+	(*ProxyReading)(nil),          // 28: zt.v1alpha1.ProxyReading
+	(*ClusterReading)(nil),        // 29: zt.v1alpha1.ClusterReading
+	(*HostReading)(nil),           // 30: zt.v1alpha1.HostReading
+	nil,                           // 31: zt.v1alpha1.AuthorizeRequest.HeadersEntry
+	nil,                           // 32: zt.v1alpha1.ConfirmRequest.DigestsEntry
+	nil,                           // 33: zt.v1alpha1.ConfirmRequest.RoutesEntry
+	nil,                           // 34: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
+	nil,                           // 35: zt.v1alpha1.ConfirmRequest.LayersEntry
+	(*timestamppb.Timestamp)(nil), // 36: google.protobuf.Timestamp
 }
 var file_zt_v1alpha1_node_proto_depIdxs = []int32{
 	1,  // 0: zt.v1alpha1.EnrolRequest.evidence:type_name -> zt.v1alpha1.Evidence
-	2,  // 1: zt.v1alpha1.Evidence.x509:type_name -> zt.v1alpha1.KeyProof
-	2,  // 2: zt.v1alpha1.Evidence.spire:type_name -> zt.v1alpha1.KeyProof
-	35, // 3: zt.v1alpha1.KeyProof.signed_at:type_name -> google.protobuf.Timestamp
-	4,  // 4: zt.v1alpha1.EnrolResponse.certificates:type_name -> zt.v1alpha1.Issued
-	35, // 5: zt.v1alpha1.Issued.node_not_after:type_name -> google.protobuf.Timestamp
-	35, // 6: zt.v1alpha1.Issued.svid_not_after:type_name -> google.protobuf.Timestamp
-	4,  // 7: zt.v1alpha1.RenewResponse.certificates:type_name -> zt.v1alpha1.Issued
-	2,  // 8: zt.v1alpha1.ReturnRequest.proof:type_name -> zt.v1alpha1.KeyProof
-	4,  // 9: zt.v1alpha1.ReturnResponse.certificates:type_name -> zt.v1alpha1.Issued
-	35, // 10: zt.v1alpha1.IssueJWTResponse.not_after:type_name -> google.protobuf.Timestamp
-	13, // 11: zt.v1alpha1.GetTrustResponse.domains:type_name -> zt.v1alpha1.TrustedDomain
-	30, // 12: zt.v1alpha1.AuthorizeRequest.headers:type_name -> zt.v1alpha1.AuthorizeRequest.HeadersEntry
-	31, // 13: zt.v1alpha1.ConfirmRequest.digests:type_name -> zt.v1alpha1.ConfirmRequest.DigestsEntry
-	32, // 14: zt.v1alpha1.ConfirmRequest.routes:type_name -> zt.v1alpha1.ConfirmRequest.RoutesEntry
-	33, // 15: zt.v1alpha1.ConfirmRequest.extensions:type_name -> zt.v1alpha1.ConfirmRequest.ExtensionsEntry
-	34, // 16: zt.v1alpha1.ConfirmRequest.layers:type_name -> zt.v1alpha1.ConfirmRequest.LayersEntry
-	27, // 17: zt.v1alpha1.ConfirmRequest.reading:type_name -> zt.v1alpha1.ProxyReading
-	26, // 18: zt.v1alpha1.ConfirmRequest.lifetimes:type_name -> zt.v1alpha1.Lifetimes
-	35, // 19: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
-	35, // 20: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
-	35, // 21: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
-	35, // 22: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
-	28, // 23: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
-	35, // 24: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
-	35, // 25: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
-	29, // 26: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
-	0,  // 27: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
-	22, // 28: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
-	5,  // 29: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
-	16, // 30: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
-	18, // 31: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
-	7,  // 32: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
-	9,  // 33: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
-	11, // 34: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
-	14, // 35: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
-	20, // 36: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
-	24, // 37: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
-	3,  // 38: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
-	23, // 39: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
-	6,  // 40: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
-	17, // 41: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
-	19, // 42: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
-	8,  // 43: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
-	10, // 44: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
-	12, // 45: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
-	15, // 46: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
-	21, // 47: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
-	25, // 48: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
-	38, // [38:49] is the sub-list for method output_type
-	27, // [27:38] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	3,  // 1: zt.v1alpha1.Evidence.x509:type_name -> zt.v1alpha1.KeyProof
+	3,  // 2: zt.v1alpha1.Evidence.spire:type_name -> zt.v1alpha1.KeyProof
+	2,  // 3: zt.v1alpha1.Evidence.kubernetes:type_name -> zt.v1alpha1.PodToken
+	36, // 4: zt.v1alpha1.KeyProof.signed_at:type_name -> google.protobuf.Timestamp
+	5,  // 5: zt.v1alpha1.EnrolResponse.certificates:type_name -> zt.v1alpha1.Issued
+	36, // 6: zt.v1alpha1.Issued.node_not_after:type_name -> google.protobuf.Timestamp
+	36, // 7: zt.v1alpha1.Issued.svid_not_after:type_name -> google.protobuf.Timestamp
+	2,  // 8: zt.v1alpha1.RenewRequest.pod:type_name -> zt.v1alpha1.PodToken
+	5,  // 9: zt.v1alpha1.RenewResponse.certificates:type_name -> zt.v1alpha1.Issued
+	3,  // 10: zt.v1alpha1.ReturnRequest.proof:type_name -> zt.v1alpha1.KeyProof
+	5,  // 11: zt.v1alpha1.ReturnResponse.certificates:type_name -> zt.v1alpha1.Issued
+	36, // 12: zt.v1alpha1.IssueJWTResponse.not_after:type_name -> google.protobuf.Timestamp
+	14, // 13: zt.v1alpha1.GetTrustResponse.domains:type_name -> zt.v1alpha1.TrustedDomain
+	31, // 14: zt.v1alpha1.AuthorizeRequest.headers:type_name -> zt.v1alpha1.AuthorizeRequest.HeadersEntry
+	32, // 15: zt.v1alpha1.ConfirmRequest.digests:type_name -> zt.v1alpha1.ConfirmRequest.DigestsEntry
+	33, // 16: zt.v1alpha1.ConfirmRequest.routes:type_name -> zt.v1alpha1.ConfirmRequest.RoutesEntry
+	34, // 17: zt.v1alpha1.ConfirmRequest.extensions:type_name -> zt.v1alpha1.ConfirmRequest.ExtensionsEntry
+	35, // 18: zt.v1alpha1.ConfirmRequest.layers:type_name -> zt.v1alpha1.ConfirmRequest.LayersEntry
+	28, // 19: zt.v1alpha1.ConfirmRequest.reading:type_name -> zt.v1alpha1.ProxyReading
+	27, // 20: zt.v1alpha1.ConfirmRequest.lifetimes:type_name -> zt.v1alpha1.Lifetimes
+	36, // 21: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
+	36, // 22: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
+	36, // 23: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
+	36, // 24: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
+	29, // 25: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
+	36, // 26: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
+	36, // 27: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
+	30, // 28: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
+	0,  // 29: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
+	23, // 30: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
+	6,  // 31: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
+	17, // 32: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
+	19, // 33: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
+	8,  // 34: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
+	10, // 35: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
+	12, // 36: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
+	15, // 37: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
+	21, // 38: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
+	25, // 39: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
+	4,  // 40: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
+	24, // 41: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
+	7,  // 42: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
+	18, // 43: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
+	20, // 44: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
+	9,  // 45: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
+	11, // 46: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
+	13, // 47: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
+	16, // 48: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
+	22, // 49: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
+	26, // 50: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
+	40, // [40:51] is the sub-list for method output_type
+	29, // [29:40] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_node_proto_init() }
@@ -2582,15 +2671,16 @@ func file_zt_v1alpha1_node_proto_init() {
 		(*Evidence_Token)(nil),
 		(*Evidence_Aws)(nil),
 		(*Evidence_Spire)(nil),
+		(*Evidence_Kubernetes)(nil),
 	}
-	file_zt_v1alpha1_node_proto_msgTypes[16].OneofWrappers = []any{}
+	file_zt_v1alpha1_node_proto_msgTypes[17].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_node_proto_rawDesc), len(file_zt_v1alpha1_node_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   35,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -417,7 +417,9 @@ type Mesh struct {
 	// How long workloads are to survive without the control plane. `ztctl budget` warns
 	// about those that would not. A certificate is renewed at half of its life, so svidTTL
 	// has to be at least twice as long.
-	OutageTarget  *durationpb.Duration `protobuf:"bytes,14,opt,name=outage_target,json=outageTarget,proto3" json:"outage_target,omitempty"`
+	OutageTarget *durationpb.Duration `protobuf:"bytes,14,opt,name=outage_target,json=outageTarget,proto3" json:"outage_target,omitempty"`
+	// What Kubernetes clusters may do, besides running the workloads that name them.
+	Kubernetes    []*KubernetesCluster `protobuf:"bytes,15,rep,name=kubernetes,proto3" json:"kubernetes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -550,6 +552,98 @@ func (x *Mesh) GetOutageTarget() *durationpb.Duration {
 	return nil
 }
 
+func (x *Mesh) GetKubernetes() []*KubernetesCluster {
+	if x != nil {
+		return x.Kubernetes
+	}
+	return nil
+}
+
+// KubernetesCluster has the rights and settings of one cluster.
+type KubernetesCluster struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in `ztd run --kubernetes`.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The namespaces whose documents are objects of this cluster. `ztctl apply` owns all
+	// that no cluster does. With "mesh", the cluster's RBAC decides who administers the mesh.
+	Owns []string `protobuf:"bytes,2,rep,name=owns,proto3" json:"owns,omitempty"`
+	// Namespaces of the cluster, each with the namespace of the mesh whose workloads its pods
+	// are. Default: the one of the same name.
+	PodsBelongTo map[string]string `protobuf:"bytes,3,rep,name=pods_belong_to,json=podsBelongTo,proto3" json:"pods_belong_to,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The DNS domain of the cluster. Default cluster.local.
+	Domain string `protobuf:"bytes,4,opt,name=domain,proto3" json:"domain,omitempty"`
+	// If the servers cannot reach the cluster's API: the IdentityProvider that verifies the
+	// tokens of its service accounts.
+	Provider      string `protobuf:"bytes,5,opt,name=provider,proto3" json:"provider,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KubernetesCluster) Reset() {
+	*x = KubernetesCluster{}
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KubernetesCluster) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KubernetesCluster) ProtoMessage() {}
+
+func (x *KubernetesCluster) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KubernetesCluster.ProtoReflect.Descriptor instead.
+func (*KubernetesCluster) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *KubernetesCluster) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *KubernetesCluster) GetOwns() []string {
+	if x != nil {
+		return x.Owns
+	}
+	return nil
+}
+
+func (x *KubernetesCluster) GetPodsBelongTo() map[string]string {
+	if x != nil {
+		return x.PodsBelongTo
+	}
+	return nil
+}
+
+func (x *KubernetesCluster) GetDomain() string {
+	if x != nil {
+		return x.Domain
+	}
+	return ""
+}
+
+func (x *KubernetesCluster) GetProvider() string {
+	if x != nil {
+		return x.Provider
+	}
+	return ""
+}
+
 // SPIRE is a SPIRE server whose registration entries follow the spec.
 type SPIRE struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -563,7 +657,7 @@ type SPIRE struct {
 
 func (x *SPIRE) Reset() {
 	*x = SPIRE{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[4]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -575,7 +669,7 @@ func (x *SPIRE) String() string {
 func (*SPIRE) ProtoMessage() {}
 
 func (x *SPIRE) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[4]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -588,7 +682,7 @@ func (x *SPIRE) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIRE.ProtoReflect.Descriptor instead.
 func (*SPIRE) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{4}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SPIRE) GetServer() string {
@@ -618,7 +712,7 @@ type SPIREParents struct {
 
 func (x *SPIREParents) Reset() {
 	*x = SPIREParents{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -630,7 +724,7 @@ func (x *SPIREParents) String() string {
 func (*SPIREParents) ProtoMessage() {}
 
 func (x *SPIREParents) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -643,7 +737,7 @@ func (x *SPIREParents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIREParents.ProtoReflect.Descriptor instead.
 func (*SPIREParents) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{5}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *SPIREParents) GetNamespace() string {
@@ -677,7 +771,7 @@ type AdminLogin struct {
 
 func (x *AdminLogin) Reset() {
 	*x = AdminLogin{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -689,7 +783,7 @@ func (x *AdminLogin) String() string {
 func (*AdminLogin) ProtoMessage() {}
 
 func (x *AdminLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -702,7 +796,7 @@ func (x *AdminLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminLogin.ProtoReflect.Descriptor instead.
 func (*AdminLogin) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{6}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AdminLogin) GetUsers() *Users {
@@ -746,7 +840,7 @@ type DNSSuffix struct {
 
 func (x *DNSSuffix) Reset() {
 	*x = DNSSuffix{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -758,7 +852,7 @@ func (x *DNSSuffix) String() string {
 func (*DNSSuffix) ProtoMessage() {}
 
 func (x *DNSSuffix) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -771,7 +865,7 @@ func (x *DNSSuffix) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DNSSuffix.ProtoReflect.Descriptor instead.
 func (*DNSSuffix) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{7}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DNSSuffix) GetSuffix() string {
@@ -804,7 +898,7 @@ type FederatedTrustDomain struct {
 
 func (x *FederatedTrustDomain) Reset() {
 	*x = FederatedTrustDomain{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -816,7 +910,7 @@ func (x *FederatedTrustDomain) String() string {
 func (*FederatedTrustDomain) ProtoMessage() {}
 
 func (x *FederatedTrustDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -829,7 +923,7 @@ func (x *FederatedTrustDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FederatedTrustDomain.ProtoReflect.Descriptor instead.
 func (*FederatedTrustDomain) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{8}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FederatedTrustDomain) GetTrustDomain() string {
@@ -867,7 +961,7 @@ type BundleEndpoint struct {
 
 func (x *BundleEndpoint) Reset() {
 	*x = BundleEndpoint{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -879,7 +973,7 @@ func (x *BundleEndpoint) String() string {
 func (*BundleEndpoint) ProtoMessage() {}
 
 func (x *BundleEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -892,7 +986,7 @@ func (x *BundleEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BundleEndpoint.ProtoReflect.Descriptor instead.
 func (*BundleEndpoint) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{9}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BundleEndpoint) GetUrl() string {
@@ -944,7 +1038,7 @@ type Workload struct {
 
 func (x *Workload) Reset() {
 	*x = Workload{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -956,7 +1050,7 @@ func (x *Workload) String() string {
 func (*Workload) ProtoMessage() {}
 
 func (x *Workload) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -969,7 +1063,7 @@ func (x *Workload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workload.ProtoReflect.Descriptor instead.
 func (*Workload) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{10}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Workload) GetServes() []*Port {
@@ -1052,14 +1146,16 @@ type Attest struct {
 	// Where SPIRE finds the workload.
 	Spire *SPIREEvidence `protobuf:"bytes,5,opt,name=spire,proto3" json:"spire,omitempty"`
 	// Refuses join tokens.
-	NoJoinTokens  bool `protobuf:"varint,6,opt,name=no_join_tokens,json=noJoinTokens,proto3" json:"no_join_tokens,omitempty"`
+	NoJoinTokens bool `protobuf:"varint,6,opt,name=no_join_tokens,json=noJoinTokens,proto3" json:"no_join_tokens,omitempty"`
+	// Pods of Kubernetes. `user` does not apply to them.
+	Kubernetes    *KubernetesEvidence `protobuf:"bytes,7,opt,name=kubernetes,proto3" json:"kubernetes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Attest) Reset() {
 	*x = Attest{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1071,7 +1167,7 @@ func (x *Attest) String() string {
 func (*Attest) ProtoMessage() {}
 
 func (x *Attest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1084,7 +1180,7 @@ func (x *Attest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attest.ProtoReflect.Descriptor instead.
 func (*Attest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{11}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Attest) GetUser() string {
@@ -1129,6 +1225,77 @@ func (x *Attest) GetNoJoinTokens() bool {
 	return false
 }
 
+func (x *Attest) GetKubernetes() *KubernetesEvidence {
+	if x != nil {
+		return x.Kubernetes
+	}
+	return nil
+}
+
+// KubernetesEvidence selects pods by their service account.
+type KubernetesEvidence struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in `ztd run --kubernetes`.
+	Cluster string `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	// Of the pods. Default: that of the workload. Another one needs `podsBelongTo` in the Mesh.
+	Namespace string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// Default: the name of the workload.
+	ServiceAccount string `protobuf:"bytes,3,opt,name=service_account,json=serviceAccount,proto3" json:"service_account,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *KubernetesEvidence) Reset() {
+	*x = KubernetesEvidence{}
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KubernetesEvidence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KubernetesEvidence) ProtoMessage() {}
+
+func (x *KubernetesEvidence) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KubernetesEvidence.ProtoReflect.Descriptor instead.
+func (*KubernetesEvidence) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *KubernetesEvidence) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *KubernetesEvidence) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *KubernetesEvidence) GetServiceAccount() string {
+	if x != nil {
+		return x.ServiceAccount
+	}
+	return ""
+}
+
 // CertificateEvidence selects machines by their certificates.
 type CertificateEvidence struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1143,7 +1310,7 @@ type CertificateEvidence struct {
 
 func (x *CertificateEvidence) Reset() {
 	*x = CertificateEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1155,7 +1322,7 @@ func (x *CertificateEvidence) String() string {
 func (*CertificateEvidence) ProtoMessage() {}
 
 func (x *CertificateEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1168,7 +1335,7 @@ func (x *CertificateEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateEvidence.ProtoReflect.Descriptor instead.
 func (*CertificateEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{12}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CertificateEvidence) GetCa() string {
@@ -1199,7 +1366,7 @@ type TokenEvidence struct {
 
 func (x *TokenEvidence) Reset() {
 	*x = TokenEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1211,7 +1378,7 @@ func (x *TokenEvidence) String() string {
 func (*TokenEvidence) ProtoMessage() {}
 
 func (x *TokenEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1224,7 +1391,7 @@ func (x *TokenEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenEvidence.ProtoReflect.Descriptor instead.
 func (*TokenEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{13}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TokenEvidence) GetUsers() *Users {
@@ -1257,7 +1424,7 @@ type AWSEvidence struct {
 
 func (x *AWSEvidence) Reset() {
 	*x = AWSEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1269,7 +1436,7 @@ func (x *AWSEvidence) String() string {
 func (*AWSEvidence) ProtoMessage() {}
 
 func (x *AWSEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1282,7 +1449,7 @@ func (x *AWSEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSEvidence.ProtoReflect.Descriptor instead.
 func (*AWSEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{14}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AWSEvidence) GetAccounts() []string {
@@ -1319,7 +1486,7 @@ type SPIREEvidence struct {
 
 func (x *SPIREEvidence) Reset() {
 	*x = SPIREEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1498,7 @@ func (x *SPIREEvidence) String() string {
 func (*SPIREEvidence) ProtoMessage() {}
 
 func (x *SPIREEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1511,7 @@ func (x *SPIREEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIREEvidence.ProtoReflect.Descriptor instead.
 func (*SPIREEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{15}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SPIREEvidence) GetParent() string {
@@ -1382,7 +1549,7 @@ type ExternalAuthorizer struct {
 
 func (x *ExternalAuthorizer) Reset() {
 	*x = ExternalAuthorizer{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1561,7 @@ func (x *ExternalAuthorizer) String() string {
 func (*ExternalAuthorizer) ProtoMessage() {}
 
 func (x *ExternalAuthorizer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1574,7 @@ func (x *ExternalAuthorizer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalAuthorizer.ProtoReflect.Descriptor instead.
 func (*ExternalAuthorizer) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{16}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ExternalAuthorizer) GetTarget() string {
@@ -1483,7 +1650,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1495,7 +1662,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1508,7 +1675,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{17}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Port) GetName() string {
@@ -1614,7 +1781,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1626,7 +1793,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1639,7 +1806,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{18}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Service) GetWorkloads() []string {
@@ -1690,7 +1857,7 @@ type External struct {
 
 func (x *External) Reset() {
 	*x = External{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1702,7 +1869,7 @@ func (x *External) String() string {
 func (*External) ProtoMessage() {}
 
 func (x *External) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1715,7 +1882,7 @@ func (x *External) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use External.ProtoReflect.Descriptor instead.
 func (*External) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{19}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *External) GetHosts() []string {
@@ -1788,7 +1955,7 @@ type ExternalTLS struct {
 
 func (x *ExternalTLS) Reset() {
 	*x = ExternalTLS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1800,7 +1967,7 @@ func (x *ExternalTLS) String() string {
 func (*ExternalTLS) ProtoMessage() {}
 
 func (x *ExternalTLS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1813,7 +1980,7 @@ func (x *ExternalTLS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalTLS.ProtoReflect.Descriptor instead.
 func (*ExternalTLS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{20}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ExternalTLS) GetCa() string {
@@ -1843,7 +2010,7 @@ type TCPCall struct {
 
 func (x *TCPCall) Reset() {
 	*x = TCPCall{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1855,7 +2022,7 @@ func (x *TCPCall) String() string {
 func (*TCPCall) ProtoMessage() {}
 
 func (x *TCPCall) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1868,7 +2035,7 @@ func (x *TCPCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPCall.ProtoReflect.Descriptor instead.
 func (*TCPCall) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{21}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TCPCall) GetService() string {
@@ -1911,7 +2078,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1923,7 +2090,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1936,7 +2103,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{22}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Grant) GetFrom() *Caller {
@@ -2009,7 +2176,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2021,7 +2188,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2034,7 +2201,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{23}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Caller) GetWorkloads() []string {
@@ -2102,7 +2269,7 @@ type Users struct {
 
 func (x *Users) Reset() {
 	*x = Users{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2114,7 +2281,7 @@ func (x *Users) String() string {
 func (*Users) ProtoMessage() {}
 
 func (x *Users) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2127,7 +2294,7 @@ func (x *Users) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Users.ProtoReflect.Descriptor instead.
 func (*Users) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{24}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Users) GetProvider() string {
@@ -2192,7 +2359,7 @@ type When struct {
 
 func (x *When) Reset() {
 	*x = When{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2204,7 +2371,7 @@ func (x *When) String() string {
 func (*When) ProtoMessage() {}
 
 func (x *When) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2217,7 +2384,7 @@ func (x *When) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use When.ProtoReflect.Descriptor instead.
 func (*When) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{25}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *When) GetHeaders() map[string]*Strings {
@@ -2266,7 +2433,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2278,7 +2445,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2291,7 +2458,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{26}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Window) GetZone() string {
@@ -2352,7 +2519,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2364,7 +2531,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2377,7 +2544,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{27}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Target) GetServices() []string {
@@ -2457,7 +2624,7 @@ type Block struct {
 
 func (x *Block) Reset() {
 	*x = Block{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2469,7 +2636,7 @@ func (x *Block) String() string {
 func (*Block) ProtoMessage() {}
 
 func (x *Block) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2482,7 +2649,7 @@ func (x *Block) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Block.ProtoReflect.Descriptor instead.
 func (*Block) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{28}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Block) GetWorkloads() []string {
@@ -2554,7 +2721,7 @@ type BlockedUsers struct {
 
 func (x *BlockedUsers) Reset() {
 	*x = BlockedUsers{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2566,7 +2733,7 @@ func (x *BlockedUsers) String() string {
 func (*BlockedUsers) ProtoMessage() {}
 
 func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2579,7 +2746,7 @@ func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedUsers.ProtoReflect.Descriptor instead.
 func (*BlockedUsers) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{29}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *BlockedUsers) GetProvider() string {
@@ -2628,7 +2795,7 @@ type IdentityProvider struct {
 
 func (x *IdentityProvider) Reset() {
 	*x = IdentityProvider{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2640,7 +2807,7 @@ func (x *IdentityProvider) String() string {
 func (*IdentityProvider) ProtoMessage() {}
 
 func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2653,7 +2820,7 @@ func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityProvider.ProtoReflect.Descriptor instead.
 func (*IdentityProvider) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{30}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *IdentityProvider) GetIssuer() string {
@@ -2735,7 +2902,7 @@ type JWKS struct {
 
 func (x *JWKS) Reset() {
 	*x = JWKS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2747,7 +2914,7 @@ func (x *JWKS) String() string {
 func (*JWKS) ProtoMessage() {}
 
 func (x *JWKS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2760,7 +2927,7 @@ func (x *JWKS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JWKS.ProtoReflect.Descriptor instead.
 func (*JWKS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{31}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *JWKS) GetUri() string {
@@ -2803,7 +2970,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2815,7 +2982,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2828,7 +2995,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{32}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Claim) GetName() string {
@@ -2867,7 +3034,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2879,7 +3046,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2892,7 +3059,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{33}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Forward) GetToken() bool {
@@ -2933,7 +3100,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2945,7 +3112,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2958,7 +3125,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{34}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Segment) GetNamespaces() []string {
@@ -3031,7 +3198,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3043,7 +3210,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3056,7 +3223,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{35}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Exception) GetFinding() string {
@@ -3118,7 +3285,7 @@ type Assertion struct {
 
 func (x *Assertion) Reset() {
 	*x = Assertion{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3130,7 +3297,7 @@ func (x *Assertion) String() string {
 func (*Assertion) ProtoMessage() {}
 
 func (x *Assertion) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3143,7 +3310,7 @@ func (x *Assertion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assertion.ProtoReflect.Descriptor instead.
 func (*Assertion) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Assertion) GetTests() []*Test {
@@ -3180,7 +3347,7 @@ type Statement struct {
 
 func (x *Statement) Reset() {
 	*x = Statement{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3192,7 +3359,7 @@ func (x *Statement) String() string {
 func (*Statement) ProtoMessage() {}
 
 func (x *Statement) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3205,7 +3372,7 @@ func (x *Statement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Statement.ProtoReflect.Descriptor instead.
 func (*Statement) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Statement) GetFrom() *Caller {
@@ -3247,7 +3414,7 @@ type Test struct {
 
 func (x *Test) Reset() {
 	*x = Test{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3259,7 +3426,7 @@ func (x *Test) String() string {
 func (*Test) ProtoMessage() {}
 
 func (x *Test) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3272,7 +3439,7 @@ func (x *Test) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Test.ProtoReflect.Descriptor instead.
 func (*Test) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Test) GetAs() *Subject {
@@ -3339,7 +3506,7 @@ type Subject struct {
 
 func (x *Subject) Reset() {
 	*x = Subject{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3351,7 +3518,7 @@ func (x *Subject) String() string {
 func (*Subject) ProtoMessage() {}
 
 func (x *Subject) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3364,7 +3531,7 @@ func (x *Subject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subject.ProtoReflect.Descriptor instead.
 func (*Subject) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Subject) GetWorkload() string {
@@ -3409,7 +3576,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3421,7 +3588,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3434,7 +3601,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *User) GetProvider() string {
@@ -3512,7 +3679,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xae\a\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf9\a\n" +
 	"\x04Mesh\x12P\n" +
 	"\ftrust_domain\x18\x01 \x01(\tB-\xbaH*r(\x10\x01\x18\xf7\x012!^[a-z0-9]([-a-z0-9._]*[a-z0-9])?$R\vtrustDomain\x12F\n" +
 	"\bsvid_ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationB\x10\xbaH\r\xaa\x01\n" +
@@ -3535,7 +3702,19 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\ajwt_ttl\x18\f \x01(\v2\x19.google.protobuf.DurationB\x0f\xbaH\f\xaa\x01\t\"\x03\b\x90\x1c2\x02\b<R\x06jwtTTL\x12Q\n" +
 	"\rreturn_within\x18\r \x01(\v2\x19.google.protobuf.DurationB\x11\xbaH\x0e\xaa\x01\v\"\x05\b\x80\xe7\x84\x0f2\x02\b<R\freturnWithin\x12P\n" +
 	"\routage_target\x18\x0e \x01(\v2\x19.google.protobuf.DurationB\x10\xbaH\r\xaa\x01\n" +
-	"\"\x04\b\xc0\xd1\x022\x02\b<R\foutageTarget\"k\n" +
+	"\"\x04\b\xc0\xd1\x022\x02\b<R\foutageTarget\x12I\n" +
+	"\n" +
+	"kubernetes\x18\x0f \x03(\v2\x1e.zt.v1alpha1.KubernetesClusterB\t\xbaH\x06\x92\x01\x03\x10\x80\x02R\n" +
+	"kubernetes\"\xdc\x02\n" +
+	"\x11KubernetesCluster\x12>\n" +
+	"\x04name\x18\x01 \x01(\tB*\xbaH'r%\x10\x01\x18?2\x1f^[a-z0-9]([-a-z0-9]*[a-z0-9])?$R\x04name\x12\x1d\n" +
+	"\x04owns\x18\x02 \x03(\tB\t\xbaH\x06\x92\x01\x03\x10\x80 R\x04owns\x12a\n" +
+	"\x0epods_belong_to\x18\x03 \x03(\v20.zt.v1alpha1.KubernetesCluster.PodsBelongToEntryB\t\xbaH\x06\x9a\x01\x03\x10\x80 R\fpodsBelongTo\x12\x1f\n" +
+	"\x06domain\x18\x04 \x01(\tB\a\xbaH\x04r\x02\x18dR\x06domain\x12#\n" +
+	"\bprovider\x18\x05 \x01(\tB\a\xbaH\x04r\x02\x18?R\bprovider\x1a?\n" +
+	"\x11PodsBelongToEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"k\n" +
 	"\x05SPIRE\x12\"\n" +
 	"\x06server\x18\x01 \x01(\tB\n" +
 	"\xbaH\ar\x05\x10\x01\x18\x85\x02R\x06server\x12>\n" +
@@ -3573,14 +3752,21 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\tintercept\x18\x06 \x01(\tB\x17\xbaH\x14r\x12R\x00R\x03offR\x04meshR\x03allR\tintercept\x12D\n" +
 	"\x12other_destinations\x18\a \x01(\tB\x15\xbaH\x12r\x10R\x00R\x04passR\x06refuseR\x11otherDestinations\x12+\n" +
 	"\x06attest\x18\b \x01(\v2\x13.zt.v1alpha1.AttestR\x06attest\x122\n" +
-	"\bidentity\x18\t \x01(\tB\x16\xbaH\x13r\x11R\x00R\x06ztmeshR\x05spireR\bidentity\"\xc9\x02\n" +
+	"\bidentity\x18\t \x01(\tB\x16\xbaH\x13r\x11R\x00R\x06ztmeshR\x05spireR\bidentity\"\x8a\x03\n" +
 	"\x06Attest\x123\n" +
 	"\x04user\x18\x01 \x01(\tB\x1f\xbaH\x1cr\x1a\x18 2\x16^([a-z_][-a-z0-9_]*)?$R\x04user\x12>\n" +
 	"\x04x509\x18\x02 \x03(\v2 .zt.v1alpha1.CertificateEvidenceB\b\xbaH\x05\x92\x01\x02\x10@R\x04x509\x12<\n" +
 	"\x06tokens\x18\x03 \x03(\v2\x1a.zt.v1alpha1.TokenEvidenceB\b\xbaH\x05\x92\x01\x02\x10@R\x06tokens\x124\n" +
 	"\x03aws\x18\x04 \x03(\v2\x18.zt.v1alpha1.AWSEvidenceB\b\xbaH\x05\x92\x01\x02\x10@R\x03aws\x120\n" +
 	"\x05spire\x18\x05 \x01(\v2\x1a.zt.v1alpha1.SPIREEvidenceR\x05spire\x12$\n" +
-	"\x0eno_join_tokens\x18\x06 \x01(\bR\fnoJoinTokens\"U\n" +
+	"\x0eno_join_tokens\x18\x06 \x01(\bR\fnoJoinTokens\x12?\n" +
+	"\n" +
+	"kubernetes\x18\a \x01(\v2\x1f.zt.v1alpha1.KubernetesEvidenceR\n" +
+	"kubernetes\"\xb4\x01\n" +
+	"\x12KubernetesEvidence\x12D\n" +
+	"\acluster\x18\x01 \x01(\tB*\xbaH'r%\x10\x01\x18?2\x1f^[a-z0-9]([-a-z0-9]*[a-z0-9])?$R\acluster\x12%\n" +
+	"\tnamespace\x18\x02 \x01(\tB\a\xbaH\x04r\x02\x18?R\tnamespace\x121\n" +
+	"\x0fservice_account\x18\x03 \x01(\tB\b\xbaH\x05r\x03\x18\xfd\x01R\x0eserviceAccount\"U\n" +
 	"\x13CertificateEvidence\x12\x1b\n" +
 	"\x02ca\x18\x01 \x01(\tB\v\xbaH\br\x06\x10\x01\x18\x80\x80\x04R\x02ca\x12!\n" +
 	"\x05names\x18\x02 \x03(\tB\v\xbaH\b\x92\x01\x05\b\x01\x10\x80\x02R\x05names\"q\n" +
@@ -3804,139 +3990,145 @@ func file_zt_v1alpha1_spec_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_spec_proto_rawDescData
 }
 
-var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_zt_v1alpha1_spec_proto_goTypes = []any{
 	(*Document)(nil),              // 0: zt.v1alpha1.Document
 	(*Strings)(nil),               // 1: zt.v1alpha1.Strings
 	(*Metadata)(nil),              // 2: zt.v1alpha1.Metadata
 	(*Mesh)(nil),                  // 3: zt.v1alpha1.Mesh
-	(*SPIRE)(nil),                 // 4: zt.v1alpha1.SPIRE
-	(*SPIREParents)(nil),          // 5: zt.v1alpha1.SPIREParents
-	(*AdminLogin)(nil),            // 6: zt.v1alpha1.AdminLogin
-	(*DNSSuffix)(nil),             // 7: zt.v1alpha1.DNSSuffix
-	(*FederatedTrustDomain)(nil),  // 8: zt.v1alpha1.FederatedTrustDomain
-	(*BundleEndpoint)(nil),        // 9: zt.v1alpha1.BundleEndpoint
-	(*Workload)(nil),              // 10: zt.v1alpha1.Workload
-	(*Attest)(nil),                // 11: zt.v1alpha1.Attest
-	(*CertificateEvidence)(nil),   // 12: zt.v1alpha1.CertificateEvidence
-	(*TokenEvidence)(nil),         // 13: zt.v1alpha1.TokenEvidence
-	(*AWSEvidence)(nil),           // 14: zt.v1alpha1.AWSEvidence
-	(*SPIREEvidence)(nil),         // 15: zt.v1alpha1.SPIREEvidence
-	(*ExternalAuthorizer)(nil),    // 16: zt.v1alpha1.ExternalAuthorizer
-	(*Port)(nil),                  // 17: zt.v1alpha1.Port
-	(*Service)(nil),               // 18: zt.v1alpha1.Service
-	(*External)(nil),              // 19: zt.v1alpha1.External
-	(*ExternalTLS)(nil),           // 20: zt.v1alpha1.ExternalTLS
-	(*TCPCall)(nil),               // 21: zt.v1alpha1.TCPCall
-	(*Grant)(nil),                 // 22: zt.v1alpha1.Grant
-	(*Caller)(nil),                // 23: zt.v1alpha1.Caller
-	(*Users)(nil),                 // 24: zt.v1alpha1.Users
-	(*When)(nil),                  // 25: zt.v1alpha1.When
-	(*Window)(nil),                // 26: zt.v1alpha1.Window
-	(*Target)(nil),                // 27: zt.v1alpha1.Target
-	(*Block)(nil),                 // 28: zt.v1alpha1.Block
-	(*BlockedUsers)(nil),          // 29: zt.v1alpha1.BlockedUsers
-	(*IdentityProvider)(nil),      // 30: zt.v1alpha1.IdentityProvider
-	(*JWKS)(nil),                  // 31: zt.v1alpha1.JWKS
-	(*Claim)(nil),                 // 32: zt.v1alpha1.Claim
-	(*Forward)(nil),               // 33: zt.v1alpha1.Forward
-	(*Segment)(nil),               // 34: zt.v1alpha1.Segment
-	(*Exception)(nil),             // 35: zt.v1alpha1.Exception
-	(*Assertion)(nil),             // 36: zt.v1alpha1.Assertion
-	(*Statement)(nil),             // 37: zt.v1alpha1.Statement
-	(*Test)(nil),                  // 38: zt.v1alpha1.Test
-	(*Subject)(nil),               // 39: zt.v1alpha1.Subject
-	(*User)(nil),                  // 40: zt.v1alpha1.User
-	nil,                           // 41: zt.v1alpha1.Metadata.LabelsEntry
-	nil,                           // 42: zt.v1alpha1.Metadata.AnnotationsEntry
-	nil,                           // 43: zt.v1alpha1.Users.ClaimsEntry
-	nil,                           // 44: zt.v1alpha1.When.HeadersEntry
-	nil,                           // 45: zt.v1alpha1.Forward.HeadersEntry
-	nil,                           // 46: zt.v1alpha1.Test.HeadersEntry
-	nil,                           // 47: zt.v1alpha1.User.ClaimsEntry
-	(*durationpb.Duration)(nil),   // 48: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 49: google.protobuf.Timestamp
+	(*KubernetesCluster)(nil),     // 4: zt.v1alpha1.KubernetesCluster
+	(*SPIRE)(nil),                 // 5: zt.v1alpha1.SPIRE
+	(*SPIREParents)(nil),          // 6: zt.v1alpha1.SPIREParents
+	(*AdminLogin)(nil),            // 7: zt.v1alpha1.AdminLogin
+	(*DNSSuffix)(nil),             // 8: zt.v1alpha1.DNSSuffix
+	(*FederatedTrustDomain)(nil),  // 9: zt.v1alpha1.FederatedTrustDomain
+	(*BundleEndpoint)(nil),        // 10: zt.v1alpha1.BundleEndpoint
+	(*Workload)(nil),              // 11: zt.v1alpha1.Workload
+	(*Attest)(nil),                // 12: zt.v1alpha1.Attest
+	(*KubernetesEvidence)(nil),    // 13: zt.v1alpha1.KubernetesEvidence
+	(*CertificateEvidence)(nil),   // 14: zt.v1alpha1.CertificateEvidence
+	(*TokenEvidence)(nil),         // 15: zt.v1alpha1.TokenEvidence
+	(*AWSEvidence)(nil),           // 16: zt.v1alpha1.AWSEvidence
+	(*SPIREEvidence)(nil),         // 17: zt.v1alpha1.SPIREEvidence
+	(*ExternalAuthorizer)(nil),    // 18: zt.v1alpha1.ExternalAuthorizer
+	(*Port)(nil),                  // 19: zt.v1alpha1.Port
+	(*Service)(nil),               // 20: zt.v1alpha1.Service
+	(*External)(nil),              // 21: zt.v1alpha1.External
+	(*ExternalTLS)(nil),           // 22: zt.v1alpha1.ExternalTLS
+	(*TCPCall)(nil),               // 23: zt.v1alpha1.TCPCall
+	(*Grant)(nil),                 // 24: zt.v1alpha1.Grant
+	(*Caller)(nil),                // 25: zt.v1alpha1.Caller
+	(*Users)(nil),                 // 26: zt.v1alpha1.Users
+	(*When)(nil),                  // 27: zt.v1alpha1.When
+	(*Window)(nil),                // 28: zt.v1alpha1.Window
+	(*Target)(nil),                // 29: zt.v1alpha1.Target
+	(*Block)(nil),                 // 30: zt.v1alpha1.Block
+	(*BlockedUsers)(nil),          // 31: zt.v1alpha1.BlockedUsers
+	(*IdentityProvider)(nil),      // 32: zt.v1alpha1.IdentityProvider
+	(*JWKS)(nil),                  // 33: zt.v1alpha1.JWKS
+	(*Claim)(nil),                 // 34: zt.v1alpha1.Claim
+	(*Forward)(nil),               // 35: zt.v1alpha1.Forward
+	(*Segment)(nil),               // 36: zt.v1alpha1.Segment
+	(*Exception)(nil),             // 37: zt.v1alpha1.Exception
+	(*Assertion)(nil),             // 38: zt.v1alpha1.Assertion
+	(*Statement)(nil),             // 39: zt.v1alpha1.Statement
+	(*Test)(nil),                  // 40: zt.v1alpha1.Test
+	(*Subject)(nil),               // 41: zt.v1alpha1.Subject
+	(*User)(nil),                  // 42: zt.v1alpha1.User
+	nil,                           // 43: zt.v1alpha1.Metadata.LabelsEntry
+	nil,                           // 44: zt.v1alpha1.Metadata.AnnotationsEntry
+	nil,                           // 45: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	nil,                           // 46: zt.v1alpha1.Users.ClaimsEntry
+	nil,                           // 47: zt.v1alpha1.When.HeadersEntry
+	nil,                           // 48: zt.v1alpha1.Forward.HeadersEntry
+	nil,                           // 49: zt.v1alpha1.Test.HeadersEntry
+	nil,                           // 50: zt.v1alpha1.User.ClaimsEntry
+	(*durationpb.Duration)(nil),   // 51: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 52: google.protobuf.Timestamp
 }
 var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	2,  // 0: zt.v1alpha1.Document.metadata:type_name -> zt.v1alpha1.Metadata
 	3,  // 1: zt.v1alpha1.Document.mesh:type_name -> zt.v1alpha1.Mesh
-	10, // 2: zt.v1alpha1.Document.workload:type_name -> zt.v1alpha1.Workload
-	22, // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
-	36, // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
-	18, // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
-	28, // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
-	30, // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
-	34, // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
-	35, // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
-	41, // 10: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
-	42, // 11: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
-	48, // 12: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
-	48, // 13: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
-	8,  // 14: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
-	7,  // 15: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
-	4,  // 16: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
-	6,  // 17: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
-	48, // 18: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
-	48, // 19: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
-	48, // 20: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
-	5,  // 21: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
-	24, // 22: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
-	48, // 23: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
-	9,  // 24: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
-	17, // 25: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
-	21, // 26: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
-	16, // 27: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
-	11, // 28: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
-	12, // 29: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
-	13, // 30: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
-	14, // 31: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
-	15, // 32: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
-	24, // 33: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
-	48, // 34: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
-	48, // 35: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
-	48, // 36: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
-	19, // 37: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
-	20, // 38: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
-	48, // 39: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
-	48, // 40: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
-	23, // 41: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
-	27, // 42: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
-	25, // 43: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
-	49, // 44: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
-	24, // 45: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
-	43, // 46: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
-	48, // 47: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
-	44, // 48: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
-	26, // 49: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
-	29, // 50: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
-	49, // 51: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
-	31, // 52: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
-	48, // 53: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
-	32, // 54: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
-	33, // 55: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
-	45, // 56: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
-	48, // 57: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
-	48, // 58: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
-	49, // 59: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
-	38, // 60: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
-	37, // 61: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
-	37, // 62: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
-	23, // 63: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
-	27, // 64: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
-	39, // 65: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
-	49, // 66: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
-	46, // 67: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
-	40, // 68: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
-	47, // 69: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
-	49, // 70: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
-	1,  // 71: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	1,  // 72: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,  // 73: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	74, // [74:74] is the sub-list for method output_type
-	74, // [74:74] is the sub-list for method input_type
-	74, // [74:74] is the sub-list for extension type_name
-	74, // [74:74] is the sub-list for extension extendee
-	0,  // [0:74] is the sub-list for field type_name
+	11, // 2: zt.v1alpha1.Document.workload:type_name -> zt.v1alpha1.Workload
+	24, // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
+	38, // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
+	20, // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
+	30, // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
+	32, // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
+	36, // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
+	37, // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
+	43, // 10: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
+	44, // 11: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
+	51, // 12: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
+	51, // 13: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
+	9,  // 14: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
+	8,  // 15: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
+	5,  // 16: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
+	7,  // 17: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
+	51, // 18: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
+	51, // 19: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
+	51, // 20: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
+	4,  // 21: zt.v1alpha1.Mesh.kubernetes:type_name -> zt.v1alpha1.KubernetesCluster
+	45, // 22: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	6,  // 23: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
+	26, // 24: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
+	51, // 25: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
+	10, // 26: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
+	19, // 27: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
+	23, // 28: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
+	18, // 29: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
+	12, // 30: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
+	14, // 31: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
+	15, // 32: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
+	16, // 33: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
+	17, // 34: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
+	13, // 35: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
+	26, // 36: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
+	51, // 37: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
+	51, // 38: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
+	51, // 39: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
+	21, // 40: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
+	22, // 41: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
+	51, // 42: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
+	51, // 43: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
+	25, // 44: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
+	29, // 45: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
+	27, // 46: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
+	52, // 47: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
+	26, // 48: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
+	46, // 49: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
+	51, // 50: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
+	47, // 51: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
+	28, // 52: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
+	31, // 53: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
+	52, // 54: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
+	33, // 55: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
+	51, // 56: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
+	34, // 57: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
+	35, // 58: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
+	48, // 59: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
+	51, // 60: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
+	51, // 61: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
+	52, // 62: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
+	40, // 63: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
+	39, // 64: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
+	39, // 65: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
+	25, // 66: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
+	29, // 67: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
+	41, // 68: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
+	52, // 69: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
+	49, // 70: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
+	42, // 71: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
+	50, // 72: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
+	52, // 73: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
+	1,  // 74: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	1,  // 75: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,  // 76: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	77, // [77:77] is the sub-list for method output_type
+	77, // [77:77] is the sub-list for method input_type
+	77, // [77:77] is the sub-list for extension type_name
+	77, // [77:77] is the sub-list for extension extendee
+	0,  // [0:77] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_spec_proto_init() }
@@ -3961,7 +4153,7 @@ func file_zt_v1alpha1_spec_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_spec_proto_rawDesc), len(file_zt_v1alpha1_spec_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   48,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

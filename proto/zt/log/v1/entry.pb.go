@@ -132,6 +132,7 @@ type Entry struct {
 	//	*Entry_PutBundle
 	//	*Entry_PutJwtKeys
 	//	*Entry_Attest
+	//	*Entry_KubernetesFacts
 	Op            isEntry_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -453,6 +454,15 @@ func (x *Entry) GetAttest() *Attest {
 	return nil
 }
 
+func (x *Entry) GetKubernetesFacts() *KubernetesFacts {
+	if x != nil {
+		if x, ok := x.Op.(*Entry_KubernetesFacts); ok {
+			return x.KubernetesFacts
+		}
+	}
+	return nil
+}
+
 type isEntry_Op interface {
 	isEntry_Op()
 }
@@ -555,6 +565,10 @@ type Entry_Attest struct {
 	Attest *Attest `protobuf:"bytes,38,opt,name=attest,proto3,oneof"`
 }
 
+type Entry_KubernetesFacts struct {
+	KubernetesFacts *KubernetesFacts `protobuf:"bytes,39,opt,name=kubernetes_facts,json=kubernetesFacts,proto3,oneof"`
+}
+
 func (*Entry_Init) isEntry_Op() {}
 
 func (*Entry_Apply) isEntry_Op() {}
@@ -603,6 +617,492 @@ func (*Entry_PutJwtKeys) isEntry_Op() {}
 
 func (*Entry_Attest) isEntry_Op() {}
 
+func (*Entry_KubernetesFacts) isEntry_Op() {}
+
+// KubernetesFacts brings the state up to date with what a cluster says. Instances that are
+// unknown, or not its pods, are ignored. Since format 4.
+type KubernetesFacts struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Cluster string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Pods    []*PodFacts            `protobuf:"bytes,2,rep,name=pods,proto3" json:"pods,omitempty"`
+	// Instances whose pods are gone.
+	Gone        []string             `protobuf:"bytes,3,rep,name=gone,proto3" json:"gone,omitempty"`
+	PutServices []*KubernetesService `protobuf:"bytes,4,rep,name=put_services,json=putServices,proto3" json:"put_services,omitempty"`
+	// Only their names count.
+	DeleteServices []*KubernetesService `protobuf:"bytes,5,rep,name=delete_services,json=deleteServices,proto3" json:"delete_services,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *KubernetesFacts) Reset() {
+	*x = KubernetesFacts{}
+	mi := &file_zt_log_v1_entry_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KubernetesFacts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KubernetesFacts) ProtoMessage() {}
+
+func (x *KubernetesFacts) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_log_v1_entry_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KubernetesFacts.ProtoReflect.Descriptor instead.
+func (*KubernetesFacts) Descriptor() ([]byte, []int) {
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *KubernetesFacts) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *KubernetesFacts) GetPods() []*PodFacts {
+	if x != nil {
+		return x.Pods
+	}
+	return nil
+}
+
+func (x *KubernetesFacts) GetGone() []string {
+	if x != nil {
+		return x.Gone
+	}
+	return nil
+}
+
+func (x *KubernetesFacts) GetPutServices() []*KubernetesService {
+	if x != nil {
+		return x.PutServices
+	}
+	return nil
+}
+
+func (x *KubernetesFacts) GetDeleteServices() []*KubernetesService {
+	if x != nil {
+		return x.DeleteServices
+	}
+	return nil
+}
+
+// PodFacts replaces the fields of the same names in an Instance and its Pod. Since format 4.
+type PodFacts struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Instance      string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
+	Ready         bool                   `protobuf:"varint,2,opt,name=ready,proto3" json:"ready,omitempty"`
+	Services      []string               `protobuf:"bytes,3,rep,name=services,proto3" json:"services,omitempty"`
+	Zone          string                 `protobuf:"bytes,4,opt,name=zone,proto3" json:"zone,omitempty"`
+	Weight        uint32                 `protobuf:"varint,5,opt,name=weight,proto3" json:"weight,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PodFacts) Reset() {
+	*x = PodFacts{}
+	mi := &file_zt_log_v1_entry_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PodFacts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PodFacts) ProtoMessage() {}
+
+func (x *PodFacts) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_log_v1_entry_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PodFacts.ProtoReflect.Descriptor instead.
+func (*PodFacts) Descriptor() ([]byte, []int) {
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *PodFacts) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
+}
+
+func (x *PodFacts) GetReady() bool {
+	if x != nil {
+		return x.Ready
+	}
+	return false
+}
+
+func (x *PodFacts) GetServices() []string {
+	if x != nil {
+		return x.Services
+	}
+	return nil
+}
+
+func (x *PodFacts) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *PodFacts) GetWeight() uint32 {
+	if x != nil {
+		return x.Weight
+	}
+	return 0
+}
+
+// Pod is where an instance runs in Kubernetes. Since format 4.
+type Pod struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Cluster        string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Namespace      string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Name           string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Uid            string                 `protobuf:"bytes,4,opt,name=uid,proto3" json:"uid,omitempty"`
+	ServiceAccount string                 `protobuf:"bytes,5,opt,name=service_account,json=serviceAccount,proto3" json:"service_account,omitempty"`
+	// Kubernetes calls it ready, and it is not being deleted.
+	Ready bool `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
+	// Names of the Kubernetes Services that may send calls to it; sorted.
+	Services []string `protobuf:"bytes,7,rep,name=services,proto3" json:"services,omitempty"`
+	// Servers cannot reach its cluster, and know it only by its token.
+	Unwatched     bool `protobuf:"varint,8,opt,name=unwatched,proto3" json:"unwatched,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Pod) Reset() {
+	*x = Pod{}
+	mi := &file_zt_log_v1_entry_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pod) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pod) ProtoMessage() {}
+
+func (x *Pod) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_log_v1_entry_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pod.ProtoReflect.Descriptor instead.
+func (*Pod) Descriptor() ([]byte, []int) {
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Pod) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *Pod) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *Pod) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Pod) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *Pod) GetServiceAccount() string {
+	if x != nil {
+		return x.ServiceAccount
+	}
+	return ""
+}
+
+func (x *Pod) GetReady() bool {
+	if x != nil {
+		return x.Ready
+	}
+	return false
+}
+
+func (x *Pod) GetServices() []string {
+	if x != nil {
+		return x.Services
+	}
+	return nil
+}
+
+func (x *Pod) GetUnwatched() bool {
+	if x != nil {
+		return x.Unwatched
+	}
+	return false
+}
+
+// KubernetesService is a Service of Kubernetes that leads to workloads. Since format 4.
+type KubernetesService struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Cluster   string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Name      string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// The DNS domain of the cluster.
+	Domain string `protobuf:"bytes,4,opt,name=domain,proto3" json:"domain,omitempty"`
+	// Its ClusterIP. Empty: it is headless.
+	Address string `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
+	// Not of a headless one, which leads to every port of its pods.
+	Ports []*KubernetesPort `protobuf:"bytes,6,rep,name=ports,proto3" json:"ports,omitempty"`
+	// Sorted by workload.
+	Backends []*KubernetesBackend `protobuf:"bytes,7,rep,name=backends,proto3" json:"backends,omitempty"`
+	// If it selects no pods: namespace/name of the mesh's service that it stands for.
+	Service       string `protobuf:"bytes,8,opt,name=service,proto3" json:"service,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KubernetesService) Reset() {
+	*x = KubernetesService{}
+	mi := &file_zt_log_v1_entry_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KubernetesService) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KubernetesService) ProtoMessage() {}
+
+func (x *KubernetesService) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_log_v1_entry_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KubernetesService.ProtoReflect.Descriptor instead.
+func (*KubernetesService) Descriptor() ([]byte, []int) {
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *KubernetesService) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *KubernetesService) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *KubernetesService) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *KubernetesService) GetDomain() string {
+	if x != nil {
+		return x.Domain
+	}
+	return ""
+}
+
+func (x *KubernetesService) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *KubernetesService) GetPorts() []*KubernetesPort {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *KubernetesService) GetBackends() []*KubernetesBackend {
+	if x != nil {
+		return x.Backends
+	}
+	return nil
+}
+
+func (x *KubernetesService) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+// KubernetesPort is a port of a ClusterIP, and the served port that it leads to. Since format 4.
+type KubernetesPort struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Port   uint32                 `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
+	Target uint32                 `protobuf:"varint,2,opt,name=target,proto3" json:"target,omitempty"`
+	// It is served as tcp.
+	Tcp           bool `protobuf:"varint,3,opt,name=tcp,proto3" json:"tcp,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KubernetesPort) Reset() {
+	*x = KubernetesPort{}
+	mi := &file_zt_log_v1_entry_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KubernetesPort) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KubernetesPort) ProtoMessage() {}
+
+func (x *KubernetesPort) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_log_v1_entry_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KubernetesPort.ProtoReflect.Descriptor instead.
+func (*KubernetesPort) Descriptor() ([]byte, []int) {
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *KubernetesPort) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *KubernetesPort) GetTarget() uint32 {
+	if x != nil {
+		return x.Target
+	}
+	return 0
+}
+
+func (x *KubernetesPort) GetTcp() bool {
+	if x != nil {
+		return x.Tcp
+	}
+	return false
+}
+
+// KubernetesBackend is a workload behind a Service of Kubernetes. Since format 4.
+type KubernetesBackend struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// namespace/name
+	Workload string `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
+	// Of its pods, if the Service is headless; sorted.
+	Addresses     []string `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KubernetesBackend) Reset() {
+	*x = KubernetesBackend{}
+	mi := &file_zt_log_v1_entry_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KubernetesBackend) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KubernetesBackend) ProtoMessage() {}
+
+func (x *KubernetesBackend) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_log_v1_entry_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KubernetesBackend.ProtoReflect.Descriptor instead.
+func (*KubernetesBackend) Descriptor() ([]byte, []int) {
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *KubernetesBackend) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
+}
+
+func (x *KubernetesBackend) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 // ChangeRoots replaces the list of roots. Since format 4.
 type ChangeRoots struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -616,7 +1116,7 @@ type ChangeRoots struct {
 
 func (x *ChangeRoots) Reset() {
 	*x = ChangeRoots{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[1]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -628,7 +1128,7 @@ func (x *ChangeRoots) String() string {
 func (*ChangeRoots) ProtoMessage() {}
 
 func (x *ChangeRoots) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[1]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -641,7 +1141,7 @@ func (x *ChangeRoots) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeRoots.ProtoReflect.Descriptor instead.
 func (*ChangeRoots) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{1}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ChangeRoots) GetRoots() []*Root {
@@ -680,7 +1180,7 @@ type Root struct {
 
 func (x *Root) Reset() {
 	*x = Root{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[2]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -692,7 +1192,7 @@ func (x *Root) String() string {
 func (*Root) ProtoMessage() {}
 
 func (x *Root) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[2]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -705,7 +1205,7 @@ func (x *Root) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Root.ProtoReflect.Descriptor instead.
 func (*Root) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{2}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Root) GetCertificate() []byte {
@@ -762,7 +1262,7 @@ type PutBundle struct {
 
 func (x *PutBundle) Reset() {
 	*x = PutBundle{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[3]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -774,7 +1274,7 @@ func (x *PutBundle) String() string {
 func (*PutBundle) ProtoMessage() {}
 
 func (x *PutBundle) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[3]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -787,7 +1287,7 @@ func (x *PutBundle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutBundle.ProtoReflect.Descriptor instead.
 func (*PutBundle) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{3}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PutBundle) GetBundle() *TrustBundle {
@@ -824,7 +1324,7 @@ type TrustBundle struct {
 
 func (x *TrustBundle) Reset() {
 	*x = TrustBundle{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[4]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -836,7 +1336,7 @@ func (x *TrustBundle) String() string {
 func (*TrustBundle) ProtoMessage() {}
 
 func (x *TrustBundle) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[4]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -849,7 +1349,7 @@ func (x *TrustBundle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustBundle.ProtoReflect.Descriptor instead.
 func (*TrustBundle) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{4}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TrustBundle) GetTrustDomain() string {
@@ -898,7 +1398,7 @@ type PutJWTKeys struct {
 
 func (x *PutJWTKeys) Reset() {
 	*x = PutJWTKeys{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[5]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -910,7 +1410,7 @@ func (x *PutJWTKeys) String() string {
 func (*PutJWTKeys) ProtoMessage() {}
 
 func (x *PutJWTKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[5]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -923,7 +1423,7 @@ func (x *PutJWTKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutJWTKeys.ProtoReflect.Descriptor instead.
 func (*PutJWTKeys) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{5}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PutJWTKeys) GetServer() string {
@@ -955,7 +1455,7 @@ type JWTKey struct {
 
 func (x *JWTKey) Reset() {
 	*x = JWTKey{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[6]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -967,7 +1467,7 @@ func (x *JWTKey) String() string {
 func (*JWTKey) ProtoMessage() {}
 
 func (x *JWTKey) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[6]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -980,7 +1480,7 @@ func (x *JWTKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JWTKey.ProtoReflect.Descriptor instead.
 func (*JWTKey) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{6}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *JWTKey) GetId() string {
@@ -1015,7 +1515,7 @@ type Attest struct {
 
 func (x *Attest) Reset() {
 	*x = Attest{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[7]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1027,7 +1527,7 @@ func (x *Attest) String() string {
 func (*Attest) ProtoMessage() {}
 
 func (x *Attest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[7]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1040,7 +1540,7 @@ func (x *Attest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attest.ProtoReflect.Descriptor instead.
 func (*Attest) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{7}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Attest) GetInstance() *Instance {
@@ -1073,7 +1573,7 @@ type UsedEvidence struct {
 
 func (x *UsedEvidence) Reset() {
 	*x = UsedEvidence{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[8]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1085,7 +1585,7 @@ func (x *UsedEvidence) String() string {
 func (*UsedEvidence) ProtoMessage() {}
 
 func (x *UsedEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[8]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1098,7 +1598,7 @@ func (x *UsedEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsedEvidence.ProtoReflect.Descriptor instead.
 func (*UsedEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{8}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *UsedEvidence) GetId() []byte {
@@ -1134,7 +1634,7 @@ type JudgedAdmin struct {
 
 func (x *JudgedAdmin) Reset() {
 	*x = JudgedAdmin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[9]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1146,7 +1646,7 @@ func (x *JudgedAdmin) String() string {
 func (*JudgedAdmin) ProtoMessage() {}
 
 func (x *JudgedAdmin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[9]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1159,7 +1659,7 @@ func (x *JudgedAdmin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JudgedAdmin.ProtoReflect.Descriptor instead.
 func (*JudgedAdmin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{9}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *JudgedAdmin) GetName() string {
@@ -1192,7 +1692,7 @@ type Init struct {
 
 func (x *Init) Reset() {
 	*x = Init{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[10]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1704,7 @@ func (x *Init) String() string {
 func (*Init) ProtoMessage() {}
 
 func (x *Init) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[10]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1717,7 @@ func (x *Init) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Init.ProtoReflect.Descriptor instead.
 func (*Init) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{10}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Init) GetTrustDomain() string {
@@ -1296,7 +1796,7 @@ type Apply struct {
 
 func (x *Apply) Reset() {
 	*x = Apply{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[11]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1308,7 +1808,7 @@ func (x *Apply) String() string {
 func (*Apply) ProtoMessage() {}
 
 func (x *Apply) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[11]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1321,7 +1821,7 @@ func (x *Apply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Apply.ProtoReflect.Descriptor instead.
 func (*Apply) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{11}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Apply) GetBases() map[string]uint64 {
@@ -1428,7 +1928,7 @@ type AppliedFiles struct {
 
 func (x *AppliedFiles) Reset() {
 	*x = AppliedFiles{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[12]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1440,7 +1940,7 @@ func (x *AppliedFiles) String() string {
 func (*AppliedFiles) ProtoMessage() {}
 
 func (x *AppliedFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[12]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1453,7 +1953,7 @@ func (x *AppliedFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppliedFiles.ProtoReflect.Descriptor instead.
 func (*AppliedFiles) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{12}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AppliedFiles) GetSource() string {
@@ -1485,7 +1985,7 @@ type VirtualAddress struct {
 
 func (x *VirtualAddress) Reset() {
 	*x = VirtualAddress{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[13]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1497,7 +1997,7 @@ func (x *VirtualAddress) String() string {
 func (*VirtualAddress) ProtoMessage() {}
 
 func (x *VirtualAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[13]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1510,7 +2010,7 @@ func (x *VirtualAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualAddress.ProtoReflect.Descriptor instead.
 func (*VirtualAddress) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{13}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *VirtualAddress) GetService() string {
@@ -1542,7 +2042,7 @@ type Retired struct {
 
 func (x *Retired) Reset() {
 	*x = Retired{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[14]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1554,7 +2054,7 @@ func (x *Retired) String() string {
 func (*Retired) ProtoMessage() {}
 
 func (x *Retired) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[14]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1567,7 +2067,7 @@ func (x *Retired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retired.ProtoReflect.Descriptor instead.
 func (*Retired) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{14}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Retired) GetWorkload() string {
@@ -1616,7 +2116,7 @@ type Propose struct {
 
 func (x *Propose) Reset() {
 	*x = Propose{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[15]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1628,7 +2128,7 @@ func (x *Propose) String() string {
 func (*Propose) ProtoMessage() {}
 
 func (x *Propose) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[15]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1641,7 +2141,7 @@ func (x *Propose) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Propose.ProtoReflect.Descriptor instead.
 func (*Propose) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{15}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Propose) GetNamespaces() []string {
@@ -1698,7 +2198,7 @@ type ReplaceRootKey struct {
 
 func (x *ReplaceRootKey) Reset() {
 	*x = ReplaceRootKey{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[16]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1710,7 +2210,7 @@ func (x *ReplaceRootKey) String() string {
 func (*ReplaceRootKey) ProtoMessage() {}
 
 func (x *ReplaceRootKey) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[16]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1723,7 +2223,7 @@ func (x *ReplaceRootKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceRootKey.ProtoReflect.Descriptor instead.
 func (*ReplaceRootKey) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{16}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ReplaceRootKey) GetSealedRootKey() []byte {
@@ -1780,7 +2280,7 @@ type Restored struct {
 
 func (x *Restored) Reset() {
 	*x = Restored{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[17]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1792,7 +2292,7 @@ func (x *Restored) String() string {
 func (*Restored) ProtoMessage() {}
 
 func (x *Restored) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[17]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1805,7 +2305,7 @@ func (x *Restored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restored.ProtoReflect.Descriptor instead.
 func (*Restored) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{17}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Restored) GetEpochId() string {
@@ -1847,7 +2347,7 @@ type Key struct {
 
 func (x *Key) Reset() {
 	*x = Key{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[18]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1859,7 +2359,7 @@ func (x *Key) String() string {
 func (*Key) ProtoMessage() {}
 
 func (x *Key) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[18]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1872,7 +2372,7 @@ func (x *Key) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Key.ProtoReflect.Descriptor instead.
 func (*Key) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{18}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Key) GetKind() string {
@@ -1908,7 +2408,7 @@ type Put struct {
 
 func (x *Put) Reset() {
 	*x = Put{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[19]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1920,7 +2420,7 @@ func (x *Put) String() string {
 func (*Put) ProtoMessage() {}
 
 func (x *Put) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[19]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1933,7 +2433,7 @@ func (x *Put) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Put.ProtoReflect.Descriptor instead.
 func (*Put) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{19}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Put) GetKey() *Key {
@@ -1969,7 +2469,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[20]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1981,7 +2481,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[20]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1994,7 +2494,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{20}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Token) GetId() string {
@@ -2055,7 +2555,7 @@ type PutToken struct {
 
 func (x *PutToken) Reset() {
 	*x = PutToken{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[21]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2067,7 +2567,7 @@ func (x *PutToken) String() string {
 func (*PutToken) ProtoMessage() {}
 
 func (x *PutToken) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[21]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2080,7 +2580,7 @@ func (x *PutToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutToken.ProtoReflect.Descriptor instead.
 func (*PutToken) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{21}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PutToken) GetToken() *Token {
@@ -2099,7 +2599,7 @@ type DeleteToken struct {
 
 func (x *DeleteToken) Reset() {
 	*x = DeleteToken{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[22]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2111,7 +2611,7 @@ func (x *DeleteToken) String() string {
 func (*DeleteToken) ProtoMessage() {}
 
 func (x *DeleteToken) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[22]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2124,7 +2624,7 @@ func (x *DeleteToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteToken.ProtoReflect.Descriptor instead.
 func (*DeleteToken) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{22}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DeleteToken) GetId() string {
@@ -2148,7 +2648,7 @@ type Redeem struct {
 
 func (x *Redeem) Reset() {
 	*x = Redeem{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[23]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2160,7 +2660,7 @@ func (x *Redeem) String() string {
 func (*Redeem) ProtoMessage() {}
 
 func (x *Redeem) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[23]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2173,7 +2673,7 @@ func (x *Redeem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redeem.ProtoReflect.Descriptor instead.
 func (*Redeem) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{23}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Redeem) GetId() string {
@@ -2255,14 +2755,16 @@ type Instance struct {
 	// Id of the evidence that it has enrolled with. Since format 4.
 	Evidence []byte `protobuf:"bytes,21,opt,name=evidence,proto3" json:"evidence,omitempty"`
 	// Its application has no Envoy. Since format 4.
-	Proxyless     bool `protobuf:"varint,22,opt,name=proxyless,proto3" json:"proxyless,omitempty"`
+	Proxyless bool `protobuf:"varint,22,opt,name=proxyless,proto3" json:"proxyless,omitempty"`
+	// Since format 4.
+	Pod           *Pod `protobuf:"bytes,23,opt,name=pod,proto3" json:"pod,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[24]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2274,7 +2776,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[24]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2287,7 +2789,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{24}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Instance) GetId() string {
@@ -2437,6 +2939,13 @@ func (x *Instance) GetProxyless() bool {
 	return false
 }
 
+func (x *Instance) GetPod() *Pod {
+	if x != nil {
+		return x.Pod
+	}
+	return nil
+}
+
 // SetInstanceState marks an enrolled instance as leaving, or as serving again. Since
 // format 4.
 type SetInstanceState struct {
@@ -2449,7 +2958,7 @@ type SetInstanceState struct {
 
 func (x *SetInstanceState) Reset() {
 	*x = SetInstanceState{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[25]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2461,7 +2970,7 @@ func (x *SetInstanceState) String() string {
 func (*SetInstanceState) ProtoMessage() {}
 
 func (x *SetInstanceState) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[25]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2474,7 +2983,7 @@ func (x *SetInstanceState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetInstanceState.ProtoReflect.Descriptor instead.
 func (*SetInstanceState) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{25}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SetInstanceState) GetInstance() string {
@@ -2508,7 +3017,7 @@ type RenewKey struct {
 
 func (x *RenewKey) Reset() {
 	*x = RenewKey{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[26]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2520,7 +3029,7 @@ func (x *RenewKey) String() string {
 func (*RenewKey) ProtoMessage() {}
 
 func (x *RenewKey) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[26]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2533,7 +3042,7 @@ func (x *RenewKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewKey.ProtoReflect.Descriptor instead.
 func (*RenewKey) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{26}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RenewKey) GetInstance() string {
@@ -2583,7 +3092,7 @@ type Redeemed struct {
 
 func (x *Redeemed) Reset() {
 	*x = Redeemed{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[27]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2595,7 +3104,7 @@ func (x *Redeemed) String() string {
 func (*Redeemed) ProtoMessage() {}
 
 func (x *Redeemed) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[27]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2608,7 +3117,7 @@ func (x *Redeemed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redeemed.ProtoReflect.Descriptor instead.
 func (*Redeemed) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{27}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Redeemed) GetId() string {
@@ -2644,7 +3153,7 @@ type Endpoints struct {
 
 func (x *Endpoints) Reset() {
 	*x = Endpoints{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[28]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2656,7 +3165,7 @@ func (x *Endpoints) String() string {
 func (*Endpoints) ProtoMessage() {}
 
 func (x *Endpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[28]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2669,7 +3178,7 @@ func (x *Endpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoints.ProtoReflect.Descriptor instead.
 func (*Endpoints) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{28}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Endpoints) GetWithdraw() []string {
@@ -2699,7 +3208,7 @@ type Deregister struct {
 
 func (x *Deregister) Reset() {
 	*x = Deregister{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[29]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2711,7 +3220,7 @@ func (x *Deregister) String() string {
 func (*Deregister) ProtoMessage() {}
 
 func (x *Deregister) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[29]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2724,7 +3233,7 @@ func (x *Deregister) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deregister.ProtoReflect.Descriptor instead.
 func (*Deregister) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{29}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Deregister) GetInstance() string {
@@ -2761,7 +3270,7 @@ type Place struct {
 
 func (x *Place) Reset() {
 	*x = Place{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[30]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2773,7 +3282,7 @@ func (x *Place) String() string {
 func (*Place) ProtoMessage() {}
 
 func (x *Place) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[30]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2786,7 +3295,7 @@ func (x *Place) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Place.ProtoReflect.Descriptor instead.
 func (*Place) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{30}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Place) GetInstance() string {
@@ -2868,7 +3377,7 @@ type Admin struct {
 
 func (x *Admin) Reset() {
 	*x = Admin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[31]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2880,7 +3389,7 @@ func (x *Admin) String() string {
 func (*Admin) ProtoMessage() {}
 
 func (x *Admin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[31]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2893,7 +3402,7 @@ func (x *Admin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Admin.ProtoReflect.Descriptor instead.
 func (*Admin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{31}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Admin) GetName() string {
@@ -2980,7 +3489,7 @@ type PutAdmin struct {
 
 func (x *PutAdmin) Reset() {
 	*x = PutAdmin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[32]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2992,7 +3501,7 @@ func (x *PutAdmin) String() string {
 func (*PutAdmin) ProtoMessage() {}
 
 func (x *PutAdmin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[32]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3005,7 +3514,7 @@ func (x *PutAdmin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutAdmin.ProtoReflect.Descriptor instead.
 func (*PutAdmin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{32}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PutAdmin) GetAdmin() *Admin {
@@ -3031,7 +3540,7 @@ type DeleteAdmin struct {
 
 func (x *DeleteAdmin) Reset() {
 	*x = DeleteAdmin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[33]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3043,7 +3552,7 @@ func (x *DeleteAdmin) String() string {
 func (*DeleteAdmin) ProtoMessage() {}
 
 func (x *DeleteAdmin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[33]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3056,7 +3565,7 @@ func (x *DeleteAdmin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAdmin.ProtoReflect.Descriptor instead.
 func (*DeleteAdmin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{33}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DeleteAdmin) GetName() string {
@@ -3086,7 +3595,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[34]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3098,7 +3607,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[34]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3111,7 +3620,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{34}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Server) GetId() string {
@@ -3179,7 +3688,7 @@ type PutServer struct {
 
 func (x *PutServer) Reset() {
 	*x = PutServer{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[35]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3191,7 +3700,7 @@ func (x *PutServer) String() string {
 func (*PutServer) ProtoMessage() {}
 
 func (x *PutServer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[35]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3204,7 +3713,7 @@ func (x *PutServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutServer.ProtoReflect.Descriptor instead.
 func (*PutServer) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{35}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PutServer) GetServer() *Server {
@@ -3223,7 +3732,7 @@ type DeleteServer struct {
 
 func (x *DeleteServer) Reset() {
 	*x = DeleteServer{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[36]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3235,7 +3744,7 @@ func (x *DeleteServer) String() string {
 func (*DeleteServer) ProtoMessage() {}
 
 func (x *DeleteServer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[36]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3248,7 +3757,7 @@ func (x *DeleteServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteServer.ProtoReflect.Descriptor instead.
 func (*DeleteServer) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{36}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DeleteServer) GetId() string {
@@ -3282,7 +3791,7 @@ type AnchorJournal struct {
 
 func (x *AnchorJournal) Reset() {
 	*x = AnchorJournal{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[37]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3294,7 +3803,7 @@ func (x *AnchorJournal) String() string {
 func (*AnchorJournal) ProtoMessage() {}
 
 func (x *AnchorJournal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[37]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3307,7 +3816,7 @@ func (x *AnchorJournal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnchorJournal.ProtoReflect.Descriptor instead.
 func (*AnchorJournal) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{37}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *AnchorJournal) GetServer() string {
@@ -3372,7 +3881,7 @@ type AcceptJournal struct {
 
 func (x *AcceptJournal) Reset() {
 	*x = AcceptJournal{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[38]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3384,7 +3893,7 @@ func (x *AcceptJournal) String() string {
 func (*AcceptJournal) ProtoMessage() {}
 
 func (x *AcceptJournal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[38]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3397,7 +3906,7 @@ func (x *AcceptJournal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptJournal.ProtoReflect.Descriptor instead.
 func (*AcceptJournal) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{38}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AcceptJournal) GetServer() string {
@@ -3427,7 +3936,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3439,7 +3948,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3452,7 +3961,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{39}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Access) GetKind() string {
@@ -3473,7 +3982,7 @@ var File_zt_log_v1_entry_proto protoreflect.FileDescriptor
 
 const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\n" +
-	"\x15zt/log/v1/entry.proto\x12\tzt.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xda\f\n" +
+	"\x15zt/log/v1/entry.proto\x12\tzt.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa3\r\n" +
 	"\x05Entry\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12.\n" +
 	"\x04when\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04when\x12\x10\n" +
@@ -3513,8 +4022,46 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"put_bundle\x18$ \x01(\v2\x14.zt.log.v1.PutBundleH\x00R\tputBundle\x129\n" +
 	"\fput_jwt_keys\x18% \x01(\v2\x15.zt.log.v1.PutJWTKeysH\x00R\n" +
 	"putJwtKeys\x12+\n" +
-	"\x06attest\x18& \x01(\v2\x11.zt.log.v1.AttestH\x00R\x06attestB\x04\n" +
-	"\x02op\"P\n" +
+	"\x06attest\x18& \x01(\v2\x11.zt.log.v1.AttestH\x00R\x06attest\x12G\n" +
+	"\x10kubernetes_facts\x18' \x01(\v2\x1a.zt.log.v1.KubernetesFactsH\x00R\x0fkubernetesFactsB\x04\n" +
+	"\x02op\"\xf0\x01\n" +
+	"\x0fKubernetesFacts\x12\x18\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\x12'\n" +
+	"\x04pods\x18\x02 \x03(\v2\x13.zt.log.v1.PodFactsR\x04pods\x12\x12\n" +
+	"\x04gone\x18\x03 \x03(\tR\x04gone\x12?\n" +
+	"\fput_services\x18\x04 \x03(\v2\x1c.zt.log.v1.KubernetesServiceR\vputServices\x12E\n" +
+	"\x0fdelete_services\x18\x05 \x03(\v2\x1c.zt.log.v1.KubernetesServiceR\x0edeleteServices\"\x84\x01\n" +
+	"\bPodFacts\x12\x1a\n" +
+	"\binstance\x18\x01 \x01(\tR\binstance\x12\x14\n" +
+	"\x05ready\x18\x02 \x01(\bR\x05ready\x12\x1a\n" +
+	"\bservices\x18\x03 \x03(\tR\bservices\x12\x12\n" +
+	"\x04zone\x18\x04 \x01(\tR\x04zone\x12\x16\n" +
+	"\x06weight\x18\x05 \x01(\rR\x06weight\"\xdc\x01\n" +
+	"\x03Pod\x12\x18\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x04 \x01(\tR\x03uid\x12'\n" +
+	"\x0fservice_account\x18\x05 \x01(\tR\x0eserviceAccount\x12\x14\n" +
+	"\x05ready\x18\x06 \x01(\bR\x05ready\x12\x1a\n" +
+	"\bservices\x18\a \x03(\tR\bservices\x12\x1c\n" +
+	"\tunwatched\x18\b \x01(\bR\tunwatched\"\x96\x02\n" +
+	"\x11KubernetesService\x12\x18\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x16\n" +
+	"\x06domain\x18\x04 \x01(\tR\x06domain\x12\x18\n" +
+	"\aaddress\x18\x05 \x01(\tR\aaddress\x12/\n" +
+	"\x05ports\x18\x06 \x03(\v2\x19.zt.log.v1.KubernetesPortR\x05ports\x128\n" +
+	"\bbackends\x18\a \x03(\v2\x1c.zt.log.v1.KubernetesBackendR\bbackends\x12\x18\n" +
+	"\aservice\x18\b \x01(\tR\aservice\"N\n" +
+	"\x0eKubernetesPort\x12\x12\n" +
+	"\x04port\x18\x01 \x01(\rR\x04port\x12\x16\n" +
+	"\x06target\x18\x02 \x01(\rR\x06target\x12\x10\n" +
+	"\x03tcp\x18\x03 \x01(\bR\x03tcp\"M\n" +
+	"\x11KubernetesBackend\x12\x1a\n" +
+	"\bworkload\x18\x01 \x01(\tR\bworkload\x12\x1c\n" +
+	"\taddresses\x18\x02 \x03(\tR\taddresses\"P\n" +
 	"\vChangeRoots\x12%\n" +
 	"\x05roots\x18\x01 \x03(\v2\x0f.zt.log.v1.RootR\x05roots\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\fR\breplaces\"\xcb\x01\n" +
@@ -3638,7 +4185,7 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\vsecret_hash\x18\x02 \x01(\fR\n" +
 	"secretHash\x12/\n" +
 	"\binstance\x18\x03 \x01(\v2\x13.zt.log.v1.InstanceR\binstance\x12)\n" +
-	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\xf5\x05\n" +
+	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\x97\x06\n" +
 	"\bInstance\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -3663,7 +4210,8 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\x04root\x18\x12 \x01(\fR\x04root\x12F\n" +
 	"\x11other_roots_until\x18\x13 \x01(\v2\x1a.google.protobuf.TimestampR\x0fotherRootsUntil\x12\x1a\n" +
 	"\bevidence\x18\x15 \x01(\fR\bevidence\x12\x1c\n" +
-	"\tproxyless\x18\x16 \x01(\bR\tproxyless\"^\n" +
+	"\tproxyless\x18\x16 \x01(\bR\tproxyless\x12 \n" +
+	"\x03pod\x18\x17 \x01(\v2\x0e.zt.log.v1.PodR\x03pod\"^\n" +
 	"\x10SetInstanceState\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12.\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x18.zt.log.v1.InstanceStateR\x05state\"\xa6\x01\n" +
@@ -3767,121 +4315,134 @@ func file_zt_log_v1_entry_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_log_v1_entry_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_log_v1_entry_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_zt_log_v1_entry_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_zt_log_v1_entry_proto_goTypes = []any{
 	(InstanceState)(0),            // 0: zt.log.v1.InstanceState
 	(*Entry)(nil),                 // 1: zt.log.v1.Entry
-	(*ChangeRoots)(nil),           // 2: zt.log.v1.ChangeRoots
-	(*Root)(nil),                  // 3: zt.log.v1.Root
-	(*PutBundle)(nil),             // 4: zt.log.v1.PutBundle
-	(*TrustBundle)(nil),           // 5: zt.log.v1.TrustBundle
-	(*PutJWTKeys)(nil),            // 6: zt.log.v1.PutJWTKeys
-	(*JWTKey)(nil),                // 7: zt.log.v1.JWTKey
-	(*Attest)(nil),                // 8: zt.log.v1.Attest
-	(*UsedEvidence)(nil),          // 9: zt.log.v1.UsedEvidence
-	(*JudgedAdmin)(nil),           // 10: zt.log.v1.JudgedAdmin
-	(*Init)(nil),                  // 11: zt.log.v1.Init
-	(*Apply)(nil),                 // 12: zt.log.v1.Apply
-	(*AppliedFiles)(nil),          // 13: zt.log.v1.AppliedFiles
-	(*VirtualAddress)(nil),        // 14: zt.log.v1.VirtualAddress
-	(*Retired)(nil),               // 15: zt.log.v1.Retired
-	(*Propose)(nil),               // 16: zt.log.v1.Propose
-	(*ReplaceRootKey)(nil),        // 17: zt.log.v1.ReplaceRootKey
-	(*Restored)(nil),              // 18: zt.log.v1.Restored
-	(*Key)(nil),                   // 19: zt.log.v1.Key
-	(*Put)(nil),                   // 20: zt.log.v1.Put
-	(*Token)(nil),                 // 21: zt.log.v1.Token
-	(*PutToken)(nil),              // 22: zt.log.v1.PutToken
-	(*DeleteToken)(nil),           // 23: zt.log.v1.DeleteToken
-	(*Redeem)(nil),                // 24: zt.log.v1.Redeem
-	(*Instance)(nil),              // 25: zt.log.v1.Instance
-	(*SetInstanceState)(nil),      // 26: zt.log.v1.SetInstanceState
-	(*RenewKey)(nil),              // 27: zt.log.v1.RenewKey
-	(*Redeemed)(nil),              // 28: zt.log.v1.Redeemed
-	(*Endpoints)(nil),             // 29: zt.log.v1.Endpoints
-	(*Deregister)(nil),            // 30: zt.log.v1.Deregister
-	(*Place)(nil),                 // 31: zt.log.v1.Place
-	(*Admin)(nil),                 // 32: zt.log.v1.Admin
-	(*PutAdmin)(nil),              // 33: zt.log.v1.PutAdmin
-	(*DeleteAdmin)(nil),           // 34: zt.log.v1.DeleteAdmin
-	(*Server)(nil),                // 35: zt.log.v1.Server
-	(*PutServer)(nil),             // 36: zt.log.v1.PutServer
-	(*DeleteServer)(nil),          // 37: zt.log.v1.DeleteServer
-	(*AnchorJournal)(nil),         // 38: zt.log.v1.AnchorJournal
-	(*AcceptJournal)(nil),         // 39: zt.log.v1.AcceptJournal
-	(*Access)(nil),                // 40: zt.log.v1.Access
-	nil,                           // 41: zt.log.v1.Apply.BasesEntry
-	(*timestamppb.Timestamp)(nil), // 42: google.protobuf.Timestamp
+	(*KubernetesFacts)(nil),       // 2: zt.log.v1.KubernetesFacts
+	(*PodFacts)(nil),              // 3: zt.log.v1.PodFacts
+	(*Pod)(nil),                   // 4: zt.log.v1.Pod
+	(*KubernetesService)(nil),     // 5: zt.log.v1.KubernetesService
+	(*KubernetesPort)(nil),        // 6: zt.log.v1.KubernetesPort
+	(*KubernetesBackend)(nil),     // 7: zt.log.v1.KubernetesBackend
+	(*ChangeRoots)(nil),           // 8: zt.log.v1.ChangeRoots
+	(*Root)(nil),                  // 9: zt.log.v1.Root
+	(*PutBundle)(nil),             // 10: zt.log.v1.PutBundle
+	(*TrustBundle)(nil),           // 11: zt.log.v1.TrustBundle
+	(*PutJWTKeys)(nil),            // 12: zt.log.v1.PutJWTKeys
+	(*JWTKey)(nil),                // 13: zt.log.v1.JWTKey
+	(*Attest)(nil),                // 14: zt.log.v1.Attest
+	(*UsedEvidence)(nil),          // 15: zt.log.v1.UsedEvidence
+	(*JudgedAdmin)(nil),           // 16: zt.log.v1.JudgedAdmin
+	(*Init)(nil),                  // 17: zt.log.v1.Init
+	(*Apply)(nil),                 // 18: zt.log.v1.Apply
+	(*AppliedFiles)(nil),          // 19: zt.log.v1.AppliedFiles
+	(*VirtualAddress)(nil),        // 20: zt.log.v1.VirtualAddress
+	(*Retired)(nil),               // 21: zt.log.v1.Retired
+	(*Propose)(nil),               // 22: zt.log.v1.Propose
+	(*ReplaceRootKey)(nil),        // 23: zt.log.v1.ReplaceRootKey
+	(*Restored)(nil),              // 24: zt.log.v1.Restored
+	(*Key)(nil),                   // 25: zt.log.v1.Key
+	(*Put)(nil),                   // 26: zt.log.v1.Put
+	(*Token)(nil),                 // 27: zt.log.v1.Token
+	(*PutToken)(nil),              // 28: zt.log.v1.PutToken
+	(*DeleteToken)(nil),           // 29: zt.log.v1.DeleteToken
+	(*Redeem)(nil),                // 30: zt.log.v1.Redeem
+	(*Instance)(nil),              // 31: zt.log.v1.Instance
+	(*SetInstanceState)(nil),      // 32: zt.log.v1.SetInstanceState
+	(*RenewKey)(nil),              // 33: zt.log.v1.RenewKey
+	(*Redeemed)(nil),              // 34: zt.log.v1.Redeemed
+	(*Endpoints)(nil),             // 35: zt.log.v1.Endpoints
+	(*Deregister)(nil),            // 36: zt.log.v1.Deregister
+	(*Place)(nil),                 // 37: zt.log.v1.Place
+	(*Admin)(nil),                 // 38: zt.log.v1.Admin
+	(*PutAdmin)(nil),              // 39: zt.log.v1.PutAdmin
+	(*DeleteAdmin)(nil),           // 40: zt.log.v1.DeleteAdmin
+	(*Server)(nil),                // 41: zt.log.v1.Server
+	(*PutServer)(nil),             // 42: zt.log.v1.PutServer
+	(*DeleteServer)(nil),          // 43: zt.log.v1.DeleteServer
+	(*AnchorJournal)(nil),         // 44: zt.log.v1.AnchorJournal
+	(*AcceptJournal)(nil),         // 45: zt.log.v1.AcceptJournal
+	(*Access)(nil),                // 46: zt.log.v1.Access
+	nil,                           // 47: zt.log.v1.Apply.BasesEntry
+	(*timestamppb.Timestamp)(nil), // 48: google.protobuf.Timestamp
 }
 var file_zt_log_v1_entry_proto_depIdxs = []int32{
-	42, // 0: zt.log.v1.Entry.when:type_name -> google.protobuf.Timestamp
-	10, // 1: zt.log.v1.Entry.judged:type_name -> zt.log.v1.JudgedAdmin
-	11, // 2: zt.log.v1.Entry.init:type_name -> zt.log.v1.Init
-	12, // 3: zt.log.v1.Entry.apply:type_name -> zt.log.v1.Apply
-	22, // 4: zt.log.v1.Entry.put_token:type_name -> zt.log.v1.PutToken
-	23, // 5: zt.log.v1.Entry.delete_token:type_name -> zt.log.v1.DeleteToken
-	24, // 6: zt.log.v1.Entry.redeem:type_name -> zt.log.v1.Redeem
-	29, // 7: zt.log.v1.Entry.endpoints:type_name -> zt.log.v1.Endpoints
-	30, // 8: zt.log.v1.Entry.deregister:type_name -> zt.log.v1.Deregister
-	33, // 9: zt.log.v1.Entry.put_admin:type_name -> zt.log.v1.PutAdmin
-	34, // 10: zt.log.v1.Entry.delete_admin:type_name -> zt.log.v1.DeleteAdmin
-	36, // 11: zt.log.v1.Entry.put_server:type_name -> zt.log.v1.PutServer
-	37, // 12: zt.log.v1.Entry.delete_server:type_name -> zt.log.v1.DeleteServer
-	16, // 13: zt.log.v1.Entry.propose:type_name -> zt.log.v1.Propose
-	17, // 14: zt.log.v1.Entry.replace_root_key:type_name -> zt.log.v1.ReplaceRootKey
-	18, // 15: zt.log.v1.Entry.restored:type_name -> zt.log.v1.Restored
-	38, // 16: zt.log.v1.Entry.anchor_journal:type_name -> zt.log.v1.AnchorJournal
-	40, // 17: zt.log.v1.Entry.access:type_name -> zt.log.v1.Access
-	39, // 18: zt.log.v1.Entry.accept_journal:type_name -> zt.log.v1.AcceptJournal
-	31, // 19: zt.log.v1.Entry.place:type_name -> zt.log.v1.Place
-	26, // 20: zt.log.v1.Entry.set_instance_state:type_name -> zt.log.v1.SetInstanceState
-	27, // 21: zt.log.v1.Entry.renew_key:type_name -> zt.log.v1.RenewKey
-	2,  // 22: zt.log.v1.Entry.change_roots:type_name -> zt.log.v1.ChangeRoots
-	4,  // 23: zt.log.v1.Entry.put_bundle:type_name -> zt.log.v1.PutBundle
-	6,  // 24: zt.log.v1.Entry.put_jwt_keys:type_name -> zt.log.v1.PutJWTKeys
-	8,  // 25: zt.log.v1.Entry.attest:type_name -> zt.log.v1.Attest
-	3,  // 26: zt.log.v1.ChangeRoots.roots:type_name -> zt.log.v1.Root
-	42, // 27: zt.log.v1.Root.since:type_name -> google.protobuf.Timestamp
-	5,  // 28: zt.log.v1.PutBundle.bundle:type_name -> zt.log.v1.TrustBundle
-	7,  // 29: zt.log.v1.PutJWTKeys.keys:type_name -> zt.log.v1.JWTKey
-	42, // 30: zt.log.v1.JWTKey.until:type_name -> google.protobuf.Timestamp
-	25, // 31: zt.log.v1.Attest.instance:type_name -> zt.log.v1.Instance
-	9,  // 32: zt.log.v1.Attest.evidence:type_name -> zt.log.v1.UsedEvidence
-	42, // 33: zt.log.v1.UsedEvidence.until:type_name -> google.protobuf.Timestamp
-	32, // 34: zt.log.v1.Init.admin:type_name -> zt.log.v1.Admin
-	41, // 35: zt.log.v1.Apply.bases:type_name -> zt.log.v1.Apply.BasesEntry
-	20, // 36: zt.log.v1.Apply.puts:type_name -> zt.log.v1.Put
-	19, // 37: zt.log.v1.Apply.deletes:type_name -> zt.log.v1.Key
-	15, // 38: zt.log.v1.Apply.retired:type_name -> zt.log.v1.Retired
-	32, // 39: zt.log.v1.Apply.judged:type_name -> zt.log.v1.Admin
-	14, // 40: zt.log.v1.Apply.virtual_addresses:type_name -> zt.log.v1.VirtualAddress
-	15, // 41: zt.log.v1.Apply.suspended:type_name -> zt.log.v1.Retired
-	13, // 42: zt.log.v1.Apply.files:type_name -> zt.log.v1.AppliedFiles
-	42, // 43: zt.log.v1.Retired.until:type_name -> google.protobuf.Timestamp
-	20, // 44: zt.log.v1.Propose.puts:type_name -> zt.log.v1.Put
-	35, // 45: zt.log.v1.Restored.server:type_name -> zt.log.v1.Server
-	19, // 46: zt.log.v1.Put.key:type_name -> zt.log.v1.Key
-	42, // 47: zt.log.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	21, // 48: zt.log.v1.PutToken.token:type_name -> zt.log.v1.Token
-	25, // 49: zt.log.v1.Redeem.instance:type_name -> zt.log.v1.Instance
-	35, // 50: zt.log.v1.Redeem.server:type_name -> zt.log.v1.Server
-	42, // 51: zt.log.v1.Instance.enrolled:type_name -> google.protobuf.Timestamp
-	28, // 52: zt.log.v1.Instance.redeemed:type_name -> zt.log.v1.Redeemed
-	0,  // 53: zt.log.v1.Instance.state:type_name -> zt.log.v1.InstanceState
-	42, // 54: zt.log.v1.Instance.suspended_until:type_name -> google.protobuf.Timestamp
-	42, // 55: zt.log.v1.Instance.other_roots_until:type_name -> google.protobuf.Timestamp
-	0,  // 56: zt.log.v1.SetInstanceState.state:type_name -> zt.log.v1.InstanceState
-	42, // 57: zt.log.v1.RenewKey.other_roots_until:type_name -> google.protobuf.Timestamp
-	42, // 58: zt.log.v1.Redeemed.expires:type_name -> google.protobuf.Timestamp
-	42, // 59: zt.log.v1.Deregister.certificate_until:type_name -> google.protobuf.Timestamp
-	42, // 60: zt.log.v1.Admin.expires:type_name -> google.protobuf.Timestamp
-	32, // 61: zt.log.v1.PutAdmin.admin:type_name -> zt.log.v1.Admin
-	35, // 62: zt.log.v1.PutServer.server:type_name -> zt.log.v1.Server
-	63, // [63:63] is the sub-list for method output_type
-	63, // [63:63] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	48, // 0: zt.log.v1.Entry.when:type_name -> google.protobuf.Timestamp
+	16, // 1: zt.log.v1.Entry.judged:type_name -> zt.log.v1.JudgedAdmin
+	17, // 2: zt.log.v1.Entry.init:type_name -> zt.log.v1.Init
+	18, // 3: zt.log.v1.Entry.apply:type_name -> zt.log.v1.Apply
+	28, // 4: zt.log.v1.Entry.put_token:type_name -> zt.log.v1.PutToken
+	29, // 5: zt.log.v1.Entry.delete_token:type_name -> zt.log.v1.DeleteToken
+	30, // 6: zt.log.v1.Entry.redeem:type_name -> zt.log.v1.Redeem
+	35, // 7: zt.log.v1.Entry.endpoints:type_name -> zt.log.v1.Endpoints
+	36, // 8: zt.log.v1.Entry.deregister:type_name -> zt.log.v1.Deregister
+	39, // 9: zt.log.v1.Entry.put_admin:type_name -> zt.log.v1.PutAdmin
+	40, // 10: zt.log.v1.Entry.delete_admin:type_name -> zt.log.v1.DeleteAdmin
+	42, // 11: zt.log.v1.Entry.put_server:type_name -> zt.log.v1.PutServer
+	43, // 12: zt.log.v1.Entry.delete_server:type_name -> zt.log.v1.DeleteServer
+	22, // 13: zt.log.v1.Entry.propose:type_name -> zt.log.v1.Propose
+	23, // 14: zt.log.v1.Entry.replace_root_key:type_name -> zt.log.v1.ReplaceRootKey
+	24, // 15: zt.log.v1.Entry.restored:type_name -> zt.log.v1.Restored
+	44, // 16: zt.log.v1.Entry.anchor_journal:type_name -> zt.log.v1.AnchorJournal
+	46, // 17: zt.log.v1.Entry.access:type_name -> zt.log.v1.Access
+	45, // 18: zt.log.v1.Entry.accept_journal:type_name -> zt.log.v1.AcceptJournal
+	37, // 19: zt.log.v1.Entry.place:type_name -> zt.log.v1.Place
+	32, // 20: zt.log.v1.Entry.set_instance_state:type_name -> zt.log.v1.SetInstanceState
+	33, // 21: zt.log.v1.Entry.renew_key:type_name -> zt.log.v1.RenewKey
+	8,  // 22: zt.log.v1.Entry.change_roots:type_name -> zt.log.v1.ChangeRoots
+	10, // 23: zt.log.v1.Entry.put_bundle:type_name -> zt.log.v1.PutBundle
+	12, // 24: zt.log.v1.Entry.put_jwt_keys:type_name -> zt.log.v1.PutJWTKeys
+	14, // 25: zt.log.v1.Entry.attest:type_name -> zt.log.v1.Attest
+	2,  // 26: zt.log.v1.Entry.kubernetes_facts:type_name -> zt.log.v1.KubernetesFacts
+	3,  // 27: zt.log.v1.KubernetesFacts.pods:type_name -> zt.log.v1.PodFacts
+	5,  // 28: zt.log.v1.KubernetesFacts.put_services:type_name -> zt.log.v1.KubernetesService
+	5,  // 29: zt.log.v1.KubernetesFacts.delete_services:type_name -> zt.log.v1.KubernetesService
+	6,  // 30: zt.log.v1.KubernetesService.ports:type_name -> zt.log.v1.KubernetesPort
+	7,  // 31: zt.log.v1.KubernetesService.backends:type_name -> zt.log.v1.KubernetesBackend
+	9,  // 32: zt.log.v1.ChangeRoots.roots:type_name -> zt.log.v1.Root
+	48, // 33: zt.log.v1.Root.since:type_name -> google.protobuf.Timestamp
+	11, // 34: zt.log.v1.PutBundle.bundle:type_name -> zt.log.v1.TrustBundle
+	13, // 35: zt.log.v1.PutJWTKeys.keys:type_name -> zt.log.v1.JWTKey
+	48, // 36: zt.log.v1.JWTKey.until:type_name -> google.protobuf.Timestamp
+	31, // 37: zt.log.v1.Attest.instance:type_name -> zt.log.v1.Instance
+	15, // 38: zt.log.v1.Attest.evidence:type_name -> zt.log.v1.UsedEvidence
+	48, // 39: zt.log.v1.UsedEvidence.until:type_name -> google.protobuf.Timestamp
+	38, // 40: zt.log.v1.Init.admin:type_name -> zt.log.v1.Admin
+	47, // 41: zt.log.v1.Apply.bases:type_name -> zt.log.v1.Apply.BasesEntry
+	26, // 42: zt.log.v1.Apply.puts:type_name -> zt.log.v1.Put
+	25, // 43: zt.log.v1.Apply.deletes:type_name -> zt.log.v1.Key
+	21, // 44: zt.log.v1.Apply.retired:type_name -> zt.log.v1.Retired
+	38, // 45: zt.log.v1.Apply.judged:type_name -> zt.log.v1.Admin
+	20, // 46: zt.log.v1.Apply.virtual_addresses:type_name -> zt.log.v1.VirtualAddress
+	21, // 47: zt.log.v1.Apply.suspended:type_name -> zt.log.v1.Retired
+	19, // 48: zt.log.v1.Apply.files:type_name -> zt.log.v1.AppliedFiles
+	48, // 49: zt.log.v1.Retired.until:type_name -> google.protobuf.Timestamp
+	26, // 50: zt.log.v1.Propose.puts:type_name -> zt.log.v1.Put
+	41, // 51: zt.log.v1.Restored.server:type_name -> zt.log.v1.Server
+	25, // 52: zt.log.v1.Put.key:type_name -> zt.log.v1.Key
+	48, // 53: zt.log.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	27, // 54: zt.log.v1.PutToken.token:type_name -> zt.log.v1.Token
+	31, // 55: zt.log.v1.Redeem.instance:type_name -> zt.log.v1.Instance
+	41, // 56: zt.log.v1.Redeem.server:type_name -> zt.log.v1.Server
+	48, // 57: zt.log.v1.Instance.enrolled:type_name -> google.protobuf.Timestamp
+	34, // 58: zt.log.v1.Instance.redeemed:type_name -> zt.log.v1.Redeemed
+	0,  // 59: zt.log.v1.Instance.state:type_name -> zt.log.v1.InstanceState
+	48, // 60: zt.log.v1.Instance.suspended_until:type_name -> google.protobuf.Timestamp
+	48, // 61: zt.log.v1.Instance.other_roots_until:type_name -> google.protobuf.Timestamp
+	4,  // 62: zt.log.v1.Instance.pod:type_name -> zt.log.v1.Pod
+	0,  // 63: zt.log.v1.SetInstanceState.state:type_name -> zt.log.v1.InstanceState
+	48, // 64: zt.log.v1.RenewKey.other_roots_until:type_name -> google.protobuf.Timestamp
+	48, // 65: zt.log.v1.Redeemed.expires:type_name -> google.protobuf.Timestamp
+	48, // 66: zt.log.v1.Deregister.certificate_until:type_name -> google.protobuf.Timestamp
+	48, // 67: zt.log.v1.Admin.expires:type_name -> google.protobuf.Timestamp
+	38, // 68: zt.log.v1.PutAdmin.admin:type_name -> zt.log.v1.Admin
+	41, // 69: zt.log.v1.PutServer.server:type_name -> zt.log.v1.Server
+	70, // [70:70] is the sub-list for method output_type
+	70, // [70:70] is the sub-list for method input_type
+	70, // [70:70] is the sub-list for extension type_name
+	70, // [70:70] is the sub-list for extension extendee
+	0,  // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_zt_log_v1_entry_proto_init() }
@@ -3914,15 +4475,16 @@ func file_zt_log_v1_entry_proto_init() {
 		(*Entry_PutBundle)(nil),
 		(*Entry_PutJwtKeys)(nil),
 		(*Entry_Attest)(nil),
+		(*Entry_KubernetesFacts)(nil),
 	}
-	file_zt_log_v1_entry_proto_msgTypes[30].OneofWrappers = []any{}
+	file_zt_log_v1_entry_proto_msgTypes[36].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_log_v1_entry_proto_rawDesc), len(file_zt_log_v1_entry_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   41,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -45,6 +45,7 @@ type Record struct {
 	//	*Record_TrustBundle
 	//	*Record_JwtKeys
 	//	*Record_UsedEvidence
+	//	*Record_KubernetesService
 	Record        isRecord_Record `protobuf_oneof:"record"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -240,6 +241,15 @@ func (x *Record) GetUsedEvidence() *UsedEvidence {
 	return nil
 }
 
+func (x *Record) GetKubernetesService() *KubernetesService {
+	if x != nil {
+		if x, ok := x.Record.(*Record_KubernetesService); ok {
+			return x.KubernetesService
+		}
+	}
+	return nil
+}
+
 type isRecord_Record interface {
 	isRecord_Record()
 }
@@ -315,6 +325,10 @@ type Record_UsedEvidence struct {
 	UsedEvidence *UsedEvidence `protobuf:"bytes,36,opt,name=used_evidence,json=usedEvidence,proto3,oneof"`
 }
 
+type Record_KubernetesService struct {
+	KubernetesService *KubernetesService `protobuf:"bytes,37,opt,name=kubernetes_service,json=kubernetesService,proto3,oneof"`
+}
+
 func (*Record_Header) isRecord_Record() {}
 
 func (*Record_Document) isRecord_Record() {}
@@ -348,6 +362,8 @@ func (*Record_TrustBundle) isRecord_Record() {}
 func (*Record_JwtKeys) isRecord_Record() {}
 
 func (*Record_UsedEvidence) isRecord_Record() {}
+
+func (*Record_KubernetesService) isRecord_Record() {}
 
 type Header struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -966,7 +982,7 @@ var File_zt_log_v1_snapshot_proto protoreflect.FileDescriptor
 
 const file_zt_log_v1_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x18zt/log/v1/snapshot.proto\x12\tzt.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15zt/log/v1/audit.proto\x1a\x15zt/log/v1/entry.proto\"\x86\a\n" +
+	"\x18zt/log/v1/snapshot.proto\x12\tzt.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15zt/log/v1/audit.proto\x1a\x15zt/log/v1/entry.proto\"\xd5\a\n" +
 	"\x06Record\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x11.zt.log.v1.HeaderH\x00R\x06header\x127\n" +
 	"\bdocument\x18\x02 \x01(\v2\x19.zt.log.v1.StoredDocumentH\x00R\bdocument\x12(\n" +
@@ -985,7 +1001,8 @@ const file_zt_log_v1_snapshot_proto_rawDesc = "" +
 	"\x0fvirtual_address\x18\x1a \x01(\v2\x19.zt.log.v1.VirtualAddressH\x00R\x0evirtualAddress\x12;\n" +
 	"\ftrust_bundle\x18\" \x01(\v2\x16.zt.log.v1.TrustBundleH\x00R\vtrustBundle\x122\n" +
 	"\bjwt_keys\x18# \x01(\v2\x15.zt.log.v1.PutJWTKeysH\x00R\ajwtKeys\x12>\n" +
-	"\rused_evidence\x18$ \x01(\v2\x17.zt.log.v1.UsedEvidenceH\x00R\fusedEvidenceB\b\n" +
+	"\rused_evidence\x18$ \x01(\v2\x17.zt.log.v1.UsedEvidenceH\x00R\fusedEvidence\x12M\n" +
+	"\x12kubernetes_service\x18% \x01(\v2\x1c.zt.log.v1.KubernetesServiceH\x00R\x11kubernetesServiceB\b\n" +
 	"\x06record\"\xca\x03\n" +
 	"\x06Header\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x14\n" +
@@ -1068,12 +1085,13 @@ var file_zt_log_v1_snapshot_proto_goTypes = []any{
 	(*TrustBundle)(nil),           // 16: zt.log.v1.TrustBundle
 	(*PutJWTKeys)(nil),            // 17: zt.log.v1.PutJWTKeys
 	(*UsedEvidence)(nil),          // 18: zt.log.v1.UsedEvidence
-	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
-	(*AuditHead)(nil),             // 20: zt.log.v1.AuditHead
-	(*Root)(nil),                  // 21: zt.log.v1.Root
-	(*Put)(nil),                   // 22: zt.log.v1.Put
-	(*AppliedFiles)(nil),          // 23: zt.log.v1.AppliedFiles
-	(*Key)(nil),                   // 24: zt.log.v1.Key
+	(*KubernetesService)(nil),     // 19: zt.log.v1.KubernetesService
+	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
+	(*AuditHead)(nil),             // 21: zt.log.v1.AuditHead
+	(*Root)(nil),                  // 22: zt.log.v1.Root
+	(*Put)(nil),                   // 23: zt.log.v1.Put
+	(*AppliedFiles)(nil),          // 24: zt.log.v1.AppliedFiles
+	(*Key)(nil),                   // 25: zt.log.v1.Key
 }
 var file_zt_log_v1_snapshot_proto_depIdxs = []int32{
 	1,  // 0: zt.log.v1.Record.header:type_name -> zt.log.v1.Header
@@ -1093,22 +1111,23 @@ var file_zt_log_v1_snapshot_proto_depIdxs = []int32{
 	16, // 14: zt.log.v1.Record.trust_bundle:type_name -> zt.log.v1.TrustBundle
 	17, // 15: zt.log.v1.Record.jwt_keys:type_name -> zt.log.v1.PutJWTKeys
 	18, // 16: zt.log.v1.Record.used_evidence:type_name -> zt.log.v1.UsedEvidence
-	19, // 17: zt.log.v1.Header.when:type_name -> google.protobuf.Timestamp
-	20, // 18: zt.log.v1.Header.audit:type_name -> zt.log.v1.AuditHead
-	21, // 19: zt.log.v1.Header.all_roots:type_name -> zt.log.v1.Root
-	22, // 20: zt.log.v1.StoredDocument.put:type_name -> zt.log.v1.Put
-	19, // 21: zt.log.v1.Revision.when:type_name -> google.protobuf.Timestamp
-	5,  // 22: zt.log.v1.Revision.changes:type_name -> zt.log.v1.Change
-	23, // 23: zt.log.v1.Revision.files:type_name -> zt.log.v1.AppliedFiles
-	24, // 24: zt.log.v1.Change.key:type_name -> zt.log.v1.Key
-	19, // 25: zt.log.v1.Outcome.when:type_name -> google.protobuf.Timestamp
-	22, // 26: zt.log.v1.Proposal.puts:type_name -> zt.log.v1.Put
-	19, // 27: zt.log.v1.Proposal.when:type_name -> google.protobuf.Timestamp
-	28, // [28:28] is the sub-list for method output_type
-	28, // [28:28] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	19, // 17: zt.log.v1.Record.kubernetes_service:type_name -> zt.log.v1.KubernetesService
+	20, // 18: zt.log.v1.Header.when:type_name -> google.protobuf.Timestamp
+	21, // 19: zt.log.v1.Header.audit:type_name -> zt.log.v1.AuditHead
+	22, // 20: zt.log.v1.Header.all_roots:type_name -> zt.log.v1.Root
+	23, // 21: zt.log.v1.StoredDocument.put:type_name -> zt.log.v1.Put
+	20, // 22: zt.log.v1.Revision.when:type_name -> google.protobuf.Timestamp
+	5,  // 23: zt.log.v1.Revision.changes:type_name -> zt.log.v1.Change
+	24, // 24: zt.log.v1.Revision.files:type_name -> zt.log.v1.AppliedFiles
+	25, // 25: zt.log.v1.Change.key:type_name -> zt.log.v1.Key
+	20, // 26: zt.log.v1.Outcome.when:type_name -> google.protobuf.Timestamp
+	23, // 27: zt.log.v1.Proposal.puts:type_name -> zt.log.v1.Put
+	20, // 28: zt.log.v1.Proposal.when:type_name -> google.protobuf.Timestamp
+	29, // [29:29] is the sub-list for method output_type
+	29, // [29:29] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_zt_log_v1_snapshot_proto_init() }
@@ -1136,6 +1155,7 @@ func file_zt_log_v1_snapshot_proto_init() {
 		(*Record_TrustBundle)(nil),
 		(*Record_JwtKeys)(nil),
 		(*Record_UsedEvidence)(nil),
+		(*Record_KubernetesService)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -1,0 +1,74 @@
+package state
+
+import (
+	"fmt"
+	"iter"
+	"math"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+)
+
+// What Kubernetes says is in the log, so that every server tells proxies the same, also while it cannot reach a
+// cluster.
+
+// KubernetesServiceKey returns cluster/namespace/name.
+func KubernetesServiceKey(s *logv1.KubernetesService) string {
+	return s.GetCluster() + "/" + s.GetNamespace() + "/" + s.GetName()
+}
+
+// KubernetesService returns a Service of Kubernetes, if it leads to workloads.
+func (s *State) KubernetesService(cluster, namespace, name string) (*logv1.KubernetesService, bool) {
+	return s.kubernetes.Get([]byte(KubernetesServiceKey(&logv1.KubernetesService{Cluster: cluster, Namespace: namespace, Name: name})))
+}
+
+// KubernetesServices returns the Services of all clusters that lead to workloads, sorted by key.
+func (s *State) KubernetesServices() iter.Seq[*logv1.KubernetesService] { return values(s.kubernetes) }
+
+// DiffKubernetesServices returns the Services that differ between two states: each as it was, and then as it is.
+func DiffKubernetesServices(old, s *State) (out []*logv1.KubernetesService) {
+	for _, key := range diff(old.kubernetes, s.kubernetes, sameMessage) {
+		for _, st := range []*State{old, s} {
+			if service, ok := st.kubernetes.Get([]byte(key)); ok {
+				out = append(out, service)
+			}
+		}
+	}
+	return out
+}
+
+func (s *State) applyKubernetesFacts(op *logv1.KubernetesFacts) Result {
+	foreign := func(k *logv1.KubernetesService) bool { return k.GetCluster() != op.GetCluster() }
+	if op.GetCluster() == "" || slices.ContainsFunc(op.GetPutServices(), foreign) || slices.ContainsFunc(op.GetDeleteServices(), foreign) {
+		return Result{Err: fmt.Errorf("%w: facts of a cluster", ErrInvalid)}
+	}
+	for _, k := range op.GetPutServices() {
+		if slices.ContainsFunc(k.GetPorts(), func(p *logv1.KubernetesPort) bool { return max(p.GetPort(), p.GetTarget()) > math.MaxUint16 }) {
+			return Result{Err: fmt.Errorf("%w: a port of %s", ErrInvalid, KubernetesServiceKey(k))}
+		}
+	}
+	c := Changes{KubernetesServices: len(op.GetPutServices())+len(op.GetDeleteServices()) > 0}
+	for _, p := range op.GetPods() {
+		if in, _ := s.Instance(p.GetInstance()); in.GetPod().GetCluster() == op.GetCluster() {
+			in = proto.CloneOf(in)
+			in.Pod.Ready, in.Pod.Services, in.Zone, in.Weight = p.GetReady(), p.GetServices(), p.GetZone(), p.GetWeight()
+			s.putInstance(in)
+			c.InstanceIDs = append(c.InstanceIDs, in.GetId())
+		}
+	}
+	for _, id := range op.GetGone() {
+		if in, _ := s.Instance(id); in.GetPod().GetCluster() == op.GetCluster() {
+			s.removeInstance(id)
+			c.InstanceIDs = append(c.InstanceIDs, id)
+		}
+	}
+	for _, k := range op.GetDeleteServices() {
+		s.kubernetes, _, _ = s.kubernetes.Delete([]byte(KubernetesServiceKey(k)))
+	}
+	for _, k := range op.GetPutServices() {
+		s.kubernetes, _, _ = s.kubernetes.Insert([]byte(KubernetesServiceKey(k)), k)
+	}
+	return Result{Changed: c.Union()} // sorted
+}

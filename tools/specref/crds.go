@@ -1,0 +1,162 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+type object = map[string]any
+
+// writeCRDs writes a CustomResourceDefinition for each kind.
+func (r *reference) writeCRDs(out io.Writer) error {
+	fmt.Fprintln(out, "# Generated from proto/zt/v1alpha1/spec.proto by `make generate`. Do not edit.")
+	encoder := yaml.NewEncoder(out)
+	encoder.SetIndent(2)
+	for _, kind := range slices.Sorted(maps.Keys(r.kinds)) {
+		if err := encoder.Encode(r.crd(r.file.Messages().ByName(kind))); err != nil {
+			return err
+		}
+	}
+	return encoder.Close()
+}
+
+func (r *reference) crd(m protoreflect.MessageDescriptor) object {
+	singular := strings.ToLower(string(m.Name()))
+	plural := singular + "s"
+	if strings.HasSuffix(singular, "sh") {
+		plural = singular + "es"
+	}
+	column := func(name, kind, path string, priority int) object {
+		return object{"name": name, "type": kind, "jsonPath": path, "priority": priority}
+	}
+	const accepted, enforced = `.status.conditions[?(@.type=="Accepted")]`, `.status.conditions[?(@.type=="Enforced")]`
+	return object{
+		"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+		// Deleting a definition would delete its objects, and with them the documents.
+		"metadata": object{"name": plural + ".ztmesh.dev", "annotations": object{"helm.sh/resource-policy": "keep"}},
+		"spec": object{
+			"group": "ztmesh.dev", "scope": "Namespaced",
+			"names": object{
+				"kind": m.Name(), "singular": singular, "plural": plural, "shortNames": []string{"zt" + plural}, "categories": []string{"ztmesh"},
+			},
+			"versions": []object{{
+				"name": "v1alpha1", "served": true, "storage": true, "subresources": object{"status": object{}},
+				"additionalPrinterColumns": []object{
+					column("Accepted", "string", accepted+".status", 0), column("Enforced", "string", enforced+".status", 0),
+					column("Proxies", "string", ".status.proxies", 0), column("Revision", "integer", ".status.revision", 0),
+					column("Age", "date", ".metadata.creationTimestamp", 0), column("Problems", "string", accepted+".message", 1),
+				},
+				"schema": object{"openAPIV3Schema": object{
+					"type": "object", "description": r.comment(m), "required": []string{"spec"}, keepUnknown: true,
+					"properties": object{"spec": r.schemaOf(m), "status": statusSchema()},
+				}},
+			}},
+		},
+	}
+}
+
+// keepUnknown and "nullable" keep the API server from dropping fields in silence. A grant whose `paths` are misspelt or
+// empty would then allow every path. This way the servers see the mistake, and refuse it.
+const keepUnknown = "x-kubernetes-preserve-unknown-fields"
+
+func statusSchema() object {
+	text := object{"type": "string"}
+	return object{"type": "object", "properties": object{
+		"revision": object{"type": "integer", "description": "The revision of the mesh that last changed the document."},
+		"proxies":  object{"type": "string", "description": "How many of the proxies that this revision affects enforce it."},
+		"conditions": object{"type": "array", "description": "Accepted and Enforced.", "items": object{"type": "object", "properties": object{
+			"type": text, "status": text, "reason": text, "message": text,
+			"observedGeneration": object{"type": "integer"}, "lastTransitionTime": object{"type": "string", "format": "date-time"},
+		}}},
+	}}
+}
+
+func (r *reference) schemaOf(m protoreflect.MessageDescriptor) object {
+	switch m.Name() {
+	case "Duration":
+		return object{"type": "string", "maxLength": 32}
+	case "Timestamp":
+		return object{"type": "string", "format": "date-time"}
+	case listType:
+		return r.fieldSchema(m.Fields().Get(0))
+	}
+	properties, required := object{}, []string{}
+	for i := range m.Fields().Len() {
+		f := m.Fields().Get(i)
+		properties[f.JSONName()] = r.fieldSchema(f)
+		if strings.HasPrefix(limits(f), "required") {
+			required = append(required, f.JSONName())
+		}
+	}
+	out := object{"type": "object", "properties": properties, keepUnknown: true}
+	if len(required) > 0 {
+		out["required"] = required
+	}
+	return out
+}
+
+func (r *reference) fieldSchema(f protoreflect.FieldDescriptor) object {
+	var out object
+	switch {
+	case f.IsMap():
+		out = object{"type": "object", "additionalProperties": r.fieldSchema(f.MapValue())}
+	case f.Message() != nil:
+		out = r.schemaOf(f.Message())
+	default:
+		out = object{"type": strings.Replace(r.single(f), "number", "integer", 1)}
+	}
+	if f.IsList() {
+		out = object{"type": "array", "items": out}
+	}
+	if out["nullable"] = true; r.comment(f) != "" {
+		out["description"] = r.comment(f)
+	}
+	if rules, ok := rulesOf(f); ok {
+		constrain(out, rules)
+	}
+	return out
+}
+
+// keywords are those of OpenAPI for the rules of a field.
+var keywords = map[protoreflect.Name][]string{
+	"min_len": {"minLength"}, "max_len": {"maxLength"}, "len": {"minLength", "maxLength"}, "pattern": {"pattern"},
+	"min_items": {"minItems"}, "max_items": {"maxItems"}, "max_pairs": {"maxProperties"}, "gte": {"minimum"}, "lte": {"maximum"},
+}
+
+// constrain adds rules to a schema. It panics if it does not know one.
+func constrain(schema object, rules protoreflect.Message) {
+	for rule, v := range rules.Range {
+		switch name := rule.Name(); name {
+		case "required": // in the schema of the message
+		case "string", "uint32", "repeated", "map":
+			constrain(schema, v.Message())
+		case "items":
+			constrain(schema["items"].(object), v.Message())
+		case "in":
+			var values []string
+			for i := range v.List().Len() {
+				values = append(values, v.List().Get(i).String())
+			}
+			schema["enum"] = values
+		case "duration":
+			least, most := span(v.Message(), "gte"), span(v.Message(), "lte")
+			schema["x-kubernetes-validations"] = []object{{
+				"rule":    fmt.Sprintf("duration(self) >= duration('%s') && duration(self) <= duration('%s')", least, most),
+				"message": "must be from " + least + " to " + most,
+			}}
+		default:
+			if keywords[name] == nil {
+				panic(fmt.Sprintf("specref: no keyword for the rule %s", rule.FullName()))
+			}
+			for _, keyword := range keywords[name] {
+				schema[keyword] = v.Interface()
+			}
+		}
+	}
+}
