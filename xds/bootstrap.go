@@ -216,7 +216,7 @@ const nodeMetadata = "ztmesh"
 
 // byKey returns the features by their keys in the metadata.
 func (f *Features) byKey() map[string]*bool {
-	return map[string]*bool{"cuts_silent": &f.CutsSilent, "internal_listeners": &f.InternalListeners, "intercepts": &f.Intercepts, "spire": &f.SPIRE}
+	return map[string]*bool{"cuts_silent": &f.CutsSilent, "internal_listeners": &f.InternalListeners, "intercepts": &f.Intercepts, "spire": &f.SPIRE, "pod": &f.Pod}
 }
 
 func (c *BootstrapConfig) node() *corev3.Node {

@@ -1,6 +1,7 @@
 package xds
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"reflect"
@@ -143,7 +144,10 @@ func (p *Prepared) ForInstance(in Instance) (*Resources, error) {
 		if l.outbound {
 			address = in.Egress
 		}
-		r, err := l.bind(address)
+		if l.peer == in.Address {
+			continue // it would also get the calls of others to this pod, and pass them on as its own
+		}
+		r, err := l.bind(cmp.Or(l.peer, address))
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", p.config.Workload, err)
 		}

@@ -53,6 +53,8 @@ type unboundListener struct {
 	outbound bool // bound to the egress address
 	// everywhere binds it to all addresses, because others may call the application on any of them.
 	everywhere bool
+	// peer is its address, instead of one of this host: it gets the calls that were going there.
+	peer string
 }
 
 // bind returns the listener with an address.

@@ -43,6 +43,8 @@ type Config struct {
 	SPIRE bool `yaml:"spire,omitempty"`
 	// Interception only matters to proxies whose agent intercepts.
 	Interception Interception `yaml:"interception,omitempty"`
+	// Kubernetes only matters to proxies in pods.
+	Kubernetes Kubernetes `yaml:"kubernetes,omitempty"`
 }
 
 // Protocol is the protocol of a port.
@@ -77,6 +79,9 @@ type Inbound struct {
 	ProtectedHeaders []string    `yaml:"headers,omitempty"`     // similar names are removed, which an application could mistake for these: x_user for x-user
 	EncodedSlashes   bool        `yaml:"slashes,omitempty"`     // allow encoded slashes in paths
 	Plaintext        []Plaintext `yaml:"plaintext,omitempty"`   // peers that may connect without TLS
+
+	// KubernetesHosts are served like Hosts. They may be addresses, or begin with "*.".
+	KubernetesHosts []string `yaml:"kubernetesHosts,omitempty"`
 
 	// Refusals keep callers without TLS out, although Plaintext names them.
 	Refusals []Refusal `yaml:"refusals,omitempty"`
@@ -320,6 +325,8 @@ type Features struct {
 	Intercepts bool `yaml:"intercepts,omitempty"`
 	// SPIRE is true if the proxy can reach a SPIRE agent, by the static cluster SPIRECluster.
 	SPIRE bool `yaml:"spire,omitempty"`
+	// Pod is true if fixed rules lead all connections to PodOutboundPort and PodInboundPort.
+	Pod bool `yaml:"pod,omitempty"`
 }
 
 // SecretSource says where a proxy gets its certificate and key.

@@ -1,6 +1,7 @@
 package xds
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 
@@ -162,16 +163,20 @@ func explainDenial() *hcmv3.LocalReplyConfig {
 // 404. It removes response headers that only proxies may set, and request headers that could
 // stand for another request than the judged one.
 func (b *builder) inboundRoutes(in *Inbound) *routev3.RouteConfiguration {
-	return ignorePort(&routev3.RouteConfiguration{
+	rc := ignorePort(&routev3.RouteConfiguration{
 		Name:                    InboundListener(in.Name),
 		ResponseHeadersToRemove: []string{ReasonHeader, RetryHeader},
 		RequestHeadersToRemove:  append(overrideHeaders(), externalAddress, protocolHeader),
 		VirtualHosts: []*routev3.VirtualHost{{
 			Name:    in.Name,
-			Domains: hostDomains(in.Hosts...),
+			Domains: hostDomains(sortedSet(slices.Concat(in.Hosts, in.KubernetesHosts))...),
 			Routes:  routesByProtocol(in.route()),
 		}},
 	})
+	if b.host.Pod { // monitoring and peers of a StatefulSet call pods by address
+		rc.VirtualHosts = append(rc.VirtualHosts, in.addressHost())
+	}
+	return rc
 }
 
 // route sends everything to the application.

@@ -4,6 +4,7 @@ import (
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -16,7 +17,12 @@ const ReasonNoGrant = "no-grant"
 // nothing specific to the workload, so the proxies of many workloads can share its bytes. It
 // also exists for workloads without grants, to tell them why their calls fail.
 func (b *builder) outboundHTTPListener() *listenerv3.Listener {
-	hcm := b.connectionManager("out_http", b.egressFilters()...)
+	return b.callsListener(OutboundHTTP, OutboundHTTP, b.egressFilters()...)
+}
+
+// callsListener returns a listener for the workload's HTTP calls, with the routes of a name.
+func (b *builder) callsListener(name, routes string, filters ...*hcmv3.HttpFilter) *listenerv3.Listener {
+	hcm := b.connectionManager("out_http", filters...)
 	// The routes decide which calls may be upgraded.
 	hcm.Http2ProtocolOptions.AllowConnect = true
 	// A gRPC client uses a single connection, and would queue its calls above this limit.
@@ -27,11 +33,11 @@ func (b *builder) outboundHTTPListener() *listenerv3.Listener {
 	// Do not replace the reason that the route sets if there is no grant.
 	hcm.LocalReplyConfig.Mappers[0].HeadersToAdd[0].AppendAction = corev3.HeaderValueOption_ADD_IF_ABSENT
 	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, explainMaxConnections(), explainTooLarge())
-	hcm.RouteSpecifier = routesByRDS(OutboundHTTP)
-	l := newListener(OutboundHTTP)
+	hcm.RouteSpecifier = routesByRDS(routes)
+	l := newListener(name)
 	l.TrafficDirection = corev3.TrafficDirection_OUTBOUND
 	l.FilterChains = []*listenerv3.FilterChain{{
-		Name:    OutboundHTTP,
+		Name:    name,
 		Filters: []*listenerv3.Filter{b.networkFilter("envoy.filters.network.http_connection_manager", hcm)},
 	}}
 	return l
@@ -41,11 +47,7 @@ func (b *builder) outboundHTTPListener() *listenerv3.Listener {
 // last one for all other hosts. The last one never forwards a call. It only responds with a 403
 // that explains the missing grant, where Envoy would send a bare 404.
 func (b *builder) outboundRoutes() *routev3.RouteConfiguration {
-	rc := ignorePort(&routev3.RouteConfiguration{
-		Name: OutboundHTTP,
-		// These headers are only for proxies.
-		ResponseHeadersToRemove: []string{RetryHeader, "x-envoy-immediate-health-check-fail"},
-	})
+	rc := newOutboundRoutes(OutboundHTTP)
 	if b.host.Intercepts && b.c.Interception.Virtual != "" {
 		rc.Metadata = b.interceptionMetadata()
 	}
@@ -55,15 +57,10 @@ func (b *builder) outboundRoutes() *routev3.RouteConfiguration {
 		if !d.Protocol.IsHTTP() {
 			continue
 		}
-		action := &routev3.RouteAction{ClusterSpecifier: &routev3.RouteAction_Cluster{Cluster: d.Cluster()}}
-		d.setTimeouts(action)
-		for _, u := range d.Upgrades {
-			action.UpgradeConfigs = append(action.UpgradeConfigs, &routev3.RouteAction_UpgradeConfig{UpgradeType: u})
-		}
 		rc.VirtualHosts = append(rc.VirtualHosts, &routev3.VirtualHost{
 			Name:                 d.Cluster(),
 			Domains:              hostDomains(append([]string{d.Host}, d.Aliases...)...),
-			Routes:               append(tunnels.take(d), clusterRoutes(d.Cluster(), d.Protocol, action)...),
+			Routes:               append(tunnels.take(d), clusterRoutes(d.Cluster(), d.Protocol, d.routeAction(d.Cluster()))...),
 			TypedPerFilterConfig: b.skipEgressFilters(),
 		})
 	}
@@ -79,6 +76,24 @@ func (b *builder) outboundRoutes() *routev3.RouteConfiguration {
 		Routes:  []*routev3.Route{b.noGrant()},
 	})
 	return rc
+}
+
+func newOutboundRoutes(name string) *routev3.RouteConfiguration {
+	return ignorePort(&routev3.RouteConfiguration{
+		Name: name,
+		// These headers are only for proxies.
+		ResponseHeadersToRemove: []string{RetryHeader, "x-envoy-immediate-health-check-fail"},
+	})
+}
+
+// routeAction sends requests for the destination to a cluster.
+func (d *Destination) routeAction(cluster string) *routev3.RouteAction {
+	action := &routev3.RouteAction{ClusterSpecifier: &routev3.RouteAction_Cluster{Cluster: cluster}}
+	d.setTimeouts(action)
+	for _, u := range d.Upgrades {
+		action.UpgradeConfigs = append(action.UpgradeConfigs, &routev3.RouteAction_UpgradeConfig{UpgradeType: u})
+	}
+	return action
 }
 
 // noGrant tells the application that no grant lets it make the call.
@@ -100,8 +115,7 @@ func (b *builder) noGrant() *routev3.Route {
 }
 
 // outboundTCPListener connects a local port to one destination.
-func (b *builder) outboundTCPListener(t TCPCall, cluster string, limits Limits) *listenerv3.Listener {
-	name := TCPListener(t.LocalPort)
+func (b *builder) outboundTCPListener(name, cluster string, limits Limits) *listenerv3.Listener {
 	l := newListener(name)
 	l.TrafficDirection = corev3.TrafficDirection_OUTBOUND
 	l.FilterChains = []*listenerv3.FilterChain{{
@@ -151,7 +165,7 @@ func (b *builder) outboundResources() {
 	}
 	for _, t := range b.c.TCPCalls {
 		if to, ok := tcpTargets[t.Service+" "+t.Port]; ok {
-			b.addListener(b.outboundTCPListener(t, to.cluster, to.limits), t.LocalPort, true)
+			b.addListener(b.outboundTCPListener(TCPListener(t.LocalPort), to.cluster, to.limits), t.LocalPort, true)
 		}
 	}
 }

@@ -13,11 +13,14 @@ type part struct {
 func parts(c *Config) []part {
 	common := *c
 	common.Inbound, common.Destinations, common.TCPCalls, common.Egress = nil, nil, nil, nil
+	pod := common
+	common.Kubernetes = Kubernetes{}
 	outbound := *c
-	outbound.Inbound = nil
+	outbound.Inbound, outbound.Kubernetes = nil, Kubernetes{}
 	all := []part{
 		{"clusters", &common, (*builder).policyClusters},
 		{"outbound", &outbound, (*builder).outboundResources},
+		{"pod", &pod, (*builder).podResources},
 	}
 	for i := range c.Inbound {
 		port := c.Inbound[i]
@@ -69,7 +72,11 @@ func (in Inbound) with(gate, rules, blocks bool) Inbound {
 
 // port builds the listener of a port, its routes and the application's cluster.
 func (b *builder) port(in *Inbound) {
-	if l := b.addListener(b.inboundListener(in), in.Port, false); b.host.Intercepts {
+	listener := b.inboundListener(in)
+	if b.host.Pod {
+		withoutSocket(listener)
+	}
+	if l := b.addListener(listener, in.Port, false); b.host.Intercepts {
 		l.port, l.everywhere = ListenPort(in.Port, b.c.Interception.Served), true
 	}
 	if in.Protocol.IsHTTP() {

@@ -74,12 +74,7 @@ func clusterRoutes(name string, p Protocol, action *routev3.RouteAction) []*rout
 		return []*routev3.Route{all}
 	}
 	match := everyPath()
-	match.Headers = []*routev3.HeaderMatcher{{
-		Name: ":method",
-		HeaderMatchSpecifier: &routev3.HeaderMatcher_StringMatch{StringMatch: &typematcherv3.StringMatcher{
-			MatchPattern: &typematcherv3.StringMatcher_SafeRegex{SafeRegex: &typematcherv3.RegexMatcher{Regex: idempotentMethods}},
-		}},
-	}}
+	match.Headers = []*routev3.HeaderMatcher{headerMatches(":method", idempotentMethods)}
 	return []*routev3.Route{{
 		Name: name, Match: match, Action: &routev3.Route_Route{Route: action},
 		// The router adds this to the cluster's retry policy and removes the header.
@@ -88,6 +83,15 @@ func clusterRoutes(name string, p Protocol, action *routev3.RouteAction) []*rout
 			AppendAction: corev3.HeaderValueOption_OVERWRITE_IF_EXISTS_OR_ADD,
 		}},
 	}, all}
+}
+
+func headerMatches(name, regex string) *routev3.HeaderMatcher {
+	return &routev3.HeaderMatcher{
+		Name: name,
+		HeaderMatchSpecifier: &routev3.HeaderMatcher_StringMatch{StringMatch: &typematcherv3.StringMatcher{
+			MatchPattern: &typematcherv3.StringMatcher_SafeRegex{SafeRegex: &typematcherv3.RegexMatcher{Regex: regex}},
+		}},
+	}
 }
 
 // retryUnsent retries a request once if it has not reached a server, and prefers another

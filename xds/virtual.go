@@ -276,16 +276,12 @@ const virtualClusterPrefix = "vip/"
 
 // interceptedCalls builds what intercepted calls to tcp services need, and those to anything else.
 func (b *builder) interceptedCalls() {
-	cluster := filterStateValue("envoy.tcp_proxy.cluster", virtualClusterPrefix+"%DOWNSTREAM_LOCAL_ADDRESS%")
-	cluster.FactoryKey = "" // that of the object
 	b.addListener(b.originalListener(virtualListener, &tcpproxyv3.TcpProxy{
 		MaxConnectAttempts: wrapperspb.UInt32(2), // as for outboundTCPListener
 		ClusterSpecifier:   &tcpproxyv3.TcpProxy_Cluster{Cluster: virtualClusterPrefix},
 		// Each callee's proxy has the service's own limit.
 		IdleTimeout: durationpb.New(0),
-	}, b.networkFilter("envoy.filters.network.set_filter_state", &networkfilterstatev3.Config{
-		OnNewConnection: []*setfilterstatev3.FilterStateValue{cluster},
-	})), b.freePort(virtualPort), true)
+	}, b.networkFilter("envoy.filters.network.set_filter_state", chooseCluster(virtualClusterPrefix+"%DOWNSTREAM_LOCAL_ADDRESS%"))), b.freePort(virtualPort), true)
 	for _, h := range b.c.virtualHosts() {
 		if !h.tcp {
 			continue
@@ -313,6 +309,17 @@ func (b *builder) interceptedCalls() {
 		ClusterSpecifier: &tcpproxyv3.TcpProxy_Cluster{Cluster: passCluster},
 		IdleTimeout:      durationpb.New(0),
 	}), b.freePort(otherPort), true)
+	b.addPassCluster()
+}
+
+// chooseCluster returns a filter that chooses the cluster of a tcp proxy behind it.
+func chooseCluster(format string) *networkfilterstatev3.Config {
+	cluster := filterStateValue("envoy.tcp_proxy.cluster", format)
+	cluster.FactoryKey = "" // that of the object
+	return &networkfilterstatev3.Config{OnNewConnection: []*setfilterstatev3.FilterStateValue{cluster}}
+}
+
+func (b *builder) addPassCluster() {
 	b.add(passCluster, &clusterv3.Cluster{
 		Name:                 passCluster,
 		ClusterDiscoveryType: &clusterv3.Cluster_Type{Type: clusterv3.Cluster_ORIGINAL_DST},

@@ -114,18 +114,23 @@ func (u *update) endpoints() map[string]*xds.Assignment {
 			names[spec.Ref{Namespace: k.Namespace, Name: k.Name}] = true
 		}
 	}
-	out := map[string]*xds.Assignment{}
+	out := u.kubernetesEndpoints()
 	for name := range names {
 		for _, b := range u.next.index.Backends(name) {
 			cluster := xds.ClusterName(name.String(), b.Port)
-			var eps []xds.Endpoint
-			for _, i := range callable(u.next.state, b.Workloads) {
-				eps = append(eps, xds.Endpoint{Address: state.DialAddress(i), Port: b.Number, Zone: i.Zone, Weight: i.Weight, Proxyless: i.Proxyless})
-			}
-			out[cluster] = xds.NewAssignment(cluster, eps)
+			out[cluster] = assignment(cluster, callable(u.next.state, b.Workloads), b.Number)
 		}
 	}
 	return out
+}
+
+// assignment returns a port of instances as the endpoints of a cluster.
+func assignment(cluster string, instances []*logv1.Instance, port uint32) *xds.Assignment {
+	var eps []xds.Endpoint
+	for _, i := range instances {
+		eps = append(eps, xds.Endpoint{Address: state.DialAddress(i), Port: port, Zone: i.Zone, Weight: i.Weight, Proxyless: i.Proxyless})
+	}
+	return xds.NewAssignment(cluster, eps)
 }
 
 // callable returns the instances of workloads that callers are sent to: those that serve. While there are

@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/identity"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 	"github.com/ztmesh/ztmesh/xds"
@@ -129,9 +130,10 @@ func (r *Reconciler) advance(st *state.State, instances []string) error {
 // update is the step from the served state to the next one.
 type update struct {
 	old, next  *servedState
-	documents  []spec.Key // that differ between the two
-	instances  []string   // that may differ
-	workloads  []spec.Ref // whose configuration may differ because of documents, sorted
+	documents  []spec.Key                 // that differ between the two
+	instances  []string                   // that may differ
+	services   []*logv1.KubernetesService // that differ, as they were and as they are
+	workloads  []spec.Ref                 // whose configuration may differ because of documents, sorted
 	gates      gates
 	gatesUntil time.Time
 	configs    map[spec.Ref]*configuration // the new ones, if an instance is connected
@@ -152,6 +154,7 @@ func (r *Reconciler) prepare(st *state.State, instances []string) (*update, erro
 		u.documents = append(u.documents, spec.Key(k))
 	}
 	u.workloads = next.touched(u.old, u.documents)
+	u.services = state.DiffKubernetesServices(u.old.state, st)
 	u.gates = r.gates.clone()
 	u.gatesUntil = u.gates.replay(st, u.old.view, next.view, u.old.state.Revision(), u.documents, r.gatesUntil, next.at)
 	if err := r.compile(u); err != nil {
@@ -172,7 +175,7 @@ func (r *Reconciler) now() time.Time {
 // compile makes the configurations of the workloads that an update touches, and the resources of their
 // connected proxies.
 func (r *Reconciler) compile(u *update) error {
-	workloads := slices.Concat(u.workloads, u.refusingOthers())
+	workloads := slices.Concat(u.workloads, u.refusingOthers(), r.concernedByKubernetes(u))
 	slices.SortFunc(workloads, spec.Ref.Compare)
 	workloads = slices.Compact(workloads)
 	configs := make([]*configuration, len(workloads))

@@ -95,6 +95,9 @@ func (c *consistency) refer(typeURL, name string) {
 	if typeURL == xds.ClusterType && name == "vip/" {
 		return // the address of each connection completes the name
 	}
+	if typeURL == xds.ClusterType && name == "pod/none" {
+		return // closes the connection
+	}
 	if c.r.Get(typeURL, name) == nil {
 		c.fault("refers to %s, which is missing", name)
 		return
@@ -178,7 +181,8 @@ func (c *consistency) discovery(name string, d *corev3.ExtensionConfigSource) {
 		return
 	}
 	c.fromADS(d.GetConfigSource())
-	if d.GetDefaultConfig() == nil || !d.GetApplyDefaultConfigWithoutWarming() {
+	// The filter of a pod's outbound listener judges nothing, and the listener waits for it.
+	if c.name != "pod/out" && (d.GetDefaultConfig() == nil || !d.GetApplyDefaultConfigWithoutWarming()) {
 		c.fault("filter %s does not deny while its resource is missing", name)
 	}
 	c.refer(xds.ExtensionType, name)
@@ -237,7 +241,7 @@ func isSocket(s *corev3.ConfigSource, cluster string, kind corev3.ApiConfigSourc
 
 // hasEndpoints reports whether a cluster with this name gets its endpoints by EDS.
 func hasEndpoints(cluster string) bool {
-	return strings.HasPrefix(cluster, "svc/") || strings.HasPrefix(cluster, "ext/") || strings.HasPrefix(cluster, "jwks/")
+	return strings.HasPrefix(cluster, "svc/") || strings.HasPrefix(cluster, "ext/") || strings.HasPrefix(cluster, "jwks/") || strings.HasPrefix(cluster, "kubernetes/")
 }
 
 // version returns the version that a resource should have.
