@@ -99,7 +99,7 @@ var table = map[string]row{
 		"controlplane/compile", "controlplane/policy", "controlplane/resolve", "controlplane/spec", "controlplane/view", "identity", "store/state", "xds", "xds/serve",
 	}},
 	"controlplane/apierr":  {imports: []string{"controlplane/spec", "store/state"}},
-	"controlplane/attest":  {imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/tokens", "identity", "store/state"}},
+	"controlplane/attest":  {imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view", "identity", "store/state"}},
 	"controlplane/cluster": {imports: []string{"controlplane/apierr", "controlplane/datadir", "internal/broadcast", "internal/wait", "store", "store/state"}},
 	"controlplane/jwtkeys": {imports: []string{"controlplane/datadir", "identity", "store/state"}},
 	"controlplane/keys": {imports: []string{
@@ -116,27 +116,32 @@ var table = map[string]row{
 		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget", "controlplane/federation", "controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view", "controlplane/why",
 		"internal/failpoint", "store/state",
 	}},
+	"controlplane/kubernetes": {imports: []string{
+		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/policy", "controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/broadcast", "internal/wait", "store/state",
+	}},
 	"controlplane": {imports: []string{
-		"controlplane/admission", "controlplane/api", "controlplane/apierr", "controlplane/apply", "controlplane/cluster", "controlplane/datadir", "controlplane/decisions", "controlplane/federation", "controlplane/jwtkeys", "controlplane/keys", "controlplane/policy", "controlplane/proxies", "controlplane/reconcile", "controlplane/recovery", "controlplane/refusals", "controlplane/resolve", "controlplane/spec", "controlplane/spire", "controlplane/tokens", "controlplane/upstream", "controlplane/view", "identity", "identity/atrest", "internal/benchport", "internal/failpoint", "internal/journal", "internal/privatefile", "internal/reach", "internal/version", "store", "store/state", "xds/serve",
+		"controlplane/admission", "controlplane/api", "controlplane/apierr", "controlplane/apply", "controlplane/cluster", "controlplane/datadir", "controlplane/decisions", "controlplane/federation", "controlplane/jwtkeys", "controlplane/keys", "controlplane/kubernetes", "controlplane/policy", "controlplane/proxies", "controlplane/reconcile", "controlplane/recovery", "controlplane/refusals", "controlplane/resolve", "controlplane/spec", "controlplane/spire", "controlplane/tokens", "controlplane/upstream", "controlplane/view", "identity", "identity/atrest", "internal/benchport", "internal/failpoint", "internal/journal", "internal/privatefile", "internal/reach", "internal/version", "store", "store/state", "xds/serve",
 	}},
 
 	// The programs.
+	"agent/pod":         {},
+	"agent/cni":         {imports: []string{"agent/pod", "internal/privatefile"}},
 	"agent/intercept":   {},
 	"agent/names":       {},
 	"agent/nodeclient":  {imports: []string{"identity", "internal/privatefile", "internal/reach", "xds"}},
 	"agent/relay":       {imports: []string{"agent/nodeclient", "internal/broadcast", "internal/files", "internal/reach", "xds"}},
 	"agent/workloadapi": {imports: []string{"identity", "internal/broadcast"}},
 	"agent": {imports: []string{
-		"agent/intercept", "agent/names", "agent/nodeclient", "agent/relay", "agent/workloadapi", "identity", "internal/failpoint", "internal/files", "internal/privatefile", "internal/reach", "internal/textfile", "internal/wait", "xds", "xds/serve",
+		"agent/intercept", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi", "identity", "internal/failpoint", "internal/files", "internal/privatefile", "internal/reach", "internal/textfile", "internal/wait", "xds", "xds/serve",
 	}},
 	"cmd/cli":         {imports: []string{"internal/settings", "internal/typo", "internal/wait"}},
 	"cmd/cli/clitest": {imports: []string{"cmd/cli"}},
-	"cmd/ztagent":     {imports: []string{"agent", "agent/relay", "cmd/cli", "internal/secret", "internal/settings", "internal/version", "internal/wait"}},
+	"cmd/ztagent":     {imports: []string{"agent", "agent/cni", "agent/relay", "cmd/cli", "internal/secret", "internal/settings", "internal/version", "internal/wait"}},
 	"cmd/ztctl": {imports: []string{
 		"agent/nodeclient", "cmd/cli", "controlplane/compile", "controlplane/policy", "controlplane/refusals", "controlplane/spec", "identity", "identity/names", "internal/journal", "internal/openid", "internal/parallel", "internal/privatefile", "internal/reach", "internal/secret", "internal/settings", "internal/typo", "internal/version", "internal/wait", "store/state", "xds",
 	}},
 	"cmd/ztd": {imports: []string{
-		"cmd/cli", "controlplane", "identity", "internal/reach", "internal/secret", "internal/settings", "internal/version", "internal/wait", "store",
+		"cmd/cli", "controlplane", "controlplane/kubernetes", "identity", "internal/reach", "internal/secret", "internal/settings", "internal/version", "internal/wait", "store",
 	}},
 
 	// What measures, tests and shows the product.
@@ -171,6 +176,7 @@ type place struct {
 }
 
 var places = []place{
+	{dependency: "k8s.io/", rows: []string{"controlplane/kubernetes"}},
 	{dependency: "github.com/hashicorp/raft", rows: []string{"store", "store/disk"}},
 	{dependency: "github.com/vishvananda/netlink", rows: []string{"agent", "agent/intercept"}},
 	{dependency: "github.com/anishathalye/porcupine", rows: []string{"store"}},

@@ -103,6 +103,13 @@ func (a *Agent) Run(ctx context.Context) error {
 		return err
 	}
 	defer lock.Close()
+	if a.cfg.inPod() {
+		stop, err := a.startSidecar()
+		if err != nil {
+			return err
+		}
+		defer stop()
+	}
 	stop := a.answerMeanwhile(ctx)
 	err = a.loadOrEnrol(ctx)
 	stop()
@@ -316,7 +323,7 @@ func (a *Agent) client(in *instance) (*nodeclient.Client, error) {
 
 // features returns what this agent and its Envoy can do.
 func (a *Agent) features() xds.Features {
-	return xds.Features{CutsSilent: a.canCut, InternalListeners: true, Intercepts: len(a.cfg.Intercept) > 0, SPIRE: a.cfg.SPIRESocket != ""}
+	return xds.Features{CutsSilent: a.canCut, InternalListeners: true, Intercepts: len(a.cfg.Intercept) > 0, SPIRE: a.cfg.SPIRESocket != "", Pod: a.cfg.inPod()}
 }
 
 // relayClient returns a client for the relay. The servers in the zone of the instance come first.

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/agent/pod"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/reach"
 )
@@ -49,6 +50,9 @@ type Config struct {
 	// their connections through the Envoy, and those from other hosts to the ports that the workload
 	// serves. Empty: none.
 	Intercept []string
+
+	// Probes are those that the sidecar of a pod answers for its applications.
+	Probes pod.Probes
 
 	// SPIRESocket is the Unix socket of the SPIRE agent on this host. Where SPIRE issues the workload's
 	// certificates, the Envoy takes them from there. Empty: there is none.

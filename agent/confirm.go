@@ -44,6 +44,9 @@ func (a *Agent) confirm(ctx context.Context) error {
 		if status.Code(err) == codes.PermissionDenied && a.applications != nil {
 			signal(a.applications.check)
 		}
+		if status.Code(err) == codes.PermissionDenied && a.cfg.inPod() {
+			a.askRenewal() // which enrols it again
+		}
 		if a.now().Sub(started) >= stableConfirm {
 			wait = firstConfirm
 		}
@@ -134,10 +137,7 @@ func (a *Agent) confirmTo(ctx context.Context, c *nodeclient.Client, server stri
 func (a *Agent) answer(ctx context.Context, question *ztv1.ConfirmResponse) *ztv1.ConfirmRequest {
 	if question.Renew {
 		a.replaceAll.Store(true)
-		select {
-		case a.renewNow <- nil:
-		default: // it is about to renew
-		}
+		a.askRenewal()
 		return &ztv1.ConfirmRequest{}
 	}
 	if len(question.Clusters) > 0 && a.cfg.Proxyless {

@@ -91,7 +91,7 @@ func (a *Agent) unusedToken(ctx context.Context, in *instance) (identity.Token, 
 	noToken := fmt.Errorf("instance %s of %s: its certificate ended on %s, or it was deregistered: %w: ztctl token create --workload %s",
 		in.Instance, in.Workload, in.Node.NotAfter().UTC().Format(time.RFC3339), ErrNoToken, in.Workload)
 	switch {
-	case a.cfg.Attest.Method != "" && in.ended(a.now()):
+	case a.cfg.Attest.Method != "" && in.ended(a.now()), a.cfg.inPod(): // a pod belongs to the mesh while it runs
 		return identity.Token{}, nil
 	case a.cfg.Attest.Method != "": // whoever has deregistered it does not want it back by itself
 		return identity.Token{}, noToken
@@ -126,12 +126,8 @@ func (a *Agent) enrol(ctx context.Context, token identity.Token, nodeKey identit
 	}
 	if a.cfg.Attest.Method != "" {
 		req.Evidence = a.evidence
-		for _, text := range a.cfg.Cluster {
-			pin, err := identity.ParsePin(text)
-			if err != nil {
-				return err
-			}
-			req.Pins = append(req.Pins, pin)
+		if req.Pins, err = a.pins(); err != nil {
+			return err
 		}
 	}
 	enrolled, err := nodeclient.Enrol(ctx, req)
@@ -148,4 +144,24 @@ func (a *Agent) enrol(ctx context.Context, token identity.Token, nodeKey identit
 	failpoint.Hit("agent.enrol.saved")
 	a.log.Info("enrolled", "instance", r.Instance, "workload", r.Workload, "address", r.Address, "token", token.ID, "evidence", a.cfg.Attest.Method)
 	return removeIfExists(a.dir.enrolling())
+}
+
+// pins returns those of the roots to whose servers evidence may be sent. The configuration of a pod cannot follow a
+// replacement of the root, so there the last known ones count.
+func (a *Agent) pins() (out []identity.Pin, err error) {
+	if text, err := os.ReadFile(a.dir.roots()); err == nil && a.cfg.inPod() {
+		roots, err := identity.ParsePEM(text)
+		for _, r := range roots {
+			out = append(out, identity.PinOf(r))
+		}
+		return out, err
+	}
+	for _, text := range a.cfg.Cluster {
+		pin, err := identity.ParsePin(text)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, pin)
+	}
+	return out, nil
 }

@@ -29,10 +29,12 @@ type Attestation struct {
 	Audience string
 	// MetadataURL is where the cloud's metadata service answers. The default is the address that the cloud documents.
 	MetadataURL string
+	// Kubernetes names the cluster of the pod, for "kubernetes". The agent is then its sidecar.
+	Kubernetes string
 }
 
 // attestationMethods are the ways in which an agent proves itself.
-var attestationMethods = []string{"x509", "token", "aws", "gcp", "azure", "spire"}
+var attestationMethods = []string{"x509", "token", "aws", "gcp", "azure", "spire", "kubernetes"}
 
 // check reports what is missing or has no effect.
 func (t Attestation) check(c Config, check func(ok bool, setting, format string, args ...any)) {
@@ -41,7 +43,9 @@ func (t Attestation) check(c Config, check func(ok bool, setting, format string,
 	check(t.Method != "x509" || t.Certificate != "", "attest-cert", "attest x509 needs the certificate of this machine")
 	check(!cloud || t.Audience != "", "attest-audience", "attest %s needs an audience: one of those of the IdentityProvider", t.Method)
 	check(t.Method != "spire" || c.SPIRESocket != "", "spire-socket", "attest spire needs the socket of the SPIRE agent")
-	check(c.TokenFile == "" || t.Method == "" || t.Method == "token", "token-file", "the token file has no effect with attest %s", t.Method)
+	check(c.TokenFile == "" || t.Method == "" || t.Method == "token" || c.inPod(), "token-file", "the token file has no effect with attest %s", t.Method)
+	check(c.inPod() == (t.Kubernetes != ""), "kubernetes", "attest kubernetes and the name of the pod's cluster belong together")
+	check(!c.inPod() || c.TokenFile != "" && c.Address != "" && len(c.Intercept) == 0, "attest", "attest kubernetes needs the token file and the address of the pod, and no intercept")
 	if t.MetadataURL != "" {
 		u, err := url.Parse(t.MetadataURL)
 		check(err == nil && u.Host != "" && (cloud || t.Method == "aws"), "metadata-url", "metadata URL %q is not one of a metadata service, or attest is not aws, gcp or azure", t.MetadataURL)
@@ -69,6 +73,10 @@ func (a *Agent) evidence(ctx context.Context, claim identity.KeyClaim) (*ztv1.Ev
 		var proof *ztv1.KeyProof
 		proof, err = a.proveBySPIRE(ctx, claim)
 		out.Proof = &ztv1.Evidence_Spire{Spire: proof}
+	case "kubernetes":
+		var token *ztv1.PodToken
+		token, err = a.podToken(ctx)
+		out.Proof = &ztv1.Evidence_Kubernetes{Kubernetes: token}
 	case "aws":
 		text, err = a.metadata().awsDocument(ctx)
 		out.Proof = &ztv1.Evidence_Aws{Aws: text}

@@ -45,7 +45,7 @@ func (a *Agent) configured(r record) record {
 		r.DialAddress = nodeclient.CanonicalIP(a.cfg.Advertise)
 	}
 	r.Zone, r.Weight = cmp.Or(a.cfg.Zone, r.Zone), cmp.Or(a.cfg.Weight, r.Weight)
-	r.Intercepts, r.Proxyless = a.features().Intercepts, a.cfg.Proxyless
+	r.Intercepts, r.Proxyless = a.features().Intercepts || a.cfg.inPod(), a.cfg.Proxyless
 	return r
 }
 

@@ -51,6 +51,14 @@ func (a *Agent) renewer(name string, pair *identity.KeyPair, renew func(context.
 	}
 }
 
+// askRenewal has the workload's certificate renewed now.
+func (a *Agent) askRenewal() {
+	select {
+	case a.renewNow <- nil:
+	default: // it is about to renew
+	}
+}
+
 // lifetimes returns how long the instance lives without a server.
 func (a *Agent) lifetimes() *ztv1.Lifetimes {
 	in := a.instance.Load()
@@ -132,6 +140,9 @@ func (a *Agent) renew(ctx context.Context, req *ztv1.RenewRequest, nodeKey, svid
 	}
 	c, err := a.client(in)
 	if err != nil {
+		return err
+	}
+	if req.Pod, err = a.podToken(ctx); err != nil {
 		return err
 	}
 	c.TLS.ServerName = identity.RenewalServerName // servers admit renewals before all other calls

@@ -44,6 +44,9 @@ type Config struct {
 	AdminListen, NodeListen, ClusterListen string
 	// LocalListen is for metrics, health checks and pprof. It must be a loopback address.
 	LocalListen string
+	// MetricsListen is for metrics and health checks from other hosts, without authentication. Empty: there is no
+	// such port.
+	MetricsListen string
 	// PublicListen is for everybody: the SPIFFE bundle and what OpenID Connect verifies JWT-SVIDs by. Empty: there
 	// is no such port.
 	PublicListen string
@@ -59,6 +62,8 @@ type Config struct {
 	// SPIRESocket is the Unix socket of the SPIRE agent beside this server, as an absolute path. The leader needs
 	// one if the mesh has SPIRE.
 	SPIRESocket string
+	// Kubernetes may be left empty.
+	Kubernetes Kubernetes
 	// Handshake is how long a client may take to identify itself. Default 10 s.
 	Handshake time.Duration
 	// StaleReads is how long admins may read from this server while it hears no leader. They may have been

@@ -31,7 +31,7 @@ import (
 // listeners are the ports. All are opened before anything is served.
 type listeners struct {
 	admin, node, cluster, local net.Listener
-	public                      net.Listener // nil: it is not configured
+	public, metrics, webhook    net.Listener // nil: it is not configured
 }
 
 func (s *Server) listen() (l listeners, err error) {
@@ -45,6 +45,8 @@ func (s *Server) listen() (l listeners, err error) {
 		{&l.cluster, "cluster", s.cfg.ClusterListen, last.Cluster},
 		{&l.local, "local", s.cfg.LocalListen, last.Local},
 		{&l.public, "public", s.cfg.PublicListen, last.Public},
+		{&l.metrics, "metrics", s.cfg.MetricsListen, ""},
+		{&l.webhook, "webhook", s.cfg.Kubernetes.WebhookListen, ""},
 	} {
 		if p.address == "" {
 			continue
@@ -75,7 +77,7 @@ func listen(name, address, last string) (net.Listener, error) {
 }
 
 func (l listeners) close() {
-	for _, p := range []net.Listener{l.admin, l.node, l.cluster, l.local, l.public} {
+	for _, p := range []net.Listener{l.admin, l.node, l.cluster, l.local, l.public, l.metrics, l.webhook} {
 		if p != nil {
 			p.Close()
 		}
@@ -138,6 +140,12 @@ func (s *Server) openPorts(ctx context.Context, g *errgroup.Group, l listeners, 
 		return s.serveHTTP(ctx, tls.NewListener(l.admin, serverTLS), handler)
 	})
 	g.Go(func() error { return s.serveHTTP(ctx, l.local, s.localHandler(p.raft, p.reconciler)) })
+	if l.metrics != nil {
+		g.Go(func() error { return s.serveHTTP(ctx, l.metrics, s.metricsHandler(p.raft, p.reconciler)) })
+	}
+	if l.webhook != nil {
+		g.Go(func() error { return s.serveWebhooks(ctx, l.webhook, p.kubernetes) })
+	}
 	if l.public != nil {
 		certificate, err := s.publicCertificate()
 		if err != nil {
@@ -205,8 +213,8 @@ func (s *Server) serveHTTP(ctx context.Context, l net.Listener, h http.Handler) 
 	return ctx.Err()
 }
 
-// localHandler returns what is served on loopback: metrics, health checks and profiles.
-func (s *Server) localHandler(raft *store.Store, reconciler *reconcile.Reconciler) http.Handler {
+// metricsHandler serves metrics and health checks.
+func (s *Server) metricsHandler(raft *store.Store, reconciler *reconcile.Reconciler) *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.Handle("/metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{}))
 	mux.HandleFunc("/healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
@@ -222,6 +230,12 @@ func (s *Server) localHandler(raft *store.Store, reconciler *reconcile.Reconcile
 			fmt.Fprintf(w, "ok revision=%d leader=%s\n", revision, leader)
 		}
 	})
+	return mux
+}
+
+// localHandler returns what is served on loopback: metrics, health checks and profiles.
+func (s *Server) localHandler(raft *store.Store, reconciler *reconcile.Reconciler) http.Handler {
+	mux := s.metricsHandler(raft, reconciler)
 	mux.HandleFunc("/debug/pprof/", pprof.Index)
 	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
 	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)

@@ -30,7 +30,7 @@ const (
 // workload can have it, because the namespace is reserved.
 const publicName = "bundle"
 
-// servePublic serves the public port until ctx ends.
+// servePublic serves a port that everybody may call, until ctx ends.
 func (s *Server) servePublic(ctx context.Context, l net.Listener, certificate func() (*tls.Certificate, error), h http.Handler) error {
 	srv := &http.Server{
 		Handler: h, MaxHeaderBytes: 8 << 10,
@@ -53,7 +53,9 @@ func (s *Server) servePublic(ctx context.Context, l net.Listener, certificate fu
 // an identity of the mesh.
 func (s *Server) publicCertificate() (func() (*tls.Certificate, error), error) {
 	if s.cfg.PublicCertificate == "" {
-		return (&meshCertificate{server: s}).get, nil
+		return (&meshCertificate{server: s, issue: func() (*identity.KeyPair, error) {
+			return s.self.Authority.MakeSVID(identity.WorkloadID(s.self.TrustDomain, spec.MeshNamespace, publicName), publicLife)
+		}}).get, nil
 	}
 	f := &certificateFiles{names: [2]string{s.cfg.PublicCertificate, s.cfg.PublicKey}}
 	if _, err := f.get(); err != nil {
@@ -108,9 +110,10 @@ func sameFile(a, b os.FileInfo) bool {
 	return os.SameFile(a, b) && a.ModTime().Equal(b.ModTime()) && a.Size() == b.Size()
 }
 
-// meshCertificate issues certificates for the public port.
+// meshCertificate issues certificates for a port.
 type meshCertificate struct {
 	server *Server
+	issue  func() (*identity.KeyPair, error)
 
 	mu      sync.Mutex
 	pair    *identity.KeyPair
@@ -125,7 +128,7 @@ func (m *meshCertificate) get() (*tls.Certificate, error) {
 	defer m.mu.Unlock()
 	s := m.server
 	if issuer := s.self.Authority.Intermediate(); m.issuer != issuer || !s.cfg.Now().Before(m.renewAt) {
-		pair, err := s.makePublicCertificate()
+		pair, err := m.renew()
 		switch {
 		case err == nil:
 			leaf := pair.Leaf()
@@ -137,9 +140,9 @@ func (m *meshCertificate) get() (*tls.Certificate, error) {
 	return m.pair.TLS(), nil
 }
 
-func (s *Server) makePublicCertificate() (*identity.KeyPair, error) {
-	if err := s.clock.Check(); err != nil {
+func (m *meshCertificate) renew() (*identity.KeyPair, error) {
+	if err := m.server.clock.Check(); err != nil {
 		return nil, err
 	}
-	return s.self.Authority.MakeSVID(identity.WorkloadID(s.self.TrustDomain, spec.MeshNamespace, publicName), publicLife)
+	return m.issue()
 }

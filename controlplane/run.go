@@ -18,6 +18,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/decisions"
 	"github.com/ztmesh/ztmesh/controlplane/federation"
 	"github.com/ztmesh/ztmesh/controlplane/keys"
+	"github.com/ztmesh/ztmesh/controlplane/kubernetes"
 	"github.com/ztmesh/ztmesh/controlplane/proxies"
 	"github.com/ztmesh/ztmesh/controlplane/reconcile"
 	"github.com/ztmesh/ztmesh/controlplane/recovery"
@@ -172,9 +173,11 @@ func (s *Server) start(ctx context.Context, g *errgroup.Group, l listeners, port
 		func(ctx context.Context) error {
 			return raft.WatchLeader(ctx, func(bool, uint64) error {
 				p.spire.Wake()
+				p.kubernetes.OnLeader()
 				return nil
 			})
 		},
+		func(ctx context.Context) error { return p.kubernetes.Run(ctx, p.api) },
 		func(ctx context.Context) error { return s.announce(ctx, p.api, p.cluster, raft) },
 		func(ctx context.Context) error { return s.anchorJournal(ctx, p.api, raft) },
 		func(ctx context.Context) error { return s.becomeReady(ctx, p.reconciler, raft) },
@@ -182,7 +185,7 @@ func (s *Server) start(ctx context.Context, g *errgroup.Group, l listeners, port
 		g.Go(func() error { return run(ctx) })
 	}
 	for _, watch := range []func(*state.State, state.Changes) error{
-		s.keepRoots, p.reconciler.OnState, p.ca.OnState, p.keys.OnState, p.spire.OnState, s.watchMembers(port), s.checkJournal, s.keepPeers,
+		s.keepRoots, p.reconciler.OnState, p.ca.OnState, p.keys.OnState, p.spire.OnState, p.kubernetes.OnState, s.watchMembers(port), s.checkJournal, s.keepPeers,
 		func(st *state.State, changed state.Changes) error { return s.keepAdminContext(st, changed, p.issuer) },
 	} {
 		g.Go(func() error { return raft.Watch(ctx, watch) })
@@ -202,6 +205,7 @@ type parts struct {
 	keys       *keys.Keeper
 	issuer     *issuer
 	spire      *spire.Registrar
+	kubernetes *kubernetes.Clusters
 	ca         *authorities
 	follower   *federation.Follower
 	publisher  *federation.Publisher
@@ -259,6 +263,13 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 		Fetching: s.cfg.Fetching, Log: raftLog{raft, &s.clock}, Views: views, Logger: log, Now: now, Metrics: metrics,
 	})
 	p.publisher = &federation.Publisher{State: raft.State, Views: views}
+	k := s.cfg.Kubernetes
+	if p.kubernetes, err = kubernetes.New(kubernetes.Config{
+		Sources: k.Clusters, Sidecar: kubernetes.Sidecar{Image: k.SidecarImage, Resources: k.SidecarResources},
+		Log: raftLog{raft, &s.clock}, Views: views, Logger: log, Now: now, Metrics: metrics,
+	}); err != nil {
+		return nil, err
+	}
 	p.api = api.New(api.Config{
 		ServerID: s.self.ID, Version: version.Of(Version), Log: raftLog{raft, &s.clock}, Cluster: p.cluster, Proxies: p.proxies, Hosts: p.hosts, Bundles: p.follower, Views: views,
 		Differences: &proxies.Differences{Receiver: p.decisions, Cluster: p.cluster}, Denials: &proxies.Denials{Receiver: p.decisions, Cluster: p.cluster},
@@ -268,7 +279,7 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 			return recovery.WriteBackup(w, s.self, version.Of(Version), st)
 		},
 		Passthrough: passthrough, Logger: log, Metrics: metrics, Now: now, Handshake: s.cfg.Handshake, StaleReads: s.cfg.StaleReads,
-		Publishes: s.cfg.PublicListen != "",
+		Publishes: s.cfg.PublicListen != "", Kubernetes: p.kubernetes,
 	})
 	return p, nil
 }

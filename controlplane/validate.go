@@ -46,6 +46,7 @@ func (c Config) Problems() []Problem {
 		wrong("upstream-ca", "%w", err)
 	}
 	c.checkPorts(wrong)
+	c.Kubernetes.check(c.Advertise, wrong)
 	if (c.PublicCertificate == "") != (c.PublicKey == "") {
 		wrong("public-certificate", "public-certificate and public-key belong together")
 	}
@@ -76,15 +77,17 @@ func (c Config) checkPorts(wrong func(setting, format string, args ...any)) {
 	var ports []port
 	for _, p := range []struct {
 		setting, address string
-		local            bool
+		local, optional  bool
 	}{
-		{"admin-listen", c.AdminListen, false},
-		{"node-listen", c.NodeListen, false},
-		{"cluster-listen", c.ClusterListen, false},
-		{"local-listen", c.LocalListen, true},
-		{"public-listen", c.PublicListen, false},
+		{"admin-listen", c.AdminListen, false, false},
+		{"node-listen", c.NodeListen, false, false},
+		{"cluster-listen", c.ClusterListen, false, false},
+		{"local-listen", c.LocalListen, true, false},
+		{"public-listen", c.PublicListen, false, true},
+		{"metrics-listen", c.MetricsListen, false, true},
+		{"webhook-listen", c.Kubernetes.WebhookListen, false, true},
 	} {
-		if p.setting == "public-listen" && p.address == "" {
+		if p.optional && p.address == "" {
 			continue
 		}
 		a, err := net.ResolveTCPAddr("tcp", p.address)

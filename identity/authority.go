@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -138,6 +139,22 @@ func (a *Authority) MakeSVID(uri string, ttl time.Duration) (*KeyPair, error) {
 
 // MakeServer creates a key and issues a certificate for it, for this server.
 func (a *Authority) MakeServer() (*KeyPair, error) { return makePair(a.IssueServer) }
+
+// MakeWebhook creates a key and issues a certificate for a host name or address, for Kubernetes' API servers, which
+// know no SPIFFE IDs. It has none, so nobody in the mesh accepts it. Every root of the intermediate verifies its chain.
+func (a *Authority) MakeWebhook(host string, life time.Duration) (*KeyPair, error) {
+	template := &x509.Certificate{KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}, BasicConstraintsValid: true}
+	if ip := net.ParseIP(host); ip != nil {
+		template.IPAddresses = []net.IP{ip}
+	} else {
+		template.DNSNames = []string{host}
+	}
+	by := a.Intermediate()
+	return makePair(func(pub crypto.PublicKey) ([]*x509.Certificate, error) {
+		leaf, err := a.signing.sign("webhook", host, template, pub, life, issuer{by.Leaf(), by.Key})
+		return append([]*x509.Certificate{leaf}, by.Chain...), err
+	})
+}
 
 func makePair(issue func(crypto.PublicKey) ([]*x509.Certificate, error)) (*KeyPair, error) {
 	key, err := NewKey()

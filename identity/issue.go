@@ -42,7 +42,7 @@ type Signing struct {
 // Issuance is the intent to sign one certificate or JWT-SVID.
 type Issuance struct {
 	Time      time.Time `json:"time"`
-	Kind      string    `json:"kind"`                // root, intermediate, workload, server, node, admin or jwt
+	Kind      string    `json:"kind"`                // root, intermediate, workload, server, node, admin, webhook or jwt
 	Subject   string    `json:"subject"`             // the URI SAN; for an intermediate the ID of its server
 	Audiences []string  `json:"audiences,omitempty"` // of a JWT-SVID
 	Serial    string    `json:"serial"`              // hex; of a JWT-SVID its `jti`; empty: an upstream CA chooses it

@@ -23,3 +23,11 @@ func (*Table) Close()                    {}
 
 // String returns a comment for nft: the rules are for Linux only.
 func (Rules) String() string { return "# applications can be intercepted on Linux only\n" }
+
+func (Pod) String() string { return Rules{}.String() }
+
+// Load returns an error, like Open.
+func (Pod) Load(string) error {
+	_, err := Open(nil)
+	return err
+}

@@ -86,6 +86,11 @@ func toPort(set string) part {
 	return part{"tcp dport @" + set, join(protocol(unix.IPPROTO_TCP), destinationPort, lookup(set))}
 }
 
+// notToPort matches tcp packets to all ports but one.
+func notToPort(p uint16) part {
+	return part{fmt.Sprint("tcp dport != ", p), join(protocol(unix.IPPROTO_TCP), destinationPort, compare(unix.NFT_CMP_NEQ, port(p)))}
+}
+
 // to matches packets to the IPv4 addresses of a range.
 func to(p netip.Prefix) part {
 	bits := binary.BigEndian.AppendUint32(nil, ^uint32(0)<<(32-p.Bits()))
@@ -126,10 +131,20 @@ func dnatPort(set string) part {
 	return part{"dnat to :tcp dport map @" + set, join(
 		destinationPort,
 		lookup(set, number(unix.NFTA_LOOKUP_DREG, unix.NFT_REG_1)),
-		expression("nat", number(unix.NFTA_NAT_TYPE, unix.NFT_NAT_DNAT), number(unix.NFTA_NAT_FAMILY, familyInet),
-			number(unix.NFTA_NAT_REG_PROTO_MIN, unix.NFT_REG_1)),
+		changePort,
 	)}
 }
+
+// dnatToPort changes the destination port of a connection. A part before it has to match tcp.
+func dnatToPort(p uint16) part {
+	return part{fmt.Sprint("dnat to :", p), join(
+		expression("immediate", number(unix.NFTA_IMMEDIATE_DREG, unix.NFT_REG_1), value(unix.NFTA_IMMEDIATE_DATA, port(p))), changePort,
+	)}
+}
+
+// changePort changes the destination port to that in register 1.
+var changePort = expression("nat", number(unix.NFTA_NAT_TYPE, unix.NFT_NAT_DNAT), number(unix.NFTA_NAT_FAMILY, familyInet),
+	number(unix.NFTA_NAT_REG_PROTO_MIN, unix.NFT_REG_1))
 
 var destinationPort = payload(unix.NFT_PAYLOAD_TRANSPORT_HEADER, 2, 2)
 

@@ -45,6 +45,15 @@ type Rules struct {
 	Applications map[uint16]netip.Addr
 }
 
+// Pod describes the rules of a pod, which has a network of its own. They name no service and no served port, so they
+// never change.
+type Pod struct {
+	Sidecar  uint32 // the Unix user of agent and Envoy
+	Outbound uint16 // the port on 127.0.0.1 for all calls by tcp and IPv4 that leave the pod
+	Inbound  uint16 // the port for all calls by tcp to the pod
+	Open     uint16 // the only port that others reach directly
+}
+
 // prefix begins the names of all tables of this package.
 const prefix = "ztmesh/"
 

@@ -180,11 +180,14 @@ func (r Rules) String() string {
 	if err := r.Check(); err != nil {
 		return "# " + err.Error() + "\n"
 	}
-	t := r.table()
-	var b strings.Builder
 	if r.Virtual.IsValid() {
-		fmt.Fprintf(&b, "# needs a route: ip route add %s dev lo src 127.0.0.1\n", r.Virtual)
+		return fmt.Sprintf("# needs a route: ip route add %s dev lo src 127.0.0.1\n%s", r.Virtual, r.table())
 	}
+	return r.table().String()
+}
+
+func (t table) String() string {
+	var b strings.Builder
 	fmt.Fprintf(&b, "table inet %s\ndelete table inet %[1]s\ntable inet %[1]s {\n", t.name)
 	for _, s := range t.sets {
 		word, kind := "set", s.key.name

@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"log/slog"
 	"strings"
@@ -28,6 +29,8 @@ type config struct {
 	AttestKey        string
 	AttestAudience   string
 	MetadataURL      string
+	Kubernetes       string
+	Probes           string
 	Address          string
 	Advertise        string
 	EgressAddress    string
@@ -57,11 +60,13 @@ func keys(c *config) *pflag.FlagSet {
 	f.StringSliceVar(&c.Servers, "server", nil, "node port of a server, `HOST:PORT`; repeat it, or separate several by commas: they are tried in turn")
 	f.StringVar(&c.TokenFile, "token-file", "", "`FILE` with the token, or - for stdin; read only when a token is needed")
 	f.StringSliceVar(&c.Cluster, "cluster", nil, "`ID` of the cluster's root, as ztctl ca status shows it; needed with --attest; repeat it for several")
-	f.StringVar(&c.Attest, "attest", "", "`HOW` this machine proves itself in place of a join token: x509, token (in --token-file), aws, gcp, azure or spire")
+	f.StringVar(&c.Attest, "attest", "", "`HOW` this machine proves itself in place of a join token: x509, token (in --token-file), aws, gcp, azure, spire or kubernetes")
 	f.StringVar(&c.AttestCert, "attest-cert", "", "PEM `FILE` with the certificate of this machine, for --attest x509")
 	f.StringVar(&c.AttestKey, "attest-key", "", "PEM `FILE` with the key of --attest-cert (default: it is in the same file)")
 	f.StringVar(&c.AttestAudience, "attest-audience", "", "`AUDIENCE` for which the cloud makes a token, for --attest gcp and azure")
 	f.StringVar(&c.MetadataURL, "metadata-url", "", "`URL` of the cloud's metadata service (default: the documented one)")
+	f.StringVar(&c.Kubernetes, "kubernetes", "", "`NAME` of the pod's cluster, for --attest kubernetes; the webhook sets it")
+	f.StringVar(&c.Probes, "probes", "", "the probes of the pod that the agent answers, as `JSON`; the webhook sets them")
 	f.StringVar(&c.Address, "address", "", "IP `ADDRESS` where the Envoy listens for peers (default: the previous one, or the one from which this host calls the servers)")
 	f.StringVar(&c.Advertise, "advertise", "", "IP `ADDRESS` that peers dial, if it is not --address: that of a NAT, or of the host of a container (default: the previous one)")
 	f.StringVar(&c.EgressAddress, "egress-address", "", "loopback `ADDRESS` where the Envoy listens for its application (default 127.0.0.1)")
@@ -106,12 +111,13 @@ func (p *program) loadConfig(cmd *cobra.Command) (agent.Config, error) {
 		s.Require(c.DrainTimeout >= 0, "drain-timeout", "%s is below 0 (0: does not wait)", c.DrainTimeout)
 		s.Require(c.EnvoyConcurrency <= 1024, "envoy-concurrency", "%d is above 1024", c.EnvoyConcurrency)
 		s.Require(c.NoEnvoy || c.Envoy != "", "envoy", "is empty: name one, or use --no-envoy")
+		cfg := c.agentConfig()
+		s.Require(c.Probes == "" || json.Unmarshal([]byte(c.Probes), &cfg.Probes) == nil, "probes", "are not JSON as the webhook writes it")
 		var level slog.Level
 		s.Require(level.UnmarshalText([]byte(c.LogLevel)) == nil, "log-level", "%q is none of debug, info, warn, error", c.LogLevel)
 		if err := s.Err(); err != nil {
 			return agent.Config{}, err
 		}
-		cfg := c.agentConfig()
 		cfg.Envoy.Output, cfg.Logger, cfg.Now = p.err, p.logger(level), p.now
 		var errs []error
 		for _, problem := range cfg.Problems() {
@@ -125,7 +131,7 @@ func (p *program) loadConfig(cmd *cobra.Command) (agent.Config, error) {
 func (c config) agentConfig() agent.Config {
 	cfg := agent.Config{
 		DataDir: c.DataDir, Workload: c.Workload, Servers: c.Servers, TokenFile: c.TokenFile,
-		Attest:      agent.Attestation{Method: c.Attest, Certificate: c.AttestCert, Key: c.AttestKey, Audience: c.AttestAudience, MetadataURL: c.MetadataURL},
+		Attest:      agent.Attestation{Method: c.Attest, Certificate: c.AttestCert, Key: c.AttestKey, Audience: c.AttestAudience, MetadataURL: c.MetadataURL, Kubernetes: c.Kubernetes},
 		Cluster:     c.Cluster,
 		SPIRESocket: strings.TrimPrefix(c.SPIRESocket, "unix://"),
 		Address:     c.Address, Advertise: c.Advertise, EgressAddress: c.EgressAddress, PublicRoots: c.PublicRoots,

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"runtime"
 	"runtime/debug"
 	"syscall"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/ztmesh/ztmesh/agent/cni"
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/internal/secret"
 	"github.com/ztmesh/ztmesh/internal/version"
@@ -25,6 +27,9 @@ import (
 func main() { os.Exit(run()) }
 
 func run() int {
+	if filepath.Base(os.Args[0]) == cni.Name {
+		return runPlugin()
+	}
 	if err := secret.KeepOutOfDumps(); err != nil {
 		fmt.Fprintf(os.Stderr, "ztagent: core dumps: %v\n", err)
 		return 1
@@ -84,7 +89,7 @@ The exit code is 0, or 1 for any error.`,
 		Version:       fmt.Sprintf("ztagent %s (%s)", version.Of(""), runtime.Version()),
 	}
 	root.SetVersionTemplate("{{.Version}}\n") // the same as ztagent version
-	root.AddCommand(p.newRun(), p.newDeregister(), p.newStatus(), p.newIntercept(), p.newVersion())
+	root.AddCommand(p.newRun(), p.newDeregister(), p.newStatus(), p.newIntercept(), p.newPod(), p.newVersion())
 	return root
 }
 

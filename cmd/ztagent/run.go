@@ -46,7 +46,7 @@ With --no-envoy, start the Envoy yourself, as the same user:
 			return cli.Serve(cmd.Context(), a.Ready(), cfg.Logger, a.Run)
 		},
 	}
-	withConfig(cmd, "data-dir", "workload", "server", "token-file", "cluster", "attest", "attest-cert", "attest-key", "attest-audience", "metadata-url",
+	withConfig(cmd, "data-dir", "workload", "server", "token-file", "cluster", "attest", "attest-cert", "attest-key", "attest-audience", "metadata-url", "kubernetes", "probes",
 		"address", "advertise", "egress-address", "intercept", "workload-api", "user", "proxyless", "zone", "weight", "public-roots", "spire-socket",
 		"envoy", "no-envoy", "envoy-concurrency", "envoy-log-level", "envoy-grace", "drain-timeout", "deregister-on-exit", "log-level")
 	return cmd

@@ -69,6 +69,7 @@ func (a *app) printStatus(st *ztv1.GetStatusResponse) error {
 	a.printUnresolved(st.Unresolved)
 	a.printSPIRE(st.Spire)
 	a.printFollowed(st.Bundles)
+	a.printKubernetes(st.Kubernetes)
 	if len(st.LeftBehind) > 0 {
 		fmt.Fprint(a.out, "\n", a.leftBehindText(st.LeftBehind))
 	}
@@ -83,12 +84,19 @@ func (a *app) printStatus(st *ztv1.GetStatusResponse) error {
 func (a *app) printProxies(st *ztv1.GetStatusResponse) error {
 	var rows [][]string
 	var refused, limited []string
+	header, pods := "WORKLOAD INSTANCE ADDRESS STATE SENT ACKED CONNECTED SERVER SECRETS", len(st.Kubernetes) > 0
+	if pods {
+		header += " POD"
+	}
 	for _, p := range st.Proxies {
 		rows = append(rows, []string{
 			p.Workload, p.Instance, p.Address, proxyState(p, st.Revision), numberOrEmpty(p.SentRevision), numberOrEmpty(p.AckedRevision),
 			a.age(p.ConnectedSince), p.Server, p.Secrets,
 		})
-		if p.TcpConnectionAge != nil {
+		if pods {
+			rows[len(rows)-1] = append(rows[len(rows)-1], p.Pod)
+		}
+		if p.TcpConnectionAge != nil && p.Pod == "" { // it is so in every pod
 			limited = append(limited, printable(fmt.Sprintf("%s %s ends tcp connections after %s (maxConnectionAge); to lift this limit, %s",
 				p.Workload, p.Instance, p.TcpConnectionAge.AsDuration(), unlimitedAgeHint(p))))
 		}
@@ -96,7 +104,7 @@ func (a *app) printProxies(st *ztv1.GetStatusResponse) error {
 			refused = append(refused, a.paint(red, printable(fmt.Sprintf("%s %s refuses %s (%s ago)", p.Workload, p.Instance, nackText(n), a.age(n.When)))))
 		}
 	}
-	if err := a.printTable("WORKLOAD INSTANCE ADDRESS STATE SENT ACKED CONNECTED SERVER SECRETS", rows); err != nil {
+	if err := a.printTable(header, rows); err != nil {
 		return err
 	}
 	for _, lines := range [][]string{refused, limited} {
@@ -153,6 +161,20 @@ func (a *app) printSPIRE(s *ztv1.SPIREStatus) {
 	}
 	if s.More > 0 {
 		fmt.Fprintf(a.out, "and %d more\n", s.More)
+	}
+}
+
+// printKubernetes prints the Kubernetes clusters, and what does not work there.
+func (a *app) printKubernetes(clusters []*ztv1.KubernetesStatus) {
+	for _, c := range clusters {
+		state := "not connected"
+		if c.Connected {
+			state = "connected"
+		}
+		fmt.Fprintf(a.out, "\nKubernetes %s: %s, %s\n", printable(c.Cluster), state, plural(int(c.Pods), "pod", "pods"))
+		for _, p := range c.Problems {
+			fmt.Fprintln(a.out, a.paint(red, printable("  "+p)))
+		}
 	}
 }
 

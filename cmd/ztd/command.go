@@ -7,8 +7,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -63,7 +61,7 @@ code is 0, or 1 for any error.`,
 	root.Flags().BoolVar(&dev, "dev", false, "make a cluster of one server if there is none, and run it on loopback")
 	withConfig(root)
 	root.AddCommand(initCommand(stdout, stderr), joinCommand(stdout, stderr), runCommand(stderr), reseedCommand(stdout, stderr),
-		recoverCommand(stdout, stderr), restoreCommand(stdout, stderr), versionCommand(stdout))
+		recoverCommand(stdout, stderr), restoreCommand(stdout, stderr), prepareCommand(stderr), versionCommand(stdout))
 	return root
 }
 
@@ -227,7 +225,7 @@ func runDev(cmd *cobra.Command, stdout, stderr io.Writer) error {
 	if f := cmd.Flag("election-timeout"); !f.Changed && c.ElectionTimeout.String() == f.DefValue {
 		c.ElectionTimeout = 100 * time.Millisecond // a single server has nobody to wait for
 	}
-	if _, err := os.Stat(filepath.Join(c.DataDir, "server.json")); errors.Is(err, os.ErrNotExist) {
+	if !c.hasData() {
 		if _, err := initialise(cmd.Context(), c, devTrustDomain, log); err != nil {
 			return err
 		}

@@ -31,6 +31,7 @@ type config struct {
 	NodeListen      string
 	ClusterListen   string
 	LocalListen     string
+	MetricsListen   string
 	Advertise       string
 	Zone            string
 	SPIRESocket     string
@@ -43,6 +44,8 @@ type config struct {
 	PublicListen      string
 	PublicCertificate string
 	PublicKey         string
+
+	Kubernetes controlplane.Kubernetes
 
 	SnapshotEntries  uint64
 	SnapshotInterval time.Duration
@@ -72,12 +75,18 @@ func configFlags(c *config) *pflag.FlagSet {
 	f.StringVar(&c.NodeListen, "node-listen", d.NodeListen, "`ADDRESS` for proxies and agents")
 	f.StringVar(&c.ClusterListen, "cluster-listen", d.ClusterListen, "`ADDRESS` for the other servers")
 	f.StringVar(&c.LocalListen, "local-listen", d.LocalListen, "`ADDRESS` for metrics, health and pprof; loopback only")
+	f.StringVar(&c.MetricsListen, "metrics-listen", "", "`ADDRESS` for metrics and health from other hosts, without authentication (default: none)")
 	f.StringVar(&c.PublicListen, "public-listen", "", "`ADDRESS` for everybody: the SPIFFE bundle, and the keys of JWT-SVIDs for OpenID Connect (default: none)")
 	f.StringVar(&c.PublicCertificate, "public-certificate", "", "PEM `FILE` with what the public port shows, read again when it changes (default: a SPIFFE identity of the mesh)")
 	f.StringVar(&c.PublicKey, "public-key", "", "PEM `FILE` with the key of --public-certificate")
 	f.StringVar(&c.Zone, "zone", "", "the `ZONE` of this server, such as a datacentre: proxies in the same zone prefer it (default: none)")
 	f.StringVar(&c.Advertise, "advertise", "", "`HOST` under which others reach this server (default: that of each listen address, or this machine's first address)")
 	f.StringVar(&c.SPIRESocket, "spire-socket", "", "`SOCKET` of the SPIRE agent beside this server, if the mesh uses SPIRE (default: that of SPIFFE_ENDPOINT_SOCKET)")
+	f.StringSliceVar(&c.Kubernetes.Clusters, "kubernetes", nil, "a Kubernetes cluster where workloads run, `NAME=KUBECONFIG` or NAME=in-cluster; repeat it for several")
+	f.StringVar(&c.Kubernetes.WebhookListen, "webhook-listen", "", "`ADDRESS` where Kubernetes has sidecars added to pods (default: none)")
+	f.StringVar(&c.Kubernetes.WebhookHost, "webhook-host", "", "`HOST` under which Kubernetes calls --webhook-listen (default: --advertise)")
+	f.StringVar(&c.Kubernetes.SidecarImage, "sidecar-image", "", "`IMAGE` ztmesh-agent, for sidecars")
+	f.StringVar(&c.Kubernetes.SidecarResources, "sidecar-resources", "", "resources of the sidecar's container, as `JSON` (default: requests of 20m and 64Mi, limits of 2 and 512Mi)")
 	f.DurationVar(&c.ElectionTimeout, "election-timeout", time.Second, "how long the leader may be silent before another one is elected, 50ms to 1m")
 	f.Uint64Var(&c.SnapshotEntries, "snapshot-entries", 4096, "take a new snapshot after this many log entries")
 	f.DurationVar(&c.SnapshotInterval, "snapshot-interval", 30*time.Second, "how often to check whether a new snapshot is due; at least 100ms")
@@ -204,6 +213,7 @@ func (c config) library(log *slog.Logger) controlplane.Config {
 	s.DiskReserve, s.StaleReads = c.DiskReserve<<20, max(c.StaleReads, 1) // 0 is the library's default
 	s.AdminListen, s.NodeListen, s.ClusterListen, s.LocalListen = c.AdminListen, c.NodeListen, c.ClusterListen, c.LocalListen
 	s.PublicListen, s.PublicCertificate, s.PublicKey = c.PublicListen, c.PublicCertificate, c.PublicKey
+	s.MetricsListen, s.Kubernetes = c.MetricsListen, c.Kubernetes
 	s.Timing = store.Timing{
 		Heartbeat: c.ElectionTimeout, Election: c.ElectionTimeout, Lease: c.ElectionTimeout / 2,
 		SnapshotEntries: c.SnapshotEntries, SnapshotInterval: c.SnapshotInterval, TrailingEntries: c.TrailingEntries,

@@ -245,6 +245,7 @@ type Config struct {
 	Plaintext   Plaintext
 	Hosts       Hosts
 	Bundles     Bundles
+	Kubernetes  Kubernetes
 	Issuer      Issuer
 	Tokens      *tokens.Verifier
 	CA          CA
@@ -317,7 +318,7 @@ func New(cfg Config) *Server {
 		started:  cfg.Now(),
 		refusals: rate.NewLimiter(1, 20),
 		limits:   admission.NewCalls(cfg.Now),
-		attest:   attest.Verifier{Tokens: cfg.Tokens, Now: cfg.Now},
+		attest:   attest.Verifier{Tokens: cfg.Tokens, Clusters: cfg.Kubernetes, Now: cfg.Now},
 
 		breakGlass: breakGlass{recorded: map[string]time.Time{}},
 		metrics: metrics{

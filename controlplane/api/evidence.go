@@ -24,9 +24,24 @@ func errEvidence(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", apierr.ErrEvidence, fmt.Errorf(format, args...))
 }
 
-// attestation returns the entry that registers an instance by its evidence. It proposes nothing, so that refused
-// evidence costs no log entry.
-func (s *Server) attestation(ctx context.Context, evidence *ztv1.Evidence, in *logv1.Instance) (*logv1.Entry, error) {
+// evidenceError returns the answer to an error of package attest, which may be nil.
+func evidenceError(ctx context.Context, workload spec.Ref, err error) error {
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case errors.Is(err, tokens.ErrNoKeys):
+		return apierr.Errorf(codes.Unavailable, "the keys of the identity provider are not available now; nothing was changed")
+	case errors.Is(err, attest.ErrNotNow):
+		return apierr.Errorf(codes.Unavailable, "%v; if that lasts, see ztctl status", attest.ErrNotNow)
+	case err != nil:
+		return errEvidence("workload %s: %w", workload, err)
+	}
+	return nil
+}
+
+// attestation returns the entry that registers an instance by its evidence. Refused evidence costs no
+// log entry.
+func (s *Server) attestation(ctx context.Context, req *ztv1.EnrolRequest, in *logv1.Instance) (*logv1.Entry, error) {
 	if err := s.cfg.Cluster.Readable(state.Attestation); err != nil {
 		return nil, err
 	}
@@ -44,22 +59,25 @@ func (s *Server) attestation(ctx context.Context, evidence *ztv1.Evidence, in *l
 		if !ok {
 			return errEvidence("there is no workload %s", workload)
 		}
-		proof, err := s.attest.Verify(ctx, st, v.Index, w.GetWorkload().GetAttest(), attest.Request{
-			Workload: workload, Instance: in.Id, KeyHash: in.KeyHash, Evidence: evidence,
-		})
-		switch {
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case errors.Is(err, tokens.ErrNoKeys):
-			return apierr.Errorf(codes.Unavailable, "the keys of the identity provider are not available now; nothing was changed")
-		case err != nil:
-			return errEvidence("workload %s: %w", workload, err)
+		var proof attest.Proof
+		if token := req.Evidence.GetKubernetes(); token != nil {
+			proof, err = s.attest.VerifyPod(ctx, v, workload, token, req.Address)
+		} else {
+			proof, err = s.attest.Verify(ctx, st, v.Index, w.GetWorkload().GetAttest(), attest.Request{
+				Workload: workload, Instance: in.Id, KeyHash: in.KeyHash, Evidence: req.Evidence,
+			})
 		}
-		in.Attestation = proof.Method
+		if err := evidenceError(ctx, workload, err); err != nil {
+			return err
+		}
+		in.Attestation, in.Pod = proof.Method, proof.Pod
 		op := &logv1.Attest{Instance: in, Evidence: &logv1.UsedEvidence{Id: proof.ID(), Instance: in.Id, Until: timestamppb.New(proof.Until)}}
 		entry = &logv1.Entry{Op: &logv1.Entry_Attest{Attest: op}}
 		if err = s.try(st, entry); errors.Is(err, state.ErrEvidenceUsed) {
 			used, _ := st.UsedEvidence(proof.ID())
+			if proof.Pod != nil {
+				return s.replacePod(ctx, used.GetInstance())
+			}
 			return errEvidence("%s has enrolled as instance %s: ztctl deregister %s if that is gone", proof.Holder, used.GetInstance(), used.GetInstance())
 		} else if err != nil {
 			return errEvidence("%s: %w", proof.Holder, err)
@@ -127,11 +145,10 @@ func (s *Server) returning(st *state.State, req *ztv1.ReturnRequest, key []byte)
 	if err != nil {
 		return nil, err
 	}
-	within := time.Duration(0)
-	for d := range v.OfKind(spec.KindMesh) {
-		within = d.GetMesh().GetReturnWithin().AsDuration()
-	}
+	within := v.Mesh().GetReturnWithin().AsDuration()
 	switch {
+	case in.Pod != nil:
+		return nil, errors.New("a pod enrols again, with its token")
 	case !bytes.Equal(in.KeyHash, key) && !bytes.Equal(in.RenewedKeyHash, key):
 		return nil, errors.New("its key is not the one on record")
 	case now.After(ended.Add(within)):

@@ -3,8 +3,10 @@ package api
 import (
 	"context"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -24,6 +26,9 @@ func (s *Server) IssueJWT(ctx context.Context, req *ztv1.IssueJWTRequest) (*ztv1
 	}
 	if err := a.checkBlocks(s.cfg.Now()); err != nil {
 		return nil, err
+	}
+	if a.instance.Pod.GetUnwatched() {
+		return nil, apierr.Errorf(codes.PermissionDenied, "a pod whose deletion the servers would not see gets no JWT-SVIDs")
 	}
 	settings := a.view.Index.JWTSettings()
 	token, notAfter, err := s.cfg.Issuer.JWT(ctx, a.workload.Namespace, a.workload.Name, req.Audiences, settings.Issuer, settings.TTL)

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/controlplane/attest"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
@@ -26,6 +27,9 @@ const LeaderSilence = 5 * time.Minute
 func (s *Server) Enrol(ctx context.Context, req *ztv1.EnrolRequest) (*ztv1.EnrolResponse, error) {
 	if req.Token != "" && req.Evidence != nil {
 		return nil, apierr.Errorf(codes.InvalidArgument, "there are both a token and evidence")
+	}
+	if req.Evidence.GetKubernetes() != nil && len(req.SvidCsr) == 0 { // it would get certificates without asking for them
+		return nil, apierr.Errorf(codes.InvalidArgument, "a pod has an agent, and sends svid_csr")
 	}
 	workload, err := spec.ParseRef(req.Workload, "")
 	if err != nil || workload.Namespace == "" {
@@ -72,7 +76,9 @@ func (s *Server) Enrol(ctx context.Context, req *ztv1.EnrolRequest) (*ztv1.Enrol
 		return nil, err
 	}
 	// After the token was checked, so that callers without one learn nothing about addresses.
-	if err := s.setAddresses(ctx, instance, req.Address, req.DialAddress); err != nil {
+	if isWatched(instance) {
+		instance.Address = req.Address // its cluster has vouched for it
+	} else if err := s.setAddresses(ctx, instance, req.Address, req.DialAddress); err != nil {
 		return nil, err
 	}
 	// If several callers use the same token or evidence at the same time, the state machine accepts one.
@@ -105,7 +111,7 @@ func (s *Server) Enrol(ctx context.Context, req *ztv1.EnrolRequest) (*ztv1.Enrol
 // the state would accept it.
 func (s *Server) registration(ctx context.Context, req *ztv1.EnrolRequest, in *logv1.Instance) (*logv1.Entry, error) {
 	if req.Evidence != nil {
-		return s.attestation(ctx, req.Evidence, in)
+		return s.attestation(ctx, req, in)
 	}
 	id, hash, err := s.cfg.Issuer.ParseToken(req.Token)
 	if err != nil {
@@ -149,7 +155,11 @@ func (s *Server) issue(ctx context.Context, i *logv1.Instance, nodeCSR, svidCSR 
 		if err != nil {
 			return nil, err
 		}
-		chain, notAfter, err := s.cfg.Issuer.Workload(svidCSR, ref.Namespace, ref.Name, v.Index.Settings(ref).SVIDTTL)
+		ttl := v.Index.Settings(ref).SVIDTTL
+		if i.Pod.GetUnwatched() {
+			ttl = min(ttl, attest.UnwatchedPodLife)
+		}
+		chain, notAfter, err := s.cfg.Issuer.Workload(svidCSR, ref.Namespace, ref.Name, ttl)
 		if err != nil {
 			return nil, err
 		}
@@ -197,6 +207,9 @@ func (s *Server) Renew(ctx context.Context, req *ztv1.RenewRequest) (*ztv1.Renew
 	if len(req.SvidCsr) > 0 && !i.Agent {
 		return nil, apierr.Errorf(codes.PermissionDenied, "this instance takes its workload's certificate by SDS over ADS")
 	}
+	if err := s.stillRuns(ctx, i, req.Pod); err != nil {
+		return nil, err
+	}
 	if len(req.NodeCsr) > 0 {
 		if answer, err := s.renewKey(ctx, i, req); answer != nil || err != nil {
 			return answer, err
@@ -217,6 +230,9 @@ func (s *Server) Place(ctx context.Context, req *ztv1.PlaceRequest) (*ztv1.Place
 	i, ok := s.cfg.Log.State().Instance(id)
 	if !ok {
 		return nil, s.notEnrolled(callOf(ctx))
+	}
+	if isWatched(i) {
+		return nil, apierr.Errorf(codes.FailedPrecondition, "address, zone and weight of a pod are what its cluster says")
 	}
 	next := proto.CloneOf(i)
 	next.Zone, next.Weight = req.Zone, req.Weight

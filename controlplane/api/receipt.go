@@ -118,20 +118,7 @@ func (s *Server) receipt(e *apply.Effect, patient, all bool) *ztv1.WatchReceiptR
 	if len(e.Closed) > 0 {
 		out.NoneOpenAfter = timestamppb.New(e.NoneOpenAfter)
 	}
-	st := s.cfg.Log.State()
-	var confirmed, open []*ztv1.ProxyReceipt
-	for _, i := range e.Affected {
-		instance, enrolled := st.Instance(i.Instance)
-		if !enrolled {
-			continue // deregistered meanwhile: it is no longer expected
-		}
-		p := s.proxyReceipt(r, instance)
-		if p.State == stateEnforced || p.State == stateAcked && !p.AwaitsAgent && !(patient && instance.Agent) {
-			confirmed = append(confirmed, p)
-		} else {
-			open = append(open, p)
-		}
-	}
+	confirmed, open := s.proxyReceipts(e, patient)
 	out.Complete = len(open) == 0
 	named := append(open, confirmed...)
 	out.Counts = count(named)
@@ -150,6 +137,24 @@ func (s *Server) receipt(e *apply.Effect, patient, all bool) *ztv1.WatchReceiptR
 	}
 	out.Proxies, out.Omitted = named, out.Counts.Affected-uint32(len(named))
 	return out
+}
+
+// proxyReceipts returns the affected proxies that have confirmed a revision, and the others.
+func (s *Server) proxyReceipts(e *apply.Effect, patient bool) (confirmed, open []*ztv1.ProxyReceipt) {
+	st := s.cfg.Log.State()
+	for _, i := range e.Affected {
+		instance, enrolled := st.Instance(i.Instance)
+		if !enrolled {
+			continue // deregistered meanwhile: it is no longer expected
+		}
+		p := s.proxyReceipt(e.Revision, instance)
+		if p.State == stateEnforced || p.State == stateAcked && !p.AwaitsAgent && !(patient && instance.Agent) {
+			confirmed = append(confirmed, p)
+		} else {
+			open = append(open, p)
+		}
+	}
+	return confirmed, open
 }
 
 // urgency returns the position of a proxy's state in stateOrder.

@@ -34,6 +34,7 @@ func (s *Server) GetStatus(ctx context.Context, req *ztv1.GetStatusRequest) (*zt
 	proxies := s.proxies(st, v)
 	return &ztv1.GetStatusResponse{
 		Revision: st.Revision(), Servers: s.cfg.Cluster.Members(), Proxies: proxies, Staleness: stale, Spire: s.spireStatus(v.Index, proxies),
+		Kubernetes: s.cfg.Kubernetes.Status(st, v),
 		Unresolved: s.cfg.Hosts.Unresolved(), Bundles: s.cfg.Bundles.Status(), LeftBehind: s.changeable(ctx, st, apply.LeftBehind(st, v)),
 	}, nil
 }
@@ -63,6 +64,9 @@ func (s *Server) proxy(i *logv1.Instance) *ztv1.Proxy {
 	p.Instance, p.Workload, p.Address, p.Withdrawn = i.Id, i.Workload, state.DialAddress(i), !state.Serving(i)
 	p.Zone, p.Weight, p.Intercepts = i.Zone, cmp.Or(i.Weight, 100), i.Intercepts
 	p.Proxyless = i.Proxyless
+	if i.Pod != nil {
+		p.Pod = i.Pod.Cluster + "/" + i.Pod.Namespace + "/" + i.Pod.Name
+	}
 	return p
 }
 

@@ -59,6 +59,12 @@ type Author interface {
 	Sign(*logv1.Entry)
 }
 
+// ClusterAuthor is a Kubernetes cluster as an Author. Its rights are in the Mesh, and no admin's record.
+type ClusterAuthor interface {
+	Author
+	Cluster() string
+}
+
 // Config configures an Applier.
 type Config struct {
 	Log   Log

@@ -27,6 +27,7 @@ type parsedFiles struct {
 	shadow     bool            // propose
 	restored   bool            // by a rollback: the documents were all valid once, as they are
 	source     *logv1.AppliedFiles
+	cluster    string // the Kubernetes cluster whose objects they are; empty: an admin sends them
 }
 
 // parse reads the files of a request.

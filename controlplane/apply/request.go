@@ -43,6 +43,9 @@ func Hash(principal string, req proto.Message) []byte {
 // Files returns the request to apply files.
 func (a *Applier) Files(by Author, req *ztv1.ApplyRequest) (Request, error) {
 	f := parse(req)
+	if c, ok := by.(ClusterAuthor); ok {
+		f.cluster, f.source = c.Cluster(), nil
+	}
 	if err := f.empty(req.Empties); err != nil {
 		return Request{}, err
 	}

@@ -146,7 +146,9 @@ func (a *Applier) submitNext(ctx context.Context, by Author, r Request) (p *pend
 // have changed. Members of older versions read them elsewhere, or not at all.
 func (a *Applier) recordRights(st *state.State, by Author, e *logv1.Entry, alone bool) {
 	admin := by.Admin(st)
+	_, cluster := by.(ClusterAuthor)
 	switch apply := e.GetApply(); {
+	case cluster: // the lineage covers the Mesh
 	case a.cfg.Readable(state.JudgedAgain) == nil:
 		e.Judged = state.Judged(admin)
 	case apply != nil && alone:

@@ -31,7 +31,7 @@ func (a *Applier) validateFiles(st *state.State, f parsedFiles) (*plan, error) {
 	if f.restored { // references that others have removed since are no reason to refuse a rollback
 		problems, warnings = nil, spec.Join(problems, warnings)
 	}
-	if problems = spec.Join(f.problems, problems, unavailableNames(st, old, f.docs, now)); len(problems) > 0 {
+	if problems = spec.Join(f.problems, problems, unavailableNames(st, old, f.docs, now), f.ofOtherOwners(old, next)); len(problems) > 0 {
 		return nil, apierr.Invalid(problems)
 	}
 	broken, stale, undecided := checkAssertions(old, next, c, f, now)
@@ -56,11 +56,26 @@ func (a *Applier) validateFiles(st *state.State, f parsedFiles) (*plan, error) {
 		return p, compilesInShadow(withoutExpired(old, now), withoutExpired(next, now), p)
 	}
 	for _, ns := range slices.Sorted(maps.Keys(f.namespaces)) {
-		if _, ok := st.Proposal(ns); ok {
+		// Each new leader applies the objects of a cluster again, which is nobody's decision.
+		if _, ok := st.Proposal(ns); ok && (f.cluster == "" || p.namespaces()[ns]) {
 			p.ends = append(p.ends, ns)
 		}
 	}
 	return p, nil
+}
+
+// ofOtherOwners returns a problem for each namespace that somebody else owns than who sends the files. An admin
+// may write a namespace with the change that hands it over, or takes it back, and may propose anything.
+func (f parsedFiles) ofOtherOwners(old, next *view.View) spec.Problems {
+	var out spec.Problems
+	for ns := range f.namespaces {
+		owner := spec.Owner(old.Mesh(), ns)
+		if owner == f.cluster || f.cluster == "" && (f.shadow || spec.Owner(next.Mesh(), ns) == "") {
+			continue
+		}
+		out = append(out, spec.OwnerProblem(ns, owner))
+	}
+	return out
 }
 
 // withOwner adds to problems that do not bind a change a hint whose they are.

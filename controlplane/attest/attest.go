@@ -8,6 +8,8 @@
 //	aws    the instance identity document of Amazon EC2
 //	spire  the key of a certificate that SPIRE has issued for the workload
 //
+// A pod shows a token of its service account instead (VerifyPod).
+//
 // Errors say exactly what is wrong. They are for the servers' logs, and not for the caller.
 package attest
 
@@ -21,6 +23,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/tokens"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -35,9 +38,10 @@ type Request struct {
 
 // Proof is what evidence proves.
 type Proof struct {
-	Holder string    // names the machine and the Unix user
-	Until  time.Time // when the same evidence proves nothing any more
-	Method string    // "x509", "token", "aws" or "spire"
+	Holder string     // names the machine and the Unix user
+	Until  time.Time  // when the same evidence proves nothing any more
+	Method string     // "x509", "token", "aws", "spire" or "kubernetes"
+	Pod    *logv1.Pod // nil unless it is one
 }
 
 // ID returns the id of Holder in the log (UsedEvidence).
@@ -48,8 +52,9 @@ func (p Proof) ID() []byte {
 
 // Verifier verifies evidence.
 type Verifier struct {
-	Tokens *tokens.Verifier
-	Now    func() time.Time
+	Tokens   *tokens.Verifier
+	Clusters Clusters
+	Now      func() time.Time
 }
 
 // Verify returns what the evidence of a request proves, if the rules of its workload accept it. The state and the

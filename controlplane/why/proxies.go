@@ -114,6 +114,8 @@ func (w *trace) proxyProblem(side string, i *Instance) (problem, hint string) {
 		}
 	}
 	switch {
+	case i.Withdrawn && side == "callee" && i.Pod != "":
+		return "is the pod " + i.Pod + ", which is not ready, and takes no calls", "kubectl describe pod says why"
 	case i.Withdrawn && side == "callee":
 		return "is stopping, or has just come back, and takes no calls", "wait until ztctl status shows it as current"
 	case i.AckedRevision < w.Revision:

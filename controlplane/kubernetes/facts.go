@@ -1,0 +1,162 @@
+package kubernetes
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/identity"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+	"github.com/ztmesh/ztmesh/store/state"
+)
+
+// weightAnnotation of a pod is its share of the calls, against 100.
+const weightAnnotation = "ztmesh.dev/weight"
+
+// maxReads is how many missing pods one step asks for, so that changes of readiness do not wait for long.
+const maxReads = 100
+
+// syncFacts writes to the log where the cluster differs from it, in one entry.
+func (c *cluster) syncFacts(ctx context.Context) (again time.Duration, err error) {
+	if err := c.behind(&c.facts); err != nil {
+		return 0, err // the previous leader may have known better
+	}
+	st, v, err := c.cfg.current()
+	if err != nil {
+		return 0, err
+	}
+	facts, missing := c.compare(st, v)
+	// This server may not have heard yet of a pod that has just enrolled.
+	for _, i := range missing[:min(len(missing), maxReads)] {
+		var p *podObject
+		if p, err = c.readPod(ctx, i.Pod); err != nil {
+			break
+		} else if p == nil {
+			facts.Gone = append(facts.Gone, i.Id)
+		}
+	}
+	if len(missing) > 0 {
+		again = retryPause
+	}
+	return again, errors.Join(err, c.cfg.propose(ctx, facts))
+}
+
+// member is an enrolled pod, with what the cluster says about it now.
+type member struct {
+	instance *logv1.Instance
+	facts    *logv1.PodFacts
+}
+
+// compare returns where the cluster differs from a state, and the instances whose pods this server does not see.
+func (c *cluster) compare(st *state.State, v *view.View) (out *logv1.KubernetesFacts, missing []*logv1.Instance) {
+	out = &logv1.KubernetesFacts{Cluster: c.name}
+	members := map[string]member{} // by UID
+	for i := range st.Instances() {
+		if i.Pod.GetCluster() != c.name || i.Pod.Unwatched {
+			continue
+		}
+		p := c.pods.get(i.Pod.Namespace, i.Pod.Name)
+		workload, _ := spec.ParseRef(i.Workload, "") // the API enrols no other
+		if account, ok := v.ServiceAccount(workload); !ok || account != view.AccountOf(i.Pod) {
+			out.Gone = append(out.Gone, i.Id)
+		} else if !p.is(i.Pod.Uid) {
+			missing = append(missing, i)
+		} else {
+			members[i.Pod.Uid] = member{i, c.factsOf(i.Id, p)}
+		}
+	}
+	services := c.meshServices(st, v, members)
+	for _, m := range members {
+		slices.Sort(m.facts.Services)
+		m.facts.Services = slices.Compact(m.facts.Services)
+		if i, f := m.instance, m.facts; i.Pod.Ready != f.Ready || i.Zone != f.Zone || i.Weight != f.Weight || !slices.Equal(i.Pod.Services, f.Services) {
+			out.Pods = append(out.Pods, f)
+		}
+	}
+	for s := range st.KubernetesServices() {
+		if s.Cluster == c.name && services[state.KubernetesServiceKey(s)] == nil {
+			out.DeleteServices = append(out.DeleteServices, s)
+		}
+	}
+	for _, s := range services {
+		if had, _ := st.KubernetesService(s.Cluster, s.Namespace, s.Name); !proto.Equal(had, s) {
+			out.PutServices = append(out.PutServices, s)
+		}
+	}
+	return out, missing
+}
+
+// factsOf returns the facts of a pod, without its Services.
+func (c *cluster) factsOf(instance string, p *podObject) *logv1.PodFacts {
+	out := &logv1.PodFacts{Instance: instance, Ready: p.DeletionTimestamp == nil && slices.Contains(p.Status.Conditions, podCondition{"Ready", "True"})}
+	out.Weight, _ = weightOf(p.Annotations)
+	if node := c.nodes.get("", p.Spec.NodeName); node != nil {
+		out.Zone = asDNSLabel.Replace(strings.ToLower(node.Labels[corev1.LabelTopologyZone]))
+	}
+	return out
+}
+
+var asDNSLabel = strings.NewReplacer(".", "-", "_", "-")
+
+// weightOf returns the weight of a pod, 0 if it has none, and whether its annotation is valid.
+func weightOf(annotations map[string]string) (uint32, bool) {
+	text, set := annotations[weightAnnotation]
+	weight, err := strconv.ParseUint(text, 10, 32)
+	if err != nil || weight < 1 || weight > identity.MaxWeight {
+		return 0, !set
+	}
+	return uint32(weight), true
+}
+
+// propose writes facts to the log, if there are any.
+func (cfg Config) propose(ctx context.Context, f *logv1.KubernetesFacts) error {
+	if len(f.Pods)+len(f.Gone)+len(f.PutServices)+len(f.DeleteServices) == 0 {
+		return nil
+	}
+	r, err := cfg.Log.Propose(ctx, &logv1.Entry{Who: "kubernetes/" + f.Cluster, Method: "kubernetes", Op: &logv1.Entry_KubernetesFacts{KubernetesFacts: f}})
+	return cmp.Or(err, r.Err)
+}
+
+// isLost reports whether an instance is a pod that this server cannot see, and that has not been connected for a while.
+// If it still runs, it enrols again.
+func (all *Clusters) isLost(i *logv1.Instance) bool {
+	return i.GetPod() != nil && i.Withdrawn && (i.Pod.Unwatched || all.byName[i.Pod.Cluster] == nil)
+}
+
+// removeLost removes the instances that are lost, and the Services of a cluster that is no longer configured with
+// the last of the pods that it has vouched for.
+func (all *Clusters) removeLost(ctx context.Context) (time.Duration, error) {
+	st, inUse, facts := all.cfg.Log.State(), map[string]bool{}, map[string]*logv1.KubernetesFacts{}
+	of := func(cluster string) *logv1.KubernetesFacts {
+		facts[cluster] = cmp.Or(facts[cluster], &logv1.KubernetesFacts{Cluster: cluster})
+		return facts[cluster]
+	}
+	for i := range st.Instances() {
+		if all.isLost(i) {
+			f := of(i.Pod.Cluster)
+			f.Gone = append(f.Gone, i.Id)
+		} else if !i.Pod.GetUnwatched() {
+			inUse[i.Pod.GetCluster()] = true
+		}
+	}
+	for s := range st.KubernetesServices() {
+		if all.byName[s.Cluster] == nil && !inUse[s.Cluster] {
+			f := of(s.Cluster)
+			f.DeleteServices = append(f.DeleteServices, s)
+		}
+	}
+	var errs []error
+	for _, f := range facts {
+		errs = append(errs, all.cfg.propose(ctx, f))
+	}
+	return 0, errors.Join(errs...)
+}

@@ -1,0 +1,203 @@
+package kubernetes
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/intstr"
+
+	"github.com/ztmesh/ztmesh/agent/pod"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/store/state"
+)
+
+// evictableVolumes names the volumes that do not keep the cluster autoscaler from removing a node.
+const evictableVolumes = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
+
+// injection adds the sidecar to one pod. It lists its changes, so that fields of a newer Kubernetes stay as they are.
+type injection struct {
+	Sidecar
+	cni      bool
+	pod      *corev1.Pod
+	probes   pod.Probes
+	changes  []operation
+	warnings []string
+}
+
+// set sets a field, or inserts an item.
+func (in *injection) set(path string, value any) {
+	in.changes = append(in.changes, operation{"add", path, value})
+}
+
+// prepend puts items at the beginning of a list that has some already.
+func prepend[T any](in *injection, path string, has, items []T) {
+	if len(has) == 0 {
+		in.set(path, items)
+		return
+	}
+	for i, item := range items {
+		in.set(path+"/"+strconv.Itoa(i), item)
+	}
+}
+
+func (in *injection) inject(st *state.State, v *view.View, account spec.ServiceAccount) error {
+	p := in.pod
+	if p.Spec.HostNetwork {
+		in.warnings = []string{"ztmesh adds no sidecar to a pod with hostNetwork, because its rules would apply to the whole node"}
+		return nil
+	}
+	metav1.SetMetaDataLabel(&p.ObjectMeta, pod.InjectedKey, "true")
+	metav1.SetMetaDataAnnotation(&p.ObjectMeta, pod.InjectedKey, "true")
+	p.Annotations[evictableVolumes] = strings.TrimPrefix(p.Annotations[evictableVolumes]+","+stateVolume, ",")
+	in.set("/metadata/labels", p.Labels)
+	in.set("/metadata/annotations", p.Annotations)
+	if slices.ContainsFunc(p.Spec.InitContainers, func(c corev1.Container) bool { return c.Name == sidecarName }) {
+		return nil // a copy of a pod that has one
+	}
+	workload, err := workloadOf(v, account)
+	if err != nil {
+		return err
+	}
+	if _, valid := weightOf(p.Annotations); !valid {
+		return fmt.Errorf("the annotation %s is %q: write a number from 1 to %d", weightAnnotation, p.Annotations[weightAnnotation], identity.MaxWeight)
+	}
+	if err := in.adaptContainers(len(workload.GetWorkload().GetServes()) > 0); err != nil {
+		return err
+	}
+	args, err := in.arguments(st, account.Cluster, workload.Ref())
+	if err != nil {
+		return err
+	}
+	resources, err := in.resourcesFor(p)
+	if err != nil {
+		return err
+	}
+	containers := []corev1.Container{in.rules(resources), in.proxy(resources, args)}
+	if in.cni {
+		containers = containers[1:]
+	}
+	prepend(in, "/spec/initContainers", p.Spec.InitContainers, containers) // first, so that the others can call the mesh
+	prepend(in, "/spec/volumes", p.Spec.Volumes, volumes(st.TrustDomain()))
+	return nil
+}
+
+// workloadOf returns the Workload that names a service account.
+func workloadOf(v *view.View, account spec.ServiceAccount) (*spec.Document, error) {
+	namespace := spec.PodsBelongTo(v.Mesh(), account.Cluster, account.Namespace)
+	for d := range v.OfNamespace(namespace) {
+		if a, ok := d.ServiceAccount(); ok && a == account {
+			return d, nil
+		}
+	}
+	return nil, fmt.Errorf("no accepted Workload of the namespace %s names this pod: add attest: {kubernetes: {cluster: %s, namespace: %s, serviceAccount: %s}} to one, "+
+		`or keep the pod out of the mesh with the label ztmesh.dev/inject: "false"`, namespace, account.Cluster, account.Namespace, account.Name)
+}
+
+// arguments returns those of the agent that differ between pods.
+func (in *injection) arguments(st *state.State, cluster string, workload spec.Ref) ([]string, error) {
+	args := []string{"--kubernetes=" + cluster, "--workload=" + workload.String()}
+	for s := range st.Servers() {
+		if s.NodeAddress != "" {
+			args = append(args, "--server="+s.NodeAddress)
+		}
+	}
+	roots, err := identity.ParseDER(st.Roots())
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range roots {
+		args = append(args, "--cluster="+identity.PinOf(r).String())
+	}
+	probes, err := json.Marshal(in.probes)
+	return append(args, "--probes="+strings.ReplaceAll(string(probes), "$", "$$")), err // the kubelet expands $(NAME)
+}
+
+// adaptContainers changes the pod's own containers.
+func (in *injection) adaptContainers(serves bool) error {
+	in.probes = pod.Probes{}
+	for i := range in.pod.Spec.InitContainers {
+		if err := in.adapt(fmt.Sprint("/spec/initContainers/", i), &in.pod.Spec.InitContainers[i]); err != nil {
+			return err
+		}
+	}
+	for i := range in.pod.Spec.Containers {
+		path, c := fmt.Sprint("/spec/containers/", i), &in.pod.Spec.Containers[i]
+		if err := in.adapt(path, c); err != nil {
+			return err
+		}
+		if serves {
+			in.delayStop(path, c)
+		}
+	}
+	return nil
+}
+
+// adapt checks a container, and has the agent answer its probes.
+func (in *injection) adapt(path string, c *corev1.Container) error {
+	own, shared := cmp.Or(c.SecurityContext, &corev1.SecurityContext{}), cmp.Or(in.pod.Spec.SecurityContext, &corev1.PodSecurityContext{})
+	if user := cmp.Or(own.RunAsUser, shared.RunAsUser); user != nil && *user == pod.User {
+		return fmt.Errorf("the container %s runs as user %d, whose calls are the sidecar's own: choose another runAsUser", c.Name, pod.User)
+	}
+	if l := c.Lifecycle; l != nil && (l.PreStop != nil && l.PreStop.HTTPGet != nil || l.PostStart != nil && l.PostStart.HTTPGet != nil) {
+		in.warnings = append(in.warnings, fmt.Sprintf("the kubelet cannot reach the httpGet hook of the container %s through the mesh: use exec", c.Name))
+	}
+	for field, probe := range map[string]*corev1.Probe{"startupProbe": c.StartupProbe, "readinessProbe": c.ReadinessProbe, "livenessProbe": c.LivenessProbe} {
+		asks, ok := probeOf(c, probe)
+		if !ok {
+			continue
+		}
+		if asks.Port == 0 {
+			return fmt.Errorf("the %s of the container %s names a port that the container does not have", field, c.Name)
+		}
+		name := c.Name + "/" + field
+		in.probes[name] = asks
+		probe.ProbeHandler = askAgent(pod.ProbesPath + name)
+		in.set(path+"/"+field, probe)
+	}
+	return nil
+}
+
+// probeOf returns what a probe asks; false unless it calls the pod over the network.
+func probeOf(c *corev1.Container, p *corev1.Probe) (pod.Probe, bool) {
+	number := func(port intstr.IntOrString) int {
+		if i := slices.IndexFunc(c.Ports, func(p corev1.ContainerPort) bool { return p.Name == port.String() }); i >= 0 {
+			return int(c.Ports[i].ContainerPort)
+		}
+		return port.IntValue()
+	}
+	switch {
+	case p == nil:
+	case p.HTTPGet != nil && p.HTTPGet.Host == "":
+		out := pod.Probe{Protocol: strings.ToLower(string(cmp.Or(p.HTTPGet.Scheme, corev1.URISchemeHTTP))), Port: number(p.HTTPGet.Port), Path: p.HTTPGet.Path, Header: http.Header{}}
+		for _, h := range p.HTTPGet.HTTPHeaders {
+			out.Header.Add(h.Name, h.Value)
+		}
+		return out, true
+	case p.TCPSocket != nil && p.TCPSocket.Host == "":
+		return pod.Probe{Protocol: "tcp", Port: number(p.TCPSocket.Port)}, true
+	case p.GRPC != nil:
+		return pod.Probe{Protocol: "grpc", Port: int(p.GRPC.Port), Path: *cmp.Or(p.GRPC.Service, new(""))}, true
+	}
+	return pod.Probe{}, false
+}
+
+// delayStop lets an application serve until its callers know that the pod ends, unless it has a hook of its own.
+func (in *injection) delayStop(path string, c *corev1.Container) {
+	sleep := &corev1.LifecycleHandler{Sleep: &corev1.SleepAction{Seconds: int64(pod.Notice.Seconds())}}
+	switch grace := in.pod.Spec.TerminationGracePeriodSeconds; {
+	case grace != nil && *grace <= sleep.Sleep.Seconds:
+	case c.Lifecycle == nil:
+		in.set(path+"/lifecycle", corev1.Lifecycle{PreStop: sleep})
+	case c.Lifecycle.PreStop == nil:
+		in.set(path+"/lifecycle/preStop", sleep)
+	}
+}

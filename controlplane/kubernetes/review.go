@@ -1,0 +1,95 @@
+package kubernetes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	authenticationv1 "k8s.io/api/authentication/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/ztmesh/ztmesh/controlplane/attest"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+)
+
+// reviewTimeout limits how long a silent cluster holds one of the few places for enrolments.
+const reviewTimeout = 5 * time.Second
+
+// audience returns for whom the tokens of sidecars are, so that no other mesh and no API server accepts them.
+func audience(trustDomain string) string { return "ztmesh/" + trustDomain }
+
+// Pod returns the running pod that a token of a cluster is bound to, and its address.
+func (all *Clusters) Pod(ctx context.Context, cluster, token string) (*logv1.Pod, string, error) {
+	c := all.byName[cluster]
+	if c == nil {
+		return nil, "", fmt.Errorf("the leader was not started with --kubernetes %s=KUBECONFIG", cluster)
+	}
+	ctx, cancel := context.WithTimeout(ctx, reviewTimeout)
+	defer cancel()
+	out, err := c.review(ctx, token)
+	if err != nil {
+		return nil, "", err
+	}
+	// The API server goes on accepting the token of a deleted pod for about ten seconds.
+	p, err := c.readPod(ctx, out)
+	switch {
+	case err != nil:
+		return nil, "", fmt.Errorf("%w: %w", attest.ErrNotNow, err)
+	case p == nil || p.DeletionTimestamp != nil:
+		return nil, "", fmt.Errorf("the pod %s/%s has ended", out.Namespace, out.Name)
+	case p.Spec.HostNetwork:
+		return nil, "", fmt.Errorf("the pod %s/%s uses the network of its node", out.Namespace, out.Name)
+	case p.Status.PodIP == "":
+		return nil, "", fmt.Errorf("%w: the pod has no address yet", attest.ErrNotNow)
+	}
+	return out, p.Status.PodIP, nil
+}
+
+// review asks the cluster whose token it is.
+func (c *cluster) review(ctx context.Context, token string) (*logv1.Pod, error) {
+	ours := audience(c.cfg.Log.State().TrustDomain())
+	answer, err := c.client.Resource(reviewsResource).Create(ctx, &unstructured.Unstructured{Object: map[string]any{
+		"apiVersion": reviewsResource.GroupVersion().String(), "kind": "TokenReview",
+		"spec": map[string]any{"token": token, "audiences": []any{ours}},
+	}}, metav1.CreateOptions{})
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", attest.ErrNotNow, err)
+	}
+	review, err := reduce[authenticationv1.TokenReview](answer)
+	if err != nil {
+		return nil, err
+	}
+	s := review.Status
+	user := strings.Split(s.User.Username, ":")
+	name, uid := s.User.Extra["authentication.kubernetes.io/pod-name"], s.User.Extra["authentication.kubernetes.io/pod-uid"]
+	switch {
+	case !s.Authenticated:
+		return nil, fmt.Errorf("the cluster %s refuses the token: %s", c.name, s.Error)
+	case !slices.Contains(s.Audiences, ours): // an authenticator that knows no audiences has accepted it
+		return nil, fmt.Errorf("the token is for %q, not for %s", s.Audiences, ours)
+	case len(user) != 4 || user[0] != "system" || user[1] != "serviceaccount" || len(name) != 1 || len(uid) != 1:
+		return nil, errors.New("the token is not bound to a pod")
+	}
+	return &logv1.Pod{Cluster: c.name, Namespace: user[2], ServiceAccount: user[3], Name: name[0], Uid: uid[0]}, nil
+}
+
+// readPod returns a pod from the API server itself; nil if it has ended.
+func (c *cluster) readPod(ctx context.Context, of *logv1.Pod) (*podObject, error) {
+	answer, err := c.client.Resource(podsResource).Namespace(of.Namespace).Get(ctx, of.Name, metav1.GetOptions{})
+	if apierrors.IsNotFound(err) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	p, err := reduce[podObject](answer)
+	if err != nil || !p.is(of.Uid) {
+		return nil, err
+	}
+	return p, nil
+}

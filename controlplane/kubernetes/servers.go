@@ -1,0 +1,103 @@
+package kubernetes
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/dynamic"
+
+	"github.com/ztmesh/ztmesh/internal/wait"
+)
+
+// Servers in pods join by a Secret of their namespace. One without data adds its host name as a key without a
+// value, and the leader fills in a one-use token. So no credential lies there that could be used later.
+const (
+	joinSecret = "ztd-join"
+	// foundedKey says that there is a mesh, so that a first server that loses its volume does not begin another.
+	foundedKey = "_trust-domain"
+)
+
+// Joining is that Secret.
+type Joining struct{ secrets dynamic.ResourceInterface }
+
+// OpenJoining returns the Secret in the namespace of this pod.
+func OpenJoining() (Joining, error) {
+	client, namespace, err := Source{}.connect()
+	if err != nil {
+		return Joining{}, err
+	}
+	return Joining{client.Resource(secretsResource).Namespace(namespace)}, nil
+}
+
+// Founded reports whether there is a mesh to join.
+func (j Joining) Founded(ctx context.Context) (bool, error) {
+	domain, err := j.get(ctx, foundedKey)
+	return domain != "", err
+}
+
+// Token waits for a join token for the server that will be reached at host.
+func (j Joining) Token(ctx context.Context, host string) (string, error) {
+	err := j.set(ctx, host, []byte{})
+	for token := ""; err == nil; {
+		if err = wait.For(ctx, time.After(500*time.Millisecond)); err == nil {
+			token, err = j.get(ctx, host)
+		}
+		if token != "" {
+			return token, j.set(ctx, host, nil)
+		}
+	}
+	return "", err
+}
+
+func (j Joining) get(ctx context.Context, key string) (string, error) {
+	object, err := j.secrets.Get(ctx, joinSecret, metav1.GetOptions{})
+	if err != nil {
+		return "", err
+	}
+	secret, err := reduce[secretObject](object)
+	if err != nil {
+		return "", err
+	}
+	value, err := base64.StdEncoding.DecodeString(secret.Data[key])
+	return string(value), err
+}
+
+// set sets a key. nil removes it.
+func (j Joining) set(ctx context.Context, key string, value []byte) error {
+	return patch(ctx, j.secrets, joinSecret, types.MergePatchType, map[string]any{"data": map[string][]byte{key: value}})
+}
+
+// admitServers answers one server that asks for a token. The change of the Secret leads to the next step.
+func (c *cluster) admitServers(ctx context.Context, api API) error {
+	if c.joining == nil {
+		return nil
+	}
+	secret := c.joining.get(c.namespace, joinSecret)
+	if secret == nil {
+		return nil
+	}
+	fill := func(key, value string) error { // only if it is still wanted
+		return patch(ctx, c.client.Resource(secretsResource).Namespace(c.namespace), joinSecret, types.MergePatchType, map[string]any{
+			"metadata": map[string]string{"resourceVersion": secret.ResourceVersion}, "data": map[string][]byte{key: []byte(value)},
+		})
+	}
+	if secret.Data[foundedKey] == "" {
+		return fill(foundedKey, c.cfg.Log.State().TrustDomain())
+	}
+	var errs []error
+	for host, value := range secret.Data {
+		if value != "" {
+			continue
+		}
+		token, err := api.TokenForServer(ctx, c.name, host)
+		if err == nil {
+			return fill(host, token)
+		}
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,97 @@
+package kubernetes
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/util/intstr"
+
+	"github.com/ztmesh/ztmesh/agent/pod"
+	"github.com/ztmesh/ztmesh/controlplane/attest"
+)
+
+const (
+	sidecarName = "ztmesh"
+	stateVolume = "ztmesh-state"
+	stateDir    = "/var/lib/ztagent"
+	tokenDir    = "/var/run/ztmesh"
+
+	// resourcesAnnotation of a pod takes the place of Sidecar.Resources.
+	resourcesAnnotation = "ztmesh.dev/resources"
+	defaultResources    = `{"requests": {"cpu": "20m", "memory": "64Mi"}, "limits": {"cpu": "2", "memory": "512Mi"}}`
+)
+
+// Sidecar configures the containers that are added to pods.
+type Sidecar struct {
+	Image     string // of the agent
+	Resources string // `resources` of a container, as JSON; empty: the default
+}
+
+// ParseResources reads Sidecar.Resources.
+func ParseResources(text string) (out corev1.ResourceRequirements, err error) {
+	decoder := json.NewDecoder(strings.NewReader(cmp.Or(text, defaultResources)))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&out); err != nil {
+		return out, fmt.Errorf("%w: write something like %s", err, defaultResources)
+	}
+	return out, nil
+}
+
+func (s Sidecar) resourcesFor(p *corev1.Pod) (corev1.ResourceRequirements, error) {
+	out, err := ParseResources(cmp.Or(p.Annotations[resourcesAnnotation], s.Resources))
+	if err != nil {
+		return out, fmt.Errorf("the annotation %s: %w", resourcesAnnotation, err)
+	}
+	return out, nil
+}
+
+// rules returns the container that loads the nftables rules. It is root, because other users get no capabilities.
+func (s Sidecar) rules(resources corev1.ResourceRequirements) corev1.Container {
+	return corev1.Container{
+		Name: sidecarName + "-rules", Image: s.Image, Args: []string{"pod", "rules"}, WorkingDir: "/", Resources: resources,
+		SecurityContext: confined(0, "NET_ADMIN"), TerminationMessagePolicy: corev1.TerminationMessageFallbackToLogsOnError,
+	}
+}
+
+// proxy returns the container of agent and Envoy. Kubernetes starts the application after it is ready, and stops it
+// after the application has ended, so there is nothing left to drain.
+func (s Sidecar) proxy(resources corev1.ResourceRequirements, args []string) corev1.Container {
+	return corev1.Container{
+		Name: sidecarName, Image: s.Image, RestartPolicy: new(corev1.ContainerRestartPolicyAlways), Resources: resources,
+		Args: append([]string{"run", "--attest=kubernetes", "--token-file=" + tokenDir + "/token", "--envoy-concurrency=2", "--drain-timeout=0"}, args...),
+		Env: []corev1.EnvVar{
+			{Name: "ZTAGENT_DATA_DIR", Value: stateDir + "/pod"}, // everybody may write to the root of a volume
+			{Name: "ZTAGENT_ADDRESS", ValueFrom: &corev1.EnvVarSource{FieldRef: &corev1.ObjectFieldSelector{FieldPath: "status.podIP"}}},
+		},
+		VolumeMounts:    []corev1.VolumeMount{{Name: stateVolume, MountPath: stateDir}, {Name: "ztmesh-token", MountPath: tokenDir, ReadOnly: true}},
+		StartupProbe:    &corev1.Probe{ProbeHandler: askAgent(pod.ReadyPath), PeriodSeconds: 1, TimeoutSeconds: 3, FailureThreshold: 3600},
+		ReadinessProbe:  &corev1.Probe{ProbeHandler: askAgent(pod.ReadyPath), PeriodSeconds: 2, TimeoutSeconds: 3},
+		Lifecycle:       &corev1.Lifecycle{PreStop: &corev1.LifecycleHandler{Exec: &corev1.ExecAction{Command: []string{"ztagent", "pod", "leave"}}}},
+		SecurityContext: confined(pod.User), TerminationMessagePolicy: corev1.TerminationMessageFallbackToLogsOnError,
+	}
+}
+
+// volumes returns those of the sidecar. Its state is on disk, because after a restart of the node the roots in its
+// arguments may long have been replaced.
+func volumes(trustDomain string) []corev1.Volume {
+	token := &corev1.ServiceAccountTokenProjection{Path: "token", Audience: audience(trustDomain), ExpirationSeconds: new(int64(attest.UnwatchedPodLife.Seconds()))}
+	return []corev1.Volume{
+		{Name: stateVolume, VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}},
+		{Name: "ztmesh-token", VolumeSource: corev1.VolumeSource{Projected: &corev1.ProjectedVolumeSource{Sources: []corev1.VolumeProjection{{ServiceAccountToken: token}}}}},
+	}
+}
+
+func confined(user int64, capabilities ...corev1.Capability) *corev1.SecurityContext {
+	return &corev1.SecurityContext{
+		RunAsUser: &user, RunAsGroup: &user, RunAsNonRoot: new(user != 0), AllowPrivilegeEscalation: new(false), ReadOnlyRootFilesystem: new(true),
+		Capabilities:   &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}, Add: capabilities},
+		SeccompProfile: &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault},
+	}
+}
+
+func askAgent(path string) corev1.ProbeHandler {
+	return corev1.ProbeHandler{HTTPGet: &corev1.HTTPGetAction{Path: path, Port: intstr.FromInt32(pod.ProbePort)}}
+}

@@ -1,0 +1,132 @@
+package kubernetes
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+
+	admissionv1 "k8s.io/api/admission/v1"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/identity"
+)
+
+// webhookName is the name of both webhook configurations.
+const webhookName = "ztmesh"
+
+// API servers do not identify themselves to webhooks, so anybody may call. Nothing is changed by it, and it gets
+// little.
+const (
+	maxReview   = 4 << 20   // an object of the largest size, as it was and as it is
+	smallReview = 256 << 10 // waits for no other, so that slow senders hold up no ordinary pod
+	maxLarge    = 16        // reviews at the same time
+)
+
+// operation is a step of a JSON Patch (RFC 6902).
+type operation struct {
+	Op    string `json:"op"`
+	Path  string `json:"path"`
+	Value any    `json:"value"`
+}
+
+// admit changes or refuses an object.
+type admit func(cluster string, req *admissionv1.AdmissionRequest) (changes []operation, warnings []string, err error)
+
+// Webhooks returns what API servers call before they store a pod or a document.
+func (all *Clusters) Webhooks() http.Handler {
+	mux, places := http.NewServeMux(), make(chan struct{}, maxLarge)
+	for path, decide := range map[string]admit{"inject": all.admitPod(false), "inject-cni": all.admitPod(true), "validate": admitDocument} {
+		mux.HandleFunc("POST /"+path+"/{cluster}", func(w http.ResponseWriter, r *http.Request) {
+			if r.ContentLength >= 0 && r.ContentLength <= smallReview {
+				decide.serve(w, r)
+				return
+			}
+			select {
+			case places <- struct{}{}:
+				defer func() { <-places }()
+				decide.serve(w, r)
+			case <-r.Context().Done():
+			}
+		})
+	}
+	return mux
+}
+
+func (decide admit) serve(w http.ResponseWriter, r *http.Request) {
+	var review admissionv1.AdmissionReview
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxReview)).Decode(&review); err != nil || review.Request == nil {
+		http.Error(w, "this is not an AdmissionReview", http.StatusBadRequest)
+		return
+	}
+	changes, warnings, err := decide(r.PathValue("cluster"), review.Request)
+	answer := &admissionv1.AdmissionResponse{UID: review.Request.UID, Warnings: warnings}
+	if err == nil && changes != nil {
+		answer.PatchType = new(admissionv1.PatchTypeJSONPatch)
+		answer.Patch, err = json.Marshal(changes)
+	}
+	if answer.Allowed = err == nil; err != nil {
+		answer.Result = &metav1.Status{Message: err.Error()}
+	}
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(admissionv1.AdmissionReview{TypeMeta: review.TypeMeta, Response: answer}) // the caller has gone
+}
+
+// admitDocument refuses an object that has problems by itself. Those among several are found when they are applied,
+// because the others may still be on their way.
+func admitDocument(cluster string, req *admissionv1.AdmissionRequest) ([]operation, []string, error) {
+	var object unstructured.Unstructured
+	if err := object.UnmarshalJSON(req.Object.Raw); err != nil {
+		return nil, nil, err
+	}
+	file, err := fileOf(cluster, &object)
+	if err != nil {
+		return nil, nil, err
+	}
+	if _, problems := spec.Parse([]spec.File{file}); len(problems) > 0 && object.GetDeletionTimestamp() == nil {
+		return nil, nil, errors.New(describe(apierr.Problems(problems)))
+	}
+	return nil, nil, nil
+}
+
+// admitPod returns what adds the sidecar to a pod. With cni, the plugin loads its rules.
+func (all *Clusters) admitPod(cni bool) admit {
+	return func(cluster string, req *admissionv1.AdmissionRequest) ([]operation, []string, error) {
+		in := &injection{Sidecar: all.cfg.Sidecar, cni: cni, pod: &corev1.Pod{}}
+		if err := json.Unmarshal(req.Object.Raw, in.pod); err != nil {
+			return nil, nil, err
+		}
+		st, v, err := all.cfg.current()
+		if err == nil {
+			err = in.inject(st, v, spec.ServiceAccount{Cluster: cluster, Namespace: req.Namespace, Name: in.pod.Spec.ServiceAccountName})
+		}
+		return in.changes, in.warnings, err
+	}
+}
+
+// publishRoots makes the API server verify the webhooks by the roots of the mesh, also while these are replaced.
+func (c *cluster) publishRoots(ctx context.Context) error {
+	roots := identity.EncodeDER(c.cfg.Log.State().Roots())
+	var errs []error
+	for _, kind := range c.webhooks {
+		for config := range kind.all {
+			var changes []operation
+			for i, w := range config.Webhooks {
+				if !bytes.Equal(w.ClientConfig.CABundle, roots) {
+					changes = append(changes, operation{"add", fmt.Sprintf("/webhooks/%d/clientConfig/caBundle", i), roots})
+				}
+			}
+			if changes != nil {
+				errs = append(errs, patch(ctx, c.client.Resource(kind.resource), config.Name, types.JSONPatchType, changes))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,2 @@
+{{/* A template, because Helm never upgrades the folder crds. */}}
+{{ .Files.Get "crds.yaml" }}

@@ -1,0 +1,52 @@
+{{- if .Values.servers.replicas }}
+{{- $servers := include "ztmesh.servers" . }}
+apiVersion: v1
+kind: Service
+metadata: {name: ztd-members, namespace: {{ quote .Release.Namespace }}, labels: {{ $servers }}}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true # they have to find one another to become ready
+  selector: {{ $servers }}
+  ports: [{name: cluster, port: 7402}, {name: metrics, port: 7405}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: ztd, namespace: {{ quote .Release.Namespace }}}
+spec:
+  selector: {{ $servers }}
+  ports: [{name: admin, port: 7400}, {name: node, port: 7401}, {name: webhook, port: 7443}]
+{{- with .Values.servers.expose }}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: ztd-external, namespace: {{ quote $.Release.Namespace }}}
+spec:
+  type: {{ . }}
+  externalTrafficPolicy: Local # servers have to see the address of a VM
+  selector: {{ $servers }}
+  ports: [{name: admin, port: 7400}, {name: node, port: 7401}]
+{{- end }}
+{{- if .Values.networkPolicy.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: ztd, namespace: {{ quote .Release.Namespace }}}
+spec:
+  podSelector: {matchLabels: {{ $servers }}}
+  policyTypes: [Ingress]
+  ingress:
+  - ports: [{port: admin}, {port: node}]
+  - {ports: [{port: webhook}], from: {{ toJson .Values.networkPolicy.webhookFrom }}}
+  - {ports: [{port: cluster}], from: [{podSelector: {matchLabels: {{ $servers }}}}]}
+  - {ports: [{port: metrics}], from: {{ toJson .Values.networkPolicy.metricsFrom }}}
+{{- end }}
+{{- if .Values.serviceMonitor.enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata: {name: ztd, namespace: {{ quote .Release.Namespace }}, labels: {{ toJson .Values.serviceMonitor.labels }}}
+spec:
+  selector: {matchLabels: {{ $servers }}}
+  endpoints: [{port: metrics}]
+{{- end }}
+{{- end }}

@@ -1,0 +1,30 @@
+# The selectors decide which pods depend on the servers. All others start without them.
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingWebhookConfiguration
+metadata: {name: ztmesh}
+webhooks:
+{{- range list "namespace" "pod" }}
+- name: {{ . }}.inject.ztmesh.dev
+  {{- include "ztmesh.webhook" (list $ (ternary "inject-cni" "inject" $.Values.cni.enabled)) | nindent 2 }}
+  failurePolicy: Fail
+  rules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}]
+  namespaceSelector:
+    matchExpressions:
+    - {key: kubernetes.io/metadata.name, operator: NotIn, values: [kube-system, {{ quote $.Release.Namespace }}]}
+  {{- if eq . "namespace" }}
+    - {key: ztmesh.dev/inject, operator: In, values: ["true"]}
+  objectSelector: {matchExpressions: [{key: ztmesh.dev/inject, operator: NotIn, values: ["true", "false"]}]}
+  {{- else }}
+  objectSelector: {matchLabels: {ztmesh.dev/inject: "true"}}
+  {{- end }}
+{{- end }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata: {name: ztmesh}
+webhooks:
+- name: validate.ztmesh.dev
+  {{- include "ztmesh.webhook" (list $ "validate") | nindent 2 }}
+  failurePolicy: Ignore # it only tells early what applying finds anyway
+  timeoutSeconds: 3
+  rules: [{apiGroups: [ztmesh.dev], apiVersions: [v1alpha1], operations: [CREATE, UPDATE], resources: ["*"]}]
