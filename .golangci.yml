@@ -1,7 +1,7 @@
 # What `make check` holds the Go code to. Fix a finding, or silence it at its line with the reason.
 version: "2"
 run:
-  build-tags: [system, components, seededbugs]
+  build-tags: [system, components, kubernetes, seededbugs]
 linters:
   default: none
   enable:

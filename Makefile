@@ -8,7 +8,7 @@ MAKEFLAGS += --no-builtin-rules
 GO ?= go
 # More arguments for go test, such as TESTFLAGS='-run TestDecide -v'.
 TESTFLAGS ?=
-TEST_TIMEOUT ?= 15m
+TEST_TIMEOUT ?= 30m
 # Flags of the mutation check, such as MUTANTS='-every 10'.
 MUTANTS ?=
 # make demo KEEP=1 leaves the demo running until it is interrupted.
@@ -35,6 +35,7 @@ OPA := .bin/.opa-$(call key,tools/opa)
 OIDC := .bin/.oidc-$(call key,tools/oidc)
 SPIRE := .bin/.spire-$(shell { cat tools/spire/*; $(GO) env GOVERSION; } | cksum | cut -d' ' -f1)
 VAULT := .bin/.vault-1.21.4
+KUBERNETES := .bin/.kubernetes-$(shell cksum tools/kubernetes/install.sh | cut -d' ' -f1)
 
 # What make packages and make images run.
 NFPM := .bin/.nfpm-$(call key,tools/packages)
@@ -56,12 +57,12 @@ build: ## Build the static binaries into bin/
 
 # Words of them choose some: make packages ARCHES=amd64 FORMATS='deb rpm'.
 export ARCHES ?= amd64 arm64
-export FORMATS ?= deb rpm tar.gz cdx.json
+export FORMATS ?= deb rpm tar.gz cdx.json oci
 .PHONY: packages images
-packages: $(NFPM) $(SBOM) ## Build deb and rpm packages, archives and lists of components into dist/
+packages: $(NFPM) $(SBOM) $(OCIIMAGE) ## Build deb and rpm packages, archives, images and lists of components into dist/
 	@tools/packages.sh dist
 
-images: $(OCIIMAGE) ## Build container images into dist/; needs no container engine
+images: $(OCIIMAGE) ## Build only the container images into dist/; needs no container engine
 	@FORMATS=oci tools/packages.sh dist
 
 .PHONY: demo
@@ -129,14 +130,17 @@ test-quick: ## Run the packages whose tests start neither a server nor an Envoy
 folders = { grep -rlE --include='*_test.go' --exclude-dir='.?*' '$(1)' . || true; } | xargs -r -n1 dirname | sort -u
 
 # A suite is the packages that have test files with its build tag.
-.PHONY: test-system test-components
+.PHONY: test-system test-components test-kubernetes kubernetes
 test-system: envoy $(DJANGO) $(SPIFFE) $(S3) $(NFPM) $(OCIIMAGE) ## Run the suite against the real binaries, as processes
-test-components: envoy $(OPA) $(OIDC) $(SPIRE) $(VAULT) ## Run the suite against real components: OPA, an OpenID provider, SPIRE, Vault
-test-components: race = $(RACE)
-test-system test-components: test-%:
+test-components: envoy $(OPA) $(OIDC) $(SPIRE) $(VAULT) test-kubernetes ## Run the suites against real components: OPA, an OpenID provider, SPIRE, Vault, Kubernetes
+test-components: private flags = $(RACE)
+test-kubernetes: private flags = -trimpath # as the images are built, so that nothing is compiled twice
+test-kubernetes: private export CGO_ENABLED = 0
+test-kubernetes: envoy build kubernetes ## Run only that of Kubernetes, with real pods; needs root
+test-system test-components test-kubernetes: test-%:
 	@dirs=$$($(call folders,^//go:build .*\b$*\b)); \
 	if [ -z "$$dirs" ]; then echo "test-$*: this suite has no cases yet"; exit 0; fi; \
-	set -x; $(GO) test -tags $* $(race) -timeout $(TEST_TIMEOUT) $(TESTFLAGS) $$dirs
+	set -x; $(GO) test -vet=off -ldflags=-w -tags $* $(flags) -timeout $(TEST_TIMEOUT) $(TESTFLAGS) $$dirs
 
 .PHONY: mutation-check
 mutation-check: ## Check that mutants of the lowering are caught; takes long
@@ -249,6 +253,9 @@ bench-identity: ## Measure certificates per core, and 10,000 agents that renew; 
 envoy: ## Get the Envoy that the tests and the demo run
 	@tools/envoy.sh .tools/envoy
 
+kubernetes: $(KUBERNETES) $(OCIIMAGE) ## Get what tools/kubernetes/node.sh runs, and build its images
+	@tools/kubernetes/images.sh .bin/kubernetes
+
 .PHONY: tools
 tools: $(TOOLS) $(BUF) $(LINT) ## Build the tools into .bin/
 
@@ -329,3 +336,8 @@ $(VAULT):
 	micromamba create --yes --quiet --root-prefix "$$new" --prefix "$$new/env" --override-channels --channel conda-forge vault=$(VAULT:.bin/.vault-%=%) >/dev/null; \
 	mv "$$new/env/bin/vault" .bin/vault
 	@rm -f .bin/.vault-*; touch $@
+
+$(KUBERNETES):
+	@echo 'installing Kubernetes (once)'
+	@tools/kubernetes/install.sh .bin/kubernetes
+	@rm -f .bin/.kubernetes-*; touch $@

@@ -1,0 +1,149 @@
+// Command app is what runs in the pods of the tests. It knows nothing of the mesh.
+//
+//	app                  waits, as the sandbox of a pod does
+//	app serve            HTTP on 8080, gRPC on 9090 and tcp on 5432; it dies on SIGTERM
+//	app call CALL...     prints the outcome of each: "GET URL [HOST]", "GRPC ADDRESS" or "TCP ADDRESS"
+//	app load CALL...     repeats the calls until stdin ends, and prints how often each outcome came
+//	app hold ADDRESS     uses one tcp connection until it is cut
+package main
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"log"
+	"net"
+	"net/http"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/health"
+	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
+)
+
+const timeout = 20 * time.Second
+
+func main() {
+	switch append(os.Args, "")[1] {
+	case "call":
+		for _, c := range os.Args[2:] {
+			fmt.Println(call(c))
+		}
+	case "load":
+		load(os.Args[2:])
+	case "hold":
+		hold(os.Args[2])
+	case "serve":
+		serve()
+		fallthrough
+	default:
+		stop := make(chan os.Signal, 1)
+		signal.Notify(stop, syscall.SIGTERM)
+		<-stop
+	}
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		log.Fatal(err)
+	}
+	return v
+}
+
+func serve() {
+	name, checks, rpc := must(os.Hostname()), health.NewServer(), grpc.NewServer()
+	healthv1.RegisterHealthServer(rpc, checks)
+	http.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, name, " as ", r.Host) })
+	http.HandleFunc("/ready", func(w http.ResponseWriter, _ *http.Request) {
+		if _, err := os.Stat("/dev/shm/unready"); err == nil {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	})
+	db := must(net.Listen("tcp", ":5432"))
+	go rpc.Serve(must(net.Listen("tcp", ":9090")))
+	go http.Serve(must(net.Listen("tcp", ":8080")), nil)
+	go func() {
+		for {
+			conn := must(db.Accept())
+			go func() {
+				defer conn.Close()
+				fmt.Fprintln(conn, name)
+				io.Copy(conn, conn)
+			}()
+		}
+	}()
+}
+
+func call(text string) string {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	words := append(strings.Fields(text), "")
+	switch words[0] {
+	case "GRPC":
+		conn := must(grpc.NewClient("passthrough:///"+words[1], grpc.WithTransportCredentials(insecure.NewCredentials())))
+		defer conn.Close()
+		_, err := healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{})
+		return status.Code(err).String()
+	case "TCP":
+		conn, err := net.DialTimeout("tcp", words[1], timeout)
+		if err != nil {
+			return "failed: " + err.Error()
+		}
+		defer conn.Close()
+		conn.SetDeadline(time.Now().Add(timeout))
+		greeting, err := bufio.NewReader(conn).ReadString('\n')
+		if err != nil {
+			return "failed: " + err.Error()
+		}
+		return "hello " + strings.TrimSpace(greeting)
+	}
+	req := must(http.NewRequestWithContext(ctx, words[0], words[1], nil))
+	req.Host = words[2]
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return "failed: " + err.Error()
+	}
+	defer resp.Body.Close()
+	body, _ := io.ReadAll(resp.Body)
+	return fmt.Sprint(resp.StatusCode, " ", strings.Join(strings.Fields(string(body)), " "))
+}
+
+func load(calls []string) {
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Minute)
+	go func() {
+		io.Copy(io.Discard, os.Stdin)
+		cancel()
+	}()
+	fmt.Println("started")
+	outcomes := map[string]int{}
+	for tick := time.Tick(20 * time.Millisecond); ctx.Err() == nil; <-tick {
+		for _, c := range calls {
+			outcomes[call(c)]++
+		}
+	}
+	for outcome, n := range outcomes {
+		fmt.Println(n, outcome)
+	}
+}
+
+func hold(address string) {
+	conn := must(net.Dial("tcp", address))
+	conn.SetDeadline(time.Now().Add(2 * time.Minute))
+	lines := bufio.NewReader(conn)
+	must(lines.ReadString('\n'))
+	fmt.Println("started")
+	for range time.Tick(100 * time.Millisecond) {
+		fmt.Fprintln(conn, "ping")
+		if _, err := lines.ReadString('\n'); err != nil {
+			fmt.Println(err)
+			return
+		}
+	}
+}

@@ -1,0 +1,169 @@
+//go:build kubernetes
+
+package kubernetes_test
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+)
+
+// TestChart installs the chart as the manual says, and takes one cluster through its life.
+func TestChart(t *testing.T) {
+	if !onNode(t) {
+		return
+	}
+	t.Setenv("ZTCTL_CONFIG", "/run/ada.yaml")
+	runSteps(t,
+		step{"page", page},
+		step{"applications", applications},
+		step{"calls", calls},
+		step{"closed", closed},
+		step{"impostor", impostor},
+		step{"injection", injection},
+		step{"readiness", readiness},
+		step{"job", job},
+		step{"restarted sidecar", restartedSidecar},
+		step{"new root and new network", newRootAndNetwork},
+		step{"cost", cost},
+		step{"roll and upgrade", rollAndUpgrade},
+		step{"restricted", restricted},
+		step{"vm", vm},
+		step{"no servers", noServers},
+		step{"lost volume", lostVolume},
+		step{"no API server", noAPIServer},
+		step{"removed grant", removedGrant},
+	)
+}
+
+// page runs the commands of the manual. A comment behind one is a part of what it prints.
+func page(t *testing.T) {
+	for i := range 4 {
+		run(t, piped(fmt.Sprintf("mkdir -p /var/lib/volumes/%d; kubectl apply -f -", i), fmt.Sprintf(`apiVersion: v1
+kind: PersistentVolume
+metadata: {name: volume-%d}
+spec:
+  capacity: {storage: 10Gi}
+  accessModes: [ReadWriteOnce]
+  local: {path: /var/lib/volumes/%[1]d}
+  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/os, operator: Exists}]}]}}`, i)))
+	}
+	run(t, "ctr -n k8s.io images tag test.local/app:1 docker.io/library/busybox:stable")
+	text, err := os.ReadFile(repository + "/docs/kubernetes.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
+		out := run(t, "REGISTRY=test.local VERSION=test\n"+block[1])
+		for _, comment := range regexp.MustCompile(`  # (.*)`).FindAllStringSubmatch(block[1], -1) {
+			if !strings.Contains(out, comment[1]) {
+				t.Errorf("want %q in:\n%s", comment[1], out)
+			}
+		}
+	}
+	run(t, `umask 077 && kubectl -n ztmesh exec ztd-0 -- ztctl admin add ada --role admin \
+			--server $(kubectl -n ztmesh get service ztd -o jsonpath={.spec.clusterIP}):7400 --out - >$ZTCTL_CONFIG
+		kubectl -n shop delete deployments,pods --all --grace-period 1 --wait=false`)
+}
+
+const serversReady = "kubectl -n ztmesh rollout status statefulset/ztd --timeout 4m"
+
+// allVote waits until three servers answer and vote.
+func allVote(t *testing.T) {
+	t.Helper()
+	eventually(t, `ztctl members list -o json | grep -cE '"id":|"(voter|reachable)": +true'`, "^9$")
+}
+
+func rollAndUpgrade(t *testing.T) {
+	allVote(t)
+	stop := underLoad(t)
+	run(t, `kubectl -n store rollout restart deployment/orders
+		kill -KILL `+pidOf(t, "ztmesh", "ztd-0", "ztd")+` # it has led so far
+		kubectl -n store rollout status deployment/orders --timeout 3m`)
+	allVote(t)
+	run(t, `for name in server agent; do ctr -n k8s.io images tag test.local/ztmesh-$name:{test,next}; done
+		helm upgrade ztmesh deploy/helm/ztmesh -n ztmesh --reuse-values \
+			--set image.tag=next,servers.expose=NodePort,cni.enabled=true,cni.binDir=/var/lib/cni/bin,cni.confDir=/run/kube/cni`)
+	eventually(t, "cat /run/kube/cni/*", "ztmesh-cni")
+	run(t, `kubectl -n store rollout restart deployment/orders
+		kubectl -n store rollout status deployment/orders --timeout 3m; `+serversReady)
+	stop()
+	expect(t, newPod("", "")+"{.spec.initContainers[*].image}", "^test.local/ztmesh-agent:next$")
+	eventually(t, "ztctl status", "connected, 5 pods")
+}
+
+// newRootAndNetwork has a pod enrol again, although the root in its arguments is gone: after it was deregistered, and
+// after it has lost its sandbox, as with a restart of its node.
+func newRootAndNetwork(t *testing.T) {
+	allVote(t)
+	const db = "ztctl status | grep store/db-0"
+	run(t, "ztctl admin remove admin; ztctl ca rotate --timeout 2m; ztctl deregister $("+db+" | awk '{print $2}')")
+	eventually(t, db, " current ")
+	_, before := podOf(t, "db")
+	run(t, `ctr -n k8s.io tasks kill -s KILL $(ctr -n k8s.io containers list -q 'labels."io.kubernetes.pod.name"==db-0,labels."io.cri-containerd.kind"==sandbox')`)
+	eventually(t, db+" | grep -vwF "+before, " current ")
+	eventually(t, call("deploy/web", "TCP db-0.db:5432"), "^hello db-0")
+	expect(t, "ztctl status", "connected, 5 pods")
+}
+
+// restricted runs a pod whose rules come from the CNI plugin.
+func restricted(t *testing.T) {
+	run(t, "kubectl label namespace store pod-security.kubernetes.io/enforce=restricted")
+	job(t)
+	run(t, "kubectl label namespace store pod-security.kubernetes.io/enforce-")
+
+	// A pod that the plugin passes over starts no application.
+	run(t, strings.Replace(newPod("", ""), "jsonpath=", "json", 1)+` | sed 's|"ztmesh.dev/sidecar": "true"|"ztmesh.dev/inject": "false"|' | kubectl create -f -`)
+	eventually(t, "kubectl -n store logs trial -c ztmesh", "do not lead through its Envoy")
+	expect(t, "kubectl -n store get pod trial -o jsonpath={.status.phase}", "^Pending$")
+	run(t, "kubectl -n store delete pod trial --wait=false")
+}
+
+func vm(t *testing.T) {
+	run(t, ". "+testdata+"/vm.sh")
+	const curl = "ip netns exec vm curl -sS -m 10 -x 127.0.0.1:15001 http://orders.store.mesh"
+	eventually(t, curl+"/orders/7", "^orders-.* as orders.store.mesh$")
+	expect(t, curl+"/admin", "denied")
+	eventually(t, call("deploy/web", "GET http://billing/7", "POST http://billing/7"), "^200 paid\n403 ")
+}
+
+func noServers(t *testing.T) {
+	const readySince = `kubectl -n store get pods -l app -o 'jsonpath={.items[*].status.conditions[?(@.type=="Ready")]}'`
+	stop, before := underLoad(t), run(t, readySince)
+	run(t, `kubectl -n ztmesh scale statefulset/ztd --replicas 0
+		kubectl -n ztmesh wait pods -l app.kubernetes.io/name=ztd --for delete --timeout 2m
+		kubectl run unlabelled --image test.local/app:1; kubectl wait pod/unlabelled --for condition=Ready --timeout 2m
+		kubectl apply -f `+testdata+"/job.yaml")
+	eventually(t, "kubectl -n store get events --field-selector involvedObject.kind=Job", "failed calling webhook")
+	expect(t, "kubectl -n store get pods -l job-name", "No resources")
+	run(t, "kubectl -n ztmesh scale statefulset/ztd --replicas 3; "+serversReady)
+	job(t)
+	stop()
+	expect(t, readySince, "^"+regexp.QuoteMeta(before)+"$")
+}
+
+// lostVolume takes the data of the first server, which must not begin a new mesh.
+func lostVolume(t *testing.T) {
+	run(t, "kubectl -n ztmesh delete pvc/data-ztd-0 pod/ztd-0")
+	eventually(t, "kubectl -n ztmesh logs ztd-0 -c prepare", "waiting for a join token")
+	run(t, serversReady)
+	allVote(t)
+	expect(t, "kubectl -n ztmesh get secret ztd-join -o jsonpath={.data}", `^\{"_trust-domain":"[^"]+"\}$`)
+}
+
+func noAPIServer(t *testing.T) {
+	stop, minute := underLoad(t), time.After(time.Minute)
+	replicate := "nsenter -a -t " + pidOf(t, "store", "db-0", "app") + " /bin/app call 'TCP primary:5432'"
+	run(t, "cp /proc/$(cat /run/kube/apiserver.pid)/cmdline /run/apiserver; kill -KILL $(cat /run/kube/apiserver.pid)")
+	eventually(t, "ztctl status", "Kubernetes main: not connected, 5 pods\n.*running pods go on")
+	expect(t, replicate, "^hello db-1$")
+	run(t, "ztctl block store/db --reason test")
+	expect(t, replicate, "^failed")
+	<-minute
+	run(t, `xargs -0 -a /run/apiserver env >>"$NODE_DIR/out/apiserver.log" 2>&1 &`)
+	eventually(t, "ztctl status", "Kubernetes main: connected, 5 pods")
+	stop()
+}

@@ -1,0 +1,141 @@
+//go:build kubernetes
+
+// Package kubernetes_test runs the product in real clusters with real pods: `make test-kubernetes`.
+package kubernetes_test
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+)
+
+const (
+	repository = "../../.."
+	testdata   = "internal/zttest/kubernetes/testdata" // as commands see it
+	patience   = 3 * time.Minute
+)
+
+// onNode reports whether the test runs on a node. If not, it starts a new cluster and runs the test again there.
+func onNode(t *testing.T) bool {
+	if os.Getenv("NODE_DIR") != "" {
+		bin, _ := filepath.Abs(repository + "/bin")
+		t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+		t.Setenv("HOME", t.TempDir())
+		t.Cleanup(func() {
+			if t.Failed() {
+				out, _ := try("kubectl get pods,ztmesh -A -o wide | head -n 60; kubectl get events -A --field-selector type=Warning | tail -n 30")
+				t.Logf("%s\nthe logs are in %s", out, os.Getenv("NODE_DIR"))
+			}
+		})
+		return true
+	}
+	cmd := exec.CommandContext(t.Context(), repository+"/tools/kubernetes/node.sh", os.Args[0], "-test.v", "-test.run=^"+t.Name()+"$")
+	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
+	if err := cmd.Run(); err != nil {
+		t.Error(err)
+	}
+	return false
+}
+
+func command(script string) *exec.Cmd {
+	cmd := exec.Command("bash", "-euc", script)
+	cmd.Dir = repository
+	return cmd
+}
+
+// try runs a script in the root of the repository, and returns all that it prints.
+func try(script string) (string, error) {
+	out, err := command(script).CombinedOutput()
+	return strings.TrimSpace(string(out)), err
+}
+
+// run runs a script that has to succeed.
+func run(t *testing.T, script string) string {
+	t.Helper()
+	out, err := try(script)
+	if err != nil {
+		t.Fatalf("%s: %v\n%s", script, err, out)
+	}
+	return out
+}
+
+// expect checks that what a script prints matches an expression, whatever its exit code.
+func expect(t *testing.T, script, want string) {
+	t.Helper()
+	if out, _ := try(script); !regexp.MustCompile(want).MatchString(out) {
+		t.Errorf("%s\nwant %s, got:\n%s", script, want, out)
+	}
+}
+
+// eventually repeats a script until what it prints matches an expression.
+func eventually(t *testing.T, script, want string) {
+	t.Helper()
+	until(t, func() error {
+		if out, _ := try(script); !regexp.MustCompile(want).MatchString(out) {
+			return fmt.Errorf("%s\nwant %s, got:\n%s", script, want, out)
+		}
+		return nil
+	})
+}
+
+func until(t *testing.T, check func() error) {
+	t.Helper()
+	for end := time.Now().Add(patience); ; <-time.After(500 * time.Millisecond) {
+		if err := check(); err == nil {
+			return
+		} else if time.Now().After(end) {
+			t.Fatal(err)
+		}
+	}
+}
+
+// start runs a script until it prints "started". finish ends its input, and returns the rest of its output.
+func start(t *testing.T, script string) (finish func() string) {
+	t.Helper()
+	cmd := command("exec 2>&1; " + script)
+	in, _ := cmd.StdinPipe()
+	pipe, _ := cmd.StdoutPipe()
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	out := bufio.NewReader(pipe)
+	if line, err := out.ReadString('\n'); line != "started\n" {
+		t.Fatalf("%s: %q, %v", script, line, err)
+	}
+	return func() string {
+		in.Close()
+		rest, _ := io.ReadAll(out)
+		cmd.Wait()
+		return strings.TrimSpace(string(rest))
+	}
+}
+
+// piped returns a script that gives a text to a command.
+func piped(command, text string) string { return command + " <<'END'\n" + text + "\nEND\n" }
+
+// document returns a document of the spec.
+func document(kind, ref, spec string) string {
+	namespace, name, _ := strings.Cut(ref, "/")
+	return fmt.Sprintf("---\n{apiVersion: ztmesh.dev/v1alpha1, kind: %s, metadata: {namespace: %s, name: %s}, spec: %s}\n", kind, namespace, name, spec)
+}
+
+// step is a part of a test that builds on the ones before it.
+type step struct {
+	name string
+	run  func(*testing.T)
+}
+
+func runSteps(t *testing.T, steps ...step) {
+	for _, s := range steps {
+		if !t.Run(s.name, s.run) {
+			return
+		}
+	}
+}

@@ -1,0 +1,167 @@
+//go:build kubernetes
+
+package kubernetes_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"k8s.io/client-go/dynamic"
+	"k8s.io/client-go/tools/clientcmd"
+
+	"github.com/ztmesh/ztmesh/controlplane"
+	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+)
+
+// outside is a server beside a cluster, which it reaches as "east" with the chart's rights.
+type outside struct {
+	*mesh.Mesh
+	admin *dynamic.DynamicClient
+}
+
+// TestOutside runs the server outside of the cluster. Its second cluster, "west", never answers.
+func TestOutside(t *testing.T) {
+	if !onNode(t) {
+		return
+	}
+	run(t, `helm install ztmesh deploy/helm/ztmesh --namespace ztmesh --create-namespace \
+			--set cluster=east,servers.replicas=0,webhook.url=https://127.0.0.1:7443
+		kubectl wait crd --all --for condition=Established
+		for name in shop bank mesh other; do kubectl create namespace $name; done
+		for name in orders web; do kubectl -n shop create serviceaccount $name; done
+		sed "s/token: .*/token: $(kubectl -n ztmesh create token ztd)}}]/" $KUBECONFIG >/run/east.conf
+		sed s/:6443/:1/ /run/east.conf >/run/west.conf`)
+	config, err := clientcmd.BuildConfigFromFlags("", "/run/kube/admin.conf")
+	if err != nil {
+		t.Fatal(err)
+	}
+	config.QPS = -1
+	o := outside{admin: dynamic.NewForConfigOrDie(config), Mesh: mesh.New(t, mesh.Config{Tune: func(c *controlplane.Config) {
+		c.Liveness.Withdraw = time.Hour // its pods are only objects
+		c.Kubernetes = controlplane.Kubernetes{
+			Clusters: []string{"east=/run/east.conf", "west=/run/west.conf"}, WebhookListen: "127.0.0.1:7443", WebhookHost: "127.0.0.1", SidecarImage: "agent",
+		}
+	}})}
+	t.Setenv("ZTCTL_CONFIG", o.Contexts(o.Servers...))
+	eventually(t, "ztctl status", "(?s)east: connected.*west: not connected")
+	runSteps(t,
+		step{"least privilege", leastPrivilege},
+		step{"values", values},
+		step{"single objects", singleObjects},
+		step{"owners", owners},
+		step{"refusals", refusals},
+		step{"attestation", o.attestation},
+		step{"only keys", o.onlyKeys},
+		step{"many endpoints", o.manyEndpoints},
+		step{"new root", newRoot},
+	)
+}
+
+// leastPrivilege compares all that the API server allows the servers with what any service account may do.
+func leastPrivilege(t *testing.T) {
+	got := run(t, `rights() { kubectl auth can-i --list -n shop --as system:serviceaccount:ztmesh:$1 | tr -s ' ' | LC_ALL=C sort; }
+		LC_ALL=C comm -23 <(rights ztd) <(rights default) | sed 's/^[a-z]*.ztmesh.dev/KIND/' | LC_ALL=C sort -u`)
+	const want = `KIND [] [] [list watch]
+KIND/status [] [] [patch]
+endpointslices.discovery.k8s.io [] [] [list watch]
+mutatingwebhookconfigurations.admissionregistration.k8s.io [] [ztmesh] [list watch patch]
+nodes [] [] [list watch]
+pods [] [] [get list watch]
+serviceaccounts [] [] [list watch]
+services [] [] [list watch]
+tokenreviews.authentication.k8s.io [] [] [create]
+validatingwebhookconfigurations.admissionregistration.k8s.io [] [ztmesh] [list watch patch]`
+	if got != want {
+		t.Errorf("the servers may:\n%s\nwant:\n%s", got, want)
+	}
+	for _, call := range []string{"get secrets -A", "get configmaps", "run x --image x", "-n shop create token web", "delete ztgrants x", "delete mutatingwebhookconfigurations ztmesh"} {
+		expect(t, "kubectl --kubeconfig /run/east.conf "+call, "forbidden")
+	}
+}
+
+func values(t *testing.T) {
+	const template = "helm template deploy/helm/ztmesh -n ztmesh --set image.registry=r,image.tag=t"
+	expect(t, template, "set trustDomain")
+	expect(t, template+",trustDomain=a.example,servers.replicas=2", "replicas.*must be one of")
+	expect(t, template+",trustDomain=a.example,servers.replica=3", "'replica' not allowed")
+	expect(t, template+",trustDomain=a.example,serviceMonitor.enabled=true", "kind: ServiceMonitor")
+	run(t, template+",trustDomain=a.example,servers.antiAffinity=required,servers.kekSecret=k,servers.storageClass=s,servers.settings.log-level=debug,cni.remove=true"+
+		" | kubectl apply --server-side --field-manager helm --force-conflicts --dry-run=server -f -")
+}
+
+func grant(ref, to string) string {
+	return document("Grant", ref, "{from: {workloads: [shop/web]}, to: {"+to+"}}")
+}
+
+var misspelt = piped("kubectl create --validate=false --dry-run=server -f -", grant("shop/g", "services: [orders], path: [/a]"))
+
+func singleObjects(t *testing.T) {
+	eventually(t, misspelt, `Grant shop/g spec.to.*ZT\d+.*paths`)
+	const create = "kubectl create --dry-run=server -f -"
+	expect(t, piped(create, grant("shop/g", "services: [orders], paths: null")), `ZT\d+`)
+	expect(t, piped(create, grant("shop/g", "services: [orders], paths: []")), `ZT\d+`)
+	expect(t, piped(create, document("Mesh", "mesh/mesh", "{trustDomain: a, svidTTL: 1s}")), "must be from 1m to 24h")
+	expect(t, piped(create, document("Workload", "shop/w", "{serves: [{name: a, port: 1, protocol: udp}]}")), "Unsupported value")
+	// What is valid as a file is valid as an object.
+	run(t, `for name in $(grep -ohP 'namespace: \K[a-z-]+' docs/examples/*.yaml | sort -u); do kubectl create namespace $name || true; done
+		kubectl create --dry-run=server -f docs/examples/`)
+}
+
+// meshWith returns the namespace "mesh" with these clusters.
+func meshWith(clusters string) string {
+	return document("Mesh", "mesh/mesh", "{trustDomain: shop.example, kubernetes: ["+clusters+"]}")
+}
+
+// condition returns a script that prints whether an object is accepted, and why.
+func condition(namespace, object string) string {
+	return "kubectl -n " + namespace + " get " + object + " -o 'jsonpath={.status.conditions[0].reason}: {.status.conditions[0].message}'"
+}
+
+const served = "serves: [{name: http, port: 8080, protocol: http}]"
+
+func owners(t *testing.T) {
+	ledger := document("Workload", "bank/ledger", "{"+served+"}")
+	run(t, piped("ztctl apply -f -", ledger+meshWith("{name: east, owns: [bank]}")))
+	run(t, piped("kubectl apply -f -", meshWith("{name: east, owns: [mesh, shop, bank]}")+grant("shop/reads", "services: [orders], methods: [GET]")+
+		document("Workload", "shop/web", "{attest: {kubernetes: {cluster: east}}}")+document("Workload", "shop/orders", "{"+served+", attest: {kubernetes: {cluster: east}}}")))
+	eventually(t, condition("shop", "ztworkloads/orders"), "^OtherOwner: .*ZT4005")
+	eventually(t, condition("mesh", "ztmeshes/mesh"), "^OtherOwner")
+	expect(t, "ztctl get workloads -n bank", "ledger") // the cluster has never had objects there
+	expect(t, piped("ztctl apply -f -", ledger), "ZT4005.*objects of the Kubernetes cluster east")
+
+	run(t, piped("ztctl apply -f -", meshWith("{name: east, owns: [mesh]}")))
+	run(t, "kubectl -n shop wait ztmesh --all --for condition=Enforced --timeout 1m")
+	expect(t, `kubectl -n shop get ztmesh -o 'jsonpath={range .items[*]}{.status.revision}{"\n"}{end}' | uniq`, `^\d+$`)
+	expect(t, "ztctl history", "kubernetes/east")
+	expect(t, piped("ztctl apply -f -", meshWith("{name: east, owns: [mesh]}")), "ZT4005")
+	run(t, piped("ztctl apply -f -", meshWith("{name: east, owns: [shop, bank]}")+
+		document("Assertion", "mesh/no-deletes", "{never: [{from: {anyWorkload: true}, to: {allServices: true, methods: [DELETE]}}]}")))
+	run(t, piped("kubectl apply -f -", ledger))
+	eventually(t, condition("bank", "ztworkloads/ledger"), "^Accepted")
+}
+
+func refusals(t *testing.T) {
+	run(t, piped("kubectl apply -f -", grant("shop/typo", "services: [ordrs]")+grant("bank/reads", "services: [ledger], methods: [GET]")))
+	eventually(t, condition("shop", "ztgrants/typo"), `^Refused: Grant shop/typo spec.to.services\[0\]: ZT\d+.*orders`)
+	eventually(t, condition("shop", "ztgrants/reads"), "^NamespaceRefused: Grant shop/typo")
+	eventually(t, condition("bank", "ztgrants/reads"), "^Accepted")
+	eventually(t, "ztctl status", "the objects of shop are not accepted")
+	run(t, `ztctl can shop/web "GET orders /"`)
+
+	run(t, piped("kubectl apply -f -", grant("shop/typo", "services: [orders], methods: [PUT]")+grant("bank/reads", "services: [ledger]")))
+	eventually(t, condition("bank", "ztgrants/reads"), "Refused: .*ZT2002")
+	eventually(t, condition("shop", "ztgrants/typo"), "^Accepted")
+
+	run(t, "kubectl -n bank delete ztmesh --all")
+	eventually(t, "ztctl get workloads -n bank | grep -c ledger", "0$")
+}
+
+// newRoot replaces the root. The webhooks go on answering, by the new one alone.
+func newRoot(t *testing.T) {
+	const bundle = "kubectl get validatingwebhookconfigurations/ztmesh -o 'jsonpath={.webhooks[0].clientConfig.caBundle}' | base64 -d"
+	old := strings.Split(run(t, bundle), "\n")[1]
+	run(t, "ztctl ca rotate --force --timeout 5s")
+	eventually(t, bundle+" | grep -cF -e BEGIN -e '"+old+"'", "^1$")
+	eventually(t, misspelt, `ZT\d+`)
+}

@@ -1,0 +1,208 @@
+//go:build kubernetes
+
+package kubernetes_test
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+)
+
+// call returns a script by which a pod of testdata/store.yaml makes calls.
+func call(from string, calls ...string) string {
+	return "kubectl -n store exec " + from + " -c app -- app call '" + strings.Join(calls, "' '") + "'"
+}
+
+// podOf returns the name and the address of a pod of an application.
+func podOf(t *testing.T, app string) (name, address string) {
+	name, address, _ = strings.Cut(run(t, "kubectl -n store get pods -l app="+app+" -o 'jsonpath={.items[0].metadata.name} {.items[0].status.podIP}'"), " ")
+	return name, address
+}
+
+// pidOf returns the first process of a container.
+func pidOf(t *testing.T, namespace, pod, container string) string {
+	id := run(t, fmt.Sprintf(`kubectl -n %s get pod %s -o 'jsonpath={.status.containerStatuses[?(@.name==%q)].containerID}{.status.initContainerStatuses[?(@.name==%[3]q)].containerID}'`,
+		namespace, pod, container))
+	return run(t, "cat /run/containerd/io.containerd.runtime.v2.task/k8s.io/"+strings.TrimPrefix(id, "containerd://")+"/init.pid")
+}
+
+// underLoad has web call the others until stop is called. No call may fail. It does not go through the API server.
+func underLoad(t *testing.T) (stop func()) {
+	web, _ := podOf(t, "web")
+	finish := start(t, "nsenter -a -t "+pidOf(t, "store", web, "app")+
+		" /bin/app load 'GET http://orders/orders/7' 'POST http://orders/orders' 'GRPC orders:9090' 'TCP primary:5432'")
+	return func() {
+		passed := 0
+		for line := range strings.SplitSeq(finish(), "\n") {
+			count, outcome, _ := strings.Cut(line, " ")
+			if !regexp.MustCompile(`^(200 orders-|OK$|hello db-1$)`).MatchString(outcome) {
+				t.Errorf("calls failed: %s", line)
+				continue
+			}
+			n, _ := strconv.Atoi(count)
+			passed += n
+		}
+		t.Logf("%d calls passed", passed)
+	}
+}
+
+// newPod returns a script that shows what would become of a pod. A JSON path has to follow it.
+func newPod(flags, spec string) string {
+	return `kubectl -n store run trial --image test.local/app:1 --dry-run=server --overrides '{"spec": {"serviceAccountName": "web"` + spec + `}}' ` + flags + " -o jsonpath="
+}
+
+func applications(t *testing.T) {
+	run(t, piped("ztctl apply -f -", document("Mesh", "mesh/mesh", "{trustDomain: shop.example, kubernetes: [{name: main, owns: [shop, store]}]}"))+`
+		kubectl create namespace store; kubectl label namespace store ztmesh.dev/inject=true
+		kubectl -n store apply -f `+testdata+`/store.yaml
+		kubectl -n store rollout status deployments,statefulsets --timeout 3m
+		kubectl -n store wait ztmesh --all --for condition=Enforced`)
+	eventually(t, call("deploy/web", "GET http://orders/orders/7", "TCP primary:5432", "TCP db-0.db:5432", "TCP db-1.db:5432", "TCP plain:5432"), "^200 .*(\nhello .*){4}$")
+	eventually(t, "ztctl status", "Kubernetes main: connected, 5 pods\n\n")
+}
+
+func calls(t *testing.T) {
+	clusterIP := run(t, "kubectl -n store get service orders -o jsonpath={.spec.clusterIP}")
+	for _, c := range []struct{ from, call, want string }{
+		{"deploy/web", "GET http://orders/orders/7", "200 orders-.* as orders$"},
+		{"deploy/web", "GET http://orders.store.svc.cluster.local/orders/7", "200 orders-.* as orders.store.svc.cluster.local$"},
+		{"deploy/web", "GET http://" + clusterIP + "/orders/7", "200 orders-.* as " + clusterIP},
+		{"deploy/web", "GET http://orders/orders/7 db.store.mesh", "200 orders-.* as orders.store.svc.cluster.local$"},
+		{"deploy/web", "GET http://orders/admin", "403 "},
+		{"deploy/web", "GRPC orders:9090", "OK"},
+		{"deploy/web", "TCP db-0.db:5432", "hello db-0"},
+		{"deploy/web", "TCP db-1.db.store.svc.cluster.local:5432", "hello db-1"},
+		{"deploy/web", "GET http://db-0.db:8080/", "200 db-0 as db-0.db:8080"},
+		{"deploy/web", "GET http://plain:8080/", "200 plain"},
+		{"deploy/web", "TCP plain:5432", "hello plain"},
+		{"deploy/web", "TCP 127.0.0.1:15006", "failed: EOF"},
+		{"db-0", "TCP db-1.db:5432", "hello db-1"},
+		{"db-1", "TCP db-1.db:5432", "hello db-1"},
+		{"db-1", "TCP primary:5432", "hello db-1"},
+		{"db-0", "GET http://orders/orders/7", "403 no grant lets store/db call this"},
+		{"db-0", "GRPC orders:9090", "PermissionDenied"},
+		{"db-0", "TCP plain:5432", "failed: EOF"},
+		{"deploy/orders", "TCP primary:5432", "failed: EOF"},
+		{"deploy/orders", "GET http://db-0.db:8080/", "failed"},
+	} {
+		expect(t, call(c.from, c.call), "^"+c.want)
+	}
+	eventually(t, "ztctl denied", "store/web.*/admin")
+}
+
+// closed calls pods from outside of the mesh.
+func closed(t *testing.T) {
+	_, orders := podOf(t, "orders")
+	for _, c := range []string{
+		"GET http://orders/orders/7", "GET http://10.88.0.2:30080/orders/7", "GRPC orders:9090", "TCP " + orders + ":5432",
+		"GET http://db-0.db:8080/", // its Envoy has listeners for the pods of db
+		"GET http://db-0.db:15001/ db.store.mesh", "GET http://db-0.db:15006/ db.store.mesh", "GET http://db-0.db:15008/ db.store.mesh",
+	} {
+		expect(t, call("plain", c), "^(failed|Unavailable)")
+	}
+	expect(t, "curl -sS -m 10 http://"+orders+":8080/ready", "^curl: ") // from where the kubelet calls
+	expect(t, call("plain", "GET http://"+orders+":15020/probes/app/readinessProbe", "GET http://"+orders+":15020/probes/orders/7"), "^200 \n404$")
+
+	_, plain := podOf(t, "plain")
+	run(t, piped("kubectl apply -f -", document("Exception", "store/scraper", fmt.Sprintf(`{finding: plaintext, subject: "db:http", peers: [%s/32], owner: ops, reason: metrics, until: %q}`,
+		plain, time.Now().Add(time.Hour).UTC().Format(time.RFC3339))))+"kubectl -n store wait ztexceptions/scraper --for condition=Enforced --timeout 2m")
+	expect(t, "kubectl -n store get ztexceptions", `scraper +True +True +2/2 `)
+	_, db := podOf(t, "db")
+	expect(t, call("plain", "GET http://db-0.db:8080/", "GET http://"+db+":8080/"), "^200 db-0.*\n200 db-0")
+}
+
+// impostor makes a Service of the mesh select only a pod without a sidecar, which must get no calls.
+func impostor(t *testing.T) {
+	const selects = "kubectl -n store set selector service primary "
+	run(t, selects+"app=plain")
+	eventually(t, call("plain", "TCP primary:5432"), "^hello plain")
+	eventually(t, call("deploy/web", "TCP primary:5432"), "^failed")
+	run(t, selects+"statefulset.kubernetes.io/pod-name=db-1")
+	eventually(t, call("deploy/web", "TCP primary:5432"), "^hello db-1")
+}
+
+func injection(t *testing.T) {
+	const names = "[{.spec.initContainers[*].name}]"
+	expect(t, newPod("", "")+names, `^\[ztmesh-rules ztmesh\]$`)
+	expect(t, newPod("-l ztmesh.dev/inject=false", "")+names, `^\[\]$`)
+	expect(t, newPod("", `, "hostNetwork": true`)+names, `no sidecar to a pod with hostNetwork.*\n\[\]$`)
+	expect(t, newPod("", `, "serviceAccountName": "default"`)+names, "no accepted Workload of the namespace store names this pod")
+	expect(t, newPod("", `, "securityContext": {"runAsUser": 2100}`)+names, "choose another runAsUser")
+	expect(t, newPod("--annotations ztmesh.dev/weight=heavy", "")+names, "write a number from 1 to 1000")
+	expect(t, newPod(`--annotations 'ztmesh.dev/resources={"limits": {"memory": "1Gi"}}'`, "")+"{.spec.initContainers[1].resources.limits.memory}", "^1Gi$")
+	run(t, "kubectl label namespace shop ztmesh.dev/inject-")
+	eventually(t, newPod("-n shop", "")+names, `^\[\]$`)
+	expect(t, newPod("-n shop -l ztmesh.dev/inject=true", "")+names, `^\[ztmesh-rules ztmesh\]$`)
+
+	sidecar := "/proc/" + pidOf(t, "store", "db-0", "ztmesh")
+	expect(t, "cat "+sidecar+"/status", `(?s)Uid:\s+2100.*CapBnd:\s+0+\n.*NoNewPrivs:\s+1\nSeccomp:\s+2`)
+	expect(t, "head -n 1 "+sidecar+"/mounts", " / overlay ro,")
+	run(t, "ztagent pod rules --dry-run | nft --check -f -")
+}
+
+func readiness(t *testing.T) {
+	pod, _ := podOf(t, "orders")
+	answers := call("deploy/web", strings.Split(strings.Repeat("GET http://orders/orders/7,", 20), ",")[:20]...) + " | sort -u | sed s/" + pod + "/chosen/"
+	run(t, "kubectl -n store exec "+pod+" -c app -- touch /dev/shm/unready")
+	eventually(t, answers, "^200 orders-.*$")
+	run(t, "kubectl -n store exec "+pod+" -c app -- rm /dev/shm/unready")
+	eventually(t, answers, "200 chosen")
+
+	run(t, "kubectl label node node1 topology.kubernetes.io/zone=eu-1a; kubectl -n store annotate pod "+pod+" ztmesh.dev/weight=300")
+	eventually(t, "ztctl status -o json", `"zone": +"eu-1a",\s+"weight": +300,[^}]*"main/store/`+pod)
+}
+
+func job(t *testing.T) {
+	run(t, "kubectl apply -f "+testdata+"/job.yaml; kubectl -n store wait job/report --for condition=Complete --timeout 3m")
+	expect(t, "kubectl -n store logs job/report -c first", "^200 orders-")
+	eventually(t, "ztctl status", "connected, 5 pods") // although its pod is still there
+	run(t, "kubectl -n store delete job/report --cascade=foreground")
+}
+
+func restartedSidecar(t *testing.T) {
+	const instance = "ztctl status | awk '/store.db-0/ {print $2, $4}'"
+	eventually(t, instance, " current$")
+	before := run(t, instance)
+	run(t, "kill -KILL "+pidOf(t, "store", "db-0", "ztmesh"))
+	eventually(t, "kubectl -n store get pod db-0", `2/2 +Running +1 `)
+	eventually(t, instance, "^"+before+"$")
+	eventually(t, call("deploy/web", "TCP db-0.db:5432"), "^hello db-0")
+}
+
+// cost prints what the idle sidecar of web takes, beside an Envoy without any configuration.
+func cost(t *testing.T) {
+	web, _ := podOf(t, "web")
+	out := run(t, `agent=`+pidOf(t, "store", web, "ztmesh")+`; sidecar="$agent $(pgrep -P $agent)"
+		"$ZT_ENVOY" --config-yaml {} --concurrency 2 --disable-hot-restart -l off >/dev/null 2>&1 & empty=$!
+		cpu() { for p; do cat /proc/$p/task/*/schedstat; done | awk '{n += $1} END {printf "%d", n / 1000}'; }
+		memory() { for p; do cat /proc/$p/status; done | awk '/RssAnon/ {n += $2} END {print n / 1024}'; }
+		sleep 2; a=$(cpu $sidecar) b=$(cpu $empty); sleep 10
+		echo $(memory $sidecar) $(memory $empty) $(($(cpu $sidecar) - a)) $(($(cpu $empty) - b)); kill $empty`)
+	var memory, emptyMemory, cpu, emptyCPU float64
+	if _, err := fmt.Sscan(out, &memory, &emptyMemory, &cpu, &emptyCPU); err != nil {
+		t.Fatalf("%s: %v", out, err)
+	}
+	t.Logf("an empty Envoy has %.1f MiB of its own, and takes %.1f millicores", emptyMemory, emptyCPU/1e4)
+	figure(t, "sidecar-memory", memory, "MiB", 64) // the goals are what the sidecar requests
+	figure(t, "sidecar-cpu", cpu/1e4, "millicores", 20)
+}
+
+func figure(t *testing.T, name string, value float64, unit string, limit float64) {
+	t.Logf("figure %s %.2f %s goal <= %v %s", name, value, unit, limit, map[bool]string{true: "met", false: "short"}[value <= limit])
+}
+
+func removedGrant(t *testing.T) {
+	web, _ := podOf(t, "web")
+	app := "nsenter -a -t " + pidOf(t, "store", web, "app") + " /bin/app "
+	byClusterIP, byPod := start(t, app+"hold primary:5432"), start(t, app+"hold db-0.db:5432")
+	run(t, "kubectl -n store delete ztgrants/db")
+	for _, end := range []string{byClusterIP(), byPod()} {
+		if !regexp.MustCompile("EOF|reset").MatchString(end) {
+			t.Errorf("an open connection was not cut: %s", end)
+		}
+	}
+	eventually(t, app+"call 'TCP primary:5432'", "^failed")
+}

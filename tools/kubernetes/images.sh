@@ -1,0 +1,24 @@
+#!/usr/bin/env bash
+# images.sh DIR: builds the images that node.sh imports into DIR/images: those of the product with the tag "test", and
+# one with the tests' application and BusyBox.
+set -euo pipefail
+
+dir=$(realpath "${1:?usage: images.sh DIR}")
+cd "$(dirname "$0")/../.."
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+arch=$(go env GOARCH)
+umask 022
+
+rm -rf "$dir/images"
+VERSION=test ARCHES=$arch FORMATS=oci tools/packages.sh "$dir/images"
+rm "$dir"/images/ztmesh-cli_*
+
+mkdir -p "$work/root/bin"
+CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o "$work/root/bin/" ./internal/zttest/kubernetes/app
+cp "$dir/bin/busybox" "$work/root/bin"
+for applet in $("$dir/bin/busybox" --list | grep -vx busybox); do ln -s busybox "$work/root/bin/$applet"; done
+tar -C "$work/root" -cf "$work/layer.tar" .
+echo '{"Env": ["PATH=/bin"], "Cmd": ["app"]}' >"$work/config.json"
+ociimage -config "$work/config.json" -version 1 -o "$work/image" "$arch=$work/layer.tar"
+tar -C "$work/image" -cf "$dir/images/app_1.oci.tar" .

@@ -1,0 +1,24 @@
+#!/usr/bin/env bash
+# install.sh DIR: puts the programs of a Kubernetes node into DIR/bin and the CNI plugins into DIR/cni. They are builds
+# of conda-forge and Debian. Nothing is installed on the machine.
+set -euo pipefail
+
+dir=$(realpath -m "${1:?usage: install.sh DIR}")
+command -v micromamba >/dev/null || {
+  echo 'Kubernetes is installed with micromamba: https://mamba.readthedocs.io' >&2
+  exit 1
+}
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+cd "$work"
+
+micromamba create --yes --quiet --root-prefix "$work" --prefix "$work/env" --override-channels --channel conda-forge \
+  kubernetes-{server,node,client}=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16 coredns=1.8.4 >/dev/null
+apt-get download -qq -o APT::Sandbox::User="$(id -un)" containerd runc busybox-static containernetworking-plugins
+for package in *.deb; do dpkg-deb -x "$package" debian; done
+
+rm -rf "$dir"/{bin,cni}
+mkdir -p "$dir"/{bin,cni}
+cp env/bin/{coredns,etcd,helm,kubectl,kubelet,kube-{apiserver,controller-manager,proxy,scheduler}} \
+  debian/usr/bin/{containerd,containerd-shim-runc-v2,ctr} debian/usr/sbin/runc "$(find debian -path '*bin/busybox')" "$dir/bin"
+cp debian/usr/lib/cni/{bridge,host-local,loopback} "$dir/cni"

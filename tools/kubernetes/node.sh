@@ -1,0 +1,119 @@
+#!/usr/bin/env bash
+# node.sh COMMAND...: runs a command on the only node of a new Kubernetes cluster, with KUBECONFIG set. The node has
+# mounts, processes, a network and cgroups of its own, and no way out. All of it goes when the command ends.
+# It needs root, and what `make kubernetes` puts into .bin/kubernetes. The logs stay there for an hour, in run/.
+set -euo pipefail
+
+tools=$(cd "$(dirname "$0")" && pwd)
+export KIT=${tools%/tools/kubernetes}/.bin/kubernetes
+controllers=(cpu cpuacct cpuset blkio devices freezer pids) # of cgroup v1, beside memory
+
+# own CONTROLLER prints the folder of this process's cgroup v1.
+own() {
+  awk -F: -v c="$1" '$2 ~ "(^|,|=)" c "(,|$)" { sub("/$", "", $3); print "/sys/fs/cgroup/" c $3 }' /proc/self/cgroup
+}
+
+# remove_cgroups DIR removes the cgroups of a run, once its processes have gone.
+remove_cgroups() {
+  local left
+  for _ in $(seq 100); do
+    left=$(xargs -r -I{} find {} -depth -type d <"$1/cgroups" 2>/dev/null) || true
+    [ -n "$left" ] || return 0
+    xargs rmdir <<<"$left" 2>/dev/null || sleep 0.1
+  done
+  echo "node.sh: cgroups are left: $left" >&2
+}
+
+# enter_cgroups moves this shell into new cgroups, which become the node's root.
+enter_cgroups() {
+  local c group
+  if [ "$CGROUP" = cgroup2fs ]; then # at the top, because a cgroup with processes passes no controllers on
+    echo '+cpu +cpuset +memory +pids' >/sys/fs/cgroup/cgroup.subtree_control
+    mkdir "$(tee -a "$NODE_DIR/cgroups" <<<"/sys/fs/cgroup/node-${NODE_DIR##*/}")"
+    echo $BASHPID >"/sys/fs/cgroup/node-${NODE_DIR##*/}/cgroup.procs"
+    return
+  fi
+  echo "$(own memory)/$NODE_PODS" >>"$NODE_DIR/cgroups" # the caller's limit of memory goes on counting
+  for c in "${controllers[@]}" systemd; do
+    group=$(own "$c")/node-${NODE_DIR##*/}
+    mkdir "$(tee -a "$NODE_DIR/cgroups" <<<"$group")"
+    if [ "$c" = cpuset ]; then cp "$group"/../cpuset.{cpus,mems} "$group"; fi
+    echo $BASHPID >"$group/cgroup.procs"
+  done
+}
+
+# mount_cgroups shows the node its own cgroups, with one for the pods.
+mount_cgroups() {
+  local c
+  if [ "$CGROUP" = cgroup2fs ]; then
+    mount -t cgroup2 cgroup2 /sys/fs/cgroup
+    mkdir /sys/fs/cgroup/{system,"$NODE_PODS"}
+    echo $$ >/sys/fs/cgroup/system/cgroup.procs
+    sed 's/[a-z_]*/+&/g' /sys/fs/cgroup/cgroup.controllers >/sys/fs/cgroup/cgroup.subtree_control
+    return
+  fi
+  mount -t tmpfs -o mode=755 tmpfs /sys/fs/cgroup
+  for c in "${controllers[@]}" memory systemd; do
+    mount --mkdir -t cgroup -o "${c/systemd/none,name=systemd}" cgroup "/sys/fs/cgroup/$c"
+    mkdir "/sys/fs/cgroup/$c/$NODE_PODS"
+  done
+}
+
+outside() {
+  local old child code=0
+  [ "$(id -u)" = 0 ] || { echo 'node.sh: a node needs root' >&2; exit 1; }
+  for old in "$KIT"/run/*/; do # also of runs that were killed
+    if [ -d "$old" ] && [ ! -d "/proc/$(basename "$old")" ]; then
+      remove_cgroups "$old"
+      find "$old" -maxdepth 0 -mmin +60 -exec rm -rf {} +
+    fi
+  done
+  CGROUP=$(stat -fc %T /sys/fs/cgroup)
+  export CGROUP NODE_DIR=$KIT/run/$$ NODE_PODS=pods-$$
+  mkdir -p "$NODE_DIR"/{lib,log,tunables}
+  touch "$NODE_DIR/cgroups"
+  trap 'remove_cgroups "$NODE_DIR"; rm -rf "$NODE_DIR/lib"' EXIT
+  trap 'kill -KILL "$child"' INT TERM # unshare ignores other signals
+  # The first process of the node enters the cgroups itself, so that unshare does not stay in their root.
+  setpriv --pdeathsig KILL unshare --mount --pid --fork --kill-child --mount-proc --net --uts --ipc "$0" --enter "$@" <&0 &
+  child=$!
+  wait $child || code=$?
+  return $code
+}
+
+inside() {
+  local setting
+  hostname node1
+  umount -R /run/netns 2>/dev/null || true # or the namespaces of others would live as long as this one
+  mount -t sysfs sysfs /sys
+  mount_cgroups
+  mount -t tmpfs -o mode=755 tmpfs /run
+  mount --bind "$NODE_DIR/lib" /var/lib
+  mount --bind "$NODE_DIR/log" /var/log
+  # The kubelet would set these for the whole machine. It finds its own values in files, and sets nothing.
+  for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
+    kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
+    echo "${setting#*=}" >"$NODE_DIR/tunables/${setting##*/}"
+    mount --bind "$NODE_DIR/tunables/${setting##*/}" "/proc/sys/${setting%=*}"
+  done
+  mount --make-rshared /
+  ip -batch - <<END
+link set lo up
+link add eth0 up type veth peer name nowhere
+link set nowhere up
+address add 10.88.0.2/24 dev eth0
+route add default via 10.88.0.1
+END
+  sysctl -qw net.ipv4.ip_forward=1
+  export PATH=$KIT/bin:$PATH KUBECONFIG=/run/kube/admin.conf
+  unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
+  "$tools/up.sh" >&2
+  "$@" <&0 & # this shell stays, and reaps orphans
+  wait $!
+}
+
+case ${1:?usage: node.sh COMMAND...} in
+  --enter) enter_cgroups; exec unshare --cgroup "$0" --inside "${@:2}" ;;
+  --inside) inside "${@:2}" ;;
+  *) outside "$@" ;;
+esac
