@@ -67,13 +67,7 @@ func TestForeignNamesAreSlow(t *testing.T) {
 func BenchmarkForeignNames(b *testing.B) {
 	for b.Loop() {
 		b.StopTimer()
-		f := New(Config{Retain: true, Admission: Admission{Requests: 1e12}})
-		f.senders.limit = 0
-		f.SetResources(1, map[string]*xds.Resources{"web-1": base()})
-		s := &stream{fleet: f, instance: "web-1", ctx: b.Context(), end: func(error) {}, firstResponseAcked: func() {}, transport: &manualTransport{ctx: context.Background()}}
-		if err := s.join(); err != nil {
-			b.Fatal(err)
-		}
+		s := streamWithoutSenders(b)
 		r := requestUnknown(maxNames - 1)
 		r.Node = &corev3.Node{Id: "web-1"}
 		b.StartTimer()
@@ -86,4 +80,35 @@ func BenchmarkForeignNames(b *testing.B) {
 		}
 		s.reportForeignNames()
 	}
+}
+
+// BenchmarkManyNamesAwaitAnAck measures a request while a response with many names awaits an ACK. The cost must be
+// linear in the number of names, because one client could otherwise block all senders.
+func BenchmarkManyNamesAwaitAnAck(b *testing.B) {
+	s := streamWithoutSenders(b)
+	subscribe := func(names []string, want int) {
+		if err := s.process(&discoveryv3.DeltaDiscoveryRequest{TypeUrl: xds.ExtensionType, ResourceNamesSubscribe: names}); err != nil {
+			b.Fatal(err)
+		}
+		if got := len(s.respond().GetRemovedResources()); got != want {
+			b.Fatalf("the response has %d names, want %d", got, want)
+		}
+	}
+	names := manyNames(maxNames / 2)
+	subscribe(names, len(names))
+	for b.Loop() {
+		subscribe(names[:1], 0)
+	}
+}
+
+// streamWithoutSenders returns a stream whose responses the caller must build.
+func streamWithoutSenders(b *testing.B) *stream {
+	f := New(Config{Retain: true, Admission: Admission{Requests: 1e12}})
+	f.senders.limit = 0
+	f.SetResources(1, map[string]*xds.Resources{"web-1": base()})
+	s := &stream{fleet: f, instance: "web-1", ctx: b.Context(), end: func(error) {}, firstResponseAcked: func() {}, transport: &manualTransport{ctx: context.Background()}}
+	if err := s.join(); err != nil {
+		b.Fatal(err)
+	}
+	return s
 }
