@@ -172,6 +172,9 @@ func orphanedCopies(old *view.View, namespaces map[string]bool, puts []put, dele
 		return nil
 	}
 	for ns := range namespaces {
+		if old.Tally(ns).Approvals == 0 {
+			continue
+		}
 		for d := range old.OfNamespace(ns) {
 			if d.IsApproval() && changed[d.Original()] && !changed[d.Key()] {
 				out = append(out, d.Key())

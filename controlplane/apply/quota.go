@@ -16,7 +16,7 @@ import (
 )
 
 // overQuota returns a problem for each quota that the files would make a namespace exceed, or exceed further.
-// It does not index or compile the documents, so its cost is linear in the size of the changed namespaces.
+// It does not index or compile the documents, so its cost is at most linear in the size of the changed namespaces.
 //
 // The limits come from the Mesh as it would be after the change.
 func (f parsedFiles) overQuota(st *state.State, old *view.View, puts []put, now time.Time) (out spec.Problems) {
@@ -41,10 +41,14 @@ func (f parsedFiles) overQuota(st *state.State, old *view.View, puts []put, now 
 		segments = slices.Values(list)
 	}
 	for ns, puts := range changed {
+		limits, fresh := quota.Limits(mesh, ns), freshAddresses(st, old, puts, now)
+		if f.merge && fresh == 0 && mergedTally(old, ns, written[ns]).Within(limits, segments) {
+			continue
+		}
 		docs := slices.Values(slices.Collect(f.after(old, ns, written[ns]))) // the measurements read them three times
-		limits, after := quota.Limits(mesh, ns), quota.Measure(ns, docs, segments)
+		after := quota.Measure(ns, docs, segments)
 		var held int64
-		if fresh := freshAddresses(st, old, puts, now); fresh > 0 {
+		if fresh > 0 {
 			held, _ = quota.HeldAddresses(st, ns, now)
 			after.Amounts[quota.Addresses] = held + fresh
 		}
@@ -70,6 +74,15 @@ func (f parsedFiles) overQuota(st *state.State, old *view.View, puts []put, now 
 		}
 	}
 	return out
+}
+
+// mergedTally returns the totals of a namespace's stored and written documents. A replaced document counts twice.
+func mergedTally(old *view.View, namespace string, written []*spec.Document) *quota.Tally {
+	tally := old.Tally(namespace)
+	for _, d := range written {
+		tally.Add(d)
+	}
+	return &tally
 }
 
 // The after method returns the documents that a namespace would have after the change, given the documents

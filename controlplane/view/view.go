@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 
 	"github.com/ztmesh/ztmesh/controlplane/compile"
+	"github.com/ztmesh/ztmesh/controlplane/internal/quota"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/parallel"
@@ -24,27 +25,34 @@ import (
 
 // View holds the documents of one revision and their index.
 type View struct {
-	Index *policy.Index
-	docs  *radix.Tree[*spec.Document]
+	Index   *policy.Index
+	docs    *radix.Tree[*spec.Document]
+	tallies *radix.Tree[quota.Tally] // by namespace
 	// The mentions field indexes the references between the view's documents. It is nil until first use.
 	mentions atomic.Pointer[mentions]
 }
 
 // New returns an empty View.
 func New(trustDomain string) *View {
-	return &View{Index: policy.New(trustDomain, nil), docs: radix.New[*spec.Document]()}
+	return &View{Index: policy.New(trustDomain, nil), docs: radix.New[*spec.Document](), tallies: radix.New[quota.Tally]()}
 }
 
 // With returns the view after a change.
 func (v *View) With(puts []*spec.Document, deletes []spec.Key) *View {
-	txn := v.docs.Txn()
+	txn, tallies := v.docs.Txn(), changedTallies{}
 	for _, d := range puts {
-		txn.Insert(radixKey(d.Key()), d)
+		tally := tallies.of(v, d.Ref().Namespace)
+		tally.Add(d)
+		if old, replaced := txn.Insert(radixKey(d.Key()), d); replaced {
+			tally.Remove(old)
+		}
 	}
 	for _, k := range deletes {
-		txn.Delete(radixKey(k))
+		if old, deleted := txn.Delete(radixKey(k)); deleted {
+			tallies.of(v, k.Namespace).Remove(old)
+		}
 	}
-	next := &View{Index: v.Index.With(puts, deletes), docs: txn.Commit()}
+	next := &View{Index: v.Index.With(puts, deletes), docs: txn.Commit(), tallies: tallies.commit(v)}
 	if known := v.mentions.Load(); known != nil {
 		next.mentions.Store(v.mentionsAfter(known, next, puts, deletes))
 	}

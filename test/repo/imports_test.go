@@ -99,7 +99,7 @@ var table = map[string]row{
 	"controlplane/learn":    {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/traffic", "identity/names", "internal/phrase"}},
 	"controlplane/findings": {pure: true, imports: []string{"controlplane/internal/sockets", "controlplane/learn", "controlplane/policy", "controlplane/spec", "internal/phrase"}},
 	"controlplane/view": {imports: []string{
-		"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/certcheck", "internal/parallel", "internal/radix", "store/state", "xds",
+		"controlplane/compile", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "internal/certcheck", "internal/parallel", "internal/radix", "store/state", "xds",
 	}},
 
 	// The server's components, from storage to the network APIs.
