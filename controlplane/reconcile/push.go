@@ -154,6 +154,9 @@ func (u *update) endpoints() map[string]*xds.Assignment {
 	out := u.kubernetesEndpoints(names)
 	u.addCollectorEndpoints(out)
 	u.addGatewayEndpoints(out, workloads)
+	if u.changesOnlyGrants() && len(u.next.index.PlaintextPorts(u.old.at)) == 0 {
+		return out // the remaining endpoints depend only on ports, Services and instances
+	}
 	for name := range names {
 		for _, b := range u.next.index.Backends(name) {
 			cluster := xds.ClusterName(name.String(), b.Port)
@@ -161,6 +164,12 @@ func (u *update) endpoints() map[string]*xds.Assignment {
 		}
 	}
 	return out
+}
+
+// changesOnlyGrants reports whether the instances, the Kubernetes Services and all documents other than Grants stay the same.
+func (u *update) changesOnlyGrants() bool {
+	return len(u.instances)+len(u.services) == 0 && slices.Equal(u.old.expired, u.next.expired) &&
+		!slices.ContainsFunc(u.documents, func(k spec.Key) bool { return k.Kind != spec.KindGrant })
 }
 
 // assignment returns the endpoints for one port of a mesh service, under the given cluster name.
