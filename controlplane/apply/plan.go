@@ -45,6 +45,8 @@ type plan struct {
 	compiled     []spec.Ref // workloads that the latest validation compiled
 	reconfigured []spec.Ref // workloads that have instances and whose configuration differs; sorted
 
+	configs *view.Compiled // the configurations that the latest validation compiled; may be nil
+
 	// The remaining fields are returned to the caller.
 	removed    []*ztv1.RemovedInstance // instances of the deleted workloads
 	resumed    []*ztv1.InstanceRef     // instances of the workloads that are added back
@@ -76,6 +78,7 @@ func (a *Applier) buildPlan(v validation, st *state.State, old, next *view.View,
 	if onlyBlocks(p.changed) {
 		return p, nil
 	}
+	p.configs = view.NewCompiled(next, p.at)
 	old, next = withoutExpired(old, p.at), withoutExpired(next, p.at)
 	if others, ok := p.changedSince(v.prior); ok {
 		// Any workload that the other changes do not touch has the configuration that was compiled before. A
@@ -91,7 +94,7 @@ func (a *Applier) buildPlan(v validation, st *state.State, old, next *view.View,
 		p.compiled = p.touched
 	}
 	resumed, enrolled := p.resumedByWorkload(), hasInstances(st)
-	refs, err := view.AffectedUnless(old, next, p.compiled, func(ref spec.Ref) bool { return len(resumed[ref]) > 0 || enrolled(ref) }, v.stop)
+	refs, err := p.configs.Affected(old, next, p.compiled, func(ref spec.Ref) bool { return len(resumed[ref]) > 0 || enrolled(ref) }, v.stop)
 	if err != nil {
 		return nil, notCompiled(err)
 	}

@@ -193,7 +193,9 @@ func (s *submission) propose(ctx context.Context, validated *plan) (attempt, err
 	_, result := state.Apply(st, st.Index()+1, p.entry)
 	if result.Err == nil && len(result.Changed.Keys) > 0 {
 		s.cfg.Views.Add(result.After, p.plan.next)
+		s.cfg.Views.SetCompiled(p.plan.configs)
 	}
+	p.plan.configs, validated.configs = nil, nil // pending proposals must not keep the configurations in memory
 	select {
 	case <-ctx.Done(): // the caller no longer expects the change to take effect
 		return attempt{}, ctx.Err()

@@ -51,6 +51,23 @@ func (b *Batch) Workload(ref spec.Ref) (*xds.Config, error) {
 	return (&compiler{ix: b.ix, proposed: b.proposed, batch: b}).workload(ref)
 }
 
+// Differs reports whether the result of Workload is an error or differs from the given configuration. A nil
+// configuration stands for a workload that is not declared.
+func (b *Batch) Differs(ref spec.Ref, other *xds.Config) bool {
+	if _, declared := b.ix.Workload(ref); !declared || other == nil {
+		return declared || other != nil
+	}
+	c := &compiler{ix: b.ix, trust: b.ix.Trust()}
+	for i := range other.Inbound { // the rules differ most often, and are much cheaper to compile than the workload
+		in := &other.Inbound[i]
+		if in.Protocol.IsHTTP() && !reflect.DeepEqual(in.Rules, c.rules(b.ix.Rules(ref, in.Name))) {
+			return true
+		}
+	}
+	own, err := b.Workload(ref)
+	return err != nil || !reflect.DeepEqual(own, other)
+}
+
 // cached calls a Memo for a value of type T.
 func cached[T any](memo Memo, key any, compute func() T) T {
 	value, _ := memo(key, func() any { return compute() }).(T)

@@ -204,6 +204,7 @@ func (r *Reconciler) now() time.Time {
 // A failure to build resources does not fail the update. The resources depend on what each proxy says about
 // its host, which no apply has validated, so one instance could otherwise stop all changes to the mesh.
 func (r *Reconciler) compile(u *update) error {
+	defer u.next.compiled.Clear()
 	lookups := r.lookups(u.next)
 	workloads := slices.Concat(u.workloads, u.plaintextAffected(), r.affectedByKubernetes(u), r.affectedByCollector(u), r.affectedByLookups(lookups))
 	workloads = append(workloads, r.affectedByCertificates(u)...)

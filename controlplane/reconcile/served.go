@@ -40,7 +40,8 @@ type servedState struct {
 	proposed          []spec.Key // the documents that the proposals change, sorted by key
 	expiredInProposal []spec.Key
 
-	batch *compile.Batch // compiles the index and the proposal
+	batch    *compile.Batch // compiles the index and the proposal
+	compiled *view.Compiled // results of the batch that validation has already computed; may be nil
 }
 
 // emptyState returns a state without documents, which is the starting point for the first update.
@@ -68,6 +69,8 @@ func newServedState(views *view.Cache, st *state.State, at time.Time, log *slog.
 	if len(proposed) > 0 {
 		s.proposed = proposed
 		s.proposal, s.expiredInProposal = proposal.Index.WithoutExpired(at)
+	} else {
+		s.compiled = views.Compiled(v, s.expired)
 	}
 	s.batch = compile.NewBatch(s.index, s.proposal, st.VirtualAddress, parallel.NewMemo())
 	return s, nil
@@ -112,9 +115,12 @@ func (s *servedState) shadowIndex() *policy.Index {
 
 // compile returns the configuration of a workload.
 func (s *servedState) compile(ref spec.Ref) (*xds.Config, error) {
-	c, err := s.batch.Workload(ref)
-	if err != nil {
-		return nil, err
+	c := s.compiled.Take(ref, s.state.VirtualAddress)
+	if c == nil {
+		var err error
+		if c, err = s.batch.Workload(ref); err != nil {
+			return nil, err
+		}
 	}
 	s.addCertificates(c, ref)
 	c.SPIRE = c.SPIRE && s.trustsSPIRE()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/parallel"
@@ -19,7 +20,8 @@ const cacheSize = 64
 // Cache holds the most recently used views so that new views can be derived from them. It is safe for
 // concurrent use. A caller that requests a view waits only for the views from which that view is derived.
 type Cache struct {
-	decode func([]byte) (*spec.Document, error)
+	decode   func([]byte) (*spec.Document, error)
+	compiled atomic.Pointer[Compiled]
 
 	mu      sync.Mutex   // guards the fields below; not held while a view is being built
 	recent  []cachedView // most recently used last

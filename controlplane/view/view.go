@@ -9,7 +9,6 @@ package view
 import (
 	"fmt"
 	"iter"
-	"reflect"
 	"sync/atomic"
 
 	"github.com/ztmesh/ztmesh/controlplane/compile"
@@ -214,6 +213,10 @@ func Affected(old, next *View, touched []spec.Ref, ask func(spec.Ref) bool) ([]s
 
 // AffectedUnless is like Affected, but returns early if it is stopped.
 func AffectedUnless(old, next *View, touched []spec.Ref, ask func(spec.Ref) bool, stop policy.Stop) ([]spec.Ref, error) {
+	return affected(old, next, touched, ask, stop, nil)
+}
+
+func affected(old, next *View, touched []spec.Ref, ask func(spec.Ref) bool, stop policy.Stop, compiled *Compiled) ([]spec.Ref, error) {
 	const worthAProcessor = 16
 	differ, errs := make([]bool, len(touched)), make([]error, len(touched))
 	oldBatch, nextBatch := compile.NewBatch(old.Index, nil, nil, parallel.NewMemo()), compile.NewBatch(next.Index, nil, nil, parallel.NewMemo())
@@ -221,8 +224,8 @@ func AffectedUnless(old, next *View, touched []spec.Ref, ask func(spec.Ref) bool
 		for i := from; i < to && !stop.Stopped(); i++ {
 			var after *xds.Config
 			if after, errs[i] = next.config(nextBatch, touched[i]); errs[i] == nil && ask(touched[i]) {
-				before, err := old.config(oldBatch, touched[i])
-				differ[i] = err != nil || !reflect.DeepEqual(before, after)
+				differ[i] = oldBatch.Differs(touched[i], after)
+				compiled.keep(touched[i], after)
 			}
 		}
 	})
