@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -33,6 +34,22 @@ func (c *configuration) rebuild(config *xds.Config) (*configuration, error) {
 	return next, nil
 }
 
+// intern adds the prepared resources to the pool. It must be called before any proxy uses the resources.
+func (c *configuration) intern(pool *pool) {
+	for host, p := range c.prepared {
+		if !c.interned[host] {
+			pool.internAll(p)
+			c.interned[host] = true
+		}
+	}
+}
+
+// setConfiguration sets the configuration of a workload. r.mu must be held.
+func (r *Reconciler) setConfiguration(ref spec.Ref, c *configuration) {
+	r.configs[ref] = c
+	r.hadPermits = r.hadPermits || len(c.Permits) > 0
+}
+
 // boundListeners holds one proxy's listeners, bound to its addresses.
 type boundListeners struct {
 	version   string // identifies all inputs that the listeners were built from
@@ -59,10 +76,7 @@ func (c *configuration) resources(i *logv1.Instance, features xds.Features, prev
 	if err != nil {
 		return nil, previous, err
 	}
-	if !c.interned[host] { // intern before any proxy uses the resources
-		p.Intern(pool.intern)
-		c.interned[host] = true
-	}
+	c.intern(pool)
 	version := p.ListenersVersion() + " " + i.Address + " " + i.EgressAddress
 	if previous.version == version {
 		return p.WithListeners(previous.listeners), previous, nil

@@ -86,7 +86,7 @@ func (r *Reconciler) connect(id string, built *prebuilt) error {
 		return err
 	}
 	resources = r.withPeers(r.served, i, p, c, resources)
-	r.configs[ref] = c
+	r.setConfiguration(ref, c)
 	r.connected[id] = p
 	r.followEndedLogins(r.served.state, id, p, c)
 	r.issueCertificate(id, p) // on failure, the listeners stay closed but the rest of the configuration is still sent

@@ -23,6 +23,9 @@ func (r *Reconciler) affectedByPermits(u *update) (out []spec.Ref) {
 			excepted[p.Workload.String()] = true
 		}
 	}
+	if len(excepted) == 0 && !r.hadPermits {
+		return nil
+	}
 	for ref, c := range r.configs {
 		if (len(c.Permits) > 0 || len(excepted) > 0) && c.permitsDiffer(u.next, excepted) {
 			out = append(out, ref)

@@ -10,10 +10,12 @@ import (
 // pool deduplicates equal xDS resources, so that proxies share one copy in memory. The pool holds weak
 // pointers, so it does not prevent garbage collection.
 type pool struct {
+	cache  *xds.Cache               // safe for concurrent use
+	layers map[uint32]*xds.Resource // the runtime layers without closed gates, by sampling percentage; guarded by Reconciler.mu
+
+	mu        sync.Mutex // guards the fields below
 	resources map[resourceKey]weak.Pointer[xds.Resource]
-	cache     *xds.Cache               // safe for concurrent use, unlike the rest of the pool
-	layers    map[uint32]*xds.Resource // the runtime layers without closed gates, by sampling percentage
-	sweepSize int                      // map size at which garbage-collected entries are removed
+	sweepSize int // map size at which garbage-collected entries are removed
 }
 
 // resourceKey identifies an xDS resource by type, name and version. Two resources with the same key always
@@ -40,6 +42,19 @@ func (p *pool) runtimeLayer(closed []string, samplePercent uint32) *xds.Resource
 
 // intern returns the pooled resource that equals r. If there is none, it adds r to the pool and returns r.
 func (p *pool) intern(r *xds.Resource) *xds.Resource {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.internLocked(r)
+}
+
+// internAll replaces the prepared resources with the pooled resources.
+func (p *pool) internAll(prepared *xds.Prepared) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	prepared.Intern(p.internLocked)
+}
+
+func (p *pool) internLocked(r *xds.Resource) *xds.Resource {
 	key := resourceKey{r.Type, r.Name, r.Version}
 	if interned := p.resources[key].Value(); interned != nil {
 		return interned

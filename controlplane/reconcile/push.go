@@ -39,7 +39,9 @@ func (r *Reconciler) push(u *update) {
 		}
 		delete(r.configs, ref)
 	}
-	maps.Copy(r.configs, u.configs)
+	for ref, c := range u.configs {
+		r.setConfiguration(ref, c)
+	}
 	r.pushInstances(u)
 	r.disconnectFailed(u)
 	for _, id := range slices.AppendSeq(slices.Clone(u.instances), maps.Keys(u.resources)) {

@@ -52,6 +52,7 @@ type Reconciler struct {
 	trust      map[string][]byte
 	bundle     *xds.Resource               // the Envoy secret that contains the trusted roots
 	configs    map[spec.Ref]*configuration // only for workloads with a connected instance
+	hadPermits bool                        // whether any of the configs has ever had a permit
 	connected  map[string]*proxy           // by instance
 	peers      peerLists                   // the instance addresses that the connected proxies may call
 	newState   chan struct{}               // closed and replaced after each new state
@@ -224,7 +225,9 @@ func (r *Reconciler) compile(u *update) error {
 			errs[n] = fmt.Errorf("compile %s: %w", ref, err)
 			return
 		}
-		configs[n], failures[n] = old.rebuild(compiled)
+		if configs[n], failures[n] = old.rebuild(compiled); failures[n] == nil {
+			configs[n].intern(r.pool)
+		}
 	})
 	if err := cmp.Or(errs...); err != nil {
 		return err
