@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/reconcile"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/store"
 )
 
@@ -26,6 +28,26 @@ func (s *Server) becomeReady(ctx context.Context, reconciler *reconcile.Reconcil
 		case <-tick.C:
 		}
 	}
+}
+
+// prepareApplies performs the one-time setup for validation when this server becomes the leader, so that the first
+// change after an election does not wait for the setup. It runs until ctx is canceled.
+func (s *Server) prepareApplies(ctx context.Context, views *view.Cache, raft *store.Store) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-s.ready:
+	}
+	return raft.WatchLeader(ctx, func(leads bool, _ uint64) error {
+		if !leads {
+			return nil
+		}
+		spec.PrepareSchema()
+		if v, err := views.At(raft.State()); err == nil { // the reconciler reports the error
+			v.PrepareApply()
+		}
+		return nil
+	})
 }
 
 // readiness returns the revision being served and the reason why this server is not ready. The reason is

@@ -190,6 +190,7 @@ func (s *Server) start(ctx context.Context, g *errgroup.Group, l listeners, port
 		func(ctx context.Context) error { return s.announce(ctx, p.api, p.cluster, raft) },
 		func(ctx context.Context) error { return s.anchorJournal(ctx, p.api, raft) },
 		func(ctx context.Context) error { return s.watchNewAdmin(ctx, p.api, raft) },
+		func(ctx context.Context) error { return s.prepareApplies(ctx, p.views, raft) },
 		func(ctx context.Context) error { return s.becomeReady(ctx, p.reconciler, raft) },
 	} {
 		g.Go(func() error { return run(ctx) })
@@ -207,6 +208,7 @@ func (s *Server) start(ctx context.Context, g *errgroup.Group, l listeners, port
 // parts holds the components of a running server.
 type parts struct {
 	raft       *store.Store
+	views      *view.Cache
 	cluster    *cluster.Cluster
 	fleet      *serve.Fleet
 	decisions  *decisions.Receiver
@@ -238,7 +240,7 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 	}
 	log, now, metrics := s.cfg.Logger, s.cfg.Now, s.metrics
 	views := view.NewCache()
-	p := &parts{raft: raft}
+	p := &parts{raft: raft, views: views}
 	p.cluster = cluster.New(cluster.Config{
 		Self: s.self.ID, Version: version.Of(Version), Store: raft, TLS: peerTLS, Check: s.cfg.Autopilot.WithDefaults().Check, Logger: log, Now: now,
 		WrapCredentials: s.connections.Tracking, CredentialsVersion: s.credentialsVersion,

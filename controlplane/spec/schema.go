@@ -7,7 +7,14 @@ import (
 	"buf.build/gen/go/bufbuild/protovalidate/protocolbuffers/go/buf/validate"
 	"buf.build/go/protovalidate"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
+
+// PrepareSchema compiles the validation rules in spec.proto, which otherwise happens when the first document is parsed.
+func PrepareSchema() {
+	_ = protovalidate.Validate(&ztv1.Document{}) // the empty document is invalid
+}
 
 // schemaProblems validates d against the annotations in spec.proto and returns the violations as problems.
 func schemaProblems(d *Document) Problems {

@@ -25,6 +25,9 @@ func (v *View) allMentions() *mentions {
 	return v.mentions.Load()
 }
 
+// PrepareApply builds the index that the first call to Apply would otherwise build. Later views inherit the index.
+func (v *View) PrepareApply() { v.allMentions() }
+
 // mentionsAfter returns the index of references between documents for the next view, which results from
 // writing and deleting the given documents in v. It updates a copy of v's index instead of building a new
 // index.
