@@ -218,7 +218,7 @@ func (s *Server) certificateEnd(st *state.State, i *logv1.Instance) (*timestampp
 		return nil, err
 	}
 	now := s.cfg.Now()
-	return timestamppb.New(apply.CertificatesEnd(v.Index, ref, apply.LongestRecentLifetime(st, now), now)), nil
+	return timestamppb.New(apply.CertificatesEnd(v.Index, ref, s.lifetimes.Longest(st, now), now)), nil
 }
 
 func (s *Server) deregister(ctx context.Context, w idempotency, op *logv1.Deregister) error {

@@ -350,6 +350,7 @@ type Server struct {
 	placing    placeLocks
 	shares     enrollmentShares
 	traffic    trafficCache
+	lifetimes  apply.RecentLifetimes
 	metrics    metrics
 }
 

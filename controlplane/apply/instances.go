@@ -2,7 +2,9 @@ package apply
 
 import (
 	"fmt"
+	"sync"
 	"time"
+	"weak"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -136,14 +138,47 @@ func CertificatesEnd(ix *policy.Index, workload spec.Ref, life time.Duration, no
 // lifetime of a particular workload's certificates, which is safe because the result serves only as an upper
 // bound.
 func LongestRecentLifetime(st *state.State, now time.Time) time.Duration {
-	var longest time.Duration
+	return new(RecentLifetimes).Longest(st, now)
+}
+
+// RecentLifetimes computes LongestRecentLifetime repeatedly, without reading large revisions again. The zero value is
+// ready to use, and is safe for concurrent use.
+type RecentLifetimes struct {
+	mu    sync.Mutex
+	large map[weak.Pointer[logv1.Revision]]time.Duration // the results for the large revisions of the last call
+}
+
+// largeRevision is the number of changes from which RecentLifetimes caches a revision's result.
+const largeRevision = 16
+
+// Longest returns the result of LongestRecentLifetime.
+func (l *RecentLifetimes) Longest(st *state.State, now time.Time) (longest time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	large := make(map[weak.Pointer[logv1.Revision]]time.Duration, len(l.large))
 	for r := range st.Revisions(0) {
 		if now.Sub(r.When.AsTime()) > maxSVIDTTL {
 			break // certificates issued before this revision have expired
 		}
-		for _, c := range r.Changes {
-			longest = max(longest, lifeBefore(c))
+		if len(r.Changes) < largeRevision {
+			longest = max(longest, longestBefore(r))
+			continue
 		}
+		key := weak.Make(r)
+		life, known := l.large[key]
+		if !known {
+			life = longestBefore(r)
+		}
+		large[key], longest = life, max(longest, life)
+	}
+	l.large = large
+	return longest
+}
+
+// longestBefore returns the longest svidTTL that the documents had before a revision changed them.
+func longestBefore(r *logv1.Revision) (longest time.Duration) {
+	for _, c := range r.Changes {
+		longest = max(longest, lifeBefore(c))
 	}
 	return longest
 }
