@@ -120,16 +120,20 @@ type livenessCheck struct {
 // The all method checks the liveness of every instance.
 func (c *livenessCheck) all(ctx context.Context) {
 	st, arrived, connected := c.store.State(), c.takeArrivals(), c.connected()
-	for i := range connected {
-		c.seen[i] = c.cfg.Now()
+	instances, now := slices.AppendSeq(make([]*logv1.Instance, 0, len(c.seen)), st.Instances()), c.cfg.Now()
+	for _, i := range instances {
+		if connected[i.Id] {
+			c.seen[i.Id] = now
+		}
 	}
 	removed := func(id string, _ time.Time) bool {
 		_, enrolled := st.Instance(id)
 		return !enrolled
 	}
-	maps.DeleteFunc(c.seen, removed)
+	// The instances that were just seen are enrolled. Looking them up would double the cost of the check.
+	maps.DeleteFunc(c.seen, func(id string, at time.Time) bool { return !at.Equal(now) && removed(id, at) })
 	maps.DeleteFunc(c.leaving, removed)
-	c.apply(ctx, slices.Collect(st.Instances()), arrived, connected)
+	c.apply(ctx, instances, arrived, connected)
 }
 
 // The "arrived" method checks the liveness of the instances that have connected since the last check.
