@@ -19,7 +19,8 @@ import (
 
 const (
 	warmUpRequests  = 50
-	countedRequests = 500
+	countedRounds   = 5
+	countedRequests = 200 // in each round
 )
 
 // benchmarkInstructions reports the user-space instructions that each proxy executes for a small request. Unlike
@@ -67,7 +68,9 @@ func (d *bed) useCallgrind() callgrind {
 
 func (c callgrind) pipes() string { return "--vgdb-prefix=" + filepath.Join(c.dir, "pipe") }
 
-// perRequest returns the instructions per request, for requests that take turns on one connection.
+// perRequest returns the instructions per request, for requests that take turns on one connection. The results
+// are the medians of several rounds, which exclude work that happens only once. For example, the first request that the
+// decision log samples causes a TLS handshake with the server, and no warm-up is certain to include that request.
 func (c callgrind) perRequest(p *pair, w work) (caller, callee float64) {
 	c.b.Helper()
 	c.command(p, "instrumentation", "on")
@@ -77,11 +80,18 @@ func (c callgrind) perRequest(p *pair, w work) (caller, callee float64) {
 		err = c.ask(p, w, warmUpRequests)
 	}
 	c.check(err)
-	c.command(p, "zero")
-	c.check(c.ask(p, w, countedRequests))
-	c.command(p, "dump")
+	var callers, callees loadgen.Series
+	for range countedRounds {
+		c.command(p, "zero")
+		c.check(c.ask(p, w, countedRequests))
+		c.command(p, "dump")
+		callers = append(callers, c.workerTotal(p.caller)/countedRequests)
+		callees = append(callees, c.workerTotal(p.callee)/countedRequests)
+	}
 	c.command(p, "instrumentation", "off")
-	return c.workerTotal(p.caller) / countedRequests, c.workerTotal(p.callee) / countedRequests
+	_, caller, _ = callers.Quartiles()
+	_, callee, _ = callees.Quartiles()
+	return caller, callee
 }
 
 // ask sends requests on a new connection.
