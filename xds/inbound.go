@@ -155,6 +155,9 @@ func (b *builder) inboundManager(in *Inbound, gated bool, filters []*hcmv3.HttpF
 // healthFilter returns the filter that responds to health checks from peers. It responds with 200, or with
 // 503 while the application reports that it is not ready. An application without a HealthPath is always
 // considered ready.
+//
+// Do not disable the filter on ordinary routes to save CPU time. While the proxy drains, the filter also marks ordinary
+// responses, so that callers stop choosing this instance before their next health check.
 func (b *builder) healthFilter(in *Inbound) *hcmv3.HttpFilter {
 	m := healthResponder()
 	m.ClusterMinHealthyPercentages = map[string]*typev3.Percent{b.checkedCluster(in): {Value: 100}}
