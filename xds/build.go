@@ -19,8 +19,9 @@ func Build(c *Config, in Instance) (*Resources, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, l := range (*r)[ListenerType] {
-		l.Body, l.tail = l.Any(), nil
+	for _, resource := range r.All() {
+		resource.Body, resource.tail = resource.Any(), nil
+		resource.Version = version(resource.Body.GetValue()) // replaces the version from addWithTail
 	}
 	return r, nil
 }
@@ -31,7 +32,8 @@ func Build(c *Config, in Instance) (*Resources, error) {
 type Prepared struct {
 	config           *Config
 	host             HostFeatures
-	cache            *Cache               // may be nil
+	cache            *Cache // may be nil
+	catalogs         catalogs
 	parts            map[string]builtPart // by part name
 	shared           Resources            // clusters, routes and extensions
 	listeners        []*unboundListener
@@ -55,11 +57,13 @@ func Prepare(c *Config, host HostFeatures) (*Prepared, error) { return prepare(c
 func (p *Prepared) Rebuild(c *Config) (*Prepared, error) { return prepare(c, p.host, p, p.cache) }
 
 func prepare(c *Config, host HostFeatures, previous *Prepared, cache *Cache) (*Prepared, error) {
-	if err := c.Validate(); err != nil {
+	catalogs := cache.catalogsOf(c)
+	canonical, err := catalogs.canonical(c)
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", c.Workload, err)
 	}
-	p := &Prepared{config: c.canonical(), host: host, cache: cache}
-	all := &builder{out: Resources{}}
+	p := &Prepared{config: canonical, host: host, cache: cache, catalogs: catalogs}
+	all := &builder{c: canonical, host: host, cache: cache, catalogs: catalogs, out: Resources{}}
 	own, ports := parts(p.config), portParts(p.config)
 	p.parts = previous.unchanged(p.config, own, ports)
 	for _, part := range own {
@@ -75,6 +79,7 @@ func prepare(c *Config, host HostFeatures, previous *Prepared, cache *Cache) (*P
 			ports[i].build(b, &b.c.Inbound[0])
 		})
 	}
+	all.addCatalogClusters()
 	p.listenersVersion = listenersVersion(p.listeners)
 	shared, err := all.result()
 	if err != nil {
@@ -127,7 +132,7 @@ func (p *Prepared) unchanged(c *Config, own []part, ports []portPart) map[string
 func (p *Prepared) addPart(all *builder, name string, build func(*builder)) {
 	built, ok := p.parts[name]
 	if !ok {
-		b := &builder{host: p.host, cache: p.cache, out: Resources{}}
+		b := &builder{host: p.host, cache: p.cache, catalogs: p.catalogs, out: Resources{}}
 		build(b)
 		all.errs = append(all.errs, b.errs...)
 		built = builtPart{b.out.All(), b.listeners}
@@ -142,22 +147,20 @@ func (p *Prepared) addPart(all *builder, name string, build func(*builder)) {
 // Config returns the configuration in canonical order.
 func (p *Prepared) Config() *Config { return p.config }
 
-func sameVersion(a, b *Resource) bool { return a.Version == b.Version }
+func sameVersion(a, b *Resource) bool { return a == b || a.Version == b.Version }
 
 // Intern deduplicates resources in memory. It replaces each resource with the result of calling the given
 // function on that resource. Call Intern before any other use of p. If Rebuild reused a resource that is
-// already interned, Intern skips the resource.
+// already interned, Intern skips the resource. It also skips the clusters of long lists, which the Cache has deduplicated.
 func (p *Prepared) Intern(intern func(*Resource) *Resource) {
-	for _, byName := range p.shared {
-		for name, r := range byName {
-			if interned := intern(r); interned != r { // avoid needless writes, because other goroutines may be reading a map that Rebuild reused
-				byName[name] = interned
-			}
-		}
-	}
 	for _, part := range p.parts {
 		for n, r := range part.resources {
-			if interned := p.shared[r.Type][r.Name]; interned != r {
+			current := p.shared[r.Type][r.Name]
+			interned := intern(current)
+			if interned != current { // avoid needless writes, because other goroutines may be reading a map that Rebuild reused
+				p.shared[r.Type][r.Name] = interned
+			}
+			if interned != r {
 				part.resources[n] = interned
 			}
 		}

@@ -19,7 +19,8 @@ import (
 type builder struct {
 	c         *Config
 	host      HostFeatures
-	cache     *Cache             // may be nil
+	cache     *Cache // may be nil
+	catalogs  catalogs
 	listeners []*unboundListener // in the order in which they were added
 	out       Resources          // everything except listeners
 	errs      []error

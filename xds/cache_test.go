@@ -13,9 +13,18 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
+// withoutCache is like xds.Build, but keeps the versions that a server uses for long lists.
+func withoutCache(c *xds.Config, in xds.Instance) (*xds.Resources, error) {
+	p, err := xds.Prepare(c, in.HostFeatures())
+	if err != nil {
+		return nil, err
+	}
+	return p.ForInstance(in)
+}
+
 // sameWithCache returns an error if building with the cache has another result than building without it.
 func sameWithCache(cache *xds.Cache, c *xds.Config, in xds.Instance) error {
-	want, wantErr := xds.Build(c, in)
+	want, wantErr := withoutCache(c, in)
 	var got *xds.Resources
 	p, err := cache.Prepare(c, in.HostFeatures())
 	if err == nil {

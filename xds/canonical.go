@@ -159,6 +159,16 @@ func sortedBy[T any](list []T, compare func(a, b T) int) []T {
 	return out
 }
 
+// canonicalDestinations returns a copy of a list that is sorted by cluster.
+func canonicalDestinations(list []Destination) []Destination {
+	out := sortedBy(list, func(a, b Destination) int { return strings.Compare(a.Cluster(), b.Cluster()) })
+	for i := range out {
+		d := &out[i]
+		d.Aliases, d.IDs, d.Upgrades = sortedSet(d.Aliases), sortedSet(d.IDs), sortedSet(d.Upgrades)
+	}
+	return out
+}
+
 // canonical returns a copy of c with every list in canonical order. It removes duplicates from the lists that
 // represent sets.
 func (c *Config) canonical() *Config {
@@ -174,13 +184,7 @@ func (c *Config) canonical() *Config {
 		in.TunnelRules, in.TunnelBlocks = canonicalRules(in.TunnelRules), canonicalBlocks(in.TunnelBlocks)
 		in.TunnelProviders = sortedSet(in.TunnelProviders)
 	}
-	s.Destinations = sortedBy(c.Destinations, func(a, b Destination) int {
-		return strings.Compare(a.Cluster(), b.Cluster())
-	})
-	for i := range s.Destinations {
-		d := &s.Destinations[i]
-		d.Aliases, d.IDs, d.Upgrades = sortedSet(d.Aliases), sortedSet(d.IDs), sortedSet(d.Upgrades)
-	}
+	s.Destinations = canonicalDestinations(c.Destinations)
 	s.Egress, s.UngrantedEgress, s.ForwardProxy = canonicalEgress(c.Egress), canonicalEgress(c.UngrantedEgress), c.ForwardProxy.canonical()
 	s.Providers = sortedBy(c.Providers, func(a, b Provider) int { return strings.Compare(a.Name, b.Name) })
 	for i := range s.Providers {

@@ -6,11 +6,9 @@ import (
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
-	setstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/set_filter_state/v3"
 	listenerstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/set_filter_state/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
-	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
@@ -74,20 +72,10 @@ func (d *Destination) PeerTarget() string {
 // peerCluster returns the name of the cluster for calls to the addresses of d's instances.
 func (d *Destination) peerCluster() string { return "peer/" + d.Service + "/" + d.Port }
 
-// dialedResources builds the routes and clusters behind dialedListener, and an empty list of peers.
+// dialedResources builds the routes behind dialedListener, and an empty list of peers.
 func (b *builder) dialedResources() {
 	b.addResource(PeerList(nil))
-	b.add(dialedRoutes, b.routesByTarget())
-	for i := range b.c.Destinations {
-		if d := &b.c.Destinations[i]; d.PeerTarget() != "" {
-			b.addSharedCluster(d.peerCluster(), d, func(b *builder) {
-				c := b.originalCluster(d.peerCluster(), d)
-				c.CleanupInterval = durationpb.New(peerIdleTimeout)
-				b.markOnDemand(c, d, d.Host)
-				b.add(c.Name, c)
-			})
-		}
-	}
+	b.addRoutesByTarget()
 }
 
 // originalCluster returns a cluster that connects to the dialed address and accepts only d's identity there. The
@@ -101,10 +89,9 @@ func (b *builder) originalCluster(name string, d *Destination) *clusterv3.Cluste
 	return c
 }
 
-// dialedListener returns the listener that routes by the dialed address, and adds its targetsName resource. The
-// targets parameter sets targetKey for all addresses other than those of instances.
-func (b *builder) dialedListener(name string, proxy *tcpproxyv3.TcpProxy, targets []*setstatev3.FilterStateValue) *listenerv3.Listener {
-	b.addExtension(targetsName, &listenerstatev3.Config{OnAccept: targets})
+// dialedListener returns the listener that routes by the dialed address. The caller must add the targetsName resource,
+// which sets targetKey for all addresses other than those of instances.
+func (b *builder) dialedListener(name string, proxy *tcpproxyv3.TcpProxy) *listenerv3.Listener {
 	byTarget := b.networkFilter("envoy.filters.network.set_filter_state", chooseCluster(targetFormat))
 	l := b.originalListener(name, proxy, byTarget)
 	l.ListenerFilters = append(l.ListenerFilters, targetFilter(targetsName), targetFilter(PeersName))

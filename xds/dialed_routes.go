@@ -40,14 +40,34 @@ func newTargetRoutes(name string) *routev3.RouteConfiguration {
 	return rc
 }
 
-// routesByTarget returns the routes of dialedListener.
+// addRoutesByTarget adds the routes of dialedListener.
+func (b *builder) addRoutesByTarget() {
+	rc := newTargetRoutes(dialedRoutes)
+	if !b.host.Pod {
+		rc.VirtualHosts = b.externalHostsAtNobody()
+	}
+	rc.VirtualHosts = append(rc.VirtualHosts, b.noGrantHost())
+	addRoutes(b, b.catalogs.destinations, len(b.c.Destinations), rc, (*builder).hostsByTarget)
+}
+
+// namesIfNeeded is like namedHosts for a target that also has the domain from anyHost. If the mesh routes by address, that
+// domain leads to the same virtual host, so a long list omits the names.
+func (b *builder) namesIfNeeded(length int, target string, hosts []string) []string {
+	if b.c.ByAddress && b.sharesHosts(length) {
+		return nil
+	}
+	return namedHosts(target, hosts...)
+}
+
+// hostsByTarget returns the virtual hosts for the instances and virtual addresses of all destinations.
 //
 // The routes to virtual addresses exist in both routing modes, because an open connection keeps its target when
 // the mode changes.
-func (b *builder) routesByTarget() *routev3.RouteConfiguration {
-	var hosts []plannedHost
+func (b *builder) hostsByTarget() []plannedHost {
+	count := len(b.c.Destinations)
+	hosts := make([]plannedHost, 0, 2*count)
 	add := func(d *Destination, cluster string, named, others []string) {
-		named, others = append(named, namedHosts(httpTarget+cluster, d.names()...)...), append(others, anyHost(httpTarget+cluster))
+		named, others = append(named, b.namesIfNeeded(count, httpTarget+cluster, d.names())...), append(others, anyHost(httpTarget+cluster))
 		toPeer := cluster == d.peerCluster()
 		hosts = append(hosts, b.hostsTo(d, cluster, d.Host, named, others, strconv.FormatBool(toPeer), func(host *routev3.VirtualHost) {
 			host.Name, host.TypedPerFilterConfig = cluster+"/"+host.Name, b.skipEgressFilters()
@@ -62,23 +82,15 @@ func (b *builder) routesByTarget() *routev3.RouteConfiguration {
 	if !b.host.Pod { // pods use ClusterIPs instead of virtual addresses
 		for _, h := range b.c.virtualHosts() {
 			for _, d := range h.ports {
-				var others []string
-				if d == h.defaultPort() {
-					others = []string{anyHost(addressTarget(h.address))}
-				}
-				if d.Protocol.IsHTTP() {
-					add(d, d.Cluster(), namedHosts(addressTarget(h.address), d.names()...), others)
+				if target := addressTarget(h.address); d == h.defaultPort() {
+					add(d, d.Cluster(), b.namesIfNeeded(count, target, d.names()), []string{anyHost(target)})
+				} else if d.Protocol.IsHTTP() {
+					add(d, d.Cluster(), namedHosts(target, d.names()...), nil)
 				}
 			}
 		}
 	}
-	rc := newTargetRoutes(dialedRoutes)
-	b.addHosts(rc, hosts, len(b.c.Destinations))
-	if !b.host.Pod {
-		rc.VirtualHosts = append(rc.VirtualHosts, b.externalHostsAtNobody()...)
-	}
-	rc.VirtualHosts = append(rc.VirtualHosts, b.noGrantHost())
-	return rc
+	return hosts
 }
 
 // externalHostsAtNobody returns the virtual hosts for intercepted calls to external services. These services have

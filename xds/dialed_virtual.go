@@ -4,8 +4,6 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
-
-	setstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/set_filter_state/v3"
 )
 
 // defaultHTTPPort is the port that clients dial for a URL without a port.
@@ -15,12 +13,12 @@ const defaultHTTPPort = 80
 // of the service's ports. The Host of each request then selects among the ports of that service.
 func addressTarget(virtual netip.Addr) string { return httpTarget + virtual.String() }
 
-// virtualTargets returns the filter state values that map virtual addresses to targets. The last match wins:
+// addVirtualTargets adds the filter state values that map virtual addresses to targets. The last match wins:
 //
 //  1. A connection is closed by default.
 //  2. The lower half of the range has only HTTP services, so a connection to any port is handled as HTTP.
 //  3. A service's own ports have their own targets, and so do the ports of external services at Nobody.
-func (b *builder) virtualTargets() []*setstatev3.FilterStateValue {
+func (b *builder) addVirtualTargets() {
 	const networkKey, addressKey = "zt.dialed_network", "zt.address_target"
 	virtual := netip.MustParsePrefix(b.c.Interception.Virtual)
 	lower := netip.PrefixFrom(virtual.Addr(), virtual.Bits()+1).Masked()
@@ -28,18 +26,21 @@ func (b *builder) virtualTargets() []*setstatev3.FilterStateValue {
 	if b.c.ByAddress {
 		byAddress = httpTarget + "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%"
 	}
-	entries := b.nobodyTargets()
-	for _, h := range b.c.virtualHosts() {
-		for port, target := range h.targets(b.c.ByAddress) {
-			entries = append(entries, lookupEntry{netip.AddrPortFrom(h.address, uint16(port)).String(), target})
-		}
-	}
-	return append([]*setstatev3.FilterStateValue{
+	own := append(stateValues{
 		filterStateValue(targetKey, noCluster),
 		filterStateValue(addressKey, byAddress),
 		filterStateValue(networkKey, "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT("+strconv.Itoa(lower.Bits())+")%"),
 		celState(targetKey, "filter_state['"+networkKey+"']==b'"+lower.String()+"'?filter_state['"+addressKey+"']:b''"),
-	}, lookupDialed(targetKey, entries)...)
+	}, lookupDialed(targetKey, b.nobodyTargets())...)
+	addTargets(b, b.catalogs.destinations, len(b.c.Destinations), targetsName, own, func(b *builder) stateValues {
+		var entries []lookupEntry
+		for _, h := range b.c.virtualHosts() {
+			for port, target := range h.targets(b.c.ByAddress) {
+				entries = append(entries, lookupEntry{netip.AddrPortFrom(h.address, uint16(port)).String(), target})
+			}
+		}
+		return lookupDialed(targetKey, entries)
+	})
 }
 
 // targets returns the targets of a service by dialed port. If the mesh routes by name, each target is a cluster.

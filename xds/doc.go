@@ -12,7 +12,7 @@
 // Invariants:
 //   - The same input produces the same bytes on every server and in every process. The order of lists in a
 //     Config is not significant.
-//   - A resource's version is a hash of its bytes, so an unchanged resource is never sent twice.
+//   - A resource's version is a hash of its content, so an unchanged resource is never sent twice.
 //   - Policies and gates are separate resources (ECDS, RTDS). Changing a grant does not change listeners,
 //     clusters or routes, so no connection is drained.
 //   - Missing configuration fails closed. Every filter that loads its policy through ECDS denies all traffic

@@ -54,18 +54,17 @@ func (in *Inbound) splitGate() (workloads, gateways []GateEntry) {
 
 // portGate returns the matcher of the gate in a port's main filter chain.
 func (b *builder) portGate(in *Inbound) *onMatch {
-	matcher := b.gateMatcher
 	if len(in.GateSet) > 0 {
-		in, matcher = b.withGateEntries(in), b.largeGateMatcher
+		in = b.withGateEntries(in)
 	}
 	workloads, gateways := in.splitGate()
 	switch {
 	case gateways == nil || !in.Protocol.IsHTTP():
-		return matcher(workloads)
+		return b.gateMatcher(workloads)
 	case !b.readsServerName():
-		return matcher(in.Gate)
+		return b.gateMatcher(in.Gate)
 	}
-	return asOnMatch(matcherList(matcher(workloads), &fieldMatch{Predicate: b.markedByGateway(), OnMatch: b.gateMatcher(gateways)}))
+	return asOnMatch(matcherList(b.gateMatcher(workloads), &fieldMatch{Predicate: b.markedByGateway(), OnMatch: b.gateMatcher(gateways)}))
 }
 
 // entranceCallers returns one predicate for each identity of the port's gateways.

@@ -64,13 +64,19 @@ func (h *plannedHost) virtualHost() *routev3.VirtualHost {
 	return out
 }
 
-// addHosts adds virtual hosts to a route configuration, whose VhostHeader must already be set.
-func (b *builder) addHosts(rc *routev3.RouteConfiguration, hosts []plannedHost, destinations int) {
+// separateHosts returns one virtual host for each planned host.
+func separateHosts(hosts []plannedHost) (out []*routev3.VirtualHost) {
+	for i := range hosts {
+		out = append(out, hosts[i].virtualHost())
+	}
+	return out
+}
+
+// addSharedHosts adds one virtual host for each shape. The header parameter is the VhostHeader of the route configuration.
+func (b *builder) addSharedHosts(rc *routev3.RouteConfiguration, header string, hosts []plannedHost) {
 	groups := map[hostShape][]*plannedHost{}
-	if b.loadsOnDemand() && destinations > maxUnshared {
-		for i := range hosts {
-			groups[hosts[i].shape] = append(groups[hosts[i].shape], &hosts[i])
-		}
+	for i := range hosts {
+		groups[hosts[i].shape] = append(groups[hosts[i].shape], &hosts[i])
 	}
 	var tables clusterTables
 	for i := range hosts {
@@ -82,7 +88,7 @@ func (b *builder) addHosts(rc *routev3.RouteConfiguration, hosts []plannedHost, 
 		}
 	}
 	for i, entries := range tables {
-		script := fmt.Sprintf("header = %q\nentries = %q", cmp.Or(rc.VhostHeader, ":authority"), entries) + hostTableScript
+		script := fmt.Sprintf("header = %q\nentries = %q", cmp.Or(header, ":authority"), entries) + hostTableScript
 		rc.ClusterSpecifierPlugins = append(rc.ClusterSpecifierPlugins, &routev3.ClusterSpecifierPlugin{
 			Extension: b.filterConfig(tableName(i), &luaspecifierv3.LuaConfig{
 				SourceCode:     &corev3.DataSource{Specifier: &corev3.DataSource_InlineString{InlineString: script}},
@@ -116,21 +122,12 @@ func (t *clusterTables) share(group []*plannedHost) *routev3.VirtualHost {
 		*t = append(*t, nil)
 	}
 	for _, h := range group {
-		domains := withoutCovered(h.domains)
-		out.Domains = append(out.Domains, domains...)
+		out.Domains = append(out.Domains, h.domains...)
 		for i, cluster := range h.clusters {
-			(*t)[i] = appendTableLine((*t)[i], cluster, domains)
+			(*t)[i] = appendTableLine((*t)[i], cluster, h.domains)
 		}
 	}
 	return out
-}
-
-// withoutCovered omits the results of namedHosts for which the list also has the result of anyHost.
-func withoutCovered(domains []string) []string {
-	return slices.DeleteFunc(slices.Clone(domains), func(domain string) bool {
-		target, _, named := strings.Cut(domain, targetPrefix(""))
-		return named && slices.Contains(domains, anyHost(target))
-	})
 }
 
 // appendTableLine appends the line of a cluster. The script needs no entry for a domain with a trailing dot, or for a

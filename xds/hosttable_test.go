@@ -156,6 +156,9 @@ func hostFor(t *testing.T, conf *xds.Config, rc *routev3.RouteConfiguration, dom
 		host.Name, host.Domains = "", nil
 		for _, r := range host.Routes {
 			r.Name = ""
+			if denial := r.GetDirectResponse(); denial != nil {
+				denial.Body = nil // a shared virtual host does not name the workload
+			}
 			action := r.GetRoute()
 			if table := action.GetClusterSpecifierPlugin(); table != "" {
 				action.ClusterSpecifier = &routev3.RouteAction_Cluster{Cluster: lookUpCluster(t, rc, table, domain)}

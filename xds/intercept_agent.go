@@ -26,13 +26,29 @@ const (
 	interceptDNS     = "dnsServers"
 )
 
-func (b *builder) interceptionMetadata() *corev3.Metadata {
+// routeMetadataField is the number of the field RouteConfiguration.metadata.
+const routeMetadataField = 17
+
+// informsAgent reports whether the outbound routes have the result of interceptionMetadata.
+func (b *builder) informsAgent() bool {
+	return (b.host.Intercepts || b.host.Pod && b.host.SortsEgress) && b.c.Interception.Virtual != ""
+}
+
+// interceptedHosts returns the value of interceptHosts.
+func (b *builder) interceptedHosts() string {
+	if !b.informsAgent() || !b.interceptsCalls() {
+		return ""
+	}
+	return b.c.hostsText()
+}
+
+// interceptionMetadata returns the settings for the agent, or nil if the agent needs none.
+func (b *builder) interceptionMetadata(hosts string) *corev3.Metadata {
+	if !b.informsAgent() {
+		return nil
+	}
 	number := func(n uint32) *structpb.Value { return structpb.NewNumberValue(float64(n)) }
 	i := &b.c.Interception
-	hosts := ""
-	if b.interceptsCalls() {
-		hosts = b.c.hostsText()
-	}
 	served := &structpb.ListValue{}
 	for _, p := range i.Served {
 		served.Values = append(served.Values, number(p))
@@ -59,7 +75,6 @@ func (b *builder) interceptionMetadata() *corev3.Metadata {
 // metadataOf decodes only the metadata of an encoded RouteConfiguration. Decoding the other fields could
 // double the agent's memory use.
 func metadataOf(routes []byte) (*corev3.Metadata, error) {
-	const field = 17 // RouteConfiguration.metadata
 	out := &corev3.Metadata{}
 	for len(routes) > 0 {
 		number, kind, n := protowire.ConsumeTag(routes)
@@ -70,7 +85,7 @@ func metadataOf(routes []byte) (*corev3.Metadata, error) {
 		if size < 0 {
 			return nil, protowire.ParseError(size)
 		}
-		if number == field {
+		if number == routeMetadataField {
 			value, _ := protowire.ConsumeBytes(routes[n:])
 			if err := proto.Unmarshal(value, out); err != nil {
 				return nil, err

@@ -1,12 +1,10 @@
 package xds
 
 import (
-	"fmt"
 	"strconv"
 
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
-	listenerstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/set_filter_state/v3"
 )
 
 // Envoy cannot load a listener on demand. A pod that loads ports on demand therefore has no listener for each port of a
@@ -30,44 +28,60 @@ func (b *builder) addClusterIPChain(l *listenerv3.Listener) *onMatch {
 	return b.addTargetChain(l, clusterIPsChain, hcm)
 }
 
-// clusterIPResources builds the clusterIPsName resources for calls to ClusterIPs.
-func (b *builder) clusterIPResources(calls []*KubernetesCall) {
+// clusterIPResources builds the clusterIPsName resources for the given number of calls to ClusterIPs.
+func (b *builder) clusterIPResources(count int) {
+	addTargets(b, b.catalogs.kubernetes, count, clusterIPsName, nil, (*builder).clusterIPTargets)
+	rc := newTargetRoutes(clusterIPsName)
+	// An open connection keeps its target. If the Service has left the mesh, only a new connection can reach it.
+	rc.VirtualHosts = []*routev3.VirtualHost{b.noGrantHost()}
+	b.setReconnect(rc.VirtualHosts[0], true)
+	addRoutes(b, b.catalogs.kubernetes, count, rc, func(b *builder) []plannedHost {
+		hosts := make([]plannedHost, 0, count)
+		for c := range b.clusterIPCalls {
+			if !c.To.forwardsConnections() {
+				hosts = append(hosts, b.clusterIPHosts(c, count)...)
+			}
+		}
+		return hosts
+	})
+}
+
+// clusterIPCalls yields the intercepted calls to ClusterIPs.
+func (b *builder) clusterIPCalls(yield func(*KubernetesCall) bool) {
+	calls := b.intercepted().Calls
+	for i := range calls {
+		if calls[i].ClusterIP && !yield(&calls[i]) {
+			return
+		}
+	}
+}
+
+// clusterIPTargets returns the filter state values that map the ports of ClusterIPs to targets.
+func (b *builder) clusterIPTargets() stateValues {
 	var targets, timeouts []lookupEntry
-	var hosts []plannedHost
-	for _, c := range calls {
+	for c := range b.clusterIPCalls {
 		target := c.cluster()
 		if !c.To.forwardsConnections() {
 			target = clusterIPTarget + c.Name
-			hosts = append(hosts, b.clusterIPHosts(c, target)...)
 		}
 		for _, address := range c.Addresses {
-			dialed := fmt.Sprint(address, ":", c.Port)
+			dialed := address + ":" + portText(c.Port)
 			targets = append(targets, lookupEntry{dialed, target})
 			if idle := c.To.IdleTimeout.Milliseconds(); idle > 0 && c.To.forwardsConnections() {
 				timeouts = append(timeouts, lookupEntry{dialed, strconv.FormatInt(idle, 10)})
 			}
 		}
 	}
-	b.addExtension(clusterIPsName, &listenerstatev3.Config{
-		OnAccept: append(lookupDialed(targetKey, targets), lookupSetting("envoy.tcp_proxy.per_connection_idle_timeout_ms", timeouts)...),
-	})
-
-	rc := newTargetRoutes(clusterIPsName)
-	b.addHosts(rc, hosts, len(calls))
-	// An open connection keeps its target. If the Service has left the mesh, only a new connection can reach it.
-	removed := b.noGrantHost()
-	b.setReconnect(removed, true)
-	rc.VirtualHosts = append(rc.VirtualHosts, removed)
-	b.add(clusterIPsName, rc)
+	return append(lookupDialed(targetKey, targets), lookupSetting("envoy.tcp_proxy.per_connection_idle_timeout_ms", timeouts)...)
 }
 
-// clusterIPHosts returns the virtual hosts for the requests with the given target.
-func (b *builder) clusterIPHosts(c *KubernetesCall, target string) []plannedHost {
-	kind := ""
+// clusterIPHosts returns the virtual hosts for one of the given number of calls.
+func (b *builder) clusterIPHosts(c *KubernetesCall, count int) []plannedHost {
+	target, kind := clusterIPTarget+c.Name, ""
 	if c.Via == ViaDestination { // the metadata of the destination's cluster has another host
 		kind = c.Name
 	}
-	return b.hostsTo(&c.To, c.cluster(), c.Host, namedHosts(target, sortedSet(c.Hosts)...), []string{anyHost(target)}, kind, func(host *routev3.VirtualHost) {
+	return b.hostsTo(&c.To, c.cluster(), c.Host, b.namesIfNeeded(count, target, sortedSet(c.Hosts)), []string{anyHost(target)}, kind, func(host *routev3.VirtualHost) {
 		host.Name = c.Name + "/" + host.Name
 		b.setReconnect(host, false)
 	})

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
@@ -83,15 +82,20 @@ const (
 	ViaAddress     Via = "address"     // the instance at the original destination address
 )
 
+// intercepted returns the Services whose calls the proxy intercepts.
+func (b *builder) intercepted() Kubernetes {
+	if !b.host.Pod || b.c.Interception.Mode == InterceptOff {
+		return Kubernetes{}
+	}
+	return b.c.Kubernetes
+}
+
 // podResources builds the resources that only proxies in pods need.
 func (b *builder) podResources() {
 	if !b.host.Pod {
 		return
 	}
-	k := b.c.Kubernetes
-	if b.c.Interception.Mode == InterceptOff {
-		k = Kubernetes{}
-	}
+	k := b.intercepted()
 	in := b.handOverListener(podInbound)
 	in.TrafficDirection = corev3.TrafficDirection_INBOUND
 	in.AccessLog = b.unservedLog()
@@ -99,18 +103,19 @@ func (b *builder) podResources() {
 
 	b.add(passCluster, newPassCluster(passCluster))
 	b.addListener(b.podOutboundListener(k), PodOutboundPort, true)
-	var listed []*KubernetesCall
-	for i := range k.Calls {
-		c := &k.Calls[i]
-		if c.Via != ViaDestination {
-			own := b.kubernetesCluster(c)
-			b.markOnDemand(own, &c.To, c.Host)
-			b.add(c.Name, own)
+	if b.catalogs.kubernetes == nil { // see addCatalogClusters
+		for _, p := range b.kubernetesClusters() {
+			b.add(p.name, b.plannedCluster(p))
 		}
-		if c.ClusterIP && b.listsClusterIPs() {
-			listed = append(listed, c)
+	}
+	listed := 0
+	for i := range k.Calls {
+		if c := &k.Calls[i]; c.ClusterIP && b.listsClusterIPs() {
+			listed++
 		} else {
-			b.kubernetesListeners(c)
+			needed := b.c.withoutOwnFields(b.c.Tracing != nil) // spans name the workload
+			needed.Kubernetes = Kubernetes{Calls: []KubernetesCall{*c}}
+			b.addShared("kubernetes listeners", c.Name, needed, func(b *builder) { b.kubernetesListeners(c) })
 		}
 	}
 	if b.listsClusterIPs() {
@@ -127,9 +132,10 @@ func (b *builder) podOutboundListener(k Kubernetes) *listenerv3.Listener {
 	if b.c.ByAddress {
 		denied = noGrantTarget
 	}
-	l := b.dialedListener(podOutbound, closingProxy(), b.otherTargets(k, denied, func(format string) *setstatev3.FilterStateValue {
-		return filterStateValue(targetKey, format)
-	}))
+	addTargets(b, b.catalogs.kubernetes, len(k.Calls), targetsName, nil, func(b *builder) stateValues {
+		return b.otherTargets(b.intercepted(), denied, func(format string) *setstatev3.FilterStateValue { return filterStateValue(targetKey, format) })
+	})
+	l := b.dialedListener(podOutbound, closingProxy())
 	// The listener keeps its own original_dst filter, because Envoy adds the implied one after all other filters.
 	l.UseOriginalDst = wrapperspb.Bool(true)
 	return l
@@ -227,16 +233,6 @@ func (b *builder) kubernetesListeners(c *KubernetesCall) {
 	}
 }
 
-func (b *builder) kubernetesCluster(c *KubernetesCall) *clusterv3.Cluster {
-	if c.Via == ViaAddress {
-		return b.originalCluster(c.Name, &c.To)
-	}
-	out := b.destinationCluster(&c.To)
-	out.Name = c.Name
-	b.allowPlainPods(out, &c.To)
-	return out
-}
-
 // kubernetesRoutes returns a route configuration that forwards every request to the given cluster, because the
 // destination address already identifies the service.
 func (b *builder) kubernetesRoutes(c *KubernetesCall, cluster string) *routev3.RouteConfiguration {
@@ -245,6 +241,6 @@ func (b *builder) kubernetesRoutes(c *KubernetesCall, cluster string) *routev3.R
 	if c.Via == ViaAddress {
 		to.Affinity = Affinity{} // a cookie must not divert a call that is addressed to one instance
 	}
-	b.addHosts(rc, b.hostsTo(&to, cluster, c.Host, hostDomains(sortedSet(c.Hosts)...), []string{"*"}, "", func(*routev3.VirtualHost) {}), 1)
+	rc.VirtualHosts = separateHosts(b.hostsTo(&to, cluster, c.Host, hostDomains(sortedSet(c.Hosts)...), []string{"*"}, "", func(*routev3.VirtualHost) {}))
 	return rc
 }

@@ -169,7 +169,8 @@ func (b *builder) interceptedCalls() {
 		IdleTimeout: durationpb.New(0),
 	}
 	if b.host.Transparent && !b.host.Pod {
-		b.addListener(b.dialedListener(virtualListener, proxy, b.virtualTargets()), b.freePort(virtualPort), true)
+		b.addVirtualTargets()
+		b.addListener(b.dialedListener(virtualListener, proxy), b.freePort(virtualPort), true)
 	} else {
 		byCluster := b.networkFilter("envoy.filters.network.set_filter_state", chooseCluster(virtualClusterPrefix+"%DOWNSTREAM_LOCAL_ADDRESS%"))
 		b.addListener(b.originalListener(virtualListener, proxy, byCluster), b.freePort(virtualPort), true)

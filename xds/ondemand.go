@@ -3,7 +3,6 @@ package xds
 import (
 	"bytes"
 	"cmp"
-	"slices"
 	"time"
 
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
@@ -59,8 +58,7 @@ func (b *builder) onDemandConnections() *tcpproxyv3.TcpProxy_OnDemand {
 // markOnDemand marks a cluster of d, and stores the value of clusterHost. It skips the ports in Config.TCPCalls, which the
 // workload is known to call, and the clusters that aliases from sameAs refer to.
 func (b *builder) markOnDemand(c *clusterv3.Cluster, d *Destination, host string) {
-	if !b.loadsOnDemand() || !b.host.Transparent && d.forwardsConnections() && b.host.Intercepts ||
-		slices.ContainsFunc(b.c.TCPCalls, func(t TCPCall) bool { return t.Service == d.Service && t.Port == d.Port }) {
+	if !b.loadsOnDemand() || !b.host.Transparent && d.forwardsConnections() && b.host.Intercepts || b.c.hasTCPCall(d) {
 		return
 	}
 	if c.Metadata == nil {

@@ -81,14 +81,37 @@ func (b *builder) httpChain(name string, hcm *hcmv3.HttpConnectionManager) *list
 	}
 }
 
-// outboundRoutes returns the outbound route configuration: one virtual host with exact host names for each
-// destination, and a catch-all virtual host. The catch-all never forwards a call. It responds with a 403 that
+// addOutboundRoutes adds the outbound route configuration: virtual hosts with the exact host names of the
+// destinations, and a catch-all virtual host. The catch-all never forwards a call. It responds with a 403 that
 // explains the missing grant, instead of Envoy's bare 404.
-func (b *builder) outboundRoutes() *routev3.RouteConfiguration {
+func (b *builder) addOutboundRoutes() {
 	rc := newOutboundRoutes(OutboundHTTP)
-	if (b.host.Intercepts || b.host.Pod && b.host.SortsEgress) && b.c.Interception.Virtual != "" {
-		rc.Metadata = b.interceptionMetadata()
+	rc.VirtualHosts = b.forwardTunnels(append(b.externalHosts(), b.noGrantHost()))
+	if !b.sharesHosts(len(b.c.Destinations)) {
+		rc.VirtualHosts, rc.Metadata = append(separateHosts(b.hostsByName()), rc.VirtualHosts...), b.interceptionMetadata(b.interceptedHosts())
+		b.listOpenServices(rc)
+		b.add(OutboundHTTP, rc)
+		return
 	}
+	type listed struct {
+		tail  sharedTail
+		names int // the length of the value of interceptHosts, with which the tail starts
+	}
+	l := fromCatalog(b, b.catalogs.destinations, OutboundHTTP, b.c.routeSettings(), func(b *builder) listed {
+		names := []byte(b.interceptedHosts())
+		return listed{newSharedTail(slices.Concat(names, b.encodeHosts("", (*builder).hostsByName))), len(names)}
+	})
+	rc.Metadata = b.interceptionMetadata("")
+	b.listOpenServices(rc)
+	var metadata []byte
+	if l.names > 0 {
+		metadata, rc.Metadata = b.openHostsMetadata(rc.Metadata, l.names), nil
+	}
+	b.addWithTail(RouteType, OutboundHTTP, slices.Concat(b.encode(rc), metadata), l.tail)
+}
+
+// hostsByName returns the virtual hosts for the names of all destinations.
+func (b *builder) hostsByName() []plannedHost {
 	tunnels := b.tunnels()
 	var http, tcp []plannedHost
 	for i := range b.c.Destinations {
@@ -98,10 +121,7 @@ func (b *builder) outboundRoutes() *routev3.RouteConfiguration {
 			tcp = append(tcp, b.hostByName(d, tunnels[d]))
 		}
 	}
-	b.addHosts(rc, append(http, tcp...), len(b.c.Destinations))
-	rc.VirtualHosts = append(rc.VirtualHosts, b.forwardTunnels(append(b.externalHosts(), b.noGrantHost()))...)
-	b.listOpenServices(rc)
-	return rc
+	return append(http, tcp...)
 }
 
 // hostByName returns the virtual host for the names of a destination, which includes the tunnels to the given TCP ports.
@@ -195,10 +215,10 @@ func (b *builder) outboundTCPListener(name, cluster string, limits Limits) *list
 // outboundResources builds all resources for the workload's outbound calls.
 func (b *builder) outboundResources() {
 	b.addSharedListener(OutboundHTTP, (*builder).addOutboundHTTPListener)
-	b.add(OutboundHTTP, b.outboundRoutes())
+	b.addOutboundRoutes()
 	b.addSharedEgressPolicies()
 	if b.host.InternalListeners {
-		b.loop()
+		b.addSharedListener(loopListener, (*builder).loop)
 	}
 	if b.interceptsCalls() {
 		b.interceptedCalls()
@@ -207,20 +227,20 @@ func (b *builder) outboundResources() {
 		b.dialedResources()
 	}
 	b.sorterResources()
+	if b.catalogs.destinations == nil { // see addCatalogClusters
+		for _, p := range b.destinationClusters() {
+			b.addSharedCluster(p.name, p.to, func(b *builder) { b.add(p.name, b.plannedCluster(p)) })
+		}
+	}
 	type target struct {
 		cluster string
 		limits  Limits
 	}
 	tcpTargets := map[string]target{} // by service and port
 	for i := range b.c.Destinations {
-		d := &b.c.Destinations[i]
-		b.addSharedCluster(d.Cluster(), d, func(b *builder) {
-			cluster := b.destinationCluster(d)
-			b.allowPlainPods(cluster, d)
-			b.markOnDemand(cluster, d, d.Host)
-			b.add(d.Cluster(), cluster)
-		})
-		tcpTargets[d.Service+" "+d.Port] = target{d.Cluster(), d.Limits}
+		if d := &b.c.Destinations[i]; b.c.hasTCPCall(d) {
+			tcpTargets[d.Service+" "+d.Port] = target{d.Cluster(), d.Limits}
+		}
 	}
 	for i := range b.c.Egress {
 		e := &b.c.Egress[i]

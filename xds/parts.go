@@ -62,9 +62,7 @@ func portParts(c *Config) []portPart {
 			all = append(all, portPart{name + " " + port.Name, in, build})
 		}
 		add("port", port.with(false, false, false), (*builder).port)
-		add("gate", port.with(true, false, false), func(b *builder, in *Inbound) {
-			b.addExtension(GateName(b.c.Workload, in.Name), b.gate(in))
-		})
+		add("gate", port.with(true, false, false), (*builder).addGate)
 		add("exceptions", port.with(false, len(port.Plaintext) > 0 && !port.Protocol.IsHTTP(), true), (*builder).exceptionResources)
 		if !port.Protocol.IsHTTP() {
 			add("policy", port.with(false, true, true), func(b *builder, in *Inbound) {

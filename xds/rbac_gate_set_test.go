@@ -7,6 +7,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+	"google.golang.org/protobuf/testing/protocmp"
+
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -24,7 +27,7 @@ func withCrowd(c *xds.Config) *xds.Config {
 
 var gateSetInstance = xds.Instance{ID: "i", Address: "127.0.0.1", Egress: "127.0.0.1", Secrets: xds.FromADS}
 
-// TestGateSetEqualsEntries checks that a proxy receives the same bytes for a set as for one entry per identity.
+// TestGateSetEqualsEntries checks that a proxy receives the same messages for a set as for one entry per identity.
 func TestGateSetEqualsEntries(t *testing.T) {
 	const alias = "old.example"
 	config := func() *xds.Config {
@@ -57,7 +60,7 @@ func TestGateSetEqualsEntries(t *testing.T) {
 		want, err := xds.Build(listed, instance)
 		check(t, err)
 		for _, r := range slices.Concat(got.All(), want.All()) {
-			if a, b := got.Get(r.Type, r.Name), want.Get(r.Type, r.Name); a == nil || b == nil || a.Version != b.Version {
+			if a, b := got.Get(r.Type, r.Name), want.Get(r.Type, r.Name); a == nil || b == nil || a.Version != b.Version && !cmp.Equal(a.Any(), b.Any(), protocmp.Transform()) {
 				t.Errorf("%s differs between the two forms", r.Name)
 			}
 		}
@@ -74,10 +77,27 @@ func TestGateSetInvalid(t *testing.T) {
 		"spiffe://other.example/ns/a/sa/b": "is not a workload of trust domain",
 		id("shop/web"):                     "appears twice",
 	} {
-		c := ordersConfig("127.0.0.1:1", "127.0.0.1:2")
-		c.Inbound[0].GateSet = []string{member}
-		if _, err := xds.Build(c, gateSetInstance); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: got %v, want an error with %q", member, err, want)
+		for _, others := range []int{0, 100} {
+			c := withCrowd(ordersConfig("127.0.0.1:1", "127.0.0.1:2"))
+			c.Inbound[0].GateSet = append([]string{member}, c.Inbound[0].GateSet[:others]...)
+			if _, err := xds.Build(c, gateSetInstance); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%s and %d others: got %v, want an error with %q", member, others, err, want)
+			}
+		}
+	}
+}
+
+// TestDamagedCompactGate checks that Expand rejects a compact gate that ends before its first member.
+func TestDamagedCompactGate(t *testing.T) {
+	c := withCrowd(ordersConfig("127.0.0.1:1", "127.0.0.1:2"))
+	p, err := xds.Prepare(c, gateSetInstance.HostFeatures())
+	check(t, err)
+	gate := p.WithListeners(nil).Get(xds.ExtensionType, xds.GateName(c.Workload, "http"))
+	for n := range len(gate.Body.Value) + 10 {
+		damaged := gate.Compact()
+		damaged.Value = damaged.Value[:n]
+		if _, err := xds.Expand(damaged); err == nil {
+			t.Fatalf("Expand accepts the first %d bytes", n)
 		}
 	}
 }

@@ -21,11 +21,11 @@ import (
 type Resource struct {
 	Type    string // type URL
 	Name    string
-	Version string // hex-encoded hash of the bytes that Any returns; the same on every server
+	Version string // hex-encoded hash of the content; the same on every server
 	Body    *anypb.Any
 
-	// The tail field holds the message's per-proxy fields in wire format. Keeping them separate lets proxies
-	// share Body. Protobuf fields may appear in any order, so these bytes can be appended to Body.
+	// The tail field holds the rest of the encoded message. Proxies share the Body of a listener, whose tail is the address.
+	// Workloads share the tail of a resource that has a long list (see sharedTail).
 	tail []byte
 
 	fallback    *Resource // see WithFallback
@@ -35,13 +35,22 @@ type Resource struct {
 // Any returns the complete resource in the form that is sent to the proxy. For resources returned
 // by Build, the result equals r.Body.
 func (r *Resource) Any() *anypb.Any {
+	out, err := Expand(r.Compact())
+	if err != nil {
+		panic("xds: " + err.Error()) // Expand accepts every result of addGate
+	}
+	return out
+}
+
+// Compact is like Any, but may return a shorter form, which the receiver must pass to Expand.
+func (r *Resource) Compact() *anypb.Any {
 	if len(r.tail) == 0 {
 		return r.Body
 	}
 	return &anypb.Any{TypeUrl: r.Body.GetTypeUrl(), Value: slices.Concat(r.Body.GetValue(), r.tail)}
 }
 
-// Size returns the size of the complete resource in bytes.
+// Size returns the size of the result of Compact in bytes.
 func (r *Resource) Size() int { return len(r.Body.GetValue()) + len(r.tail) }
 
 // Resources holds one proxy's listeners, clusters, routes and extensions, keyed by type URL and name. It does

@@ -117,8 +117,10 @@ func (b *builder) sorterResources() {
 		b.sortedRequestResources()
 	}
 	for _, i := range inspections {
-		b.addListener(b.sorterListener(i), 0, true)
-		b.add(string(i), b.internalCluster(string(i), string(i)))
+		b.addSharedListener(string(i), func(b *builder) {
+			b.addListener(b.sorterListener(i), 0, true)
+			b.add(string(i), b.internalCluster(string(i), string(i)))
+		})
 	}
 	b.add(sortLoopCluster, b.sortLoop())
 	b.addExtension(verdictName, &networkstatev3.Config{OnNewConnection: b.verdictValues()})

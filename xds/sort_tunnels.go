@@ -52,6 +52,12 @@ func (b *builder) forwardTunnels(hosts []*routev3.VirtualHost) []*routev3.Virtua
 
 // tunnelResources builds the tunnel listener, its routes and the cluster that connects to it.
 func (b *builder) tunnelResources() {
+	b.addSharedListener(tunnelsName, (*builder).addTunnelListener)
+	b.add(tunnelsName, b.tunnelRoutes())
+}
+
+// addTunnelListener adds the listener for CONNECT requests, and the cluster that leads to it.
+func (b *builder) addTunnelListener() {
 	const host = "request.host.lowerAscii().split(':')[0]"
 	address := b.computed(tunnelAddressKey, "request.host.startsWith('[')?request.host.split(']')[0].substring(1):"+host)
 	address.FactoryKey = "envoy.network.ip" // leaves the key unset for a name
@@ -72,7 +78,6 @@ func (b *builder) tunnelResources() {
 	c := b.internalCluster(tunnelsName, tunnelsName)
 	c.TypedExtensionProtocolOptions = b.httpOptions(http1(), closeIdleAfter(externalIdleTimeout))
 	b.add(tunnelsName, c)
-	b.add(tunnelsName, b.tunnelRoutes())
 }
 
 // explainTunnelDenials returns the response mappers that tell a client why its tunnel was denied.

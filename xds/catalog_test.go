@@ -1,0 +1,164 @@
+package xds_test
+
+import (
+	"maps"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+	"weak"
+
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	"github.com/rogpeppe/go-internal/txtar"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+// wideConfig returns a configuration in which all three kinds of lists are long enough for catalogs.
+func wideConfig() *xds.Config {
+	c := withCrowd(ordersConfig("127.0.0.1:1", "127.0.0.1:2"))
+	c.Destinations, c.ByAddress = variedDestinations()[:6], true
+	c.Interception = xds.Interception{Mode: xds.InterceptMesh, Virtual: "240.77.0.0/16"}
+	return withLookalikes(c, 0)
+}
+
+// wideInstances returns a VM and a pod with all features, and a proxy without an agent.
+func wideInstances() []xds.Instance {
+	vm := xds.Instance{ID: "i", Address: "10.0.0.1", Egress: "127.0.0.1", Secrets: xds.FromAgent, Features: allFeatures()}
+	pod := vm
+	vm.Pod, pod.Intercepts = false, false
+	return []xds.Instance{vm, pod, gateSetInstance}
+}
+
+// TestCatalogs checks that the catalogs of one workload never change the resources of another.
+func TestCatalogs(t *testing.T) {
+	t.Parallel()
+	changes := map[string]func(*xds.Config){
+		"nothing":      func(*xds.Config) {},
+		"name":         func(c *xds.Config) { c.Workload, c.ID = "shop/other", id("shop/other") },
+		"namespace":    func(c *xds.Config) { c.Workload, c.Destinations[0].Aliases = "aaa/other", []string{"short"} },
+		"SPIRE":        func(c *xds.Config) { c.SPIRE = true },
+		"SPIRE and ID": func(c *xds.Config) { c.SPIRE, c.ID = true, id("shop/other") },
+		"routing":      func(c *xds.Config) { c.ByAddress = false },
+		"interception": func(c *xds.Config) { c.Interception.Mode = xds.InterceptOff },
+		"range":        func(c *xds.Config) { c.Interception.Virtual = "240.78.0.0/16" },
+		"other calls":  func(c *xds.Config) { c.Interception.RefuseOthers, c.ByAddress = true, false },
+		"served ports": func(c *xds.Config) { c.Interception.Served = []uint32{15006} },
+		"settings":     func(c *xds.Config) { c.BasicStats, c.AccessLog, c.MaxConnectionAge = true, xds.LogErrors, time.Minute },
+		"trust alias":  func(c *xds.Config) { c.Aliases = []string{"old.example"} },
+		"TCP call":     func(c *xds.Config) { c.TCPCalls = []xds.TCPCall{{Service: "shop/s0", Port: "second", LocalPort: 5000}} },
+		"permit":       func(c *xds.Config) { c.Permits = []xds.Permit{{Name: "p", ID: id("shop/s0"), Port: "first"}} },
+		"identity":     func(c *xds.Config) { c.Destinations[0].ID, c.Kubernetes.Calls[0].To.ID = id("a/b"), id("a/c") },
+		"Service host": func(c *xds.Config) { c.Kubernetes.Calls[0].Host = "renamed" },
+		"headless": func(c *xds.Config) {
+			c.Kubernetes.Calls[0].Via, c.Kubernetes.Calls[0].ClusterIP = xds.ViaAddress, false
+		},
+		"fewer callers": func(c *xds.Config) { c.Inbound[0].GateSet = c.Inbound[0].GateSet[:100] },
+		"invalid port":  func(c *xds.Config) { c.Destinations[0].PortNumber = 0 },
+		"invalid set":   func(c *xds.Config) { c.Inbound[0].GateSet[1] = "nobody" },
+	}
+	for _, in := range wideInstances() {
+		cache := xds.NewCache(new(sync.Mutex))
+		base, err := cache.Prepare(wideConfig(), in.HostFeatures())
+		check(t, err)
+		var all sync.WaitGroup
+		for name, change := range changes {
+			all.Go(func() {
+				c := wideConfig()
+				change(c)
+				if err := sameWithCache(cache, c, in); err != nil {
+					t.Errorf("%s, %+v: %.2000v", name, in.Features, err)
+				}
+			})
+		}
+		all.Wait()
+		runtime.KeepAlive(base)
+	}
+}
+
+// TestCatalogsWithGoldenFiles is like TestCache, but adds long lists to each configuration.
+func TestCatalogsWithGoldenFiles(t *testing.T) {
+	t.Parallel()
+	files, err := filepath.Glob("testdata/*.txtar")
+	check(t, err)
+	cache := xds.NewCache(new(sync.Mutex))
+	for i, file := range files {
+		ar, err := txtar.ParseFile(file)
+		check(t, err)
+		if text := input(ar, "config.yaml"); text != nil {
+			var c xds.Config
+			decode(t, text, &c)
+			if err := sameWithCache(cache, withLookalikes(withCrowd(&c), 0), wideInstances()[i%2]); err != nil {
+				t.Errorf("%s: %.2000v", file, err)
+			}
+		}
+	}
+}
+
+// TestCatalogRebuild checks Rebuild while the lists grow and shrink across the length at which they get catalogs.
+func TestCatalogRebuild(t *testing.T) {
+	for _, in := range wideInstances() {
+		p, err := xds.NewCache(new(sync.Mutex)).Prepare(wideConfig(), in.HostFeatures())
+		check(t, err)
+		for _, n := range [][2]int{{55, 55}, {55, 3}, {3, 55}, {3, 3}, {55, 55}, {55, 55}} {
+			c := wideConfig()
+			c.Destinations, c.Kubernetes.Calls, c.Inbound[0].GateSet = c.Destinations[:n[0]], c.Kubernetes.Calls[:n[1]], c.Inbound[0].GateSet[:n[0]]
+			p, err = p.Rebuild(c)
+			check(t, err)
+			got, err := p.ForInstance(in)
+			check(t, err)
+			want, err := withoutCache(c, in)
+			check(t, err)
+			if !maps.Equal(flatten(want), flatten(got)) {
+				t.Errorf("%+v: Rebuild and Prepare differ for lists with the lengths %v", in.Features, n)
+			}
+		}
+	}
+}
+
+// TestCatalogLifetime checks that workloads share their lists and clusters, and that the Cache alone keeps neither.
+func TestCatalogLifetime(t *testing.T) {
+	cache, in := xds.NewCache(new(sync.Mutex)), wideInstances()[1]
+	var lists []weak.Pointer[xds.Destination]
+	var clusters []weak.Pointer[xds.Resource]
+	var prepared []*xds.Prepared
+	for _, workload := range []string{"shop/a", "shop/b", "bank/a"} {
+		c := wideConfig()
+		c.Workload, c.ID = workload, id(workload)
+		p, err := cache.Prepare(c, in.HostFeatures())
+		check(t, err)
+		prepared, lists = append(prepared, p), append(lists, weak.Make(&p.Config().Destinations[0]))
+		clusters = append(clusters, weak.Make(p.WithListeners(nil).Get(xds.ClusterType, c.Destinations[0].Cluster())))
+	}
+	if lists[0] != lists[1] || clusters[0].Value() == nil || len(slices.Compact(clusters)) != 1 {
+		t.Error("the workloads have their own copies")
+	}
+	clear(prepared)
+	runtime.GC()
+	if lists[0].Value() != nil || clusters[0].Value() != nil {
+		t.Error("the cache keeps a list or a cluster that no workload has")
+	}
+	runtime.KeepAlive(cache)
+}
+
+// TestSharedMetadata checks that the agent receives the same settings and names from routes that have a shared tail.
+func TestSharedMetadata(t *testing.T) {
+	var routes [2]routev3.RouteConfiguration
+	for i := range routes {
+		in := wideInstances()[0]
+		in.OnDemand = i == 0
+		built, err := xds.Build(wideConfig(), in)
+		check(t, err)
+		encoded := built.Get(xds.RouteType, xds.OutboundHTTP).Any()
+		check(t, encoded.UnmarshalTo(&routes[i]))
+		if read, err := xds.ReadIntercepted(encoded); err != nil || !read.Calls || read.Hosts == "" {
+			t.Errorf("on demand %v: got %+v and %v", in.OnDemand, read, err)
+		}
+	}
+	if !proto.Equal(routes[0].Metadata, routes[1].Metadata) {
+		t.Errorf("got %v, want %v", routes[0].Metadata, routes[1].Metadata)
+	}
+}
