@@ -6,7 +6,8 @@
 // configuration. Package agent supplies the certificates and the server list.
 //
 // Invariants:
-//   - Messages are forwarded unchanged, with two exceptions. If Envoy reconnects and lists resources that are
+//   - Messages are forwarded unchanged, with three exceptions. The relay restores the responses that a server has
+//     shortened (see package xdswire). If Envoy reconnects and lists resources that are
 //     not stored, the relay changes their versions so that the server resends them. With Config.OnDemand, the
 //     relay stores marked clusters and their endpoints, but withholds them until Envoy asks for them.
 //   - An ACK reaches the server only after the accepted resources are on disk. If the write fails, the file

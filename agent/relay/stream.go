@@ -12,6 +12,7 @@ import (
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/internal/xdswire"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -97,6 +98,7 @@ func (s *stream) forward(c *envoyCall, to *server, first *discoveryv3.DeltaDisco
 	for name, value := range s.headers {
 		out.Header.Set(name, value)
 	}
+	out.Header.Set(xdswire.Header, xdswire.Version)
 	resp, err := to.conn.RoundTrip(out)
 	if err != nil {
 		return nil, err
@@ -113,6 +115,12 @@ func (s *stream) forward(c *envoyCall, to *server, first *discoveryv3.DeltaDisco
 		}
 		if err != nil {
 			return nil, err
+		}
+		if restored, err := xdswire.Restore(m); err != nil {
+			s.logger.Error("cannot read a response from the server, so Envoy keeps its configuration", "server", to.address, "error", err)
+			return nil, err
+		} else if restored {
+			raw = nil
 		}
 		s.mu.Lock()
 		s.unanswered[m.Nonce] = m

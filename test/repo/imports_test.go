@@ -81,7 +81,8 @@ var table = map[string]row{
 	"internal/gatewayclient": {imports: []string{"internal/files", "internal/logintoken", "internal/privatefile", "internal/tunnelconn", "internal/wait", "internal/webclient", "xds"}},
 	"xds":                    {pure: true, imports: []string{"identity/names", "internal/leasecall", "internal/logintoken", "internal/outside", "internal/wellknown"}},
 	"internal/leasecall":     {pure: true, imports: []string{"internal/logintoken"}},
-	"xds/serve":              {imports: []string{"xds"}},
+	"xds/serve":              {imports: []string{"internal/xdswire", "xds"}},
+	"internal/xdswire":       {imports: []string{"xds"}},
 
 	// The traffic counts that proxies, agents, servers and clients exchange.
 	"internal/trafficstats": {imports: []string{"xds"}},
@@ -196,7 +197,7 @@ var table = map[string]row{
 	"agent/intercept":   {},
 	"agent/names":       {imports: []string{"internal/wait"}},
 	"agent/nodeclient":  {imports: []string{"identity", "internal/privatefile", "internal/reach", "xds"}},
-	"agent/relay":       {imports: []string{"agent/nodeclient", "internal/broadcast", "internal/files", "internal/reach", "xds"}},
+	"agent/relay":       {imports: []string{"agent/nodeclient", "internal/broadcast", "internal/files", "internal/reach", "internal/xdswire", "xds"}},
 	"agent/workloadapi": {imports: []string{"identity", "internal/broadcast"}},
 	"agent": {imports: []string{
 		"internal/leasecall", "internal/logintoken",

@@ -36,6 +36,8 @@ type proxyConfig struct {
 	// The generations field holds a change counter for each resource type, indexed by typeIndex. Cached state
 	// for a type stays valid until the type's counter changes.
 	generations [len(servedTypes)]uint64
+
+	endpointChanges endpointChanges // empty for a proxy with few clusters
 }
 
 // proxy is one instance with its configuration and streams.
@@ -151,6 +153,9 @@ func (p *proxy) clearConfig() {
 func (p *proxy) replaceConfig(c *proxyConfig, revision uint64, types ...string) {
 	for _, typeURL := range types {
 		c.generations[typeIndex(typeURL)]++
+		if typeURL == xds.EndpointType {
+			c.endpointChanges = nil
+		}
 	}
 	p.config = c
 	p.indexClusters()
@@ -187,7 +192,11 @@ func (p *proxy) endpointsChanged(clusters []string, first bool, revision uint64)
 		return
 	}
 	c := *p.config // use a new pointer, so that reports about the old configuration are ignored
+	earlier := c.endpointChanges
 	p.replaceConfig(&c, revision, xds.EndpointType)
+	if !first && len(clusterResources) > maxIndexedClusters {
+		c.endpointChanges = earlier.with(clusters) // no stream can read c before p.mu is released
+	}
 }
 
 // The join method adds a stream and reports whether it is the proxy's first stream. If the proxy then has too

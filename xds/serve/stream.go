@@ -11,8 +11,10 @@ import (
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/internal/xdswire"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -52,6 +54,7 @@ func (f *Fleet) serve(t transport, onlyType string) error {
 		fleet:              f,
 		instance:           instance,
 		secretsOnly:        onlyType != "",
+		shortens:           slices.Contains(metadata.ValueFromIncomingContext(ctx, xdswire.Header), xdswire.Version),
 		ctx:                ctx,
 		end:                cancel,
 		requestLimit:       rate.NewLimiter(rate.Limit(f.admission.Requests), requestBurst),
@@ -80,6 +83,7 @@ type stream struct {
 	fleet       *Fleet
 	instance    string
 	secretsOnly bool // SDS instead of ADS
+	shortens    bool // the client is an agent that calls xdswire.Restore
 	ctx         context.Context
 	end         context.CancelCauseFunc // terminates the stream with the first cause as its status; safe for concurrent use
 

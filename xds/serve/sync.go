@@ -49,7 +49,7 @@ func (w *watch) syncState(c *proxyConfig) syncState {
 	switch w.typeURL {
 	case xds.EndpointType, xds.SecretType:
 		// A proxy needs only the endpoints and secrets that its clusters and listeners refer to.
-		for name := range w.subscribed.all() {
+		for name := range w.unsettled(c) {
 			if r := d.get(name); r != nil {
 				check(name, r)
 			} else if w.typeURL == xds.SecretType && !mayOutliveListener(name) || !d.configured {
@@ -75,6 +75,9 @@ func (w *watch) syncState(c *proxyConfig) syncState {
 		w.subscribed.compact(d.resources)
 	}
 	w.cached = syncState{generation, sent && exact, sent, answered, acked && exact && len(w.outstanding) == 0}
+	if w.typeURL == xds.EndpointType && w.cached.sent && w.cached.synced && w.sentGeneration == generation {
+		w.settled = generation
+	}
 	return w.cached
 }
 

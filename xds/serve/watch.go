@@ -9,6 +9,7 @@ import (
 
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 
+	"github.com/ztmesh/ztmesh/internal/xdswire"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -31,6 +32,9 @@ type watch struct {
 	// first generation is fully sent.
 	sentGeneration uint64
 	cached         syncState // cached; see syncState
+	// The settled field is a generation at which the client had ACKed all endpoints that it subscribes to. It is 0 if there is no
+	// such generation, and for other types.
+	settled uint64
 
 	pending bool // guarded by proxy.mu: the watch is in stream.pending
 }
@@ -128,7 +132,7 @@ func (w *watch) updateSubscription(r *discoveryv3.DeltaDiscoveryRequest) {
 			e.sent, e.absent = "", false
 		}
 	}
-	w.sentGeneration, w.cached = 0, syncState{}
+	w.sentGeneration, w.settled, w.cached = 0, 0, syncState{}
 }
 
 func (w *watch) subscribes(name string) bool {
@@ -159,8 +163,15 @@ func (w *watch) message(r *response, nonce string) *discoveryv3.DeltaDiscoveryRe
 		RemovedResources:  r.removed,
 		Resources:         make([]*discoveryv3.Resource, len(r.resources)),
 	}
+	body := (*xds.Resource).Any
+	if w.stream.shortens {
+		body = (*xds.Resource).Compact
+	}
 	for i, res := range r.resources {
-		m.Resources[i] = &discoveryv3.Resource{Name: res.Name, Version: res.Version, Resource: res.Any()}
+		m.Resources[i] = &discoveryv3.Resource{Name: res.Name, Version: res.Version, Resource: body(res)}
+	}
+	if w.stream.shortens {
+		xdswire.Compress(m)
 	}
 	return m
 }
@@ -187,7 +198,7 @@ func (w *watch) nextResponse(c *proxyConfig) *response {
 	}
 	r := &response{generation: generation, complete: true}
 	mayRemove := w.stream.mayRemove(w.typeURL, c)
-	for name := range w.relevantNames(d) {
+	for name := range w.relevantNames(d, c) {
 		e, known := w.entries.get(name)
 		want := e.toSend(d.get(name))
 		switch {
@@ -241,10 +252,10 @@ func (w *watch) countInFlight(r *response, by int) {
 	}
 }
 
-// relevantNames yields the names that the client has or subscribes to.
-func (w *watch) relevantNames(d desired) iter.Seq[string] {
+// relevantNames yields the names that the client has or subscribes to, except for settled endpoints.
+func (w *watch) relevantNames(d desired, c *proxyConfig) iter.Seq[string] {
 	if !w.wildcard {
-		return w.subscribed.all()
+		return w.unsettled(c)
 	}
 	return func(yield func(string) bool) {
 		for name := range d.resources {

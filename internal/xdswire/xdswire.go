@@ -1,0 +1,79 @@
+// Package xdswire shortens the xDS responses that servers send to agents.
+//
+// An agent sets Header on its ADS stream. The server then sends resources in their compact form (see xds.Resource.Compact) and
+// compresses large responses. The agent restores each response before it stores or forwards it, so Envoy receives the same
+// resources either way. Support is a property of the stream and not of Envoy's bootstrap, because Envoy can outlive its agent.
+package xdswire
+
+import (
+	"fmt"
+
+	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
+	"github.com/klauspost/compress/s2"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+// Header is the request header whose values are the versions of this encoding that the agent can restore.
+const (
+	Header  = "ztmesh-xds-encoding"
+	Version = "1"
+)
+
+const (
+	// compressedType is the type of the only resource in a compressed response. Its value is an S2 block, which holds a
+	// response with the original resources and no other fields.
+	compressedType = "ztmesh.dev/compressed"
+	// These constants are the smallest and the largest size of the resources in a compressed response, in bytes.
+	minSize = 32 << 10
+	maxSize = 1 << 28
+)
+
+// Compress compresses a response in place if it is large. It never compresses secrets, because the resulting size would
+// depend on their content.
+func Compress(m *discoveryv3.DeltaDiscoveryResponse) {
+	size := 0
+	for _, r := range m.Resources {
+		size += len(r.GetResource().GetValue())
+	}
+	if size < minSize || m.TypeUrl == xds.SecretType {
+		return
+	}
+	encoded, err := proto.Marshal(&discoveryv3.DeltaDiscoveryResponse{Resources: m.Resources})
+	if err != nil || len(encoded) > maxSize {
+		return // sending the response reports the same problem
+	}
+	m.Resources = []*discoveryv3.Resource{{Resource: &anypb.Any{TypeUrl: compressedType, Value: s2.Encode(nil, encoded)}}}
+}
+
+// Restore decompresses a response and expands its resources in place. It reports whether it has changed the response.
+func Restore(m *discoveryv3.DeltaDiscoveryResponse) (changed bool, err error) {
+	if changed = len(m.Resources) == 1 && m.Resources[0].GetResource().GetTypeUrl() == compressedType; changed {
+		if m.Resources, err = decompress(m.Resources[0].Resource.Value); err != nil {
+			return false, fmt.Errorf("decompress a response of type %s: %w", m.TypeUrl, err)
+		}
+	}
+	for _, r := range m.Resources {
+		expanded, err := xds.Expand(r.Resource)
+		if err != nil {
+			return false, err
+		}
+		changed, r.Resource = changed || expanded != r.Resource, expanded
+	}
+	return changed, nil
+}
+
+func decompress(block []byte) ([]*discoveryv3.Resource, error) {
+	if size, err := s2.DecodedLen(block); err == nil && size > maxSize {
+		return nil, fmt.Errorf("%d bytes exceed the limit of %d", size, maxSize)
+	}
+	encoded, err := s2.Decode(nil, block)
+	if err != nil {
+		return nil, err
+	}
+	var original discoveryv3.DeltaDiscoveryResponse
+	err = proto.Unmarshal(encoded, &original)
+	return original.Resources, err
+}
