@@ -160,6 +160,6 @@ func reportLoaded(b *testing.B, name string, c *xds.Config, f xds.Features) {
 	}
 	gate := built.Get(xds.ExtensionType, xds.GateName(c.Workload, "http")).Size() / 1024
 	figure(name+"-open-2000-calls-10", kib["loaded"], "KiB", 200)
-	fmt.Printf("%s-open-2000: %.0f KiB sent to the agent; Envoy has %.0f KiB of routes, %.0f KiB of listeners and a gate of %d KiB\n",
+	fmt.Printf("%s-open-2000: %.0f KiB in the agent; Envoy has %.0f KiB of routes, %.0f KiB of listeners and a gate of %d KiB\n",
 		name, kib["all"], kib[xds.RouteType], kib[xds.ListenerType], gate)
 }

@@ -21,14 +21,55 @@ import (
 // A Service that the workload may not call adds only its ClusterIP and at most maxTCPPorts ports. Call AddPermits
 // first, so that the workload can reach pods that have no sidecar.
 func AddKubernetes(c *xds.Config, cluster string, services iter.Seq[*logv1.KubernetesService]) {
-	k := &kubernetes{Config: c}
-	var own, others []*logv1.KubernetesService
+	all := slices.Values(slices.Collect(services)) // the sequence may support only one pass
+	addServedHosts(c, all)
+	addServiceCalls(c, cluster, all)
+}
+
+// serviceCallsKey holds everything in a workload's configuration that addServiceCalls reads.
+type serviceCallsKey struct {
+	first                       *xds.Destination // identifies a shared list, together with its length
+	length                      int
+	namespace, cluster, permits string
+	byAddress, refuseOthers     bool
+}
+
+// minSharedCalls is the number of destinations from which a Batch keeps the result of addServiceCalls.
+const minSharedCalls = 32
+
+// AddKubernetes is like the function AddKubernetes, but workloads that share their destinations also share Config.Kubernetes.
+// All calls must pass the same Services.
+func (b *Batch) AddKubernetes(c *xds.Config, cluster string, services iter.Seq[*logv1.KubernetesService]) {
+	if len(c.Destinations) < minSharedCalls {
+		AddKubernetes(c, cluster, services)
+		return
+	}
+	addServedHosts(c, services)
+	namespace, _, _ := strings.Cut(c.Workload, "/")
+	key := serviceCallsKey{&c.Destinations[0], len(c.Destinations), namespace, cluster, fmt.Sprint(c.Permits), c.ByAddress, c.Interception.RefuseOthers}
+	c.Kubernetes = cached(b.memo, key, func() xds.Kubernetes {
+		addServiceCalls(c, cluster, services)
+		c.Kubernetes.Excluded = slices.Clip(c.Kubernetes.Excluded) // AddCollector appends to the list
+		return c.Kubernetes
+	})
+}
+
+// addServedHosts lets the workload's ports accept the host names of the Services that route to the workload.
+func addServedHosts(c *xds.Config, services iter.Seq[*logv1.KubernetesService]) {
 	for s := range services {
 		if slices.ContainsFunc(s.Backends, func(b *logv1.KubernetesBackend) bool { return b.Workload == c.Workload }) {
 			for i := range c.Inbound {
 				c.Inbound[i].KubernetesHosts = append(c.Inbound[i].KubernetesHosts, hostsOf(s)...)
 			}
 		}
+	}
+}
+
+// addServiceCalls fills in Config.Kubernetes.
+func addServiceCalls(c *xds.Config, cluster string, services iter.Seq[*logv1.KubernetesService]) {
+	k := &kubernetes{Config: c}
+	var own, others []*logv1.KubernetesService
+	for s := range services {
 		switch {
 		case s.Cluster != cluster:
 		case k.isOwn(s):

@@ -20,6 +20,15 @@ import (
 type peerLists struct {
 	directory view.Directory // nil until a proxy needs a list
 	shared    map[peerKey]*peerList
+	recent    map[string]recentList // by namespace
+}
+
+// recentList is a result of listFor. It saves computing the peerKey for the next workload that has the same slice of
+// destinations, as the workloads under a wide grant do.
+type recentList struct {
+	*peerList
+	destinations []xds.Destination
+	virtual      string
 }
 
 // peerKey is a hash of everything in a workload's spec that its list depends on. Workloads with the same key share
@@ -42,6 +51,18 @@ type workloadPort struct {
 
 // listFor returns the list for a workload's configuration. The directory must be up to date with s.
 func (ls *peerLists) listFor(s *servedState, ref spec.Ref, c *xds.Config) *peerList {
+	r := ls.recent[ref.Namespace]
+	if len(c.Destinations) > 0 && len(r.destinations) == len(c.Destinations) && &r.destinations[0] == &c.Destinations[0] &&
+		r.virtual == c.Interception.Virtual && r.caller.Cluster == s.clusterOf(ref) {
+		return r.peerList
+	}
+	l := ls.findOrBuild(s, ref, c)
+	ls.recent[ref.Namespace] = recentList{l, c.Destinations, c.Interception.Virtual}
+	return l
+}
+
+// findOrBuild is like listFor, but always computes the peerKey.
+func (ls *peerLists) findOrBuild(s *servedState, ref spec.Ref, c *xds.Config) *peerList {
 	l := &peerList{targets: map[workloadPort]string{}, peers: map[netip.Addr][]xds.Peer{}}
 	l.caller = view.Caller{Namespace: ref.Namespace, Cluster: s.clusterOf(ref), Granted: func(workload string, port uint32) bool {
 		return l.targets[workloadPort{workload, port}] != ""
@@ -61,7 +82,7 @@ func (ls *peerLists) listFor(s *servedState, ref spec.Ref, c *xds.Config) *peerL
 		return same
 	}
 	if ls.directory == nil {
-		ls.directory, ls.shared = view.NewDirectory(s.state), map[peerKey]*peerList{}
+		ls.directory, ls.shared, ls.recent = view.NewDirectory(s.state), map[peerKey]*peerList{}, map[string]recentList{}
 	}
 	l.callees = slices.Compact(callees)
 	for _, callee := range l.callees {
@@ -255,4 +276,5 @@ func (r *Reconciler) dropUnusedLists() {
 		used[c.peers] = true
 	}
 	maps.DeleteFunc(r.peers.shared, func(_ peerKey, l *peerList) bool { return !used[l] })
+	maps.DeleteFunc(r.peers.recent, func(_ string, l recentList) bool { return !used[l.peerList] })
 }

@@ -127,7 +127,7 @@ func (s *servedState) compile(ref spec.Ref) (*xds.Config, error) {
 	compile.RefusePlaintext(c, s.index, ref, s.instances)
 	s.addLoginKeys(c)
 	compile.AddPermits(c, s.index, s.at)
-	compile.AddKubernetes(c, s.clusterOf(ref), s.state.KubernetesServices())
+	s.batch.AddKubernetes(c, s.clusterOf(ref), s.state.KubernetesServices())
 	compile.AddCollector(c, s.clusterOf(ref), s.collectorServices())
 	return c, nil
 }
