@@ -5,11 +5,15 @@ import (
 	"fmt"
 	"maps"
 	"reflect"
+	"slices"
 )
 
 // Build returns one proxy's listeners, clusters, routes and extensions. It omits endpoints, secrets and
 // gates, because they change independently of the Config. It returns an error if the configuration or the
 // instance is invalid.
+//
+// Each version is the hash of the resource's Body. For a resource with a long list, it differs from the version that Prepare
+// computes without reading the list again.
 func Build(c *Config, in Instance) (*Resources, error) {
 	p, err := Prepare(c, in.HostFeatures())
 	if err != nil {
@@ -20,8 +24,8 @@ func Build(c *Config, in Instance) (*Resources, error) {
 		return nil, err
 	}
 	for _, resource := range r.All() {
-		resource.Body, resource.tail = resource.Any(), nil
-		resource.Version = version(resource.Body.GetValue()) // replaces the version from addWithTail
+		resource.Body, resource.tail, resource.omitted = resource.Any(), nil, 0
+		resource.Version = version(resource.Body.GetValue())
 	}
 	return r, nil
 }
@@ -34,6 +38,8 @@ type Prepared struct {
 	host             HostFeatures
 	cache            *Cache // may be nil
 	catalogs         catalogs
+	clusters         [2]*clusterCatalog   // keeps the catalogs alive
+	interned         []string             // the types whose map in the shared field has been interned, possibly by an earlier Prepared value
 	parts            map[string]builtPart // by part name
 	shared           Resources            // clusters, routes and extensions
 	listeners        []*unboundListener
@@ -79,7 +85,7 @@ func prepare(c *Config, host HostFeatures, previous *Prepared, cache *Cache) (*P
 			ports[i].build(b, &b.c.Inbound[0])
 		})
 	}
-	all.addCatalogClusters()
+	p.clusters = all.addCatalogClusters()
 	p.listenersVersion = listenersVersion(p.listeners)
 	shared, err := all.result()
 	if err != nil {
@@ -89,6 +95,9 @@ func prepare(c *Config, host HostFeatures, previous *Prepared, cache *Cache) (*P
 		for typeURL, byName := range p.shared {
 			if maps.EqualFunc(byName, previous.shared[typeURL], sameVersion) {
 				p.shared[typeURL] = previous.shared[typeURL]
+				if slices.Contains(previous.interned, typeURL) {
+					p.interned = append(p.interned, typeURL)
+				}
 			}
 		}
 	}
@@ -150,14 +159,14 @@ func (p *Prepared) Config() *Config { return p.config }
 func sameVersion(a, b *Resource) bool { return a == b || a.Version == b.Version }
 
 // Intern deduplicates resources in memory. It replaces each resource with the result of calling the given
-// function on that resource. Call Intern before any other use of p. If Rebuild reused a resource that is
-// already interned, Intern skips the resource. It also skips the clusters of long lists, which the Cache has deduplicated.
+// function on that resource. Call Intern before any other use of p. Intern skips the interned maps that Rebuild has reused,
+// and the clusters of long lists, which the Cache has deduplicated.
 func (p *Prepared) Intern(intern func(*Resource) *Resource) {
 	for _, part := range p.parts {
 		for n, r := range part.resources {
-			current := p.shared[r.Type][r.Name]
-			interned := intern(current)
-			if interned != current { // avoid needless writes, because other goroutines may be reading a map that Rebuild reused
+			interned := p.shared[r.Type][r.Name]
+			if !slices.Contains(p.interned, r.Type) { // other goroutines may be reading a reused map
+				interned = intern(interned)
 				p.shared[r.Type][r.Name] = interned
 			}
 			if interned != r {
@@ -170,6 +179,7 @@ func (p *Prepared) Intern(intern func(*Resource) *Resource) {
 			}
 		}
 	}
+	p.interned = slices.Collect(maps.Keys(p.shared))
 }
 
 // ListenersVersion returns a hash of all listeners. The listeners' addresses are not part of the hash. Two

@@ -23,7 +23,7 @@ type memo struct {
 // maxVariants limits the values in a memo. A value has one variant for each combination of host features and settings.
 const maxVariants = 256
 
-// mutex is a lock for this package, which does not import sync.
+// mutex is a lock. The repository's import rules keep sync out of this package.
 type mutex chan struct{}
 
 func newMutex() mutex   { return make(mutex, 1) }
@@ -78,12 +78,17 @@ type catalogs struct {
 	callers      map[string]*catalog[[]string] // the GateSet of each port
 }
 
+func (c *Config) namespace() string {
+	namespace, _, _ := strings.Cut(c.Workload, "/")
+	return namespace
+}
+
 // catalogsOf returns the catalogs of a Config. The receiver may be nil.
 func (c *Cache) catalogsOf(config *Config) (out catalogs) {
 	if c == nil || config.Gateway != nil {
 		return out
 	}
-	namespace, _, _ := strings.Cut(config.Workload, "/") // each namespace has its own short names for services
+	namespace := config.namespace() // each namespace has its own short names for services
 	if len(config.Destinations) > maxUnshared {
 		out.destinations = findCatalog(c, "destinations", namespace, config.Destinations, equalDestinations)
 	}

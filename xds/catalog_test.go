@@ -98,16 +98,26 @@ func TestCatalogsWithGoldenFiles(t *testing.T) {
 	}
 }
 
-// TestCatalogRebuild checks Rebuild while the lists grow and shrink across the length at which they get catalogs.
+// TestCatalogRebuild checks Rebuild while the lists grow and shrink across the length at which they get catalogs. Streams
+// may still read the earlier resources, so those must not change.
 func TestCatalogRebuild(t *testing.T) {
 	for _, in := range wideInstances() {
 		p, err := xds.NewCache(new(sync.Mutex)).Prepare(wideConfig(), in.HostFeatures())
 		check(t, err)
+		p.Intern(func(r *xds.Resource) *xds.Resource { return r })
 		for _, n := range [][2]int{{55, 55}, {55, 3}, {3, 55}, {3, 3}, {55, 55}, {55, 55}} {
 			c := wideConfig()
 			c.Destinations, c.Kubernetes.Calls, c.Inbound[0].GateSet = c.Destinations[:n[0]], c.Kubernetes.Calls[:n[1]], c.Inbound[0].GateSet[:n[0]]
+			earlier := p.WithListeners(nil)
+			before := earlier.All()
+			for i := 3; i < len(c.Kubernetes.Calls); i++ { // the length of this list then changes no cluster
+				c.Kubernetes.Calls[i].Via, c.Kubernetes.Calls[i].To = xds.ViaDestination, c.Destinations[0]
+			}
 			p, err = p.Rebuild(c)
 			check(t, err)
+			if p.Intern(func(r *xds.Resource) *xds.Resource { return new(*r) }); !slices.Equal(before, earlier.All()) {
+				t.Errorf("%+v: Intern changes the earlier resources for lists with the lengths %v", in.Features, n)
+			}
 			got, err := p.ForInstance(in)
 			check(t, err)
 			want, err := withoutCache(c, in)
@@ -128,6 +138,7 @@ func TestCatalogLifetime(t *testing.T) {
 	for _, workload := range []string{"shop/a", "shop/b", "bank/a"} {
 		c := wideConfig()
 		c.Workload, c.ID = workload, id(workload)
+		c.Permits = []xds.Permit{{Name: "p", ID: c.ID, Port: "http"}} // affects no other cluster
 		p, err := cache.Prepare(c, in.HostFeatures())
 		check(t, err)
 		prepared, lists = append(prepared, p), append(lists, weak.Make(&p.Config().Destinations[0]))

@@ -110,10 +110,13 @@ func (b *builder) podResources() {
 	}
 	listed := 0
 	for i := range k.Calls {
-		if c := &k.Calls[i]; c.ClusterIP && b.listsClusterIPs() {
+		switch c := &k.Calls[i]; {
+		case c.ClusterIP && b.listsClusterIPs():
 			listed++
-		} else {
-			needed := b.c.withoutOwnFields(b.c.Tracing != nil) // spans name the workload
+		case c.ClusterIP || b.c.Tracing != nil: // ClusterIPs could flood the cache, and spans name the workload
+			b.kubernetesListeners(c)
+		default:
+			needed := b.c.withoutOwnFields(false)
 			needed.Kubernetes = Kubernetes{Calls: []KubernetesCall{*c}}
 			b.addShared("kubernetes listeners", c.Name, needed, func(b *builder) { b.kubernetesListeners(c) })
 		}

@@ -122,9 +122,7 @@ func (b *builder) alwaysAllowsPlainPods() bool {
 // allowPlainPods lets a destination's cluster connect to the endpoints that plainEndpoint returns. All other
 // endpoints keep using TLS.
 func (b *builder) allowPlainPods(c *clusterv3.Cluster, d *Destination) {
-	permitted := b.host.InternalListeners && slices.ContainsFunc(b.c.Permits, func(p Permit) bool {
-		return p.Port == d.Port && slices.Contains(d.identities(), p.ID)
-	})
+	permitted := b.host.InternalListeners && b.c.hasPermit(d)
 	if !permitted && !b.alwaysAllowsPlainPods() {
 		return
 	}

@@ -25,7 +25,8 @@ import (
 // server just before the gate is sent. Envoy rejects the compact form, because it does not know the type.
 const (
 	compactGateType = "ztmesh.dev/compact-gate"
-	minCompactGate  = 32 // members
+	minCompactGate  = 32  // members
+	gateEntrySize   = 340 // the approximate size of an expanded entry without its ID, in bytes
 )
 
 // gateMembers holds the IDs that a GateSet stands for.
@@ -61,7 +62,8 @@ func (b *builder) addGate(in *Inbound) {
 	model.GateSet, model.Gate = nil, append(slices.Clip(in.Gate), GateEntry{ID: members.ids[0], Key: GateKey(b.c.Workload, in.Name, members.ids[0])})
 	head := protowire.AppendBytes(nil, b.encode(&corev3.TypedExtensionConfig{Name: name, TypedConfig: b.any(b.gate(&model))}))
 	b.addWithTail(ExtensionType, name, head, members.text)
-	b.out[ExtensionType][name].Body.TypeUrl = compactGateType
+	r := b.out[ExtensionType][name]
+	r.Body.TypeUrl, r.omitted = compactGateType, len(members.ids)*gateEntrySize
 }
 
 // Expand converts a result of Resource.Compact to the result of Resource.Any.

@@ -21,12 +21,13 @@ import (
 type Resource struct {
 	Type    string // type URL
 	Name    string
-	Version string // hex-encoded hash of the content; the same on every server
-	Body    *anypb.Any
+	Version string     // hex-encoded hash of the content; the same on every server
+	Body    *anypb.Any // in a result of Prepare, possibly only a fragment; see Any
 
 	// The tail field holds the rest of the encoded message. Proxies share the Body of a listener, whose tail is the address.
 	// Workloads share the tail of a resource that has a long list (see sharedTail).
-	tail []byte
+	tail    []byte
+	omitted int // the approximate number of bytes that Expand adds
 
 	fallback    *Resource // see WithFallback
 	arrangement string    // set for a cluster with affinity; see Arrangement
@@ -50,8 +51,8 @@ func (r *Resource) Compact() *anypb.Any {
 	return &anypb.Any{TypeUrl: r.Body.GetTypeUrl(), Value: slices.Concat(r.Body.GetValue(), r.tail)}
 }
 
-// Size returns the size of the result of Compact in bytes.
-func (r *Resource) Size() int { return len(r.Body.GetValue()) + len(r.tail) }
+// Size returns the size of the complete resource in bytes. For a compact gate, the result is an estimate.
+func (r *Resource) Size() int { return len(r.Body.GetValue()) + len(r.tail) + r.omitted }
 
 // Resources holds one proxy's listeners, clusters, routes and extensions, keyed by type URL and name. It does
 // not include endpoints, secrets or gates. The map is immutable once built.

@@ -26,7 +26,7 @@ func AddKubernetes(c *xds.Config, cluster string, services iter.Seq[*logv1.Kuber
 	addServiceCalls(c, cluster, all)
 }
 
-// serviceCallsKey holds everything in a workload's configuration that addServiceCalls reads.
+// serviceCallsKey holds the inputs of addServiceCalls that can differ between the workloads of a Batch.
 type serviceCallsKey struct {
 	first                       *xds.Destination // identifies a shared list, together with its length
 	length                      int
@@ -38,7 +38,7 @@ type serviceCallsKey struct {
 const minSharedCalls = 32
 
 // AddKubernetes is like the function AddKubernetes, but workloads that share their destinations also share Config.Kubernetes.
-// All calls must pass the same Services.
+// All calls must pass the same Services, in a sequence that supports several passes.
 func (b *Batch) AddKubernetes(c *xds.Config, cluster string, services iter.Seq[*logv1.KubernetesService]) {
 	if len(c.Destinations) < minSharedCalls {
 		AddKubernetes(c, cluster, services)
