@@ -36,7 +36,7 @@ const missingHost = "no-host.invalid"
 // newTargetRoutes returns a route configuration whose virtual hosts match targetHeader.
 func newTargetRoutes(name string) *routev3.RouteConfiguration {
 	rc := newOutboundRoutes(name)
-	rc.VhostHeader, rc.RequestHeadersToRemove = targetHeader, []string{targetHeader}
+	rc.VhostHeader, rc.RequestHeadersToRemove = targetHeader, append(rc.RequestHeadersToRemove, targetHeader)
 	return rc
 }
 

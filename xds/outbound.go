@@ -153,6 +153,8 @@ func newOutboundRoutes(name string) *routev3.RouteConfiguration {
 	return ignorePort(&routev3.RouteConfiguration{
 		Name:                    name,
 		ResponseHeadersToRemove: proxyResponseHeaders(),
+		// The callee's proxy would only overwrite this header, so sending it wastes CPU time in both proxies.
+		RequestHeadersToRemove: []string{externalAddress},
 	})
 }
 
