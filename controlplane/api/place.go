@@ -193,11 +193,8 @@ func (s *Server) proveAddress(ctx context.Context, id string) error {
 
 // newSource returns the address that should replace an instance's proven address, or "" if there is none.
 func (s *Server) newSource(i *logv1.Instance) string {
-	if isWatched(i) || !s.cfg.Claims.HasOtherSource(i.Id, i.ProvenAddress) { // true for nearly all instances, and cheap
-		return ""
-	}
 	holders := s.cfg.Claims.Holders(i)
-	if slices.ContainsFunc(holders, func(h *ztv1.Claimant) bool { return h.Source == i.ProvenAddress }) {
+	if isWatched(i) || slices.ContainsFunc(holders, func(h *ztv1.Claimant) bool { return h.Source == i.ProvenAddress }) {
 		return ""
 	}
 	for _, h := range holders {

@@ -158,20 +158,6 @@ func (r *Registry) Holders(i *logv1.Instance) []*ztv1.Claimant {
 	return nil
 }
 
-// HasOtherSource reports whether one of an instance's open streams has a source address other than the given address.
-func (r *Registry) HasOtherSource(id, address string) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if e := r.entries[id]; e != nil {
-		for h := range e.holders() {
-			if h.Source != address {
-				return true
-			}
-		}
-	}
-	return false
-}
-
 // Conflicts returns the current conflicts by instance ID. The caller must not modify them.
 func (r *Registry) Conflicts() map[string]*ztv1.InstanceConflict {
 	r.mu.Lock()
