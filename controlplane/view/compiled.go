@@ -13,6 +13,10 @@ import (
 // maxCompiled limits the size of a Compiled, as measured by sizeOf. The limit amounts to about 50 MiB.
 const maxCompiled = 1 << 20
 
+// maxKeptDestinations excludes the callers of wide grants from a Compiled. Take would give each of them its own copy of
+// the destinations, whereas a compile.Batch lets them share the list and everything that is derived from it.
+const maxKeptDestinations = 50
+
 // Compiled holds the configurations that the validation of a change has compiled, so that the leader does not have
 // to compile them again in order to serve the change. It is safe for concurrent use. A nil Compiled is always empty.
 type Compiled struct {
@@ -39,6 +43,9 @@ func (c *Compiled) Affected(old, next *View, touched []spec.Ref, ask func(spec.R
 // keep stores a configuration if there is room for it.
 func (c *Compiled) keep(ref spec.Ref, config *xds.Config) {
 	if c == nil || config == nil || config.Gateway != nil { // sizeOf does not measure gateways, which are few
+		return
+	}
+	if len(config.Destinations) > maxKeptDestinations {
 		return
 	}
 	size := sizeOf(config)
