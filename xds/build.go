@@ -12,8 +12,8 @@ import (
 // gates, because they change independently of the Config. It returns an error if the configuration or the
 // instance is invalid.
 //
-// Each version is the hash of the resource's Body. For a resource with a long list, it differs from the version that Prepare
-// computes without reading the list again.
+// Each version is the hash of the resource's Body. Prepare hashes the shared part of a large resource separately, so it may
+// assign a different version to the same content.
 func Build(c *Config, in Instance) (*Resources, error) {
 	p, err := Prepare(c, in.HostFeatures())
 	if err != nil {
@@ -159,8 +159,8 @@ func (p *Prepared) Config() *Config { return p.config }
 func sameVersion(a, b *Resource) bool { return a == b || a.Version == b.Version }
 
 // Intern deduplicates resources in memory. It replaces each resource with the result of calling the given
-// function on that resource. Call Intern before any other use of p. Intern skips the interned maps that Rebuild has reused,
-// and the clusters of long lists, which the Cache has deduplicated.
+// function on that resource. Call Intern before any other use of p. Intern skips resources that are already
+// deduplicated: those in maps that Rebuild reused, and the clusters that workloads share through the Cache.
 func (p *Prepared) Intern(intern func(*Resource) *Resource) {
 	for _, part := range p.parts {
 		for n, r := range part.resources {

@@ -27,6 +27,7 @@ const cacheGeneration = 4096
 func NewCache(lock Locker) *Cache { return &Cache{lock: lock, recent: map[cacheKey]any{}} }
 
 // Prepare is like the function Prepare, but uses the cache. So do later calls to Rebuild on the result.
+// The cache may retain slices of the Config, so the caller must not modify them afterward.
 func (c *Cache) Prepare(config *Config, host HostFeatures) (*Prepared, error) {
 	return prepare(config, host, nil, c)
 }

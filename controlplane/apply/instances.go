@@ -148,7 +148,7 @@ type RecentLifetimes struct {
 	large map[weak.Pointer[logv1.Revision]]time.Duration // the results for the large revisions of the last call
 }
 
-// largeRevision is the number of changes from which RecentLifetimes caches a revision's result.
+// largeRevision is the minimum number of changes for which RecentLifetimes caches a revision's result.
 const largeRevision = 16
 
 // Longest returns the result of LongestRecentLifetime.

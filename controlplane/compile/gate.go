@@ -7,7 +7,7 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// minGateSet is the smallest number of workloads that a gate holds as a shared set. A proxy receives the same bytes
+// minGateSet is the smallest number of workloads that a gate holds as a shared set. A proxy receives the same entries
 // for either form.
 const minGateSet = 32
 

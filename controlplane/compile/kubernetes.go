@@ -34,17 +34,17 @@ type serviceCallsKey struct {
 	byAddress, refuseOthers     bool
 }
 
-// minSharedCalls is the number of destinations from which a Batch keeps the result of addServiceCalls.
+// minSharedCalls is the minimum number of destinations for which a Batch caches the result of addServiceCalls.
 const minSharedCalls = 32
 
 // AddKubernetes is like the function AddKubernetes, but workloads that share their destinations also share Config.Kubernetes.
 // All calls must pass the same Services, in a sequence that supports several passes.
 func (b *Batch) AddKubernetes(c *xds.Config, cluster string, services iter.Seq[*logv1.KubernetesService]) {
+	addServedHosts(c, services)
 	if len(c.Destinations) < minSharedCalls {
-		AddKubernetes(c, cluster, services)
+		addServiceCalls(c, cluster, services)
 		return
 	}
-	addServedHosts(c, services)
 	namespace, _, _ := strings.Cut(c.Workload, "/")
 	key := serviceCallsKey{&c.Destinations[0], len(c.Destinations), namespace, cluster, fmt.Sprint(c.Permits), c.ByAddress, c.Interception.RefuseOthers}
 	c.Kubernetes = cached(b.memo, key, func() xds.Kubernetes {

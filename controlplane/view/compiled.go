@@ -105,7 +105,7 @@ func (c *Compiled) Clear() {
 // SetCompiled stores the configurations of the newest proposed change in place of those of any earlier change.
 func (c *Cache) SetCompiled(compiled *Compiled) { c.compiled.Store(compiled) }
 
-// Compiled returns the stored configurations if they were compiled from v without exactly the given expired documents.
+// Compiled returns the stored configurations if they were compiled from v with the same list of expired documents.
 // Otherwise it returns nil.
 func (c *Cache) Compiled(v *View, expired []spec.Key) *Compiled {
 	if compiled := c.compiled.Load(); compiled != nil && compiled.view == v && slices.Equal(compiled.expired, expired) {

@@ -31,7 +31,7 @@ func TestCompiled(t *testing.T) {
 		all, compiled := next.Index.AllWorkloads(old.Index), view.NewCompiled(next, time.Time{})
 		affected, err := compiled.Affected(old, next, all, func(spec.Ref) bool { return true }, nil)
 		if err != nil {
-			t.Skip(err)
+			t.Fatal(err)
 		}
 		for _, ref := range all {
 			want := config(next, ref)

@@ -33,7 +33,7 @@ type watch struct {
 	sentGeneration uint64
 	cached         syncState // cached; see syncState
 	// The settled field is a generation at which the client had ACKed all endpoints that it subscribes to. It is 0 if there is no
-	// such generation, and for other types.
+	// such generation, or if the watch is for another resource type.
 	settled uint64
 
 	pending bool // guarded by proxy.mu: the watch is in stream.pending
