@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -10,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -106,14 +108,14 @@ func TestAcceptingSockets(t *testing.T) {
 		all = append(all, Socket{Address: netip.MustParseAddrPort(l.Addr().String()), UID: uint32(os.Getuid())})
 	}
 	// The kernel may skip a socket if another program closes one between two datagrams.
-	for deadline := time.Now().Add(time.Minute); ; {
+	poll.Wait(t, time.Minute, "all sockets to be listed", func() error {
 		got, err := acceptingSockets()
-		missing := slices.DeleteFunc(slices.Clone(all), func(s Socket) bool { return slices.Contains(got, s) })
-		if len(missing) == 0 {
-			return
+		if err != nil {
+			return poll.Abort(err)
 		}
-		if err != nil || time.Now().After(deadline) {
-			t.Fatalf("no %v in %v: %v", missing, got, err)
+		if missing := slices.DeleteFunc(slices.Clone(all), func(s Socket) bool { return slices.Contains(got, s) }); len(missing) > 0 {
+			return fmt.Errorf("no %v in %v", missing, got)
 		}
-	}
+		return nil
+	})
 }

@@ -177,7 +177,7 @@ func (w *gatewayWorld) checkDirectCallers() {
 		}
 	}
 	for _, want := range []string{"shop/web shop/pay form", "shop/web shop/files host", "shop/web shop/files sni-mismatch", "shop/cart shop/mail default"} {
-		untilSlowly(t, "the denials include "+want, func() bool {
+		mesh.Until(t, "the denials include "+want, func() bool {
 			resp, err := w.Admin().ListDenied(t.Context(), &ztv1.ListDeniedRequest{})
 			return err == nil && slices.ContainsFunc(resp.Denied, func(d *ztv1.Denial) bool {
 				caller := strings.Replace(strings.TrimPrefix(d.Caller, "spiffe://shop.example/ns/"), "/sa/", "/", 1)
@@ -193,7 +193,7 @@ func (w *gatewayWorld) checkCounts() {
 	t := w.t
 	for _, tt := range []struct{ service, grant string }{{"shop/rpc", "shop/web-rpc"}, {"shop/queue", "shop/web-other"}} {
 		var counted, recorded uint64
-		untilSlowly(t, "the call to "+tt.service+" is counted and recorded", func() bool {
+		mesh.Until(t, "the call to "+tt.service+" is counted and recorded", func() bool {
 			counted, recorded = 0, 0
 			resp := must(w.Admin().GetTraffic(t.Context(), &ztv1.GetTrafficRequest{Query: &ztv1.TrafficQuery{
 				Window: durationpb.New(10 * time.Minute), Service: tt.service, Caller: "shop/web", Grant: tt.grant,

@@ -22,19 +22,6 @@ func metricsTokenFile(t *testing.T) string {
 	return path
 }
 
-// untilSlowly is like mesh.Until, for a condition that is expensive to check and takes seconds to become true.
-func untilSlowly(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	var checked time.Time
-	mesh.Until(t, what, func() bool {
-		if time.Since(checked) < 500*time.Millisecond {
-			return false
-		}
-		checked = time.Now()
-		return ok()
-	})
-}
-
 // waitMetrics waits until the agent's metrics have all the given series, and returns the metrics. A series is given
 // without the workload label, and optionally with its value.
 func (r *running) waitMetrics(t *testing.T, token string, series ...string) (body string) {
@@ -45,7 +32,7 @@ func (r *running) waitMetrics(t *testing.T, token string, series ...string) (bod
 			t.Log(body)
 		}
 	}()
-	untilSlowly(t, fmt.Sprint("the metrics have ", series), func() bool {
+	mesh.Until(t, fmt.Sprint("the metrics have ", series), func() bool {
 		req := must(http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+r.cfg.MetricsListen+"/metrics", nil))(t)
 		if token != "" {
 			req.Header.Set("Authorization", "Bearer "+token)
@@ -91,7 +78,7 @@ func TestMetrics(t *testing.T) {
 	web.stop()
 	cfg.Envoy.Path, cfg.Now = "", func() time.Time { return time.Now().Add(50 * time.Minute) } // the renewal is overdue
 	web = start(t, cfg)
-	untilSlowly(t, "the metrics count a failed renewal", func() bool {
+	mesh.Until(t, "the metrics count a failed renewal", func() bool {
 		const failures = `zt_agent_certificate_renewals_total{certificate="workload",result="failure"}`
 		return !strings.Contains(web.waitMetrics(t, "", failures, "zt_agent_envoy_up 0"), failures+" 0\n")
 	})

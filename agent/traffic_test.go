@@ -34,7 +34,7 @@ func newLoadGenerator(t *testing.T, c cluster) *loadGenerator {
 func (l *loadGenerator) send(n int) {
 	l.t.Helper()
 	for range n {
-		untilSlowly(l.t, "a request succeeds", func() bool { return call(l.t.Context(), l.web.cfg.EgressAddress, "orders.shop.mesh", "/") == nil })
+		mesh.Until(l.t, "a request succeeds", func() bool { return call(l.t.Context(), l.web.cfg.EgressAddress, "orders.shop.mesh", "/") == nil })
 		l.succeeded++
 	}
 	l.c.Until("a request is denied", func() bool {
@@ -47,7 +47,7 @@ func (l *loadGenerator) send(n int) {
 func (l *loadGenerator) waitCounted(when string) {
 	l.t.Helper()
 	var counted uint64
-	untilSlowly(l.t, fmt.Sprintf("the servers have counted %d requests %s", l.succeeded, when), func() bool {
+	mesh.Until(l.t, fmt.Sprintf("the servers have counted %d requests %s", l.succeeded, when), func() bool {
 		resp, err := l.c.Admin().GetTraffic(l.t.Context(), &ztv1.GetTrafficRequest{Query: &ztv1.TrafficQuery{Window: durationpb.New(10 * time.Minute)}})
 		if err == nil && len(resp.Rows) == 1 {
 			counted = resp.Rows[0].Counts.Succeeded

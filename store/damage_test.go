@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ztmesh/ztmesh/internal/zttest/faultydisk"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -58,15 +59,7 @@ func TestDiskFull(t *testing.T) {
 	}
 	until := func(what string, ok func() bool) {
 		t.Helper()
-		tick := time.NewTicker(5 * time.Millisecond)
-		defer tick.Stop()
-		for timeout := time.After(patience); !ok(); {
-			select {
-			case <-tick.C:
-			case <-timeout:
-				t.Fatalf("timed out: %s", what)
-			}
-		}
+		poll.Wait(t, patience, what, poll.Equal(true, ok))
 	}
 	files.Arrange(func(f *faultydisk.Disk) { f.Room = 200 << 10 })
 	until("the disk is full", s.Full)
@@ -211,22 +204,16 @@ func TestWriteErrorStops(t *testing.T) {
 // test.
 func waitAcked(t *testing.T, s *Store, files *faultydisk.Disk) {
 	t.Helper()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for timeout := time.After(patience); ; {
+	poll.Wait(t, patience, "the acked file to be up to date", func() error {
 		b, newest := files.Content("/a/acked"), uint64(0)
 		for _, slot := range []int{0, 4096} { // the two slots of the file
 			newest = max(newest, binary.LittleEndian.Uint64(b[slot+16:]))
 		}
-		if newest == s.raft.LastIndex() {
-			return
+		if last := s.raft.LastIndex(); newest != last {
+			return fmt.Errorf("got index %d, want %d", newest, last)
 		}
-		select {
-		case <-tick.C:
-		case <-timeout:
-			t.Fatal("timed out: acked is not up to date")
-		}
-	}
+		return nil
+	})
 }
 
 // TestScrub checks that a running server detects a damaged file, and stops with an error that includes the

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/ztmesh/ztmesh/internal/zttest/faultydisk"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	"github.com/ztmesh/ztmesh/store/disk"
 )
 
@@ -207,16 +208,14 @@ func (w *simulation) leader() *Store {
 
 // await waits for a condition in fake time.
 func (w *simulation) await(what string, until func() bool) bool {
-	for start := time.Now(); !until(); time.Sleep(20 * time.Millisecond) {
-		if time.Since(start) > 3*time.Minute {
-			w.violation("timed out after three minutes: %s", what)
-			for _, s := range w.running() {
-				w.violation("%s", describe(s))
-			}
-			return false
+	err := poll.For(3*time.Minute, what, poll.Equal(true, until))
+	if err != nil {
+		w.violation("%v", err)
+		for _, s := range w.running() {
+			w.violation("%s", describe(s))
 		}
 	}
-	return true
+	return err == nil
 }
 
 func (s *Store) ended() bool {

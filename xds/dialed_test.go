@@ -13,6 +13,7 @@ import (
 
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -94,17 +95,15 @@ func (m *dialedMesh) resources(peers ...xds.Peer) []*xds.Resource {
 // expect sends a request on new connections until the response is the wanted one.
 func (m *dialedMesh) expect(request, want string) {
 	m.web.t.Helper()
-	var got string
-	for deadline := time.Now().Add(patience); got != want; time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			m.web.t.Fatalf("%q: got %q, want %q", request, got, want)
+	poll.Wait(m.web.t, patience, fmt.Sprintf("the response to %q", request), poll.Equal(want, func() string {
+		conn, err := net.Dial("tcp", m.dialed.String())
+		if err != nil {
+			return err.Error()
 		}
-		if conn, err := net.Dial("tcp", m.dialed.String()); err == nil {
-			check(m.web.t, conn.SetDeadline(deadline))
-			got = dialedOutcome(exchange(conn, request))
-			conn.Close()
-		}
-	}
+		defer conn.Close()
+		check(m.web.t, conn.SetDeadline(time.Now().Add(patience)))
+		return dialedOutcome(exchange(conn, request))
+	}))
 }
 
 // expectReconnect checks that the proxy closes a connection after a request on it has failed to reach an instance.

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -33,19 +34,14 @@ func TestDeniedClusterIPs(t *testing.T) {
 	} {
 		conf.Kubernetes = xds.Kubernetes{HTTP: c.http, TCP: c.tcp}
 		caller.apply(caller.build(conf).All()...)
-		var got string
-		for deadline := time.Now().Add(patience); got != fmt.Sprint(c.want); time.Sleep(10 * time.Millisecond) {
-			if time.Now().After(deadline) {
-				t.Fatalf("with HTTP %v and TCP %v: got %s, want status %d", c.http, c.tcp, got, c.want)
-			}
+		poll.Wait(t, patience, fmt.Sprintf("the status with HTTP %v and TCP %v", c.http, c.tcp), poll.Equal(fmt.Sprint(c.want), func() string {
 			conn, err := net.Dial("tcp", port)
 			if err != nil {
-				got = err.Error()
-				continue
+				return err.Error()
 			}
-			check(t, conn.SetDeadline(deadline))
-			got = fmt.Sprint(exchange(conn, get("GET", "orders.bank.svc", "/")).status)
-			conn.Close()
-		}
+			defer conn.Close()
+			check(t, conn.SetDeadline(time.Now().Add(patience)))
+			return fmt.Sprint(exchange(conn, get("GET", "orders.bank.svc", "/")).status)
+		}))
 	}
 }

@@ -22,6 +22,7 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -139,25 +140,19 @@ func (s *sorter) tunnel(authority string) (net.Conn, answer) {
 // eventually repeats a call until it has the wanted outcome, because Envoy's workers apply an update after its ACK.
 func (s *sorter) eventually(what, want string, call func() string) {
 	s.t.Helper()
-	var got string
-	for deadline := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
-		if got = call(); got == want {
-			return
-		} else if time.Now().After(deadline) {
-			s.t.Fatalf("%s: got %q, want %q", what, got, want)
-		}
-	}
+	poll.Wait(s.t, patience, what, poll.Equal(want, call))
 }
 
 // awaitRecord waits until the proxy has reported a call such as "passed  a.example:443 tls".
 func (s *sorter) awaitRecord(want string, repeat ...func()) {
 	s.t.Helper()
-	polls := 0
+	called := time.Now()
 	s.eventually("the egress log", want, func() string {
-		if polls++; polls%200 == 0 { // the record of a call whose inspection timed out has no name
+		if time.Since(called) > 2*time.Second { // the record of a call whose inspection timed out has no name
 			for _, call := range repeat {
 				call()
 			}
+			called = time.Now()
 		}
 		s.c.mu.Lock()
 		defer s.c.mu.Unlock()

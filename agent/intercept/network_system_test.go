@@ -22,6 +22,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
 
 // inNamespace is the environment variable that is set when the test process runs in its own network
@@ -339,17 +341,13 @@ func watch(t *testing.T, table *Table) {
 // await calls an address until the expected server responds.
 func (h *host) await(t *testing.T, user int, to, want string) {
 	t.Helper()
-	until(t, fmt.Sprintf("user %d reaches %s at %s", user, want, to), func() bool {
+	poll.Wait(t, time.Minute, fmt.Sprintf("user %d to reach %s", user, to), poll.Equal(want, func() string {
 		_, got := h.dial(t, user, "", to)
-		return got == want
-	})
+		return got
+	}))
 }
 
 func until(t *testing.T, what string, condition func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !condition(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting until %s", what)
-		}
-	}
+	poll.Wait(t, time.Minute, what, poll.Equal(true, condition))
 }

@@ -10,13 +10,13 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/ztmesh/ztmesh/cmd/cli/clitest"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
 
 func TestMain(m *testing.M) { clitest.Main(m, "ztagent", main) }
@@ -83,7 +83,7 @@ func envoys(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Check(err)
 	bootstrap := filepath.Join(ts.Getenv("STATE"), "bootstrap.json")
 	have := 0
-	poll(ts, func() bool {
+	await(ts, func() bool {
 		pids, err := processes(bootstrap)
 		ts.Check(err)
 		have = len(pids)
@@ -137,7 +137,7 @@ func until(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 1 {
 		ts.Fatalf("usage: until path")
 	}
-	poll(ts, func() bool {
+	await(ts, func() bool {
 		info, err := os.Stat(args[0])
 		if err != nil || info.Mode().Type() != fs.ModeSocket {
 			return err == nil
@@ -150,14 +150,8 @@ func until(ts *testscript.TestScript, neg bool, args []string) {
 	}, func() string { return "no " + args[0] })
 }
 
-func poll(ts *testscript.TestScript, ok func() bool, what func() string) {
-	deadline, tick := time.After(mesh.Patience), time.NewTicker(10*time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-tick.C:
-		case <-deadline:
-			ts.Fatalf("waited in vain: %s", what())
-		}
+func await(ts *testscript.TestScript, ok func() bool, what func() string) {
+	if err := poll.For(mesh.Patience, "a condition", poll.Equal(true, ok)); err != nil {
+		ts.Fatalf("%v: %s", err, what())
 	}
 }

@@ -29,6 +29,7 @@ import (
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	"github.com/ztmesh/ztmesh/internal/zttest/sarif"
 )
 
@@ -204,18 +205,15 @@ func (f *auditedFleet) get(path string) {
 // asynchronously.
 func (f *auditedFleet) await(args, want []string, gaps ...string) (r findings.Report) {
 	f.t.Helper()
-	tick := time.NewTicker(200 * time.Millisecond)
-	defer tick.Stop()
-	for deadline := time.Now().Add(mesh.Patience); ; <-tick.C {
+	poll.Wait(f.t, mesh.Patience, "the findings of the audit", func() error {
 		r = readReport(f.t, runZtctl(f.t, exitOK, append([]string{"audit", "-o", "json"}, args...)...))
 		diff := cmp.Diff(want, findingNames(r))
 		if diff == "" && slices.EqualFunc(r.NotChecked, gaps, func(g findings.Gap, text string) bool { return strings.HasPrefix(g.Reason, text) }) {
-			return r
+			return nil
 		}
-		if time.Now().After(deadline) {
-			f.t.Fatalf("findings (-want +got):\n%s\nnot checked: %q\nwant %q", diff, r.NotChecked, gaps)
-		}
-	}
+		return fmt.Errorf("findings (-want +got):\n%s\nnot checked: %q\nwant %q", diff, r.NotChecked, gaps)
+	})
+	return r
 }
 
 // TestAuditFleet audits a correctly configured mesh, and then a mesh that violates each rule once.

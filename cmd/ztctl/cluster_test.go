@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"log/slog"
 	"net"
 	"os"
@@ -19,6 +20,7 @@ import (
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
 
 // world holds the servers, proxies and listeners that one script started. They are stopped when the script
@@ -116,16 +118,13 @@ func eventually(ts *testscript.TestScript, neg bool, args []string) {
 	}
 	re, err := regexp.Compile("(?m)" + args[0])
 	ts.Check(err)
-	tick := time.NewTicker(100 * time.Millisecond) // limit the rate, because each attempt starts a process
-	defer tick.Stop()
-	mesh.Until(worldOf(ts).t, "output matches "+args[0], func() bool {
+	ts.Check(poll.For(mesh.Patience, "output that matches "+args[0], func() error {
 		_ = ts.Exec(args[1], args[2:]...) // the exit code is ignored
-		if re.MatchString(ts.ReadFile("stdout") + ts.ReadFile("stderr")) {
-			return true
+		if out := ts.ReadFile("stdout") + ts.ReadFile("stderr"); !re.MatchString(out) {
+			return errors.New(out)
 		}
-		<-tick.C
-		return false
-	})
+		return nil
+	}))
 }
 
 // runEnvoy implements the script command "envoy start|stop DIR". It starts or stops a real Envoy with the

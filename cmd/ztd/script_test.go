@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"io/fs"
 	"net"
@@ -16,6 +15,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/ztmesh/ztmesh/cmd/cli/clitest"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
 
 // patience is the timeout of every wait in a script.
@@ -55,21 +55,14 @@ func taken(ts *testscript.TestScript, _ bool, args []string) {
 // logs how long that took.
 func ready(ts *testscript.TestScript, _ bool, args []string) {
 	start := time.Now()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		if b, err := os.ReadFile(ts.MkAbs(args[0])); err == nil && bytes.Contains(b, []byte(`"msg":"ready"`)) {
-			ts.Logf("ready after %v", time.Since(start).Round(time.Millisecond))
-			return
+	ts.Check(poll.For(patience, "the server to be ready", func() error {
+		b, err := os.ReadFile(ts.MkAbs(args[0]))
+		if err == nil && !bytes.Contains(b, []byte(`"msg":"ready"`)) {
+			err = fmt.Errorf("the log is:\n%s", b)
 		}
-		select {
-		case <-ctx.Done():
-			ts.Fatalf("not ready after %v: %s", patience, ts.ReadFile(args[0]))
-		case <-tick.C:
-		}
-	}
+		return err
+	}))
+	ts.Logf("ready after %v", time.Since(start).Round(time.Millisecond))
 }
 
 // interrupt implements the script command "interrupt FILE". It sends SIGTERM to the process whose PID is in

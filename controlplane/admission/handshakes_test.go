@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -168,19 +169,11 @@ func (p *port) takeAll() (release func()) {
 // waitFor blocks until n handshakes are waiting for a slot.
 func (p *port) waitFor(n int) {
 	p.t.Helper()
-	for {
+	poll.Wait(p.t, 2*time.Minute, "the number of waiting handshakes", poll.Equal(n, func() int {
 		p.arriving.mu.Lock()
-		got := len(p.arriving.waiters)
-		p.arriving.mu.Unlock()
-		if got == n {
-			return
-		}
-		select {
-		case <-p.t.Context().Done():
-			p.t.Fatal("the test has ended")
-		case <-time.After(time.Millisecond):
-		}
-	}
+		defer p.arriving.mu.Unlock()
+		return len(p.arriving.waiters)
+	}))
 }
 
 // TestRenewalsHaveTheirQueue checks that a renewal succeeds while all regular slots are occupied, and that
@@ -236,11 +229,9 @@ func TestGone(t *testing.T) {
 	release()
 	p.waitFor(0)
 	// The server counts the client before it releases the slot.
-	for deadline := time.Now().Add(2 * time.Minute); !p.arriving.idle(runtime.GOMAXPROCS(0)); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("the server did not release the slot of the client that disconnected")
-		}
-	}
+	poll.Wait(t, 2*time.Minute, "the release of the disconnected client's slot", poll.Equal(true, func() bool {
+		return p.arriving.idle(runtime.GOMAXPROCS(0))
+	}))
 	check(t, p.dial("any"))
 	all, err := p.metrics.Gather()
 	check(t, err)

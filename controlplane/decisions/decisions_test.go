@@ -29,6 +29,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/decisions"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -249,14 +250,10 @@ func TestIdentity(t *testing.T) {
 	if err := stream.Send(logs(entry(8080, "orders.shop.mesh", web, "/before", lost))); err != nil {
 		t.Fatal(err)
 	}
-	for deadline := time.Now().Add(patience); ; {
-		if got, _ := r.Differences(); len(got) == 1 {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatal("the first report was not counted")
-		}
-	}
+	poll.Wait(t, patience, "the first report to be counted", poll.Equal(1, func() int {
+		got, _ := r.Differences()
+		return len(got)
+	}))
 	gone.Store(true)
 	if err := stream.Send(logs(entry(8080, "orders.shop.mesh", web, "/after", lost))); err != nil {
 		t.Fatal(err)

@@ -2,6 +2,7 @@ package tokens_test
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/ztmesh/ztmesh/controlplane/tokens"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
 
 // TestReverify checks that only keys that are newer than a proxy's verification can reject a token.
@@ -25,15 +27,13 @@ func TestReverify(t *testing.T) {
 	token := func(s signer) string { return s.sign(t, map[string]any{"exp": now.Add(24 * time.Hour).Unix()}) }
 	settles := func(what string, s signer, accepted time.Time, valid bool) {
 		t.Helper()
-		for deadline, text := time.Now().Add(time.Minute), token(s); ; time.Sleep(5 * time.Millisecond) {
-			_, err := v.Reverify(ix, text, accepted)
-			if !errors.Is(err, tokens.ErrFetching) && (err == nil) == valid {
-				return
+		text := token(s)
+		poll.Wait(t, time.Minute, what, func() error {
+			if _, err := v.Reverify(ix, text, accepted); errors.Is(err, tokens.ErrFetching) || (err == nil) != valid {
+				return fmt.Errorf("the verification returned %v, want valid=%v", err, valid)
 			}
-			if time.Now().After(deadline) {
-				t.Fatalf("%s: %v", what, err)
-			}
-		}
+			return nil
+		})
 	}
 	p.serveText(jwks(t, first))
 	settles("the first key", first, now.Add(-time.Second), true)

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
 
 // Command describes a process to start.
@@ -116,25 +118,18 @@ func (p *Process) Stop(grace time.Duration) {
 // Await polls the given condition function until it returns nil. If the process exits or ctx is done first,
 // Await returns a [Failure] that wraps the condition's last error.
 func (p *Process) Await(ctx context.Context, what string, done func(context.Context) error) error {
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	var err error
-	for {
-		last := done(ctx)
-		if last == nil {
+	return poll.Until(ctx, func() error {
+		err := done(ctx)
+		if err == nil {
 			return nil
-		}
-		if ctx.Err() == nil || err == nil { // prefer an earlier error to one caused by the cancellation
-			err = last
 		}
 		select {
 		case <-p.exit:
-			return &Failure{p.name + " exited while waiting for " + what, p.log, errors.Join(p.err, err)}
-		case <-ctx.Done():
+			return poll.Abort(&Failure{p.name + " exited while waiting for " + what, p.log, errors.Join(p.err, err)})
+		default:
 			return &Failure{p.name + ": gave up waiting for " + what, p.log, err}
-		case <-tick.C:
 		}
-	}
+	})
 }
 
 // Failure is an error that refers to a log file with more details.

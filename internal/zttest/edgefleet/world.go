@@ -237,17 +237,10 @@ func (w *World) Change(documents zttest.Documents) {
 	})
 }
 
-// Await polls a condition until it returns nil. It polls less often than Until, because most conditions need a TLS
-// handshake or a new process.
+// Await is like Until, for a condition that needs no context.
 func (w *World) Await(what string, ok func() error) {
 	w.T.Helper()
-	w.Until(what, func(context.Context) error {
-		err := ok()
-		if err != nil {
-			time.Sleep(50 * time.Millisecond)
-		}
-		return err
-	})
+	w.Until(what, func(context.Context) error { return ok() })
 }
 
 // AwaitStatus repeats a GET request until the response has a status.

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/internal/zttest"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
 
 // ErrNotFound is returned when no Envoy binary can be found.
@@ -169,16 +170,19 @@ func (p *Process) Ready(ctx context.Context) error {
 // Await polls the given condition function until it returns true. If the process exits or ctx is done first,
 // Await returns an error that contains the process's log.
 func (p *Process) Await(ctx context.Context, done func() bool) error {
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for !done() {
+	err := poll.Until(ctx, func() error {
+		if done() {
+			return nil
+		}
 		select {
 		case <-p.Exited():
-			return fmt.Errorf("envoy exited: %w\n%s", p.process.Err(), p.Log())
-		case <-ctx.Done():
-			return fmt.Errorf("gave up waiting for envoy: %w\n%s", ctx.Err(), p.Log())
-		case <-tick.C:
+			return poll.Abort(fmt.Errorf("envoy exited: %w", p.process.Err()))
+		default:
+			return errors.New("gave up waiting for envoy")
 		}
+	})
+	if err != nil {
+		return fmt.Errorf("%w\n%s", errors.Join(err, ctx.Err()), p.Log())
 	}
 	return nil
 }

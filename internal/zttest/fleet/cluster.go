@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -300,27 +301,18 @@ func Until(ctx context.Context, what string, ok func(context.Context) error) err
 }
 
 func until(ctx context.Context, what string, timeout time.Duration, ok func(context.Context) error) error {
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	var last error
-	for {
+	err := poll.Until(ctx, func() error {
 		once, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
 		began := time.Now()
 		err := ok(once)
 		if time.Since(began) >= timeout {
 			timeout = min(2*timeout, maxAttemptTimeout)
 		}
-		cancel()
-		if err == nil {
-			return nil
-		}
-		if last == nil || ctx.Err() == nil { // prefer an earlier error to one caused by the cancellation
-			last = err
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("gave up waiting for: %s: %w", what, last)
-		case <-tick.C:
-		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("gave up waiting for: %s: %w", what, err)
 	}
+	return nil
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	"github.com/ztmesh/ztmesh/xds"
 	"github.com/ztmesh/ztmesh/xds/serve"
 )
@@ -128,17 +129,13 @@ func (c *Harness) push(id string, r *xds.Resources, secrets []*xds.Resource) err
 
 // await calls ok repeatedly until it returns true or an error.
 func await(what string, ok func() (bool, error)) error {
-	deadline, tick := time.NewTimer(mesh.Patience), time.NewTicker(2*time.Millisecond)
-	defer deadline.Stop()
-	defer tick.Stop()
-	for {
-		if done, err := ok(); done || err != nil {
-			return err
+	return poll.For(mesh.Patience, what, func() error {
+		switch done, err := ok(); {
+		case err != nil:
+			return poll.Abort(err)
+		case !done:
+			return errors.New("it has not arrived")
 		}
-		select {
-		case <-tick.C:
-		case <-deadline.C:
-			return errors.New("timed out waiting for " + what)
-		}
-	}
+		return nil
+	})
 }

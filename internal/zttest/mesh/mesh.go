@@ -30,6 +30,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -325,19 +326,11 @@ func (m *Mesh) Until(what string, ok func() bool) {
 }
 
 // Until polls the given condition function until it returns true, and fails the test if that takes longer
-// than Patience. The what parameter describes the condition in the failure message.
+// than Patience. The what parameter describes the condition in the failure message. If the condition compares a
+// value, prefer [poll.Wait], which reports that value.
 func Until(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	deadline, tick := time.NewTimer(Patience), time.NewTicker(10*time.Millisecond)
-	defer deadline.Stop()
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-tick.C:
-		case <-deadline.C:
-			t.Fatalf("timed out after %s waiting for: %s", Patience, what)
-		}
-	}
+	poll.Wait(t, Patience, what, poll.Equal(true, ok))
 }
 
 // Loopback returns a loopback address that no other test uses until this test ends.

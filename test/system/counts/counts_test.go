@@ -94,18 +94,6 @@ func (m *mesh) step(name string) {
 	m.T.Logf("%s: %s", time.Now().Format(time.TimeOnly), name)
 }
 
-// poll is like Until, but it pauses between attempts, because they are expensive and reports are seconds apart.
-func (m *mesh) poll(what string, ok func(context.Context) error) {
-	m.T.Helper()
-	m.Until(what, func(ctx context.Context) error {
-		err := ok(ctx)
-		if err != nil {
-			time.Sleep(500 * time.Millisecond)
-		}
-		return err
-	})
-}
-
 // waitForReports waits until every series of the load has grown beyond the given counts.
 func (m *mesh) waitForReports(before counts) {
 	m.T.Helper()
@@ -113,7 +101,7 @@ func (m *mesh) waitForReports(before counts) {
 	for k := range least {
 		least[k] = before[k] + 1
 	}
-	m.poll("new reports", func(context.Context) error { return m.scrapeAll().atLeast(least) })
+	m.Until("new reports", func(context.Context) error { return m.scrapeAll().atLeast(least) })
 }
 
 // checkRaftIsIdle checks that all proxies can report without an entry in the Raft log. It tries repeatedly, because
@@ -137,7 +125,7 @@ func (m *mesh) checkRaftIsIdle() {
 // them. It fails the test if they have more than the stopped load has sent, apart from the repeatable counts.
 func (m *mesh) waitForCounts(least, repeatable counts) (got scrape) {
 	m.T.Helper()
-	m.poll("the counts to arrive", func(context.Context) error {
+	m.Until("the counts to arrive", func(context.Context) error {
 		got = m.scrapeAll()
 		m.Check(m.load.checkNoExcess(got.counts, repeatable))
 		if err := got.atLeast(least); err != nil {
@@ -155,7 +143,7 @@ func (m *mesh) waitForCounts(least, repeatable counts) (got scrape) {
 // serverOf returns the running server that an agent is connected to.
 func (m *mesh) serverOf(p *proxy) (server *fleet.Server) {
 	m.T.Helper()
-	m.poll("the agent to connect to a server", func(ctx context.Context) error {
+	m.Until("the agent to connect to a server", func(ctx context.Context) error {
 		var status struct{ Configuration struct{ Server string } }
 		if err := m.ask(ctx, &status, "ztagent", "status", "--data-dir", p.name); err != nil {
 			return err

@@ -151,7 +151,7 @@ func (l *load) stop() {
 func (l *load) advance() {
 	l.mesh.T.Helper()
 	least := l.sum(func(passed, _ int) int { return passed + 2 })
-	l.mesh.poll("more calls", func(context.Context) error { return l.sent().atLeast(least) })
+	l.mesh.Until("more calls", func(context.Context) error { return l.sent().atLeast(least) })
 }
 
 // sum returns the effect of a number of calls in each flow, which the given function derives from the flow's results.

@@ -186,7 +186,7 @@ func (m *mesh) startServers() {
 		}
 	}
 	for _, s := range m.Servers {
-		m.poll(s.Name+" to become ready", func(ctx context.Context) error {
+		m.Until(s.Name+" to become ready", func(ctx context.Context) error {
 			_, err := s.Get(ctx, "/readyz")
 			return err
 		})
@@ -198,13 +198,13 @@ func (m *mesh) waitHealthy() {
 	m.T.Helper()
 	const ports = 3
 	for _, p := range slices.Concat(m.orders[withAgent], m.orders[agentless], slices.Collect(maps.Values(m.web))) {
-		m.poll(p.name+" to become ready", func(ctx context.Context) error {
+		m.Until(p.name+" to become ready", func(ctx context.Context) error {
 			_, err := p.admin.Get(ctx, "/ready")
 			return err
 		})
 	}
 	for namespace, web := range m.web {
-		m.poll("healthy endpoints in the namespace "+namespace, func(ctx context.Context) error {
+		m.Until("healthy endpoints in the namespace "+namespace, func(ctx context.Context) error {
 			stats, err := web.admin.Get(ctx, "/stats?type=Gauges&filter="+url.QueryEscape(`^cluster\.svc/.*\.membership_healthy$`))
 			if err == nil && strings.Count(stats, fmt.Sprintf(": %d\n", len(m.orders[namespace]))) < ports {
 				err = fmt.Errorf("the caller's statistics are:\n%s", stats)

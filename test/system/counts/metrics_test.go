@@ -138,7 +138,7 @@ type gap struct{ Cause string }
 // top returns all traffic since the start of the test.
 func (m *mesh) top() (r report) {
 	m.T.Helper()
-	m.poll("ztctl top to succeed", func(ctx context.Context) error {
+	m.Until("ztctl top to succeed", func(ctx context.Context) error {
 		return m.ask(ctx, &r, "ztctl", "top", "--by", "caller,service,port,grant", "--window", "1h")
 	})
 	return r

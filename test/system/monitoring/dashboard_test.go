@@ -40,7 +40,7 @@ func (p *prometheus) checkDashboard(selection, offered map[string]string) {
 		if m == nil {
 			p.T.Fatalf("the variable %s has an unsupported query: %s", v.Name, v.Query)
 		}
-		p.poll("the values of the variable "+v.Name, func(ctx context.Context) error {
+		p.Until("the values of the variable "+v.Name, func(ctx context.Context) error {
 			var values []string
 			if err := p.get(ctx, "label/"+m[2]+"/values", url.Values{"match[]": {m[1]}}, &values); err != nil || !slices.Contains(values, offered[v.Name]) {
 				return fmt.Errorf("got %q (error: %v), want %q among them", values, err, offered[v.Name])

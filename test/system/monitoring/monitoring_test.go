@@ -127,7 +127,7 @@ func TestMonitoring(t *testing.T) {
 	}
 	echo := func(ctx context.Context) error { return echoByte(ctx, egress+":15432") }
 	for _, call := range []func(context.Context) error{get("/ok"), echo, startGateway(shop)} {
-		p.poll("a call to succeed", call)
+		p.Until("a call to succeed", call)
 		keepCalling(t, call)
 	}
 

@@ -146,25 +146,10 @@ func (p *prometheus) query(ctx context.Context, expr string) ([]sample, error) {
 	return data.Result, err
 }
 
-// poll is like Until, but pauses longer, because Prometheus's data changes only every few seconds.
-func (p *prometheus) poll(what string, ok func(context.Context) error) {
-	p.T.Helper()
-	p.Until(what, func(ctx context.Context) error {
-		err := ok(ctx)
-		if err != nil {
-			select {
-			case <-time.After(time.Second):
-			case <-ctx.Done():
-			}
-		}
-		return err
-	})
-}
-
 // await waits until a query returns a number.
 func (p *prometheus) await(expr string) {
 	p.T.Helper()
-	p.poll(expr, func(ctx context.Context) error {
+	p.Until(expr, func(ctx context.Context) error {
 		samples, err := p.query(ctx, expr)
 		for _, s := range samples {
 			if s.Value[1] != "NaN" {
@@ -178,7 +163,7 @@ func (p *prometheus) await(expr string) {
 // awaitNone waits until a query returns nothing.
 func (p *prometheus) awaitNone(expr string) {
 	p.T.Helper()
-	p.poll("no result for "+expr, func(ctx context.Context) error {
+	p.Until("no result for "+expr, func(ctx context.Context) error {
 		samples, err := p.query(ctx, expr)
 		if len(samples) > 0 {
 			return fmt.Errorf("the result is %v", samples)
@@ -204,7 +189,7 @@ type rule struct {
 func (p *prometheus) awaitRules(what string, check func(rule) error) {
 	p.T.Helper()
 	since := time.Now()
-	p.poll(what, func(ctx context.Context) error {
+	p.Until(what, func(ctx context.Context) error {
 		var data struct{ Groups []struct{ Rules []rule } }
 		if err := p.get(ctx, "rules", nil, &data); err != nil || len(data.Groups) == 0 {
 			return fmt.Errorf("no rules are loaded (error: %v)", err)

@@ -15,6 +15,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgefleet"
 	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
 
 // grant creates, uses and deletes a Grant with a new name.
@@ -40,7 +41,7 @@ func (m *mesh) instance(ctx context.Context, n int) (err error) {
 		err = errors.Join(err, m.apply(ctx, zttest.Documents{workload: "", grant: ""}), os.RemoveAll(m.Path(name)))
 	}()
 	call := func() error { return fleet.Get(ctx, m.once, i.Egress, orders, "/open/"+name) }
-	served := func() error { return eventually(ctx, call) }
+	served := func() error { return poll.Until(ctx, call) }
 	for _, step := range []func() error{
 		func() error {
 			return m.apply(ctx, zttest.Documents{workload: "{}", grant: readGrant(name, "/open/**")})
@@ -88,7 +89,7 @@ func (m *mesh) restartServer(ctx context.Context, n int) error {
 		return err
 	}
 	// The apply returns when the cluster has a leader and the proxies have confirmed it.
-	return errors.Join(m.apply(ctx, nil), eventually(ctx, func() error {
+	return errors.Join(m.apply(ctx, nil), poll.Until(ctx, func() error {
 		return m.wantStatus(http.StatusSeeOther, edgefleet.LoginURL+logintoken.LoginPath+"?/", "")
 	}))
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgefleet"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
-	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
 
 const (
@@ -70,7 +70,7 @@ func startMesh(ctx context.Context, t *testing.T) *mesh {
 	limited, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	for _, call := range []func(context.Context, int) error{m.requests, m.connection, m.external} {
-		m.Check(eventually(limited, func() error { return call(limited, 0) }))
+		m.Check(poll.Until(limited, func() error { return call(limited, 0) }))
 	}
 	return m
 }
@@ -173,15 +173,4 @@ func (m *mesh) startAgent(i *edgefleet.Instance, flags ...string) error {
 		i.Agent = p
 	}
 	return err
-}
-
-// eventually polls a condition. It polls less often than [fleet.Until], to save CPU.
-func eventually(ctx context.Context, ok func() error) error {
-	return fleet.Until(ctx, "a condition", func(context.Context) error {
-		err := ok()
-		if err != nil {
-			time.Sleep(250 * time.Millisecond)
-		}
-		return err
-	})
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/browser"
 	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
 
 // requests sends an allowed request on a persistent connection, and a denied one on a new connection.
@@ -100,7 +101,7 @@ func (m *mesh) visit(ctx context.Context, n int) error {
 	if io.Copy(io.Discard, socket); ctx.Err() != nil {
 		return errors.New("the WebSocket stayed open after the logout")
 	}
-	return eventually(ctx, func() error { return m.wantStatus(http.StatusUnauthorized, address, cookie) })
+	return poll.Until(ctx, func() error { return m.wantStatus(http.StatusUnauthorized, address, cookie) })
 }
 
 // fillTokenCaches logs in as many users as a gateway's proxy remembers. Otherwise, the proxies' caches of verified
