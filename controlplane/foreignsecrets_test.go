@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -24,6 +22,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/zttest/adsclient"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -33,10 +32,7 @@ import (
 // docs/development/testing.md.
 func TestForeignSecrets(t *testing.T) {
 	t.Parallel()
-	interleavings := 400
-	if n, err := strconv.Atoi(os.Getenv("ZT_INTERLEAVINGS")); err == nil {
-		interleavings = n
-	}
+	seed, interleavings := trial.Seed(t), int(trial.Number(t, "ZT_INTERLEAVINGS", 400))
 	var ahead atomic.Int64
 	c := newCluster(t, 1, func(cfg *controlplane.Config) {
 		cfg.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
@@ -51,6 +47,7 @@ func TestForeignSecrets(t *testing.T) {
 	for _, workload := range []string{"shop/web", "shop/web", "shop/mail", "bank/teller"} {
 		in := c.Enrol(workload)
 		p := &prober{id: in.ID, address: c.Servers[0].Addresses().Node, tls: c.ClientTLS(in.Node), keys: keys}
+		p.random = rand.New(rand.NewPCG(seed, uint64(len(all))))
 		namespace, name, _ := strings.Cut(workload, "/")
 		p.uri = identity.WorkloadID(trustDomain, namespace, name)
 		p.own = []string{xds.SVIDSecret, xds.BundleSecret}
@@ -107,6 +104,7 @@ type prober struct {
 	names            []string // the resource names that this instance requests
 	others           []string // the other instances
 	keys             *sync.Map
+	random           *rand.Rand
 	delivered        int
 }
 
@@ -131,7 +129,7 @@ func (p *prober) run(c *cluster, n int) error {
 
 // impersonate opens a stream that claims to belong to another instance.
 func (p *prober) impersonate(c *cluster, conn *grpc.ClientConn) error {
-	other := p.others[rand.IntN(len(p.others))]
+	other := p.others[p.random.IntN(len(p.others))]
 	stream, err := adsclient.Open(c.t.Context(), conn, other)
 	if err != nil {
 		return err
@@ -151,14 +149,14 @@ func (p *prober) interleave(c *cluster, conn *grpc.ClientConn, steps int) error 
 	}
 	for range steps {
 		for range 4 {
-			switch rand.IntN(4) {
+			switch p.random.IntN(4) {
 			case 0, 1:
 				err = stream.Subscribe(xds.SecretType, p.some()...)
 			case 2:
 				err = stream.Unsubscribe(xds.SecretType, p.some()...)
 			case 3:
 				err = stream.Send(&discoveryv3.DeltaDiscoveryRequest{
-					TypeUrl: xds.SecretType, ResponseNonce: fmt.Sprint(rand.IntN(10)),
+					TypeUrl: xds.SecretType, ResponseNonce: fmt.Sprint(p.random.IntN(10)),
 					ResourceNamesSubscribe: p.some(), InitialResourceVersions: map[string]string{p.some()[0]: "x"},
 				})
 			}
@@ -166,7 +164,7 @@ func (p *prober) interleave(c *cluster, conn *grpc.ClientConn, steps int) error 
 				return err
 			}
 		}
-		fence := fmt.Sprint("fence-", rand.Uint64())
+		fence := fmt.Sprint("fence-", p.random.Uint64())
 		if err := stream.Subscribe(xds.SecretType, fence); err != nil {
 			return err
 		}
@@ -181,7 +179,7 @@ func (p *prober) interleave(c *cluster, conn *grpc.ClientConn, steps int) error 
 				}
 			}
 			fenced = slices.Contains(m.GetRemovedResources(), fence)
-			if rand.IntN(4) == 0 {
+			if p.random.IntN(4) == 0 {
 				err = stream.Nack(m, "no")
 			} else {
 				err = stream.Ack(m)
@@ -196,9 +194,9 @@ func (p *prober) interleave(c *cluster, conn *grpc.ClientConn, steps int) error 
 
 // some returns up to three random names.
 func (p *prober) some() []string {
-	names := make([]string, 1+rand.IntN(3))
+	names := make([]string, 1+p.random.IntN(3))
 	for i := range names {
-		names[i] = p.names[rand.IntN(len(p.names))]
+		names[i] = p.names[p.random.IntN(len(p.names))]
 	}
 	return names
 }

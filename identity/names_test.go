@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 )
 
 func TestParseControlID(t *testing.T) {
@@ -72,7 +73,7 @@ func TestParseWorkloadID(t *testing.T) {
 
 func TestIDRoundTrips(t *testing.T) {
 	label := rapid.StringMatching(`[a-z0-9]([-a-z0-9]{0,20}[a-z0-9])?`)
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		td := strings.Join(rapid.SliceOfN(label, 1, 4).Draw(t, "td"), ".") + ".example"
 		a, b := label.Draw(t, "a"), label.Draw(t, "b")
 		if strings.HasPrefix(td, "control.") {

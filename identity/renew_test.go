@@ -11,11 +11,12 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 )
 
 // TestRenewAtIsNeverLate checks that a certificate is renewed after 40% to 50% of its lifetime.
 func TestRenewAtIsNeverLate(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		life := time.Duration(rapid.Int64Range(int64(time.Minute), int64(400*24*time.Hour)).Draw(t, "life"))
 		jitter := rapid.Float64Range(0, 0.999999).Draw(t, "jitter")
 		at := identity.RenewAt(start.Add(-identity.Backdate), start.Add(life), jitter).Sub(start)

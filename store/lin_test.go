@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -13,6 +12,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // operationsPerHistory is the number of operations that the clients perform in one simulation.
@@ -26,13 +27,7 @@ const operationsPerHistory = 2000
 // For a longer run, use "make lin OPS=5000000 SEED=...". A seed reproduces the faults and the client requests
 // but not goroutine scheduling, so reproducing a violation may take several runs.
 func TestLinearizable(t *testing.T) {
-	operations, seed := 20_000, rand.Uint64()
-	if v := os.Getenv("ZT_OPS"); v != "" {
-		operations = must(strconv.Atoi(v))
-	}
-	if v := os.Getenv("ZT_SEED"); v != "" {
-		seed = must(strconv.ParseUint(v, 10, 64))
-	}
+	operations, seed := trial.Length(t, "ZT_OPS", 5000, 20_000), trial.Seed(t)
 	var until time.Time
 	if v := os.Getenv("ZT_MINUTES"); v != "" {
 		until = time.Now().Add(time.Duration(must(strconv.Atoi(v))) * time.Minute)

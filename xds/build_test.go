@@ -26,6 +26,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	"github.com/ztmesh/ztmesh/internal/zttest/xdscheck"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -158,9 +159,9 @@ func TestSameBytes(t *testing.T) {
 // TestOrderDoesNotMatter checks that the order of lists in a configuration does not change its resources.
 func TestOrderDoesNotMatter(t *testing.T) {
 	want := mustBuild(t, serveAndCall())
-	for seed := range uint64(50) {
+	for _, seed := range trial.Seeds(t, 12, 50) {
 		c := serveAndCall()
-		r := rand.New(rand.NewPCG(seed, 1)) // fixed seed, so that failures are reproducible
+		r := rand.New(rand.NewPCG(seed, 1))
 		shuffleConfig(r, c)
 		before := xdscheck.YAML(c)
 		if diff := diffResources(want, mustBuild(t, c)); diff != "" {

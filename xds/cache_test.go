@@ -10,6 +10,7 @@ import (
 	"github.com/rogpeppe/go-internal/txtar"
 	"pgregory.net/rapid"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -91,7 +92,7 @@ func allFeatures() (f xds.Features) {
 // TestCacheWithAnyConfig checks that the entries for one configuration never change the resources of another.
 func TestCacheWithAnyConfig(t *testing.T) {
 	cache := xds.NewCache(new(sync.Mutex))
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		if err := sameWithCache(cache, anyConfig(t), instance); err != nil {
 			t.Fatal(err)
 		}

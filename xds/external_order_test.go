@@ -7,6 +7,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/txtar"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	"github.com/ztmesh/ztmesh/internal/zttest/xdscheck"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -47,7 +48,7 @@ func TestEgressOrderDoesNotMatter(t *testing.T) {
 			change(c)
 			want, err := xds.Build(c, in)
 			check(t, err)
-			for seed := range uint64(8) {
+			for _, seed := range trial.Seeds(t, 2, 8) {
 				shuffleEgress(rand.New(rand.NewPCG(seed, 1)), c)
 				before := xdscheck.YAML(c)
 				got, err := xds.Build(c, in)

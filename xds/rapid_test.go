@@ -10,6 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/xdscheck"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -17,7 +18,7 @@ import (
 // TestAnyConfig checks that every valid configuration builds, has no dangling references, and produces the
 // same bytes regardless of list order.
 func TestAnyConfig(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		c := anyConfig(t)
 		if err := c.Validate(); err != nil {
 			t.Fatalf("%v\n%s", err, xdscheck.YAML(c))
@@ -43,7 +44,7 @@ func TestAnyConfig(t *testing.T) {
 // TestRebuild checks that Rebuild returns the same resources as Build, and the same ListenersVersion as
 // Prepare.
 func TestRebuild(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		before, after := anyConfig(t), anyConfig(t)
 		kept := rapid.SampledFrom([]string{"nothing", "destinations", "most"}).Draw(t, "kept")
 		switch kept {

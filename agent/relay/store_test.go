@@ -23,6 +23,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/broadcast"
 	"github.com/ztmesh/ztmesh/internal/files"
 	"github.com/ztmesh/ztmesh/internal/zttest/faultydisk"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -78,7 +79,7 @@ func wantVersions(t *testing.T, s *store, want ...string) {
 // must contain either everything that was accepted or nothing.
 func TestFaults(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(2000) {
+	for _, seed := range trial.Seeds(t, 500, 2000) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		disk := faultydisk.New(r)
 		check(t, disk.MakeDir("d"))

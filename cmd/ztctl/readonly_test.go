@@ -1,9 +1,9 @@
 package main
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"net/http"
 	"net/netip"
@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"runtime/debug"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -30,6 +29,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/reqgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // readOnly lists the arguments with which TestReadOnlyCommands runs each command that changes nothing.
@@ -108,10 +108,13 @@ func TestEveryCommandIsClassified(t *testing.T) {
 // a command panics. ZT_SPECS sets the number of specs, and ZT_SEED sets the seed of the first spec.
 func TestReadOnlyCommands(t *testing.T) {
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
-	first, _ := strconv.Atoi(os.Getenv("ZT_SEED"))
-	count, _ := strconv.Atoi(os.Getenv("ZT_SPECS"))
+	first, count := int(trial.Seed(t)), trial.Length(t, "ZT_SPECS", 2, 4)
 	ran := map[string]bool{}
-	for seed := first; seed < first+cmp.Or(count, 4); seed++ {
+	covered := func() bool {
+		return !slices.ContainsFunc(slices.Collect(maps.Keys(readOnly)), func(name string) bool { return !ran[name] })
+	}
+	// Some commands succeed only for some specs, so the test adds specs until it has covered every command.
+	for seed := first; seed < first+count || !covered() && seed < first+30; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			m := newRandomMesh(t, seed)
 			ran["ui"] = m.browse() || ran["ui"]
@@ -126,7 +129,7 @@ func TestReadOnlyCommands(t *testing.T) {
 		})
 	}
 	for name := range readOnly {
-		if count == 0 && first == 0 && !ran[name] {
+		if !ran[name] {
 			t.Errorf("ztctl %s never succeeded, so the test does not cover it", name)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // fillRandomly sets most fields of v. It uses reflection, so that TestSpool fails if the spool omits a new field.
@@ -36,7 +37,7 @@ func fillRandomly(v reflect.Value, random *rand.Rand) {
 }
 
 func TestSpool(t *testing.T) {
-	want, random := make([]traffic.Request, 300), rand.New(rand.NewPCG(1, 2))
+	want, random := make([]traffic.Request, 300), rand.New(rand.NewPCG(trial.Seed(t), 2))
 	for i := range want {
 		fillRandomly(reflect.ValueOf(&want[i]).Elem(), random)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -274,8 +275,7 @@ func TestPipelineIsBounded(t *testing.T) {
 func TestPipelineIsSequential(t *testing.T) {
 	t.Parallel()
 	const writers, rounds = 12, 50
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := trial.Seed(t)
 	l := newFakeLog(t)
 	l.interval = 2 * time.Hour // so that the name of a deleted workload can be used again
 	for w := range writers {

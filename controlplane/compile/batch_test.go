@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/parallel"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/xdscheck"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
@@ -29,7 +30,7 @@ func everyoneCalls(ports ...string) *spec.Document {
 // TestBatchEqualsWorkload checks that sharing destinations changes no configuration, in any order of compilation.
 func TestBatchEqualsWorkload(t *testing.T) {
 	number := func(service string) uint32 { return uint32(len(service)) }
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		docs := specgen.Valid(t)
 		var ports []string
 		for _, d := range docs {

@@ -10,6 +10,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/compile"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 )
 
@@ -17,7 +18,7 @@ import (
 // compile together with any valid spec, even one that lacks the documents that the Blocks refer to. And
 // TouchedByBlocks returns exactly the workloads whose configuration differs.
 func TestTouchedByBlocks(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		docs := specgen.Valid(t)
 		blocks := slices.DeleteFunc(slices.Concat(specgen.Valid(t), docs), func(d *spec.Document) bool { return d.GetBlock() == nil })
 		var changed []spec.Key

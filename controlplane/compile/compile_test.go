@@ -11,6 +11,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/compile"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/xdscheck"
 	"github.com/ztmesh/ztmesh/xds"
@@ -19,7 +20,7 @@ import (
 // TestSoundSpecsCompile checks that every workload of a valid spec has a valid configuration, which does not
 // depend on the order of documents and lists.
 func TestSoundSpecsCompile(t *testing.T) {
-	rapid.Check(t, checkValidSpec)
+	rapidtest.Check(t, checkValidSpec)
 }
 
 func FuzzSoundSpecsCompile(f *testing.F) { f.Fuzz(rapid.MakeFuzz(checkValidSpec)) }
@@ -48,7 +49,7 @@ func checkValidSpec(t *rapid.T) {
 // and without a proposal. It also checks that a workload's configuration changes only if Touched returns the
 // workload.
 func TestIncremental(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		before, after := specgen.Valid(t), specgen.Valid(t)
 		old := policy.New(specgen.TrustDomain, before)
 		var deletes, changed []spec.Key

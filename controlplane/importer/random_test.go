@@ -5,29 +5,26 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/ztmesh/ztmesh/controlplane/importer"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // TestRandomPolicies compares random policies with their imported specs. ZT_IMPORT_SEEDS sets the number of
 // random inputs per product.
 func TestRandomPolicies(t *testing.T) {
-	seeds, err := strconv.Atoi(os.Getenv("ZT_IMPORT_SEEDS"))
-	if err != nil {
-		seeds = 30
-	}
+	first, seeds := int(trial.Seed(t)), trial.Length(t, "ZT_IMPORT_SEEDS", 8, 30)
 	for product, policies := range map[string]func(maker) []fields{
 		importer.Istio: maker.istio, importer.NetworkPolicy: maker.networkPolicies, importer.Consul: maker.consul,
 	} {
 		t.Run(product, func(t *testing.T) {
 			var sum tally
-			for seed := range seeds {
+			covered := func() bool { return sum.denied >= 20*seeds && sum.kept >= 20*seeds && sum.exact >= max(seeds/10, 1) }
+			for seed := first; seed < first+seeds || !covered() && seed < first+5*seeds; seed++ {
 				m := maker{rand.New(rand.NewPCG(uint64(seed), 0)), seed%2 == 0}
 				objects := policies(m)
 				if product != importer.Consul && (m.tame || m.IntN(2) > 0) {
@@ -49,7 +46,7 @@ func TestRandomPolicies(t *testing.T) {
 				sum.add(compare(t, product, files, o, r, 400))
 			}
 			t.Log(sum)
-			if sum.denied < 20*seeds || sum.kept < 20*seeds || sum.exact < seeds/10 {
+			if !covered() {
 				t.Errorf("the policies show too little: %v", sum)
 			}
 		})

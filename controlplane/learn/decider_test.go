@@ -9,6 +9,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/reqgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 )
@@ -16,7 +17,7 @@ import (
 // TestDeciderAgreesWithDecide checks the evaluator that every Judge uses against the reference, on random specs.
 func TestDeciderAgreesWithDecide(t *testing.T) {
 	allowed := 0
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return allowed > 0 }, func(t *rapid.T) {
 		docs := specgen.Approved(t, specgen.Valid(t))
 		ix, requests := policy.New(specgen.TrustDomain, docs), reqgen.New(specgen.TrustDomain, docs)
 		decider, random := ix.NewDecider(), rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))

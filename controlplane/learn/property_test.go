@@ -1,7 +1,6 @@
 package learn_test
 
 import (
-	"flag"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/reqgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 )
@@ -21,9 +21,7 @@ import (
 // TestMain lowers rapid's default number of random checks, because each check evaluates many requests. Use
 // -rapid.checks to run more.
 func TestMain(m *testing.M) {
-	if err := flag.Set("rapid.checks", "30"); err != nil {
-		panic(err)
-	}
+	rapidtest.ShortChecks, rapidtest.FullChecks = 8, 30
 	m.Run()
 }
 
@@ -91,7 +89,7 @@ func yamlOf(docs []*spec.Document) string {
 // requests.
 func TestReplayNeverGuesses(t *testing.T) {
 	var total learn.Counts
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return total.Total() > 0 }, func(t *rapid.T) {
 		docs := specgen.Valid(t)
 		edited := slices.DeleteFunc(specgen.Edited(t, docs), func(d *spec.Document) bool { return d.GetGrant() == nil })
 		others := slices.DeleteFunc(slices.Clone(docs), func(d *spec.Document) bool { return d.GetGrant() != nil })
@@ -121,7 +119,7 @@ func TestReplayNeverGuesses(t *testing.T) {
 // request, and that Diff finds no newly allowed request.
 func TestSuggestionsAreNarrower(t *testing.T) {
 	replaced, kept := 0, 0
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return replaced > 0 }, func(t *rapid.T) {
 		j := judgeOf(specgen.Valid(t))
 		requests, learner := randomTraffic(t, j), learn.NewLearner(j, learn.Options{})
 		for _, s := range requests {

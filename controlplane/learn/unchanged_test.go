@@ -10,6 +10,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/learn"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 )
 
@@ -17,7 +18,7 @@ import (
 func TestSkippingKeepsTheReport(t *testing.T) {
 	var skipped, changed uint64
 	isGrant := func(d *spec.Document) bool { return d.GetGrant() != nil }
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return skipped > 0 && changed > 0 }, func(t *rapid.T) {
 		docs := specgen.Valid(t)
 		edited := specgen.Edited(t, docs)
 		editedGrants := slices.DeleteFunc(slices.Clone(edited), func(d *spec.Document) bool { return !isGrant(d) })

@@ -10,6 +10,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/plan"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -18,7 +19,7 @@ import (
 // also adds an unused Service, which forces the planner to index all grants.
 func TestIrrelevantGrants(t *testing.T) {
 	idle := parse(t, "Service idle/idle {workloads: [none]}")
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		stored := append(specgen.Valid(t), &spec.Document{Document: &ztv1.Document{
 			Kind: spec.KindAssertion, Metadata: &ztv1.Metadata{Namespace: spec.MeshNamespace, Name: "a"},
 			Spec: &ztv1.Document_Assertion{Assertion: &ztv1.Assertion{Never: []*ztv1.Statement{specgen.Statement(t)}}},

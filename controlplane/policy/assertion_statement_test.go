@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -107,7 +108,9 @@ func TestStatementsByEnumeration(t *testing.T) {
 	paths := slices.DeleteFunc(canonicalPaths(), func(p string) bool { return strings.Count(p, "/") > 4 })
 	early, end := noon, noon.Add(time.Hour) // grants with a condition expire at end
 	counts := map[string]int{}
-	rapid.Check(t, func(t *rapid.T) {
+	outcomes := []string{"never ", "never " + spec.CodeNever, "always ", "always " + spec.CodeAlways}
+	missing := func(outcome string) bool { return counts[outcome] == 0 }
+	rapidtest.CheckUntil(t, func() bool { return !slices.ContainsFunc(outcomes, missing) }, func(t *rapid.T) {
 		docs := fleet()
 		for i := range rapid.IntRange(0, 4).Draw(t, "grants") {
 			to := drawTarget(t, []string{"a/two", "b/one", "b/two"})
@@ -190,8 +193,8 @@ func TestStatementsByEnumeration(t *testing.T) {
 			t.Fatalf("always: %s is not a counterexample", failure)
 		}
 	})
-	for _, outcome := range []string{"never ", "never " + spec.CodeNever, "always ", "always " + spec.CodeAlways} {
-		if counts[outcome] == 0 {
+	for _, outcome := range outcomes {
+		if missing(outcome) {
 			t.Errorf("no statement was %q: %v", outcome, counts)
 		}
 	}

@@ -13,8 +13,10 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/mdd"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/reqgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // checkAgainstDecide checks that the changes contain exactly the requests whose verdict changes, and that only sets
@@ -46,7 +48,7 @@ func checkAgainstDecide(t *rapid.T, was, is []*spec.Document, changes []policy.C
 
 // TestDiffAsIfMany applies the methods for ports with many grants to random specs with every feature.
 func TestDiffAsIfMany(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		was := specgen.Approved(t, specgen.Valid(t))
 		is, overlap := specgen.Edited(t, specgen.Edited(t, was)), rapid.Bool().Draw(t, "overlap")
 		changes, err := policy.DiffAsIfMany(policy.New(specgen.TrustDomain, was), policy.New(specgen.TrustDomain, is), changedKeys(was, is), reqgen.Start, overlap)
@@ -83,7 +85,7 @@ func randomGrants(random *rand.Rand, n int) (out []string) {
 
 // TestDiffOfCrowdedPort adds and removes many overlapping grants on one port.
 func TestDiffOfCrowdedPort(t *testing.T) {
-	for seed := range uint64(6) { // each case takes too long for the 100 checks of rapid.Check
+	for _, seed := range trial.Seeds(t, 2, 6) { // each case takes too long for the 100 checks of rapid.Check
 		random := rand.New(rand.NewPCG(seed, 0))
 		grants := randomGrants(random, 40)
 		was, is := crowdedPort(t, grants[:seed*8]), crowdedPort(t, grants[random.IntN(30):])

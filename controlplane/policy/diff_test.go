@@ -13,6 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/reqgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 )
@@ -85,7 +86,7 @@ func shift(t *rapid.T, changes []policy.Change, r policy.Request) (n int) {
 // with Decide, and so must WhoCan and WhatCan.
 func TestDiff(t *testing.T) {
 	var sets, may, requests, changed int
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return changed*20 >= requests }, func(t *rapid.T) {
 		now := rapid.SampledFrom([]time.Time{reqgen.Start, time.Date(2019, 5, 1, 0, 0, 0, 0, time.UTC)}).Draw(t, "now")
 		specs := [3][]*spec.Document{specgen.Approved(t, specgen.Valid(t))}
 		specs[1] = specgen.Edited(t, specs[0])

@@ -10,6 +10,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/compile"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // edgeVersions returns versions of the documents on which a gateway and its backends depend.
@@ -63,7 +64,7 @@ func edgeVersions(t *testing.T) []*spec.Document {
 // TestGatewayChanges changes one document at a time. It compares the incremental results with full recomputations, and
 // checks that only grants for gateways list a gateway's identity.
 func TestGatewayChanges(t *testing.T) {
-	versions, random := edgeVersions(t), rand.New(rand.NewPCG(1, 2))
+	versions, random := edgeVersions(t), rand.New(rand.NewPCG(trial.Seed(t), 2))
 	stored := map[spec.Key]*spec.Document{}
 	old := policy.New("shop.example", nil)
 	before, closed := configs(old), 0

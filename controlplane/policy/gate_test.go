@@ -10,6 +10,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 )
 
@@ -131,7 +132,7 @@ func TestGatesOfBlocks(t *testing.T) {
 // TestNextChange checks that nothing takes effect or expires between now and the time that NextChange
 // returns.
 func TestNextChange(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		ix := policy.New(specgen.TrustDomain, specgen.Any(t))
 		now := drawTime(t)
 		next, ok := ix.NextChange(now)

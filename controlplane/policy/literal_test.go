@@ -11,6 +11,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/reqgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -168,7 +169,7 @@ func (l literal) whyBlocked(d *spec.Document, r policy.Request) string {
 // it.
 func TestDecideIsTotal(t *testing.T) {
 	allowed, blocked := 0, 0
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return allowed > 0 && blocked > 0 }, func(t *rapid.T) {
 		docs := specgen.Any(t)
 		ix, simple := policy.New(specgen.TrustDomain, docs), newLiteral(docs)
 		requests := reqgen.New(specgen.TrustDomain, docs)
@@ -240,7 +241,7 @@ func consistent(d policy.Decision) bool {
 // that a decision names the Block that denied it. Blocks of users are exempt, because they can also cause
 // proxies to verify JWTs.
 func TestBlocksOnlyDeny(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		docs := specgen.Any(t)
 		ix := policy.New(specgen.TrustDomain, docs)
 		bare, users := ix, false

@@ -8,6 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 )
 
@@ -15,7 +16,7 @@ import (
 // has added or removed workloads.
 func TestSplitCallers(t *testing.T) {
 	sets := 0
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return sets > 0 }, func(t *rapid.T) {
 		docs := specgen.Approved(t, specgen.Any(t))
 		c := drawChange(t, docs)
 		old := policy.New(specgen.TrustDomain, docs)

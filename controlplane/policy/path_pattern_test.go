@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 )
 
 // drawPath returns a random pattern over a small alphabet.
@@ -113,7 +115,7 @@ func TestPathMatches(t *testing.T) {
 func TestPathsByEnumeration(t *testing.T) {
 	paths := canonicalPaths()
 	disjoint, gaps, covered := 0, 0, 0
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return disjoint > 0 && gaps > 0 && covered > 0 }, func(t *rapid.T) {
 		target := drawPath(t, "target")
 		var others []Path
 		for range rapid.IntRange(0, 6).Draw(t, "others") {

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 )
 
 // TestReadPath checks the canonical form of paths. An expected value of "" means that the path is denied.
@@ -41,7 +43,7 @@ func TestReadPath(t *testing.T) {
 // also checks that a path of ordinary characters is already canonical.
 func TestReadPathOnce(t *testing.T) {
 	part := rapid.SampledFrom([]string{"/", "/", ".", "..", "a", "b", "%2e", "%41", "%20", "%2f", "%", ";", `\`, "..;", "?", "~", "{", "%25"})
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		raw := "/" + strings.Join(rapid.SliceOfN(part, 0, 12).Draw(t, "parts"), "")
 		path, open, ok := readPath(raw)
 		if !ok {

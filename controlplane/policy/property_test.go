@@ -15,6 +15,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/compile"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/xdscheck"
 )
@@ -148,7 +149,7 @@ func touchedBy(old, ix *policy.Index, keys []spec.Key, differing []spec.Ref) []s
 // differs.
 func TestTouched(t *testing.T) {
 	steps, touched := 0, 0
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return steps > 0 && touched > 0 }, func(t *rapid.T) {
 		docs := specgen.Approved(t, specgen.Valid(t))
 		c := drawChange(t, docs)
 		if len(spec.Check(c.after, specgen.TrustDomain)) > 0 {
@@ -284,7 +285,7 @@ spec: {from: {workloads: [shop/web]}, to: {services: [api]}}
 // workloads that have no valid configuration.
 func TestTouchedInvalidSpecs(t *testing.T) {
 	needed := 0
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return needed > 0 }, func(t *rapid.T) {
 		docs := specgen.Approved(t, specgen.Any(t))
 		c := drawChange(t, docs)
 		old, ix := policy.New(specgen.TrustDomain, docs), policy.New(specgen.TrustDomain, c.after)
@@ -312,7 +313,7 @@ func TestTouchedInvalidSpecs(t *testing.T) {
 // TestWithEqualsNew checks that an Index built by several calls to With equals the Index that New builds from
 // the same documents.
 func TestWithEqualsNew(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		docs := specgen.Approved(t, specgen.Any(t))
 		ix := policy.New(specgen.TrustDomain, docs)
 		for range 3 {
@@ -339,7 +340,7 @@ func TestWithEqualsNew(t *testing.T) {
 // two times.
 func TestGates(t *testing.T) {
 	closed := 0
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return closed > 0 }, func(t *rapid.T) {
 		docs := specgen.Approved(t, specgen.Any(t))
 		c := drawChange(t, docs)
 		old, ix := policy.New(specgen.TrustDomain, docs), policy.New(specgen.TrustDomain, c.after)
@@ -415,7 +416,7 @@ var noon = time.Date(2026, 3, 30, 12, 0, 0, 0, time.UTC)
 // TestDecideAgreesWithRules checks that Decide, Admits, Callers and Destinations do not contradict each
 // other.
 func TestDecideAgreesWithRules(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		ix := policy.New(specgen.TrustDomain, specgen.Any(t))
 		ix.Workloads(func(caller *policy.Workload) bool {
 			destinations := ix.Destinations(caller.Ref)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/reqgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -71,7 +72,7 @@ func excepted(list []*ztv1.Except, r policy.Request) bool {
 // TestAccessAgreesWithCan evaluates random requests against random specs. It checks that the single-request
 // queries (Can and Decide) agree with WhoCan and WhatCan.
 func TestAccessAgreesWithCan(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		docs := specgen.Valid(t)
 		ix := policy.New(specgen.TrustDomain, docs)
 		g := reqgen.New(specgen.TrustDomain, docs)

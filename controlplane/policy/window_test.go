@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -79,7 +80,7 @@ func TestWindowsByTheMinute(t *testing.T) {
 		zones = append(zones, zone)
 	}
 	zones = sortedSet(zones)
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return flips > 0 && steady > 0 }, func(t *rapid.T) {
 		when := &ztv1.When{}
 		zone := rapid.SampledFrom(zones).Draw(t, "zone")
 		around, err := time.Parse(time.RFC3339, rapid.SampledFrom(clockChanges[zone]).Draw(t, "around"))

@@ -12,6 +12,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -107,7 +108,7 @@ func (k *observer) observe(st *state.State, v *view.View, now time.Time) {
 // TestGatesFromHistory checks that a newly started server and a server that skipped some states both close
 // the same gates as a server that saw every state.
 func TestGatesFromHistory(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		l := newLog(t)
 		views := view.NewCache()
 		now := gateStart
@@ -147,7 +148,7 @@ func TestGatesFromHistory(t *testing.T) {
 // still have an open connection. The result must not depend on when a server observes the state. The test
 // computes the expected gates by evaluating every pair at every time at which access can change.
 func TestGatesByTheirMeaning(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		l := newLog(t)
 		views := view.NewCache()
 		k := newObserver(l.state)

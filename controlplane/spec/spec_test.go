@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/testing/protocmp"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -365,7 +366,7 @@ func TestOrderDoesNotMatter(t *testing.T) {
 	}
 	files, _ := inputs(t, ar)
 	want := codesAndPaths(files)
-	rng := rand.New(rand.NewSource(1))
+	rng := rand.New(rand.NewSource(int64(trial.Seed(t))))
 	for range 20 {
 		rng.Shuffle(len(files), func(i, j int) { files[i], files[j] = files[j], files[i] })
 		if diff := cmp.Diff(want, codesAndPaths(files)); diff != "" {

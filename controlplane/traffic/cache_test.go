@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // TestCachedResolver compares a CachedResolver with its Resolver on a log in which each line differs from the previous
@@ -21,7 +22,7 @@ func TestCachedResolver(t *testing.T) {
 		{`"listener":"in/http"`, `"listener":"in/admin/plaintext"`, `"listener":"out/http"`, `"listener":null`},
 		{`"upstream_host":"10.0.0.1:5432"`, `"downstream_local_address":"10.0.0.1:8080"`, `"sni":"orders.shop.mesh"`, `"y":1`},
 	}
-	random, fields := rand.New(rand.NewPCG(1, 2)), make([]string, len(choices))
+	random, fields := rand.New(rand.NewPCG(trial.Seed(t), 2)), make([]string, len(choices))
 	for i, c := range choices {
 		fields[i] = c[0]
 	}

@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // recordingReader returns a reader that appends its entries and error messages to a list.
@@ -74,7 +76,7 @@ func TestFlatScannerOnRandomLines(t *testing.T) {
 		`"ztmesh.access.tcp"`, `"in/http"`, `"svc/a/b/c"`, `"grant:a/b"`, `0`, `-0`, `403`, `4.03e2`, `1772452800123456789`, `null`, `true`, `[]`,
 	}
 	const damage = "\"\\,:{}[] \t\r\x00\x1f\x7f\x80-+.0e"
-	random, accepted := rand.New(rand.NewPCG(1, 2)), 0
+	random, accepted := rand.New(rand.NewPCG(trial.Seed(t), 2)), 0
 	pick := func(list []string) string { return list[random.IntN(len(list))] }
 	var s flatScanner
 	for range 20_000 {

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 var nestedLines = []string{
@@ -19,7 +21,7 @@ var nestedLines = []string{
 // TestNestedScanner damages lines at random. If the scanner accepts a line, package json must produce the same entries.
 func TestNestedScanner(t *testing.T) {
 	const damage = "\"\\,:{}[] \t\x00\x80-.0en"
-	random, accepted := rand.New(rand.NewPCG(1, 2)), 0
+	random, accepted := rand.New(rand.NewPCG(trial.Seed(t), 2)), 0
 	var s nestedScanner
 	for i := range 12_000 {
 		line, edits := nestedLines[i%len(nestedLines)], min(i/100, 1+random.IntN(2))
@@ -56,7 +58,7 @@ func TestNestedScanner(t *testing.T) {
 func TestEntryStart(t *testing.T) {
 	pattern := regexp.MustCompile(`\[\d[^\[\]"]{8,40}\] "|(\[\s*)?\{\s*"`)
 	parts := []string{"[", "[2", "[2", "]", `] "`, `] "`, "{", `"`, " ", "\t", "\v", "é", "\xff", "026-03-", strings.Repeat("x", 39)}
-	random := rand.New(rand.NewPCG(1, 2))
+	random := rand.New(rand.NewPCG(trial.Seed(t), 2))
 	for range 50_000 {
 		line := ""
 		for range random.IntN(10) {

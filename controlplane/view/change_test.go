@@ -11,6 +11,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -82,7 +83,7 @@ func withoutRouteClashes(places map[place]bool) (others map[place]bool, found bo
 // causes elsewhere. The expected problems come from checking all documents before and after the change.
 func TestApply(t *testing.T) {
 	accepted, refused, warned := 0, 0, 0
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return accepted >= 50 && refused >= 50 && warned >= 20 }, func(t *rapid.T) {
 		v := view.New(specgen.TrustDomain).With(specgen.Valid(t), nil)
 		for range rapid.IntRange(1, 6).Draw(t, "changes") {
 			c := drawChange(t, v)

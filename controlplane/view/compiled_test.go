@@ -13,6 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/internal/parallel"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -24,7 +25,7 @@ func TestCompiled(t *testing.T) {
 		c, _ := compile.NewBatch(v.Index, nil, number, parallel.NewMemo()).Workload(ref)
 		return c
 	}
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		old := view.New(specgen.TrustDomain).With(specgen.Valid(t), nil)
 		change := drawChange(t, old)
 		next := old.With(change.Puts, change.Deletes)

@@ -8,12 +8,13 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/quota"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 )
 
 // TestTally checks that the totals follow any changes, and never accept a namespace that exceeds a quota.
 func TestTally(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		v := view.New(specgen.TrustDomain).With(specgen.Approved(t, specgen.Any(t)), nil)
 		for range rapid.IntRange(0, 3).Draw(t, "changes") {
 			c := drawChange(t, v)

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/ztmesh/ztmesh/identity/atrest"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 const (
@@ -197,7 +198,7 @@ func TestStreams(t *testing.T) {
 	const chunk, sealed = 64 << 10, 64<<10 + 16
 	d := dataKeys(t, "", atrest.NewKEK())
 	about := []byte("snapshot")
-	rnd := rand.New(rand.NewPCG(1, 2))
+	rnd := rand.New(rand.NewPCG(trial.Seed(t), 2))
 	for _, size := range []int{0, 1, chunk - 1, chunk, chunk + 1, 2 * chunk, 3*chunk + 17} {
 		plain := make([]byte, size)
 		for i := range plain {

@@ -8,12 +8,13 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/ztmesh/ztmesh/internal/mdd"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 )
 
 // TestAgreesWithBits compares operations on random subsets of 24 tuples with the same operations on bit
 // masks.
 func TestAgreesWithBits(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		s := mdd.New([]int{2, 3, 4}, new(mdd.Budget(1<<20)))
 		of := func(bits uint32) mdd.Set {
 			return s.Where([]int{0, 1, 2}, func(v []int) bool { return bits>>(v[0]*12+v[1]*4+v[2])&1 == 1 })

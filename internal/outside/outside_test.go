@@ -7,6 +7,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/ztmesh/ztmesh/internal/outside"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 )
 
 // addressIn draws an address in a range, or just outside it.
@@ -27,7 +28,7 @@ func TestReservedRanges(t *testing.T) {
 			t.Errorf("no range contains %s", s)
 		}
 	}
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		a := addressIn(t, rapid.SampledFrom(ranges).Draw(t, "range"))
 		if got, want := outside.Contains(ranges, a), outside.Reserved(a) || outside.Contains(stricter, a); got != want {
 			t.Fatalf("the ranges contain %s: %t, want %t", a, got, want)
@@ -37,7 +38,7 @@ func TestReservedRanges(t *testing.T) {
 
 func TestSubtract(t *testing.T) {
 	all := outside.Parse([]string{"0.0.0.0/0", "10.0.0.0/8", "10.1.0.0/16", "10.1.2.3/32", "10.128.0.0/9", "::/0", "fd00::/8", "fd00::1/128"})
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		from, remove := rapid.SliceOf(rapid.SampledFrom(all)).Draw(t, "from"), rapid.SliceOf(rapid.SampledFrom(all)).Draw(t, "remove")
 		a := addressIn(t, rapid.SampledFrom(all).Draw(t, "range"))
 		if got, want := outside.Contains(outside.Subtract(from, remove), a), outside.Contains(from, a) && !outside.Contains(remove, a); got != want {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/files"
 	"github.com/ztmesh/ztmesh/internal/zttest/faultydisk"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // loggedEntries returns the entries in the log of writtenLog.
@@ -147,7 +148,7 @@ func FuzzLogFiles(f *testing.F) {
 // TestTornLog checks that a power failure during a write loses no acknowledged entries.
 func TestTornLog(t *testing.T) {
 	want := loggedEntries()
-	for seed := range uint64(200) {
+	for _, seed := range trial.Seeds(t, 200, 200) {
 		d := faultydisk.New(rand.New(rand.NewPCG(seed, 3)))
 		if err := d.MakeDir("/data"); err != nil {
 			t.Fatal(err)

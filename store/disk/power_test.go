@@ -8,9 +8,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -19,6 +17,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/files"
 	"github.com/ztmesh/ztmesh/internal/zttest/faultydisk"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -27,22 +26,9 @@ import (
 // override them:
 //
 //	make disk N=2000 SEED=7
-func cycles(t *testing.T, standard int) (n int, seed uint64) {
+func cycles(t *testing.T) (n int, seed uint64) {
 	t.Helper()
-	n, seed = standard, rand.Uint64N(1<<30)
-	for name, set := range map[string]func(int){
-		"ZT_DISK_CYCLES": func(v int) { n = v }, "ZT_SEED": func(v int) { seed = uint64(v) },
-	} {
-		if s := os.Getenv(name); s != "" {
-			v, err := strconv.Atoi(s)
-			if err != nil {
-				t.Fatalf("%s: %v", name, err)
-			}
-			set(v)
-		}
-	}
-	t.Logf("ZT_SEED=%d ZT_DISK_CYCLES=%d", seed, n)
-	return n, seed
+	return trial.Length(t, "ZT_DISK_CYCLES", 75, 300), trial.Seed(t)
 }
 
 // history tracks a data directory and its expected content across many restarts.
@@ -276,7 +262,7 @@ func (d *history) write(index uint64) (full bool, err error) {
 // TestDiskPower simulates power failures, process kills, disk errors and a full disk at random moments. After
 // each restart, the log must contain exactly the acknowledged entries.
 func TestDiskPower(t *testing.T) {
-	n, seed := cycles(t, 300)
+	n, seed := cycles(t)
 	did := map[string]int{}
 	for history := uint64(0); n > 0; history++ {
 		d := newHistory(t, rand.New(rand.NewPCG(seed, history)))
@@ -365,7 +351,7 @@ func (d *history) reopen(kind string) error {
 // next start must either recover everything or reject the directory without modifying it. It verifies
 // property P10 in docs/development/testing.md.
 func TestDiskDamage(t *testing.T) {
-	n, seed := cycles(t, 300)
+	n, seed := cycles(t)
 	did := map[string]int{}
 	for history := uint64(0); n > 0; history++ {
 		d := newHistory(t, rand.New(rand.NewPCG(seed, history)))

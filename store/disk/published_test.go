@@ -12,6 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/files"
 	"github.com/ztmesh/ztmesh/internal/zttest/faultydisk"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // TestLogEndsBeforePublished checks that a log is reported as damaged if it ends before the published state.
@@ -35,7 +36,7 @@ func TestLogEndsBeforePublished(t *testing.T) {
 // TestPublishedPower simulates many power failures at every write and fsync of the served file. After the
 // restart, the index must be the last value written, the value that was being written, or unknown.
 func TestPublishedPower(t *testing.T) {
-	_, seed := cycles(t, 0)
+	seed := trial.Seed(t)
 	unknown := 0
 	for at := range 40 {
 		for try := range uint64(40) {

@@ -10,13 +10,13 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/ztmesh/ztmesh/internal/zttest/faultydisk"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // TestRecentMatchesLog checks that the cache never differs from the disk when entries are stored, rejected or
 // deleted at random.
 func TestRecentMatchesLog(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := trial.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	disk := &refusingLog{InmemStore: raft.NewInmemStore()}
 	log := &EncryptedLog{logStore: disk, cipher: faultydisk.PlainCipher{}, snapshots: &snapshots{}, halt: func(err error) { t.Error(err) }}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 	"pgregory.net/rapid"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -28,7 +29,7 @@ func by(who, from, method string, e *logv1.Entry) *logv1.Entry {
 // TestAuditChain checks with random logs that every entry, rejected or not, has exactly one audit record,
 // which follows the previous one. A server that starts from a snapshot must write the same records.
 func TestAuditChain(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		s := state.New()
 		var log []*logv1.Entry
 		var chain [][]byte

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 	"pgregory.net/rapid"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -285,7 +286,7 @@ func TestWhoCannotBeForged(t *testing.T) {
 // TestEdgeProperties applies random entries to two servers, one of which restarts from a snapshot before each entry.
 // Both must agree, report all changes, and keep every end of a login until it expires.
 func TestEdgeProperties(t *testing.T) {
-	rapid.Check(t, func(rt *rapid.T) {
+	rapidtest.Check(t, func(rt *rapid.T) {
 		c := withGateways(t)
 		var ends []*logv1.EndedLogin
 		for range 25 {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 	"pgregory.net/rapid"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -169,7 +170,7 @@ func randomEntry(t *rapid.T, s *state.State) *logv1.Entry {
 
 // TestProperties checks with random logs that entries produce the same state on every server, and never
 // modify an older state.
-func TestProperties(t *testing.T) { rapid.Check(t, properties) }
+func TestProperties(t *testing.T) { rapidtest.Check(t, properties) }
 
 // properties checks one random log.
 func properties(t *rapid.T) {
@@ -392,7 +393,7 @@ func snapshotBytes(t *rapid.T, s *state.State) []byte {
 
 // TestDocuments compares every filter and page with a scan of all documents.
 func TestDocuments(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		part := rapid.SampledFrom([]string{"a", "ab", "b", "b-1", "c"})
 		key := rapid.Custom(func(t *rapid.T) state.Key {
 			return state.Key{Kind: part.Draw(t, "kind"), Namespace: part.Draw(t, "namespace"), Name: part.Draw(t, "name")}

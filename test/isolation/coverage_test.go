@@ -77,9 +77,8 @@ func (c coverage) addCollisions(l claimLog) {
 	}
 }
 
-// check fails the test if the rounds have missed a kind of input, because a passing test would then prove
-// nothing about that input.
-func (c coverage) check(t *testing.T) {
+// missing returns the kinds of input that no round has covered. A passing test proves nothing about them.
+func (c coverage) missing() []string {
 	want := []string{"rival flood rejected"}
 	for _, name := range spec.Kinds() {
 		result := "accepted"
@@ -97,11 +96,7 @@ func (c coverage) check(t *testing.T) {
 	for _, property := range properties {
 		want = append(want, "compared: "+property)
 	}
-	for _, w := range want {
-		if c[w] == 0 {
-			t.Errorf("no round covered %q; extend the generator", w)
-		}
-	}
+	return slices.DeleteFunc(want, func(w string) bool { return c[w] > 0 })
 }
 
 func (c coverage) String() string {

@@ -6,28 +6,30 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
-const defaultRounds = 30
+const fullRounds = 30
 
 // TestIsolation compares random histories with and without the steps of a rival team.
 func TestIsolation(t *testing.T) {
-	first, rounds := fleet.EnvNumber(t, "ZT_SEED", 1), fleet.EnvNumber(t, "ZT_ROUNDS", defaultRounds)
+	first, rounds := trial.Seed(t), uint64(trial.Length(t, "ZT_ROUNDS", 8, fullRounds))
 	l, seen, failed := newLab(t), coverage{}, map[string]int{}
-	for seed := first; seed < first+rounds; seed++ {
+	// A full run must cover every kind of input, which takes more rounds for some seeds.
+	uncovered := func() bool { return rounds >= fullRounds && len(seen.missing()) > 0 }
+	for seed := first; seed < first+rounds || uncovered() && seed < first+5*rounds; seed++ {
 		h := generate(seed)
 		for _, v := range l.compare(h, seen) {
 			if failed[v.property]++; failed[v.property] == 1 {
-				t.Errorf("%s\nto replay: ZT_SEED=%d ZT_ROUNDS=1", l.counterexample(h, v), seed)
+				t.Errorf("%s\nto replay only this round, set ZT_SEED=%d ZT_ROUNDS=1", l.counterexample(h, v), seed)
 			}
 		}
 	}
-	t.Logf("%d rounds covered:\n%s", rounds, seen)
+	t.Logf("the rounds covered:\n%s", seen)
 	if t.Failed() {
 		t.Logf("rounds that violated each property: %v", failed)
-	} else if rounds >= defaultRounds {
-		seen.check(t)
+	} else if uncovered() {
+		t.Errorf("no round covered %q; extend the generator", seen.missing())
 	}
 }
 

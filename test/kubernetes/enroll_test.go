@@ -24,8 +24,8 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/dynamic"
 
-	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -184,7 +184,7 @@ func (o outside) onlyKeys(t *testing.T) {
 // manyEndpoints watches the endpoints of a Service with many pods, as a caller's proxy would. No traffic is
 // sent to the pods' addresses. ZT_PODS sets the number of pods, which must be more than 1,500.
 func (o outside) manyEndpoints(t *testing.T) {
-	pods := int(fleet.EnvNumber(t, "ZT_PODS", 1600))
+	pods := int(trial.Number(t, "ZT_PODS", 1600))
 	enrollOnce := o.enroller()
 	// Retry like an agent, because the server's requests to the API server can time out on a busy machine.
 	enroll := func(workload, name, address string) enrolled {

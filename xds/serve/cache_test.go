@@ -11,6 +11,7 @@ import (
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	rpcstatus "google.golang.org/genproto/googleapis/rpc/status"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -94,7 +95,7 @@ func (b *randomClient) randomStep(revision uint64) string {
 // TestCachedState checks after random steps that all cached state is correct, and that every change that
 // needs a response has woken its watch.
 func TestCachedState(t *testing.T) {
-	for seed := range uint64(400) {
+	for _, seed := range trial.Seeds(t, 100, 400) {
 		f := New(Config{Retain: true, Retry: Retry{InitialDelay: time.Hour, MaxDelay: time.Hour}}) // randomStep triggers the retries
 		f.senders.limit = 0
 		b := &randomClient{stream: &stream{

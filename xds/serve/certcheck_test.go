@@ -1,22 +1,20 @@
 package serve
 
 import (
-	"cmp"
 	"crypto/ecdsa"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/ztmesh/ztmesh/internal/certcheck"
 	"github.com/ztmesh/ztmesh/internal/zttest/mangle"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -174,30 +172,20 @@ func (c *consumer) handshake() error {
 	return err
 }
 
-func envNumber(t *testing.T, name string, otherwise uint64) uint64 {
-	t.Helper()
-	n, err := strconv.ParseUint(cmp.Or(os.Getenv(name), strconv.FormatUint(otherwise, 10)), 10, 64)
-	if err != nil {
-		t.Fatalf("%s: %v", name, err)
-	}
-	return n
-}
-
 // TestEnvoyAcceptsCheckedInputs mutates certificates, PEM text and JWK Sets. Whatever package certcheck lets
 // through, a real Envoy must accept in every place where the control plane uses such input. ZT_MUTATIONS sets the
 // number of mutated inputs of each kind, and ZT_SEED selects other mutations.
 func TestEnvoyAcceptsCheckedInputs(t *testing.T) {
 	t.Parallel()
-	const batch = 2000
-	total, seed := envNumber(t, "ZT_MUTATIONS", batch), envNumber(t, "ZT_SEED", 1)
-	t.Logf("to replay: make fuzz-certs SEED=%d N=%d", seed, total)
+	total, seed := trial.Length(t, "ZT_MUTATIONS", 500, 2000), trial.Seed(t)
+	batch := min(total, 2000)
 	r, c, keys := rand.New(rand.NewPCG(seed, 0)), newConsumer(t), mangle.Keys(t)
 	var samples [][]byte
 	for _, key := range keys {
 		samples = append(samples, mangle.CA(t, "root", key))
 	}
 	var nCAs, nChains, nLeaves, nSets int
-	for done := uint64(0); done < total && !t.Failed(); done += batch {
+	for done := 0; done < total && !t.Failed(); done += batch {
 		cas, chains, sets := []string{certcheck.NoCA}, []string(nil), []string{certcheck.NoKeys}
 		for range batch {
 			der := mangle.DER(r, samples[r.IntN(len(samples))])
@@ -217,7 +205,7 @@ func TestEnvoyAcceptsCheckedInputs(t *testing.T) {
 		c.mustAccept(inKeysCA, cas...)
 		c.mustAccept(inChain, chains...)
 		c.mustAccept(inKeys, sets...)
-		for range 200 { // a secret has only one leaf, so leaves cannot be batched
+		for range batch / 10 { // a secret has only one leaf, so leaves cannot be batched
 			der := mangle.DER(r, c.leaf.Certificate[0])
 			if leaf, err := x509.ParseCertificate(der); err == nil && certcheck.Certificate(der) == nil &&
 				c.leaf.PrivateKey.(*ecdsa.PrivateKey).PublicKey.Equal(leaf.PublicKey) {
@@ -229,7 +217,7 @@ func TestEnvoyAcceptsCheckedInputs(t *testing.T) {
 	}
 	t.Logf("of %d inputs of each kind, Envoy received %d CAs, %d chain certificates and %d key sets; it also received %d leaves",
 		total, nCAs, nChains, nSets, nLeaves)
-	if !t.Failed() && uint64(min(nCAs, nChains, nSets)) < total/50 {
+	if !t.Failed() && min(nCAs, nChains, nSets) < total/50 {
 		t.Error("too few mutated inputs pass the check for the test to be meaningful")
 	}
 

@@ -9,6 +9,7 @@ import (
 	statuspb "google.golang.org/genproto/googleapis/rpc/status"
 	"pgregory.net/rapid"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -69,7 +70,7 @@ func (w *wideWatch) exchange() []string {
 
 // TestEndpointChanges checks that a watch that skips settled endpoints behaves like one that compares all of them.
 func TestEndpointChanges(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		skipping, thorough := newWideWatch(maxIndexedClusters+1), newWideWatch(maxIndexedClusters+1)
 		if names := slices.Collect(skipping.unsettled(skipping.config())); len(names) > 0 {
 			t.Fatalf("an ACKed watch compares %v", names)

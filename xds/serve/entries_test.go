@@ -8,13 +8,14 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
 // TestSharedMaps checks that entries and nameSet behave like plain maps after any sequence of operations, and
 // never write to a shared map.
 func TestSharedMaps(t *testing.T) {
-	for seed := range uint64(60) {
+	for _, seed := range trial.Seeds(t, 15, 60) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		var shared [3]map[string]*xds.Resource // maps that entries and asked may refer to
 		for i := range shared {

@@ -15,12 +15,13 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
 // TestSubscriptions checks that random requests produce the same subscriptions as in go-control-plane.
 func TestSubscriptions(t *testing.T) {
-	const seed = 1
+	seed := trial.Seed(t)
 	random := rand.New(rand.NewPCG(seed, seed))
 	names := func() (out []string) {
 		for _, n := range []string{"a", "b", "c", wildcard} {

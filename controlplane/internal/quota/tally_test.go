@@ -7,11 +7,12 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 )
 
 func TestTallyBoundsOffered(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		docs := slices.DeleteFunc(specgen.Any(t), func(d *spec.Document) bool { return d.Ref().Namespace != "a" })
 		var tally Tally
 		for _, d := range docs {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -228,20 +229,6 @@ func (c *Test) ServerFlags() (flags []string) {
 	return flags
 }
 
-// EnvNumber returns the number in an environment variable, or the given default if the variable is not set.
-func EnvNumber(t *testing.T, name string, standard uint64) uint64 {
-	t.Helper()
-	s := os.Getenv(name)
-	if s == "" {
-		return standard
-	}
-	n, err := strconv.ParseUint(s, 10, 64)
-	if err != nil {
-		t.Fatalf("the environment variable %s must be a number: %v", name, err)
-	}
-	return n
-}
-
 // Deadline returns the time when a long-running test must stop, which is ZT_MINUTES minutes from now. It
 // returns the zero time if ZT_MINUTES is not set.
 func Deadline(t *testing.T) time.Time {
@@ -249,7 +236,7 @@ func Deadline(t *testing.T) time.Time {
 	if os.Getenv("ZT_MINUTES") == "" {
 		return time.Time{}
 	}
-	return time.Now().Add(time.Duration(EnvNumber(t, "ZT_MINUTES", 0)) * time.Minute)
+	return time.Now().Add(time.Duration(trial.Number(t, "ZT_MINUTES", 0)) * time.Minute)
 }
 
 // Get calls a service through a proxy's egress port, as an application would. If the status is not 200, it

@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,6 +21,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest/judge"
 	"github.com/ztmesh/ztmesh/internal/zttest/reqgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 const (
@@ -39,12 +38,10 @@ const (
 func TestRandom(t *testing.T) {
 	run := &run{
 		t: t, harness: judge.New(t, specgen.TrustDomain), began: time.Now(), reasons: map[string]int{},
-		want:      int64(number(t, "ZT_PAIRS", 20_000)),
+		want:      int64(trial.Length(t, "ZT_PAIRS", 5000, 20_000)),
 		generator: rapid.Custom(func(t *rapid.T) []*spec.Document { return specgen.Approved(t, specgen.Valid(t)) }),
 	}
-	seed := number(t, "ZT_SEED", rand.IntN(1<<30))
-	t.Logf("to replay: make fuzz-authz SEED=%d N=%d", seed, run.want)
-	run.next.Store(int64(seed) - 1)
+	run.next.Store(int64(trial.Seed(t)) - 1)
 	var proxies []*judge.Proxy
 	for range envoys {
 		proxies = append(proxies, run.harness.Proxy())
@@ -90,19 +87,6 @@ func (r *run) uncovered() (missing []string) {
 		}
 	}
 	return missing
-}
-
-// number returns the number in an environment variable, or the default value otherwise if the variable is not
-// set.
-func number(t *testing.T, name string, otherwise int) int {
-	t.Helper()
-	text := os.Getenv(name)
-	if text == "" {
-		return otherwise
-	}
-	n, err := strconv.Atoi(text)
-	check(t, err)
-	return n
 }
 
 // run holds the state of one TestRandom run.

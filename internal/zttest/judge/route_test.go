@@ -18,10 +18,10 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/logintoken"
-	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/reqgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -33,11 +33,10 @@ const (
 // TestRoutes checks that a real gateway selects the same rule for a request as Index.Route does, using random routes.
 // ZT_SEED sets the first spec, and ZT_GATEWAYS sets the number of gateways.
 func TestRoutes(t *testing.T) {
-	seed, want := fleet.EnvNumber(t, "ZT_SEED", rand.Uint64N(1<<30)), fleet.EnvNumber(t, "ZT_GATEWAYS", 10)
-	t.Logf("to replay: ZT_SEED=%d", seed)
+	seed, want := trial.Seed(t), trial.Length(t, "ZT_GATEWAYS", 3, 10)
 	p, specs := New(t, specgen.TrustDomain).Proxy(), rapid.Custom(specgen.Valid)
 	routed, unrouted := 0, 0
-	for gateways := uint64(0); gateways < want || routed == 0 || unrouted == 0; seed++ {
+	for gateways := 0; gateways < want || routed == 0 || unrouted == 0; seed++ {
 		s := NewSpec(specgen.TrustDomain, specs.Example(int(seed)))
 		for _, d := range s.Docs {
 			if d.GetEdgeGateway() != nil && len(s.Index.PublicHosts(d.Ref())) > 1 {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // Workload names the workload in which a Test's clients enroll their instances.
@@ -41,7 +42,7 @@ func (t *Test) Begin(trustDomain string, svidTTL time.Duration, documents int, s
 	t.Check(t.Cluster.Begin(t.Context(), trustDomain, servers))
 	t.Apply(0, fleet.Documents(fmt.Sprintf(mesh, trustDomain, svidTTL)))
 	t.Ledger = New(t.Ports, documents)
-	t.Ledger.rest = time.Duration(min(fleet.EnvNumber(t.T, "ZT_PAUSE_MS", 0), 1000)) * time.Millisecond
+	t.Ledger.rest = time.Duration(min(trial.Number(t.T, "ZT_PAUSE_MS", 0), 1000)) * time.Millisecond
 	t.T.Cleanup(func() {
 		if t.T.Failed() {
 			if err := t.Ledger.Save(filepath.Join(t.Dir, "ledger")); err != nil {

@@ -11,13 +11,14 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/parallel"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/reqgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// requests is the number of requests per spec. rapid generates 100 specs, so the test covers 100,000 pairs.
+// requests is the number of requests per spec.
 const requests = 1000
 
 // TestRandom compares the compiled configuration of random specs with the evaluator, on requests that try to
@@ -25,7 +26,7 @@ const requests = 1000
 func TestRandom(t *testing.T) {
 	reasons := map[string]int{}
 	pairs := 0
-	rapid.Check(t, func(t *rapid.T) { pairs += compare(t, reasons) })
+	rapidtest.Check(t, func(t *rapid.T) { pairs += compare(t, reasons) })
 	t.Logf("%d pairs: %v", pairs, reasons)
 	for _, reason := range []string{"grant", "default", "form", "transport", "health", "block", "token", "exception", "external", "login grant", "login token", "tunnel grant"} {
 		if !t.Failed() && reasons[reason] == 0 {
@@ -37,7 +38,7 @@ func TestRandom(t *testing.T) {
 // TestRandomCrowded is like TestRandom, but one namespace has so many workloads that gates hold them as a set.
 func TestRandomCrowded(t *testing.T) {
 	reasons, sets := map[string]int{}, 0
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.CheckUntil(t, func() bool { return reasons["grant"] > 0 && reasons["default"] > 0 }, func(t *rapid.T) {
 		docs := specgen.Crowded(t, specgen.Approved(t, specgen.Valid(t)))
 		ix, found := policy.New(specgen.TrustDomain, docs), false
 		ix.Workloads(func(w *policy.Workload) bool {

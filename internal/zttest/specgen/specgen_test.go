@@ -14,6 +14,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 )
 
@@ -131,7 +132,7 @@ func want(md protoreflect.MessageDescriptor, f func(string)) {
 }
 
 func TestShuffledIsTheSame(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	rapidtest.Check(t, func(t *rapid.T) {
 		docs := specgen.Valid(t)
 		again := map[spec.Key][]byte{}
 		for _, d := range specgen.Shuffled(t, docs) {

@@ -5,7 +5,6 @@ package crash_test
 import (
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strings"
@@ -14,12 +13,13 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/failpoint"
 	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // TestCrash kills servers and agents at failpoints. Every failpoint is used once before any is used twice. It
 // verifies property P1 in docs/development/testing.md.
 func TestCrash(t *testing.T) {
-	cycles, seed := int(fleet.EnvNumber(t, "ZT_CYCLES", uint64(len(failpoint.Names())))), fleet.EnvNumber(t, "ZT_SEED", rand.Uint64())
+	cycles, seed := int(trial.Number(t, "ZT_CYCLES", uint64(len(failpoint.Names())))), trial.Seed(t)
 	until := fleet.Deadline(t)
 	names := failpoint.Names()
 	if only := os.Getenv("ZT_FAILPOINTS"); only != "" {
@@ -30,7 +30,6 @@ func TestCrash(t *testing.T) {
 			t.Fatalf("failpoint %s has no scenario: add it to scenarios in scenarios_test.go", n)
 		}
 	}
-	t.Logf("to replay: make crash SEED=%d N=%d", seed, cycles)
 	r := begin(t, seed)
 	began := time.Now()
 	// This scenario takes 30 seconds, so it starts first and runs concurrently with the others.

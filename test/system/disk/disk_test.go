@@ -17,6 +17,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -37,9 +38,8 @@ type run struct {
 // TestDisk injects a disk fault into one of three servers in each cycle. After each cycle, all three servers
 // must be voters, have the same state, and contain every acknowledged write.
 func TestDisk(t *testing.T) {
-	cycles, seed := int(fleet.EnvNumber(t, "ZT_DISK_CYCLES", 40)), fleet.EnvNumber(t, "ZT_SEED", rand.Uint64N(1<<30))
+	cycles, seed := trial.Length(t, "ZT_DISK_CYCLES", 5, 40), trial.Seed(t)
 	until := fleet.Deadline(t)
-	t.Logf("to replay: make disk SEED=%d N=%d", seed, cycles)
 	r := begin(t, seed)
 	faults := []func(int) string{r.damage, r.damage, r.damage, r.syncError, r.fillDisk}
 	for n := 0; n < cycles && (until.IsZero() || time.Now().Before(until)); n++ {

@@ -18,6 +18,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // patience is the timeout for operations that normally take a second or two.
@@ -131,7 +132,7 @@ func (r *run) checkPolicy(round int) {
 
 // TestKillLeader kills the leader in each round. No request may fail.
 func TestKillLeader(t *testing.T) {
-	kills := int(fleet.EnvNumber(t, "ZT_KILLS", 5))
+	kills := trial.Length(t, "ZT_KILLS", 1, 5)
 	r := begin(t)
 	r.apply(1) // start without a kill, to confirm that the proxies work
 	r.checkPolicy(1)

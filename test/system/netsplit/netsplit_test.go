@@ -17,6 +17,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
 	"github.com/ztmesh/ztmesh/internal/zttest/ledger"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 const (
@@ -25,7 +26,7 @@ const (
 	trustDomain = "split.example"
 	// insideVariable is the environment variable that is set when the test process runs inside the new
 	// namespaces.
-	insideVariable = "ZT_NETSPLIT_WITHIN"
+	insideVariable = "NETSPLIT_WITHIN" // without the prefix ZT_, so that a replay command omits it
 )
 
 // TestNetsplit injects every kind of fault once per round, in random order.
@@ -34,8 +35,7 @@ func TestNetsplit(t *testing.T) {
 		runInNamespaces(t)
 		return
 	}
-	rounds, seed := int(fleet.EnvNumber(t, "ZT_ROUNDS", 1)), fleet.EnvNumber(t, "ZT_SEED", rand.Uint64())
-	t.Logf("to replay: make netsplit SEED=%d N=%d", seed, rounds)
+	rounds, seed := int(trial.Number(t, "ZT_ROUNDS", 1)), trial.Seed(t)
 	s := begin(t, rounds, seed)
 	faults := []struct {
 		name string

@@ -18,7 +18,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -27,6 +26,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -66,11 +66,6 @@ metadata: {namespace: shop, name: connections}
 spec: {from: {workloads: [web, jobs]}, to: {services: [orders], ports: [raw]}}
 `
 
-const (
-	leaves, intermediates, roots = 20, 5, 2
-	defaultConnections           = 20_000
-)
-
 // run is a mesh under load.
 type run struct {
 	*mesh.Mesh
@@ -88,10 +83,9 @@ type run struct {
 // connections, each of which needs its own TLS handshake between two proxies, and send HTTP requests over
 // persistent connections. No connection or request may fail. ZT_CONNECTIONS sets the number of connections.
 func TestRotate(t *testing.T) {
-	r := &run{Mesh: mesh.New(t, mesh.Config{Servers: 3}), t: t, wanted: defaultConnections, rotated: make(chan struct{})}
-	if n, err := strconv.ParseInt(os.Getenv("ZT_CONNECTIONS"), 10, 64); err == nil {
-		r.wanted = n
-	}
+	leaves, intermediates, roots := trial.ByTier(t, 5, 20), trial.ByTier(t, 2, 5), trial.ByTier(t, 1, 2)
+	connections := trial.Length(t, "ZT_CONNECTIONS", 1000, 20_000)
+	r := &run{Mesh: mesh.New(t, mesh.Config{Servers: 3}), t: t, wanted: int64(connections), rotated: make(chan struct{})}
 	r.Apply(fmt.Sprintf(spec, r.NewApp(), r.NewTCPApp()))
 	r.bootstrapped = []*mesh.Instance{r.Run("shop/orders").WaitAcked(), r.Run("shop/jobs").WaitAcked()}
 	callees := []string{r.runAgent("shop/orders"), r.bootstrapped[0].Address}

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // An activity is repeated for the whole run. It receives a number that it has not received before.
@@ -68,7 +68,7 @@ func (a *activity) once(ctx context.Context) {
 func TestSoak(t *testing.T) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	t.Cleanup(stop) // runs last, so that a second signal does not interrupt the cleanup
-	length := time.Duration(fleet.EnvNumber(t, "ZT_MINUTES", 60)) * time.Minute
+	length := time.Duration(trial.Number(t, "ZT_MINUTES", 60)) * time.Minute
 	m := startMesh(ctx, t)
 	if length >= shortestJudged {
 		m.Check(m.fillTokenCaches(ctx))
