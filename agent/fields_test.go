@@ -672,29 +672,26 @@ func changeEachField(t *testing.T, text string, fields []protoreflect.FullName, 
 	c.Apply(values.Replace(text))
 	c.startEnforcing(t, workloads...)
 	for _, name := range fields {
-		e, ok := edits[name]
-		if strings.Count(text, e.from) != 1 || !ok {
-			t.Errorf("%s: %q occurs %d times in the spec, want 1; each field needs an edit", name, e.from, strings.Count(text, e.from))
-			continue
-		}
-		resp, err := c.apply(t, values.Replace(strings.Replace(text, e.from, e.to, 1)), false)
-		if err != nil {
-			t.Errorf("%s: %v %v", name, err, status.Convert(err).Details())
-			continue
-		}
-		began := time.Now()
-		if !c.waitEnforced(t, string(name), resp.Revision) {
-			continue
-		}
-		undone, err := c.apply(t, values.Replace(text), true)
-		if err != nil {
-			t.Errorf("%s cannot be undone: %v %v", name, err, status.Convert(err).Details())
-			continue
-		}
-		t.Logf("%s: %d proxies after %v", name, len(undone.Affected), time.Since(began).Round(time.Millisecond))
-		if len(undone.Affected) == 0 && !e.quiet {
-			t.Errorf("%s: the edit affects no proxy", name)
-		}
+		t.Run(strings.TrimPrefix(string(name), "zt.v1alpha1."), func(t *testing.T) {
+			e, ok := edits[name]
+			if strings.Count(text, e.from) != 1 || !ok {
+				t.Fatalf("%q occurs %d times in the spec, want 1; each field needs an edit", e.from, strings.Count(text, e.from))
+			}
+			resp, err := c.apply(t, values.Replace(strings.Replace(text, e.from, e.to, 1)), false)
+			if err != nil {
+				t.Fatalf("applying the edit: %v %v", err, status.Convert(err).Details())
+			}
+			if !c.waitEnforced(t, "the edit", resp.Revision) {
+				return
+			}
+			undone, err := c.apply(t, values.Replace(text), true)
+			if err != nil {
+				t.Fatalf("undoing the edit: %v %v", err, status.Convert(err).Details())
+			}
+			if len(undone.Affected) == 0 && !e.quiet {
+				t.Error("the edit affects no proxy, want at least one")
+			}
+		})
 	}
 }
 
