@@ -1,6 +1,7 @@
 package spec
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,6 +23,48 @@ func TestNewFieldsAreListed(t *testing.T) {
 		t.Fatal(err)
 	}
 	old := strings.Fields(string(b))
+	for name, since := range declaredFormats(t) {
+		if listed := slices.Contains(old, name); listed == (since > 0) {
+			t.Errorf("%s: listed in format-3.fields: %v; format in since_format or valuesSince: %d", name, listed, since)
+		}
+	}
+}
+
+// releasedFormat is the newest log format that a release writes.
+const releasedFormat = 5
+
+// TestReleasedFormatsAreClosed checks that no field or value was added to a released log format, or removed from one.
+// A released server would accept a document with such a field, and would then not enforce the field.
+func TestReleasedFormatsAreClosed(t *testing.T) {
+	declared := declaredFormats(t)
+	for format := uint32(baseFormat); format <= releasedFormat; format++ {
+		file := fmt.Sprintf("testdata/format-%d.fields", format)
+		b, err := os.ReadFile(file)
+		if err != nil {
+			t.Error(err)
+		}
+		released := strings.Fields(string(b))
+		for _, name := range released {
+			if since, ok := declared[name]; !ok || max(since, baseFormat) != format {
+				t.Errorf("%s was released in log format %d, but it was removed or has another format", name, format)
+			}
+		}
+		var added []string
+		for name, since := range declared {
+			if since == format && !slices.Contains(released, name) {
+				added = append(added, name)
+			}
+		}
+		if slices.Sort(added); len(added) > 0 {
+			t.Errorf("log format %d is released, and %s does not list these fields and values; declare format %d for them in since_format or valuesSince:\n%s",
+				format, file, releasedFormat+1, strings.Join(added, "\n"))
+		}
+	}
+}
+
+// declaredFormats returns the log format that each field and each value of an enumerated field declares, or zero.
+func declaredFormats(t *testing.T) map[string]uint32 {
+	formats := map[string]uint32{}
 	seen := map[protoreflect.FullName]bool{}
 	var walk func(protoreflect.MessageDescriptor)
 	walk = func(md protoreflect.MessageDescriptor) {
@@ -36,10 +79,7 @@ func TestNewFieldsAreListed(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, value := range append([]string{""}, rules.GetString().GetIn()...) {
-				name, since := strings.TrimSuffix(string(fd.FullName())+"="+value, "="), max(sinceFormat(fd), valuesSince[fd.FullName()][value])
-				if listed := slices.Contains(old, name); listed == (since > 0) {
-					t.Errorf("%s: listed in format-3.fields: %v; format in since_format or valuesSince: %d", name, listed, since)
-				}
+				formats[strings.TrimSuffix(string(fd.FullName())+"="+value, "=")] = max(sinceFormat(fd), valuesSince[fd.FullName()][value])
 			}
 			if fd.Message() != nil && !fd.IsMap() {
 				walk(fd.Message())
@@ -47,4 +87,5 @@ func TestNewFieldsAreListed(t *testing.T) {
 		}
 	}
 	walk((&ztv1.Document{}).ProtoReflect().Descriptor())
+	return formats
 }

@@ -42,6 +42,8 @@ import (
 //     keys, attested instances, admin logins, and Kubernetes pods and Services.
 //   - Format 5 adds, among other data, credential values and the state of edge gateways. See
 //     docs/development/formats.md for the complete list.
+//
+// Formats 1 to 5 are released and cannot be extended. Anything new in the log requires format 6.
 const Format = 5
 
 // Retention limits.
