@@ -154,6 +154,7 @@ func applyLarge(t testing.TB, m *mesh.Mesh, bin string, workloads int) time.Dura
 func TestLargeSpec(t *testing.T) {
 	t.Parallel()
 	bin := zttest.Programs(t)
+	zttest.ClaimSlot(t)
 	m, running := realCluster(t, bin, 3)
 	applyLarge(t, m, bin, 200)
 	changed := filepath.Join(t.TempDir(), "one.yaml")

@@ -22,6 +22,7 @@ import (
 // second is interrupted.
 func TestDemo(t *testing.T) {
 	bin := zttest.Programs(t)
+	zttest.ClaimSlot(t)
 	t.Setenv("KEEP", "1")
 	for _, c := range []struct {
 		name, until string

@@ -5,6 +5,8 @@
 //
 // Each subpackage supports one kind of test. The main helpers are:
 //
+//   - trial and rapidtest, which give randomized tests their seeds and lengths
+//   - poll, which waits for a condition
 //   - mesh, which runs servers inside the test process, together with real Envoy proxies
 //   - fleet, which runs servers as separate processes
 //   - ledger, which checks a cluster's state against the responses that its clients received

@@ -49,6 +49,7 @@ func NewNormalTest(t *testing.T, patience time.Duration) *Test {
 
 func newTest(t *testing.T, patience time.Duration, bin string) *Test {
 	t.Helper()
+	zttest.ClaimSlot(t)
 	dir, err := os.MkdirTemp("", "zt") // Unix sockets need a short path
 	if err != nil {
 		t.Fatal(err)

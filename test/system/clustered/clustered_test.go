@@ -33,6 +33,7 @@ func TestClusteredSoftware(t *testing.T) {
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	bin := filepath.Join(dir, "bin")
 	zttest.CopyPrograms(t, bin)
+	zttest.ClaimSlot(t)
 	cmd := exec.Command("unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc",
 		"timeout", "-k", "1", "1500", "bash", script)
 	cmd.Dir = dir

@@ -25,6 +25,7 @@ func TestEgress(t *testing.T) {
 	}
 	for _, script := range []string{"clients", "credentials"} {
 		t.Run(script, func(t *testing.T) {
+			zttest.ClaimSlot(t)
 			cmd := exec.Command("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
 				"timeout", "-k", "1", "1200", "bash", filepath.Join(testdata, script+".sh"))
 			cmd.Env = append(os.Environ(), "PATH="+zttest.Programs(t)+":"+os.Getenv("PATH"), "TESTDATA="+testdata, "GO_CLIENT="+client)

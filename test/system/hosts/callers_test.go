@@ -27,6 +27,7 @@ func TestCallerAddress(t *testing.T) {
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	bin := filepath.Join(dir, "bin")
 	zttest.CopyPrograms(t, bin)
+	zttest.ClaimSlot(t)
 	cmd := exec.Command("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "timeout", "-k", "1", "600", "bash", script)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))

@@ -20,6 +20,7 @@ func TestDNS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	zttest.ClaimSlot(t)
 	cmd := exec.Command("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
 		"timeout", "-k", "1", "300", "bash", filepath.Join(testdata, "dns.sh"), filepath.Join(testdata, "dns.py"))
 	cmd.Dir = t.TempDir()

@@ -48,6 +48,7 @@ func runInNamespaces(t *testing.T, file string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	zttest.ClaimSlot(t)
 	cmd := exec.Command("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
 		"timeout", "-k", "1", "300", "bash", "-s")
 	cmd.Stdin = strings.NewReader(string(script))

@@ -22,6 +22,7 @@ func TestHosts(t *testing.T) {
 		t.Fatal(err)
 	}
 	bin := zttest.Programs(t)
+	zttest.ClaimSlot(t)
 	cmd := exec.Command("unshare", "--map-root-user", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
 		"timeout", "-k", "1", "600", "bash", "-s")
 	cmd.Stdin = strings.NewReader(string(script))

@@ -45,6 +45,7 @@ func TestJoinPage(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	zttest.ClaimSlot(t)
 	cmd := exec.Command("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "timeout", "-k", "1", "600", "bash", "-s")
 	cmd.Stdin = strings.NewReader(string(setup))
 	cmd.Dir = dir

@@ -40,6 +40,7 @@ func runWithUsers(t *testing.T, file string, packages ...string) {
 			t.Fatal(err)
 		}
 	}
+	zttest.ClaimSlot(t)
 	cmd := exec.Command("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
 		"timeout", "-k", "1", "600", "bash", "-s")
 	cmd.Stdin = strings.NewReader(string(script))

@@ -23,6 +23,7 @@ func TestReadmeByHand(t *testing.T) {
 	if !strings.HasPrefix(steps, build) {
 		t.Fatalf("the tutorial does not begin with %q", build)
 	}
+	zttest.ClaimSlot(t)
 	cmd := exec.Command("unshare", "--net", "--pid", "--fork", "--kill-child", "timeout", "-k", "1", "600", "bash", "-s")
 	cmd.Stdin = strings.NewReader("ip link set lo up\n" + strings.Replace(steps, build, built, 1))
 	cmd.Dir = t.TempDir()
