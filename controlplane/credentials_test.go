@@ -134,7 +134,7 @@ func TestInstancesAreBoundToTheirKeys(t *testing.T) {
 			"AggregatedDiscoveryService/DeltaAggregatedResources", "AccessLogService/StreamAccessLogs",
 		} {
 			for what, s := range map[string]*mesh.Server{"leader": leader, "follower": follower} {
-				if err := invoke(c, s.Addresses().Node, pair, methods[name], harmlessRequest(name, s.ID(), pair)); !authorized(err) {
+				if err := invoke(c, c.Dial(s.Addresses().Node, pair), methods[name], harmlessRequest(name, s.ID(), pair)); !authorized(err) {
 					out = append(out, name+" by the "+what)
 				}
 			}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/genproto/googleapis/api/annotations"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -204,6 +205,20 @@ func TestEveryMethodByEveryCredential(t *testing.T) {
 	c.Submit(shop)
 	shown := credentialsOf(c)
 	a := c.Servers[0].Addresses()
+	// A TLS handshake for each of the thousands of calls would take most of the time. A rejected connection would
+	// repeat its error without asking the server, so only a connection that is still open is used again.
+	conns := map[[2]any]*grpc.ClientConn{}
+	connect := func(address string, pair *identity.KeyPair) *grpc.ClientConn {
+		key := [2]any{address, pair}
+		if conn := conns[key]; conn != nil {
+			if conn.GetState() == connectivity.Ready {
+				return conn
+			}
+			conn.Close()
+		}
+		conns[key] = c.Dial(address, pair)
+		return conns[key]
+	}
 	seen := map[string]bool{}
 	for name, m := range allMethods(t) {
 		seen[name] = true
@@ -222,7 +237,7 @@ func TestEveryMethodByEveryCredential(t *testing.T) {
 					pair = func() *identity.KeyPair { return fresh }
 				}
 				shows := pair()
-				err := invoke(c, p.address, shows, m, harmlessRequest(name, c.Servers[0].ID(), shows))
+				err := invoke(c, connect(p.address, shows), m, harmlessRequest(name, c.Servers[0].ID(), shows))
 				want := slices.Contains(p.allowed, who)
 				if got := authorized(err); got != want {
 					t.Errorf("%s port, %s, by %s: authorized %v, want %v (%v)", port, name, who, got, want, err)
@@ -309,12 +324,10 @@ func allMethods(t *testing.T) map[string]protoreflect.MethodDescriptor {
 	return out
 }
 
-// invoke calls any method on a new connection and returns the error of the call. For a stream, that is the
+// invoke calls any method and returns the error of the call. For a stream, that is the
 // error of the first message. If req is nil, it sends an empty request.
-func invoke(c *cluster, address string, pair *identity.KeyPair, m protoreflect.MethodDescriptor, req proto.Message) error {
+func invoke(c *cluster, conn *grpc.ClientConn, m protoreflect.MethodDescriptor, req proto.Message) error {
 	c.t.Helper()
-	conn := c.Dial(address, pair)
-	defer conn.Close()
 	if req == nil {
 		req = dynamicpb.NewMessage(m.Input())
 	}

@@ -3,7 +3,6 @@ package controlplane_test
 import (
 	"net/http"
 	"testing"
-	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -26,10 +25,6 @@ func TestDenialsOfCallers(t *testing.T) {
 		}
 		return sum
 	}
-	// The counts take seconds to arrive, and frequent scrapes and queries would waste CPU time.
-	until := func(what string, ok func() bool) {
-		c.Until(what, func() bool { time.Sleep(200 * time.Millisecond); return ok() })
-	}
 	sent := 0
 	call := func(hosts ...string) {
 		for _, host := range hosts {
@@ -37,7 +32,7 @@ func TestDenialsOfCallers(t *testing.T) {
 			c.check(err)
 			sent++
 		}
-		until("the requests are counted", func() bool { return requests("") >= sent })
+		c.Until("the requests are counted", func() bool { return requests("") >= sent })
 		if denied := requests(`outcome="denied"`); denied != sent {
 			t.Fatalf("%d of %d counted requests are denials, want %d", denied, requests(""), sent)
 		}
@@ -56,7 +51,7 @@ func TestDenialsOfCallers(t *testing.T) {
 		}
 	}
 	asEditor := c.as(c.Servers[0], editor)
-	until("the service's editor sees the denials", func() bool {
+	c.Until("the service's editor sees the denials", func() bool {
 		rows := c.trafficOf(asEditor, &ztv1.TrafficQuery{}).Rows
 		return len(rows) == 1 && rows[0].Counts.Denied == uint64(named)
 	})
