@@ -53,6 +53,8 @@ NPM = PATH="$(CURDIR)/.bin/node/bin:$$PATH" npm --prefix web
 RUN ?=
 E2E = cd web && PATH="$(CURDIR)/.bin/node/bin:$$PATH" exec node --enable-source-maps --test-reporter=spec \
   $(if $(RUN),--test-name-pattern='$(RUN)') scripts/e2e.js
+# The test suites print their progress with gotestsum.
+GOTESTSUM := .bin/.gotestsum-$(call key,tools/gotestsum)
 # make test-components runs these third-party components.
 OPA := .bin/.opa-$(call key,tools/opa)
 OIDC := .bin/.oidc-$(call key,tools/oidc)
@@ -67,12 +69,15 @@ NFPM := .bin/.nfpm-$(call key,tools/packages)
 SBOM := .bin/.sbom-$(call key,tools/sbom)
 OCIIMAGE := .bin/.ociimage-$(call key,tools/ociimage)
 
+# Unoptimized code compiles about 40% faster, which suits large programs and libraries that the tests use lightly.
+UNOPTIMIZED := -N -l -dwarf=false
 # These libraries only do computation, which the race detector slows down severely, so they are not instrumented.
 # Do not add a library that synchronizes with sync/atomic, because the detector would then report false races.
 COMPUTING := compress/flate regexp/... go.yaml.in/yaml/v3 \
   $(addprefix crypto/internal/fips140/,bigmod edwards25519/... mlkem nistec/... sha3)
 # -race enables checkptr, which validates uses of unsafe. It is turned off because only generated code uses unsafe.
-RACE := -race -gcflags=all=-d=checkptr=0 $(COMPUTING:%=-gcflags=%=-race=false)
+RACE := -race -gcflags='all=-d=checkptr=0 -dwarf=false' $(COMPUTING:%=-gcflags=%=-race=false) \
+  $(foreach large,github.com/envoyproxy k8s.io sigs.k8s.io,-gcflags='$(large)/...=-d=checkptr=0 $(UNOPTIMIZED)')
 
 ##@ Everyday
 .PHONY: help
@@ -397,7 +402,7 @@ define build_tools
 	@mkdir -p .bin
 	@echo 'building the tools of $(1) (once)'
 	@new=$$(mktemp -d .bin/new.XXXXXX); trap 'rm -rf "$$new"' EXIT; \
-	$(FAST_GC) GOWORK=off $(GO) build -C $(1) -buildvcs=false -ldflags=-w -o "$(CURDIR)/$$new/" tool; \
+	$(FAST_GC) GOWORK=off $(GO) build -C $(1) -buildvcs=false -ldflags=-w $(TOOL_FLAGS) -o "$(CURDIR)/$$new/" tool; \
 	mv "$$new"/* .bin/
 	@rm -f $(2)*; touch $@
 endef
@@ -481,6 +486,12 @@ $(SBOM):
 $(OCIIMAGE):
 	$(call build_tools,tools/ociimage,.bin/.ociimage-)
 
+# The standard library keeps the default flags, because it is already in the build cache.
+$(OPA) $(OIDC) $(SPIRE) $(GOTESTSUM): TOOL_FLAGS = -gcflags='all=$(UNOPTIMIZED)' -gcflags=std=
+
+$(GOTESTSUM):
+	$(call build_tools,tools/gotestsum,.bin/.gotestsum-)
+
 $(OPA):
 	$(call build_tools,tools/opa,.bin/.opa-)
 
@@ -493,7 +504,7 @@ $(OTLP):
 $(SPIRE):
 	@mkdir -p .bin
 	@echo 'building SPIRE (once)'
-	@new=$$(mktemp -d .bin/new.XXXXXX); trap 'rm -rf "$$new"' EXIT; $(FAST_GC) tools/spire/build.sh "$$new"; mv "$$new"/* .bin/
+	@new=$$(mktemp -d .bin/new.XXXXXX); trap 'rm -rf "$$new"' EXIT; $(FAST_GC) tools/spire/build.sh "$$new" $(TOOL_FLAGS); mv "$$new"/* .bin/
 	@rm -f .bin/.spire-*; touch $@
 
 $(VAULT):
