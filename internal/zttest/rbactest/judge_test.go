@@ -2,6 +2,7 @@ package rbactest_test
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -155,6 +156,38 @@ func (j *specProxies) ask(r reqgen.Request) (v rbactest.Verdict, asked bool, err
 	}
 	v, err = j.askProxy(proxy, r)
 	return v, true, err
+}
+
+// compare returns an error if the proxy and the evaluator disagree about a request. Otherwise, it counts the reason
+// for their decision. It reports whether any proxy evaluates the request.
+func (j *specProxies) compare(r reqgen.Request, reasons map[string]int) (bool, error) {
+	v, asked, err := j.ask(r)
+	if err != nil {
+		return asked, fmt.Errorf("%+v: %w", r, err)
+	}
+	if !asked {
+		return false, nil
+	}
+	d := j.decide(r.Request)
+	if diff := cmp.Or(disagree(r.Request, d, v), j.disagreeInShadow(r.Request, v)); diff != "" {
+		return true, errors.New(diff)
+	}
+	reason, _, _ := strings.Cut(d.Reason, ":")
+	reasons[reason]++
+	if r.Login != nil && j.fromGateway(r.Request) {
+		reasons["login "+reason]++
+	}
+	if j.isTunnel(r.Request) {
+		reasons["tunnel "+reason]++
+	}
+	return true, nil
+}
+
+// uncovered returns the reasons that the tests must cover, but that compare has not counted.
+func uncovered(reasons map[string]int) []string {
+	return slices.DeleteFunc([]string{
+		"grant", "default", "form", "transport", "health", "block", "token", "exception", "external", "login grant", "login token", "tunnel grant",
+	}, func(reason string) bool { return reasons[reason] > 0 })
 }
 
 // askProxy sends a request to the given proxy.

@@ -21,6 +21,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest/rbactest"
 	"github.com/ztmesh/ztmesh/internal/zttest/reqgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/script"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -65,8 +66,9 @@ func TestMutants(t *testing.T) {
 				name = short.Replace(name)
 				total++
 				res.Body = m.(*anypb.Any)
-				shows := j.detects(r, secrets, asked[ref])
 				entry, known := covered(reasons, name)
+				// An equivalent mutant is the most expensive kind, because it answers every request correctly.
+				shows := trial.ByTier(t, !known, true) && j.detects(r, secrets, asked[ref])
 				switch {
 				case shows && known:
 					t.Errorf("equivalent.txt lists a mutant that the test catches; delete its line: %s", name)

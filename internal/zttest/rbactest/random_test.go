@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest/rapidtest"
 	"github.com/ztmesh/ztmesh/internal/zttest/reqgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -26,12 +27,13 @@ const requests = 1000
 func TestRandom(t *testing.T) {
 	reasons := map[string]int{}
 	pairs := 0
-	rapidtest.Check(t, func(t *rapid.T) { pairs += compare(t, reasons) })
+	// Few random specs allow a request because of an Exception, so only the full tier waits for every reason.
+	// TestDecisions covers the same reasons with fixed cases.
+	covered := func() bool { return trial.ByTier(t, true, len(uncovered(reasons)) == 0) }
+	rapidtest.CheckUntil(t, covered, func(t *rapid.T) { pairs += compare(t, reasons) })
 	t.Logf("%d pairs: %v", pairs, reasons)
-	for _, reason := range []string{"grant", "default", "form", "transport", "health", "block", "token", "exception", "external", "login grant", "login token", "tunnel grant"} {
-		if !t.Failed() && reasons[reason] == 0 {
-			t.Errorf("no request was decided for the reason %q: the generators don't cover it", reason)
-		}
+	if !covered() {
+		t.Errorf("no request was decided for the reasons %q: the generators don't cover them", uncovered(reasons))
 	}
 }
 
@@ -84,29 +86,13 @@ func compareSpec(t *rapid.T, docs []*spec.Document, requests int, reasons map[st
 		}
 		r = g.WithLogin(random, r)
 		r.Instances = j.instances
-		v, asked, err := j.ask(r)
+		asked, err := j.compare(r, reasons)
 		if err != nil {
-			t.Fatalf("%+v: %v\n%s", r, err, text(docs))
+			t.Fatalf("%v\nauthorization %q\n%s", err, r.Authorization, text(docs))
 		}
-		if !asked {
-			continue
+		if asked {
+			pairs++
 		}
-		d := j.decide(r.Request)
-		if diff := disagree(r.Request, d, v); diff != "" {
-			t.Fatalf("%s\nauthorization %q\n%s", diff, r.Authorization, text(docs))
-		}
-		if diff := j.disagreeInShadow(r.Request, v); diff != "" {
-			t.Fatalf("%s\nauthorization %q\n%s", diff, r.Authorization, text(docs))
-		}
-		reason, _, _ := strings.Cut(d.Reason, ":")
-		reasons[reason]++
-		if r.Login != nil && j.fromGateway(r.Request) {
-			reasons["login "+reason]++
-		}
-		if j.isTunnel(r.Request) {
-			reasons["tunnel "+reason]++
-		}
-		pairs++
 	}
 	return pairs
 }

@@ -9,12 +9,14 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest/script"
 )
 
-// TestDecisions compares the interpreter with the evaluator on the requests of the decision scripts.
+// TestDecisions compares the interpreter with the evaluator on the requests of the decision scripts, which must
+// cover every reason for a decision.
 func TestDecisions(t *testing.T) {
 	paths, err := filepath.Glob("../../../controlplane/policy/testdata/decisions/*.txtar")
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("found %d decision scripts in controlplane/policy/testdata/decisions (%v)", len(paths), err)
 	}
+	reasons, ran := map[string]int{}, 0
 	for _, path := range paths {
 		t.Run(filepath.Base(path), func(t *testing.T) {
 			archive, err := os.ReadFile(path)
@@ -28,20 +30,14 @@ func TestDecisions(t *testing.T) {
 			j := newSpecProxies(s.TrustDomain, s.Docs)
 			j.instances = s.Instances
 			for _, l := range s.Lines {
-				v, asked, err := j.ask(reqgen.Of(l.Request))
-				if err != nil {
-					t.Fatalf("%s: %v", l.Text, err)
-				}
-				if !asked {
-					continue
-				}
-				if diff := disagree(l.Request, j.decide(l.Request), v); diff != "" {
-					t.Errorf("%s: %s", l.Text, diff)
-				}
-				if diff := j.disagreeInShadow(l.Request, v); diff != "" {
-					t.Errorf("%s: %s", l.Text, diff)
+				if _, err := j.compare(reqgen.Of(l.Request), reasons); err != nil {
+					t.Errorf("%s: %v", l.Text, err)
 				}
 			}
+			ran++
 		})
+	}
+	if missing := uncovered(reasons); ran == len(paths) && len(missing) > 0 { // -run can select a single script
+		t.Errorf("no decision script has a request that is decided for the reasons %q", missing)
 	}
 }
