@@ -68,7 +68,7 @@ func TestGatewayChanges(t *testing.T) {
 	stored := map[spec.Key]*spec.Document{}
 	old := policy.New("shop.example", nil)
 	before, closed := configs(old), 0
-	for step := range 600 {
+	for step, steps := 0, trial.ByTier(t, 150, 600); step < steps || closed == 0 && step < 10*steps; step++ {
 		d := versions[random.IntN(len(versions))]
 		changed := []spec.Key{d.Key()}
 		ix := old.With([]*spec.Document{d}, nil)

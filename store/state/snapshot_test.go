@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -145,8 +146,10 @@ func TestReadSharesBytes(t *testing.T) {
 // etcd had such bugs; see CVE-2020-15106 and CVE-2020-15112.
 func TestDamagedSnapshots(t *testing.T) {
 	whole := snapshotOf(t, sampleCluster4(t).s)
+	bits := trial.ByTier(t, 1, 8) // per byte
 	for i := range whole {
-		for bit := range 8 {
+		for n := range bits {
+			bit := (i + n) % 8
 			bad := slices.Clone(whole)
 			bad[i] ^= 1 << bit
 			if _, err := state.Read(bytes.NewReader(bad)); !errors.Is(err, state.ErrSnapshot) {
