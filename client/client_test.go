@@ -8,13 +8,16 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/ztmesh/ztmesh/identity"
@@ -74,6 +77,22 @@ func newClient(t *testing.T, x identity.Context, opts Options) *Client {
 	return c
 }
 
+// downServer is the address that an in-memory client cannot connect to.
+const downServer = "down.test:1"
+
+// newInMemoryClient returns a Client for use in a synctest bubble. All addresses except downServer serve api.
+func newInMemoryClient(t *testing.T, api ztv1.AdminServiceServer, opts Options, addresses ...string) *Client {
+	l := bufconn.Listen(64 << 10)
+	c := newClient(t, fakeadmin.ServeOn(t, l, api, addresses...), opts)
+	c.conn.dial = func(ctx context.Context, _, address string) (net.Conn, error) {
+		if address == downServer {
+			return nil, syscall.ECONNREFUSED
+		}
+		return l.DialContext(ctx)
+	}
+	return c
+}
+
 func TestChangeIsRetriedWithOneKey(t *testing.T) {
 	api := &scripted{errs: []error{status.Error(codes.DeadlineExceeded, "outcome unknown")}}
 	c := newClient(t, fakeadmin.Serve(t, api), Options{})
@@ -96,27 +115,31 @@ func TestChangeIsRetriedWithOneKey(t *testing.T) {
 }
 
 func TestUnknownOutcomeHasTheKey(t *testing.T) {
-	api := &scripted{errs: slices.Repeat([]error{status.Error(codes.DeadlineExceeded, "outcome unknown")}, 1000)}
-	c := newClient(t, fakeadmin.Serve(t, api), Options{Timeout: 2 * time.Second})
-	_, err := c.Apply(t.Context(), &ztv1.ApplyRequest{IdempotencyKey: "k1"})
-	var unknown *UnknownOutcomeError
-	if !errors.As(err, &unknown) || unknown.IdempotencyKey != "k1" {
-		t.Errorf("error = %v, want an unknown outcome with key k1", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		api := &scripted{errs: slices.Repeat([]error{status.Error(codes.DeadlineExceeded, "outcome unknown")}, 1000)}
+		c := newInMemoryClient(t, api, Options{Timeout: 2 * time.Second}, downServer, "a.test:1")
+		_, err := c.Apply(t.Context(), &ztv1.ApplyRequest{IdempotencyKey: "k1"})
+		var unknown *UnknownOutcomeError
+		if !errors.As(err, &unknown) || unknown.IdempotencyKey != "k1" {
+			t.Errorf("error = %v, want an unknown outcome with key k1", err)
+		}
+	})
 }
 
 // TestLostResponseIsAnUnknownOutcome checks that one server's "nothing changed" does not hide that an earlier
 // server may have accepted the change.
 func TestLostResponseIsAnUnknownOutcome(t *testing.T) {
-	noLeader := must(status.New(codes.Unavailable, "no leader").WithDetails(&ztv1.NothingChanged{})).Err()
-	lost := status.Error(codes.Unavailable, "connection reset")
-	x := fakeadmin.Serve(t, &scripted{errs: append([]error{lost}, slices.Repeat([]error{noLeader}, 1000)...)})
-	x.Servers = []string{x.Servers[1], strings.Replace(x.Servers[1], "127.0.0.1", "[::ffff:127.0.0.1]", 1)} // one server under two addresses
-	_, err := newClient(t, x, Options{Timeout: 2 * time.Second}).Apply(t.Context(), &ztv1.ApplyRequest{})
-	var unknown *UnknownOutcomeError
-	if !errors.As(err, &unknown) {
-		t.Errorf("error = %v, want an unknown outcome", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		noLeader := must(status.New(codes.Unavailable, "no leader").WithDetails(&ztv1.NothingChanged{})).Err()
+		lost := status.Error(codes.Unavailable, "connection reset")
+		api := &scripted{errs: append([]error{lost}, slices.Repeat([]error{noLeader}, 1000)...)}
+		c := newInMemoryClient(t, api, Options{Timeout: 2 * time.Second}, "a.test:1", "b.test:1")
+		_, err := c.Apply(t.Context(), &ztv1.ApplyRequest{})
+		var unknown *UnknownOutcomeError
+		if !errors.As(err, &unknown) {
+			t.Errorf("error = %v, want an unknown outcome", err)
+		}
+	})
 }
 
 func TestReadIsRetriedDuringAnElection(t *testing.T) {

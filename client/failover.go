@@ -30,6 +30,7 @@ import (
 // is idempotent by nature.
 type failoverConn struct {
 	config *tls.Config
+	dial   func(ctx context.Context, network, address string) (net.Conn, error) // replaced in tests
 
 	mu      sync.Mutex
 	servers []*serverConn // in failover order; reordering allocates a new slice
@@ -81,7 +82,7 @@ func dialServers(addresses []string, config *tls.Config) (*failoverConn, error) 
 	if len(addresses) == 0 {
 		return nil, errors.New("at least one server address is required")
 	}
-	f := &failoverConn{config: config}
+	f := &failoverConn{config: config, dial: new(net.Dialer).DialContext}
 	if err := f.addServers(addresses); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
@@ -102,7 +103,7 @@ func (f *failoverConn) addServers(addresses []string) error {
 		s := &serverConn{address: address, TransportCredentials: credentials.NewTLS(f.config)}
 		conn, err := grpc.NewClient("passthrough:///"+address,
 			grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-				c, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
+				c, err := f.dial(ctx, "tcp", address)
 				return c, s.recordError(err)
 			}),
 			grpc.WithTransportCredentials(s),

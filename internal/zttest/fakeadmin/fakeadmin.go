@@ -21,6 +21,15 @@ import (
 // serves the API.
 func Serve(t testing.TB, api ztv1.AdminServiceServer) identity.Context {
 	t.Helper()
+	closed := must(net.Listen("tcp", "127.0.0.1:0"))
+	closed.Close()
+	l := must(net.Listen("tcp", "127.0.0.1:0"))
+	return ServeOn(t, l, api, closed.Addr().String(), l.Addr().String())
+}
+
+// ServeOn is like [Serve], but accepts connections from l and lists the given addresses in the context.
+func ServeOn(t testing.TB, l net.Listener, api ztv1.AdminServiceServer, addresses ...string) identity.Context {
+	t.Helper()
 	signing := identity.Signing{Now: time.Now, Log: func(identity.Issuance) error { return nil }}
 	root := must(identity.NewRoot("shop.example", signing))
 	key := must(identity.NewKey())
@@ -32,9 +41,6 @@ func Serve(t testing.TB, api ztv1.AdminServiceServer) identity.Context {
 		Roots:       func() []*x509.Certificate { return []*x509.Certificate{root.Certificate()} },
 		Certificate: func() (*tls.Certificate, error) { return own.TLS(), nil },
 	}))
-	closed := must(net.Listen("tcp", "127.0.0.1:0"))
-	closed.Close()
-	l := must(net.Listen("tcp", "127.0.0.1:0"))
 	srv := grpc.NewServer(grpc.Creds(credentials.NewTLS(config)))
 	ztv1.RegisterAdminServiceServer(srv, api)
 	done := make(chan struct{})
@@ -44,7 +50,7 @@ func Serve(t testing.TB, api ztv1.AdminServiceServer) identity.Context {
 	adminKey := must(identity.NewKey())
 	chain := must(root.IssueAdmin(adminKey.Public(), "admin"))
 	return identity.Context{
-		Name: "x", TrustDomain: "shop.example", Servers: []string{closed.Addr().String(), l.Addr().String()},
+		Name: "x", TrustDomain: "shop.example", Servers: addresses,
 		Roots: string(identity.EncodePEM([]*x509.Certificate{root.Certificate()})), Certificate: string(identity.EncodePEM(chain)),
 		Key: identity.ContextKey(must(adminKey.PEM()).Reveal()),
 	}
