@@ -82,7 +82,7 @@ RACE := -race -gcflags='all=-d=checkptr=0 -dwarf=false' $(COMPUTING:%=-gcflags=%
 ##@ Everyday
 .PHONY: help
 help: ## Show this list
-	@awk -F':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' Makefile
+	@awk -F':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' Makefile test/suites.mk
 
 .PHONY: build
 build: ## Build the static binaries into bin/
@@ -162,151 +162,9 @@ check-modules:
 check-web: $(NODE_MODULES)
 	$(NPM) run --silent check
 
-##@ Tests
-# The tests skip go vet, which `make check` runs, and omit debug information (-w), which is slow to link.
-GO_TEST = $(if $(race),CGO_ENABLED=1) $(GO) test $(if $(race),$(RACE)) -vet=off -ldflags=-w -timeout $(TEST_TIMEOUT)
-test-race test-components: private race = yes
-.PHONY: test test-race build-race
-# Many tests wait for elections, expirations, and drains, so more tests run at once than there are cores.
-test: envoy ## Run the tests against a real Envoy
-	$(FAST_GC) $(GO_TEST) -p 4 -parallel 4 $(TESTFLAGS) ./...
+include test/suites.mk
 
-# RACE_PACKAGES selects the packages that use concurrency. Before a release, run make test-race RACE_PACKAGES=./...
-# SEQUENTIAL excludes the pure packages, in which the import test forbids goroutines, and the suites that check them.
-RACE_PACKAGES ?= $$($(GO) list ./{agent,client,controlplane,identity,internal,store,xds}/... | grep -vE '$(SEQUENTIAL)')
-SEQUENTIAL := /(identity/names|internal/(mdd|phrase|promotion|sockets|trafficlog|typo)|store/state|xds|controlplane/(compile|explain|findings|importer|learn|plan|policy|spec|traffic|why)|internal/zttest/(judge|rbactest|reqgen|script|specgen))$$
-# By default, every test binary that has the race detector sleeps for one second before it exits.
-test-race: export GORACE ?= atexit_sleep_ms=0
-# ZT_OPS is the number of operations in TestLinearizable. make test runs 20,000.
-test-race: export ZT_OPS ?= 5000
-test-race: envoy ## Run the tests of concurrent code with the race detector; requires a C compiler
-	@$(FAST_GC) $(GO_TEST) -parallel 4 $(TESTFLAGS) $(RACE_PACKAGES)
-
-# build-race compiles the packages for test-race without running them. CI runs it while other suites are waiting.
-build-race:
-	@$(FAST_GC) CGO_ENABLED=1 $(GO) list $(RACE) -test -export -f '{{with .Error}}{{.}}{{end}}' $(RACE_PACKAGES)
-
-# QUICK lists the packages whose tests link neither a server nor the Envoy harness. It also excludes rbactest,
-# which simulates Envoy and is slow.
-QUICK = $(GO) list -test -f '{{.ImportPath}}:{{range .Deps}} {{.}}{{end}} ' ./... | \
-  awk -F '[.]test: ' 'NF == 2 && $$1 !~ /rbactest$$/ && $$2 !~ /ztmesh\/(store|internal\/zttest\/envoy) / {print $$1}'
-.PHONY: test-quick
-test-quick: ## Run only the tests that start neither a server nor an Envoy
-	@packages=$$($(QUICK)); $(FAST_GC) $(GO_TEST) -p 4 $(TESTFLAGS) $$packages
-
-# test_files lists the test files that contain a line matching a pattern, and test_dirs lists their directories.
-test_files = grep -rlE --include='*_test.go' --exclude-dir='.?*' --exclude-dir=node_modules '$(1)' .
-test_dirs = $(call test_files,$(1)) | xargs -n1 dirname | sort -u
-
-# A suite consists of the tests in the files that have the suite's build tag. The tests are selected by name, so
-# that untagged tests in the same package do not run a second time.
-.PHONY: test-system test-components test-kubernetes kubernetes packaging-tools system-tools component-tools
-test-system: system-tools ## Run the suite that starts the real binaries as processes; requires root
-test-components: component-tools test-kubernetes ## Run the suites for OPA, an OpenID provider, SPIRE, Vault, the edge gateway, and Kubernetes
-test-kubernetes: envoy build kubernetes ## Run only the Kubernetes suite, with real pods; requires root
-test-system test-components test-kubernetes: test-%:
-	@tag='^//go:build .*\b$*\b'; \
-	tests=$$($(call test_files,'"$$tag"') | xargs sed -n 's/^func \(Test[^(]*\)(t .*/\1/p' | sort -u | paste -sd'|'); \
-	$(GO_TEST) -tags $* -p 3 -run "^($$tests)\$$" $(TESTFLAGS) $$($(call test_dirs,'"$$tag"'))
-
-# CI does not run this suite, because Keycloak is large and slow to start.
-.PHONY: test-keycloak
-test-keycloak: envoy $(KEYCLOAK) ## Test the gateway's login against Keycloak; requires Maven and Java 17 or newer
-	$(GO_TEST) -tags keycloak $(TESTFLAGS) ./test/system/keycloak
-
-# make test-system, test-components and test-kubernetes include these tests.
-.PHONY: test-egress
-test-egress: envoy build kubernetes $(MINIO) $(OIDC) $(VAULT) ## Test egress control and credentials with third-party software and pods; requires root
-	$(GO_TEST) -tags components $(TESTFLAGS) ./test/system/egress
-	$(GO_TEST) -tags system -run '^Test(RealNames|ForwardProxy)$$' $(TESTFLAGS) ./test/system/hosts
-	$(GO_TEST) -tags kubernetes -run '^TestChart$$/^(page|applications|egress)$$' $(TESTFLAGS) ./test/kubernetes
-
-# make test-components and test-system include these tests.
-.PHONY: test-edge
-test-edge: envoy $(NODE_MODULES) ## Test the edge gateway with Chromium, OpenSSH, psql, Pebble, WordPress, and Jupyter; requires root
-	$(GO_TEST) -tags components $(TESTFLAGS) ./test/system/edge
-	$(GO_TEST) -tags system -run '^TestBehindLogin$$' $(TESTFLAGS) ./test/system/software
-
-.PHONY: test-console
-test-console: build-demo $(NODE_MODULES) ## Test the web console in a browser against the demo; requires Chromium
-	@$(E2E) tests
-
-.PHONY: mutation-check
-mutation-check: ## Check that the tests detect mutations of the policy compiler (slow)
-	$(GO) run ./internal/zttest/mutants $(MUTANTS)
-
-# N sets the length of a long-running target. For fuzz-authz, it is the number of requests; make test sends 20,000.
-N ?= 1000000
-SEED ?=
-.PHONY: fuzz-authz
-fuzz-authz: envoy ## Check that the evaluator and Envoy agree on N random requests; SEED replays a run
-	ZT_PAIRS='$(N)' ZT_SEED='$(SEED)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestRandom$$' ./internal/zttest/judge
-
-MUTATIONS = $(if $(filter file,$(origin N)),100000,$(N))
-.PHONY: fuzz-certs
-fuzz-certs: envoy ## Check that Envoy accepts every mutated certificate and key set that ztmesh accepts; SEED replays a run
-	ZT_MUTATIONS='$(MUTATIONS)' ZT_SEED='$(SEED)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestEnvoyAcceptsCheckedInputs$$' ./xds/serve
-
-# Each iteration of TestDiff evaluates up to 200 requests. A few iterations generate a spec with no port to call.
-REQUESTS = $(if $(filter file,$(origin N)),10000000,$(N))
-.PHONY: fuzz-plan
-fuzz-plan: ## Check the plans for random changes against N random requests; SEED replays a run
-	@$(GO_TEST) -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestDiff$$' ./controlplane/policy \
-	  -rapid.checks=$$(( $(REQUESTS) / 190 + 1 )) $(if $(SEED),-rapid.seed=$(SEED))
-
-# These targets are longer versions of suites in make test-system. N limits their length. MINUTES, if set, also
-# limits crash and disk.
-CYCLES = $(if $(filter file,$(origin N)),10000,$(N))
-DISKS = $(if $(filter file,$(origin N)),2000,$(N))
-ROUNDS = $(if $(filter file,$(origin N)),20,$(N))
-MINUTES ?=
-# PAUSE_MS makes the clients of crash and netsplit pause between operations, so that the runs need less CPU time.
-PAUSE_MS ?=
-.PHONY: crash netsplit
-crash: ## Kill real servers at every failpoint, N times; SEED replays a run
-	ZT_CYCLES='$(CYCLES)' ZT_PAUSE_MS='$(PAUSE_MS)' ZT_MINUTES='$(MINUTES)' ZT_SEED='$(SEED)' $(GO) test -tags system -count 1 -timeout 0 -v $(TESTFLAGS) ./test/system/crash
-
-netsplit: ## Partition the network between real servers, with N rounds of each fault; SEED replays a run
-	ZT_ROUNDS='$(ROUNDS)' ZT_PAUSE_MS='$(PAUSE_MS)' ZT_SEED='$(SEED)' $(GO) test -tags system -count 1 -timeout 0 -v $(TESTFLAGS) ./test/system/netsplit
-
-.PHONY: soak
-soak: envoy ## Check for MINUTES (default 60) that memory, goroutines, descriptors, series, and disk use level off
-	ZT_MINUTES='$(or $(MINUTES),60)' $(GO) test -tags soak -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestSoak$$' ./test/system/soak
-
-KILLS = $(if $(filter file,$(origin N)),100,$(N))
-.PHONY: kill-leader
-kill-leader: envoy ## Kill the leader N times while requests flow through real Envoys
-	ZT_KILLS='$(KILLS)' $(GO) test -tags system -count 1 -timeout 0 -v $(TESTFLAGS) ./test/system/killleader
-
-CONNECTIONS = $(if $(filter file,$(origin N)),20000,$(N))
-.PHONY: rotate
-rotate: envoy ## Rotate leaf, intermediate, and root certificates while Envoys make N connections
-	ZT_CONNECTIONS='$(CONNECTIONS)' $(GO) test -tags system -count 1 -timeout 0 -v $(TESTFLAGS) ./test/system/rotate
-
-# make disk injects N faults into simulated disks, and then up to N faults into real servers for at most MINUTES.
-.PHONY: disk
-disk: ## Inject N power failures, corruptions, and full disks; SEED replays a run
-	ZT_DISK_CYCLES='$(DISKS)' ZT_SEED='$(SEED)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestDisk(Power|Damage)$$' ./store/disk
-	ZT_DISK_CYCLES='$(DISKS)' ZT_MINUTES='$(or $(MINUTES),20)' ZT_SEED='$(SEED)' $(GO) test -tags system -count 1 -timeout 0 -v $(TESTFLAGS) ./test/system/disk
-
-# OPS is the number of operations that make lin runs. make test runs 20,000.
-OPS ?= 5000000
-.PHONY: lin lin-bugs
-lin: lin-bugs ## Check that OPS operations under faults are linearizable; SEED replays a run
-	ZT_OPS='$(OPS)' ZT_MINUTES='$(MINUTES)' ZT_SEED='$(SEED)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestLinearizable$$' ./store
-
-lin-bugs: ## Check that the short linearizability test finds each seeded bug
-	$(GO) test -tags seededbugs -count 1 -timeout $(TEST_TIMEOUT) -v $(TESTFLAGS) -run '^TestSeededBugs$$' ./internal/zttest/bugs
-
-INTERLEAVINGS = $(if $(filter file,$(origin N)),10000,$(N))
-.PHONY: isolation revoke
-isolation: ## Check N times that a proxy cannot subscribe to another proxy's secrets
-	ZT_INTERLEAVINGS='$(INTERLEAVINGS)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestForeignSecrets$$' ./controlplane
-
-revoke: envoy ## Measure how quickly real Envoys disconnect expired, removed, and blocked identities
-	$(GO) test -count 1 -timeout $(TEST_TIMEOUT) -v $(TESTFLAGS) -run '^Test(RevocationTimes|DeregisteredIdentity)$$' ./test/e2e | \
-	  sed -n 's/^ *revoke_times_test.go:[0-9]*: //p; /^figure/p; /^--- /p; /^FAIL/p'
-
+##@ Benchmarks
 # A benchmark that has a goal prints this line once per round:
 #   figure NAME VALUE UNIT goal <=|>= LIMIT met|short
 # The last round is the one reported. A missed goal does not fail the target.

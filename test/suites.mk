@@ -1,24 +1,50 @@
 # The Makefile includes this file, which has the targets that run tests. See docs/development/testing.md.
 
-##@ Tests
+# TIER is short or full. The full tier runs more random rounds, and includes the tests in test/full-only.txt.
+TIER := $(or $(ZT_TIER),short)
+ifeq ($(filter short full,$(TIER)),)
+$(error TIER is "$(TIER)"; set it to short or full)
+endif
+# SEED is the seed of the randomized tests. The default is 1, except that the long-running targets pick a new one.
+SEED := $(or $(SEED),$(ZT_SEED))
+export ZT_TIER = $(TIER)
+export ZT_SEED = $(SEED)
+
+# full_only returns the flag that omits a suite's entries of test/full-only.txt, unless TESTFLAGS selects the tests.
+full_only = $(if $(filter short,$(TIER)),$(if $(filter -run -run=%,$(TESTFLAGS)),,-skip '$(shell \
+  awk '$$1 == "$(1)" {for (i = 3; i <= NF; i++) print "^" $$i "$$"}' test/full-only.txt | sed 's|/|$$/^|g' | paste -sd'|')'))
+
 # The tests skip go vet, which `make check` runs, and omit debug information (-w), which is slow to link.
-GO_TEST = $(if $(race),CGO_ENABLED=1) $(GO) test $(if $(race),$(RACE)) -vet=off -ldflags=-w -timeout $(TEST_TIMEOUT)
+GO_TEST = $(GO) test $(if $(race),$(RACE)) -vet=off -ldflags=-w -timeout $(TEST_TIMEOUT)
+# go test prints packages in order, so one slow package hides all progress. SUITE prints each package when it ends.
+FORMAT = $(if $(filter -json,$(TESTFLAGS)),json --hide-summary all,$(if $(filter -v,$(TESTFLAGS)),verbose,quiet))
+SUITE = $(if $(race),CGO_ENABLED=1) gotestsum --format standard-$(FORMAT) --jsonfile .bin/$@.json --raw-command -- $(GO_TEST) -json
+test test-race test-quick test-system test-components test-kubernetes test-times: $(GOTESTSUM)
 test-race test-components: private race = yes
-.PHONY: test test-race build-race
+
+##@ Tests
+.PHONY: test test-race build-race test-times
+# Packages start in this order. A small one shows progress early, and the longest ones must not start last.
+PACKAGES ?= ./internal/phrase ./agent ./cmd/ztctl ./controlplane ./xds ./test/e2e ./deploy/demo ./store ./...
 # Many tests wait for elections, expirations, and drains, so more tests run at once than there are cores.
-test: envoy ## Run the tests against a real Envoy
-	$(FAST_GC) $(GO_TEST) -p 4 -parallel 4 $(TESTFLAGS) ./...
+test: envoy ## Run the tests against a real Envoy; TIER=full runs more random rounds, and SEED picks other cases
+	@echo 'building and running the tests ($(TIER) tier, seed $(or $(SEED),1)); each package is listed when it finishes'
+	@$(FAST_GC) $(SUITE) -p 4 -parallel 4 $(TESTFLAGS) $(PACKAGES)
+
+test-times: ## List the 30 slowest tests in the last run of each suite
+	@shopt -s nullglob; set -- .bin/test*.json; [ $$# -gt 0 ] || { echo 'no suite has run yet; run make test first' >&2; exit 1; }; \
+	for run; do echo "== $$(basename "$$run" .json)"; gotestsum tool slowest --num 30 --jsonfile "$$run"; done
 
 # RACE_PACKAGES selects the packages that use concurrency. Before a release, run make test-race RACE_PACKAGES=./...
 # SEQUENTIAL excludes the pure packages, in which the import test forbids goroutines, and the suites that check them.
 RACE_PACKAGES ?= $$($(GO) list ./{agent,client,controlplane,identity,internal,store,xds}/... | grep -vE '$(SEQUENTIAL)')
-SEQUENTIAL := /(identity/names|internal/(mdd|phrase|promotion|sockets|trafficlog|typo)|store/state|xds|controlplane/(compile|explain|findings|importer|learn|plan|policy|spec|traffic|why)|internal/zttest/(judge|rbactest|reqgen|script|specgen))$$
+SEQUENTIAL := /(identity/names|internal/(mdd|phrase|promotion|sockets|trafficlog|typo)|store/state|xds|controlplane/(compile|explain|findings|importer|learn|plan|policy|spec|traffic|why)|internal/zttest/(judge|rapidtest|rbactest|reqgen|script|specgen))$$
 # By default, every test binary that has the race detector sleeps for one second before it exits.
 test-race: export GORACE ?= atexit_sleep_ms=0
-# ZT_OPS is the number of operations in TestLinearizable. make test runs 20,000.
-test-race: export ZT_OPS ?= 5000
+# ZT_OPS is the number of operations in TestLinearizable.
+test-race: export ZT_OPS ?= $(if $(filter full,$(TIER)),5000,1000)
 test-race: envoy ## Run the tests of concurrent code with the race detector; requires a C compiler
-	@$(FAST_GC) $(GO_TEST) -parallel 4 $(TESTFLAGS) $(RACE_PACKAGES)
+	@$(FAST_GC) $(SUITE) -p 3 -parallel 4 $(call full_only,race) $(TESTFLAGS) $(RACE_PACKAGES)
 
 # build-race compiles the packages for test-race without running them. CI runs it while other suites are waiting.
 build-race:
@@ -30,7 +56,7 @@ QUICK = $(GO) list -test -f '{{.ImportPath}}:{{range .Deps}} {{.}}{{end}} ' ./..
   awk -F '[.]test: ' 'NF == 2 && $$1 !~ /rbactest$$/ && $$2 !~ /ztmesh\/(store|internal\/zttest\/envoy) / {print $$1}'
 .PHONY: test-quick
 test-quick: ## Run only the tests that start neither a server nor an Envoy
-	@packages=$$($(QUICK)); $(FAST_GC) $(GO_TEST) -p 4 $(TESTFLAGS) $$packages
+	@packages=$$($(QUICK)); $(FAST_GC) $(SUITE) -p 4 $(TESTFLAGS) $$packages
 
 # test_files lists the test files that contain a line matching a pattern, and test_dirs lists their directories.
 test_files = grep -rlE --include='*_test.go' --exclude-dir='.?*' --exclude-dir=node_modules '$(1)' .
@@ -45,7 +71,7 @@ test-kubernetes: envoy build kubernetes ## Run only the Kubernetes suite, with r
 test-system test-components test-kubernetes: test-%:
 	@tag='^//go:build .*\b$*\b'; \
 	tests=$$($(call test_files,'"$$tag"') | xargs sed -n 's/^func \(Test[^(]*\)(t .*/\1/p' | sort -u | paste -sd'|'); \
-	$(GO_TEST) -tags $* -p 3 -run "^($$tests)\$$" $(TESTFLAGS) $$($(call test_dirs,'"$$tag"'))
+	$(SUITE) -tags $* -p 3 -run "^($$tests)\$$" $(call full_only,$*) $(TESTFLAGS) $$($(call test_dirs,'"$$tag"'))
 
 # CI does not run this suite, because Keycloak is large and slow to start.
 .PHONY: test-keycloak
@@ -69,28 +95,33 @@ test-edge: envoy $(NODE_MODULES) ## Test the edge gateway with Chromium, OpenSSH
 test-console: build-demo $(NODE_MODULES) ## Test the web console in a browser against the demo; requires Chromium
 	@$(E2E) tests
 
+##@ Long-running tests
+LONG := fuzz-authz fuzz-certs fuzz-plan crash netsplit kill-leader rotate disk lin isolation
+NEW_SEED := $(shell echo $$((RANDOM << 15 | RANDOM)))
+$(LONG): TIER := full
+$(LONG): SEED := $(or $(SEED),$(NEW_SEED))
+
 .PHONY: mutation-check
 mutation-check: ## Check that the tests detect mutations of the policy compiler (slow)
 	$(GO) run ./internal/zttest/mutants $(MUTANTS)
 
-# N sets the length of a long-running target. For fuzz-authz, it is the number of requests; make test sends 20,000.
+# N sets the length of a long-running target. For fuzz-authz, it is the number of requests.
 N ?= 1000000
-SEED ?=
 .PHONY: fuzz-authz
 fuzz-authz: envoy ## Check that the evaluator and Envoy agree on N random requests; SEED replays a run
-	ZT_PAIRS='$(N)' ZT_SEED='$(SEED)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestRandom$$' ./internal/zttest/judge
+	ZT_PAIRS='$(N)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestRandom$$' ./internal/zttest/judge
 
 MUTATIONS = $(if $(filter file,$(origin N)),100000,$(N))
 .PHONY: fuzz-certs
 fuzz-certs: envoy ## Check that Envoy accepts every mutated certificate and key set that ztmesh accepts; SEED replays a run
-	ZT_MUTATIONS='$(MUTATIONS)' ZT_SEED='$(SEED)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestEnvoyAcceptsCheckedInputs$$' ./xds/serve
+	ZT_MUTATIONS='$(MUTATIONS)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestEnvoyAcceptsCheckedInputs$$' ./xds/serve
 
 # Each iteration of TestDiff evaluates up to 200 requests. A few iterations generate a spec with no port to call.
 REQUESTS = $(if $(filter file,$(origin N)),10000000,$(N))
 .PHONY: fuzz-plan
 fuzz-plan: ## Check the plans for random changes against N random requests; SEED replays a run
 	@$(GO_TEST) -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestDiff$$' ./controlplane/policy \
-	  -rapid.checks=$$(( $(REQUESTS) / 190 + 1 )) $(if $(SEED),-rapid.seed=$(SEED))
+	  -rapid.checks=$$(( $(REQUESTS) / 190 + 1 ))
 
 # These targets are longer versions of suites in make test-system. N limits their length. MINUTES, if set, also
 # limits crash and disk.
@@ -102,10 +133,10 @@ MINUTES ?=
 PAUSE_MS ?=
 .PHONY: crash netsplit
 crash: ## Kill real servers at every failpoint, N times; SEED replays a run
-	ZT_CYCLES='$(CYCLES)' ZT_PAUSE_MS='$(PAUSE_MS)' ZT_MINUTES='$(MINUTES)' ZT_SEED='$(SEED)' $(GO) test -tags system -count 1 -timeout 0 -v $(TESTFLAGS) ./test/system/crash
+	ZT_CYCLES='$(CYCLES)' ZT_PAUSE_MS='$(PAUSE_MS)' ZT_MINUTES='$(MINUTES)' $(GO) test -tags system -count 1 -timeout 0 -v $(TESTFLAGS) ./test/system/crash
 
 netsplit: ## Partition the network between real servers, with N rounds of each fault; SEED replays a run
-	ZT_ROUNDS='$(ROUNDS)' ZT_PAUSE_MS='$(PAUSE_MS)' ZT_SEED='$(SEED)' $(GO) test -tags system -count 1 -timeout 0 -v $(TESTFLAGS) ./test/system/netsplit
+	ZT_ROUNDS='$(ROUNDS)' ZT_PAUSE_MS='$(PAUSE_MS)' $(GO) test -tags system -count 1 -timeout 0 -v $(TESTFLAGS) ./test/system/netsplit
 
 .PHONY: soak
 soak: envoy ## Check for MINUTES (default 60) that memory, goroutines, descriptors, series, and disk use level off
@@ -124,14 +155,14 @@ rotate: envoy ## Rotate leaf, intermediate, and root certificates while Envoys m
 # make disk injects N faults into simulated disks, and then up to N faults into real servers for at most MINUTES.
 .PHONY: disk
 disk: ## Inject N power failures, corruptions, and full disks; SEED replays a run
-	ZT_DISK_CYCLES='$(DISKS)' ZT_SEED='$(SEED)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestDisk(Power|Damage)$$' ./store/disk
-	ZT_DISK_CYCLES='$(DISKS)' ZT_MINUTES='$(or $(MINUTES),20)' ZT_SEED='$(SEED)' $(GO) test -tags system -count 1 -timeout 0 -v $(TESTFLAGS) ./test/system/disk
+	ZT_DISK_CYCLES='$(DISKS)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestDisk(Power|Damage)$$' ./store/disk
+	ZT_DISK_CYCLES='$(DISKS)' ZT_MINUTES='$(or $(MINUTES),20)' $(GO) test -tags system -count 1 -timeout 0 -v $(TESTFLAGS) ./test/system/disk
 
-# OPS is the number of operations that make lin runs. make test runs 20,000.
+# OPS is the number of operations that make lin runs.
 OPS ?= 5000000
 .PHONY: lin lin-bugs
 lin: lin-bugs ## Check that OPS operations under faults are linearizable; SEED replays a run
-	ZT_OPS='$(OPS)' ZT_MINUTES='$(MINUTES)' ZT_SEED='$(SEED)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestLinearizable$$' ./store
+	ZT_OPS='$(OPS)' ZT_MINUTES='$(MINUTES)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestLinearizable$$' ./store
 
 lin-bugs: ## Check that the short linearizability test finds each seeded bug
 	$(GO) test -tags seededbugs -count 1 -timeout $(TEST_TIMEOUT) -v $(TESTFLAGS) -run '^TestSeededBugs$$' ./internal/zttest/bugs
