@@ -21,6 +21,7 @@ func TestScript(t *testing.T) {
 		UpdateScripts:       os.Getenv("UPDATE_SCRIPTS") != "",
 		Setup: func(env *testscript.Env) error {
 			env.Setenv("HOME", env.Getenv("WORK")+"/home")
+			env.Setenv("GOGC", "1000") // saves a fifth of the CPU time of these short-lived processes
 			newWorld(env)
 			return nil
 		},
