@@ -39,7 +39,7 @@ spec:
   template:
     metadata: {labels: {app: web}}
     spec:
-      terminationGracePeriodSeconds: 130
+      terminationGracePeriodSeconds: 165
       containers:
       - name: web
         image: REGISTRY/shop:1
@@ -64,7 +64,7 @@ spec:
     metadata: {labels: {app: orders}}
     spec:
       serviceAccountName: orders
-      terminationGracePeriodSeconds: 130
+      terminationGracePeriodSeconds: 165
       containers:
       - name: orders
         image: REGISTRY/shop:1
@@ -95,7 +95,7 @@ spec:
     metadata: {labels: {app: catalog}}
     spec:
       serviceAccountName: catalog
-      terminationGracePeriodSeconds: 130
+      terminationGracePeriodSeconds: 165
       containers:
       - name: catalog
         image: REGISTRY/shop:1

@@ -20,15 +20,18 @@ const (
 
 	// requestTimeout is long enough for a request to wait until PostgreSQL has restarted.
 	requestTimeout = 2 * time.Minute
-	// stopDelay is how long a service accepts connections after SIGTERM, because Kubernetes removes a pod from its
-	// Services asynchronously.
-	stopDelay = 5 * time.Second
 )
+
+var client = &http.Client{Transport: &http.Transport{IdleConnTimeout: reconnectAfter}}
 
 // serveHTTP serves on port 8080 until stopping is done, and then shuts down gracefully.
 func serveHTTP(stopping context.Context, mux *http.ServeMux) error {
 	mux.HandleFunc("GET /healthz", func(http.ResponseWriter, *http.Request) {})
+	var requests traffic
 	server := &http.Server{Addr: ":8080", ReadHeaderTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/healthz" {
+			requests.record()
+		}
 		if stopping.Err() != nil {
 			w.Header().Set("Connection", "close")
 		}
@@ -40,7 +43,7 @@ func serveHTTP(stopping context.Context, mux *http.ServeMux) error {
 	case err := <-failed:
 		return err
 	case <-stopping.Done():
-		time.Sleep(stopDelay)
+		requests.drain()
 		return server.Shutdown(context.Background())
 	}
 }
@@ -67,7 +70,7 @@ func fetch(ctx context.Context, method, url string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := client.Do(req)
 	if err != nil {
 		return "", err
 	}
