@@ -17,6 +17,8 @@ func TestChart(t *testing.T) {
 	}
 	t.Setenv("ZTCTL_CONFIG", "/run/ada.yaml")
 	runSteps(t,
+		step{"sample", startSample},
+		step{"plain restart", plainRestart},
 		step{"page", page},
 		step{"guide", guide},
 		step{"applications", applications},

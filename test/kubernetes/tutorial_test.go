@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -74,7 +75,7 @@ spec:
 		done`)
 }
 
-// visits holds the totals of the sample application's visitors. Runs of the CronJob count as requests.
+// visits holds the totals of the sample application's visitors.
 type visits struct{ requests, failed, disconnects int }
 
 func (v visits) since(earlier visits) visits {
@@ -92,8 +93,37 @@ func visitsSoFar(t *testing.T) (v visits) {
 	if _, err := fmt.Sscanf(out, "%d requests, %d failed, %d WebSocket disconnects", &v.requests, &v.failed, &v.disconnects); err != nil {
 		t.Fatalf("%s: %v", out, err)
 	}
-	v.failed += len(strings.Fields(run(t, "kubectl -n shop get events --field-selector reason=BackoffLimitExceeded -o name")))
 	return v
+}
+
+// watchVisits returns a function which checks that no request and no run of the CronJob has failed since the call of
+// watchVisits. It ignores the runs that already exist, because they may have started before the shop was ready.
+func watchVisits(t *testing.T) (expectNoFailures func()) {
+	t.Helper()
+	const failedJobs = "kubectl -n shop get events --field-selector reason=BackoffLimitExceeded -o 'jsonpath={.items[*].involvedObject.name}'"
+	t.Cleanup(func() {
+		if t.Failed() {
+			out, _ := try(`set +e; kubectl -n ingress logs deploy/visitors | grep -v ' requests, ' | tail -n 30
+				kubectl -n ingress logs deploy/nginx --tail 10; ztctl denied; ztctl plaintext
+				for app in web orders report; do kubectl -n shop logs -l app=$app -c $app --prefix --tail 10; done`)
+			t.Log(out)
+		}
+	})
+	before := visitsSoFar(t)
+	earlier := strings.Fields(run(t, "kubectl -n shop get jobs -o 'jsonpath={.items[*].metadata.name}'; echo; "+failedJobs))
+	return func() {
+		t.Helper()
+		v := visitsSoFar(t).since(before)
+		t.Logf("visits: %+v", v)
+		if v.failed > 0 || v.requests < 50 {
+			t.Errorf("FAILED: %d of %d requests failed, want 0 of at least 50", v.failed, v.requests)
+		}
+		for job := range strings.FieldsSeq(run(t, failedJobs)) {
+			if !slices.Contains(earlier, job) {
+				t.Errorf("FAILED: the Job %s did not get its report", job)
+			}
+		}
+	}
 }
 
 // settle waits until a namespace's rollouts are complete and its old pods have exited.
@@ -152,39 +182,46 @@ func expectShopCalls(t *testing.T, want func(shopCall) string) {
 	calls.Wait()
 }
 
-// page follows the Kubernetes tutorial while the sample application's visitors send requests.
+// tutorial holds the commands of each section of the Kubernetes tutorial.
+type tutorial struct{ sample, install, onboard, sidecars, enforce, verify string }
+
+func readTutorial(t *testing.T) tutorial {
+	s := sections(t, "getting-started/kubernetes.md", 6)
+	return tutorial{s[0], s[1], s[2], s[3], s[4], s[5]}
+}
+
+// startSample starts the sample application without the mesh.
+func startSample(t *testing.T) {
+	provision(t)
+	follow(t, readTutorial(t).sample)
+	visitsSoFar(t)
+	expectShopCalls(t, func(c shopCall) string { return c.before })
+}
+
+// plainRestart checks that the sample application loses no request when it restarts without the mesh. If this step
+// passes and the step "page" loses requests, suspect the mesh.
+func plainRestart(t *testing.T) {
+	expectNoFailures := watchVisits(t)
+	run(t, regexp.MustCompile(`kubectl .* rollout restart .*`).FindString(readTutorial(t).sidecars))
+	settle(t, "shop")
+	report(t, "without-mesh")
+	expectNoFailures()
+}
+
+// page follows the Kubernetes tutorial while the sample application's visitors send requests. No request may fail.
 func page(t *testing.T) {
-	scripts := sections(t, "getting-started/kubernetes.md", 6)
-	sample, install, onboard, sidecars, enforce, verify := scripts[0], scripts[1], scripts[2], scripts[3], scripts[4], scripts[5]
-	path := strings.ReplaceAll(install+onboard+sidecars+enforce, "\\\n", "")
+	doc := readTutorial(t)
+	path := strings.ReplaceAll(doc.install+doc.onboard+doc.sidecars+doc.enforce, "\\\n", "")
 	if strings.Count(path, "\n") > 6 || regexp.MustCompile(`<<|;|&&|apiVersion`).MatchString(path) {
 		t.Fatalf("want at most six commands and no YAML, got:\n%s", path)
 	}
 	began := time.Now()
 	reached := func(stage string) { t.Logf("%3.0f s: %s", time.Since(began).Seconds(), stage) }
-	defer func() {
-		if t.Failed() {
-			out, _ := try(`kubectl -n ingress logs deploy/visitors | grep -v ' requests, ' | tail -n 30; ztctl denied; ztctl plaintext
-				for app in web orders; do kubectl -n shop logs deploy/$app -c $app --tail 10; done`)
-			t.Log(out)
-		}
-	}()
+	expectNoFailures := watchVisits(t)
 
-	provision(t)
-	follow(t, sample)
-	start := visitsSoFar(t)
-	expectShopCalls(t, func(c shopCall) string { return c.before })
-	reached("the sample is running")
-
-	run(t, regexp.MustCompile(`kubectl .* rollout restart .*`).FindString(sidecars))
-	settle(t, "shop")
-	report(t, "without-mesh")
-	withoutMesh := visitsSoFar(t)
-	reached("restarted without the mesh")
-
-	follow(t, install)
+	follow(t, doc.install)
 	reached("installed")
-	follow(t, onboard+sidecars)
+	follow(t, doc.onboard+doc.sidecars)
 	run(t, `umask 077 && kubectl -n ztmesh exec ztd-0 -- ztctl admin add ada --role admin \
 		--server $(kubectl -n ztmesh get service ztd -o jsonpath={.spec.clusterIP}):7400 --out - >$ZTCTL_CONFIG`)
 	settle(t, "shop")
@@ -195,7 +232,7 @@ func page(t *testing.T) {
 	eventually(t, "ztctl suggest -n shop", "WatchProducts")
 	learning := visitsSoFar(t)
 
-	t.Log(follow(t, enforce))
+	t.Log(follow(t, doc.enforce))
 	run(t, "kubectl -n shop wait ztmesh --all --for condition=Enforced --timeout 5m")
 	reached("enforced")
 	report(t, "enforced")
@@ -208,13 +245,9 @@ func page(t *testing.T) {
 	expect(t, "kubectl -n shop get events | grep -c NoWorkload", "^0$")
 	noTemporaryOpenings(t)
 
-	follow(t, verify)
+	follow(t, doc.verify)
 	expectShopCalls(t, func(c shopCall) string { return c.after })
-	baseline, mesh := withoutMesh.since(start), visitsSoFar(t).since(withoutMesh)
-	t.Logf("without the mesh: %+v; with the mesh: %+v", baseline, mesh)
-	if mesh.failed > baseline.failed || min(baseline.requests, mesh.requests) < 50 {
-		t.Errorf("%d of %d requests failed with the mesh, and %d of %d without it", mesh.failed, mesh.requests, baseline.failed, baseline.requests)
-	}
+	expectNoFailures()
 
 	// The Exception for nginx must still apply when nginx gets a new address.
 	run(t, "kubectl -n ingress delete pod -l app=nginx --grace-period 1; kubectl -n ingress rollout status deployment/nginx --timeout 5m")
