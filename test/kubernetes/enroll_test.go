@@ -25,6 +25,7 @@ import (
 	"k8s.io/client-go/dynamic"
 
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
@@ -189,11 +190,14 @@ func (o outside) manyEndpoints(t *testing.T) {
 	// Retry like an agent, because the server's requests to the API server can time out on a busy machine.
 	enroll := func(workload, name, address string) enrolled {
 		token := o.newPod(name, address)
-		for deadline := time.Now().Add(patience); ; time.Sleep(100 * time.Millisecond) {
-			if in, err := enrollOnce(workload, "east", token, address); !mesh.Retryable(err) || time.Now().After(deadline) {
-				return must(in, err)
+		var in enrolled
+		err := poll.For(patience, name+" enrolls", func() (err error) {
+			if in, err = enrollOnce(workload, "east", token, address); err != nil && !mesh.Retryable(err) {
+				return poll.Abort(err)
 			}
-		}
+			return err
+		})
+		return must(in, err)
 	}
 	each := func(from, to int, do func(name, address string)) {
 		var all errgroup.Group

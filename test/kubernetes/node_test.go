@@ -15,6 +15,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
 
 const (
@@ -81,22 +83,19 @@ func expect(t *testing.T, script, want string) {
 // eventually reruns a script until its output matches a regular expression.
 func eventually(t *testing.T, script, want string) {
 	t.Helper()
-	until(t, func() error {
+	until(t, script, func() error {
 		if out, _ := try(script); !regexp.MustCompile(want).MatchString(out) {
-			return fmt.Errorf("%s\nwant %s, got:\n%s", script, want, out)
+			return fmt.Errorf("want %s, got:\n%s", want, out)
 		}
 		return nil
 	})
 }
 
-func until(t *testing.T, check func() error) {
+// until is like [poll.Wait], but marks its failure as onNode describes.
+func until(t *testing.T, what string, check func() error) {
 	t.Helper()
-	for end := time.Now().Add(patience); ; <-time.After(500 * time.Millisecond) {
-		if err := check(); err == nil {
-			return
-		} else if time.Now().After(end) {
-			t.Fatal("FAILED: ", err)
-		}
+	if err := poll.For(patience, what, check); err != nil {
+		t.Fatal("FAILED: ", err)
 	}
 }
 

@@ -28,9 +28,9 @@ func TestOutside(t *testing.T) {
 		return
 	}
 	run(t, `helm install ztmesh deploy/helm/ztmesh --namespace ztmesh --create-namespace \
-			--set cluster=east,servers.replicas=0,webhook.url=https://127.0.0.1:7443
-		`+crdsEstablished+`
-		kubectl delete crd edgegateways.ztmesh.dev # as if the chart were older than the server
+			--set cluster=east,servers.replicas=0,webhook.url=https://127.0.0.1:7443`)
+	crdsEstablished(t)
+	run(t, `kubectl delete crd edgegateways.ztmesh.dev # as if the chart were older than the server
 		rm -rf ~/.kube/cache
 		for name in shop bank mesh other; do kubectl create namespace $name; done
 		for name in orders web; do kubectl -n shop create serviceaccount $name; done
@@ -124,15 +124,18 @@ func singleObjects(t *testing.T) {
 	expect(t, piped(create, document("Workload", "shop/w", "{serves: [{name: a, port: 1, protocol: udp}]}")), "Unsupported value")
 }
 
-// crdsEstablished waits for all CRDs. It needs a loop, because kubectl wait fails for a CRD that has no conditions yet.
-const crdsEstablished = "timeout 300 sh -c 'until kubectl wait crd --all --for condition=Established; do sleep 1; done'"
+// crdsEstablished waits for all CRDs. It polls, because kubectl wait fails for a CRD that has no conditions yet.
+func crdsEstablished(t *testing.T) {
+	t.Helper()
+	eventually(t, "kubectl wait crd --all --for condition=Established && echo established", "\nestablished$")
+}
 
 // examples installs the missing kind, and checks that every example that is valid as a file is also valid as a
 // Kubernetes object.
 func examples(t *testing.T) {
-	run(t, `helm get manifest ztmesh -n ztmesh | awk -v RS='\n---\n' '/name: "?edgegateways.ztmesh.dev/' | kubectl create -f -
-		`+crdsEstablished+`
-		for name in $(grep -ohP 'namespace: \K[a-z-]+' docs/examples/*.yaml | sort -u); do kubectl create namespace $name || true; done`)
+	run(t, `helm get manifest ztmesh -n ztmesh | awk -v RS='\n---\n' '/name: "?edgegateways.ztmesh.dev/' | kubectl create -f -`)
+	crdsEstablished(t)
+	run(t, `for name in $(grep -ohP 'namespace: \K[a-z-]+' docs/examples/*.yaml | sort -u); do kubectl create namespace $name || true; done`)
 	// The API server validates an object before it finds that an earlier step has taken the name.
 	eventually(t, `rm -rf ~/.kube/cache
 		kubectl create --dry-run=server -f docs/examples/ 2>&1 | grep -vE 'created .server dry run|AlreadyExists' || echo valid`, "^valid$")

@@ -24,7 +24,7 @@ func agree(t *testing.T, from, c string) {
 	if len(words) > 2 {
 		why += " --header host=" + words[2]
 	}
-	until(t, func() error {
+	until(t, "ztctl why agrees with the call", func() error {
 		outcome, _ := try(call(from, c))
 		report, _ := try(why + " && echo exit 0 || echo exit $?")
 		want := "exit 3"
