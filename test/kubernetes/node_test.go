@@ -6,12 +6,14 @@ package kubernetes_test
 
 import (
 	"bufio"
+	"flag"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -42,12 +44,27 @@ func onNode(t *testing.T) bool {
 		return true
 	}
 	// The tests do not run in parallel, because two clusters overload a machine with two cores.
-	cmd := exec.CommandContext(t.Context(), repository+"/tools/kubernetes/node.sh", os.Args[0], "-test.v", "-test.run=^"+t.Name()+"$")
+	cmd := exec.CommandContext(t.Context(), repository+"/tools/kubernetes/node.sh", os.Args[0], "-test.v",
+		"-test.run="+flag.Lookup("test.run").Value.String(), "-test.skip="+skipOthers(t))
 	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
 	if err := cmd.Run(); err != nil {
 		t.Error(err)
 	}
 	return false
+}
+
+// skipOthers returns the -skip pattern of this process, extended by all top-level tests other than t.
+func skipOthers(t *testing.T) string {
+	names, err := exec.CommandContext(t.Context(), os.Args[0], "-test.list=.").Output()
+	if err != nil {
+		t.Fatalf("list the tests: %v", err)
+	}
+	others := slices.DeleteFunc(strings.Fields(string(names)), func(name string) bool { return name == t.Name() })
+	pattern := "^(" + strings.Join(others, "|") + ")$"
+	if skip := flag.Lookup("test.skip").Value.String(); skip != "" {
+		pattern += "|" + skip
+	}
+	return pattern
 }
 
 func command(script string) *exec.Cmd {
