@@ -11,43 +11,120 @@ import (
 
 // TestChart installs the Helm chart as described in the manual, and then tests the installation through its
 // whole lifecycle.
+//
+// The groups share one cluster. Each group sets up its own prerequisites, so -run and -skip can select any of them,
+// as in -run TestChart/egress. The order matters in two places: "tutorial" needs a cluster without the chart, and
+// "upgrade" needs an installation that has not been upgraded.
 func TestChart(t *testing.T) {
 	if !onNode(t) {
 		return
 	}
 	t.Setenv("ZTCTL_CONFIG", "/run/ada.yaml")
+	provision(t)
+	var c cluster
 	runSteps(t,
-		step{"sample", startSample},
-		step{"plain restart", plainRestart},
-		step{"page", page},
-		step{"guide", guide},
-		step{"applications", applications},
-		step{"calls", calls},
-		step{"addresses", addresses},
-		step{"services", services},
-		step{"closed", closed},
-		step{"outside callers", outsideCallers},
-		step{"migration", migration},
-		step{"impostor", impostor},
-		step{"injection", injection},
-		step{"late Workload", lateWorkload},
-		step{"helm wait", helmWait},
-		step{"readiness", readiness},
-		step{"job", job},
-		step{"egress", egress},
-		step{"restarted sidecar", restartedSidecar},
-		step{"new root and new network", newRootAndNetwork},
-		step{"cost", cost},
-		step{"roll and upgrade", rollAndUpgrade},
-		step{"traffic token", trafficToken},
-		step{"restricted", restricted},
-		step{"public gateway", publicGateway},
-		step{"vm", vm},
-		step{"no servers", noServers},
-		step{"lost volume", lostVolume},
-		step{"no API server", noAPIServer},
-		step{"removed grant", removedGrant},
+		group("tutorial", startSample,
+			step{"plain restart", plainRestart},
+			step{"page", c.page},
+			step{"guide", guide}, // continues where the page ends
+		),
+		group("calls", c.needStore,
+			step{"names", calls},
+			step{"addresses", addresses},
+			step{"services", services},
+			step{"closed", closed},
+			step{"outside callers", outsideCallers},
+			step{"migration", migration},
+			step{"impostor", impostor},
+		),
+		group("injection", c.needStore,
+			step{"webhook", injection},
+			step{"readiness", readiness},
+			step{"job", job},
+		),
+		group("adoption", c.needStore,
+			step{"late Workload", lateWorkload},
+			step{"helm wait", helmWait},
+		),
+		group("egress", c.needStore, step{"external services", egress}),
+		group("restarts", c.needStore,
+			step{"restarted sidecar", restartedSidecar},
+			step{"new root and new network", newRootAndNetwork},
+		),
+		group("cost", c.needStore, step{"idle sidecar", cost}),
+		group("failover", c.needStore, step{"roll without leader", rollWithoutLeader}),
+		group("upgrade", c.needStore,
+			step{"roll and upgrade", c.rollAndUpgrade},
+			step{"traffic token", trafficToken},
+			step{"restricted", restricted},
+		),
+		group("gateway", c.needUpgrade, step{"public route", publicGateway}),
+		group("vm", c.needUpgrade, step{"both directions", vm}),
+		group("outages", c.needStore,
+			step{"no servers", noServers},
+			step{"lost volume", lostVolume},
+			step{"no API server", noAPIServer},
+		),
+		group("revocation", c.needStore, step{"removed grant", removedGrant}), // deletes a Grant that the other groups need
 	)
+}
+
+// group returns a step that calls setUp and then runs steps. A step may depend on the earlier steps of its own group.
+func group(name string, setUp func(*testing.T), steps ...step) step {
+	return step{name, func(t *testing.T) {
+		if setUp(t); !t.Failed() {
+			runSteps(t, steps...)
+		}
+	}}
+}
+
+// cluster records the prerequisites that the earlier groups of TestChart have set up.
+type cluster struct{ installed, hasStore, upgraded bool }
+
+// install installs the chart with the tutorial's command.
+func (c *cluster) install(t *testing.T) {
+	follow(t, readTutorial(t).install)
+	c.installed = true
+}
+
+// addAdmin creates the credential that the test's ztctl commands use.
+func addAdmin(t *testing.T) {
+	run(t, `umask 077 && kubectl -n ztmesh exec ztd-0 -- ztctl admin add ada --role admin \
+		--server $(kubectl -n ztmesh get service ztd -o jsonpath={.spec.clusterIP}):7400 --out - >$ZTCTL_CONFIG`)
+}
+
+// needStore ensures that the chart is installed and that the applications in testdata/store.yaml are running.
+func (c *cluster) needStore(t *testing.T) {
+	if !c.installed {
+		c.install(t)
+		addAdmin(t)
+	}
+	if !c.hasStore {
+		applications(t)
+		c.hasStore = true
+	}
+}
+
+// needUpgrade is like needStore, but also ensures that the chart has the features that startUpgrade enables.
+func (c *cluster) needUpgrade(t *testing.T) {
+	c.needStore(t)
+	if !c.upgraded {
+		c.startUpgrade(t)
+		run(t, serversReady)
+		allVote(t)
+	}
+}
+
+// startUpgrade changes the images and the webhook's port. It also enables the traffic metrics, the servers' node ports,
+// and the CNI plugin. It returns while the servers are still restarting.
+func (c *cluster) startUpgrade(t *testing.T) {
+	allVote(t)
+	foreignNetwork(t)
+	run(t, "for name in server agent; do ctr -n k8s.io images tag test.local/ztmesh-$name:{test,next}; done\n"+
+		upgradeChart("--set image.tag=next,webhook.port=9443,trafficMetrics.enabled=true,servers.expose=NodePort,"+
+			"cni.enabled=true,cni.binDir=/var/lib/cni/bin,cni.confDir=/run/kube/cni"))
+	eventually(t, "cat /run/kube/cni/*", "ztmesh-cni")
+	c.upgraded = true
 }
 
 const serversReady = "kubectl -n ztmesh rollout status statefulset/ztd --timeout 5m"
@@ -58,18 +135,22 @@ func allVote(t *testing.T) {
 	eventually(t, `ztctl members list -o json | grep -cE '"id":|"(voter|reachable)": +true'`, "^9$")
 }
 
-func rollAndUpgrade(t *testing.T) {
+// rollWithoutLeader replaces the pods of orders under load while the servers elect a new leader.
+func rollWithoutLeader(t *testing.T) {
 	allVote(t)
 	stop := underLoad(t)
 	run(t, `kubectl -n store rollout restart deployment/orders
 		kill -KILL `+pidOf(t, "ztmesh", "ztd-0", "ztd")+` # ztd-0 is the leader
 		kubectl -n store rollout status deployment/orders --timeout 5m`)
 	allVote(t)
-	foreignNetwork(t)
-	run(t, `for name in server agent; do ctr -n k8s.io images tag test.local/ztmesh-$name:{test,next}; done
-		helm upgrade ztmesh deploy/helm/ztmesh -n ztmesh --reuse-values \
-			--set image.tag=next,webhook.port=9443,trafficMetrics.enabled=true,servers.expose=NodePort,cni.enabled=true,cni.binDir=/var/lib/cni/bin,cni.confDir=/run/kube/cni`)
-	eventually(t, "cat /run/kube/cni/*", "ztmesh-cni")
+	settle(t, "store")
+	stop()
+}
+
+// rollAndUpgrade replaces the pods of orders under load while the chart is upgraded.
+func (c *cluster) rollAndUpgrade(t *testing.T) {
+	stop := underLoad(t)
+	c.startUpgrade(t)
 	run(t, `kubectl -n store rollout restart deployment/orders
 		kubectl -n store rollout status deployment/orders --timeout 5m; `+serversReady)
 	stop()

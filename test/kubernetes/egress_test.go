@@ -38,8 +38,7 @@ func egress(t *testing.T) {
 	expect(t, call("client", "GET https://"+plain+":8443/", "GET http://"+plain+":8081/"), "^failed.*\n403 ")
 	expect(t, key, "^503 ") // the chart does not let the servers read the Secret yet
 
-	run(t, "kubectl create namespace edge\n"+
-		piped("ztctl apply -f -", document("EdgeGateway", "edge/out", "{egress: {namespaces: [store]}, attest: {kubernetes: {cluster: main}}}"))+
+	run(t, piped("ztctl apply -f -", document("EdgeGateway", "edge/out", "{egress: {namespaces: [store]}, attest: {kubernetes: {cluster: main}}}"))+
 		upgradeChart(`--set 'credentials.namespaces={store}' --set 'gateways[0].name=out,gateways[0].namespace=edge'`))
 	eventually(t, key, "^200 first$")
 

@@ -11,7 +11,7 @@ import (
 )
 
 // publicGateway publishes a path of orders through two pods of the chart's gateway. The pods run under the restricted Pod
-// Security Standard, so the step needs the CNI plugin. It also needs the namespace that the step "egress" has created.
+// Security Standard, so the step needs the CNI plugin.
 func publicGateway(t *testing.T) {
 	const host = "shop.corp.example"
 	const nodePort = "30043" // Kubernetes assigns random node ports only from 30086 upward

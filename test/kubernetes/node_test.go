@@ -147,12 +147,13 @@ func document(kind, ref, spec string) string {
 	return fmt.Sprintf("---\n{apiVersion: ztmesh.dev/v1alpha1, kind: %s, metadata: {namespace: %s, name: %s}, spec: %s}\n", kind, namespace, name, spec)
 }
 
-// step is one part of a test. It depends on the steps before it.
+// step is a subtest that shares its cluster with the other steps.
 type step struct {
 	name string
 	run  func(*testing.T)
 }
 
+// runSteps stops at the first failure, because a failed step leaves the cluster in an unknown state.
 func runSteps(t *testing.T, steps ...step) {
 	for _, s := range steps {
 		if !t.Run(s.name, s.run) {

@@ -22,7 +22,7 @@ type outside struct {
 }
 
 // TestOutside runs the server outside the cluster. The server is also configured with a second cluster,
-// "west", which never responds.
+// "west", which never responds. The steps depend on each other, so select the test as a whole.
 func TestOutside(t *testing.T) {
 	if !onNode(t) {
 		return

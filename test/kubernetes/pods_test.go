@@ -71,8 +71,10 @@ func applyMesh(fields string) string {
 	return piped("ztctl apply -f -", document("Mesh", "mesh/mesh", "{"+fields+" trustDomain: shop.example, kubernetes: [{name: main, owns: [shop, store]}]}"))
 }
 
+// applications starts the applications in testdata/store.yaml, and creates the namespace for gateways.
 func applications(t *testing.T) {
 	run(t, applyMesh("")+`
+		kubectl create namespace edge
 		kubectl create namespace store; kubectl label namespace store ztmesh.dev/inject=true
 		kubectl -n store apply -f `+testdata+`/store.yaml
 		kubectl -n store rollout status deployments,statefulsets --timeout 5m
@@ -168,9 +170,11 @@ func injection(t *testing.T) {
 	expect(t, newPod("--annotations ztmesh.dev/on-demand=false", "")+names, "must be auto, always, or never")
 	expect(t, newPod("--annotations ztmesh.dev/on-demand=never", "")+"{.spec.initContainers[1].args}", `"--on-demand=never"`)
 	expect(t, newPod(`--annotations 'ztmesh.dev/resources={"limits": {"memory": "1Gi"}}'`, "")+"{.spec.initContainers[1].resources.limits.memory}", "^1Gi$")
-	run(t, "kubectl label namespace shop ztmesh.dev/inject-")
-	eventually(t, newPod("-n shop", `, "serviceAccountName": "checkout"`)+names, `^\[\]$`)
-	expect(t, newPod("-n shop -l ztmesh.dev/inject=true", `, "serviceAccountName": "checkout"`)+names, `^\[ztmesh-rules ztmesh\]$`)
+	run(t, "kubectl label namespace store ztmesh.dev/inject-")
+	eventually(t, newPod("", "")+names, `^\[\]$`)
+	expect(t, newPod("-l ztmesh.dev/inject=true", "")+names, `^\[ztmesh-rules ztmesh\]$`)
+	run(t, "kubectl label namespace store ztmesh.dev/inject=true")
+	eventually(t, newPod("", "")+names, `^\[ztmesh-rules ztmesh\]$`)
 
 	sidecar := "/proc/" + pidOf(t, "store", "db-0", "ztmesh")
 	expect(t, "cat "+sidecar+"/status", `(?s)Uid:\s+2100.*CapBnd:\s+0+\n.*NoNewPrivs:\s+1\nSeccomp:\s+2`)

@@ -53,7 +53,7 @@ func follow(t *testing.T, script string) (output string) {
 	return output
 }
 
-// provision provides the volumes and public images that the manual expects a cluster to have.
+// provision provides the volumes that the manual expects a cluster to have.
 func provision(t *testing.T) {
 	volumes := ""
 	for i := range 5 {
@@ -68,11 +68,7 @@ spec:
   nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/os, operator: Exists}]}]}}
 `, i)
 	}
-	run(t, piped("mkdir -p /var/lib/volumes/{0..4}; kubectl apply -f -", volumes)+`
-		ctr -n k8s.io images tag test.local/app:1 docker.io/library/busybox:stable
-		for image in test.local/shop docker.io/library/{nats,nginx,postgres}; do
-			ctr -n k8s.io images import --base-name $image "$KIT/images/sample/${image##*/}"_*.oci.tar
-		done`)
+	run(t, piped("mkdir -p /var/lib/volumes/{0..4}; kubectl apply -f -", volumes))
 }
 
 // visits holds the totals of the sample application's visitors.
@@ -190,9 +186,16 @@ func readTutorial(t *testing.T) tutorial {
 	return tutorial{s[0], s[1], s[2], s[3], s[4], s[5]}
 }
 
-// startSample starts the sample application without the mesh.
+// startSample starts the sample application without the mesh. The namespace shop is emptied when the test ends.
 func startSample(t *testing.T) {
-	provision(t)
+	run(t, `ctr -n k8s.io images tag test.local/app:1 docker.io/library/busybox:stable
+		printf '%s\n' test.local/shop docker.io/library/{nats,nginx,postgres} |
+			xargs -P 4 -n 1 sh -c 'ctr -n k8s.io images import --base-name $0 "$KIT/images/sample/${0##*/}"_*.oci.tar'`)
+	t.Cleanup(func() {
+		if !t.Failed() {
+			run(t, removeSample)
+		}
+	})
 	follow(t, readTutorial(t).sample)
 	visitsSoFar(t)
 	expectShopCalls(t, func(c shopCall) string { return c.before })
@@ -209,7 +212,7 @@ func plainRestart(t *testing.T) {
 }
 
 // page follows the Kubernetes tutorial while the sample application's visitors send requests. No request may fail.
-func page(t *testing.T) {
+func (c *cluster) page(t *testing.T) {
 	doc := readTutorial(t)
 	path := strings.ReplaceAll(doc.install+doc.onboard+doc.sidecars+doc.enforce, "\\\n", "")
 	if strings.Count(path, "\n") > 6 || regexp.MustCompile(`<<|;|&&|apiVersion`).MatchString(path) {
@@ -219,11 +222,10 @@ func page(t *testing.T) {
 	reached := func(stage string) { t.Logf("%3.0f s: %s", time.Since(began).Seconds(), stage) }
 	expectNoFailures := watchVisits(t)
 
-	follow(t, doc.install)
+	c.install(t)
 	reached("installed")
 	follow(t, doc.onboard+doc.sidecars)
-	run(t, `umask 077 && kubectl -n ztmesh exec ztd-0 -- ztctl admin add ada --role admin \
-		--server $(kubectl -n ztmesh get service ztd -o jsonpath={.spec.clusterIP}):7400 --out - >$ZTCTL_CONFIG`)
+	addAdmin(t)
 	settle(t, "shop")
 	eventually(t, "kubectl -n shop get pods -l '!ztmesh.dev/sidecar' --field-selector status.phase!=Succeeded,status.phase!=Failed", "^No resources")
 	reached("restarted with sidecars")
@@ -279,12 +281,13 @@ func noTemporaryOpenings(t *testing.T) {
 	}
 }
 
+const removeSample = `kubectl -n ingress delete deployments,pods --all --grace-period 1 --wait=false
+	kubectl -n shop delete cronjobs,jobs,deployments,statefulsets,services,pods --all --grace-period 1 --wait=false`
+
 // guide removes the sample application, and follows the guide that adds a service to its namespace.
 func guide(t *testing.T) {
-	const remove = "kubectl -n shop delete cronjobs,jobs,deployments,statefulsets,services,pods --all --grace-period 1 --wait=false"
-	run(t, "kubectl -n ingress delete deployments,pods --all --grace-period 1 --wait=false; "+remove+"; kubectl -n shop delete ztmesh --all")
+	run(t, removeSample+"; kubectl -n shop delete ztmesh --all --wait=false")
 	for _, script := range sections(t, "guides/new-service.md", 3) {
 		follow(t, script)
 	}
-	run(t, remove)
 }
