@@ -224,7 +224,7 @@ func lostVolume(t *testing.T) {
 
 func noAPIServer(t *testing.T) {
 	stop, minute := underLoad(t), time.After(time.Minute)
-	replicate := "nsenter -a -t " + pidOf(t, "store", "db-0", "app") + " /bin/app call 'TCP primary:5432'"
+	replicate := call("db-0", "TCP primary:5432")
 	run(t, "cp /proc/$(cat /run/kube/apiserver.pid)/cmdline /run/apiserver; kill -KILL $(cat /run/kube/apiserver.pid)")
 	eventually(t, "ztctl status", "Kubernetes main: not connected, 5 pods\n.*running pods are unaffected")
 	expect(t, replicate, "^hello db-1$")

@@ -40,7 +40,7 @@ func must[T any](v T, err error) T {
 }
 
 func (o outside) inShop(resource string) dynamic.ResourceInterface {
-	return o.admin.Resource(corev1.SchemeGroupVersion.WithResource(resource)).Namespace("shop")
+	return clusterAdmin().Resource(corev1.SchemeGroupVersion.WithResource(resource)).Namespace("shop")
 }
 
 func (o outside) create(resource, text string, subresource ...string) map[string]any {

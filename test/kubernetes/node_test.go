@@ -15,8 +15,12 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
+
+	"k8s.io/client-go/dynamic"
+	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
@@ -66,6 +70,13 @@ func skipOthers(t *testing.T) string {
 	}
 	return pattern
 }
+
+// clusterAdmin returns a client of the node's API server, with all permissions and no rate limit.
+var clusterAdmin = sync.OnceValue(func() *dynamic.DynamicClient {
+	config := must(clientcmd.BuildConfigFromFlags("", os.Getenv("KUBECONFIG")))
+	config.QPS = -1
+	return dynamic.NewForConfigOrDie(config)
+})
 
 func command(script string) *exec.Cmd {
 	cmd := exec.Command("bash", "-euc", script)

@@ -7,9 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"k8s.io/client-go/dynamic"
-	"k8s.io/client-go/tools/clientcmd"
-
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 )
@@ -18,7 +15,6 @@ import (
 // the permissions that the chart grants.
 type outside struct {
 	*mesh.Mesh
-	admin *dynamic.DynamicClient
 }
 
 // TestOutside runs the server outside the cluster. The server is also configured with a second cluster,
@@ -36,12 +32,7 @@ func TestOutside(t *testing.T) {
 		for name in orders web; do kubectl -n shop create serviceaccount $name; done
 		sed "s/token: .*/token: $(kubectl -n ztmesh create token ztd)}}]/" $KUBECONFIG >/run/east.conf
 		sed s/:6443/:1/ /run/east.conf >/run/west.conf`)
-	config, err := clientcmd.BuildConfigFromFlags("", "/run/kube/admin.conf")
-	if err != nil {
-		t.Fatal(err)
-	}
-	config.QPS = -1
-	o := outside{admin: dynamic.NewForConfigOrDie(config), Mesh: mesh.New(t, mesh.Config{Tune: func(c *controlplane.Config) {
+	o := outside{Mesh: mesh.New(t, mesh.Config{Tune: func(c *controlplane.Config) {
 		c.Liveness.Withdraw = time.Hour // the pods are only API objects, so no proxies connect
 		c.Kubernetes = controlplane.Kubernetes{
 			Clusters: []string{"east=/run/east.conf", "west=/run/west.conf"}, WebhookListen: "127.0.0.1:7443", WebhookHost: "127.0.0.1", SidecarImage: "agent",

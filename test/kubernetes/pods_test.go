@@ -9,17 +9,50 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
 )
 
 // call returns a script that makes calls from a pod in testdata/store.yaml.
 func call(from string, calls ...string) string {
-	return "kubectl -n store exec " + from + " -c app -- app call '" + strings.Join(calls, "' '") + "'"
+	return inPod(from) + "call '" + strings.Join(calls, "' '") + "'"
+}
+
+// listPods returns the pods in a namespace. It costs much less than kubectl, so it is suitable for polling.
+func listPods(t *testing.T, namespace string, options metav1.ListOptions) []corev1.Pod {
+	t.Helper()
+	list, err := clusterAdmin().Resource(corev1.SchemeGroupVersion.WithResource("pods")).Namespace(namespace).List(t.Context(), options)
+	var pods corev1.PodList
+	if err == nil {
+		err = runtime.DefaultUnstructuredConverter.FromUnstructured(list.UnstructuredContent(), &pods)
+	}
+	if err != nil {
+		t.Fatalf("FAILED: list the pods in %s: %v", namespace, err)
+	}
+	return pods.Items
+}
+
+// firstPod returns the name and IP address of the first matching pod in the "store" namespace.
+func firstPod(t *testing.T, options metav1.ListOptions) (name, address string) {
+	t.Helper()
+	pods := listPods(t, "store", options)
+	if len(pods) == 0 {
+		t.Fatalf("FAILED: no pod matches %s%s", options.LabelSelector, options.FieldSelector)
+	}
+	return pods[0].Name, pods[0].Status.PodIP
 }
 
 // podOf returns the name and IP address of one of an application's pods.
 func podOf(t *testing.T, app string) (name, address string) {
-	name, address, _ = strings.Cut(run(t, "kubectl -n store get pods -l app="+app+" -o 'jsonpath={.items[0].metadata.name} {.items[0].status.podIP}'"), " ")
-	return name, address
+	return firstPod(t, metav1.ListOptions{LabelSelector: "app=" + app})
+}
+
+// addressOf returns the IP address of a pod in the "store" namespace.
+func addressOf(t *testing.T, pod string) string {
+	_, address := firstPod(t, metav1.ListOptions{FieldSelector: "metadata.name=" + pod})
+	return address
 }
 
 // pidOf returns the PID of a container's init process.
@@ -29,18 +62,15 @@ func pidOf(t *testing.T, namespace, pod, container string) string {
 	return run(t, "cat /run/containerd/io.containerd.runtime.v2.task/k8s.io/"+strings.TrimPrefix(id, "containerd://")+"/init.pid")
 }
 
-// inPod returns the beginning of a command that runs the test application in one of an application's pods. The
+// inPod returns the beginning of a command that runs the test application in a pod, such as "db-0" or "deploy/web". The
 // command does not depend on the API server.
-func inPod(t *testing.T, app string) string {
-	pod, _ := podOf(t, app)
-	return "nsenter -a -t " + pidOf(t, "store", pod, "app") + " /bin/app "
-}
+func inPod(pod string) string { return testdata + "/enter.sh " + pod + " /bin/app " }
 
 // underLoad sends calls from web to the other services until stop is called. No call may fail. The load
 // generator keeps running if the API server is down.
 func underLoad(t *testing.T) (stop func()) {
 	web, _ := podOf(t, "web")
-	finish := start(t, inPod(t, "web")+"load 'GET http://orders/orders/7' 'POST http://orders/orders' 'GRPC orders:9090' 'TCP primary:5432'")
+	finish := start(t, inPod("deploy/web")+"load 'GET http://orders/orders/7' 'POST http://orders/orders' 'GRPC orders:9090' 'TCP primary:5432'")
 	return func() {
 		passed := 0
 		for line := range strings.SplitSeq(finish(), "\n") {
@@ -238,7 +268,7 @@ func removedGrant(t *testing.T) {
 	const maxAge = 10 * time.Second
 	run(t, applyMesh(fmt.Sprintf("maxConnectionAge: %s,", maxAge)))
 	eventually(t, "ztctl status | grep store/db-[01] | grep -c ' current '", "^2$")
-	app := inPod(t, "web")
+	app := inPod("deploy/web")
 	var held []func() string
 	for _, use := range []string{"hold primary:5432", "hold db-0.db:5432", "listen primary:5432", "listen db-0.db:5432"} {
 		held = append(held, start(t, app+use))

@@ -10,11 +10,6 @@ import (
 	"time"
 )
 
-// addressOf returns the IP address of a pod in the "store" namespace.
-func addressOf(t *testing.T, pod string) string {
-	return run(t, "kubectl -n store get pod "+pod+" -o jsonpath={.status.podIP}")
-}
-
 // outcomes returns a script that repeats calls from a pod, and prints each distinct outcome once.
 func outcomes(from string, calls ...string) string {
 	var all []string
@@ -112,7 +107,7 @@ func migration(t *testing.T) {
 	run(t, "ztctl unblock store/migration")
 	eventually(t, outcomes("db-0", both...), onlyLegacy)
 
-	held := start(t, inPod(t, "web")+"hold mixed:5432")
+	held := start(t, inPod("deploy/web")+"hold mixed:5432")
 	remove()
 	eventually(t, call("deploy/web", both...), nobody)
 	agree(t, "deploy/web", both[1])

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
 // sections returns the shell commands under each second-level heading of a page in the manual.
@@ -126,13 +128,21 @@ func watchVisits(t *testing.T) (expectNoFailures func()) {
 func settle(t *testing.T, namespace string) {
 	t.Helper()
 	run(t, "kubectl -n "+namespace+" rollout status deployments,statefulsets --timeout 5m")
-	eventually(t, "kubectl -n "+namespace+" get pods -o 'jsonpath=deleting:{.items[*].metadata.deletionTimestamp}'", "^deleting:$")
+	until(t, "the old pods exit", func() error {
+		for _, pod := range listPods(t, namespace, metav1.ListOptions{}) {
+			if pod.DeletionTimestamp != nil {
+				return fmt.Errorf("%s/%s is terminating", namespace, pod.Name)
+			}
+		}
+		return nil
+	})
 }
 
 // report runs the sample's CronJob ahead of its schedule.
 func report(t *testing.T, name string) {
 	t.Helper()
 	run(t, "kubectl -n shop create job "+name+" --from cronjob/report")
+	run(t, "kubectl -n shop wait job/"+name+" --for 'jsonpath={.status.conditions[0].type}' --timeout 5m") // succeeded or failed
 	eventually(t, "kubectl -n shop get job "+name, "Complete|Failed")
 	expect(t, "kubectl -n shop logs job/"+name+" -c report", `^\d+ orders$`)
 }
