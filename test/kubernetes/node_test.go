@@ -86,8 +86,21 @@ func command(script string) *exec.Cmd {
 
 // try runs a script in the repository root and returns its combined output.
 func try(script string) (string, error) {
+	defer logCommand(script, time.Now())
 	out, err := command(script).CombinedOutput()
 	return strings.TrimSpace(string(out)), err
+}
+
+// logCommand records a script's start time and duration in commands.log, next to the logs of the node's components.
+func logCommand(script string, began time.Time) {
+	dir := os.Getenv("NODE_DIR")
+	if dir == "" {
+		return
+	}
+	if log, err := os.OpenFile(dir+"/out/commands.log", os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600); err == nil {
+		defer log.Close()
+		fmt.Fprintf(log, "%s %6.2f %q\n", began.Format("15:04:05.000"), time.Since(began).Seconds(), script)
+	}
 }
 
 // run runs a script and fails the test if the script fails.
