@@ -39,7 +39,7 @@ func egress(t *testing.T) {
 	expect(t, key, "^503 ") // the chart does not let the servers read the Secret yet
 
 	run(t, piped("ztctl apply -f -", document("EdgeGateway", "edge/out", "{egress: {namespaces: [store]}, attest: {kubernetes: {cluster: main}}}"))+
-		upgradeChart(`--set 'credentials.namespaces={store}' --set 'gateways[0].name=out,gateways[0].namespace=edge'`))
+		upgradeChart(`--set 'credentials.namespaces={store}' --set 'gateways[0].name=out,gateways[0].namespace=edge,gateways[0].drainSeconds=1'`))
 	eventually(t, key, "^200 first$")
 
 	run(t, "kubectl -n edge rollout status deployment/out --timeout 5m\n"+piped("kubectl apply -f -", documents(", via: edge/out"))+
@@ -49,6 +49,7 @@ func egress(t *testing.T) {
 	run(t, "kubectl -n store annotate secret key ztmesh.dev/hosts-")
 	eventually(t, key, "^503 ")
 
-	run(t, "kubectl -n store delete pod/client\n"+piped("kubectl delete -f -", documents(""))+upgradeChart("--set-json 'gateways=[]'")+
+	run(t, "kubectl -n store delete pod/client --wait=false\n"+piped("kubectl delete -f -", documents(""))+upgradeChart("--set-json 'gateways=[]'")+
 		"\nkubectl -n edge wait pod --all --for delete --timeout 5m\nztctl apply --empty edge --yes")
+	settle(t, "store")
 }
