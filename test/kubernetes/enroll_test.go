@@ -183,9 +183,10 @@ func (o outside) onlyKeys(t *testing.T) {
 }
 
 // manyEndpoints watches the endpoints of a Service with many pods, as a caller's proxy would. No traffic is
-// sent to the pods' addresses. ZT_PODS sets the number of pods, which must be more than 1,500.
+// sent to the pods' addresses. ZT_PODS sets the number of pods, which must be at least 16.
 func (o outside) manyEndpoints(t *testing.T) {
 	pods := int(trial.Number(t, "ZT_PODS", 1600))
+	batch := min(1000, pods*5/8) // the number of pods that change at once
 	enrollOnce := o.enroller()
 	// Retry like an agent, because the server's requests to the API server can time out on a busy machine.
 	enroll := func(workload, name, address string) enrolled {
@@ -219,15 +220,15 @@ func (o outside) manyEndpoints(t *testing.T) {
 	await := enroll("shop/web", "web-7", "192.0.2.7").watch(t, "kubernetes/east/shop/front/80")
 	await(pods)
 
-	each(0, 1000, func(name, address string) { o.setStatus(name, address, "False") })
+	each(0, batch, func(name, address string) { o.setStatus(name, address, "False") })
 	began = time.Now()
-	await(pods - 1000)
-	figure(t, "last-of-1000-unready-pods", time.Since(began).Seconds(), "s", 2) // the goal is the advance notice that a terminating pod gives
-	each(500, 1500, func(name, _ string) { must(0, o.inShop("pods").Delete(t.Context(), name, metav1.DeleteOptions{})) })
-	each(0, 500, func(name, address string) { o.setStatus(name, address, "True") })
-	eventually(t, "ztctl status | grep -c east/shop/orders-", fmt.Sprint("^", pods-1000, "$"))
+	await(pods - batch)
+	figure(t, fmt.Sprintf("last-of-%d-unready-pods", batch), time.Since(began).Seconds(), "s", 2) // the goal is the advance notice that a terminating pod gives
+	each(batch/2, batch/2+batch, func(name, _ string) { must(0, o.inShop("pods").Delete(t.Context(), name, metav1.DeleteOptions{})) })
+	each(0, batch/2, func(name, address string) { o.setStatus(name, address, "True") })
+	eventually(t, "ztctl status | grep -c east/shop/orders-", fmt.Sprint("^", pods-batch, "$"))
 	each(0, 1, func(name, address string) { o.setStatus(name, address, "False") })
-	await(pods - 1001)
+	await(pods - batch - 1)
 
 	run(t, `kubectl -n shop patch ztworkloads/orders --type merge -p '{"spec": {"attest": {"kubernetes": {"serviceAccount": "new"}}}}'`)
 	eventually(t, "ztctl status | grep -A3 'Kubernetes east'", "(?s)connected, 2 pods\n.*kubectl create serviceaccount -n shop new")

@@ -13,6 +13,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
+
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // call returns a script that makes calls from a pod in testdata/store.yaml.
@@ -67,10 +69,11 @@ func pidOf(t *testing.T, namespace, pod, container string) string {
 func inPod(pod string) string { return testdata + "/enter.sh " + pod + " /bin/app " }
 
 // underLoad sends calls from web to the other services until stop is called. No call may fail. The load
-// generator keeps running if the API server is down.
+// generator keeps running if the API server is down. It repeats its calls every 20 ms, unless ZT_PAUSE_MS is higher.
 func underLoad(t *testing.T) (stop func()) {
 	web, _ := podOf(t, "web")
-	finish := start(t, inPod("deploy/web")+"load 'GET http://orders/orders/7' 'POST http://orders/orders' 'GRPC orders:9090' 'TCP primary:5432'")
+	gap := time.Duration(max(20, trial.Number(t, "ZT_PAUSE_MS", 0))) * time.Millisecond
+	finish := start(t, inPod("deploy/web")+"load "+gap.String()+" 'GET http://orders/orders/7' 'POST http://orders/orders' 'GRPC orders:9090' 'TCP primary:5432'")
 	return func() {
 		passed := 0
 		for line := range strings.SplitSeq(finish(), "\n") {

@@ -5,7 +5,7 @@
 //	app                  waits for SIGTERM, like a pod's sandbox container
 //	app serve            serves HTTP on 8080 and 8081, HTTPS on 8443, gRPC on 9090 and TCP on 5432 until SIGTERM
 //	app call CALL...     prints the outcome of each call: "GET URL [HOST]", "GRPC ADDRESS" or "TCP ADDRESS"
-//	app load CALL...     repeats the calls until stdin is closed, and prints a count for each outcome
+//	app load GAP CALL... repeats the calls every GAP until stdin is closed, and prints a count for each outcome
 //	app hold ADDRESS     uses one TCP connection until it is terminated, and prints the connection's age
 //	app listen ADDRESS   is like hold, but sends nothing
 package main
@@ -44,7 +44,7 @@ func main() {
 			fmt.Println(call(c))
 		}
 	case "load":
-		load(os.Args[2:])
+		load(must(time.ParseDuration(os.Args[2])), os.Args[3:])
 	case "hold", "listen":
 		hold(os.Args[2], os.Args[1] == "listen")
 	case "serve":
@@ -141,7 +141,7 @@ func call(text string) string {
 	return fmt.Sprint(resp.StatusCode, " ", strings.Join(strings.Fields(string(body)), " "))
 }
 
-func load(calls []string) {
+func load(gap time.Duration, calls []string) {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Minute)
 	go func() {
 		io.Copy(io.Discard, os.Stdin)
@@ -149,7 +149,7 @@ func load(calls []string) {
 	}()
 	fmt.Println("started")
 	outcomes := map[string]int{}
-	for tick := time.Tick(20 * time.Millisecond); ctx.Err() == nil; <-tick {
+	for tick := time.Tick(gap); ctx.Err() == nil; <-tick {
 		for _, c := range calls {
 			start := time.Now()
 			outcome := call(c)
