@@ -81,6 +81,7 @@ var clusterAdmin = sync.OnceValue(func() *dynamic.DynamicClient {
 func command(script string) *exec.Cmd {
 	cmd := exec.Command("bash", "-euc", script)
 	cmd.Dir = repository
+	cmd.Env = append(cmd.Environ(), "GOGC=400") // saves about a third of the CPU time of kubectl and Helm
 	return cmd
 }
 

@@ -120,7 +120,7 @@ END
   sysctl -qw net.ipv4.ip_forward=1
   export PATH=$KIT/bin:$PATH KUBECONFIG=/run/kube/admin.conf
   unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
-  "$tools/up.sh" >&2
+  GOGC=${GOGC:-400} "$tools/up.sh" >&2 # trades memory for CPU time in Kubernetes itself; pods do not inherit it
   "$@" <&0 & # keep this shell running to reap orphaned processes
   wait $!
 }
