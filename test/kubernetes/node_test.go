@@ -163,6 +163,14 @@ func start(t *testing.T, script string) (finish func() string) {
 	}
 }
 
+// alongside runs two functions concurrently, and waits for both. Only the foreground function may call t.Fatal.
+func alongside(background, foreground func()) {
+	var done sync.WaitGroup
+	defer done.Wait()
+	done.Go(background)
+	foreground()
+}
+
 // piped returns a script that runs command with text as its standard input.
 func piped(command, text string) string { return command + " <<'END'\n" + text + "\nEND\n" }
 

@@ -186,7 +186,8 @@ func scrapeSidecar(t *testing.T) {
 func impostor(t *testing.T) {
 	const selects = "kubectl -n store set selector service primary "
 	run(t, selects+"app=plain")
-	eventually(t, call("plain", "TCP primary:5432"), "^hello plain")
+	// Until kube-proxy applies the change, the call reaches the proxy of db-1, which waits for a TLS handshake.
+	eventually(t, "timeout 2 "+call("plain", "TCP primary:5432"), "^hello plain")
 	eventually(t, call("deploy/web", "TCP primary:5432"), "^failed")
 	run(t, selects+"statefulset.kubernetes.io/pod-name=db-1")
 	eventually(t, call("deploy/web", "TCP primary:5432"), "^hello db-1")

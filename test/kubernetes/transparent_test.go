@@ -68,8 +68,10 @@ func services(t *testing.T) {
 // outsideCallers checks that callers without a sidecar work under an Exception as they would without the mesh.
 func outsideCallers(t *testing.T) {
 	plain, db := addressOf(t, "plain"), addressOf(t, "db-0")
-	expect(t, call("plain", "TCP "+db+":5432"), "^failed")
-	agree(t, "plain", "TCP "+db+":5432")
+	alongside( // each call waits ten seconds, until the proxy stops waiting for a TLS handshake
+		func() { expect(t, call("plain", "TCP "+db+":5432"), "^failed") },
+		func() { agree(t, "plain", "TCP "+db+":5432") },
+	)
 	eventually(t, "ztctl denied -n store", plain+`\b`)
 
 	remove := except(t, "outside", []string{"http", "sql", "tls"}, plain)

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
@@ -138,13 +139,25 @@ func settle(t *testing.T, namespace string) {
 	})
 }
 
-// report runs the sample's CronJob ahead of its schedule.
+// report runs the sample's CronJob ahead of its schedule. It returns when the application has exited. A sidecar needs
+// several more seconds to stop, so the Job's completion is checked when the step ends.
 func report(t *testing.T, name string) {
 	t.Helper()
 	run(t, "kubectl -n shop create job "+name+" --from cronjob/report")
-	run(t, "kubectl -n shop wait job/"+name+" --for 'jsonpath={.status.conditions[0].type}' --timeout 5m") // succeeded or failed
-	eventually(t, "kubectl -n shop get job "+name, "Complete|Failed")
+	until(t, "the report exits", func() error {
+		var state corev1.ContainerState
+		for _, pod := range listPods(t, "shop", metav1.ListOptions{LabelSelector: "job-name=" + name}) {
+			for _, container := range pod.Status.ContainerStatuses {
+				state = container.State
+			}
+		}
+		if state.Terminated == nil {
+			return fmt.Errorf("the container of the Job %s has the state %v", name, &state)
+		}
+		return nil
+	})
 	expect(t, "kubectl -n shop logs job/"+name+" -c report", `^\d+ orders$`)
+	t.Cleanup(func() { eventually(t, "kubectl -n shop get job "+name, "Complete|Failed|NotFound") }) // the CronJob deletes old, finished Jobs
 }
 
 // shopCall is a call from a Deployment of the sample application, with its outcomes without the mesh and under the learned
@@ -257,8 +270,10 @@ func (c *cluster) page(t *testing.T) {
 	expect(t, "kubectl -n shop get events | grep -c NoWorkload", "^0$")
 	noTemporaryOpenings(t)
 
-	follow(t, doc.verify)
-	expectShopCalls(t, func(c shopCall) string { return c.after })
+	alongside(
+		func() { expectShopCalls(t, func(c shopCall) string { return c.after }) },
+		func() { follow(t, doc.verify) },
+	)
 	expectNoFailures()
 
 	// The Exception for nginx must still apply when nginx gets a new address.
@@ -291,8 +306,12 @@ func noTemporaryOpenings(t *testing.T) {
 	}
 }
 
+// removeSample orphans the pods in shop before it deletes them. Otherwise, the garbage collector would delete the pods
+// first, and the kubelet would wait for their whole grace period.
 const removeSample = `kubectl -n ingress delete deployments,pods --all --grace-period 1 --wait=false
-	kubectl -n shop delete cronjobs,jobs,deployments,statefulsets,services,pods --all --grace-period 1 --wait=false`
+	kubectl -n shop delete cronjobs,deployments,statefulsets --all --cascade=orphan
+	kubectl -n shop delete jobs,replicasets --all --cascade=orphan
+	kubectl -n shop delete services,pods --all --grace-period 1 --wait=false`
 
 // guide removes the sample application, and follows the guide that adds a service to its namespace.
 func guide(t *testing.T) {
