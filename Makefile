@@ -204,7 +204,7 @@ bench-console: build $(NODE_MODULES) ## Benchmark the web console with 1,000 wor
 
 .PHONY: bench-pods
 bench-pods: ## Benchmark an idle sidecar and a Service with 5,000 pods; requires root
-	ZT_PODS=5000 $(MAKE) test-kubernetes TESTFLAGS='-v -count=1' | grep -o 'figure.*'
+	ZT_PODS=5000 $(MAKE) test-kubernetes TIER=full TESTFLAGS='-v -count=1' | grep -o 'figure.*'
 
 # Each word of FLEET describes one run, as SERVICESxPROXIES followed by comma-separated ztbench flags.
 FLEET ?= 100x10:--plaintext,--rounds=20 100x10:--against=none,--rounds=20 \

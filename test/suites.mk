@@ -83,7 +83,7 @@ test-keycloak: envoy $(KEYCLOAK) ## Test the gateway's login against Keycloak; r
 test-egress: envoy build kubernetes $(MINIO) $(OIDC) $(VAULT) ## Test egress control and credentials with third-party software and pods; requires root
 	$(GO_TEST) -tags components $(TESTFLAGS) ./test/system/egress
 	$(GO_TEST) -tags system -run '^Test(RealNames|ForwardProxy)$$' $(TESTFLAGS) ./test/system/hosts
-	$(GO_TEST) -tags kubernetes -run '^TestChart$$/^(page|applications|egress)$$' $(TESTFLAGS) ./test/kubernetes
+	$(GO_TEST) -tags kubernetes -run '^TestChart$$/^egress$$' $(TESTFLAGS) ./test/kubernetes
 
 # make test-components and test-system include these tests.
 .PHONY: test-edge

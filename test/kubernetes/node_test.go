@@ -22,6 +22,7 @@ import (
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/tools/clientcmd"
 
+	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 )
 
@@ -48,6 +49,7 @@ func onNode(t *testing.T) bool {
 		return true
 	}
 	// The tests do not run in parallel, because two clusters overload a machine with two cores.
+	zttest.ClaimSlot(t)
 	cmd := exec.CommandContext(t.Context(), repository+"/tools/kubernetes/node.sh", os.Args[0], "-test.v",
 		"-test.run="+flag.Lookup("test.run").Value.String(), "-test.skip="+skipOthers(t))
 	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()

@@ -69,10 +69,10 @@ func pidOf(t *testing.T, namespace, pod, container string) string {
 func inPod(pod string) string { return testdata + "/enter.sh " + pod + " /bin/app " }
 
 // underLoad sends calls from web to the other services until stop is called. No call may fail. The load
-// generator keeps running if the API server is down. It repeats its calls every 20 ms, unless ZT_PAUSE_MS is higher.
+// generator keeps running if the API server is down. ZT_PAUSE_MS sets the pause between its calls.
 func underLoad(t *testing.T) (stop func()) {
 	web, _ := podOf(t, "web")
-	gap := time.Duration(max(20, trial.Number(t, "ZT_PAUSE_MS", 0))) * time.Millisecond
+	gap := time.Duration(max(20, trial.Length(t, "ZT_PAUSE_MS", 100, 20))) * time.Millisecond
 	finish := start(t, inPod("deploy/web")+"load "+gap.String()+" 'GET http://orders/orders/7' 'POST http://orders/orders' 'GRPC orders:9090' 'TCP primary:5432'")
 	return func() {
 		passed := 0
