@@ -13,6 +13,8 @@ TEST_TIMEOUT ?= 40m
 MUTANTS ?=
 # KEEP=1 keeps the demo running until you interrupt it.
 KEEP ?=
+# VERSION overrides the version that tools/version.sh derives from the commit.
+VERSION ?=
 # MICROMAMBA installs prebuilt programs from conda-forge. If it is empty, buf and golangci-lint are built from source.
 MICROMAMBA ?= $(shell command -v micromamba)
 
@@ -84,10 +86,16 @@ RACE := -race -gcflags='all=-d=checkptr=0 -dwarf=false' $(COMPUTING:%=-gcflags=%
 help: ## Show this list
 	@awk -F':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' Makefile test/suites.mk
 
+# LINK_VERSION is empty if GOFLAGS has linker flags, because it would replace them.
+LINK_VERSION = $(if $(findstring -ldflags,$(GOFLAGS)),,-ldflags "-X github.com/ztmesh/ztmesh/internal/version.linked=$$version")
 .PHONY: build
 build: ## Build the static binaries into bin/
 	mkdir -p bin
-	$(FAST_GC) $(GO) build -o bin/ ./cmd/...
+	version=$$(tools/version.sh); $(FAST_GC) $(GO) build $(LINK_VERSION) -o bin/ ./cmd/...
+
+.PHONY: version
+version: ## Print the version that the programs and all other artifacts get
+	@tools/version.sh
 
 # Override these to build a subset, for example: make packages ARCHES=amd64 FORMATS='deb rpm'.
 export ARCHES ?= amd64 arm64

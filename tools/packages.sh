@@ -9,20 +9,6 @@ dist=$(cd "$dist" && pwd)
 cd "$(dirname "$0")/.."
 umask 022
 
-# version prints the commit's version. This is its tag, if it has one, and otherwise a version that sorts between the
-# previous tag and the next. Package managers sort a version with a ~ suffix before the same version without it.
-version() {
-  local tag changed
-  tag=$(git describe --tags --abbrev=0 --match 'v[0-9]*' 2>/dev/null | sed 's/^v//; s/-/~/') || tag=
-  changed=$(git diff --quiet HEAD || echo .changed)
-  if [ -z "$changed" ] && git describe --tags --exact-match --match 'v[0-9]*' >/dev/null 2>&1; then
-    echo "$tag"
-  else
-    TZ=UTC git log -1 --abbrev=12 --date=format-local:%Y%m%d%H%M%S \
-      --format="${tag:-0.1.0}$([ -n "$tag" ] && echo + || echo '~')git%cd.%h$changed"
-  fi
-}
-
 # notices NAME DIR... prints the license and notice files in a component's directories.
 notices() {
   local files file
@@ -66,7 +52,10 @@ add_console() {
   cp "$work/sbom" "$1"
 }
 
-export VERSION=${VERSION:-$(version)}
+VERSION=$(tools/version.sh)
+export VERSION
+PACKAGE_VERSION=$(tools/version.sh package)
+export PACKAGE_VERSION
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -121,7 +110,13 @@ for ARCH in ${ARCHES:-amd64 arm64}; do
     case $format in
       deb | rpm)
         for package in ztmesh-server ztmesh-agent ztmesh-cli; do
-          nfpm package --config "deploy/packages/$package.yaml" --packager "$format" --target "$dist/" >"$work/log" || {
+          # The default file names would contain a ~ for prereleases, unlike the names of the other artifacts.
+          case $format/$ARCH in
+            deb/*) file=${package}_${VERSION}_$ARCH.deb ;;
+            rpm/amd64) file=$package-$VERSION-1.x86_64.rpm ;;
+            rpm/arm64) file=$package-$VERSION-1.aarch64.rpm ;;
+          esac
+          nfpm package --config "deploy/packages/$package.yaml" --packager "$format" --target "$dist/$file" >"$work/log" || {
             cat "$work/log" >&2
             exit 1
           }
@@ -155,7 +150,7 @@ image() {
   for arch in ${ARCHES:-amd64 arm64}; do
     layers+=("$arch=$(printf "$work/$arch/%s.tar," "${@:2}" | sed 's/,$//')")
   done
-  ociimage -config "deploy/images/$1.json" -version "${VERSION//[~+]/-}" -created "$SOURCE_DATE_EPOCH" -o "$work/image-$1" "${layers[@]}"
+  ociimage -config "deploy/images/$1.json" -version "$(tools/version.sh image)" -created "$SOURCE_DATE_EPOCH" -o "$work/image-$1" "${layers[@]}"
   archive "$dist/ztmesh-$1_$VERSION.oci.tar" "$work/image-$1" .
 }
 if [[ " ${FORMATS:-} " == *" oci "* ]]; then

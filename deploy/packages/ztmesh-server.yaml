@@ -1,7 +1,7 @@
 # Package definition for nfpm. tools/packages.sh sets the variables.
 name: ztmesh-server
 arch: ${ARCH}
-version: ${VERSION}
+version: ${PACKAGE_VERSION}
 version_schema: none
 section: net
 priority: optional

@@ -14,6 +14,11 @@ const module = "github.com/ztmesh/ztmesh"
 // Git repository.
 const Unknown = "0.1.0-dev"
 
+// untaggedPrefix replaces "v0.0.0-" in the pseudo-version of a commit that no version tag precedes. Released
+// packages have versions that start with 0.1.0~git, so package managers would treat 0.0.0 as a downgrade.
+// tools/version.sh derives the same version for the artifacts that the Makefile builds.
+const untaggedPrefix = "0.1.0-git"
+
 // linked is the version set at link time:
 //
 //	go build -ldflags "-X github.com/ztmesh/ztmesh/internal/version.linked=1.2.3" ./cmd/...
@@ -48,6 +53,9 @@ func recorded(info *debug.BuildInfo) string {
 		}
 		if m.Replace != nil {
 			m = m.Replace
+		}
+		if commit, ok := strings.CutPrefix(m.Version, "v0.0.0-"); ok {
+			return untaggedPrefix + commit
 		}
 		if m.Version != "" && m.Version != "(devel)" {
 			return strings.TrimPrefix(m.Version, "v")

@@ -24,7 +24,7 @@ func TestRecorded(t *testing.T) {
 	}{
 		{"nothing recorded", nil, Unknown},
 		{"installed by version", &debug.BuildInfo{Main: *ours("v1.2.3")}, "1.2.3"},
-		{"a commit", &debug.BuildInfo{Main: *ours("v0.0.0-20261201120000-0123456789ab+dirty")}, "0.0.0-20261201120000-0123456789ab+dirty"},
+		{"a commit", &debug.BuildInfo{Main: *ours("v0.0.0-20261201120000-0123456789ab+dirty")}, "0.1.0-git20261201120000-0123456789ab+dirty"},
 		{"without a repository", &debug.BuildInfo{Main: *ours("(devel)")}, Unknown},
 		{"embedded", &debug.BuildInfo{Main: other, Deps: []*debug.Module{{Path: "a.example", Version: "v3.0.0"}, ours("v1.2.3")}}, "1.2.3"},
 		{"embedded from a fork", &debug.BuildInfo{Main: other, Deps: []*debug.Module{{
