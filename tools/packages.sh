@@ -74,26 +74,61 @@ compile() {
     -o "$2/" "${programs[@]/#/./cmd/}"
 }
 
+# completions PROGRAM... writes the programs' shell completions to $work/completions. The programs generate these
+# scripts, so they are built for this machine, in the directory where the packages for this machine reuse them.
+completions() {
+  local os ARCH dir program shell
+  os=$(go env GOHOSTOS) ARCH=$(go env GOHOSTARCH)
+  dir=$work/ztmesh_${VERSION}_${os}_$ARCH
+  echo 'generating shell completions'
+  compile "$os" "$dir" "$@" >/dev/null
+  mkdir "$work/completions"
+  for program; do
+    for shell in bash zsh fish; do
+      "$dir/$program" completion $shell >"$work/completions/$program.$shell"
+    done
+  done
+  "$dir/ztctl" completion powershell >"$work/completions/ztctl.ps1"
+}
+
 # client OS writes an archive that contains only ztctl.
 client() {
   local name=ztctl_${VERSION}_$1_$ARCH
   compile "$1" "$work/$name" ztctl
   copyright "$1" ztctl >"$work/$name/copyright"
   if [ "$1" = windows ]; then
+    cp "$work/completions/ztctl.ps1" "$work/$name/ztctl-completion.ps1"
     touch -d "@$SOURCE_DATE_EPOCH" "$work/$name"/*
-    (cd "$work/$name" && TZ=UTC python3 -m zipfile -c "$dist/$name.zip" ztctl.exe copyright)
+    (cd "$work/$name" && TZ=UTC python3 -m zipfile -c "$dist/$name.zip" ztctl.exe ztctl-completion.ps1 copyright)
   else
+    install -D -m 0644 -t "$work/$name/completions" "$work"/completions/ztctl.{bash,zsh,fish}
     archive "$work/tar" "$work" "$name"
     gzip -n -5 <"$work/tar" >"$dist/$name.tar.gz"
   fi
 }
 
+FORMATS=${FORMATS:-deb rpm tar.gz cdx.json macos windows}
+
+# wanted PATTERN reports whether a format in $FORMATS matches the regular expression PATTERN.
+wanted() { [[ " $FORMATS " =~ [[:space:]]($1)[[:space:]] ]]; }
+
+if wanted 'deb|rpm|tar.gz|completions'; then
+  completions "${programs[@]}"
+elif wanted 'macos|windows'; then
+  completions ztctl
+fi
+if wanted completions; then
+  archive "$work/tar" "$work" completions
+  gzip -n -5 <"$work/tar" >"$dist/ztmesh-completions_$VERSION.tar.gz"
+fi
+
 for ARCH in ${ARCHES:-amd64 arm64}; do
   formats=()
-  for format in ${FORMATS:-deb rpm tar.gz cdx.json macos windows}; do
+  for format in $FORMATS; do
     case $format in
       macos) client darwin ;;
       windows) client windows ;;
+      completions) ;; # independent of the architecture
       *) formats+=("$format") ;;
     esac
   done
@@ -104,6 +139,7 @@ for ARCH in ${ARCHES:-amd64 arm64}; do
   tools/envoy.sh ".tools/envoy-$ARCH" "$ARCH"
   install -m 0755 ".tools/envoy-$ARCH/bin/envoy" "$BUILD/"
   install -D -m 0644 -t "$BUILD/monitoring" deploy/monitoring/{alerts.yaml,dashboard.json,prometheus.yaml}
+  [ ! -d "$work/completions" ] || cp -r "$work/completions" "$BUILD/"
   copyright linux "${programs[@]}" >"$BUILD/copyright"
   cat "$BUILD/copyright" deploy/packages/envoy.copyright >"$BUILD/copyright-with-envoy"
   for format in "${formats[@]}"; do
@@ -153,7 +189,7 @@ image() {
   ociimage -config "deploy/images/$1.json" -version "$(tools/version.sh image)" -created "$SOURCE_DATE_EPOCH" -o "$work/image-$1" "${layers[@]}"
   archive "$dist/ztmesh-$1_$VERSION.oci.tar" "$work/image-$1" .
 }
-if [[ " ${FORMATS:-} " == *" oci "* ]]; then
+if wanted oci; then
   image server base server cli
   image agent base envoy agent
   image cli base cli

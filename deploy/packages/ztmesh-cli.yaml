@@ -14,6 +14,10 @@ description: |
 contents:
   - {dst: /usr/share/doc/ztmesh-cli, type: dir, file_info: {mode: 0755}}
   - {src: "${BUILD}/ztctl", dst: /usr/bin/ztctl, expand: true, file_info: {mode: 0755}}
+  - {src: "${BUILD}/completions/ztctl.bash", dst: /usr/share/bash-completion/completions/ztctl, expand: true, file_info: {mode: 0644}}
+  - {src: "${BUILD}/completions/ztctl.fish", dst: /usr/share/fish/vendor_completions.d/ztctl.fish, expand: true, file_info: {mode: 0644}}
+  - {src: "${BUILD}/completions/ztctl.zsh", dst: /usr/share/zsh/vendor-completions/_ztctl, packager: deb, expand: true, file_info: {mode: 0644}}
+  - {src: "${BUILD}/completions/ztctl.zsh", dst: /usr/share/zsh/site-functions/_ztctl, packager: rpm, expand: true, file_info: {mode: 0644}}
   - {src: "${BUILD}/copyright", dst: /usr/share/doc/ztmesh-cli/copyright, expand: true, file_info: {mode: 0644}}
 deb: {compression: "zstd:default"}
 rpm: {compression: zstd, buildhost: localhost}

@@ -26,6 +26,10 @@ contents:
   - {src: deploy/monitoring/alerts.yaml, dst: /usr/share/ztmesh/monitoring/alerts.yaml, file_info: {mode: 0644}}
   - {src: deploy/monitoring/dashboard.json, dst: /usr/share/ztmesh/monitoring/dashboard.json, file_info: {mode: 0644}}
   - {src: deploy/monitoring/prometheus.yaml, dst: /usr/share/ztmesh/monitoring/prometheus.yaml, file_info: {mode: 0644}}
+  - {src: "${BUILD}/completions/ztd.bash", dst: /usr/share/bash-completion/completions/ztd, expand: true, file_info: {mode: 0644}}
+  - {src: "${BUILD}/completions/ztd.fish", dst: /usr/share/fish/vendor_completions.d/ztd.fish, expand: true, file_info: {mode: 0644}}
+  - {src: "${BUILD}/completions/ztd.zsh", dst: /usr/share/zsh/vendor-completions/_ztd, packager: deb, expand: true, file_info: {mode: 0644}}
+  - {src: "${BUILD}/completions/ztd.zsh", dst: /usr/share/zsh/site-functions/_ztd, packager: rpm, expand: true, file_info: {mode: 0644}}
   - {src: "${BUILD}/copyright", dst: /usr/share/doc/ztmesh-server/copyright, expand: true, file_info: {mode: 0644}}
 scripts:
   postinstall: deploy/packages/ztmesh-server.postinstall

@@ -48,6 +48,7 @@ fi
 [[ $(ztagent version) = 'ztagent 0.1.0 (go'* ]]
 [[ $(/usr/lib/ztmesh/envoy --version) = */1.40.2/* ]]
 diff - <(installed) <<<"$files"
+has_completions vendor-completions
 grep 'contain Go' /usr/share/doc/ztmesh-{server,agent,cli}/copyright
 grep '^Envoy (https' /usr/share/doc/ztmesh-agent/copyright
 

@@ -16,6 +16,13 @@ installed() {
   stat -c '%a %U:%G %n' /usr/bin/zt* /usr/lib/ztmesh/* /usr/lib/systemd/system/zt* /usr/lib/sysusers.d/zt* \
     /usr/lib/tmpfiles.d/zt* /etc/ztmesh /etc/ztmesh/ztd.yaml /etc/ztmesh/agents /var/lib/ztd /usr/share/ztmesh/monitoring/*
 }
+has_completions() { # ZSH-DIRECTORY
+  for program in ztd ztagent ztctl; do
+    $program completion bash | cmp - /usr/share/bash-completion/completions/$program
+    $program completion fish | cmp - /usr/share/fish/vendor_completions.d/$program.fish
+    $program completion zsh | cmp - "/usr/share/zsh/$1/_$program"
+  done
+}
 files='755 root:root /usr/bin/ztagent
 755 root:root /usr/bin/ztctl
 755 root:root /usr/bin/ztd
@@ -73,6 +80,7 @@ sudo() { "$1" --nodeps "${@:2}"; }
 cd /packages/0.1.0
 page 'Use RPM packages.1'
 diff - <(installed) <<<"$files"
+has_completions site-functions
 echo 'data-dir: /var/lib/ztd/data' >/etc/ztmesh/ztd.yaml
 systemctl enable --now ztd
 cd ../0.2.0
@@ -89,4 +97,5 @@ page 'Install without packages.1'
 test "$(/usr/local/bin/ztd version)" = 0.2.0
 test "$(ls /usr/local/bin | xargs)" = 'envoy ztagent ztctl ztd'
 test "$(tar -tzf ztmesh_*.tar.gz | sed -n 's|.*/monitoring/||p' | xargs)" = 'alerts.yaml dashboard.json prometheus.yaml'
+tar -xzOf ztmesh_*.tar.gz --wildcards '*/completions/ztctl.bash' | cmp - <(/usr/local/bin/ztctl completion bash)
 : done
