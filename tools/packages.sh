@@ -107,11 +107,26 @@ client() {
   fi
 }
 
+# chart writes the Helm chart with this build's version. A packaged chart is a plain archive, so Helm is not required.
+chart() {
+  tools/version.sh semver >/dev/null # Helm rejects other versions
+  mkdir "$work/chart"
+  cp -r deploy/helm/ztmesh "$work/chart/"
+  cp LICENSE "$work/chart/ztmesh/"
+  chmod -R u=rwX,go=rX "$work/chart"
+  sed -i "/^#/d; s/^version: .*/version: $VERSION\nappVersion: \"$VERSION\"/" "$work/chart/ztmesh/Chart.yaml"
+  archive "$work/tar" "$work/chart" ztmesh
+  gzip -n -5 <"$work/tar" >"$dist/ztmesh-$VERSION.tgz"
+}
+
 FORMATS=${FORMATS:-deb rpm tar.gz cdx.json macos windows}
 
 # wanted PATTERN reports whether a format in $FORMATS matches the regular expression PATTERN.
 wanted() { [[ " $FORMATS " =~ [[:space:]]($1)[[:space:]] ]]; }
 
+if wanted chart; then
+  chart
+fi
 if wanted 'deb|rpm|tar.gz|completions'; then
   completions "${programs[@]}"
 elif wanted 'macos|windows'; then
@@ -128,7 +143,7 @@ for ARCH in ${ARCHES:-amd64 arm64}; do
     case $format in
       macos) client darwin ;;
       windows) client windows ;;
-      completions) ;; # independent of the architecture
+      chart | completions) ;; # independent of the architecture
       *) formats+=("$format") ;;
     esac
   done
@@ -194,4 +209,9 @@ if wanted oci; then
   image agent base envoy agent
   image cli base cli
 fi
-(cd "$dist" && sha256sum zt* >SHA256SUMS)
+
+# The checksums cover the files of this version, including formats from earlier runs, but no files of other versions.
+cd "$dist"
+shopt -s nullglob
+printf '%s\n' zt*_"$VERSION"{_*,.oci.tar,.tar.gz} zt*-"$VERSION"{-1.x86_64.rpm,-1.aarch64.rpm,.tgz} |
+  LC_ALL=C sort | xargs sha256sum >SHA256SUMS

@@ -13,6 +13,7 @@ platform: ""
 # ztmesh-agent image.
 image:
   registry: ""
+  # A packaged chart uses its own version by default. The chart in the source tree requires a tag.
   tag: ""
   pullSecrets: []
 

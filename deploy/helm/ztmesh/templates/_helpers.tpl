@@ -1,7 +1,8 @@
 {{/* Renders the image name for a program. Call it with (list $ "server"). */}}
 {{- define "ztmesh.image" -}}
 {{- $image := (first .).Values.image -}}
-{{ required "set image.registry to the registry that you copied the images to" $image.registry }}/ztmesh-{{ last . }}:{{ required "set image.tag to the version of the images" $image.tag }}
+{{- $tag := $image.tag | default ((first .).Chart.AppVersion | replace "+" "-") -}}
+{{ required "set image.registry to the registry that you copied the images to" $image.registry }}/ztmesh-{{ last . }}:{{ required "set image.tag to the version of the images" $tag }}
 {{- end }}
 
 {{- define "ztmesh.servers" -}}
