@@ -38,7 +38,7 @@ type supervisor struct {
 func newSupervisor(cfg Config) (*supervisor, error) {
 	binary, err := exec.LookPath(cfg.Envoy.Path)
 	if err != nil {
-		return nil, settingError("envoy", err, envoyFix+", or set no-envoy")
+		return nil, settingError("envoy", err, envoyFix+"; to start Envoy yourself, set no-envoy")
 	}
 	return &supervisor{cfg: cfg, binary: binary, log: cfg.Logger, now: cfg.Now}, nil
 }

@@ -17,7 +17,7 @@ const (
 	// defaultEgress is the egress address that the servers assign if the agent requests none.
 	defaultEgress = "127.0.0.1"
 
-	envoyFix   = "set envoy to the path of a supported Envoy executable"
+	envoyFix   = preflight.GetEnvoy + " and install it on the PATH as envoy, or set envoy to the path of a supported Envoy executable"
 	egressFix  = "each agent on a host needs its own egress address, so set egress-address to an unused loopback address, such as 127.0.0.2"
 	dataDirFix = "free some space, make the directory writable for the agent's user, or set data-dir to another directory"
 )

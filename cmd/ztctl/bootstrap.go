@@ -158,6 +158,7 @@ func (a *app) bootstrap(ctx context.Context, dir string, o bootstrapOptions) err
 	return a.print(in, func() error {
 		a.note("instance %s of %s is enrolled at %s; its certificate expires on %s",
 			in.Instance, in.Workload, in.Address, enrolled.Node.NotAfter().Format(time.DateOnly))
+		a.noteMissingEnvoy(o)
 		_, err := fmt.Fprintf(a.out, "envoy -c %s\n", filepath.Join(dir, bootstrapFile))
 		return err
 	})

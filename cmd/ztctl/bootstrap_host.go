@@ -32,10 +32,18 @@ func (o bootstrapOptions) checkHost(ctx context.Context, dir string) error {
 		return nil
 	}
 	if err := preflight.Envoy(ctx, o.envoy, (*exec.Cmd).Run); err != nil {
-		return withHint(fmt.Errorf("--envoy: %w", err), "set --envoy to the path of a supported Envoy executable"+unused)
+		return withHint(fmt.Errorf("--envoy: %w", err), preflight.GetEnvoy+", and set --envoy to the path of the executable"+unused)
 	}
 	if err := preflight.Ports(egress, xds.EgressPort); err != nil {
 		return withHint(fmt.Errorf("--egress-address: %w", err), "set --egress-address to an unused loopback address, such as 127.0.0.2"+unused)
 	}
 	return nil
+}
+
+// noteMissingEnvoy explains where to get Envoy if the command that bootstrap prints would not find it. A missing
+// Envoy is not an error, because Envoy may run in a container.
+func (a *app) noteMissingEnvoy(o bootstrapOptions) {
+	if _, err := exec.LookPath("envoy"); err != nil && o.envoy == "" {
+		a.note("envoy is not on the PATH; if it is not installed elsewhere, %s", preflight.GetEnvoy)
+	}
 }

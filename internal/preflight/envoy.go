@@ -20,6 +20,12 @@ import (
 // lack the filter_chain HTTP filter, so they reject every HTTP listener.
 const MinEnvoy = "1.39"
 
+// TestedEnvoy is the Envoy release that the tests run and the packages include. tools/envoy.sh pins the same release.
+const TestedEnvoy = "1.40.2"
+
+// GetEnvoy tells a user which Envoy release to install and where to find it. "go install" does not install Envoy.
+const GetEnvoy = "download Envoy " + TestedEnvoy + " from https://github.com/envoyproxy/envoy/releases/tag/v" + TestedEnvoy
+
 // versionTimeout limits how long Envoy may take to print its version.
 const versionTimeout = time.Minute
 

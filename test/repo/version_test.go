@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/ztmesh/ztmesh/internal/preflight"
 )
 
 // checkout is a directory with the real Makefile, release scripts, chart, and version package. Its only
@@ -112,5 +114,24 @@ func TestVersionSpellings(t *testing.T) {
 	} {
 		c.expect("VERSION="+tt.version+" tools/version.sh package", tt.pkg)
 		c.expect("VERSION="+tt.version+" tools/version.sh image", tt.image)
+	}
+}
+
+// TestEnvoyVersion checks that the programs and the manual recommend the Envoy release that the tests run.
+func TestEnvoyVersion(t *testing.T) {
+	for name, prefix := range map[string]string{
+		"tools/envoy.sh":                  `\nversion=`,
+		"docs/getting-started/install.md": `Envoy |envoy-|envoy/releases/\w+/v`,
+		"docs/reference/support.md":       `\| Envoy \| `,
+	} {
+		found := regexp.MustCompile(`(?:`+prefix+`)(\d+\.\d+\.\d+)`).FindAllStringSubmatch(readText(t, name), -1)
+		if len(found) == 0 {
+			t.Errorf("%s names no Envoy release", name)
+		}
+		for _, m := range found {
+			if m[1] != preflight.TestedEnvoy {
+				t.Errorf("%s names Envoy %s, but preflight.TestedEnvoy is %s", name, m[1], preflight.TestedEnvoy)
+			}
+		}
 	}
 }
