@@ -15,6 +15,8 @@ MUTANTS ?=
 KEEP ?=
 # VERSION overrides the version that tools/version.sh derives from the commit.
 VERSION ?=
+# VULNDB is the URL of the database for make vuln, for example file:///srv/vulndb. The default is https://vuln.go.dev.
+VULNDB ?=
 # MICROMAMBA installs prebuilt programs from conda-forge. If it is empty, buf and golangci-lint are built from source.
 MICROMAMBA ?= $(shell command -v micromamba)
 
@@ -41,6 +43,7 @@ key = $(shell { cat $(1)/go.mod $(1)/go.sum $(wildcard $(1)/*.go); $(GO) env GOV
 TOOLS := .bin/.tools-$(call key,tools)
 BUF := .bin/.buf-$(call key,tools/buf)
 LINT := .bin/.lint-$(call key,tools/lint)
+VULN := .bin/.vuln-$(call key,tools/vuln)
 # make test-system runs this software through the mesh, in addition to Debian packages.
 DJANGO := .bin/.django-$(shell cksum tools/django.txt | cut -d' ' -f1)
 SPIFFE := .bin/.spiffe-$(shell cksum tools/spiffe.txt | cut -d' ' -f1)
@@ -162,6 +165,11 @@ docs: $(SPHINX) ## Render the manual as a searchable site in .bin/docs
 	@cp .bin/docs/README.html .bin/docs/index.html; echo 'open .bin/docs/index.html'
 
 ##@ Checks
+# make check omits this target, because the database needs network access and changes independently of the code.
+.PHONY: vuln
+vuln: $(VULN) ## Check the Go code for known vulnerabilities; VULNDB selects another database
+	govulncheck $(if $(VULNDB),-db '$(VULNDB)') ./...
+
 .PHONY: check check-lint check-proto check-modules check-web
 check: check-proto check-modules check-lint check-web docs ## Run the linters, and check generated code, go.mod, and the manual
 
@@ -352,6 +360,9 @@ $(NODE_MODULES): $(NODE)
 
 $(MINIO):
 	$(call install_conda,minio,minio-server=$(MINIO:.bin/.minio-%=%),.bin/.minio-)
+
+$(VULN):
+	$(call build_tools,tools/vuln,.bin/.vuln-)
 
 $(NFPM):
 	$(call build_tools,tools/packages,.bin/.nfpm-)
