@@ -17,7 +17,7 @@ KEEP ?=
 VERSION ?=
 # VULNDB is the URL of the database for make vuln, for example file:///srv/vulndb. The default is https://vuln.go.dev.
 VULNDB ?=
-# MICROMAMBA installs prebuilt programs from conda-forge. If it is empty, buf and golangci-lint are built from source.
+# MICROMAMBA installs prebuilt programs from conda-forge. If it is empty, buf and the linters are built from source.
 MICROMAMBA ?= $(shell command -v micromamba)
 
 # Go recompiles every dependency for each new set of flags, which takes minutes. Every go command that a recipe
@@ -43,6 +43,7 @@ key = $(shell { cat $(1)/go.mod $(1)/go.sum $(wildcard $(1)/*.go); $(GO) env GOV
 TOOLS := .bin/.tools-$(call key,tools)
 BUF := .bin/.buf-$(call key,tools/buf)
 LINT := .bin/.lint-$(call key,tools/lint)
+ACTIONLINT := .bin/.actionlint-$(call key,tools/actionlint)
 VULN := .bin/.vuln-$(call key,tools/vuln)
 # make test-system runs this software through the mesh, in addition to Debian packages.
 DJANGO := .bin/.django-$(shell cksum tools/django.txt | cut -d' ' -f1)
@@ -170,8 +171,8 @@ docs: $(SPHINX) ## Render the manual as a searchable site in .bin/docs
 vuln: $(VULN) ## Check the Go code for known vulnerabilities; VULNDB selects another database
 	govulncheck $(if $(VULNDB),-db '$(VULNDB)') ./...
 
-.PHONY: check check-lint check-proto check-modules check-web
-check: check-proto check-modules check-lint check-web docs ## Run the linters, and check generated code, go.mod, and the manual
+.PHONY: check check-lint check-proto check-modules check-web check-workflows
+check: check-proto check-modules check-lint check-web check-workflows docs ## Run the linters, and check generated code, go.mod, and the manual
 
 check-lint: $(LINT) # .golangci.yml lists the linters, which include go vet.
 	golangci-lint fmt --diff
@@ -180,6 +181,10 @@ check-lint: $(LINT) # .golangci.yml lists the linters, which include go vet.
 check-proto: $(TOOLS) $(BUF) protos
 	buf lint proto
 	tools/generate.sh --check
+
+# actionlint would run shellcheck and pyflakes if it found them, so that its result would depend on the machine.
+check-workflows: $(ACTIONLINT)
+	actionlint -shellcheck= -pyflakes= .github/workflows/*.yml deploy/ci/github-workflow.yml
 
 check-modules:
 	$(GO) mod tidy -diff
@@ -271,11 +276,11 @@ component-tools: envoy $(NODE_MODULES) $(MINIO) $(OPA) $(OIDC) $(OTLP) $(SPIRE) 
 
 # downloads fetches the prebuilt tools and the modules of the other tools. CI runs it while the product compiles.
 .PHONY: downloads
-downloads: envoy protos $(BUF) $(LINT) $(DJANGO) $(SPIFFE) $(SPHINX) $(NODE_MODULES) $(MINIO) $(VAULT) $(KUBERNETES)
+downloads: envoy protos $(BUF) $(LINT) $(ACTIONLINT) $(DJANGO) $(SPIFFE) $(SPHINX) $(NODE_MODULES) $(MINIO) $(VAULT) $(KUBERNETES)
 	@for tool in tools tools/{packages,ociimage,opa,oidc,otlp}; do GOWORK=off $(GO) list -C $$tool -deps tool >/dev/null; done
 
 .PHONY: tools
-tools: $(TOOLS) $(BUF) $(LINT) ## Install the code generators and linters into .bin/
+tools: $(TOOLS) $(BUF) $(LINT) $(ACTIONLINT) ## Install the code generators and linters into .bin/
 
 .PHONY: protos
 protos: ## Copy the third-party .proto files into .third_party/
@@ -315,12 +320,18 @@ $(BUF):
 
 $(LINT):
 	$(call install_conda,golangci-lint,golangci-lint=$(call pinned,tools/lint,golangci-lint/v2),.bin/.lint-)
+
+$(ACTIONLINT):
+	$(call install_conda,actionlint,actionlint=$(call pinned,tools/actionlint,github.com/rhysd/actionlint),.bin/.actionlint-)
 else
 $(BUF):
 	$(call build_tools,tools/buf,.bin/.buf-)
 
 $(LINT):
 	$(call build_tools,tools/lint,.bin/.lint-)
+
+$(ACTIONLINT):
+	$(call build_tools,tools/actionlint,.bin/.actionlint-)
 endif
 
 # install_python installs PyPI packages, verified by hash, into a directory of .bin for use in PYTHONPATH.

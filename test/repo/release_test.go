@@ -1,6 +1,8 @@
 package repo_test
 
 import (
+	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -40,4 +42,18 @@ func TestChecksumsOmitStaleFiles(t *testing.T) {
 	c.run("VERSION=1.2.0 FORMATS=chart tools/release.sh dist")
 	c.expect(verified, "ztmesh-1.2.0.tgz")
 	c.expect("ls -A dist | xargs", "SHA256SUMS notes.txt ztmesh-1.2.0.tgz")
+}
+
+// TestWorkflowGoVersion checks that the workflows use the newest patch release of the module's Go version.
+func TestWorkflowGoVersion(t *testing.T) {
+	want := "golang:" + regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(readText(t, "go.mod"))[1] + "-"
+	workflows, err := filepath.Glob(".github/workflows/*.yml")
+	if len(workflows) == 0 {
+		t.Fatalf("found no workflows: %v", err)
+	}
+	for _, name := range workflows {
+		if !strings.Contains(readText(t, name), want) {
+			t.Errorf("%s does not use an image that starts with %s", name, want)
+		}
+	}
 }

@@ -1,0 +1,26 @@
+# Runs every suite at full length, with new seeds. See docs/development/releasing.md.
+name: full
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  full:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    container:
+      image: golang:1.26-bookworm
+      # The suites create namespaces and cgroups.
+      options: --privileged --init --cgroupns=host
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+          fetch-depth: 0 # the version depends on the tags
+      - uses: ./.github/actions/setup
+      - run: .ci/run full
