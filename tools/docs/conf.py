@@ -13,7 +13,7 @@ project = "ztmesh"
 html_title = project
 extensions = ["myst_parser"]
 root_doc = "README"
-include_patterns = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "controlplane/README.md", "docs/**.md"]
+include_patterns = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "controlplane/README.md", "docs/**.md"]
 html_theme = "furo"
 html_copy_source = html_show_copyright = html_show_sphinx = False
 myst_heading_anchors = 4  # Generate the same heading anchors as GitHub.
