@@ -22,7 +22,7 @@ type checkout struct {
 func newCheckout(t *testing.T) checkout {
 	t.Helper()
 	c := checkout{t, t.TempDir()}
-	for _, pattern := range []string{"Makefile", ".gitignore", "LICENSE", "tools/*.sh", "internal/version/version.go"} {
+	for _, pattern := range []string{"Makefile", "test/suites.mk", ".gitignore", "LICENSE", "tools/*.sh", "internal/version/version.go"} {
 		names, err := filepath.Glob(pattern)
 		if err != nil {
 			t.Fatal(err)

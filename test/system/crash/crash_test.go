@@ -19,7 +19,7 @@ import (
 // TestCrash kills servers and agents at failpoints. Every failpoint is used once before any is used twice. It
 // verifies property P1 in docs/development/testing.md.
 func TestCrash(t *testing.T) {
-	cycles, seed := int(trial.Number(t, "ZT_CYCLES", uint64(len(failpoint.Names())))), trial.Seed(t)
+	cycles, seed := trial.Length(t, "ZT_CYCLES", len(failpoint.Names())/4, len(failpoint.Names())), trial.Seed(t)
 	until := fleet.Deadline(t)
 	names := failpoint.Names()
 	if only := os.Getenv("ZT_FAILPOINTS"); only != "" {

@@ -10,7 +10,7 @@
 //  3. All servers are restarted, and the clients retry their calls until the outcomes are known.
 //  4. The test compares the clients' ledger, the issuance journals and the states of all three servers.
 //
-// ZT_CYCLES sets the number of cycles (default: one per failpoint). ZT_SEED determines their order; a failed
-// run prints its seed so that you can replay it. ZT_FAILPOINTS limits the run to a comma-separated list of
-// failpoints. Use `make crash` for a long run.
+// ZT_CYCLES sets the number of cycles. The full tier runs one for each failpoint, and the short tier a quarter of
+// them. ZT_SEED determines their order. ZT_FAILPOINTS limits the run to a comma-separated list of failpoints. Use
+// `make crash` for a long run.
 package crash
