@@ -24,6 +24,7 @@ import (
 	routerv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/router/v3"
 	httpsetstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/set_filter_state/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	earlymutationv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/http/early_header_mutation/header_mutation/v3"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/xds"
@@ -118,7 +119,31 @@ func (s *stream) accept(h *hcmv3.HttpConnectionManager) (*Verdict, error) {
 	if s.req.Upgrade != "" {
 		s.addHeader("upgrade", s.req.Upgrade)
 	}
-	return nil, nil
+	return nil, s.markProtocol(h)
+}
+
+// markProtocol applies the early header mutation by which filters recognize a plaintext request. The other early
+// mutations serve tracing, logging and forwarding, and depend on headers that this package does not model.
+func (s *stream) markProtocol(h *hcmv3.HttpConnectionManager) error {
+	for _, extension := range h.GetEarlyHeaderMutationExtensions() {
+		m, err := s.proxy.decode(extension.GetTypedConfig())
+		if err != nil {
+			return err
+		}
+		early, ok := m.(*earlymutationv3.HeaderMutation)
+		if !ok {
+			return fmt.Errorf("unsupported early header mutation %T", m)
+		}
+		for _, change := range early.GetMutations() {
+			if change.GetAppend().GetHeader().GetKey() != "x-ztmesh-http" {
+				continue
+			}
+			if err := s.mutate(change); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // upgradable reports whether the requested upgrade is accepted by the connection manager or by the route.

@@ -27,7 +27,7 @@ const requests = 1000
 func TestRandom(t *testing.T) {
 	reasons := map[string]int{}
 	pairs := 0
-	// Few random specs allow a request because of an Exception, so only the full tier waits for every reason.
+	// A short run can miss a rare reason, such as an Exception, so only the full tier waits for every reason.
 	// TestDecisions covers the same reasons with fixed cases.
 	covered := func() bool { return trial.ByTier(t, true, len(uncovered(reasons)) == 0) }
 	rapidtest.CheckUntil(t, covered, func(t *rapid.T) { pairs += compare(t, reasons) })

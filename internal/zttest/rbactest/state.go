@@ -74,6 +74,8 @@ func (s *stream) operator(name, argument string) (value string, ok bool, err err
 		}
 		v, ok := s.header(argument)
 		return v, ok, nil
+	case name == "PROTOCOL" && s.http:
+		return "HTTP/1.1", true, nil
 	case name == "START_TIME" && argument == "%s":
 		return strconv.FormatInt(s.req.Time.Unix(), 10), true, nil
 	case name == "DYNAMIC_METADATA":
