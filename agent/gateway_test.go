@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -177,13 +178,13 @@ func (w *gatewayWorld) checkDirectCallers() {
 		}
 	}
 	for _, want := range []string{"shop/web shop/pay form", "shop/web shop/files host", "shop/web shop/files sni-mismatch", "shop/cart shop/mail default"} {
-		mesh.Until(t, "the denials include "+want, func() bool {
+		mesh.Until(t, "the denials include "+want, poll.Paced(func() bool {
 			resp, err := w.Admin().ListDenied(t.Context(), &ztv1.ListDeniedRequest{})
 			return err == nil && slices.ContainsFunc(resp.Denied, func(d *ztv1.Denial) bool {
 				caller := strings.Replace(strings.TrimPrefix(d.Caller, "spiffe://shop.example/ns/"), "/sa/", "/", 1)
 				return caller+" "+d.Service+" "+d.Reason == want
 			})
-		})
+		}))
 	}
 }
 
@@ -193,7 +194,7 @@ func (w *gatewayWorld) checkCounts() {
 	t := w.t
 	for _, tt := range []struct{ service, grant string }{{"shop/rpc", "shop/web-rpc"}, {"shop/queue", "shop/web-other"}} {
 		var counted, recorded uint64
-		mesh.Until(t, "the call to "+tt.service+" is counted and recorded", func() bool {
+		mesh.Until(t, "the call to "+tt.service+" is counted and recorded", poll.Paced(func() bool {
 			counted, recorded = 0, 0
 			resp := must(w.Admin().GetTraffic(t.Context(), &ztv1.GetTrafficRequest{Query: &ztv1.TrafficQuery{
 				Window: durationpb.New(10 * time.Minute), Service: tt.service, Caller: "shop/web", Grant: tt.grant,
@@ -211,7 +212,7 @@ func (w *gatewayWorld) checkCounts() {
 				}
 			}
 			return counted > 0 && recorded > 0
-		})
+		}))
 		if counted != 1 {
 			t.Errorf("%s: %d calls were counted, want 1", tt.service, counted)
 		}

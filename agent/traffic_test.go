@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -47,13 +48,13 @@ func (l *loadGenerator) send(n int) {
 func (l *loadGenerator) waitCounted(when string) {
 	l.t.Helper()
 	var counted uint64
-	mesh.Until(l.t, fmt.Sprintf("the servers have counted %d requests %s", l.succeeded, when), func() bool {
+	mesh.Until(l.t, fmt.Sprintf("the servers have counted %d requests %s", l.succeeded, when), poll.Paced(func() bool {
 		resp, err := l.c.Admin().GetTraffic(l.t.Context(), &ztv1.GetTrafficRequest{Query: &ztv1.TrafficQuery{Window: durationpb.New(10 * time.Minute)}})
 		if err == nil && len(resp.Rows) == 1 {
 			counted = resp.Rows[0].Counts.Succeeded
 		}
 		return counted >= l.succeeded
-	})
+	}))
 	if counted != l.succeeded {
 		l.t.Fatalf("the servers have counted %d requests %s, want %d", counted, when, l.succeeded)
 	}

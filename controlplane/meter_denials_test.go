@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/ztmesh/ztmesh/controlplane"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -51,10 +52,10 @@ func TestDenialsOfCallers(t *testing.T) {
 		}
 	}
 	asEditor := c.as(c.Servers[0], editor)
-	c.Until("the service's editor sees the denials", func() bool {
+	c.Until("the service's editor sees the denials", poll.Paced(func() bool {
 		rows := c.trafficOf(asEditor, &ztv1.TrafficQuery{}).Rows
 		return len(rows) == 1 && rows[0].Counts.Denied == uint64(named)
-	})
+	}))
 
 	revision := c.Submit(shop + fileBlock).Revision
 	c.WaitApplied(revision)

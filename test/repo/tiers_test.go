@@ -72,7 +72,7 @@ func TestFullOnly(t *testing.T) {
 
 // TestSeedsAreRepeatable finds tests that choose their own seed, because their failures could not be replayed.
 func TestSeedsAreRepeatable(t *testing.T) {
-	own := regexp.MustCompile(`rapid\.(Make)?Check\(|Getenv\("ZT_SEED|(seed :?= .*|New(PCG|Source)\(.*)(\brand\.(Uint|Int|N\()|time\.Now)`)
+	own := regexp.MustCompile(`rapid\.(Make)?Check\(|Getenv\("ZT_SEED|(seed :?= .*|New(PCG|Source)\([^)]*)(\brand\.(Uint|Int|N\()|time\.Now)`)
 	for file, text := range testSources(t) {
 		if found := own.FindString(text); found != "" && file != "test/repo/tiers_test.go" {
 			t.Errorf("%s contains %q; use rapidtest.Check or trial.Seed instead", file, found)

@@ -80,3 +80,13 @@ func Equal[V comparable](want V, get func() V) func() error {
 		return nil
 	}
 }
+
+// Paced returns a condition that evaluates ok at most twice a second. Use it for queries that a server rate-limits.
+func Paced(ok func() bool) func() bool {
+	var next time.Time
+	return func() bool {
+		time.Sleep(time.Until(next))
+		next = time.Now().Add(500 * time.Millisecond)
+		return ok()
+	}
+}
