@@ -11,6 +11,8 @@ TESTFLAGS ?=
 TEST_TIMEOUT ?= 40m
 # MUTANTS passes flags to the mutation check, for example MUTANTS='-every 10'.
 MUTANTS ?=
+# DEBUG=1 builds the programs with the information that a debugger needs.
+DEBUG ?=
 # KEEP=1 keeps the demo running until you interrupt it.
 KEEP ?=
 # VERSION overrides the version that tools/version.sh derives from the commit.
@@ -23,7 +25,10 @@ MICROMAMBA ?= $(shell command -v micromamba)
 # Go recompiles every dependency for each new set of flags, which takes minutes. Every go command that a recipe
 # or a test runs therefore inherits these flags. Only the race detector needs a second set and a C compiler.
 export CGO_ENABLED := 0
-export GOFLAGS := $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath
+# Debug information takes a fifth of the compiler's time, and stack traces and profiles do not need it.
+DWARF := $(if $(DEBUG),,-dwarf=false)
+BUILD_FLAGS := -trimpath $(DWARF:%=-gcflags=all=%)
+export GOFLAGS := $(strip $(BUILD_FLAGS) $(filter-out $(BUILD_FLAGS),$(shell $(GO) env GOFLAGS)))
 # A higher garbage collection target speeds up the compiler, the linters, and the tests, at the cost of memory.
 FAST_GC = GOGC=$(or $(GOGC),400)
 
@@ -91,7 +96,7 @@ help: ## Show this list
 	@awk -F':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' Makefile test/suites.mk
 
 # LINK_VERSION is empty if GOFLAGS has linker flags, because it would replace them.
-LINK_VERSION = $(if $(findstring -ldflags,$(GOFLAGS)),,-ldflags "-X github.com/ztmesh/ztmesh/internal/version.linked=$$version")
+LINK_VERSION = $(if $(findstring -ldflags,$(GOFLAGS)),,-ldflags "$(if $(DEBUG),,-w) -X github.com/ztmesh/ztmesh/internal/version.linked=$$version")
 .PHONY: build
 build: ## Build the static binaries into bin/
 	mkdir -p bin
@@ -134,7 +139,7 @@ demo: build-demo ## Run the demo; KEEP=1 leaves it running
 
 .PHONY: build-demo
 build-demo: build envoy
-	$(GO) build -o .bin/demo ./deploy/demo
+	$(GO) build -ldflags=-w -o .bin/demo ./deploy/demo
 
 .PHONY: generate
 generate: $(TOOLS) $(BUF) protos ## Generate Go code, OpenAPI, CRDs, the JSON Schema, and the field reference from the .proto files
@@ -385,7 +390,7 @@ $(OCIIMAGE):
 	$(call build_tools,tools/ociimage,.bin/.ociimage-)
 
 # The standard library keeps the default flags, because it is already in the build cache.
-$(OPA) $(OIDC) $(SPIRE) $(GOTESTSUM): TOOL_FLAGS = -gcflags='all=$(UNOPTIMIZED)' -gcflags=std=
+$(OPA) $(OIDC) $(SPIRE) $(GOTESTSUM): TOOL_FLAGS = -gcflags='all=$(UNOPTIMIZED)' -gcflags=std=$(DWARF)
 
 $(GOTESTSUM):
 	$(call build_tools,tools/gotestsum,.bin/.gotestsum-)

@@ -92,6 +92,10 @@ func replay(test string, seed uint64, info *debug.BuildInfo, environment, args [
 		switch s.Key {
 		case "CGO_ENABLED":
 			words = append(words, s.Key+"="+s.Value)
+		case "-gcflags":
+			if s.Value == "all=-dwarf=false" { // as in the Makefile, so that the command uses the same build cache
+				command = append(command, s.Key+"="+s.Value)
+			}
 		case "-tags", "-race":
 			command = append(command, s.Key+"="+s.Value)
 		}
