@@ -33,7 +33,7 @@ func TestDenialsOfCallers(t *testing.T) {
 			c.check(err)
 			sent++
 		}
-		c.Until("the requests are counted", func() bool { return requests("") >= sent })
+		c.Until("the requests are counted", poll.Paced(func() bool { return requests("") >= sent }))
 		if denied := requests(`outcome="denied"`); denied != sent {
 			t.Fatalf("%d of %d counted requests are denials, want %d", denied, requests(""), sent)
 		}

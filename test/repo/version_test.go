@@ -57,7 +57,7 @@ func (c checkout) try(script string) (stdout, stderr string, err error) {
 	inherited := regexp.MustCompile(`^(GIT_|MAKE|MFLAGS=|VERSION=|GOFLAGS=|FORMATS=|ARCHES=)`)
 	cmd := exec.Command("bash", "-euo", "pipefail", "-c", script)
 	cmd.Env = append(slices.DeleteFunc(os.Environ(), inherited.MatchString),
-		"GOFLAGS=-trimpath", "GOWORK=off", "CGO_ENABLED=0", "LC_ALL=C", "SOURCE_DATE_EPOCH=1790000000",
+		"GOFLAGS=-trimpath -gcflags=all=-dwarf=false", "GOWORK=off", "CGO_ENABLED=0", "LC_ALL=C", "SOURCE_DATE_EPOCH=1790000000",
 		"GIT_CONFIG_GLOBAL=/dev/null", "GIT_CONFIG_NOSYSTEM=1", "GIT_COMMITTER_DATE=2026-12-01T14:00:00+02:00",
 		"GIT_AUTHOR_NAME=Test", "GIT_COMMITTER_NAME=Test", "EMAIL=test@shop.example")
 	var diagnostics strings.Builder
