@@ -28,7 +28,7 @@ export CGO_ENABLED := 0
 # Debug information takes a fifth of the compiler's time, and stack traces and profiles do not need it.
 DWARF := $(if $(DEBUG),,-dwarf=false)
 BUILD_FLAGS := -trimpath $(DWARF:%=-gcflags=all=%)
-export GOFLAGS := $(strip $(BUILD_FLAGS) $(filter-out $(BUILD_FLAGS),$(shell $(GO) env GOFLAGS)))
+export GOFLAGS := $(strip $(BUILD_FLAGS) $(filter-out -trimpath -gcflags=all=-dwarf=false,$(shell $(GO) env GOFLAGS)))
 # A higher garbage collection target speeds up the compiler, the linters, and the tests, at the cost of memory.
 FAST_GC = GOGC=$(or $(GOGC),400)
 

@@ -1,7 +1,7 @@
 # The Makefile includes this file, which has the targets that run tests. See docs/development/testing.md.
 
 # TIER is short or full. The full tier runs more random rounds, and includes the tests in test/full-only.txt.
-TIER := $(or $(ZT_TIER),short)
+TIER := $(or $(TIER),$(ZT_TIER),short)
 ifeq ($(filter short full,$(TIER)),)
 $(error TIER is "$(TIER)"; set it to short or full)
 endif
@@ -96,7 +96,7 @@ test-console: build-demo $(NODE_MODULES) ## Test the web console in a browser ag
 	@$(E2E) tests
 
 ##@ Long-running tests
-LONG := fuzz-authz fuzz-certs fuzz-plan crash netsplit kill-leader rotate disk lin isolation
+LONG := fuzz-authz fuzz-certs fuzz-plan crash netsplit kill-leader rotate disk lin lin-bugs isolation
 NEW_SEED := $(shell echo $$((RANDOM << 15 | RANDOM)))
 $(LONG): TIER := full
 $(LONG): SEED := $(or $(SEED),$(NEW_SEED))

@@ -205,14 +205,14 @@ func (f *auditedFleet) get(path string) {
 // asynchronously.
 func (f *auditedFleet) await(args, want []string, gaps ...string) (r findings.Report) {
 	f.t.Helper()
-	poll.Wait(f.t, mesh.Patience, "the findings of the audit", func() error {
+	poll.Wait(f.t, mesh.Patience, "the findings of the audit", poll.Paced(func() error {
 		r = readReport(f.t, runZtctl(f.t, exitOK, append([]string{"audit", "-o", "json"}, args...)...))
 		diff := cmp.Diff(want, findingNames(r))
 		if diff == "" && slices.EqualFunc(r.NotChecked, gaps, func(g findings.Gap, text string) bool { return strings.HasPrefix(g.Reason, text) }) {
 			return nil
 		}
 		return fmt.Errorf("findings (-want +got):\n%s\nnot checked: %q\nwant %q", diff, r.NotChecked, gaps)
-	})
+	}))
 	return r
 }
 

@@ -118,13 +118,13 @@ func eventually(ts *testscript.TestScript, neg bool, args []string) {
 	}
 	re, err := regexp.Compile("(?m)" + args[0])
 	ts.Check(err)
-	ts.Check(poll.For(mesh.Patience, "output that matches "+args[0], func() error {
+	ts.Check(poll.For(mesh.Patience, "output that matches "+args[0], poll.Paced(func() error {
 		_ = ts.Exec(args[1], args[2:]...) // the exit code is ignored
 		if out := ts.ReadFile("stdout") + ts.ReadFile("stderr"); !re.MatchString(out) {
 			return errors.New(out)
 		}
 		return nil
-	}))
+	})))
 }
 
 // runEnvoy implements the script command "envoy start|stop DIR". It starts or stops a real Envoy with the

@@ -88,7 +88,7 @@ func TestDiffOfCrowdedPort(t *testing.T) {
 	for _, seed := range trial.Seeds(t, 2, 6) { // each case takes too long for the 100 checks of rapid.Check
 		random := rand.New(rand.NewPCG(seed, 0))
 		grants := randomGrants(random, 40)
-		was, is := crowdedPort(t, grants[:seed*8]), crowdedPort(t, grants[random.IntN(30):])
+		was, is := crowdedPort(t, grants[:seed%6*8]), crowdedPort(t, grants[random.IntN(30):])
 		check := rapid.MakeFuzz(func(t *rapid.T) { checkAgainstDecide(t, was, is, diffOf(t, was, is, reqgen.Start)) })
 		check(t, []byte(strings.Repeat(fmt.Sprint("seed", seed), 20)))
 	}

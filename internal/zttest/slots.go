@@ -37,6 +37,7 @@ func ClaimSlot(t testing.TB) {
 	}
 	t.Cleanup(func() { slotHolders.Delete(test) })
 	start := time.Now()
+	t.Logf("claiming one of the locks in %s, which other test runs may hold", slotDir)
 	slot, err := lockSlot(t.Context(), slotDir, runtime.GOMAXPROCS(0))
 	if err != nil {
 		t.Fatalf("claiming a slot for a cluster in %s: %v", slotDir, err)

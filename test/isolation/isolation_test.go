@@ -13,7 +13,7 @@ const fullRounds = 30
 
 // TestIsolation compares random histories with and without the steps of a rival team.
 func TestIsolation(t *testing.T) {
-	first, rounds := trial.Seed(t), uint64(trial.Length(t, "ZT_ROUNDS", 8, fullRounds))
+	first, rounds := trial.Seed(t), uint64(trial.Length(t, "ZT_ROUNDS", 11, fullRounds))
 	l, seen, failed := newLab(t), coverage{}, map[string]int{}
 	// A full run must cover every kind of input, which takes more rounds for some seeds.
 	uncovered := func() bool { return rounds >= fullRounds && len(seen.missing()) > 0 }

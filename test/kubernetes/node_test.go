@@ -24,6 +24,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/poll"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 const (
@@ -50,6 +51,7 @@ func onNode(t *testing.T) bool {
 	}
 	// The tests do not run in parallel, because two clusters overload a machine with two cores.
 	zttest.ClaimSlot(t)
+	t.Logf("running the %s tier", trial.ByTier(t, "short", "full")) // also keeps go test from reusing the other tier's result
 	cmd := exec.CommandContext(t.Context(), repository+"/tools/kubernetes/node.sh", os.Args[0], "-test.v",
 		"-test.run="+flag.Lookup("test.run").Value.String(), "-test.skip="+skipOthers(t))
 	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()

@@ -81,12 +81,12 @@ func Equal[V comparable](want V, get func() V) func() error {
 	}
 }
 
-// Paced returns a condition that evaluates ok at most twice a second. Use it for queries that a server rate-limits.
-func Paced(ok func() bool) func() bool {
+// Paced returns a function that calls check at most twice a second. Use it for queries that a server rate-limits.
+func Paced[R any](check func() R) func() R {
 	var next time.Time
-	return func() bool {
+	return func() R {
 		time.Sleep(time.Until(next))
 		next = time.Now().Add(500 * time.Millisecond)
-		return ok()
+		return check()
 	}
 }

@@ -31,11 +31,12 @@ const (
 
 // TestNetsplit injects every kind of fault once per round, in random order.
 func TestNetsplit(t *testing.T) {
+	// The outer process reads these too, so that go test does not reuse the result of another seed.
+	rounds, seed := int(trial.Number(t, "ZT_ROUNDS", 1)), trial.Seed(t)
 	if os.Getenv(insideVariable) == "" {
 		runInNamespaces(t)
 		return
 	}
-	rounds, seed := int(trial.Number(t, "ZT_ROUNDS", 1)), trial.Seed(t)
 	s := begin(t, rounds, seed)
 	faults := []struct {
 		name string
