@@ -277,12 +277,12 @@ keycloak: $(KEYCLOAK) ## Download Keycloak into .bin/keycloak; requires Maven an
 # packaging-tools are shared by the system and Kubernetes suites. CI builds them before it starts both suites.
 packaging-tools: $(NFPM) $(OCIIMAGE)
 system-tools: envoy packaging-tools $(DJANGO) $(SPIFFE) $(MINIO)
-component-tools: envoy $(NODE_MODULES) $(MINIO) $(OPA) $(OIDC) $(OTLP) $(SPIRE) $(VAULT)
+component-tools: envoy $(NODE_MODULES) $(MINIO) $(OIDC) $(OTLP) $(VAULT) $(if $(OMIT),,$(OPA) $(SPIRE))
 
 # downloads fetches the prebuilt tools and the modules of the other tools. CI runs it while the product compiles.
 .PHONY: downloads
 downloads: envoy protos $(BUF) $(LINT) $(ACTIONLINT) $(DJANGO) $(SPIFFE) $(SPHINX) $(NODE_MODULES) $(MINIO) $(VAULT) $(KUBERNETES)
-	@for tool in tools tools/{packages,ociimage,opa,oidc,otlp}; do GOWORK=off $(GO) list -C $$tool -deps tool >/dev/null; done
+	@for tool in tools tools/{packages,ociimage,gotestsum,oidc,otlp$(if $(OMIT),,,opa)}; do GOWORK=off $(GO) list -C $$tool -deps tool >/dev/null; done
 
 .PHONY: tools
 tools: $(TOOLS) $(BUF) $(LINT) $(ACTIONLINT) ## Install the code generators and linters into .bin/

@@ -10,9 +10,11 @@ SEED := $(or $(SEED),$(ZT_SEED))
 export ZT_TIER = $(TIER)
 export ZT_SEED = $(SEED)
 
-# full_only returns the flag that omits a suite's entries of test/full-only.txt, unless TESTFLAGS selects the tests.
-full_only = $(if $(filter short,$(TIER)),$(if $(filter -run -run=%,$(TESTFLAGS)),,-skip '$(shell \
-  awk '$$1 == "$(1)" {for (i = 3; i <= NF; i++) print "^" $$i "$$"}' test/full-only.txt | sed 's|/|$$/^|g' | paste -sd'|')'))
+# OMIT is not empty if the suites omit the tests in test/full-only.txt. Selecting tests with TESTFLAGS turns that off.
+OMIT = $(if $(filter -run -run=%,$(TESTFLAGS)),,$(filter short,$(TIER)))
+# full_only returns the flag that omits a suite's entries.
+full_only = $(if $(OMIT),-skip '$(shell \
+  awk '$$1 == "$(1)" {for (i = 3; i <= NF; i++) print "^" $$i "$$"}' test/full-only.txt | sed 's|/|$$/^|g' | paste -sd'|')')
 
 # The tests skip go vet, which `make check` runs, and omit debug information (-w), which is slow to link.
 GO_TEST = $(GO) test $(if $(race),$(RACE)) -vet=off -ldflags=-w -timeout $(TEST_TIMEOUT)
