@@ -95,7 +95,9 @@ func (b *randomClient) randomStep(revision uint64) string {
 // TestCachedState checks after random steps that all cached state is correct, and that every change that
 // needs a response has woken its watch.
 func TestCachedState(t *testing.T) {
-	for _, seed := range trial.Seeds(t, 100, 400) {
+	// With these seeds, a cluster subscription releases listeners that were held back, which few seeds do.
+	fixed := []uint64{734512218, 734512524, 734517867}
+	for _, seed := range append(fixed, trial.Seeds(t, 100, 400)...) {
 		f := New(Config{Retain: true, Retry: Retry{InitialDelay: time.Hour, MaxDelay: time.Hour}}) // randomStep triggers the retries
 		f.senders.limit = 0
 		b := &randomClient{stream: &stream{

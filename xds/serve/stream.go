@@ -257,6 +257,10 @@ func (s *stream) process(r *discoveryv3.DeltaDiscoveryRequest) error {
 	if w.sentGeneration != c.generations[i] {
 		w.wakeLocked()
 	}
+	// A subscription can complete a type without any ACK, for example if the client already has the current versions.
+	if created || len(r.GetResourceNamesSubscribe())+len(r.GetResourceNamesUnsubscribe()) > 0 {
+		s.wakeLocked(dependentTypes(w.typeURL)...)
+	}
 	idle := len(s.pending) == 0
 	s.proxy.mu.Unlock()
 	if idle {
