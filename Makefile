@@ -308,10 +308,9 @@ $(TOOLS):
 # package with its version, and the prefix of the stamp file. micromamba caches the downloads.
 define install_conda
 	@mkdir -p .bin
-	@[ -n '$(MICROMAMBA)' ] || { echo 'installing $(1) requires micromamba; see https://mamba.readthedocs.io' >&2; exit 1; }
 	@echo 'installing $(2) (once)'
 	@new=$$(mktemp -d .bin/new.XXXXXX); trap 'rm -rf "$$new"' EXIT; \
-	'$(MICROMAMBA)' create --yes --quiet --prefix "$$new/env" --override-channels --channel conda-forge $(2) >/dev/null; \
+	tools/conda.sh "$$new/env" $(2); \
 	mv "$$new/env/bin/$(1)" .bin/
 	@rm -f $(3)*; touch $@
 endef
@@ -365,7 +364,7 @@ $(SPHINX):
 	@mkdir -p .bin
 	@echo 'installing Node $* (once)'
 	@rm -rf .bin/node .bin/.node-*
-	@'$(MICROMAMBA)' create --yes --quiet --prefix '$(CURDIR)/.bin/node' --override-channels --channel conda-forge nodejs=$* >/dev/null
+	@tools/conda.sh '$(CURDIR)/.bin/node' nodejs=$*
 	@touch $@
 
 $(NODE_MODULES): $(NODE)

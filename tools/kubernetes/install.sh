@@ -4,16 +4,11 @@
 set -euo pipefail
 
 dir=$(realpath -m "${1:?usage: install.sh DIR}")
-command -v micromamba >/dev/null || {
-  echo 'install.sh: micromamba is required to install Kubernetes; see https://mamba.readthedocs.io' >&2
-  exit 1
-}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-cd "$work"
 
-micromamba create --yes --quiet --prefix "$work/env" --override-channels --channel conda-forge \
-  kubernetes-{server,node,client}=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16 coredns=1.8.4 >/dev/null
+"$(dirname "$0")/../conda.sh" "$work/env" kubernetes-{server,node,client}=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16 coredns=1.8.4
+cd "$work"
 apt-get download -qq -o APT::Sandbox::User="$(id -un)" containerd runc busybox-static containernetworking-plugins
 for package in *.deb; do dpkg-deb -x "$package" debian; done
 
