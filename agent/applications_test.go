@@ -8,10 +8,8 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -139,13 +137,13 @@ func TestProxyless(t *testing.T) {
 	start(t, cfg).waitServing(t)
 
 	log := &mesh.Log{}
-	app := exec.Command(example, "-listen", net.JoinHostPort(cfg.Address, "8080"), "-orders", net.JoinHostPort(orders.cfg.Address, "8080"))
-	app.Env, app.Stderr = append(os.Environ(), "SPIFFE_ENDPOINT_SOCKET="+socket), log
-	app.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	check(t, app.Start())
+	app := must(zttest.Start(zttest.Command{
+		Name: "the application", Path: example, Stderr: log,
+		Args: []string{"-listen", net.JoinHostPort(cfg.Address, "8080"), "-orders", net.JoinHostPort(orders.cfg.Address, "8080")},
+		Env:  append(os.Environ(), "SPIFFE_ENDPOINT_SOCKET="+socket),
+	}))(t)
 	t.Cleanup(func() {
-		_ = app.Process.Kill()
-		_ = app.Wait()
+		app.Kill()
 		if t.Failed() {
 			t.Logf("log of the application:\n%s", log)
 		}

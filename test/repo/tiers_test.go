@@ -79,3 +79,17 @@ func TestSeedsAreRepeatable(t *testing.T) {
 		}
 	}
 }
+
+// TestChildrenOutliveThreads finds tests that set Pdeathsig themselves. The kernel sends that signal when the thread
+// that started the child exits, and the agent ends a thread whenever one of its programs exits.
+func TestChildrenOutliveThreads(t *testing.T) {
+	allowed := []string{
+		"test/repo/tiers_test.go",
+		"agent/intercept/network_system_test.go", // its parent process only waits for the child
+	}
+	for file, text := range testSources(t) {
+		if strings.Contains(text, "Pdeathsig") && !slices.Contains(allowed, file) {
+			t.Errorf("%s sets Pdeathsig; use zttest.Start, which keeps the starting thread alive", file)
+		}
+	}
+}
