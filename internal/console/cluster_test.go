@@ -17,7 +17,12 @@ func TestOutage(t *testing.T) {
 	t.Parallel()
 	m := mesh.New(t, mesh.Config{Servers: 3})
 	m.WaitJoined()
-	m.WaitApplied(m.Submit(doc("Workload", "shop/web", "")).Revision)
+	revision := m.Submit(doc("Workload", "shop/web", "")).Revision
+	// A follower learns of a commit only from the leader's next message, which could be lost with the quorum.
+	m.Until("the last server has applied the revision", func() bool {
+		own, err := m.Servers[2].Admin().ListDocuments(t.Context(), &ztv1.ListDocumentsRequest{Stale: true})
+		return err == nil && own.Revision == revision
+	})
 	b := open(t, m.Contexts(m.Servers...))
 	session := &consolev1.GetSessionResponse{}
 	hasLeader := func() bool {
