@@ -18,7 +18,7 @@ func TestOutage(t *testing.T) {
 	m := mesh.New(t, mesh.Config{Servers: 3})
 	m.WaitJoined()
 	revision := m.Submit(doc("Workload", "shop/web", "")).Revision
-	// A follower learns of a commit only from the leader's next message, which could be lost with the quorum.
+	// A follower learns of a commit from the leader's next message, so wait for that before stopping any server.
 	m.Until("the last server has applied the revision", func() bool {
 		own, err := m.Servers[2].Admin().ListDocuments(t.Context(), &ztv1.ListDocumentsRequest{Stale: true})
 		return err == nil && own.Revision == revision

@@ -27,7 +27,8 @@ func TestAccessLogModes(t *testing.T) {
 			w.Header().Set("Content-Type", "application/grpc")
 			w.Header().Set(http.TrailerPrefix+"Grpc-Status", code)
 			_, _ = w.Write(make([]byte, 5))
-			// Flushing omits Content-Length, with which the client could disconnect before the proxy has read the trailers.
+			// Flush so that Go does not set Content-Length. Otherwise, the client could disconnect before the proxy
+			// has read the trailers.
 			w.(http.Flusher).Flush()
 		}
 	})

@@ -81,7 +81,7 @@ func TestSeedsAreRepeatable(t *testing.T) {
 }
 
 // TestChildrenOutliveThreads finds tests that set Pdeathsig themselves. The kernel sends that signal when the thread
-// that started the child exits, and the agent ends a thread whenever one of its programs exits.
+// that started the child exits, and the agent terminates a thread whenever one of its child processes exits.
 func TestChildrenOutliveThreads(t *testing.T) {
 	allowed := []string{
 		"test/repo/tiers_test.go",
