@@ -7,6 +7,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/phrase"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -27,28 +28,69 @@ var withoutValue = map[string]string{
 	spec.CredentialLoginClient: "nobody can log in at the gateways that use it",
 }
 
-// erasures returns a warning for each value that the plan erases.
+// erasures returns a warning for each secret that the plan erases.
 func (p *plan) erasures() []*ztv1.Problem {
 	var out spec.Problems
+	warn := func(k spec.Key, message, hint string) {
+		out = append(out, spec.Problem{Code: spec.CodeValueErased, Document: k, Path: k.String(), Message: "this change erases " + message, Hint: hint})
+	}
 	for _, check := range p.checks {
-		if check.Erase == "" {
-			continue
+		if check.Erase != "" {
+			ref, _ := spec.ParseRef(check.Credential, "")
+			k := spec.Key{Kind: spec.KindCredential, Namespace: ref.Namespace, Name: ref.Name}
+			warn(k, fmt.Sprintf("the value of credential %s, because %s", ref, check.Erase), p.afterErasure(ref))
 		}
-		ref, _ := spec.ParseRef(check.Credential, "")
-		w := spec.Problem{
-			Code: spec.CodeValueErased, Document: spec.Key{Kind: spec.KindCredential, Namespace: ref.Namespace, Name: ref.Name},
-			Message: fmt.Sprintf("this change erases the value of credential %s, because %s", ref, check.Erase),
+	}
+	for _, k := range p.changed {
+		if keys := p.erasedACMEKeys(k); keys != "" {
+			warn(k, keys, "No rollback restores an erased key. A gateway needs new certificates instead, which count toward the CA's rate limits.")
 		}
-		switch c, stays := p.next.Index.Credential(ref); {
-		case !stays:
-			w.Hint = "A rollback restores the Credential, but not its value."
-		case c.Source.Kind == spec.SourceSet:
-			w.Hint = fmt.Sprintf("Run \"ztctl credential set %s\" after the change. Until then, %s.", ref, cmp.Or(withoutValue[c.Type], "calls that need the value fail with status 503"))
-		default:
-			w.Hint = fmt.Sprintf("The servers read the value again if %s authorizes the new destinations.", c.Source)
-		}
-		w.Path = w.Document.String()
-		out = append(out, w)
 	}
 	return apierr.Problems(out)
+}
+
+// afterErasure explains how a Credential gets a value again after the plan has erased its value.
+func (p *plan) afterErasure(ref spec.Ref) string {
+	const final = "No rollback restores the value."
+	old, existed := p.old.Index.Credential(ref)
+	sourced := existed && old.Source.Kind != spec.SourceSet
+	switch c, stays := p.next.Index.Credential(ref); {
+	case !stays && sourced:
+		return fmt.Sprintf("%s If you restore the Credential, the servers read %s again.", final, old.Source)
+	case !stays:
+		return fmt.Sprintf("%s If you restore the Credential, run \"ztctl credential set %s\".", final, ref)
+	case c.Source.Kind == spec.SourceSet:
+		return fmt.Sprintf("%s Run \"ztctl credential set %s\" after the change. Until then, %s.", final, ref, cmp.Or(withoutValue[c.Type], "calls that need the value fail with status 503"))
+	default:
+		return fmt.Sprintf("%s The servers read a value from %s if that source authorizes the new destinations.", final, c.Source)
+	}
+}
+
+// erasedACMEKeys describes the ACME keys that are lost because the plan changes a document, or returns "" if none is.
+func (p *plan) erasedACMEKeys(k spec.Key) string {
+	if k.Kind != spec.KindEdgeGateway || p.proposal != nil {
+		return ""
+	}
+	ref := spec.Ref{Namespace: k.Namespace, Name: k.Name}
+	_, stays := p.next.Document(k)
+	ca, hasCA := p.next.Index.ACME(ref)
+	var keys []string
+	for account := range p.on.ACMEAccounts(ref.String()) {
+		if !stays || hasCA && account.Directory != ca.Directory {
+			keys = append(keys, "the account at "+account.Directory)
+		}
+	}
+	cause := "its ACME directory changes"
+	if !stays {
+		cause = "the EdgeGateway is deleted"
+		for c := range p.on.ACMECertificates(ref.String()) {
+			if len(c.SealedKey) > 0 {
+				keys = append(keys, "the certificate for "+c.Host)
+			}
+		}
+	}
+	if len(keys) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("ACME keys of gateway %s (%s), because %s", ref, phrase.List(keys, 10), cause)
 }

@@ -579,7 +579,7 @@ var codeGroups = []codeGroup{
 			"Kubernetes cluster), or edit the cluster's \"owns\" list in the Mesh."},
 		{CodeOverQuota, "The change would grow a namespace beyond one of its quotas", "Make the namespace smaller, or ask an administrator to raise the limit in the Mesh's quotas field."},
 		{CodeNoAddress, "A new service gets no virtual address, because the range is exhausted (a warning that does not reject the change)", "Ask an administrator to enlarge virtualCIDR in the Mesh."},
-		{CodeValueErased, "The change erases a Credential's value, because it deletes the Credential or would send the value elsewhere (a warning that does not reject the change)", "Run `ztctl credential set` after the change. Until then, calls that need the value fail with status 503."},
+		{CodeValueErased, "The change erases a Credential's value, because it deletes the Credential or would send the value elsewhere, or it erases a gateway's ACME keys (a warning that does not reject the change)", "No rollback restores an erased secret. For a Credential, run `ztctl credential set` after the change. Until then, calls that need the value fail with status 503."},
 		{CodeNamespaceTaken, "The change takes namespaces from a Kubernetes cluster (a warning that does not reject the change)", "To leave the namespaces with the cluster, keep the cluster's \"owns\" list in the Mesh. Run `ztctl get mesh -o yaml` before the change to see the list."},
 	}},
 }
