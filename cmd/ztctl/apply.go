@@ -30,6 +30,7 @@ type applyOptions struct {
 	dryRun         bool
 	shadow         bool
 	yes            bool // skip the confirmation prompt
+	reviewed       bool // the change is a saved plan or a promotion, so only an erased secret needs confirmation
 	wait           waitOptions
 	message        string
 	idempotencyKey string
@@ -46,9 +47,10 @@ files. All changes are committed atomically as one revision. With --merge, apply
 only adds and updates documents.
 
 apply warns you if the change removes a workload that has running instances,
-removes that workload's access to a service that it calls, or takes namespaces
-from a Kubernetes cluster. In a terminal, apply also asks for confirmation
-unless you pass --yes. It never prompts in a script.
+removes that workload's access to a service that it calls, takes namespaces from
+a Kubernetes cluster, or erases a secret, which no rollback restores. In a
+terminal, apply also asks for confirmation unless you pass --yes. It never
+prompts in a script.
 
 Namespaces that do not appear in the files are left unchanged. apply prints a
 note if a namespace was applied from the same directory before but is missing
@@ -69,7 +71,8 @@ and the error message includes a command that determines the outcome.
 
 With --plan, apply uses the files saved by "ztctl plan --out". If any document
 in the cluster has changed since then, the plan may be out of date and is
-rejected (exit code 5).
+rejected (exit code 5). A saved plan needs confirmation only if it erases a
+secret.
 
 With --shadow, apply stores the files as a proposal without enforcing them. The
 proxies report the requests whose verdict the proposal would change, and "ztctl
@@ -88,7 +91,7 @@ namespace or run "ztctl shadow end".`,
 	f := cmd.Flags()
 	f.StringSliceVar(&o.emptied, "empty", nil, "remove all documents from this `NAMESPACE`, which must not appear in the files; repeatable or comma-separated")
 	f.StringVar(&o.plan, "plan", "", "apply the plan that \"ztctl plan --out\" saved in this `FILE`")
-	f.BoolVarP(&o.yes, "yes", "y", false, "skip the confirmation prompt, even if the change removes the workload of a running instance or its access to a service")
+	yesFlag(cmd, &o.yes)
 	f.BoolVar(&o.merge, "merge", false, "only add and update documents; do not remove any")
 	f.BoolVar(&o.dryRun, "dry-run", false, "show the changes without committing them")
 	f.BoolVar(&o.shadow, "shadow", false, "store the files as an unenforced proposal, so that proxies report the requests whose verdict would change")
@@ -120,28 +123,39 @@ func (a *app) apply(ctx context.Context, o applyOptions) error {
 		if req.Bases, err = a.baseRevisions(ctx, c, docs, o); err != nil {
 			return a.explain(err)
 		}
-		return a.commit(ctx, c, req, o, len(docs))
+		return a.commit(ctx, c, req, o, docs)
 	})
 }
 
-// The commit method completes the apply request, sends it, and waits for the proxies to confirm the change.
+// submit completes an apply request, asks for confirmation if necessary, sends the request, and prints the changes.
 // The caller must set the request's files and base revisions first.
-func (a *app) commit(ctx context.Context, c *client.Client, req *ztv1.ApplyRequest, o applyOptions, documents int) error {
+func (a *app) submit(ctx context.Context, c *client.Client, req *ztv1.ApplyRequest, o applyOptions, docs []*spec.Document) (*ztv1.ApplyResponse, error) {
 	req.Merge, req.Message, req.Shadow, req.Empties, req.Detail = o.merge, o.message, o.shadow, o.emptied, a.changeDetail()
-	planShown, err := a.confirmApply(ctx, c, req, o, documents)
-	if err != nil {
-		return err
-	}
 	if req.DryRun = o.dryRun; !o.dryRun {
 		req.IdempotencyKey = o.idempotencyKey
 	}
-	resp, err := a.sendApply(ctx, c, req, documents)
+	shown, err := a.confirmApply(ctx, c, req, o, docs)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if !planShown {
+	resp, err := a.sendApply(ctx, c, req, len(docs))
+	switch {
+	case err != nil:
+		return nil, err
+	case shown != nil:
+		a.printWarnings(newErasures(shown, resp))
+	default:
 		a.printPlan(resp)
 		a.printLosses(resp.Losses)
+	}
+	return resp, nil
+}
+
+// The commit method submits an apply request, and waits for the proxies to confirm the change.
+func (a *app) commit(ctx context.Context, c *client.Client, req *ztv1.ApplyRequest, o applyOptions, docs []*spec.Document) error {
+	resp, err := a.submit(ctx, c, req, o, docs)
+	if err != nil {
+		return err
 	}
 	fmt.Fprint(a.err, a.leftBehindText(resp.LeftBehind))
 	if err := checkEmptied(resp, o.emptied); err != nil {

@@ -32,7 +32,7 @@ func (a *app) applyPlan(ctx context.Context, o applyOptions) error {
 		return withHint(fmt.Errorf("--plan %s: %w", o.plan, plan.ErrEdited), planAgain)
 	}
 	a.allowTimeFor(files)
-	o.merge, o.emptied, o.yes = saved.Merge, saved.Emptied, true // no prompt, because the plan was already reviewed
+	o.merge, o.emptied, o.reviewed = saved.Merge, saved.Emptied, true
 	return a.withClient(func(c *client.Client) error {
 		change := plan.Change{Written: docs, Merge: o.merge, Emptied: o.emptied, Now: a.now()}
 		stored, err := a.readStored(ctx, c, &change)
@@ -48,7 +48,7 @@ func (a *app) applyPlan(ctx context.Context, o applyOptions) error {
 		}
 		maps.Copy(bases, stored.Namespaces)
 		req := &ztv1.ApplyRequest{Files: filesToProto(files), Source: saved.Source, Bases: bases}
-		return a.commit(ctx, c, req, o, len(docs))
+		return a.commit(ctx, c, req, o, docs)
 	})
 }
 

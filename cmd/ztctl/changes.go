@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/rogpeppe/go-internal/diff"
@@ -39,6 +40,16 @@ func (a *app) printChanges(changes []*ztv1.Change) {
 		return
 	}
 	fmt.Fprintf(a.out, "%d added, %d changed, %d removed\n", count["add"], count["change"], count["remove"])
+}
+
+// changedNamespaces returns the namespaces of the changed documents, in the order of their first change.
+func changedNamespaces(changes []*ztv1.Change) (namespaces []string) {
+	for _, c := range changes {
+		if !slices.Contains(namespaces, c.Namespace) {
+			namespaces = append(namespaces, c.Namespace)
+		}
+	}
+	return namespaces
 }
 
 // printDiff prints the hunks of a unified diff, indented.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"strings"
 
@@ -46,19 +47,31 @@ read (mode 0600). The default path is ~/.config/ztmesh/contexts.yaml. Use
 		},
 	}
 	var name string
+	var yes bool
 	imports := &cobra.Command{
 		Use: "import FILE", Short: "Import contexts from a file and switch to the first one", Args: cobra.ExactArgs(1),
 		Long: `import copies every context from FILE into your contexts file, replacing any
 contexts with the same names. The first context in FILE becomes the current
-context. FILE is a file written by "ztd init" or "ztctl admin add".`,
+context. FILE is a file written by "ztd init" or "ztctl admin add".
+
+In a terminal, import asks for confirmation before it replaces a valid
+credential that has another private key, unless you pass --yes.`,
 		Example: "  ztctl context import ztd.admin.yaml\n  ztctl context import ztd.admin.yaml --name prod",
-		RunE:    func(_ *cobra.Command, args []string) error { return a.importContexts(args[0], name) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.importContexts(cmd.Context(), args[0], name, yes)
+		},
 	}
 	imports.Flags().StringVar(&name, "name", "", "import the context under this `NAME`; FILE must contain only one context")
 	remove := &cobra.Command{
 		Use: "remove NAME", Short: "Remove a context and its credential", Args: cobra.ExactArgs(1),
+		Long: `remove deletes a context, including its private key. In a terminal, it asks for
+confirmation unless you pass --yes, or the credential has expired or comes from
+a login.`,
 		Example: "  ztctl context remove old", ValidArgsFunction: a.completeContexts,
-		RunE: func(_ *cobra.Command, args []string) error {
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := a.confirmLostKeys(cmd.Context(), yes, identity.Context{Name: args[0]}); err != nil {
+				return err
+			}
 			return a.editContexts(func(all *identity.Contexts) error {
 				if !all.Remove(args[0]) {
 					return withHint(fmt.Errorf("context %q does not exist", args[0]), "run \"ztctl context list\" to list your contexts")
@@ -79,6 +92,8 @@ servers.`,
 			return a.setServers(strings.Split(strings.Join(args, ","), ","))
 		},
 	}
+	yesFlag(imports, &yes)
+	yesFlag(remove, &yes)
 	cmd.AddCommand(list, use, imports, remove, setServers)
 	return cmd
 }
@@ -136,7 +151,7 @@ func (a *app) listContexts() error {
 
 // importContexts copies the contexts from the given file into the user's contexts file. If a name is given,
 // the file must contain exactly one context, which is imported under that name.
-func (a *app) importContexts(file, name string) error {
+func (a *app) importContexts(ctx context.Context, file, name string, yes bool) error {
 	from, err := identity.LoadContexts(file)
 	if err != nil {
 		return hintContextsError(file, err)
@@ -150,6 +165,9 @@ func (a *app) importContexts(file, name string) error {
 		}
 		from.Contexts[0].Name = name
 	}
+	if err := a.confirmLostKeys(ctx, yes, from.Contexts...); err != nil {
+		return err
+	}
 	return a.editContexts(func(all *identity.Contexts) error {
 		for _, x := range from.Contexts {
 			if err := a.checkCredential(x); err != nil {
@@ -161,6 +179,23 @@ func (a *app) importContexts(file, name string) error {
 		all.Current = from.Contexts[0].Name
 		a.note("the current context is %q", all.Current)
 		return nil
+	})
+}
+
+// confirmLostKeys asks for confirmation if replacing the saved contexts of the same names would erase the private key
+// of a valid credential. It does not ask about a login, which the user can repeat.
+func (a *app) confirmLostKeys(ctx context.Context, yes bool, replacements ...identity.Context) error {
+	return confirmErasure(ctx, yes, func() (text string, err error) {
+		_, all, err := a.readContexts()
+		if err != nil {
+			return "", err
+		}
+		for _, x := range replacements {
+			if old, ok := all.Find(x.Name); ok && old.Name == x.Name && old.Key != x.Key && !client.IsLogin(old) && a.checkCredential(old) == nil {
+				text += fmt.Sprintf("this command erases the private key of context %q for %s; without a copy, you need a new credential\n", old.Name, old.TrustDomain)
+			}
+		}
+		return text, nil
 	})
 }
 

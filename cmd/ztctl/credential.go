@@ -36,6 +36,7 @@ type valueOptions struct {
 	file      string
 	cert, key string
 	dryRun    bool
+	yes       bool
 	wait      waitOptions
 }
 
@@ -103,6 +104,9 @@ func (a *app) newCredentialUnset() *cobra.Command {
 has discarded it. Calls that need the value then fail with status 503. Without
 a certificate, a gateway rejects HTTPS connections to the certificate's hosts.
 
+No rollback restores the value. In a terminal, unset asks for confirmation
+unless you pass --yes.
+
 The secret itself stays valid, and older backups still contain it. If it may
 have leaked, also revoke it at its issuer.
 
@@ -110,6 +114,7 @@ This command requires the editor role for the Credential's namespace.`,
 		Example: "  ztctl credential unset shop/pay --dry-run\n  ztctl credential unset shop/pay",
 		RunE:    func(cmd *cobra.Command, args []string) error { return a.unsetCredential(cmd.Context(), args[0], o) },
 	}
+	yesFlag(cmd, &o.yes)
 	o.flags(cmd)
 	return cmd
 }
@@ -158,12 +163,27 @@ func (a *app) unsetCredential(ctx context.Context, name string, o valueOptions) 
 		return err
 	}
 	return a.withClient(func(c *client.Client) error {
-		resp, err := mutate(ctx, a, c.UnsetCredential, &ztv1.UnsetCredentialRequest{Credential: ref.String(), DryRun: o.dryRun})
+		req := &ztv1.UnsetCredentialRequest{Credential: ref.String(), DryRun: true}
+		resp, err := mutate(ctx, a, c.UnsetCredential, req)
 		if err != nil {
 			return err
 		}
+		loss, users := "", phrase.Count(len(resp.Credential.GetUsers()), "user", "users")
+		if resp.Credential.GetVersion() > 0 {
+			loss = fmt.Sprintf("this command erases the value of credential %s, which has %s; no rollback restores the value", ref, users)
+		}
+		if err := confirmErasure(ctx, o.yes || o.dryRun, func() (string, error) { return loss, nil }); err != nil {
+			return err
+		}
+		if loss != "" {
+			a.note("warning: %s", loss)
+		}
 		if o.dryRun {
-			return a.printValueChange(resp.Credential, "%s has %s; nothing was erased (--dry-run)", ref, phrase.Count(len(resp.Credential.GetUsers()), "user", "users"))
+			return a.printValueChange(resp.Credential, "%s has %s; nothing was erased (--dry-run)", ref, users)
+		}
+		req.DryRun = false
+		if resp, err = mutate(ctx, a, c.UnsetCredential, req); err != nil {
+			return err
 		}
 		return a.awaitHolders(ctx, c, o.wait, resp.Credential)
 	})

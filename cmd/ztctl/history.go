@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -64,15 +63,9 @@ func (a *app) history(ctx context.Context, req *ztv1.ListRevisionsRequest, chang
 func (a *app) printRevisions(revisions []*ztv1.Revision) error {
 	var rows [][]string
 	for _, r := range revisions {
-		var namespaces []string
-		for _, ch := range r.Changes {
-			if !slices.Contains(namespaces, ch.Namespace) {
-				namespaces = append(namespaces, ch.Namespace)
-			}
-		}
 		rows = append(rows, []string{
 			strconv.FormatUint(r.Revision, 10), a.age(r.When), r.Who,
-			strconv.Itoa(len(r.Changes)), strings.Join(namespaces, ","), statesText(r.Receipt), r.Message,
+			strconv.Itoa(len(r.Changes)), strings.Join(changedNamespaces(r.Changes), ","), statesText(r.Receipt), r.Message,
 		})
 	}
 	return a.printTable("REVISION AGE BY CHANGES NAMESPACES PROXIES MESSAGE", rows)

@@ -2,9 +2,11 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -18,14 +20,29 @@ type impact interface {
 	GetRemoved() []*ztv1.RemovedInstance
 }
 
-// printPlan prints the changes, affected instances and warnings in p. It does nothing for JSON and YAML
-// output.
+// printPlan prints the changes, affected instances and warnings in p. JSON and YAML output contains all of these, so
+// for those formats it only warns about erased secrets.
 func (a *app) printPlan(p impact) {
-	if a.settings.Output == "table" {
-		a.printChanges(p.GetChanges())
-		a.printInstances(p)
-		a.printWarnings(problemsFromProto(p.GetWarnings()))
+	if a.settings.Output != "table" {
+		a.printWarnings(erasures(p))
+		return
 	}
+	a.printChanges(p.GetChanges())
+	a.printInstances(p)
+	a.printWarnings(problemsFromProto(p.GetWarnings()))
+}
+
+// erasures returns the warnings about the secrets that a change erases.
+func erasures(p impact) spec.Problems {
+	return slices.DeleteFunc(problemsFromProto(p.GetWarnings()), func(w spec.Problem) bool { return w.Code != spec.CodeValueErased })
+}
+
+// newErasures returns the erasures of a change that an earlier dry run did not announce.
+func newErasures(announced, p impact) spec.Problems {
+	known := erasures(announced)
+	return slices.DeleteFunc(erasures(p), func(w spec.Problem) bool {
+		return slices.ContainsFunc(known, func(k spec.Problem) bool { return k.Message == w.Message })
+	})
 }
 
 // maxInstances is the maximum number of instance IDs listed on one line. JSON output includes all instances.
@@ -98,9 +115,9 @@ func (a *app) printLosses(losses []*ztv1.Loss) {
 }
 
 // emptiedText returns one line for each emptied namespace, with the number of documents removed from it.
-func emptiedText(plan *ztv1.ApplyResponse, namespaces []string) string {
+func emptiedText(plan impact, namespaces []string) string {
 	removed := map[string]int{}
-	for _, c := range plan.Changes {
+	for _, c := range plan.GetChanges() {
 		removed[c.Namespace]++
 	}
 	var b strings.Builder

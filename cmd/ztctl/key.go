@@ -176,6 +176,7 @@ func (a *app) awaitKeys(ctx context.Context, c *client.Client, timeout time.Dura
 
 func (a *app) newKeyDrop() *cobra.Command {
 	req := &ztv1.DropKeyRequest{}
+	var yes bool
 	cmd := &cobra.Command{
 		Use: "drop ID", Short: "Remove a replaced key from the servers' key files", Args: cobra.ExactArgs(1),
 		Long: `drop removes a key-encryption key from the key files of all servers. If any
@@ -184,21 +185,23 @@ server and removes nothing. If a server reads its keys from the environment or
 from a command, you must remove the key from that source yourself.
 
 You need the key to restore older backups, so keep a copy of it for as long as
-you keep those backups.
+you keep those backups. In a terminal, drop asks for confirmation unless you
+pass --yes.
 
 This command requires the admin role.`,
 		Example: "  ztctl key drop 5f0c7e2a9b1d4c6e --dry-run\n  ztctl key drop 5f0c7e2a9b1d4c6e",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.KeyId = args[0]
-			return a.dropKey(cmd.Context(), req)
+			return a.dropKey(cmd.Context(), req, yes)
 		},
 	}
 	cmd.Flags().BoolVar(&req.DryRun, "dry-run", false, "only check whether the key can be removed")
+	yesFlag(cmd, &yes)
 	idempotencyKeyFlag(cmd, &req.IdempotencyKey)
 	return cmd
 }
 
-func (a *app) dropKey(ctx context.Context, req *ztv1.DropKeyRequest) error {
+func (a *app) dropKey(ctx context.Context, req *ztv1.DropKeyRequest, yes bool) error {
 	return a.withClient(func(c *client.Client) error {
 		if req.DryRun {
 			resp, err := call(ctx, a, c.DropKey, req)
@@ -209,6 +212,12 @@ func (a *app) dropKey(ctx context.Context, req *ztv1.DropKeyRequest) error {
 				_, err := fmt.Fprintf(a.out, "key %s can be dropped because no server needs it; nothing was changed\n", printable(req.KeyId))
 				return err
 			})
+		}
+		if err := confirmErasure(ctx, yes, func() (string, error) {
+			return fmt.Sprintf("this command erases key %s from the servers' key files; without a copy of the key, "+
+				"you cannot restore the backups that it encrypts", req.KeyId), nil
+		}); err != nil {
+			return err
 		}
 		resp, err := mutate(ctx, a, c.DropKey, req)
 		if err != nil {

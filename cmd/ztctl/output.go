@@ -31,7 +31,8 @@ import (
 //     If the user can fix it, a second line follows: "hint: <what to do>". All problems in a
 //     spec are printed, one per line: "file:line:column: code path: message (hint)".
 //   - A completed action is reported on one line in the past tense: "token written to t.txt".
-//   - Every command can run unattended. Only apply prompts the user, and only on a terminal.
+//   - Every command can run unattended. A command prompts the user only on a terminal, and --yes
+//     skips every request for confirmation.
 //   - Tables are sorted, have upper-case headers, and show "-" for an empty cell. Tables show
 //     ages ("4m"), whereas JSON and YAML output contains exact times.
 //   - Color never carries information that the text lacks. It is used only on terminals, and

@@ -35,11 +35,12 @@ type planOptions struct {
 // planOutput is a plan plus the information that the plan command adds to it.
 type planOutput struct {
 	*plan.Plan
-	Revision   uint64        `json:"revision,omitempty"` // revision of the cluster's spec
-	Proxies    []string      `json:"proxies,omitzero"`   // instances whose configuration changes; nil if no server checked the plan
-	LeftBehind []string      `json:"leftBehind"`         // namespaces that are missing from the files but remain active
-	Replay     *replayResult `json:"replay,omitempty"`
-	Apply      *plan.Saved   `json:"apply,omitempty"` // set only in the file that --out writes
+	Revision   uint64         `json:"revision,omitempty"` // revision of the cluster's spec
+	Proxies    []string       `json:"proxies,omitzero"`   // instances whose configuration changes; nil if no server checked the plan
+	LeftBehind []string       `json:"leftBehind"`         // namespaces that are missing from the files but remain active
+	Erased     []plan.Warning `json:"erased,omitempty"`   // secrets that the change erases; only a server knows them
+	Replay     *replayResult  `json:"replay,omitempty"`
+	Apply      *plan.Saved    `json:"apply,omitempty"` // set only in the file that --out writes
 }
 
 func (a *app) newPlan() *cobra.Command {
@@ -221,6 +222,9 @@ func (a *app) planOnCluster(ctx context.Context, c *client.Client, change *plan.
 		}
 	}
 	a.printWarnings(others)
+	for _, w := range erasures(resp) {
+		out.Erased = append(out.Erased, plan.Warning{Code: w.Code, Message: w.Message, Hint: w.Hint})
+	}
 	return out, nil
 }
 

@@ -29,6 +29,10 @@ func planMarkdown(p *planOutput) string {
 		b.WriteString("### This change cannot be applied\n\nIt breaks these tests in the spec:\n\n")
 		writeList(&b, broken, maxListSection, inlineCode)
 	}
+	if len(p.Erased) > 0 {
+		b.WriteString("### Erases secrets\n\nNo rollback restores an erased secret.\n\n")
+		writeList(&b, p.Erased, maxListSection, func(w plan.Warning) string { return w.Code + ": " + inlineCode(w.Message) })
+	}
 	if len(p.Taken) > 0 {
 		b.WriteString("### Takes namespaces from a Kubernetes cluster\n\n")
 		writeList(&b, p.Taken, maxListSection, func(w plan.Warning) string { return w.Code + ": " + inlineCode(w.Message) + " " + w.Hint })
@@ -213,6 +217,9 @@ func (p *planOutput) otherEffects() (out []string) {
 	}
 	if slices.ContainsFunc(p.Credentials, func(c plan.CredentialChange) bool { return len(c.Gained)+len(c.NewHolders) > 0 }) {
 		out = append(out, "extends the use of a credential")
+	}
+	if len(p.Erased) > 0 {
+		out = append(out, "erases a secret")
 	}
 	if len(p.Taken) > 0 {
 		out = append(out, "takes namespaces from a cluster")

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,6 +24,7 @@ type promoteOptions struct {
 	proposals      []string
 	after          time.Duration
 	accept, dryRun bool
+	yes            bool
 	wait           waitOptions
 	message        string
 	idempotencyKey string
@@ -51,7 +53,8 @@ add --accept to promote the change anyway.
 
 The commit fails with exit code 5 if someone changes the namespace in the
 meantime. promote does not modify the files in your repository, so update them
-before the next apply.
+before the next apply. In a terminal, promote asks for confirmation before it
+erases a secret, unless you pass --yes.
 
 If a Kubernetes cluster owns the namespace, promote runs the same checks but
 commits nothing. It prints the documents, which you can pass to "kubectl apply"
@@ -72,6 +75,7 @@ or commit to a GitOps repository.`,
 	periodFlag(cmd, &o.after, "after", "`PERIOD` of recent traffic to check; promotion fails if any request in that period would get a different verdict")
 	f.BoolVar(&o.accept, "accept", false, "promote even if recorded requests would get a different verdict")
 	f.BoolVar(&o.dryRun, "dry-run", false, "run the checks and show the changes without committing them")
+	yesFlag(cmd, &o.yes)
 	o.wait.flags(cmd)
 	f.StringVarP(&o.message, "message", "m", "", "`TEXT` to store with the revision")
 	idempotencyKeyFlag(cmd, &o.idempotencyKey)
@@ -265,27 +269,20 @@ func (a *app) withOtherProposals(ctx context.Context, c *client.Client, j *learn
 }
 
 func (a *app) commitPromotion(ctx context.Context, c *client.Client, what candidate, revisions map[string]uint64, o promoteOptions) error {
-	req := &ztv1.ApplyRequest{
-		Merge: what.Namespaces == nil, DryRun: o.dryRun, Message: o.message, Detail: a.changeDetail(), Bases: map[string]uint64{},
-	}
+	req := &ztv1.ApplyRequest{Bases: map[string]uint64{}}
 	var texts []string
 	for _, d := range what.Puts {
 		texts = append(texts, spec.YAML(d))
 		req.Bases[d.Ref().Namespace] = revisions[d.Ref().Namespace]
 	}
 	req.Files = filesToProto([]spec.File{{Name: "promoted", Content: []byte(strings.Join(texts, "---\n"))}})
-	if req.Message == "" {
-		req.Message = "promoted after " + periodText(o.after) + " in shadow"
-	}
-	if !o.dryRun {
-		req.IdempotencyKey = o.idempotencyKey
-	}
-	resp, err := a.sendApply(ctx, c, req, len(what.Puts))
+	resp, err := a.submit(ctx, c, req, applyOptions{
+		merge: what.Namespaces == nil, dryRun: o.dryRun, yes: o.yes, reviewed: true, idempotencyKey: o.idempotencyKey,
+		message: cmp.Or(o.message, "promoted after "+periodText(o.after)+" in shadow"),
+	}, what.Puts)
 	if err != nil {
 		return err
 	}
-	a.printPlan(resp)
-	a.printLosses(resp.Losses)
 	if o.dryRun {
 		return a.print(resp, func() error { return a.printDryRun(resp) })
 	}

@@ -2,12 +2,19 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
+	"os"
+	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -15,7 +22,7 @@ import (
 type rollbackOptions struct {
 	revision       uint64
 	namespaces     []string
-	dryRun         bool
+	dryRun, yes    bool
 	wait           waitOptions
 	message        string
 	idempotencyKey string
@@ -28,9 +35,20 @@ func (a *app) newRollback() *cobra.Command {
 		Short: "Restore the spec from an earlier revision",
 		Long: `rollback restores the documents from an earlier revision and commits them as a
 new revision. By default, it restores every namespace that has changed since
-that revision. Use --namespaces to restore only some of them. Like apply,
-rollback shows the changes, commits them, and waits for the proxies. The history
-is never rewritten, so you can undo a rollback with another rollback.
+that revision. Use -n to restore only one namespace, or --namespaces to restore
+several. ZTCTL_NAMESPACE never limits a rollback.
+
+rollback shows the changes, commits them, and waits for the proxies. In a
+terminal, it first asks for confirmation if the rollback would erase a secret,
+empty a namespace, take namespaces from a Kubernetes cluster, or remove a
+running instance's workload or its access to a service. Use --yes to skip the
+question. rollback never prompts in a script. If someone else changes one of the
+namespaces in the meantime, nothing is committed (exit code 5).
+
+The history is never rewritten, and rollback prints a command that brings back
+the documents that it replaced. However, revisions contain no secrets. If a
+rollback erases the value of a Credential or a gateway's ACME keys, no later
+rollback restores them.
 
 A rollback is validated like an apply of the same documents. Assertions that
 were added since the revision must pass, and you need permission to change each
@@ -39,20 +57,25 @@ The cluster keeps the last 1,000 revisions, which "ztctl history" lists.
 
 rollback does not modify the files in your repository, so update them before the
 next apply.`,
-		Example: `  ztctl history --changes
+		Example: `  ztctl history --changes -n shop
   ztctl rollback 41 --dry-run
-  ztctl rollback 41 --namespaces shop --message "INC-42"`,
+  ztctl rollback 41 -n shop --message "INC-42"
+  ztctl rollback 41 --namespaces shop,billing --yes`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if o.revision, err = parseRevision(args[0]); err != nil {
 				return err
 			}
-			return a.rollback(cmd.Context(), o)
+			if o.namespaces, err = a.rollbackScope(cmd, o.namespaces); err != nil {
+				return err
+			}
+			return a.withClient(func(c *client.Client) error { return a.rollback(cmd.Context(), c, o) })
 		},
 	}
 	f := cmd.Flags()
 	f.StringSliceVar(&o.namespaces, "namespaces", nil, "restore only this `NAMESPACE`; repeatable or comma-separated (default: all namespaces changed since the revision)")
 	f.BoolVar(&o.dryRun, "dry-run", false, "show the changes without committing them")
+	yesFlag(cmd, &o.yes)
 	o.wait.flags(cmd)
 	f.StringVarP(&o.message, "message", "m", "", "`TEXT` to store with the revision")
 	idempotencyKeyFlag(cmd, &o.idempotencyKey)
@@ -68,48 +91,132 @@ func parseRevision(text string) (uint64, error) {
 	return n, nil
 }
 
-func (a *app) rollback(ctx context.Context, o rollbackOptions) error {
-	return a.withClient(func(c *client.Client) error {
-		req := &ztv1.RollbackRequest{Revision: o.revision, Namespaces: o.namespaces, Message: o.message, Detail: a.changeDetail()}
-		// Skip the dry run if the user is retrying with an idempotency key. The first attempt may already
-		// have committed the rollback, and a dry run would then describe the state after the rollback instead
-		// of the original changes.
-		if o.idempotencyKey == "" || o.dryRun {
-			if err := a.planRollback(ctx, c, req, o.dryRun); err != nil || o.dryRun {
-				return err
-			}
-		}
-		req.IdempotencyKey = o.idempotencyKey
-		resp, err := mutate(ctx, a, c.Rollback, req)
-		if err != nil {
-			return err
-		}
-		return a.awaitProxies(ctx, c, o.wait, "rollback", resp)
-	})
+// rollbackScope returns the namespaces that -n and --namespaces select. An empty result selects all namespaces.
+func (a *app) rollbackScope(cmd *cobra.Command, listed []string) ([]string, error) {
+	switch only := a.settings.Scope; {
+	case cmd.Flags().Changed("namespace") && only == "", cmd.Flags().Changed("namespaces") && len(listed) == 0:
+		return nil, withHint(errors.New("the namespace to roll back is empty"),
+			"if the value comes from a shell variable, check that the variable is set; to roll back every namespace, omit the flag")
+	case strings.Contains(only, ","):
+		return nil, withHint(fmt.Errorf("-n takes one namespace, but got %q", only), "use --namespaces to roll back several namespaces")
+	case only != "" && slices.ContainsFunc(listed, func(ns string) bool { return ns != only }):
+		return nil, withHint(fmt.Errorf("-n %s conflicts with --namespaces %s", only, strings.Join(listed, ",")), "use only one of the two flags")
+	case only != "":
+		return []string{only}, nil
+	case len(listed) == 0 && a.settings.Namespace != "":
+		a.note("warning: %s does not limit a rollback; to restore only that namespace, add -n %s", envName("namespace"), printable(a.settings.Namespace))
+	}
+	return listed, nil
 }
 
-// planRollback performs a dry run of a rollback and prints the changes. It copies the dry run's base
-// revisions into req, so that committing req later either applies exactly these changes or fails. The caller
-// sets onlyPlan if it will not commit req, and planRollback then prints the dry run as the command's final
-// result.
-func (a *app) planRollback(ctx context.Context, c *client.Client, req *ztv1.RollbackRequest, onlyPlan bool) error {
-	req.DryRun = true
-	plan, err := mutate(ctx, a, c.Rollback, req)
-	req.DryRun = false
+func (a *app) rollback(ctx context.Context, c *client.Client, o rollbackOptions) error {
+	req := &ztv1.RollbackRequest{Revision: o.revision, Namespaces: o.namespaces, Message: o.message, Detail: a.changeDetail()}
+	if !o.dryRun {
+		// A retry's dry run has the key too. If the first attempt was committed, the dry run then describes that
+		// attempt instead of planning a second rollback.
+		req.IdempotencyKey = o.idempotencyKey
+	}
+	plan, err := a.planRollback(ctx, c, req, o)
+	switch {
+	case err != nil:
+		return err
+	case o.dryRun:
+		return a.print(plan, func() error { return a.printDryRun(plan) })
+	case len(plan.Bases) == 0: // no namespace has changed, and a request without bases could undo a change that the plan lacks
+		return a.awaitProxies(ctx, c, o.wait, "rollback", plan)
+	}
+	req.Bases = plan.Bases // the commit makes exactly the planned changes, or fails
+	resp, err := mutate(ctx, a, c.Rollback, req)
 	if err != nil {
 		return err
 	}
-	req.Bases = plan.Bases
-	if a.settings.Output != "table" {
-		if onlyPlan {
-			return a.print(plan, nil)
-		}
-		return nil
+	a.printWarnings(newErasures(plan, resp))
+	a.noteUndo(ctx, c, resp)
+	return a.awaitProxies(ctx, c, o.wait, "rollback", resp)
+}
+
+// planRollback performs a dry run of a rollback and prints the changes. In a terminal, it asks before a harmful rollback.
+func (a *app) planRollback(ctx context.Context, c *client.Client, req *ztv1.RollbackRequest, o rollbackOptions) (*ztv1.RollbackResponse, error) {
+	req = proto.CloneOf(req)
+	req.DryRun = true
+	plan, err := mutate(ctx, a, c.Rollback, req)
+	if err != nil {
+		return nil, err
 	}
 	a.printPlan(plan)
-	a.printLosses(plan.Losses)
-	if onlyPlan {
-		return a.printDryRun(plan)
+	changed := changedNamespaces(plan.Changes)
+	for _, ns := range o.namespaces {
+		if plan.Bases[ns] == 0 && !slices.Contains(changed, ns) {
+			a.note("warning: namespace %q has no documents, either now or at revision %d; check its spelling", ns, o.revision)
+		}
 	}
-	return nil
+	var terminal *os.File
+	if !o.dryRun && !o.yes {
+		terminal = openTerminal(false)
+	}
+	if terminal == nil {
+		a.printLosses(plan.Losses)
+		return plan, nil
+	}
+	defer terminal.Close()
+	req.Bases = plan.Bases
+	return plan, a.confirmRollback(ctx, c, readWriter(terminal), req, plan)
+}
+
+// confirmRollback asks for confirmation if a plan is harmful. The request is the dry run that repeats the plan.
+func (a *app) confirmRollback(ctx context.Context, c *client.Client, terminal io.ReadWriter, req *ztv1.RollbackRequest, plan *ztv1.RollbackResponse) error {
+	emptied, err := a.emptiedBy(ctx, c, plan.Changes)
+	if err != nil {
+		return err
+	}
+	harm := takenText(plan.Warnings) + emptiedText(plan, emptied) + lossesText(plan.Losses)
+	return a.confirmPlan(ctx, terminal, plan, harm, func() (impact, error) { return mutate(ctx, a, c.Rollback, req) })
+}
+
+// emptiedBy returns the namespaces from which the changes would remove every document that a rollback can change.
+func (a *app) emptiedBy(ctx context.Context, c *client.Client, changes []*ztv1.Change) (emptied []string, err error) {
+	removed, written := map[spec.Key]bool{}, map[string]bool{}
+	for _, ch := range changes {
+		if ch.Action == "remove" {
+			removed[spec.Key{Kind: ch.Kind, Namespace: ch.Namespace, Name: ch.Name}] = true
+		} else {
+			written[ch.Namespace] = true
+		}
+	}
+	for _, ns := range changedNamespaces(changes) {
+		if written[ns] {
+			continue
+		}
+		stored, _, err := a.listDocuments(ctx, c, &ztv1.ListDocumentsRequest{Namespace: ns})
+		if err != nil {
+			return nil, err
+		}
+		lost, kept := false, false
+		for _, s := range stored {
+			d := &spec.Document{Document: s.Document}
+			lost, kept = lost || removed[d.Key()], kept || !removed[d.Key()] && !d.ByOperator()
+		}
+		if lost && !kept {
+			emptied = append(emptied, ns)
+		}
+	}
+	return emptied, nil
+}
+
+// noteUndo prints the command that undoes a committed rollback. The command names the namespaces that the rollback
+// changed, so that it leaves later changes to other namespaces alone.
+func (a *app) noteUndo(ctx context.Context, c *client.Client, done *ztv1.RollbackResponse) {
+	if len(done.Changes) == 0 {
+		return
+	}
+	earlier, err := c.ListRevisions(ctx, &ztv1.ListRevisionsRequest{Before: done.Revision, PageSize: 1, Detail: ztv1.Detail_DETAIL_NAMES})
+	if err != nil || len(earlier.Revisions) == 0 {
+		return // the hint is optional, and "ztctl history" shows the same revision
+	}
+	what := "this rollback"
+	if len(erasures(done)) > 0 {
+		what += ", except for the erasure of secrets"
+	}
+	a.note("to undo %s, run: %s", what, a.forSameCluster("ztctl", "rollback", strconv.FormatUint(earlier.Revisions[0].Revision, 10),
+		"--namespaces", printable(strings.Join(changedNamespaces(done.Changes), ","))))
 }

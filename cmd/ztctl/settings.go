@@ -20,7 +20,8 @@ import (
 type settingValues struct {
 	Config         string // path of the contexts file
 	Context        string
-	Namespace      string
+	Namespace      string // the namespace of unqualified names, from -n or ZTCTL_NAMESPACE
+	Scope          string // the value of -n, which also limits what a command lists or changes
 	Output         string
 	RequestTimeout time.Duration
 
@@ -55,6 +56,7 @@ func (a *app) bindSettings(root *cobra.Command, environ []string) {
 	formats := []string{"table", "json", "yaml"}
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		formats = append(formats, strings.Fields(cmd.Annotations[formatsAnnotation])...)
+		a.settings.Scope = a.settings.Namespace // the environment has not been read yet
 		return a.loadSettings()
 	}
 	a.loadSettings = func() error {

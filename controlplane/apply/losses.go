@@ -11,12 +11,9 @@ import (
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
-// The losses method returns the running instances that are affected by the documents that a plan removes. An
-// instance is affected if its workload is removed or if it loses access to a service.
+// The losses method returns the running instances that a plan harms. An instance is harmed if its workload is
+// removed or if it loses access to a service.
 func (a *Applier) losses(stop policy.Stop, st *state.State, p *plan) []*ztv1.Loss {
-	if len(p.deletes) == 0 {
-		return nil
-	}
 	var out []*ztv1.Loss
 	removed := map[string]bool{}
 	for _, k := range p.deletes {

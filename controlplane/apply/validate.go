@@ -51,7 +51,9 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 		return nil, err
 	}
 	p.warnings = apierr.Problems(spec.Join(f.taken(old, next), withOwner(c, warnings), withOwner(c, broken), stale, undecided, withoutAddress(st, p, puts, now), p.lint(v.stop, withoutExpired(next, now), f)))
-	p.losses = a.losses(v.stop, st, p)
+	if len(deletes) > 0 || f.restored { // the author of an edit sees its effect in the files, but a rollback has no files
+		p.losses = a.losses(v.stop, st, p)
+	}
 	if f.source != nil && !f.merge {
 		p.leftBehind = namingOf(st).leftBehindBy(f.source, next)
 		if a.cfg.Readable(state.AppliedFiles) == nil {
