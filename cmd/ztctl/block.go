@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -42,6 +43,12 @@ namespaces, trust domains, SPIFFE IDs or users. Use --service to block only
 calls to specific services. If you specify services but no callers, all calls to
 those services are denied.
 
+A Block identifies a user by provider and subject. --user also accepts the other
+forms that ztmesh displays, and the verified email address of a known login. It
+refuses a user name, an unverified address or an ambiguous name, and lists the
+subjects to choose from. The command reports how many logins match, and warns
+if the subject is unknown. Use --subject to block exactly the subject you give.
+
 The Block expires after the --for duration or at the --until time. You can also
 remove it with "ztctl unblock". The Block is not part of your spec files, and
 "ztctl apply" never removes it while it is active.
@@ -52,6 +59,7 @@ without a namespace, such as users, are stored in the namespace "mesh". Blocking
 the same target again replaces the reason and the expiration time.`,
 		Example: `  ztctl block shop/web --reason "INC-42: stolen key" --for 1h
   ztctl block --user corp:248289761001 --reason "left the company"
+  ztctl block --user corp:anna@corp.example --reason "stolen laptop" --dry-run
   ztctl block shop/web --service bank/ledger --reason "floods it" --until 2030-08-01T18:00:00Z
   ztctl block --service shop/orders --reason "restoring a backup" --dry-run
   ztctl get blocks
@@ -78,39 +86,59 @@ the same target again replaces the reason and the expiration time.`,
 }
 
 func (a *app) block(ctx context.Context, o blockOptions) error {
-	ref, b, err := o.target.resolve(a.settings.Namespace)
+	ref, b, err := o.target.resolveOffline(a.settings.Namespace)
 	if err != nil {
 		return err
 	}
-	b.Reason = o.reason
-	if b.Until, err = a.blockEnd(o); err != nil {
+	until, err := a.blockEnd(o)
+	if err != nil {
 		return err
 	}
+	typed := a.args
 	if o.duration != 0 { // a retry must request the same expiration time
-		a.args = replaceFlag(a.args, "--for", "--until", b.Until.AsTime().Format(time.RFC3339))
+		a.args = replaceFlag(a.args, "--for", "--until", until.AsTime().Format(time.RFC3339))
 	}
 	return a.withClient(func(c *client.Client) error {
-		if err := a.checkReplaced(ctx, c, ref, b); err != nil {
-			return err
-		}
-		req := &ztv1.BlockRequest{Namespace: ref.Namespace, Name: ref.Name, Block: b, DryRun: o.dryRun, IdempotencyKey: o.idempotencyKey}
-		resp, err := mutate(ctx, a, c.Block, req)
-		if err != nil {
-			return err
-		}
-		if a.settings.Output == "table" {
-			end := "until it is removed"
-			if b.Until != nil {
-				end = "until " + b.Until.AsTime().Format(time.RFC3339)
+		var chosen []blockedPerson
+		p := &blockedPeople{}
+		if o.target.hasPeople() {
+			if p, err = a.findPeople(ctx, c, o.target); err != nil {
+				return err
 			}
-			fmt.Fprintf(a.out, "Block %s: %s, %s\n", ref, printable(spec.DescribeBlock(b, ref.Namespace)), end)
+			if ref, b, chosen, err = p.toBlock(typed); err != nil {
+				a.noteGaps(p.known)
+				return err
+			}
 		}
+		b.Reason, b.Until = o.reason, until
+		stored, err := a.storeBlock(ctx, c, ref, b, o)
+		if err != nil {
+			return p.explain(err, b)
+		}
+		resp := a.reportBlocked(p.known, chosen, stored)
 		if o.dryRun {
 			return a.print(resp, func() error { return a.printDryRun(resp) })
 		}
 		a.note("to remove the Block, run: ztctl unblock %s", ref)
 		return a.awaitProxies(ctx, c, o.wait, "block", resp)
 	})
+}
+
+// storeBlock commits a Block, or validates it in a dry run, and prints its rule.
+func (a *app) storeBlock(ctx context.Context, c *client.Client, ref spec.Ref, b *ztv1.Block, o blockOptions) (*ztv1.BlockResponse, error) {
+	if err := a.checkReplaced(ctx, c, ref, b); err != nil {
+		return nil, err
+	}
+	req := &ztv1.BlockRequest{Namespace: ref.Namespace, Name: ref.Name, Block: b, DryRun: o.dryRun, IdempotencyKey: o.idempotencyKey}
+	resp, err := mutate(ctx, a, c.Block, req)
+	if err == nil && a.settings.Output == "table" {
+		end := "until it is removed"
+		if b.Until != nil {
+			end = "until " + b.Until.AsTime().Format(time.RFC3339)
+		}
+		fmt.Fprintf(a.out, "Block %s: %s, %s\n", ref, printable(spec.DescribeBlock(b, ref.Namespace)), end)
+	}
+	return resp, err
 }
 
 // blockEnd returns the Block's expiration time, rounded up to a whole second, or nil if the Block does not
@@ -192,18 +220,28 @@ of the Block or the same target that you passed to "ztctl block".`,
 }
 
 func (a *app) unblock(ctx context.Context, t blockTarget, w waitOptions, idempotencyKey string) error {
-	ref, _, err := t.resolve(a.settings.Namespace)
+	ref, _, err := t.resolveOffline(a.settings.Namespace)
 	if err != nil {
 		return err
 	}
 	return a.withClient(func(c *client.Client) error {
+		p := &blockedPeople{}
+		if t.hasPeople() && t.name == "" {
+			if p, err = a.findPeople(ctx, c, t); err != nil {
+				return err
+			}
+			if ref, err = p.toUnblock(a.args); err != nil {
+				return p.listBlocks(err)
+			}
+			a.args = append(slices.Clone(a.args), "--name", ref.Name) // a retry must not select another Block
+		}
 		doc, err := a.storedBlock(ctx, c, ref)
 		switch {
 		case err != nil:
 			return err
 		case doc == nil && idempotencyKey != "": // this is a retry, and the first attempt may have removed the Block
 		case doc == nil:
-			return withHint(fmt.Errorf("the Block %s does not exist", ref), "run \"ztctl get blocks\" to list the Blocks")
+			return p.listBlocks(withHint(fmt.Errorf("the Block %s does not exist", ref), "run \"ztctl get blocks\" to list the Blocks"))
 		case !(&spec.Document{Document: doc}).ByOperator():
 			return withHint(fmt.Errorf("cannot remove the Block %s with this command because the Block is defined in spec files", ref), "remove the Block from the files, then run \"ztctl apply\"")
 		}
@@ -212,8 +250,11 @@ func (a *app) unblock(ctx context.Context, t blockTarget, w waitOptions, idempot
 		if err != nil {
 			return err
 		}
-		if a.settings.Output == "table" && doc != nil {
-			fmt.Fprintf(a.out, "Block %s was removed; its rule was: %s\n", ref, printable(spec.DescribeBlock(doc.GetBlock(), ref.Namespace)))
+		if doc != nil {
+			if a.settings.Output == "table" {
+				fmt.Fprintf(a.out, "Block %s was removed; its rule was: %s\n", ref, printable(spec.DescribeBlock(doc.GetBlock(), ref.Namespace)))
+			}
+			a.noteOtherBlocks(p, &spec.Document{Document: doc})
 		}
 		return a.awaitProxies(ctx, c, w, "unblock", resp)
 	})

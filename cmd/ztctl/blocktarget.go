@@ -20,7 +20,8 @@ type blockTarget struct {
 	namespaces   []string
 	trustDomains []string
 	spiffeIDs    []string
-	users        []string // PROVIDER:SUBJECT
+	users        []string // any names of people; the resolve method needs PROVIDER:SUBJECT
+	subjects     []string // people whose names are not looked up
 	services     []string
 	name, in     string
 }
@@ -30,7 +31,8 @@ func (t *blockTarget) flags(cmd *cobra.Command) {
 	f.StringArrayVar(&t.namespaces, "caller-namespace", nil, "the Block applies to calls from all workloads in this `NAMESPACE`; repeatable")
 	f.StringArrayVar(&t.trustDomains, "trust-domain", nil, "the Block applies to calls from all workloads in this trust `DOMAIN`; repeatable")
 	f.StringArrayVar(&t.spiffeIDs, "spiffe-id", nil, "SPIFFE `ID` of a caller that the Block applies to, such as a caller from a federated trust domain; repeatable")
-	f.StringArrayVar(&t.users, "user", nil, "user that the Block applies to, as `PROVIDER:SUBJECT`; SUBJECT is the \"sub\" claim of the user's JWTs, or the provider's subjectClaim; repeatable")
+	f.StringArrayVar(&t.users, "user", nil, "`USER` that the Block applies to, as PROVIDER:SUBJECT or as the verified email address of a known login; repeatable")
+	f.StringArrayVar(&t.subjects, "subject", nil, "like --user, but `PROVIDER:SUBJECT` is never read as an email address or a user name; repeatable")
 	f.StringArrayVar(&t.services, "service", nil, "limit the Block to calls to this `SERVICE`; repeatable (default: all calls)")
 	f.StringVar(&t.name, "name", "", "`NAME` of the Block (default: derived from the target)")
 	f.StringVar(&t.in, "in", "", "`NAMESPACE` of the Block (default: the target's namespace, or \"mesh\")")
@@ -79,10 +81,22 @@ func (t blockTarget) resolve(namespace string) (spec.Ref, *ztv1.Block, error) {
 	return ref, b, nil
 }
 
+// hasPeople reports whether the target selects users.
+func (t blockTarget) hasPeople() bool { return len(t.users)+len(t.subjects) > 0 }
+
+// resolveOffline is like the resolve method, but accepts any names of people. If there are such names, only the error
+// is meaningful.
+func (t blockTarget) resolveOffline(namespace string) (spec.Ref, *ztv1.Block, error) {
+	if t.hasPeople() {
+		t.users, t.subjects = []string{"any:user"}, nil
+	}
+	return t.resolve(namespace)
+}
+
 // The validate method checks that the target is not empty and selects at most one kind of caller.
 func (t blockTarget) validate() error {
 	kinds := 0
-	for _, list := range [][]string{t.workloads, t.namespaces, t.trustDomains, t.spiffeIDs, t.users} {
+	for _, list := range [][]string{t.workloads, t.namespaces, t.trustDomains, t.spiffeIDs, slices.Concat(t.users, t.subjects)} {
 		kinds += min(len(list), 1)
 	}
 	switch {
@@ -105,7 +119,9 @@ func blockedUsers(users []string) (*ztv1.BlockedUsers, error) {
 		if out == nil {
 			out = &ztv1.BlockedUsers{Provider: provider}
 		}
-		out.Subjects = append(out.Subjects, subject)
+		if !slices.Contains(out.Subjects, subject) {
+			out.Subjects = append(out.Subjects, subject)
+		}
 	}
 	return out, nil
 }

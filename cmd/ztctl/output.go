@@ -122,7 +122,8 @@ func (a *app) printJSON(raw []byte) error {
 }
 
 func toJSON(v any) ([]byte, error) {
-	if m, ok := v.(proto.Message); ok {
+	_, custom := v.(json.Marshaler)
+	if m, ok := v.(proto.Message); ok && !custom {
 		return protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(m)
 	}
 	return json.Marshal(v)

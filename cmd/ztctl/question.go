@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/internal/people"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -71,8 +72,8 @@ func (q question) toUser(now time.Time) (*ztv1.User, error) {
 		}
 		return nil, nil
 	}
-	provider, subject, _ := strings.Cut(q.user, ":")
-	u := &ztv1.User{Provider: provider, Subject: subject, Acr: q.acr, Amr: q.amr}
+	id, _ := people.Split(q.user)
+	u := &ztv1.User{Provider: id.Provider, Subject: id.Subject, Acr: q.acr, Amr: q.amr}
 	var err error
 	if u.Claims, err = parsePairs("--claim", q.claims); err != nil {
 		return nil, err

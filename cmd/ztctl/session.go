@@ -5,14 +5,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/people"
 	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/shell"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -47,6 +51,31 @@ func (a *app) qualifyGateway(name *string) error {
 	return nil
 }
 
+// sessionGateways returns the values for the gateway field of the requests that cover what --gateway and -n select. The
+// empty value selects all gateways.
+func (a *app) sessionGateways(ctx context.Context, c *client.Client, gateway string) (names []string, err error) {
+	if gateway != "" || a.settings.Scope == "" {
+		return []string{gateway}, nil
+	}
+	docs, err := a.awaitDocuments(ctx, c, spec.KindEdgeGateway, a.settings.Scope)
+	for _, d := range docs {
+		if d.GetEdgeGateway().GetLogin() != nil {
+			names = append(names, d.Ref().String())
+		}
+	}
+	return names, err
+}
+
+// findLogins looks up a name among the logins at some gateways. The provider may be empty.
+func (a *app) findLogins(ctx context.Context, c *client.Client, n people.Name, gateways []string, provider string) (found people.Result, complete bool) {
+	known := people.Load(ctx, c, n)
+	known.Requests = nil // a person who has only a request has no login to select
+	known.Logins = slices.DeleteFunc(known.Logins, func(s *ztv1.Session) bool {
+		return s.Provider != cmp.Or(provider, s.Provider) || !slices.Contains(gateways, "") && !slices.Contains(gateways, s.Gateway)
+	})
+	return known.Find(n), len(known.Gaps) == 0
+}
+
 func (a *app) newSessionList() *cobra.Command {
 	req := &ztv1.ListSessionsRequest{}
 	cmd := &cobra.Command{
@@ -55,7 +84,8 @@ func (a *app) newSessionList() *cobra.Command {
 or a user name. CHECKED shows how long ago the identity provider last confirmed
 a login. Logins that cannot be rechecked are listed below the table.
 
-An editor sees only the logins at the gateways of the editor's own namespaces.`,
+With -n, list shows only the logins at the gateways of that namespace. An editor
+sees only the logins at the gateways of the editor's own namespaces.`,
 		Example: "  ztctl session list\n  ztctl session list anna@corp.example -o json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
@@ -64,22 +94,52 @@ An editor sees only the logins at the gateways of the editor's own namespaces.`,
 			if err := a.qualifyGateway(&req.Gateway); err != nil {
 				return err
 			}
-			return a.withClient(func(c *client.Client) error {
-				resp, err := call(cmd.Context(), a, c.ListSessions, req)
-				if err != nil {
-					return err
-				}
-				if resp.Truncated {
-					a.note("warning: more logins match; raise --limit, or name a user")
-				}
-				a.noteUnlistedSessions(resp.Unreachable)
-				return a.print(resp, func() error { return a.printSessions(resp.Sessions) })
-			})
+			return a.withClient(func(c *client.Client) error { return a.listSessions(cmd.Context(), c, req) })
 		},
 	}
 	sessionFlags(cmd, &req.Gateway, &req.Provider)
 	cmd.Flags().Uint32Var(&req.Limit, "limit", 1000, "show at most `N` logins")
 	return cmd
+}
+
+func (a *app) listSessions(ctx context.Context, c *client.Client, req *ztv1.ListSessionsRequest) error {
+	gateways, err := a.sessionGateways(ctx, c, req.Gateway)
+	if err != nil {
+		return err
+	}
+	if len(gateways) == 0 {
+		a.note("namespace %s has no EdgeGateway with a login", printable(a.settings.Scope))
+	}
+	all := &ztv1.ListSessionsResponse{}
+	for _, req.Gateway = range gateways {
+		resp, err := call(ctx, a, c.ListSessions, req)
+		if err != nil {
+			return err
+		}
+		proto.Merge(all, resp)
+	}
+	slices.SortStableFunc(all.Sessions, func(a, b *ztv1.Session) int { return b.Started.AsTime().Compare(a.Started.AsTime()) })
+	if limit := int(req.Limit); limit > 0 && len(all.Sessions) > limit {
+		all.Sessions, all.Truncated = all.Sessions[:limit], true
+	}
+	if all.Truncated {
+		a.note("warning: more logins match; raise --limit, or name a user")
+	}
+	all.Unreachable = slices.Compact(slices.Sorted(slices.Values(all.Unreachable)))
+	a.noteUnlistedSessions(all.Unreachable)
+	if len(all.Sessions) == 0 && req.User != "" {
+		a.noteOtherReadings(ctx, c, req, gateways)
+	}
+	return a.print(all, func() error { return a.printSessions(all.Sessions) })
+}
+
+// noteOtherReadings names the people whom an unsuccessful search may have meant.
+func (a *app) noteOtherReadings(ctx context.Context, c *client.Client, req *ztv1.ListSessionsRequest, gateways []string) {
+	prefix, _ := people.Split(req.User)
+	found, _ := a.findLogins(ctx, c, people.Parse(req.User, []string{prefix.Provider}), gateways, req.Provider)
+	if current := slices.DeleteFunc(found.Best, func(p people.Person) bool { return p.Logins == 0 }); len(current) > 0 {
+		a.note("%q is %s; to list those logins, specify the subject without its provider", req.User, printable(matchText(current)))
+	}
 }
 
 func (a *app) printSessions(sessions []*ztv1.Session) error {
@@ -108,11 +168,15 @@ func (a *app) noteUnlistedSessions(servers []string) {
 
 func (a *app) newSessionEnd() *cobra.Command {
 	req := &ztv1.EndSessionsRequest{}
+	var subject string
 	cmd := &cobra.Command{
-		Use: "end {USER | --id ID}", Short: "End a user's logins at the gateways",
+		Use: "end {USER | --subject PROVIDER:SUBJECT | --id ID}", Short: "End a user's logins at the gateways",
 		Long: `end ends all logins of a user, or the one login that --id selects, on all hosts
-and gateway instances. Open WebSockets, event streams and tunnels end too. USER
-is a subject, an email address or a user name.
+and gateway instances. Open WebSockets, event streams and tunnels end too.
+
+USER is a subject, a verified email address or a user name, in that order of
+precedence, and can start with the provider. The command refuses an unverified
+address or an ambiguous name, and lists the subjects to choose from.
 
 Only the server that issued a login knows its email address, user name and ID.
 If a server is down or has been removed, name the user by subject.
@@ -121,16 +185,16 @@ The user can log in again, without a password if the identity provider still has
 a session. To keep a user out, disable the account there or run "ztctl block".
 
 This command requires the editor role for the gateway's namespace. Without
---gateway, it applies to every gateway for which you have that role.`,
+--gateway or -n, it applies to every gateway for which you have that role.`,
 		Example: "  ztctl session end anna@corp.example --dry-run\n  ztctl session end anna@corp.example\n  ztctl session end --id 5f0c1d2e3a4b5c6d7e8f",
 		Args: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 && req.Id == "" || len(args) > 0 && (req.Id != "" || args[0] == "") {
+			if min(len(args), 1)+min(len(req.Id), 1)+min(len(subject), 1) != 1 || len(args) > 0 && args[0] == "" {
 				return withHint(errors.New("name either a user or --id"), "run \"ztctl session list\" to see the logins")
 			}
 			return cobra.MaximumNArgs(1)(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) > 0 {
+			if req.User, req.Exact = subject, subject != ""; len(args) > 0 {
 				req.User = args[0]
 			}
 			if err := a.qualifyGateway(&req.Gateway); err != nil {
@@ -140,22 +204,112 @@ This command requires the editor role for the gateway's namespace. Without
 		},
 	}
 	sessionFlags(cmd, &req.Gateway, &req.Provider)
+	cmd.Flags().StringVar(&subject, "subject", "", "end the logins of exactly this `PROVIDER:SUBJECT`, which is never read as an email address or a user name")
 	cmd.Flags().StringVar(&req.Id, "id", "", "end only the login with this `ID`")
 	cmd.Flags().BoolVar(&req.DryRun, "dry-run", false, "list the logins, but end none")
 	return cmd
 }
 
+// usersToEnd returns the users whose logins a request selects. If exact is false, no listed login matches, and the
+// server interprets each name.
+func (a *app) usersToEnd(ctx context.Context, c *client.Client, req *ztv1.EndSessionsRequest, gateways []string) (users []people.ID, exact bool, err error) {
+	if req.Id != "" {
+		return []people.ID{{}}, false, nil
+	}
+	providers, err := a.providerNames(ctx, c)
+	if err != nil {
+		return nil, false, err
+	}
+	if req.Provider != "" { // any other prefix is part of the name
+		providers = []string{req.Provider}
+	}
+	n := people.Parse(req.User, providers)
+	if req.Exact {
+		id, err := literalPerson("--subject", n, providers)
+		return []people.ID{id}, true, err
+	}
+	found, complete := a.findLogins(ctx, c, n, gateways, req.Provider)
+	if len(found.Best) == 0 {
+		return n.Readings, false, nil
+	}
+	if !isOnePerson(found.Best) {
+		return nil, false, refuseName(n, found.Best, func(id people.ID) string { return a.endCommand(req, id) })
+	}
+	a.noteNamesakes(n, found.Others)
+	for _, p := range found.Best {
+		if users = append(users, p.ID); !p.Kind.Reliable() {
+			a.note("warning: %q is only %s; check that this is the person you mean", n.Text, printable(matchText(found.Best)))
+		}
+	}
+	if !complete && found.Best[0].Kind != people.Subject { // an unlisted login may have the name as its subject
+		users = append(users, n.Readings[0])
+	}
+	return users, true, nil
+}
+
+// isOnePerson reports whether the matches of a name are certain enough to end their logins. The person can log in again,
+// so a unique user name is enough. One verified address can have an account at each of several providers.
+func isOnePerson(matches []people.Person) bool {
+	if len(matches) == 1 {
+		return matches[0].Kind != people.UnverifiedEmail
+	}
+	providers := map[string]bool{}
+	for _, p := range matches {
+		providers[p.Provider] = true
+	}
+	return matches[0].Kind == people.VerifiedEmail && len(providers) == len(matches)
+}
+
+// endCommand returns the command that repeats a request for one subject.
+func (a *app) endCommand(req *ztv1.EndSessionsRequest, id people.ID) string {
+	words := []string{"ztctl", "session", "end", "--subject", id.String()}
+	if req.Gateway != "" {
+		words = append(words, "--gateway", req.Gateway)
+	} else if a.settings.Scope != "" {
+		words = append(words, "-n", a.settings.Scope)
+	}
+	if req.DryRun {
+		words = append(words, "--dry-run")
+	}
+	return a.forSameCluster(shell.Join(words...))
+}
+
 func (a *app) endSessions(ctx context.Context, c *client.Client, req *ztv1.EndSessionsRequest) error {
-	resp, err := mutate(ctx, a, c.EndSessions, req)
+	gateways, err := a.sessionGateways(ctx, c, req.Gateway)
 	if err != nil {
 		return err
 	}
+	if len(gateways) == 0 {
+		return withHint(fmt.Errorf("namespace %s has no EdgeGateway with a login, so there are no logins to end", a.settings.Scope),
+			"omit -n, or run \"ztctl get edgegateways\" to list the gateways")
+	}
+	users, exact, err := a.usersToEnd(ctx, c, req, gateways)
+	if err != nil {
+		return err
+	}
+	all := &ztv1.EndSessionsResponse{}
+	for _, user := range users {
+		for _, gateway := range gateways {
+			resp, err := mutate(ctx, a, c.EndSessions, &ztv1.EndSessionsRequest{
+				Gateway: gateway, Provider: cmp.Or(user.Provider, req.Provider), User: user.Subject, Exact: exact, Id: req.Id, DryRun: req.DryRun,
+			})
+			if err != nil {
+				return err
+			}
+			proto.Merge(all, resp)
+		}
+	}
+	all.Unreachable = slices.Compact(slices.Sorted(slices.Values(all.Unreachable)))
+	return a.printEnded(req, users[0].Subject, all)
+}
+
+func (a *app) printEnded(req *ztv1.EndSessionsRequest, subject string, resp *ztv1.EndSessionsResponse) error {
 	a.noteUnlistedSessions(resp.Unreachable)
 	if req.Id != "" && len(resp.Sessions) == 0 {
 		return withHint(fmt.Errorf("no reachable server has a current login with the ID %q", req.Id), "run \"ztctl session list\" to see the logins")
 	}
 	if len(resp.Unreachable) > 0 && !req.DryRun && req.Id == "" {
-		a.note("warning: those logins have ended only if %q is the user's subject, or if the user is listed below", req.User)
+		a.note("warning: those logins have ended only if %q is the user's subject, or if the user is listed below", subject)
 	}
 	return a.print(resp, func() error {
 		if len(resp.Sessions) > 0 {
@@ -167,7 +321,7 @@ func (a *app) endSessions(ctx context.Context, c *client.Client, req *ztv1.EndSe
 		case req.DryRun:
 			fmt.Fprintf(a.out, "%s would end; nothing was changed (--dry-run)\n", logins)
 		case len(resp.Sessions) == 0:
-			fmt.Fprintf(a.out, "no listed login matches; any unlisted login with the subject %q has ended\n", req.User)
+			fmt.Fprintf(a.out, "no listed login matches; any unlisted login with the subject %q has ended\n", subject)
 		default:
 			fmt.Fprintf(a.out, "ended %s\n", logins)
 		}

@@ -32,7 +32,13 @@ func (s *Server) ListSessions(ctx context.Context, req *ztv1.ListSessionsRequest
 	if err != nil {
 		return nil, err
 	}
-	return s.cfg.Logins.List(ctx, slices.DeleteFunc(gateways, func(g spec.Ref) bool { return !sees(g.Namespace) }), req), nil
+	resp := s.cfg.Logins.List(ctx, slices.DeleteFunc(slices.Clone(gateways), func(g spec.Ref) bool { return !sees(g.Namespace) }), req)
+	for _, g := range gateways { // every admin can read the gateways' documents, so their names reveal nothing
+		if !sees(g.Namespace) && (req.Provider == "" || req.Provider == logins.ProviderOf(v, g)) {
+			resp.HiddenGateways = append(resp.HiddenGateways, g.String())
+		}
+	}
+	return resp, nil
 }
 
 // EndSessions implements AdminService.EndSessions.

@@ -77,6 +77,7 @@ var table = map[string]row{
 	"store/disk":             {imports: []string{"internal/failpoint", "internal/files"}},
 	"store/state":            {pure: true, imports: []string{"internal/radix"}},
 	"internal/logintoken":    {pure: true},
+	"internal/people":        {},
 	"internal/tunnelconn":    {},
 	"internal/gatewayclient": {imports: []string{"internal/files", "internal/logintoken", "internal/privatefile", "internal/tunnelconn", "internal/wait", "internal/webclient", "xds"}},
 	"xds":                    {pure: true, imports: []string{"identity/names", "internal/leasecall", "internal/logintoken", "internal/outside", "internal/wellknown"}},
@@ -143,7 +144,7 @@ var table = map[string]row{
 	"controlplane/internal/relying": {imports: []string{"internal/phrase", "internal/secret", "internal/wait"}},
 	"controlplane/internal/logins": {imports: []string{
 		"controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/relying", "controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view",
-		"internal/broadcast", "internal/logintoken", "internal/phrase", "internal/privatefile", "internal/secret", "store/state", "xds",
+		"internal/broadcast", "internal/logintoken", "internal/people", "internal/phrase", "internal/privatefile", "internal/secret", "store/state", "xds",
 	}},
 	"controlplane/internal/leases": {imports: []string{
 		"controlplane/internal/logins", "controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view", "internal/leasecall", "internal/logintoken", "store/state",
@@ -207,7 +208,7 @@ var table = map[string]row{
 	"cmd/cli/clitest": {imports: []string{"cmd/cli"}},
 	"cmd/ztagent":     {imports: []string{"agent", "agent/cni", "agent/relay", "cmd/cli", "internal/secret", "internal/settings", "internal/version", "internal/wait"}},
 	"cmd/ztctl": {imports: []string{
-		"internal/onboard",
+		"internal/onboard", "internal/people",
 		"agent/nodeclient", "client", "cmd/cli", "controlplane/compile", "controlplane/explain", "controlplane/findings", "controlplane/importer", "controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/records", "controlplane/refusals", "controlplane/spec", "controlplane/traffic", "identity", "identity/names", "internal/auditlog", "internal/clusterread", "internal/console", "internal/gatewayclient", "internal/logintoken", "internal/openid", "internal/parallel", "internal/phrase", "internal/preflight", "internal/privatefile", "internal/promotion", "internal/reach", "internal/secret", "internal/settings", "internal/shell", "internal/textfile", "internal/trafficlog", "internal/trafficstats", "internal/typo", "internal/version", "internal/wait", "store/state", "xds",
 	}},
 	"cmd/ztd": {imports: []string{

@@ -12,9 +12,11 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/people"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/store/state"
 )
 
 const defaultLimit = 1000
@@ -33,10 +35,13 @@ func Gateways(v *view.View) (out []spec.Ref) {
 func (m *Manager) Find(query *edgev1.FindSessionsRequest) *edgev1.FindSessionsResponse {
 	st, now, user := m.cfg.State(), m.cfg.Now(), query.GetUser()
 	m.sessions.load(st)
+	loosest := people.Username
+	if query.GetExtended() {
+		loosest = people.UnverifiedEmail
+	}
 	matches := func(e entry) bool {
 		return slices.Contains(query.GetGateways(), e.GetGateway()) && (query.GetProvider() == "" || query.GetProvider() == e.GetProvider()) &&
-			(user == "" || user == e.GetSubject() || user == e.GetProviderSubject() ||
-				strings.EqualFold(user, e.GetEmail()) || strings.EqualFold(user, e.GetUsername()))
+			(user == "" || kindOf(user, e.Session) <= loosest)
 	}
 	var entries []entry
 	if query.GetId() == "" {
@@ -45,7 +50,7 @@ func (m *Manager) Find(query *edgev1.FindSessionsRequest) *edgev1.FindSessionsRe
 		entries = []entry{e}
 	}
 	entries = slices.DeleteFunc(entries, func(e entry) bool {
-		return !now.Before(e.GetExpires().AsTime()) || !query.GetDetails() && e.hasEnded(st)
+		return !now.Before(e.GetExpires().AsTime()) || !query.GetDetails() && !query.GetExtended() && e.hasEnded(st)
 	})
 	slices.SortFunc(entries, func(a, b entry) int { return newestFirst(a.Session, b.Session) })
 	resp := &edgev1.FindSessionsResponse{}
@@ -57,6 +62,16 @@ func (m *Manager) Find(query *edgev1.FindSessionsRequest) *edgev1.FindSessionsRe
 		resp.Sessions = append(resp.Sessions, s)
 	}
 	return resp
+}
+
+func kindOf(user string, s *edgev1.Session) people.Kind {
+	return people.KindOf(user, &ztv1.Session{
+		Subject: s.GetSubject(), Email: s.GetEmail(), Username: s.GetUsername(), ProviderSubject: s.GetProviderSubject(), UnverifiedEmail: s.GetUnverifiedEmail(),
+	})
+}
+
+func hasEnded(st *state.State, s *edgev1.Session) bool {
+	return entry{Session: s, userKey: userKeyOf(s)}.hasEnded(st)
 }
 
 func newestFirst(a, b *edgev1.Session) int {
@@ -76,7 +91,10 @@ func (m *Manager) findAll(ctx context.Context, gateways []spec.Ref, query *edgev
 	st, byID := m.cfg.State(), map[string]*edgev1.Session{}
 	for _, s := range append(found, m.Find(query).GetSessions()...) {
 		switch first := byID[idOf(s)]; {
-		case (entry{Session: s, userKey: userKeyOf(s)}).hasEnded(st): // the other server may not have applied the end yet
+		case hasEnded(st, s): // the other server may not have applied the end yet
+			if query.GetExtended() {
+				out = append(out, s)
+			}
 		case first == nil:
 			byID[idOf(s)], out = s, append(out, s)
 		default:
@@ -109,6 +127,7 @@ func describe(sessions []*edgev1.Session) (out []*ztv1.Session) {
 		out = append(out, &ztv1.Session{
 			Id: idOf(s), Gateway: s.GetGateway(), Provider: s.GetProvider(), Subject: s.GetSubject(), Email: s.GetEmail(), Username: s.GetUsername(),
 			Hosts: hosts, Started: s.GetStarted(), Expires: s.GetExpires(), Checked: s.GetChecked(), Problem: s.GetProblem(), Address: s.GetAddress(),
+			UnverifiedEmail: s.GetUnverifiedEmail(), ProviderSubject: s.GetProviderSubject(),
 		})
 	}
 	return out
@@ -117,13 +136,38 @@ func describe(sessions []*edgev1.Session) (out []*ztv1.Session) {
 // List implements AdminService.ListSessions for the gateways that the caller may see.
 func (m *Manager) List(ctx context.Context, gateways []spec.Ref, req *ztv1.ListSessionsRequest) *ztv1.ListSessionsResponse {
 	limit := int(cmp.Or(req.GetLimit(), defaultLimit))
-	found, unreachable := m.findAll(ctx, gateways, &edgev1.FindSessionsRequest{Provider: req.GetProvider(), User: req.GetUser(), Limit: uint32(limit + 1)})
-	return &ztv1.ListSessionsResponse{Sessions: describe(found[:min(limit, len(found))]), Unreachable: unreachable, Truncated: len(found) > limit}
+	found, unreachable := m.findAll(ctx, gateways, &edgev1.FindSessionsRequest{
+		Provider: req.GetProvider(), User: req.GetUser(), Limit: uint32(limit + 1), Extended: req.GetExtended(),
+	})
+	resp := &ztv1.ListSessionsResponse{Sessions: describe(found[:min(limit, len(found))]), Unreachable: unreachable, Truncated: len(found) > limit}
+	for i, s := range resp.Sessions {
+		s.Ended = req.GetExtended() && hasEnded(m.cfg.State(), found[i])
+	}
+	return resp
+}
+
+// ProviderOf returns the name of the IdentityProvider of a gateway that has a login.
+func ProviderOf(v *view.View, gateway spec.Ref) string {
+	login, _ := loginOf(v, gateway)
+	return login.GetProvider()
+}
+
+// withoutNamesakes keeps the sessions that the user of a request matches in the most trustworthy way.
+func withoutNamesakes(found []*edgev1.Session, req *ztv1.EndSessionsRequest) []*edgev1.Session {
+	best := people.None
+	if req.GetExact() && req.GetUser() != "" {
+		best = people.Subject
+	}
+	for _, s := range found {
+		best = min(best, kindOf(req.GetUser(), s))
+	}
+	return slices.DeleteFunc(found, func(s *edgev1.Session) bool { return kindOf(req.GetUser(), s) != best })
 }
 
 // End implements AdminService.EndSessions for the gateways that the caller may edit.
 func (m *Manager) End(ctx context.Context, v *view.View, gateways []spec.Ref, req *ztv1.EndSessionsRequest) (*ztv1.EndSessionsResponse, error) {
 	found, unreachable := m.findAll(ctx, gateways, &edgev1.FindSessionsRequest{Provider: req.GetProvider(), User: req.GetUser(), Id: req.GetId()})
+	found = withoutNamesakes(found, req)
 	var ends []*logv1.LoginEnd
 	ended := map[string]bool{}
 	for _, s := range found {

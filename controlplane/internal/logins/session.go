@@ -122,6 +122,9 @@ func (m *Manager) remember(v *visit, t *Token, keyID string, login *providerLogi
 			e.ProviderSubject = login.Identity.Subject
 		}
 		e.Email, e.Username, e.Address, e.KeyId, e.Checked = t.Email, t.Username, v.address, keyID, now
+		if e.UnverifiedEmail = ""; t.Email == "" {
+			e.UnverifiedEmail = displayName(login.claims, "email")
+		}
 		e.Sequence, e.Claims, e.NeedsUserInfo = max(e.GetSequence(), t.Sequence), v.encodeClaims(login.claims), login.needsUserInfo
 		if t.Expires.After(e.GetExpires().AsTime()) {
 			e.Expires = timestamppb.New(t.Expires)

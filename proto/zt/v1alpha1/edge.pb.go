@@ -151,7 +151,7 @@ type Session struct {
 	Provider string `protobuf:"bytes,3,opt,name=provider,proto3" json:"provider,omitempty"`
 	// The user's `sub` claim, or the value of the provider's `subjectClaim`.
 	Subject string `protobuf:"bytes,4,opt,name=subject,proto3" json:"subject,omitempty"`
-	// The user's email address and user name, if the provider sent them.
+	// The user's verified email address and user name, if the provider sent them.
 	Email    string                 `protobuf:"bytes,5,opt,name=email,proto3" json:"email,omitempty"`
 	Username string                 `protobuf:"bytes,6,opt,name=username,proto3" json:"username,omitempty"`
 	Hosts    []string               `protobuf:"bytes,7,rep,name=hosts,proto3" json:"hosts,omitempty"`
@@ -162,7 +162,13 @@ type Session struct {
 	// Why the servers cannot check the login again. The login then lasts until it expires.
 	Problem string `protobuf:"bytes,11,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The client's address at the time of the login.
-	Address       string `protobuf:"bytes,12,opt,name=address,proto3" json:"address,omitempty"`
+	Address string `protobuf:"bytes,12,opt,name=address,proto3" json:"address,omitempty"`
+	// An email address that the provider has not verified. The user may have chosen it freely.
+	UnverifiedEmail string `protobuf:"bytes,13,opt,name=unverified_email,json=unverifiedEmail,proto3" json:"unverified_email,omitempty"`
+	// The user's `sub` claim, if the provider has a `subjectClaim`.
+	ProviderSubject string `protobuf:"bytes,14,opt,name=provider_subject,json=providerSubject,proto3" json:"provider_subject,omitempty"`
+	// Whether the login has ended. Only a request with `extended` returns such logins.
+	Ended         bool `protobuf:"varint,15,opt,name=ended,proto3" json:"ended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -281,6 +287,27 @@ func (x *Session) GetAddress() string {
 	return ""
 }
 
+func (x *Session) GetUnverifiedEmail() string {
+	if x != nil {
+		return x.UnverifiedEmail
+	}
+	return ""
+}
+
+func (x *Session) GetProviderSubject() string {
+	if x != nil {
+		return x.ProviderSubject
+	}
+	return ""
+}
+
+func (x *Session) GetEnded() bool {
+	if x != nil {
+		return x.Ended
+	}
+	return false
+}
+
 type ListSessionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Return only the logins at this EdgeGateway, written as namespace/name.
@@ -290,7 +317,10 @@ type ListSessionsRequest struct {
 	// Return only the logins with this IdentityProvider.
 	Provider string `protobuf:"bytes,3,opt,name=provider,proto3" json:"provider,omitempty"`
 	// The maximum number of logins to return. Default: 1000.
-	Limit         uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	// If true, the response includes the ended logins that the servers still keep, and `user` also matches unverified
+	// email addresses.
+	Extended      bool `protobuf:"varint,5,opt,name=extended,proto3" json:"extended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -353,6 +383,13 @@ func (x *ListSessionsRequest) GetLimit() uint32 {
 	return 0
 }
 
+func (x *ListSessionsRequest) GetExtended() bool {
+	if x != nil {
+		return x.Extended
+	}
+	return false
+}
+
 type ListSessionsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The newest login is first.
@@ -360,9 +397,11 @@ type ListSessionsResponse struct {
 	// Servers that could not be queried. The logins that they issued are missing.
 	Unreachable []string `protobuf:"bytes,2,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
 	// Whether more logins match than `limit` allows.
-	Truncated     bool `protobuf:"varint,3,opt,name=truncated,proto3" json:"truncated,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Truncated bool `protobuf:"varint,3,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	// The gateways whose logins are missing because the API client's role may not list them.
+	HiddenGateways []string `protobuf:"bytes,4,rep,name=hidden_gateways,json=hiddenGateways,proto3" json:"hidden_gateways,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ListSessionsResponse) Reset() {
@@ -416,20 +455,30 @@ func (x *ListSessionsResponse) GetTruncated() bool {
 	return false
 }
 
+func (x *ListSessionsResponse) GetHiddenGateways() []string {
+	if x != nil {
+		return x.HiddenGateways
+	}
+	return nil
+}
+
 // EndSessionsRequest selects the logins to end. Set exactly one of `user` and `id`.
 type EndSessionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// End only the logins at this EdgeGateway, written as namespace/name. Default: every gateway that the API client
 	// may edit.
 	Gateway string `protobuf:"bytes,1,opt,name=gateway,proto3" json:"gateway,omitempty"`
-	// The subject, email address or user name of the user whose logins end.
+	// The subject, verified email address or user name of the user whose logins end. If it matches logins in several of
+	// these ways, only the first way counts.
 	User string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
 	// End only the logins with this IdentityProvider.
 	Provider string `protobuf:"bytes,3,opt,name=provider,proto3" json:"provider,omitempty"`
 	// The ID of the login that ends.
 	Id string `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
 	// If true, the server lists the logins but ends none.
-	DryRun        bool `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// If true, `user` is a subject, even if it is also somebody's email address or user name.
+	Exact         bool `protobuf:"varint,6,opt,name=exact,proto3" json:"exact,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -495,6 +544,13 @@ func (x *EndSessionsRequest) GetId() string {
 func (x *EndSessionsRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
+	}
+	return false
+}
+
+func (x *EndSessionsRequest) GetExact() bool {
+	if x != nil {
+		return x.Exact
 	}
 	return false
 }
@@ -913,7 +969,7 @@ const file_zt_v1alpha1_edge_proto_rawDesc = "" +
 	"\brenew_at\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\arenewAt\x12\x16\n" +
 	"\x06issuer\x18\a \x01(\tR\x06issuer\x12\x18\n" +
 	"\aproblem\x18\b \x01(\tR\aproblem\x12\x12\n" +
-	"\x04hint\x18\t \x01(\tR\x04hint\"\x87\x03\n" +
+	"\x04hint\x18\t \x01(\tR\x04hint\"\xf3\x03\n" +
 	"\aSession\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\agateway\x18\x02 \x01(\tR\agateway\x12\x1a\n" +
@@ -927,22 +983,28 @@ const file_zt_v1alpha1_edge_proto_rawDesc = "" +
 	"\achecked\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\achecked\x12\x18\n" +
 	"\aproblem\x18\v \x01(\tR\aproblem\x12\x18\n" +
-	"\aaddress\x18\f \x01(\tR\aaddress\"\x9b\x01\n" +
+	"\aaddress\x18\f \x01(\tR\aaddress\x12)\n" +
+	"\x10unverified_email\x18\r \x01(\tR\x0funverifiedEmail\x12)\n" +
+	"\x10provider_subject\x18\x0e \x01(\tR\x0fproviderSubject\x12\x14\n" +
+	"\x05ended\x18\x0f \x01(\bR\x05ended\"\xb7\x01\n" +
 	"\x13ListSessionsRequest\x12!\n" +
 	"\agateway\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18\x7fR\agateway\x12\x1c\n" +
 	"\x04user\x18\x02 \x01(\tB\b\xbaH\x05r\x03\x18\x80\bR\x04user\x12#\n" +
 	"\bprovider\x18\x03 \x01(\tB\a\xbaH\x04r\x02\x18?R\bprovider\x12\x1e\n" +
-	"\x05limit\x18\x04 \x01(\rB\b\xbaH\x05*\x03\x18\x90NR\x05limit\"\x88\x01\n" +
+	"\x05limit\x18\x04 \x01(\rB\b\xbaH\x05*\x03\x18\x90NR\x05limit\x12\x1a\n" +
+	"\bextended\x18\x05 \x01(\bR\bextended\"\xb1\x01\n" +
 	"\x14ListSessionsResponse\x120\n" +
 	"\bsessions\x18\x01 \x03(\v2\x14.zt.v1alpha1.SessionR\bsessions\x12 \n" +
 	"\vunreachable\x18\x02 \x03(\tR\vunreachable\x12\x1c\n" +
-	"\ttruncated\x18\x03 \x01(\bR\ttruncated\"\xac\x01\n" +
+	"\ttruncated\x18\x03 \x01(\bR\ttruncated\x12'\n" +
+	"\x0fhidden_gateways\x18\x04 \x03(\tR\x0ehiddenGateways\"\xc2\x01\n" +
 	"\x12EndSessionsRequest\x12!\n" +
 	"\agateway\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18\x7fR\agateway\x12\x1c\n" +
 	"\x04user\x18\x02 \x01(\tB\b\xbaH\x05r\x03\x18\x80\bR\x04user\x12#\n" +
 	"\bprovider\x18\x03 \x01(\tB\a\xbaH\x04r\x02\x18?R\bprovider\x12\x17\n" +
 	"\x02id\x18\x04 \x01(\tB\a\xbaH\x04r\x02\x18@R\x02id\x12\x17\n" +
-	"\adry_run\x18\x05 \x01(\bR\x06dryRun\"i\n" +
+	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x12\x14\n" +
+	"\x05exact\x18\x06 \x01(\bR\x05exact\"i\n" +
 	"\x13EndSessionsResponse\x120\n" +
 	"\bsessions\x18\x01 \x03(\v2\x14.zt.v1alpha1.SessionR\bsessions\x12 \n" +
 	"\vunreachable\x18\x02 \x03(\tR\vunreachable\"\xbf\x03\n" +

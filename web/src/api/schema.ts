@@ -1931,6 +1931,7 @@ export interface components {
             provider?: string;
             id?: string;
             dryRun?: boolean;
+            exact?: boolean;
         };
         v1alpha1EndSessionsResponse: {
             sessions?: components["schemas"]["v1alpha1Session"][];
@@ -2241,6 +2242,7 @@ export interface components {
             sessions?: components["schemas"]["v1alpha1Session"][];
             unreachable?: string[];
             truncated?: boolean;
+            hiddenGateways?: string[];
         };
         v1alpha1ListTokensResponse: {
             tokens?: components["schemas"]["v1alpha1TokenInfo"][];
@@ -2575,6 +2577,9 @@ export interface components {
             checked?: string;
             problem?: string;
             address?: string;
+            unverifiedEmail?: string;
+            providerSubject?: string;
+            ended?: boolean;
         };
         v1alpha1SetCredentialRequest: {
             credential?: string;
@@ -4484,6 +4489,7 @@ export interface operations {
                 user?: string;
                 provider?: string;
                 limit?: number;
+                extended?: boolean;
             };
             header?: never;
             path?: never;

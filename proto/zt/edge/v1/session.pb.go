@@ -60,6 +60,8 @@ type Session struct {
 	// The provider's `sub` claim, if the IdentityProvider has a subjectClaim. The provider's own responses and logout
 	// tokens identify the user by this value.
 	ProviderSubject string `protobuf:"bytes,22,opt,name=provider_subject,json=providerSubject,proto3" json:"provider_subject,omitempty"`
+	// An email address that the provider has not verified. It appears in no token.
+	UnverifiedEmail string `protobuf:"bytes,23,opt,name=unverified_email,json=unverifiedEmail,proto3" json:"unverified_email,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -248,6 +250,13 @@ func (x *Session) GetProviderSubject() string {
 	return ""
 }
 
+func (x *Session) GetUnverifiedEmail() string {
+	if x != nil {
+		return x.UnverifiedEmail
+	}
+	return ""
+}
+
 // ClaimValue is one value of a declared claim.
 type ClaimValue struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -311,7 +320,9 @@ type FindSessionsRequest struct {
 	Id       string `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
 	Limit    uint32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
 	// If true, the sessions include their claims and ID tokens, and recently ended sessions are included.
-	Details       bool `protobuf:"varint,6,opt,name=details,proto3" json:"details,omitempty"`
+	Details bool `protobuf:"varint,6,opt,name=details,proto3" json:"details,omitempty"`
+	// If true, recently ended sessions are included, and `user` also matches unverified email addresses.
+	Extended      bool `protobuf:"varint,7,opt,name=extended,proto3" json:"extended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -384,6 +395,13 @@ func (x *FindSessionsRequest) GetLimit() uint32 {
 func (x *FindSessionsRequest) GetDetails() bool {
 	if x != nil {
 		return x.Details
+	}
+	return false
+}
+
+func (x *FindSessionsRequest) GetExtended() bool {
+	if x != nil {
+		return x.Extended
 	}
 	return false
 }
@@ -588,7 +606,7 @@ var File_zt_edge_v1_session_proto protoreflect.FileDescriptor
 const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"\x18zt/edge/v1/session.proto\x12\n" +
-	"zt.edge.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfe\x05\n" +
+	"zt.edge.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa9\x06\n" +
 	"\aSession\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x1a\n" +
 	"\bprovider\x18\x02 \x01(\tR\bprovider\x12\x18\n" +
@@ -613,18 +631,20 @@ const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\x06claims\x18\x13 \x01(\fR\x06claims\x12*\n" +
 	"\x04held\x18\x14 \x03(\v2\x16.zt.edge.v1.ClaimValueR\x04held\x12&\n" +
 	"\x0fneeds_user_info\x18\x15 \x01(\bR\rneedsUserInfo\x12)\n" +
-	"\x10provider_subject\x18\x16 \x01(\tR\x0fproviderSubject\"8\n" +
+	"\x10provider_subject\x18\x16 \x01(\tR\x0fproviderSubject\x12)\n" +
+	"\x10unverified_email\x18\x17 \x01(\tR\x0funverifiedEmail\"8\n" +
 	"\n" +
 	"ClaimValue\x12\x14\n" +
 	"\x05claim\x18\x01 \x01(\tR\x05claim\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value\"\xa1\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\xbd\x01\n" +
 	"\x13FindSessionsRequest\x12\x1a\n" +
 	"\bgateways\x18\x01 \x03(\tR\bgateways\x12\x1a\n" +
 	"\bprovider\x18\x02 \x01(\tR\bprovider\x12\x12\n" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12\x0e\n" +
 	"\x02id\x18\x04 \x01(\tR\x02id\x12\x14\n" +
 	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x18\n" +
-	"\adetails\x18\x06 \x01(\bR\adetails\"G\n" +
+	"\adetails\x18\x06 \x01(\bR\adetails\x12\x1a\n" +
+	"\bextended\x18\a \x01(\bR\bextended\"G\n" +
 	"\x14FindSessionsResponse\x12/\n" +
 	"\bsessions\x18\x01 \x03(\v2\x13.zt.edge.v1.SessionR\bsessions\"\x17\n" +
 	"\x15GetLoginHealthRequest\"M\n" +
