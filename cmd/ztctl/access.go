@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -36,7 +37,8 @@ func (a *app) newAccess() *cobra.Command {
 		Long: `A Grant with onRequest allows nothing until one of its users requests access and
 another person approves the request. These commands log in at a gateway with
 your browser, so they need no admin credential. The first command needs
---gateway, and later commands remember it.`,
+--gateway, and later commands remember it. With -n, they list and decide only
+the requests for the Grants of that namespace.`,
 		Example: "  ztctl access list",
 	}
 	cmd.AddCommand(a.newAccessRequest(), a.newAccessApprove(), a.newAccessDeny(), a.newAccessRevoke(), a.newAccessList())
@@ -198,6 +200,9 @@ func (a *app) decideAccess(ctx context.Context, action, id string, o accessOptio
 			a.note("warning: --reason is not recorded when an admin revokes access")
 		}
 		return a.withClient(func(c *client.Client) error {
+			if err := a.checkRequestScope(id, func() (logintoken.AccessList, error) { return a.adminAccessList(ctx, c) }); err != nil {
+				return err
+			}
 			resp, err := mutate(ctx, a, c.RevokeAccess, &ztv1.RevokeAccessRequest{Id: id, DryRun: o.dryRun})
 			if err != nil {
 				return err
@@ -206,6 +211,9 @@ func (a *app) decideAccess(ctx context.Context, action, id string, o accessOptio
 		})
 	}
 	return a.withGateway(o.gateway, func(g *gateway) error {
+		if err := a.checkRequestScope(id, func() (logintoken.AccessList, error) { return g.ListAccess(ctx, logintoken.AccessQuery{ID: id}) }); err != nil {
+			return err
+		}
 		r, err := g.DecideAccess(ctx, logintoken.AccessDecision{ID: id, Action: action, Comment: o.reason, Seconds: o.seconds(), DryRun: o.dryRun})
 		if err != nil {
 			return err
@@ -225,14 +233,34 @@ func (a *app) listAccess(ctx context.Context, o gatewayOptions) error {
 		})
 	}
 	return a.withClient(func(c *client.Client) error {
-		resp, err := call(ctx, a, c.ListAccessRequests, &ztv1.ListAccessRequestsRequest{Namespace: a.settings.Namespace})
+		list, err := a.adminAccessList(ctx, c)
 		if err != nil {
 			return err
 		}
-		var list logintoken.AccessList
-		for _, r := range resp.Requests {
-			list.Requests = append(list.Requests, accessFromProto(r))
-		}
 		return a.printAccessList(list)
 	})
+}
+
+func (a *app) adminAccessList(ctx context.Context, c *client.Client) (list logintoken.AccessList, err error) {
+	resp, err := call(ctx, a, c.ListAccessRequests, &ztv1.ListAccessRequestsRequest{Namespace: a.settings.Namespace})
+	for _, r := range resp.GetRequests() {
+		list.Requests = append(list.Requests, accessFromProto(r))
+	}
+	return list, err
+}
+
+// checkRequestScope returns an error if -n is given, and a request is not for one of that namespace's Grants.
+func (a *app) checkRequestScope(id string, requests func() (logintoken.AccessList, error)) error {
+	if a.settings.Scope == "" {
+		return nil
+	}
+	list, err := requests()
+	inScope := func(r logintoken.AccessRequest) bool {
+		return r.ID == id && strings.HasPrefix(r.Grant, a.settings.Scope+"/")
+	}
+	if err != nil || slices.ContainsFunc(list.Requests, inScope) {
+		return err
+	}
+	return withHint(fmt.Errorf("namespace %s has no access request %q, so nothing was changed", a.settings.Scope, id),
+		"omit -n, or run \"ztctl access list\" to see the Grant of each request")
 }

@@ -89,7 +89,8 @@ func (w accessWorld) checkRequests() {
 	own := w.request(w.sam, "--reason own")
 	w.sam.run("access approve "+own, exitDenied, "your own request")
 	w.anna.run("access approve "+own, exitDenied, "There is no request")
-	w.sam.run("access revoke "+own, exitOK, "is revoked")
+	w.sam.run("access revoke -n edge "+own, exitError, "namespace edge has no access request")
+	w.sam.run("access revoke -n wiki "+own, exitOK, "is revoked")
 
 	id := w.request(w.anna, "--reason \x1b[2Jdenied")
 	if again := w.request(w.anna, "--reason \x1b[2Jdenied"); again != id {
@@ -138,7 +139,9 @@ func (w accessWorld) checkApproval() {
 	w.bob.run("access list"+stranger, exitOK, "there are no access requests")
 	w.bob.run("access revoke "+id+stranger, exitError, "may not change")
 	w.bob.run("access list"+w.admin, exitOK, id)
-	w.bob.run("access revoke "+id+w.admin, exitOK, "is revoked")
+	w.bob.run("access list -n edge"+w.admin, exitOK, "there are no access requests")
+	w.bob.run("access revoke -n edge "+id+w.admin, exitError, "namespace edge has no access request")
+	w.bob.run("access revoke -n wiki "+id+w.admin, exitOK, "is revoked")
 	w.Until("the open tunnel ends", func() bool { return open.log.String() != "" })
 	open.expect(exitError, "approved", "has ended")
 	w.anna.run("connect wiki.wiki.mesh", exitDenied, "needs an approval")
