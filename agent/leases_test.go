@@ -61,7 +61,7 @@ type leaseWorld struct {
 // the same connections. The steps share one mesh, because starting it costs more than all of them.
 func TestLeases(t *testing.T) {
 	t.Parallel()
-	w := newLeaseWorld(t)
+	w := newLeaseWorld(t, leaseDocuments)
 	bystanders := w.openAll(w.token("ben", time.Hour))
 	for _, step := range []func(){w.checkBlock, w.checkLogout, w.checkGrantsAndRoutes, w.checkContinuous, w.checkOutage} {
 		step()
@@ -75,13 +75,62 @@ func TestLeases(t *testing.T) {
 	}
 }
 
-func newLeaseWorld(t *testing.T) *leaseWorld {
+// TestUserBlockWithoutUserGrants blocks a user where no grant names users. At a gateway and on a continuous port, the
+// Block must end the streams that carry the user's JWT in any form, and must not affect other streams or requests.
+func TestUserBlockWithoutUserGrants(t *testing.T) {
+	t.Parallel()
+	const anybody = "from: {gateways: [edge/public], anonymous: true}"
+	w := newLeaseWorld(t, map[string]string{
+		"EdgeRoute wiki/wiki": fmt.Sprintf(leaseRoute, ""),
+		"Workload wiki/wiki":  fmt.Sprintf(leasePorts, true),
+		"Workload wiki/web":   "{}",
+		"Grant wiki/staff":    "",
+		"Grant wiki/open":     "{" + anybody + ", to: {services: [wiki], ports: [http, h2]}}",
+		"Grant wiki/sockets":  "{" + anybody + ", to: {services: [wiki], ports: [http], upgrades: [websocket]}}",
+		"Grant wiki/web":      "{from: {workloads: [web]}, to: {services: [wiki], ports: [h2]}}",
+	})
+	web := w.workloadClient()
+	open := func(tokens ...string) (streams []*stream.Echo) {
+		for _, token := range tokens {
+			streams = append(streams, w.openWebAt(0, token)...)
+			streams = append(streams, w.request(web, "https://h2.wiki.wiki.mesh/events", token), w.request(web, "https://h2.wiki.wiki.mesh/a.B/call", token))
+		}
+		return streams
+	}
+	anna, ben := w.token("anna", time.Hour), w.token("ben", time.Hour)
+	foreign := []string{ben, w.token("ben", -time.Hour), "key-of-a-customer", "not.a.jwt", ben + ", Bearer " + ben}
+	blocked, others := open(anna, w.token("anna", -time.Hour), anna+"==", ben+", Bearer "+anna), open(foreign...)
+	stream.WantOpen(t, blocked...)
+	w.change("Block mesh/anna", "{users: {provider: corp, subjects: [id-anna]}, reason: left}")
+	stream.WantEnded(t, blocked...)
+	stream.WantOpen(t, append(others, open(foreign...)...)...)
+
+	for _, c := range []struct {
+		client *http.Client
+		url    string
+		want   int
+	}{
+		{web, "https://h2.wiki.wiki.mesh/", http.StatusForbidden},
+		{w.clients[0], "https://wiki.corp.example/", http.StatusUnauthorized}, // the gateway has verified no user
+	} {
+		req := must(http.NewRequestWithContext(t.Context(), http.MethodGet, c.url, nil))(t)
+		req.Header["Authorization"] = []string{"Bearer " + ben, "Bearer " + anna, "Basic dTpw"}
+		resp := must(c.client.Do(req))(t)
+		if resp.Body.Close(); resp.StatusCode != c.want {
+			t.Errorf("GET %s with the blocked user's JWT in a repeated header: got status %d, want %d", c.url, resp.StatusCode, c.want)
+		}
+	}
+	w.change("Block mesh/anna", "")
+	stream.WantOpen(t, append(others, open(anna)...)...)
+}
+
+func newLeaseWorld(t *testing.T, documents map[string]string) *leaseWorld {
 	var users []demoidp.User
 	for _, name := range []string{"ben", "carl", "dora", "emil", "fred"} {
 		users = append(users, edgetest.User(name))
 	}
 	w := &leaseWorld{
-		World: edgetest.New(t, edgetest.Config{Provider: demoidp.Config{Users: users}, Documents: leaseDocuments, App: echoStream}),
+		World: edgetest.New(t, edgetest.Config{Provider: demoidp.Config{Users: users}, Documents: documents, App: echoStream}),
 		t:     t, tls: &tls.Config{ServerName: "wiki.corp.example", RootCAs: x509.NewCertPool()},
 	}
 	w.tls.RootCAs.AppendCertsFromPEM([]byte(w.CA.PEM()))
@@ -271,11 +320,16 @@ func (w *leaseWorld) checkGrantsAndRoutes() {
 	stream.WantEnded(w.t, expiring)
 }
 
-func (w *leaseWorld) checkContinuous() {
-	client := w.http2Client(w.app.cfg.Address+":8081", &tls.Config{
+// workloadClient returns a client that calls the callee's port h2 as the workload wiki/web.
+func (w *leaseWorld) workloadClient() *http.Client {
+	return w.http2Client(w.app.cfg.Address+":8081", &tls.Config{
 		Certificates:       []tls.Certificate{*w.Certificate("spiffe://shop.example/ns/wiki/sa/web")},
 		InsecureSkipVerify: true, // this test checks the callee's decisions, not its identity
 	})
+}
+
+func (w *leaseWorld) checkContinuous() {
+	client := w.workloadClient()
 	open := func(user string) []*stream.Echo {
 		token := w.token(user, time.Hour)
 		return []*stream.Echo{w.request(client, "https://h2.wiki.wiki.mesh/events", token), w.request(client, "https://h2.wiki.wiki.mesh/a.B/call", token)}

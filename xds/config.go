@@ -168,6 +168,9 @@ type Block struct {
 	Name    string   `yaml:"name"` // for example "shop/web-is-compromised"; appears in logs and responses
 	Callers *Callers `yaml:"callers,omitempty"`
 	Users   *Users   `yaml:"users,omitempty"` // users of a single provider; HTTP only
+	// Issuer is the issuer of the provider of Users. If it is set, the Block also denies the users' unverified JWTs, and
+	// Config.Providers need not list the provider. Users must then have only the claim that holds the subject.
+	Issuer string `yaml:"issuer,omitempty"`
 }
 
 // Plaintext allows peers in the given address ranges to connect without TLS. These peers bypass the port's

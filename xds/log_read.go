@@ -61,7 +61,7 @@ type Logged struct {
 	NotFound bool
 	// StillOpen is true if the entry is a periodic report about a request that has not ended.
 	StillOpen bool
-	// Provider and Subject identify the user if the request had a verified JWT.
+	// Provider and Subject identify the user if the request had a verified JWT, or the JWT of a blocked user.
 	Provider, Subject string
 }
 
@@ -86,7 +86,7 @@ func ReadLogged(e *accesslogdatav3.HTTPAccessLogEntry) Logged {
 		out.NotFound = status == "404" || grpcStatus == "12"
 	}
 	out.StillOpen = common.GetAccessLogType() == accesslogdatav3.AccessLogType_DownstreamPeriodic
-	for key, payload := range common.GetMetadata().GetFilterMetadata()[tokenMetadata].GetFields() {
+	for key, payload := range loggedPayloads(e) {
 		if provider, ok := strings.CutPrefix(key, payloadKey("")); ok {
 			out.Provider, out.Subject = provider, payload.GetStructValue().GetFields()["sub"].GetStringValue()
 		}

@@ -194,8 +194,10 @@ func ranges(prefixes []string) []*corev3.CidrRange {
 // has already looked up. The lookup is not sufficient, because it compares the claim as text and ignores the
 // claim's type.
 func (b *builder) userPredicates(u *Users) []*predicate {
-	i := slices.IndexFunc(b.c.Providers, func(p Provider) bool { return p.Name == u.Provider })
-	p := &b.c.Providers[i] // already checked by Validate
+	p := &Provider{Name: u.Provider} // only a Block can name a provider that is not configured
+	if i := slices.IndexFunc(b.c.Providers, func(p Provider) bool { return p.Name == u.Provider }); i >= 0 {
+		p = &b.c.Providers[i]
+	}
 	var all []*predicate
 	if !p.Enforced && (p.ClientClaim != "" || p.SubjectClaim != "") {
 		// For enforced providers, denyUnfitTokens has already run these checks. They do not apply to login tokens.

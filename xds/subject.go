@@ -6,6 +6,7 @@ import (
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
+	"google.golang.org/protobuf/types/known/structpb"
 )
 
 const (
@@ -40,6 +41,12 @@ func (b *builder) subjectFilters() (filters []*corev3.TypedExtensionConfig) {
 // "" if there is no such JWT, or if the claim is not a string. Use it instead of Logged.Subject if the provider has a
 // SubjectClaim.
 func LoggedClaim(e *accesslogdatav3.HTTPAccessLogEntry, provider, claim string) string {
-	payloads := e.GetCommonProperties().GetMetadata().GetFilterMetadata()[tokenMetadata].GetFields()
-	return payloads[payloadKey(provider)].GetStructValue().GetFields()[claim].GetStringValue()
+	return loggedPayloads(e)[payloadKey(provider)].GetStructValue().GetFields()[claim].GetStringValue()
+}
+
+// loggedPayloads returns the claims of a logged request's user by payloadKey. If a Block denied the request because
+// of an unverified JWT, the result has only the subject of that JWT.
+func loggedPayloads(e *accesslogdatav3.HTTPAccessLogEntry) map[string]*structpb.Value {
+	metadata := e.GetCommonProperties().GetMetadata().GetFilterMetadata()
+	return cmp.Or(metadata[blockedMetadata], metadata[tokenMetadata]).GetFields()
 }

@@ -60,7 +60,10 @@ func (b *builder) tunnelTokens(in *Inbound) proto.Message {
 	if len(in.Entrances) == 0 {
 		return b.denyAllChain()
 	}
-	blocks := &Inbound{Blocks: in.TunnelBlocks}
+	blocks := &Inbound{Blocks: slices.Clone(in.TunnelBlocks)}
+	for i := range blocks.Blocks {
+		blocks.Blocks[i].Issuer = "" // the application receives no headers, so only verified tokens count
+	}
 	first := []*corev3.TypedExtensionConfig{b.filterConfig("connect", luaFilter(postToConnect))}
 	if in.Shadow == nil && !slices.ContainsFunc(b.c.Providers, func(p Provider) bool { return p.Enforced }) {
 		first = append(first, b.filterConfig("bearer", removeHeaders("authorization"))) // the port ignores bearer tokens

@@ -105,8 +105,14 @@ func (v *validation) block(b *Block, p Protocol) {
 	}
 	if b.Users != nil {
 		v.check(p.IsHTTP(), "block %s: a TCP port does not support users", b.Name)
-		v.users("block "+b.Name, b.Users)
+		v.users("block "+b.Name, b.Users, b.Issuer == "")
 	}
+	v.check(b.Issuer == "" || b.Users.listsSubjects(), "block %s: an issuer requires users with exactly one top-level string claim", b.Name)
+}
+
+// listsSubjects reports whether u selects users by a single top-level string claim. The receiver may be nil.
+func (u *Users) listsSubjects() bool {
+	return u != nil && u.MaxAge == 0 && len(u.Claims) == 1 && len(u.Claims[0].Path) == 1 && u.Claims[0].Kind == StringClaim
 }
 
 func (v *validation) callers(kind, name string, c *Callers) {
@@ -124,7 +130,7 @@ func (v *validation) callers(kind, name string, c *Callers) {
 
 func (v *validation) conditions(subject string, c *Conditions) {
 	if c.Users != nil {
-		v.users(subject, c.Users)
+		v.users(subject, c.Users, true)
 	}
 	v.check(c.Headers == nil || len(c.Headers) > 0, "%s: the list of headers must not be empty", subject)
 	for _, h := range c.Headers {
@@ -152,8 +158,8 @@ func (v *validation) conditions(subject string, c *Conditions) {
 	}
 }
 
-func (v *validation) users(subject string, u *Users) {
-	v.check(v.providerNames[u.Provider], "%s: provider %q is not configured", subject, u.Provider)
+func (v *validation) users(subject string, u *Users, verified bool) {
+	v.check(v.providerNames[u.Provider] || !verified && names.Label(u.Provider), "%s: provider %q is not configured", subject, u.Provider)
 	v.check(u.Claims == nil || len(u.Claims) > 0, "%s: the list of claims must not be empty", subject)
 	v.check(u.MaxAge >= 0 && u.MaxAge%time.Second == 0, "%s: max age %s must be a non-negative whole number of seconds", subject, u.MaxAge)
 	for _, c := range u.Claims {

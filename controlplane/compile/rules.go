@@ -111,6 +111,7 @@ func (c *compiler) blocks(list []policy.Block) []xds.Block {
 			to.Callers = &callers
 		}
 		if b.Users != nil {
+			to.Issuer = b.Users.Issuer
 			to.Users = &xds.Users{Provider: b.Users.Provider, Claims: []xds.Claim{
 				{Path: b.Users.Claim().Path, Kind: xds.StringClaim, Values: b.Users.Subjects},
 			}}

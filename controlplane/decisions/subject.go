@@ -6,7 +6,7 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// identifyUser records the user of a request that had a verified JWT from the given provider.
+// identifyUser records the user of a request that had a JWT from the given provider. See xds.Logged.
 func (p report) identifyUser(e *accesslogv3.HTTPAccessLogEntry, provider string) {
 	if provider != "" {
 		p.Provider, p.Subject = provider, xds.LoggedClaim(e, provider, p.index.SubjectClaim(provider))

@@ -33,3 +33,24 @@ func TestBlocks(t *testing.T) {
 		}
 	}
 }
+
+// TestUserBlock checks that a Block for a user changes only that user's requests, whether or not the callee verifies JWTs.
+func TestUserBlock(t *testing.T) {
+	const (
+		block = "Block mesh/eve {users: {provider: corp, subjects: [eve]}, reason: left}"
+		open  = "Grant shop/g {from: {workloads: [web]}, to: {services: [orders], methods: [GET]}}"
+		users = "Grant shop/g {from: {workloads: [web], users: {provider: corp}}, to: {services: [orders], methods: [GET]}}"
+	)
+	for grant, want := range map[string]string{
+		open:  " web > orders: GET; if the request has a JWT from corp; if the user's sub claim matches eve",
+		users: " web > orders: GET; if the request has a valid JWT from corp; if the user's sub claim matches eve",
+	} {
+		without, with := []string{corp, grant}, []string{corp, grant, block}
+		if diff := cmp.Diff([]string{"-" + want}, lines(makePlan(t, without, with))); diff != "" {
+			t.Errorf("adding the Block to %s (-want +got):\n%s", grant, diff)
+		}
+		if diff := cmp.Diff([]string{"+" + want}, lines(makePlan(t, with, without))); diff != "" {
+			t.Errorf("removing the Block from %s (-want +got):\n%s", grant, diff)
+		}
+	}
+}

@@ -25,6 +25,7 @@ type BlockedUsers struct {
 	Subjects []string // sorted
 	// SubjectClaim is the provider's Provider.SubjectClaim.
 	SubjectClaim string
+	Issuer       string // the provider's issuer
 }
 
 // Claim returns the claim that holds the users' subjects.
@@ -32,20 +33,26 @@ func (u *BlockedUsers) Claim() Claim {
 	return Claim{Name: subjectClaim.Name, Path: []string{cmp.Or(u.SubjectClaim, subjectClaim.Name)}, Kind: StringClaim}
 }
 
-// blockedUsers returns the users of a Block document with their provider's SubjectClaim. It returns nil if u is nil.
+// blockedUsers returns the users of a Block document with their provider's settings. It returns nil if u is nil.
 func (ix *Index) blockedUsers(u *BlockedUsers) *BlockedUsers {
-	if p, known := ix.provider(u); known && p.SubjectClaim != "" {
-		return &BlockedUsers{Provider: u.Provider, Subjects: u.Subjects, SubjectClaim: p.SubjectClaim}
+	if p, known := ix.provider(u); known {
+		return &BlockedUsers{Provider: u.Provider, Subjects: u.Subjects, SubjectClaim: p.SubjectClaim, Issuer: p.Issuer}
 	}
 	return u
 }
 
 // The has method reports whether the verified JWT t belongs to a blocked user. The receiver may be nil.
 func (u *BlockedUsers) has(t Token) bool {
-	if u == nil || u.Provider != t.Provider {
-		return false
-	}
-	subject, _ := t.Claims[cmp.Or(u.SubjectClaim, subjectClaim.Name)].(string)
+	return u != nil && u.Provider == t.Provider && u.lists(t.Claims)
+}
+
+// namedBy reports whether the claims of an unverified JWT name a blocked user.
+func (u *BlockedUsers) namedBy(claims map[string]any) bool {
+	return claims["iss"] == u.Issuer && u.lists(claims)
+}
+
+func (u *BlockedUsers) lists(claims map[string]any) bool {
+	subject, _ := claims[cmp.Or(u.SubjectClaim, subjectClaim.Name)].(string)
 	_, found := slices.BinarySearch(u.Subjects, subject)
 	return found
 }
@@ -185,23 +192,6 @@ func (ix *Index) UserBlocked(t Token, now time.Time) (by spec.Ref, ok bool) {
 		return !ok
 	})
 	return by, ok
-}
-
-// usersBlockedOn returns the identity providers that have users blocked at a target.
-func (ix *Index) usersBlockedOn(t target) []string {
-	var out []string
-	walk(ix.blocks, nil, func(b *block) bool {
-		if b.users == nil {
-			return true
-		}
-		for _, by := range ix.effectOf(b, &t) {
-			if by.Users != nil {
-				out = append(out, by.Users.Provider)
-			}
-		}
-		return true
-	})
-	return out
 }
 
 // BlockOf returns the first Block, if any, that denies all calls from a workload at the given time.

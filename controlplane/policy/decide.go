@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/jwtscan"
 )
 
 // Decision is the result of evaluating one Request.
@@ -119,6 +120,7 @@ type evaluation struct {
 	callerDeclared bool          // set only by a Decider
 
 	path, decoded string   // set by checkForm; see readPath
+	bearer        Token    // set by checkToken; the Authorization header of an HTTP request, even if the workload ignores it
 	verdict       Decision // the tentative decision from checkGrants or checkExceptions; a later check may still deny the request
 }
 
@@ -193,12 +195,20 @@ func (e *evaluation) checkBlocks() *Decision {
 	return e.denyBlocked(func(b Block) bool { return b.Users == nil && (b.Callers == nil || listsCaller(b)) })
 }
 
-// checkUserBlocks denies the request if a Block lists its user.
+// checkUserBlocks denies the request if a Block lists its user, or the user whom any JWT in its Authorization header
+// names. The workload does not have to verify that JWT.
 func (e *evaluation) checkUserBlocks() *Decision {
-	if e.request.Token.State != TokenValid {
+	user, bearer := e.request.Token, e.bearer
+	if e.index.blocks.Len() == 0 || user.State != TokenValid && bearer.State != TokenValid && bearer.Unverified == "" {
 		return nil
 	}
-	return e.denyBlocked(func(b Block) bool { return b.Users.has(e.request.Token) })
+	var unverified []map[string]any
+	for _, claims := range jwtscan.Payloads(bearer.Unverified) {
+		unverified = append(unverified, claims)
+	}
+	return e.denyBlocked(func(b Block) bool {
+		return b.Users != nil && (b.Users.has(user) || b.Users.has(bearer) || slices.ContainsFunc(unverified, b.Users.namedBy))
+	})
 }
 
 func (e *evaluation) denyBlocked(names func(Block) bool) *Decision {
@@ -238,9 +248,10 @@ func (e *evaluation) answerHealth() *Decision {
 }
 
 // checkToken denies a request that has an invalid JWT, provided that the workload verifies JWTs. A workload
-// verifies JWTs only if one of its enforced grants or Blocks refers to users. At any other workload,
-// checkToken discards the JWT, and the request is evaluated as if it had none.
+// verifies JWTs only if one of its enforced grants refers to users. At any other workload, checkToken
+// discards the JWT, and grants evaluate the request as if it had none.
 func (e *evaluation) checkToken() *Decision {
+	e.bearer = e.request.bearer()
 	var providers []Provider
 	switch t := e.request.Token; {
 	case t.State == TokenNone:

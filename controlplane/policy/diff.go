@@ -55,7 +55,8 @@ type Change struct {
 // returns no Changes and an error that names the port.
 //
 // A grant with onRequest counts as open, under a FieldApproval clause. Diff does not distinguish a login at a gateway
-// from a bearer token of the same provider, so its guarantees exclude requests that have a login token.
+// from a bearer token of the same provider, so its guarantees exclude requests that have a login token. They also
+// exclude Token.Unverified: a Change describes a blocked user's JWT, but not the other headers that could contain it.
 //
 // To make Diff cancelable, pass a function such as a context's Err method as the last argument. Diff calls
 // that function periodically and stops if it returns an error.

@@ -77,11 +77,14 @@ func (s side) label(same bool) string {
 	return s.name
 }
 
-// tokenClause returns a clause about the JWTs that the given providers accept.
+// tokenClause returns a clause about the JWTs that the given providers accept, or that name them if f is FieldIssuer.
 func (s side) tokenClause(f Field, providers ...string) Clause {
-	verifying := func(p *Provider) Provider {
-		return Provider{
-			Issuer: p.Issuer, Audiences: p.Audiences, ClientClaim: p.ClientClaim, SubjectClaim: p.SubjectClaim,
+	verifying := func(p *Provider) *Provider {
+		if f == FieldIssuer {
+			return &Provider{Name: p.Name, Issuer: p.Issuer}
+		}
+		return &Provider{
+			Name: p.Name, Issuer: p.Issuer, Audiences: p.Audiences, ClientClaim: p.ClientClaim, SubjectClaim: p.SubjectClaim,
 			InlineKeys: p.InlineKeys, KeysURI: p.KeysURI, CA: p.CA, ClockSkew: p.ClockSkew,
 		}
 	}
@@ -90,7 +93,7 @@ func (s side) tokenClause(f Field, providers ...string) Clause {
 	for _, name := range providers {
 		p, _ := s.Provider(name)
 		there, known := s.other.Provider(name)
-		v := verifier{p, s.label(!known || equal(verifying(p), verifying(there)))}
+		v := verifier{verifying(p), s.label(!known || equal(verifying(p), verifying(there)))}
 		verifiers, label = append(verifiers, v), cmp.Or(label, v.side)
 	}
 	c := newClause(f, verifiers, func(v verifier) string { return v.Name })
@@ -194,13 +197,18 @@ func (s side) exceptionAllowance(p *Port, e Plaintext) *allowance {
 	return &allowance{r, exceptionReason + e.Exception.String(), r.key()}
 }
 
-// blockMatch returns the requests that a Block denies, assuming that the Block applies to the caller.
-func (s side) blockMatch(b Block) Match {
-	c := Conditions{Until: b.Until}
-	if b.Users != nil {
-		c.Users = &Users{Provider: b.Users.Provider, Claims: []UserClaim{{b.Users.Claim(), b.Users.Subjects}}}
+// blockMatch returns the requests that a Block denies, assuming that the Block applies to the caller. The last
+// parameter lists the providers whose JWTs the port verifies.
+func (s side) blockMatch(b Block, verified []Provider) Match {
+	m := Match{}.with(s.conditionClauses(Conditions{Until: b.Until})...)
+	if b.Users == nil {
+		return m
 	}
-	return Match{}.with(s.conditionClauses(c)...)
+	field := FieldIssuer
+	if slices.ContainsFunc(verified, func(p Provider) bool { return p.Name == b.Users.Provider }) {
+		field = FieldUser // the port denies the provider's invalid JWTs anyway
+	}
+	return m.with(s.tokenClause(field, b.Users.Provider), s.claimClause(b.Users.Provider, UserClaim{b.Users.Claim(), b.Users.Subjects}))
 }
 
 // instanceClause returns a clause about the instances at a plaintext caller's address.
@@ -234,7 +242,7 @@ func (c Clause) excludes(o Clause) bool {
 		return !some(c, func(a netip.Prefix) bool { return some(o, a.Overlaps) })
 	case c.Field == FieldClaim && (c.claim.hasSeveral() || c.claim.Kind != o.claim.Kind || !slices.Equal(c.claim.Path, o.claim.Path)):
 		return false
-	case c.Field == FieldMethod, c.Field == FieldHeader, c.Field == FieldUser, c.Field == FieldClaim:
+	case c.Field == FieldMethod, c.Field == FieldHeader, c.Field == FieldUser, c.Field == FieldIssuer, c.Field == FieldClaim:
 		return intersection(c.Values, o.Values) == nil
 	}
 	return false

@@ -42,6 +42,7 @@ const (
 	FieldPreflight     Field = "preflight"       // the request is a CORS preflight
 	FieldUser          Field = "user"            // the request has a JWT that this provider accepts
 	FieldBadToken      Field = "badToken"        // the request has a JWT that none of these providers accepts
+	FieldIssuer        Field = "issuer"          // the request has a JWT that names this provider's issuer; it need not be valid
 	FieldClaim         Field = "claim"           //
 	FieldLoginWithin   Field = "loginWithin"     //
 	FieldHeader        Field = "header"          //
@@ -57,8 +58,8 @@ const (
 
 var fieldOrder = []Field{
 	FieldUpgrade, FieldMethod, FieldMethodAnyCase, FieldPath, FieldPathAnyCase, FieldOddPath, FieldEncodedSlash, FieldHost,
-	FieldPreflight, FieldUser, FieldBadToken, FieldClaim, FieldLoginWithin, FieldHeader, FieldSource, FieldWindow, FieldBefore,
-	FieldInstance, FieldIntercepting, FieldCEL, FieldAuthorizer, FieldApproval,
+	FieldPreflight, FieldUser, FieldBadToken, FieldIssuer, FieldClaim, FieldLoginWithin, FieldHeader, FieldSource, FieldWindow,
+	FieldBefore, FieldInstance, FieldIntercepting, FieldCEL, FieldAuthorizer, FieldApproval,
 }
 
 // newClause returns a clause with a list of values.
@@ -189,6 +190,8 @@ func (c Clause) matches(p *probe) bool {
 		return hasHost(c.Values, p.Authority)
 	case FieldPreflight:
 		return p.isPreflight()
+	case FieldIssuer:
+		return p.Token.State == TokenValid && slices.Contains(c.Values, p.Token.Provider)
 	case FieldUser:
 		return some(c, func(v verifier) bool { return v.accepts(p.Token) })
 	case FieldBadToken:
@@ -238,10 +241,15 @@ func (v verifier) accepts(t Token) bool {
 		v.CheckSubject(t.Claims) == nil
 }
 
+// namesProviders reports whether the values of c are verifiers.
+func (c Clause) namesProviders() bool {
+	return c.Field == FieldUser || c.Field == FieldBadToken || c.Field == FieldIssuer
+}
+
 // isOpaque reports whether the result of c depends on information outside the spec.
 func (c Clause) isOpaque() bool {
 	switch c.Field {
-	case FieldUser, FieldBadToken:
+	case FieldUser, FieldBadToken, FieldIssuer:
 		return some(c, func(v verifier) bool { return v.side != "" })
 	case FieldInstance, FieldIntercepting, FieldCEL, FieldAuthorizer, FieldApproval:
 		return true
@@ -263,6 +271,7 @@ var phrases = map[Field][2]string{
 	FieldPreflight:     {"the request is a CORS preflight", "the request is not a CORS preflight"},
 	FieldUser:          {"the request has a valid JWT from %[2]s", "the request has no valid JWT from %[2]s"},
 	FieldBadToken:      {"the request has a JWT that is invalid or is not from %[2]s", "the request has no JWT, or has a valid JWT from %[2]s"},
+	FieldIssuer:        {"the request has a JWT from %[2]s", "the request has no JWT from %[2]s"},
 	FieldClaim:         {"the user's %[1]s claim matches %[2]s", "the user's %[1]s claim does not match %[2]s"},
 	FieldLoginWithin:   {"the user logged in within the last %[2]s", "the user did not log in within the last %[2]s"},
 	FieldHeader:        {"header %[1]s is %[2]s", "header %[1]s is not %[2]s"},

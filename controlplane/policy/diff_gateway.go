@@ -64,7 +64,5 @@ func (c *Change) NeedsApproval() bool {
 
 // Anonymous reports whether c includes requests that arrive through a gateway without a user.
 func (c *Change) Anonymous() bool {
-	return c.Gateway && !slices.ContainsFunc(c.Where, func(clause Clause) bool {
-		return !clause.Not && (clause.Field == FieldUser || clause.Field == FieldBadToken)
-	})
+	return c.Gateway && !slices.ContainsFunc(c.Where, func(clause Clause) bool { return !clause.Not && clause.namesProviders() })
 }

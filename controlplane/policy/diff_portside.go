@@ -233,7 +233,7 @@ func (p *portSide) denials(t treatment) []Match {
 	out := slices.Clone(t.ceded)
 	for _, i := range t.blocks {
 		b := p.blocks[i]
-		m := p.side.blockMatch(b)
+		m := p.side.blockMatch(b, p.providers)
 		if t.plaintext && b.Callers != nil {
 			names := strings.Join(append(b.Callers.items(), b.Callers.Domains...), ", ")
 			m = m.with(instanceClause(FieldInstance, names, func(i Instance) bool { return b.Callers.contains(p.side.identityOf(i)) }))

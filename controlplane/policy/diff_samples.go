@@ -69,7 +69,7 @@ func respelled(word string, taken []string) []string {
 // A token that needs a subject gets one that equals no claim value in the clauses and none of the given path segments.
 func sampleTokens(byField map[Field][]Clause, segments []string) []Token {
 	out := []Token{{}}
-	for _, v := range parsedOf[verifier](slices.Concat(byField[FieldUser], byField[FieldBadToken])) {
+	for _, v := range parsedOf[verifier](slices.Concat(byField[FieldUser], byField[FieldBadToken], byField[FieldIssuer])) {
 		i := slices.IndexFunc(out, func(t Token) bool { return t.Provider == v.Name })
 		if i < 0 {
 			i, out = len(out), append(out, Token{State: TokenValid, Provider: v.Name, Claims: map[string]any{}})

@@ -198,7 +198,7 @@ func (c Clause) switches() []string {
 	switch {
 	case c.Field == FieldClaim && c.claim.hasSeveral():
 		return stringsOf(c.Values, func(v string) string { return claimKey(c.claim) + "\x01" + v })
-	case c.Field == FieldUser || c.Field == FieldBadToken:
+	case c.namesProviders():
 		return stringsOf(parsedOf[verifier]([]Clause{c}), verifier.switchName)
 	case c.isOpaque():
 		c.Not = false
@@ -252,7 +252,7 @@ func (s *space) clause(c Clause) mdd.Set {
 func (s *space) matching(c Clause) mdd.Set {
 	set := mdd.None
 	switch switches := c.switches(); {
-	case c.Field == FieldUser || c.Field == FieldBadToken:
+	case c.namesProviders():
 		for _, v := range parsedOf[verifier]([]Clause{c}) {
 			set = s.Union(set, s.accepted(v))
 		}

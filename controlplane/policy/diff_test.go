@@ -162,6 +162,7 @@ func requestNear(random *rand.Rand, g *reqgen.Generator, witnesses []policy.Requ
 		made, ok = g.To(random.IntN, spec.Ref{})
 	}
 	r := made.Request
+	r.Token.Unverified = "" // see Diff
 	if w.Port != "" && (!ok || random.IntN(2) == 0) {
 		for _, take := range []func(){
 			func() { w.CallerID, w.Plaintext = r.CallerID, r.Plaintext }, func() { w.Method = r.Method }, func() { w.Path = r.Path },

@@ -161,9 +161,8 @@ func (ix *Index) StripHeaders() []string {
 }
 
 // Providers returns the identity providers whose JWTs a workload verifies, sorted by name. A provider is
-// included if a grant or Block for any of the workload's HTTP ports refers to the provider's users. The
-// provider's JWTs are then verified on every HTTP port of the workload. If the result is empty, the
-// workload's proxies ignore JWTs.
+// included if a grant for any of the workload's HTTP ports refers to the provider's users. The provider's JWTs
+// are then verified on every HTTP port of the workload. A Block does not count, because it needs no verification.
 //
 // The result also has the login providers of the workload's Entrances, and the providers of the tunnels to its TCP
 // ports. They do not change how an HTTP port treats the Authorization header, so they are not enforced on its account.
@@ -187,11 +186,6 @@ func (ix *Index) Providers(ref spec.Ref) []Provider {
 		ix.noteLoginProviders(enforced, entering)
 		if p.Protocol != TCP {
 			noteProviders(enforced, ix.rules(s, p, true), true)
-		}
-	}
-	if s.hasHTTP() {
-		for _, provider := range ix.usersBlockedOn(s.target) {
-			enforced[provider] = true
 		}
 	}
 	return ix.verifiers(enforced)

@@ -52,6 +52,9 @@ type Token struct {
 	Provider string         // set only for a valid token
 	Claims   map[string]any // set only for a valid token; as decoded by encoding/json
 	Login    *Login         // set only for a login token, whether it is valid or not
+	// Unverified is the Authorization header as sent, or at least the payloads of its JWTs. Only Blocks read it. It may
+	// be empty if the header has no JWT other than the valid token.
+	Unverified string
 }
 
 // Login identifies where a login token is valid.
@@ -69,6 +72,17 @@ const (
 	TokenInvalid                   // the JWT fails verification, or the request has more than one
 	TokenValid
 )
+
+// bearer returns the part of the request's token that comes from an Authorization header that the application can read.
+func (r *Request) bearer() Token {
+	switch {
+	case r.TCP:
+		return Token{}
+	case r.Token.Login != nil:
+		return Token{Unverified: r.Token.Unverified}
+	}
+	return r.Token
+}
 
 // header returns the value of a header as Envoy's matchers see it. Repeated headers are joined with commas
 // (RFC 9110, section 5.3). A header that is listed in Connection is reported as absent, because the proxy

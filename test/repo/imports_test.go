@@ -76,6 +76,7 @@ var table = map[string]row{
 	"store/audit":            {imports: []string{"internal/chain", "internal/files", "store/state"}},
 	"store/disk":             {imports: []string{"internal/failpoint", "internal/files"}},
 	"store/state":            {pure: true, imports: []string{"internal/radix"}},
+	"internal/jwtscan":       {pure: true},
 	"internal/logintoken":    {pure: true},
 	"internal/people":        {},
 	"internal/tunnelconn":    {},
@@ -90,7 +91,7 @@ var table = map[string]row{
 
 	// The pure core, which turns documents into decisions and proxy configuration.
 	"controlplane/spec":     {pure: true, imports: []string{"identity/names", "internal/certcheck", "internal/logintoken", "internal/outside", "internal/phrase", "internal/typo", "internal/wellknown"}},
-	"controlplane/policy":   {pure: true, imports: []string{"controlplane/spec", "identity/names", "internal/certcheck", "internal/mdd", "internal/outside", "internal/phrase", "internal/radix", "internal/wellknown"}},
+	"controlplane/policy":   {pure: true, imports: []string{"controlplane/spec", "identity/names", "internal/certcheck", "internal/jwtscan", "internal/mdd", "internal/outside", "internal/phrase", "internal/radix", "internal/wellknown"}},
 	"controlplane/plan":     {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/phrase"}},
 	"controlplane/compile":  {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/outside", "xds"}},
 	"controlplane/budget":   {pure: true, imports: []string{"controlplane/spec"}},
@@ -201,7 +202,7 @@ var table = map[string]row{
 	"agent/relay":       {imports: []string{"agent/nodeclient", "internal/broadcast", "internal/files", "internal/reach", "internal/xdswire", "xds"}},
 	"agent/workloadapi": {imports: []string{"identity", "internal/broadcast"}},
 	"agent": {imports: []string{
-		"internal/leasecall", "internal/logintoken",
+		"internal/jwtscan", "internal/leasecall", "internal/logintoken",
 		"agent/intercept", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi", "identity", "internal/bearer", "internal/broadcast", "internal/failpoint", "internal/files", "internal/logintoken", "internal/nodeheader", "internal/outside", "internal/phrase", "internal/preflight", "internal/privatefile", "internal/reach", "internal/textfile", "internal/trafficstats", "internal/version", "internal/wait", "internal/webclient", "xds", "xds/serve",
 	}},
 	"cmd/cli":         {imports: []string{"internal/settings", "internal/typo", "internal/wait"}},

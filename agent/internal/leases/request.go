@@ -13,6 +13,7 @@ import (
 	extprocv3 "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/internal/jwtscan"
 	"github.com/ztmesh/ztmesh/internal/leasecall"
 	"github.com/ztmesh/ztmesh/internal/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
@@ -100,7 +101,7 @@ func (r *request) readHeaders(m *extprocv3.ProcessingRequest) error {
 		case logintoken.Header:
 			login = string(value)
 		case "authorization":
-			authorization = string(value)
+			authorization = strings.TrimPrefix(authorization+","+string(value), ",")
 		case "upgrade":
 			r.Kind = leasecall.WebSocket // proxies allow no other upgrade
 		case "connection": // Envoy has already acted on it
@@ -135,13 +136,19 @@ func parseHeaders(lines string) (out []*corev3.HeaderValue) {
 
 // setTokens sets the tokens from the values of their headers. Other credentials, such as passwords, stay on this host.
 func (r *request) setTokens(login, authorization string) {
-	r.LoginToken, r.BearerToken = "", ""
+	r.LoginToken, r.BearerToken, r.JwtPayloads = "", "", ""
 	if isJWT(login) {
 		r.LoginToken = text(login)
 	}
 	if scheme, token, _ := strings.Cut(authorization, " "); strings.EqualFold(scheme, "bearer") && isJWT(token) {
 		r.BearerToken = text(strings.TrimLeft(token, " "))
+		return
 	}
+	var payloads []string
+	for payload := range jwtscan.Payloads(authorization) {
+		payloads = append(payloads, payload)
+	}
+	r.JwtPayloads = strings.Join(payloads, ".")
 }
 
 func isJWT(s string) bool { return strings.Count(s, ".") == 2 }

@@ -60,6 +60,9 @@ func (t *table) decide(l *lease, now time.Time) outcome {
 		}
 		r.Token = tok.value
 	}
+	if r.Token.Unverified = l.payloads; l.bearer != nil {
+		r.Token.Unverified = l.bearer.text // a Block also ends a stream whose token has expired since it started
+	}
 	// A gateway may not know which member of a Service has the stream. The most lenient member then counts.
 	best := outcome{cause: leasecall.Route, reason: "the workload no longer belongs to the service"}
 	for _, r.Service = range callees {
@@ -102,9 +105,10 @@ type portInputs struct {
 
 // decisionKey identifies the requests that get the same decision.
 type decisionKey struct {
-	token   *token
-	version int
-	request string
+	token      *token
+	version    int
+	unverified string
+	request    string
 }
 
 // decideOnce evaluates a request, unless an equivalent request has just been evaluated.
@@ -127,7 +131,7 @@ func (t *table) decideOnce(r *policy.Request, tok *token) outcome {
 			fmt.Fprintf(&text, " %s=%q", h.Name, h.Value)
 		}
 	}
-	key := decisionKey{token: tok, request: text.String()}
+	key := decisionKey{token: tok, unverified: r.Token.Unverified, request: text.String()}
 	if tok != nil {
 		key.version = tok.version
 	}

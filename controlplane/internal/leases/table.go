@@ -47,6 +47,7 @@ type lease struct {
 	request policy.Request // without the callee, the token and the time
 	// The login field takes precedence over the bearer field. Both may be nil.
 	login, bearer *token
+	payloads      string // see edgev1.Lease.JwtPayloads
 	size          int
 	sent          *edgev1.LeaseVerdict // nil before the first verdict
 	allowed       bool                 // an evaluation on this server has allowed the stream
@@ -78,7 +79,7 @@ func (t *table) update(r *edgev1.HoldLeasesRequest) {
 }
 
 func newLease(m *edgev1.Lease) *lease {
-	l := &lease{id: m.GetId(), kind: m.GetKind(), peer: m.GetPeer(), request: policy.Request{Port: m.GetPort(), Started: m.GetStarted().AsTime()}}
+	l := &lease{id: m.GetId(), kind: m.GetKind(), peer: m.GetPeer(), payloads: m.GetJwtPayloads(), request: policy.Request{Port: m.GetPort(), Started: m.GetStarted().AsTime()}}
 	l.service, _ = spec.ParseRef(m.GetService(), "") // no route leads to an invalid name
 	r := &l.request
 	_ = r.Source.UnmarshalText([]byte(m.GetSource())) // the zero address stands for loopback

@@ -698,7 +698,7 @@ spec:
                   nullable: true
                   type: string
                 users:
-                  description: Blocks requests that carry the JWT of one of the listed end users.
+                  description: Blocks requests that carry the JWT of one of the listed end users. All other requests pass unchanged.
                   nullable: true
                   properties:
                     provider:

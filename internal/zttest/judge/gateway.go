@@ -113,7 +113,7 @@ func (h *Session) compareUser(q Probe, got *Received) string {
 	}
 	want := map[string]string{}
 	hasUser := h.FromGateway(q.Request.Request) && q.Token.State == policy.TokenValid
-	// A callee ignores a bearer token that no grant or Block needs.
+	// A callee ignores a bearer token that no grant needs.
 	if hasUser && (q.Login != nil || got.Header(logintoken.ProviderHeader) != nil) {
 		want[logintoken.SubjectHeader] = h.Index.SubjectOf(q.Token)
 		want[logintoken.ProviderHeader] = q.Token.Provider

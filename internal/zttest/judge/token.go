@@ -21,7 +21,7 @@ func (s *Spec) authorization(q *Probe, number uint64) []string {
 		}
 		if strings.Contains(l, reqgen.BadToken) {
 			kinds := []string{script.TokenInvalid, script.TokenExpired, script.TokenOtherAudience, script.TokenOtherIssuer, script.TokenUnsigned}
-			l = strings.ReplaceAll(l, reqgen.BadToken, s.invalidToken(kinds[number%uint64(len(kinds))]))
+			l = strings.ReplaceAll(l, reqgen.BadToken, s.invalidToken(s.someToken(), kinds[number%uint64(len(kinds))]))
 		}
 		lines[i] = l
 	}
@@ -64,18 +64,17 @@ func (s *Spec) provider() string {
 	return "none"
 }
 
-// someToken returns the content of a valid JWT from the spec's first identity provider.
+// someToken returns the content of a valid JWT from the spec's first identity provider. No Block lists its user.
 func (s *Spec) someToken() policy.Token {
-	t := policy.Token{Provider: s.provider(), Claims: map[string]any{s.Index.SubjectClaim(s.provider()): "u1"}}
+	t := policy.Token{Provider: s.provider(), Claims: map[string]any{s.Index.SubjectClaim(s.provider()): "somebody"}}
 	if p, ok := s.Index.Provider(t.Provider); ok && p.ClientClaim != "" {
 		t.Claims[p.ClientClaim] = p.Audiences[0]
 	}
 	return t
 }
 
-// invalidToken returns a JWT with the given kind of defect.
-func (s *Spec) invalidToken(kind string) string {
-	t := s.someToken()
+// invalidToken returns a JWT with the content of t and the given kind of defect.
+func (s *Spec) invalidToken(t policy.Token, kind string) string {
 	provider, claims := t.Provider, s.claims(t.Provider, t.Claims)
 	switch kind {
 	case script.TokenExpired:
@@ -105,6 +104,11 @@ func unsigned(token string) string {
 // scriptAuthorization returns the Authorization headers for a line of a decision script.
 func (s *Spec) scriptAuthorization(l script.Line) []string {
 	good, bad := "Bearer "+reqgen.GoodToken, "Bearer "+reqgen.BadToken
+	user := l.Claimed
+	if user.State != policy.TokenValid {
+		user = s.someToken()
+	}
+	own := "Bearer " + s.validToken(user)
 	switch l.Token {
 	case "":
 		if l.User != "" {
@@ -115,18 +119,20 @@ func (s *Spec) scriptAuthorization(l script.Line) []string {
 		return nil
 	case script.TokenBasic:
 		return []string{"Basic dTpw"}
+	case script.TokenOtherScheme:
+		return reqgen.Of(l.Request).Authorization
 	case script.TokenTwo:
-		return []string{good, good}
+		return []string{own, own}
 	case script.TokenLower:
 		return []string{"bearer   " + reqgen.GoodToken}
 	case script.TokenUpper:
 		return []string{"BEARER " + reqgen.GoodToken}
 	case script.TokenComma:
-		return []string{good + ", " + good}
+		return []string{own + ", " + own}
 	case script.TokenOpaque:
 		return []string{"Bearer opaque"}
 	case script.TokenInvalid, script.TokenExpired, script.TokenOtherAudience, script.TokenOtherIssuer, script.TokenUnsigned:
-		return []string{"Bearer " + s.invalidToken(l.Token)}
+		return []string{"Bearer " + s.invalidToken(user, l.Token)}
 	}
 	return []string{bad}
 }

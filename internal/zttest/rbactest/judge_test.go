@@ -245,8 +245,11 @@ func (j *specProxies) request(r reqgen.Request) rbactest.Request {
 	for _, h := range r.Headers {
 		q.Headers = append(q.Headers, rbactest.Header(h))
 	}
+	claims := map[string]any{"iss": j.issuers[r.Token.Provider]}
+	maps.Copy(claims, r.Token.Claims)
+	good := script.Unsigned(claims) + "-good" // Blocks read the payload
 	for _, line := range r.Authorization {
-		q.Headers = append(q.Headers, rbactest.Header{Name: "authorization", Value: line})
+		q.Headers = append(q.Headers, rbactest.Header{Name: "authorization", Value: strings.ReplaceAll(line, reqgen.GoodToken, good)})
 	}
 	if r.Login != nil {
 		values := map[string][]string{"": {goodLogin}, script.TokenTwo: {goodLogin, goodLogin}}[r.Login.Defect]
@@ -261,7 +264,7 @@ func (j *specProxies) request(r reqgen.Request) rbactest.Request {
 		if compact == goodLogin {
 			return loginToken(r), true
 		}
-		return rbactest.Token{Issuer: j.issuers[r.Token.Provider], Claims: r.Token.Claims}, compact == reqgen.GoodToken
+		return rbactest.Token{Issuer: j.issuers[r.Token.Provider], Claims: r.Token.Claims}, compact == good
 	}
 	return q
 }

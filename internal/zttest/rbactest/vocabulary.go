@@ -67,7 +67,7 @@ var vocabulary = map[protoreflect.FullName]string{
 	"envoy.extensions.filters.http.header_to_metadata.v3.Config.KeyValuePair":                         "metadata_namespace key value type regex_value_rewrite",
 	"envoy.extensions.filters.http.local_ratelimit.v3.LocalRateLimit":                                 "stat_prefix~ token_bucket~ filter_enabled~ request_headers_to_add_when_not_enforced~ local_rate_limit_per_downstream_connection~",
 	"envoy.type.matcher.v3.RegexMatchAndSubstitute":                                                   "pattern substitution",
-	"envoy.extensions.filters.http.lua.v3.Lua":                                                        "default_source_code clear_route_cache~",
+	"envoy.extensions.filters.http.lua.v3.Lua":                                                        "default_source_code clear_route_cache~ shared_vm_id~",
 	"envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication":                                    "providers rules strip_failure_response~ stat_prefix~",
 	"envoy.extensions.filters.http.jwt_authn.v3.JwtProvider":                                          "issuer audiences local_jwks~ remote_jwks~ forward from_headers payload_in_metadata failed_status_in_metadata~ clock_skew_seconds~ claim_to_headers require_expiration~ jwt_cache_config~",
 	"envoy.extensions.filters.http.jwt_authn.v3.JwtHeader":                                            "name value_prefix",

@@ -7,6 +7,7 @@
 package reqgen
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -35,7 +36,7 @@ type Request struct {
 	Target string
 	// Authorization holds the Authorization header values that correspond to the Token field. The values
 	// contain placeholders instead of real JWTs. GoodToken represents a JWT with the content of the Token
-	// field, and BadToken represents a JWT that fails verification.
+	// field, and BadToken represents a JWT that fails verification. If Token is not valid, neither names a blocked user.
 	Authorization []string
 	// Login is set if the request has a login token. Authorization is then unrelated to the Token field.
 	Login *Login
@@ -59,8 +60,11 @@ func Of(r policy.Request) Request {
 	}
 	switch r.Token.State {
 	case policy.TokenNone:
+		if r.Token.Unverified != "" {
+			out.Authorization = []string{"Token " + r.Token.Unverified}
+		}
 	case policy.TokenInvalid:
-		out.Authorization = []string{"Bearer " + BadToken}
+		out.Authorization = []string{"Bearer " + cmp.Or(r.Token.Unverified, BadToken)}
 	case policy.TokenValid:
 		out.Authorization = []string{"Bearer " + GoodToken}
 	}

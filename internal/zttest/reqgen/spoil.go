@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/internal/zttest/script"
 )
 
 // mutate randomly changes parts of a request. It often leaves the request unchanged.
@@ -192,6 +194,40 @@ func (g *Generator) mutateToken(random Random, r *Request) {
 	case policy.TokenInvalid:
 		r.Authorization = pick(random, [][]string{{"Bearer " + BadToken}, {"Bearer opaque"}, {"Bearer"}, {"Bearer "}, {"bearer " + BadToken}})
 	}
+	if len(g.names) > 0 && rarely(random, 10) {
+		g.hideToken(random, r)
+	}
+}
+
+// hideToken replaces the request's token with an unverifiable JWT that only a Block can act on, usually next to other text.
+func (g *Generator) hideToken(random Random, r *Request) {
+	name := pick(random, g.names)
+	claims := g.requiredClaims(name)
+	subject := pick(random, []string{"u1", "u2", "x"})
+	claims[g.subjectClaim(name)] = pick(random, []any{subject, subject, subject, []any{subject}, `"sub":"` + subject + `"`})
+	claims["act"] = map[string]any{"iss": claims["iss"], g.subjectClaim(name): pick(random, []string{"u1", "u2"})}
+	if rarely(random, 8) {
+		claims["iss"] = "https://nobody.invalid"
+	}
+	r.Authorization = nil
+	for _, line := range pick(random, slices.Concat(hidingAuthorization, ambiguousAuthorization)) {
+		r.Authorization = append(r.Authorization, strings.ReplaceAll(line, GoodToken, script.Unsigned(claims)))
+	}
+	r.Token = policy.Token{Unverified: strings.Join(r.Authorization, ",")}
+	if strings.Contains(strings.ToLower(r.Token.Unverified), "bearer") {
+		r.Token.State = policy.TokenInvalid
+	}
+}
+
+// hidingAuthorization lists more Authorization headers from which an application could read a JWT.
+var hidingAuthorization = [][]string{
+	{GoodToken},
+	{"Token " + GoodToken},
+	{"Bearer " + GoodToken},
+	{"Bearer " + GoodToken + "=="},
+	{`Bearer "` + GoodToken + `"`},
+	{"Bearer " + BadToken + ", Bearer " + GoodToken},
+	{"Basic dTpw", "Bearer opaque", "bearer \t" + GoodToken},
 }
 
 // ambiguousAuthorization lists Authorization headers that combine a valid JWT with other content. Proxies

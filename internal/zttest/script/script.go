@@ -91,7 +91,7 @@ type Line struct {
 	Because string       // the reason for the decision, as a policy.Reason constant; set only if the By field is nil
 	User    string       // the user whose JWT the request carries, if any
 	Token   string       // one of TokenKinds, or empty for an ordinary token
-	Claimed policy.Token // the content of the login token, even if the token is invalid
+	Claimed policy.Token // the content of the user's token, even if the token is invalid
 	Timed   bool         // whether the line sets Request.Time instead of using Noon
 }
 
@@ -328,8 +328,14 @@ func (p parser) token(l *Line) error {
 	case login == nil && l.Token == TokenProviderKey:
 		return fmt.Errorf("the token kind %s needs a login", l.Token)
 	case l.Token == TokenNone, l.Token == TokenBasic:
+	case l.Token == TokenOtherScheme:
+		l.Request.Token.Unverified = Unsigned(p.users[l.User].Token(l.Request.Time))
 	case l.Token != "" && l.Token != TokenLower && l.Token != TokenUpper:
 		l.Request.Token = policy.Token{State: policy.TokenInvalid}
+		if u := p.users[l.User]; l.User != "" && login == nil && l.Token != TokenOpaque && l.Token != TokenOtherIssuer {
+			l.Claimed = policy.Token{State: policy.TokenValid, Provider: u.Provider, Claims: u.Token(l.Request.Time)}
+			l.Request.Token.Unverified = Unsigned(l.Claimed.Claims)
+		}
 	case l.User != "":
 		u := p.users[l.User]
 		l.Request.Token = policy.Token{State: policy.TokenValid, Provider: u.Provider, Claims: u.Token(l.Request.Time)}

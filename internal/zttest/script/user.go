@@ -3,6 +3,7 @@ package script
 import (
 	"bytes"
 	"cmp"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -41,6 +42,7 @@ type User struct {
 const (
 	TokenNone          = "none"           // no Authorization header
 	TokenBasic         = "basic"          // not a bearer token, so there is no user
+	TokenOtherScheme   = "other-scheme"   // the user's JWT, preceded by "Token", so there is no user
 	TokenLower         = "lower"          // valid, preceded by "bearer" and several spaces
 	TokenUpper         = "upper"          // valid, preceded by "BEARER"
 	TokenInvalid       = "invalid"        // signed with another provider's key
@@ -57,7 +59,7 @@ const (
 // TokenKinds returns the words that can follow "token".
 func TokenKinds() []string {
 	return []string{
-		TokenNone, TokenBasic, TokenLower, TokenUpper, TokenInvalid, TokenExpired, TokenOpaque, TokenTwo, TokenComma,
+		TokenNone, TokenBasic, TokenOtherScheme, TokenLower, TokenUpper, TokenInvalid, TokenExpired, TokenOpaque, TokenTwo, TokenComma,
 		TokenOtherAudience, TokenOtherIssuer, TokenUnsigned, TokenProviderKey,
 	}
 }
@@ -95,6 +97,15 @@ func (u User) Token(now time.Time) map[string]any {
 		claims["auth_time"] = float64(now.Add(-u.AuthAge).Unix())
 	}
 	return claims
+}
+
+// Unsigned returns a JWT that has the given claims, but no valid header or signature.
+func Unsigned(claims map[string]any) string {
+	payload, err := json.Marshal(claims)
+	if err != nil {
+		panic(fmt.Sprintf("script: claims: %v", err))
+	}
+	return "e30." + base64.RawURLEncoding.EncodeToString(payload) + ".c2ln"
 }
 
 // The issued function copies the settings of each user's identity provider from the spec.

@@ -5189,7 +5189,7 @@ type Block struct {
 	TrustDomains []string `protobuf:"bytes,3,rep,name=trust_domains,json=trustDomains,proto3" json:"trust_domains,omitempty"`
 	// Blocks callers by their exact SPIFFE IDs.
 	SpiffeIds []string `protobuf:"bytes,4,rep,name=spiffe_ids,json=spiffeIDs,proto3" json:"spiffe_ids,omitempty"`
-	// Blocks requests that carry the JWT of one of the listed end users.
+	// Blocks requests that carry the JWT of one of the listed end users. All other requests pass unchanged.
 	Users *BlockedUsers `protobuf:"bytes,5,opt,name=users,proto3" json:"users,omitempty"`
 	// The services to which calls are blocked. Each entry names a Service, or a Workload that serves ports, as
 	// name or namespace/name. If the Block also selects callers, such as with `workloads`, only those callers

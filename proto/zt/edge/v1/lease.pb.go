@@ -170,9 +170,13 @@ type Lease struct {
 	Path []byte `protobuf:"bytes,10,opt,name=path,proto3" json:"path,omitempty"`
 	// The headers, without pseudo-headers and tokens.
 	Headers []*LeaseHeader `protobuf:"bytes,11,rep,name=headers,proto3" json:"headers,omitempty"`
-	// The request's tokens. The server verifies them itself, so an instance cannot ask about a user whom it has not seen.
-	LoginToken    string `protobuf:"bytes,12,opt,name=login_token,json=loginToken,proto3" json:"login_token,omitempty"`
-	BearerToken   string `protobuf:"bytes,13,opt,name=bearer_token,json=bearerToken,proto3" json:"bearer_token,omitempty"`
+	// The request's tokens. The server verifies them itself, so an instance cannot ask what a user may do whom it has
+	// not seen.
+	LoginToken  string `protobuf:"bytes,12,opt,name=login_token,json=loginToken,proto3" json:"login_token,omitempty"`
+	BearerToken string `protobuf:"bytes,13,opt,name=bearer_token,json=bearerToken,proto3" json:"bearer_token,omitempty"`
+	// If the Authorization header is not a bearer token, the payloads of the JWTs in it, separated by dots. Only Blocks
+	// read them.
+	JwtPayloads   string `protobuf:"bytes,14,opt,name=jwt_payloads,json=jwtPayloads,proto3" json:"jwt_payloads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -294,6 +298,13 @@ func (x *Lease) GetLoginToken() string {
 func (x *Lease) GetBearerToken() string {
 	if x != nil {
 		return x.BearerToken
+	}
+	return ""
+}
+
+func (x *Lease) GetJwtPayloads() string {
+	if x != nil {
+		return x.JwtPayloads
 	}
 	return ""
 }
@@ -455,7 +466,7 @@ const file_zt_edge_v1_lease_proto_rawDesc = "" +
 	"\x06closed\x18\x04 \x03(\x04R\x06closed\"`\n" +
 	"\x12HoldLeasesResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x124\n" +
-	"\bverdicts\x18\x02 \x03(\v2\x18.zt.edge.v1.LeaseVerdictR\bverdicts\"\x90\x03\n" +
+	"\bverdicts\x18\x02 \x03(\v2\x18.zt.edge.v1.LeaseVerdictR\bverdicts\"\xb8\x03\n" +
 	"\x05Lease\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +
 	"\astarted\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x12\x18\n" +
@@ -471,7 +482,8 @@ const file_zt_edge_v1_lease_proto_rawDesc = "" +
 	"\aheaders\x18\v \x03(\v2\x17.zt.edge.v1.LeaseHeaderB\x03\x80\x01\x01R\aheaders\x12$\n" +
 	"\vlogin_token\x18\f \x01(\tB\x03\x80\x01\x01R\n" +
 	"loginToken\x12&\n" +
-	"\fbearer_token\x18\r \x01(\tB\x03\x80\x01\x01R\vbearerToken\"7\n" +
+	"\fbearer_token\x18\r \x01(\tB\x03\x80\x01\x01R\vbearerToken\x12&\n" +
+	"\fjwt_payloads\x18\x0e \x01(\tB\x03\x80\x01\x01R\vjwtPayloads\"7\n" +
 	"\vLeaseHeader\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\"\xb8\x01\n" +
