@@ -50,7 +50,7 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 	if err != nil {
 		return nil, err
 	}
-	p.warnings = apierr.Problems(spec.Join(f.taken(old, next), withOwner(c, warnings), withOwner(c, broken), stale, undecided, withoutAddress(st, p, puts, now), p.lint(v.stop, withoutExpired(next, now), f)))
+	p.warnings = apierr.Problems(spec.Join(f.taken(old, next), withOwner(c, warnings), withOwner(c, broken), stale, undecided, withoutAddress(st, p, puts, now), blockedAddresses(next, puts), p.lint(v.stop, withoutExpired(next, now), f)))
 	if len(deletes) > 0 || f.restored { // the author of an edit sees its effect in the files, but a rollback has no files
 		p.losses = a.losses(v.stop, st, p)
 	}

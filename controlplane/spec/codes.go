@@ -310,6 +310,7 @@ const (
 	CodeValueErased   = "ZT4008"
 
 	CodeNamespaceTaken = "ZT4009"
+	CodeBlockedAddress = "ZT4010"
 )
 
 // codeGroups lists every ztmesh problem code. docs/reference/problems.md is generated from this table.
@@ -581,6 +582,7 @@ var codeGroups = []codeGroup{
 		{CodeNoAddress, "A new service gets no virtual address, because the range is exhausted (a warning that does not reject the change)", "Ask an administrator to enlarge virtualCIDR in the Mesh."},
 		{CodeValueErased, "The change erases a Credential's value, because it deletes the Credential or would send the value elsewhere, or it erases a gateway's ACME keys (a warning that does not reject the change)", "No rollback restores an erased secret. For a Credential, run `ztctl credential set` after the change. Until then, calls that need the value fail with status 503."},
 		{CodeNamespaceTaken, "The change takes namespaces from a Kubernetes cluster (a warning that does not reject the change)", "To leave the namespaces with the cluster, keep the cluster's \"owns\" list in the Mesh. Run `ztctl get mesh -o yaml` before the change to see the list."},
+		{CodeBlockedAddress, "A Block lists an email address as a subject, so it may stop nobody (a warning that does not reject the change)", "Unless the provider uses addresses as subjects, list the subject that `ztctl session list` shows."},
 	}},
 }
 

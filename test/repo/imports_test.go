@@ -165,7 +165,7 @@ var table = map[string]row{
 	}},
 	"controlplane/admission": {imports: []string{"controlplane/apierr", "identity", "xds"}},
 	"controlplane/apply": {imports: []string{
-		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/parallel", "internal/phrase", "store/state", "xds",
+		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/parallel", "internal/people", "internal/phrase", "store/state", "xds",
 	}},
 	"controlplane/api": {imports: []string{
 		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget", "controlplane/federation", "controlplane/fetch", "controlplane/internal/claims", "controlplane/internal/credentials", "controlplane/internal/logins", "controlplane/internal/leases", "controlplane/internal/meter", "controlplane/internal/quota", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals", "controlplane/spec", "controlplane/tokens", "controlplane/view", "controlplane/why",
