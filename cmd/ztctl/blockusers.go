@@ -338,6 +338,9 @@ func (a *app) reportBlocked(known *people.Directory, chosen []blockedPerson, res
 	out := userBlockResponse{BlockResponse: resp, unchecked: known.Gaps}
 	for _, b := range chosen {
 		a.noteNamesakes(b.name, b.namesakes)
+		if id, ok := b.name.Literal(); ok && b.Kind == people.VerifiedEmail && !slices.ContainsFunc(chosen, func(o blockedPerson) bool { return o.ID == id }) {
+			a.note("if this person's bearer tokens have the address itself as their subject, also block them with --subject %s", shell.Quote(id.String()))
+		}
 		if slices.ContainsFunc(out.users, func(u blockedUser) bool { return u.ID == b.ID }) {
 			continue
 		}

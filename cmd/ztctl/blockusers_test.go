@@ -105,7 +105,7 @@ func (w *peopleWorld) checkForms() {
 	}
 	w.run("block --reason r --dry-run"+strings.Repeat(" --user corp:other", maxListedPeople)+" --user anna@corp.example", exitOK, "2 logins match corp:id-anna")
 	w.wantBlocks(0)
-	w.run("block --reason r --user corp:anna@corp.example", exitOK, "2 logins match")
+	w.run("block --reason r --user corp:anna@corp.example", exitOK, "2 logins match", "--subject corp:anna@corp.example")
 	w.wantOut("anna")
 	w.run("can edge/public --user corp/id-anna https://wiki.corp.example/", exitDenied, "block")
 	out := decodeOutput[struct{ Block struct{ Users []blockedUser } }](w.t, w.run("block --reason again --for 1h --user corp/id-anna -o json", exitOK))
@@ -119,6 +119,9 @@ func (w *peopleWorld) checkForms() {
 	both := " --user anna@corp.example --user corp:id-anna --user " + oddSubject
 	w.run("block --reason r"+both, exitOK, "1 login matches corp:"+oddSubject)
 	w.wantOut("anna", "tom")
+	const withBearer = " --user corp:anna@corp.example --subject corp:anna@corp.example"
+	w.run("block --reason r"+withBearer, exitOK, "user corp:anna@corp.example and user corp:id-anna may call nothing")
+	w.run("unblock"+withBearer, exitOK, "was: user corp:anna@corp.example and user corp:id-anna")
 	w.run("block --reason r --name kept --user corp:id-anna", exitOK)
 	w.run("unblock"+both, exitOK, "the Block mesh/kept still applies")
 	w.wantOut("anna")

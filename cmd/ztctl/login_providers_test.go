@@ -84,8 +84,9 @@ func TestLoginProviders(t *testing.T) {
 	if code, output := run(config, "", "admin", "list"); code != exitOK || !strings.Contains(output, "corp/anna") {
 		t.Errorf("the login is not listed under its oid:\n%s", output)
 	}
-	if code, output := run(admin, "", "block", "--user", "corp:anna", "--reason", "test"); code != exitOK {
-		t.Fatal(output)
+	counted := regexp.MustCompile(`[1-9] logins? match(es)? corp:anna\n`) // the earlier logins may not have been removed yet
+	if code, output := run(admin, "", "block", "--user", "corp/anna", "--reason", "test"); code != exitOK || !counted.MatchString(output) {
+		t.Fatalf("ztctl block: exit code %d, want 0 and the number of logins\n%s", code, output)
 	}
 	if code, output := run(config, "", "admin", "list"); code == exitOK {
 		t.Errorf("a blocked user's login still works:\n%s", output)

@@ -71,7 +71,8 @@ func (a *app) findLogins(ctx context.Context, c *client.Client, n people.Name, g
 	known := people.Load(ctx, c, n)
 	known.Requests = nil // a person who has only a request has no login to select
 	known.Logins = slices.DeleteFunc(known.Logins, func(s *ztv1.Session) bool {
-		return s.Provider != cmp.Or(provider, s.Provider) || !slices.Contains(gateways, "") && !slices.Contains(gateways, s.Gateway)
+		selected := s.Gateway != "" && (slices.Contains(gateways, "") || slices.Contains(gateways, s.Gateway))
+		return !selected || s.Provider != cmp.Or(provider, s.Provider)
 	})
 	return known.Find(n), len(known.Gaps) == 0
 }

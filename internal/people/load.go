@@ -21,8 +21,8 @@ const (
 	maxLogins = 10_000
 )
 
-// Load reads the logins that match the names, all other logins of the people whom the names identify, and the access
-// requests. It does not fail, but reports what is missing in Directory.Gaps.
+// Load reads the logins that match the names, all other logins of the people whom the names identify, the access
+// requests and the admins' logins. It does not fail, but reports what is missing in Directory.Gaps.
 func Load(ctx context.Context, api ztv1.AdminServiceClient, names ...Name) *Directory {
 	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
 	defer cancel()
@@ -36,10 +36,11 @@ func Load(ctx context.Context, api ztv1.AdminServiceClient, names ...Name) *Dire
 	if len(queries) > maxQueries {
 		queries, l.anyProvider = []ID{{}}, true
 	}
-	var requests sync.WaitGroup
-	requests.Go(func() { l.loadRequests(ctx) })
+	var running sync.WaitGroup
+	running.Go(func() { l.loadRequests(ctx) })
+	running.Go(func() { l.loadAdmins(ctx) })
 	l.loadLogins(ctx, queries)
-	requests.Wait()
+	running.Wait()
 	if len(l.Gaps) == 0 && !slices.Contains(queries, ID{}) { // a server that hangs must not delay the command twice
 		l.loadLogins(ctx, l.subjectsOf(names))
 	}
@@ -79,6 +80,21 @@ func (l *loader) loadRequests(ctx context.Context) {
 	defer l.mu.Unlock()
 	if l.Requests = resp.GetRequests(); err != nil {
 		l.Gaps = append(l.Gaps, "the access requests could not be listed: "+status.Convert(err).Message())
+	}
+}
+
+// loadAdmins adds the logins of admins, because a Block revokes those too. They have no gateway.
+func (l *loader) loadAdmins(ctx context.Context) {
+	resp, err := l.api.ListAdmins(ctx, &ztv1.ListAdminsRequest{Stale: true})
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err != nil {
+		l.Gaps = append(l.Gaps, "the logins of admins could not be listed: "+status.Convert(err).Message())
+	}
+	for _, a := range resp.GetAdmins() {
+		if id, ok := Split(a.Login); ok {
+			l.Logins = append(l.Logins, &ztv1.Session{Provider: id.Provider, Subject: id.Subject, Username: a.Name, Ended: a.Expires.AsTime().Before(time.Now())})
+		}
 	}
 }
 

@@ -25,8 +25,10 @@ const (
 
 // String returns the noun for a kind of name.
 func (k Kind) String() string {
-	return [...]string{"subject", "verified email address", "sub claim", "subject at another provider", "user name",
-		"name in an access request", "unverified email address", "none"}[k]
+	return [...]string{
+		"subject", "verified email address", "sub claim", "subject at another provider", "user name",
+		"name in an access request", "unverified email address", "none",
+	}[k]
 }
 
 // Reliable reports whether the provider vouches for this kind of name.
