@@ -85,7 +85,7 @@ func TestLoginsAtCallee(t *testing.T) {
 		{Grant: "shop/users", Callers: callersNamed(publicEntrance, otherEntrance, "shop/web"), Conditions: anyUser},
 		{Grant: "shop/anonymous", Callers: callersNamed(publicEntrance, "shop/web"), Paths: []xds.Path{{Value: "/open", Kind: xds.Exact}}},
 	}
-	in.Blocks = []xds.Block{{Name: "shop/mallory", Users: usersNamed("mallory")}}
+	in.Blocks = []xds.Block{userBlock("mallory", "one", "sub", "mallory")}
 	in.Plaintext = []xds.Plaintext{{Exception: "shop/old", CIDRs: []string{"127.0.0.0/8"}, Until: time.Now().Add(time.Hour)}}
 	p := newPKI(t)
 	c := newControl(t, p)
@@ -132,7 +132,8 @@ func TestLoginsAtCallee(t *testing.T) {
 		row{"no user", gw, site, "/", nil, 403, "[default-deny]"},
 		row{"bearer token", gw, site, "/", h(bearer("zt_email", "forged", "zt_name", "forged")), 200, "alice|one"},
 		row{"bearer token from a workload", "shop/web", ordersHost, "/", h(bearer()), 200, ""},
-		row{"login and bearer token", gw, site, "/", h(alice, bearer("sub", "mallory")), 200, "alice|one"},
+		row{"login and bearer token", gw, site, "/", h(alice, bearer("sub", "bob")), 200, "alice|one"},
+		row{"login and a blocked user's bearer token", gw, site, "/", h(alice, bearer("sub", "mallory")), 403, "[block:shop/mallory]"},
 		row{"blocked user", gw, site, "/", h(login("sub", "mallory"), "X-Request-Id: blocked"), 403, "[block:shop/mallory]"},
 		row{"another gateway", otherEntrance, site, "/", h(alice), 403, "[token]"},
 		row{"another host", gw, secondSite, "/", h(alice), 403, "[token]"},

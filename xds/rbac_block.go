@@ -88,7 +88,7 @@ func (b *builder) userBlocks(in *Inbound) proto.Message {
 		if k.Users == nil {
 			continue
 		}
-		rules = append(rules, Rule{Grant: k.Name, Conditions: Conditions{Users: k.Users}})
+		rules = append(rules, k.userRules()...)
 		if l.actions[k.Name] = b.denyByBlock(k.Name); k.Issuer != "" {
 			searched[k.Name] = l.actions[k.Name]
 		}
@@ -108,6 +108,19 @@ func (b *builder) userBlocks(in *Inbound) proto.Message {
 		return chain
 	}
 	return filterChain(slices.Insert(chainedFilters(chain), 0, b.searchBlockedUsers(in.Blocks))...)
+}
+
+// userRules returns the rules that match the users of a Block. Each subject gets a rule of its own, because the matcher
+// repeats a whole rule for each of its values, and would otherwise grow with the square of their number.
+func (k *Block) userRules() (rules []Rule) {
+	if !k.Users.listsSubjects() {
+		return []Rule{{Grant: k.Name, Conditions: Conditions{Users: k.Users}}}
+	}
+	for _, subject := range k.Users.Claims[0].Values {
+		one := &Users{Provider: k.Users.Provider, Claims: []Claim{{Path: k.Users.Claims[0].Path, Kind: StringClaim, Values: []string{subject}}}}
+		rules = append(rules, Rule{Grant: k.Name, Conditions: Conditions{Users: one}})
+	}
+	return rules
 }
 
 // searchBlockedUsers returns the filter that runs userBlockScript for requests that have an Authorization header.

@@ -147,3 +147,24 @@ func TestUserBlockChangesOneResource(t *testing.T) {
 		t.Errorf("adding a Block changed the resources %q, want %q", changed, want)
 	}
 }
+
+// TestLargeUserBlock checks that the filter for the largest Block stays small, and that it denies verified and unverified JWTs.
+func TestLargeUserBlock(t *testing.T) {
+	subjects := make([]string, 1024)
+	for i := range subjects {
+		subjects[i] = fmt.Sprint("u", i)
+	}
+	one := newSigner(t, "one")
+	conf := rulesConfig(newApp(t), xds.Rule{Grant: "shop/all", Callers: xds.Callers{Any: true}})
+	conf.Providers = []xds.Provider{provider("one", one.jwks())}
+	conf.Inbound[0].Blocks = []xds.Block{userBlock("many", "one", "sub", subjects...)}
+	orders := testRules(t, conf, []requestCase{
+		{name: "verified", request: authorized("Bearer " + one.token(t, claims("sub", "u1023"), nil)), want: "block many"},
+		{name: "unverified", request: authorized("Token " + one.token(t, claims("sub", "u1023"), nil)), want: "block many"},
+		{name: "another user", request: authorized("Bearer " + one.token(t, claims("sub", "u1024"), nil)), want: "200"},
+	})
+	filter := orders.build(conf).Get(xds.ExtensionType, xds.UserBlockName(conf.Workload, conf.Inbound[0].Name))
+	if size := len(filter.Body.GetValue()); size > 1<<20 {
+		t.Errorf("the filter for %d subjects has %d bytes, want at most 1 MiB", len(subjects), size)
+	}
+}
