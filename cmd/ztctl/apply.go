@@ -56,7 +56,8 @@ Namespaces that do not appear in the files are left unchanged. apply prints a
 note if a namespace was applied from the same directory before but is missing
 from the files. Use --empty to remove all documents from that namespace in the
 same revision. To rename a namespace, rename it in the files and empty the old
-namespace. Blocks created with "ztctl block" are kept.
+namespace. Blocks created with "ztctl block" are kept. With -n, apply fails if
+the change includes any other namespace.
 
 apply prints the changes, commits them, and waits until every affected proxy has
 confirmed its new configuration. A proxy with an agent confirms when Envoy is
@@ -179,7 +180,7 @@ func (a *app) readApplied(o applyOptions) ([]spec.File, []*spec.Document, error)
 		return nil, nil, withHint(errors.New(`required flag(s) "file" not set`), "specify the files to apply: ztctl apply -f DIR")
 	}
 	if len(o.paths) == 0 {
-		return nil, nil, nil
+		return nil, nil, a.requireDocumentsInScope(nil, o.emptied)
 	}
 	files, docs, problems, err := a.parseSpec(o.paths)
 	if err != nil {
@@ -190,7 +191,7 @@ func (a *app) readApplied(o applyOptions) ([]spec.File, []*spec.Document, error)
 		return nil, nil, withHint(fmt.Errorf("%s; nothing was committed", phrase.Count(len(problems), "problem", "problems")), fixProblems)
 	}
 	a.allowTimeFor(files)
-	return files, docs, nil
+	return files, docs, a.requireDocumentsInScope(docs, o.emptied)
 }
 
 func (a *app) allowTimeFor(files []spec.File) {

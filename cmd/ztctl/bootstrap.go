@@ -17,7 +17,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
-	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/preflight"
 	"github.com/ztmesh/ztmesh/internal/reach"
@@ -102,7 +101,7 @@ with --renew and a new address in --server, and then restart Envoy.`,
 
 // bootstrap enrolls a new instance and writes its files to dir.
 func (a *app) bootstrap(ctx context.Context, dir string, o bootstrapOptions) error {
-	ref, err := spec.ParseRef(o.workload, a.settings.Namespace)
+	ref, err := a.resolveRef(o.workload)
 	if err != nil {
 		return fmt.Errorf("--workload: %w", err)
 	}

@@ -47,6 +47,7 @@ default is the Mesh's outageTarget.`,
 			namespace := a.settings.Namespace
 			if len(args) > 0 {
 				namespace = args[0]
+				a.warnOutsideScope(namespace)
 			}
 			return a.budget(cmd.Context(), namespace, o)
 		},

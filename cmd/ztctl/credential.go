@@ -128,8 +128,17 @@ func (a *app) credentialRef(name string) (spec.Ref, error) {
 	return ref, nil
 }
 
-func (a *app) setCredential(ctx context.Context, name string, o valueOptions) error {
+// credentialToChange is like credentialRef, but rejects a Credential outside the namespace that -n selects.
+func (a *app) credentialToChange(name string) (spec.Ref, error) {
 	ref, err := a.credentialRef(name)
+	if err != nil {
+		return ref, err
+	}
+	return ref, a.requireScope("credential", ref.String())
+}
+
+func (a *app) setCredential(ctx context.Context, name string, o valueOptions) error {
+	ref, err := a.credentialToChange(name)
 	if err != nil {
 		return err
 	}
@@ -158,7 +167,7 @@ func (a *app) setCredential(ctx context.Context, name string, o valueOptions) er
 }
 
 func (a *app) unsetCredential(ctx context.Context, name string, o valueOptions) error {
-	ref, err := a.credentialRef(name)
+	ref, err := a.credentialToChange(name)
 	if err != nil {
 		return err
 	}
@@ -214,6 +223,7 @@ An editor sees only the Credentials of the editor's own namespaces.`,
 				if err != nil {
 					return err
 				}
+				a.warnOutsideScope(ref.String())
 				req.Namespace, req.Name = ref.Namespace, ref.Name
 			}
 			return a.withClient(func(c *client.Client) error {

@@ -26,12 +26,13 @@ SPIRE tracks hosts rather than instances. If SPIRE issues the workload's
 certificates, also stop the process, or ban its host with
 "spire-server agent ban".
 
-INSTANCE is an instance ID from "ztctl status", or a unique prefix of an ID.`,
+INSTANCE is an instance ID from "ztctl status", or a unique prefix of an ID.
+With -n, it must be an instance that "ztctl status" lists for that namespace.`,
 		Example: "  ztctl deregister 9d7e2c41f0a84b6c8e55aa10b3f2d4c6",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withClient(func(c *client.Client) (err error) {
-				if req.Instance, err = a.resolveInstance(cmd.Context(), c, args[0]); err != nil {
+				if req.Instance, err = a.resolveInstance(cmd.Context(), c, args[0], req.IdempotencyKey != ""); err != nil {
 					return err
 				}
 				if _, err := mutate(cmd.Context(), a, c.DeregisterInstance, req); err != nil {
@@ -48,9 +49,11 @@ INSTANCE is an instance ID from "ztctl status", or a unique prefix of an ID.`,
 
 // resolveInstance returns the ID of the instance whose ID starts with the given prefix. A complete ID is
 // returned without querying the server, because the server's status response omits instances whose workload
-// has been removed.
-func (a *app) resolveInstance(ctx context.Context, c *client.Client, prefix string) (string, error) {
-	if len(prefix) >= 32 {
+// has been removed. With -n, however, the instance must be in the status, which shows its namespace. Only a retry is
+// exempt, because the first attempt may have removed the instance.
+func (a *app) resolveInstance(ctx context.Context, c *client.Client, prefix string, retry bool) (string, error) {
+	complete := len(prefix) >= 32
+	if complete && a.settings.Scope == "" {
 		return prefix, nil
 	}
 	st, err := call(ctx, a, c.GetStatus, &ztv1.GetStatusRequest{})
@@ -59,15 +62,24 @@ func (a *app) resolveInstance(ctx context.Context, c *client.Client, prefix stri
 	}
 	var found []string
 	for _, p := range st.Proxies {
-		if prefix != "" && strings.HasPrefix(p.Instance, prefix) {
+		switch {
+		case prefix == "" || !strings.HasPrefix(p.Instance, prefix):
+		case a.inScope(p.Workload):
 			found = append(found, p.Instance)
+		case complete:
+			return "", a.requireScope("the instances of", p.Workload)
 		}
 	}
-	switch len(found) {
-	case 1:
+	switch {
+	case complete && retry:
+		return prefix, nil
+	case len(found) == 1:
 		a.replaceArg(prefix, found[0])
 		return found[0], nil
-	case 0:
+	case len(found) == 0 && a.settings.Scope != "":
+		return "", withHint(fmt.Errorf("no instance in namespace %s matches %q", a.settings.Scope, prefix),
+			"run \"ztctl status\" to list the instance IDs; for an instance of a removed workload, omit -n")
+	case len(found) == 0:
 		return "", withHint(fmt.Errorf("no instance matches %q", prefix), "run \"ztctl status\" to list the instance IDs")
 	default:
 		return "", withHint(fmt.Errorf("%q matches %d instances", prefix, len(found)), "specify one of these IDs: %s", strings.Join(found[:min(len(found), maxInstances)], ", "))

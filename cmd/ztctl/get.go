@@ -65,6 +65,7 @@ func (a *app) getOne(ctx context.Context, k spec.Kind, name string, stale bool) 
 	if err != nil {
 		return withHint(err, "specify the namespace as NAMESPACE/NAME, or pass -n NAMESPACE")
 	}
+	a.warnOutsideScope(ref.String())
 	return a.withClient(func(c *client.Client) error {
 		resp, err := call(ctx, a, c.GetDocument, &ztv1.GetDocumentRequest{Kind: k.Name, Namespace: ref.Namespace, Name: ref.Name, Stale: stale})
 		if err != nil {

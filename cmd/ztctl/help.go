@@ -87,6 +87,14 @@ the corresponding variable.
   NO_COLOR               disables colored output if set to any value
 
 Any other variable that starts with ZTCTL_ causes an error, so that a typo
-cannot send a spec to the wrong cluster.`,
+cannot send a spec to the wrong cluster.
+
+ZTCTL_NAMESPACE also filters the output of get, top, denied, decisions,
+plaintext, shadow, suggest, unused, budget, "credential list" and "access list".
+Only an explicit -n limits the other commands, such as rollback, apply, status
+and history. A command that has no use for -n prints a warning. If an argument
+names another namespace than -n, a command that would change or remove something
+fails. Commands that only read, and those that create a token or create or
+remove a Block, follow the argument instead.`,
 	}
 }

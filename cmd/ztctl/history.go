@@ -1,8 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -13,21 +15,28 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
+// The default and the maximum size of a page of revisions. The servers retain no more than one full page.
+const defaultRevisions, maxRevisions = 20, 1000
+
 func (a *app) newHistory() *cobra.Command {
 	var limit, before uint64
 	var changes, stale bool
 	cmd := &cobra.Command{
 		Use:   "history",
 		Short: "List spec revisions and their authors, newest first",
+		Long: `history lists the revisions of the spec, newest first. With -n, it lists only
+the revisions that changed that namespace, and only that namespace's changes.
+The PROXIES column always describes the whole revision.`,
 		Example: `  ztctl history
+  ztctl history -n shop
   ztctl history --changes --limit 1
   ztctl history --before 40 -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.history(cmd.Context(), &ztv1.ListRevisionsRequest{PageSize: uint32(min(limit, 1000)), Before: before, Stale: stale, Receipts: !changes && limit <= 100}, changes)
+			return a.history(cmd.Context(), &ztv1.ListRevisionsRequest{PageSize: uint32(min(limit, maxRevisions)), Before: before, Stale: stale, Receipts: !changes && limit <= 100}, changes)
 		},
 	}
-	cmd.Flags().Uint64Var(&limit, "limit", 20, "maximum number of revisions to show, up to 1000; a limit above 100 omits the proxies' rollout states")
+	cmd.Flags().Uint64Var(&limit, "limit", defaultRevisions, "maximum number of revisions to show, up to 1000; a limit above 100 omits the proxies' rollout states")
 	cmd.Flags().Uint64Var(&before, "before", 0, "show only revisions before this `REVISION`")
 	cmd.Flags().BoolVar(&changes, "changes", false, "show the changes in each revision")
 	staleFlag(cmd, &stale)
@@ -42,7 +51,7 @@ func (a *app) history(ctx context.Context, req *ztv1.ListRevisionsRequest, chang
 		}
 	}
 	return a.withClient(func(c *client.Client) error {
-		resp, err := call(ctx, a, c.ListRevisions, req)
+		resp, err := a.listRevisions(ctx, c, req)
 		if err != nil {
 			return err
 		}
@@ -58,6 +67,42 @@ func (a *app) history(ctx context.Context, req *ztv1.ListRevisionsRequest, chang
 			return a.printRevisions(resp.Revisions)
 		})
 	})
+}
+
+// listRevisions lists the revisions that changed the namespace that -n selects, or all revisions without -n. To apply
+// the limit after the filter, it first scans the names in all retained revisions, and then fetches each run of matches.
+func (a *app) listRevisions(ctx context.Context, c *client.Client, req *ztv1.ListRevisionsRequest) (*ztv1.ListRevisionsResponse, error) {
+	if a.settings.Scope == "" {
+		return call(ctx, a, c.ListRevisions, req)
+	}
+	resp, err := call(ctx, a, c.ListRevisions, &ztv1.ListRevisionsRequest{PageSize: maxRevisions, Before: req.Before, Stale: req.Stale, Detail: ztv1.Detail_DETAIL_NAMES})
+	if err != nil {
+		return nil, err
+	}
+	var runs []*ztv1.ListRevisionsRequest
+	left, continues := cmp.Or(req.PageSize, defaultRevisions), false
+	for _, r := range resp.Revisions {
+		matches := left > 0 && slices.Contains(changedNamespaces(r.Changes), a.settings.Scope)
+		if matches && !continues {
+			runs = append(runs, &ztv1.ListRevisionsRequest{Before: r.Revision + 1, Stale: req.Stale, Receipts: req.Receipts, Detail: req.Detail})
+		}
+		if continues = matches; matches {
+			runs[len(runs)-1].PageSize++
+			left--
+		}
+	}
+	resp.Revisions = nil
+	for _, run := range runs {
+		page, err := call(ctx, a, c.ListRevisions, run)
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range page.Revisions {
+			r.Changes = onlyInScope(a, r.Changes, (*ztv1.Change).GetNamespace)
+			resp.Revisions = append(resp.Revisions, r)
+		}
+	}
+	return resp, nil
 }
 
 func (a *app) printRevisions(revisions []*ztv1.Revision) error {

@@ -21,7 +21,8 @@ func (a *app) newLint() *cobra.Command {
 		Long: `lint warns about parts of a spec that are valid but worth reviewing, such as
 cross-namespace grants, implicit trust, and grants that hurt performance in
 large numbers. Each warning includes a location, a code and advice. lint treats
-the files as the complete spec.
+the files as the complete spec. With -n, it reports only the warnings about the
+documents of that namespace.
 
 The exit code is 0 even if there are warnings. With --strict, the exit code is 1
 if there is any warning other than ZT3009 (a path placeholder that is named like
@@ -52,7 +53,11 @@ func (a *app) lint(paths []string, strict bool) error {
 	if err != nil {
 		return err
 	}
-	warnings := locateWarnings(ix.Lint(), docs)
+	if err := checkNamespace(docs, a.settings.Scope); err != nil {
+		return err
+	}
+	warnings := onlyInScope(a, locateWarnings(ix.Lint(), docs), func(w spec.Problem) string { return w.Document.Namespace })
+	docs = onlyInScope(a, slices.Clone(docs), namespaceOfDocument)
 	output := []warningOutput{}
 	for _, w := range warnings {
 		output = append(output, warningOutput{w.Code, w.File, w.Line, w.Column, w.Path, w.Message, w.Hint})

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/internal/auditlog"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -39,7 +40,7 @@ func (a *app) newLog() *cobra.Command {
 			}
 			req.PageSize = min(limit, 1000)
 			if follow {
-				return a.followLog(cmd.Context())
+				return a.followLog(cmd.Context(), req)
 			}
 			return a.log(cmd.Context(), req, int(limit))
 		},
@@ -124,8 +125,8 @@ func controlName(id string) string {
 	return id
 }
 
-// followLog prints new audit records until ctx is done.
-func (a *app) followLog(ctx context.Context) error {
+// followLog prints the new audit records that match a filter until ctx is done.
+func (a *app) followLog(ctx context.Context, filter *ztv1.ListAuditRequest) error {
 	return a.withClient(func(c *client.Client) error {
 		newest, err := call(ctx, a, c.ListAudit, &ztv1.ListAuditRequest{PageSize: 1})
 		if err != nil {
@@ -136,7 +137,7 @@ func (a *app) followLog(ctx context.Context) error {
 			from = newest.Records[0].Sequence + 1
 		}
 		for {
-			opened, err := a.followStream(ctx, c, &from)
+			opened, err := a.followStream(ctx, c, filter, &from)
 			if opened && status.Code(err) == codes.Unavailable { // the server has stopped, or the connection's certificate was replaced
 				_, err = c.ListAudit(ctx, &ztv1.ListAuditRequest{PageSize: 1}, client.WaitForServers())
 			}
@@ -152,7 +153,7 @@ func (a *app) followLog(ctx context.Context) error {
 
 // followStream prints the audit records of one stream until the stream fails. It starts at the record with
 // the sequence number *next, and advances that number. It reports whether the server responded at all.
-func (a *app) followStream(ctx context.Context, c *client.Client, next *uint64) (opened bool, err error) {
+func (a *app) followStream(ctx context.Context, c *client.Client, filter *ztv1.ListAuditRequest, next *uint64) (opened bool, err error) {
 	stream, err := c.ReadAudit(ctx, &ztv1.ReadAuditRequest{From: *next, Follow: true})
 	if err != nil {
 		return false, err
@@ -168,6 +169,9 @@ func (a *app) followStream(ctx context.Context, c *client.Client, next *uint64) 
 				return true, fmt.Errorf("an audit record %w", err)
 			}
 			*next = r.Record.Sequence + 1
+			if !auditlog.Matches(r.Record, filter) {
+				continue
+			}
 			if a.settings.Output == "table" {
 				fmt.Fprintln(a.out, printable(strings.Join(logRow(r.Record), "  ")))
 			} else if err := a.print(r.Record, nil); err != nil {

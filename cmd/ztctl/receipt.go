@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
@@ -33,7 +34,10 @@ this revision.
 A proxy is unconfirmed if it is disconnected or its server does not respond. In
 that case the exit code is 4, as it is for apply, unless the proxy is optional.
 A proxy in another namespace is optional if the revision affects it only because
-of that namespace's own Grants.`,
+of that namespace's own Grants.
+
+With -n, receipt lists only the proxies of that namespace. The totals and the
+exit code still describe the whole revision.`,
 		Example: `  ztctl receipt 42
   ztctl receipt 42 --wait --timeout 2m
   ztctl receipt 42 --all -o json`,
@@ -46,7 +50,7 @@ of that namespace's own Grants.`,
 			if !o.wait {
 				o.timeout = 0
 			}
-			return a.receipt(cmd.Context(), &ztv1.WatchReceiptRequest{Revision: revision, All: o.all}, o.timeout)
+			return a.receipt(cmd.Context(), &ztv1.WatchReceiptRequest{Revision: revision, All: o.all || a.settings.Scope != ""}, o.timeout)
 		},
 	}
 	f := cmd.Flags()
@@ -73,9 +77,11 @@ func (a *app) receipt(ctx context.Context, req *ztv1.WatchReceiptRequest, timeou
 		if r == nil {
 			return unconfirmedError(revision, nil)
 		}
-		err = a.print(r, func() error {
+		shown := proto.CloneOf(r)
+		shown.Proxies = onlyInScope(a, shown.Proxies, (*ztv1.ProxyReceipt).GetWorkload)
+		err = a.print(shown, func() error {
 			fmt.Fprintf(a.out, "%s by %s at %s: %s\n", revision, printable(r.Who), r.Committed.AsTime().Format(time.RFC3339), countsText(r.Counts))
-			return a.printReceipt(r)
+			return a.printReceipt(shown)
 		})
 		if err == nil && !r.Complete {
 			return unconfirmedError(revision, r)

@@ -44,7 +44,7 @@ func (a *app) bindSettings(root *cobra.Command, environ []string) {
 	f := root.PersistentFlags()
 	f.StringVar(&a.settings.Config, "config", "", "path of the contexts file (default ~/.config/ztmesh/contexts.yaml)")
 	f.StringVar(&a.settings.Context, "context", "", "context to use (default: the current context)")
-	f.StringVarP(&a.settings.Namespace, "namespace", "n", "", "namespace for names that do not include a namespace")
+	f.StringVarP(&a.settings.Namespace, "namespace", "n", "", "list or change only this namespace, and use it for names that do not include a namespace")
 	f.StringVarP(&a.settings.Output, "output", "o", "table", "output format: table, json or yaml")
 	f.DurationVar(&a.settings.RequestTimeout, "request-timeout", client.DefaultTimeout, "timeout for each request to the control plane")
 	all := pflag.NewFlagSet("ztctl", pflag.ContinueOnError)
@@ -56,7 +56,7 @@ func (a *app) bindSettings(root *cobra.Command, environ []string) {
 	formats := []string{"table", "json", "yaml"}
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		formats = append(formats, strings.Fields(cmd.Annotations[formatsAnnotation])...)
-		a.settings.Scope = a.settings.Namespace // the environment has not been read yet
+		a.readScope(cmd)
 		return a.loadSettings()
 	}
 	a.loadSettings = func() error {

@@ -51,6 +51,9 @@ documents, which remain until an apply removes them.`,
 		Example: "  ztctl shadow end shop",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Namespace = args[0]
+			if err := a.requireScope("namespace", req.Namespace); err != nil {
+				return err
+			}
 			return a.withClient(func(c *client.Client) error {
 				if _, err := mutate(cmd.Context(), a, c.EndShadow, req); err != nil {
 					return defaultHint(err, "run \"ztctl shadow\" to list the current proposals")

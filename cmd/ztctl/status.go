@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -28,8 +30,12 @@ the proxy acknowledged (ACKED).
 If a proxy rejects a configuration (a NACK), it keeps its previous
 configuration, and status shows Envoy's error message. status also lists the
 public certificates of gateways with their expiration, and the external hosts
-whose names the server cannot resolve.`,
+whose names the server cannot resolve.
+
+With -n, status omits the proxies, certificates and warnings of other
+namespaces.`,
 		Example: `  ztctl status
+  ztctl status -n shop
   ztctl status --watch
   ztctl status -o json | jq '.proxies[] | select(.connected | not)'`,
 		Args: cobra.NoArgs,
@@ -51,6 +57,7 @@ func (a *app) status(ctx context.Context, watch, stale bool, interval time.Durat
 			if err != nil {
 				return defaultHint(err, "run \"ztctl status --stale\" to see a single server's view of the cluster")
 			}
+			a.limitStatus(st)
 			if watch && a.color {
 				fmt.Fprint(a.out, "\x1b[H\x1b[2J") // move the cursor to the top left and clear the screen
 			}
@@ -64,6 +71,35 @@ func (a *app) status(ctx context.Context, watch, stale bool, interval time.Durat
 			}
 		}
 	})
+}
+
+// limitStatus removes the parts of a status that belong to another namespace than the one that -n selects.
+func (a *app) limitStatus(st *ztv1.GetStatusResponse) {
+	if a.settings.Scope == "" {
+		return
+	}
+	workloads := map[string]string{}
+	for _, p := range st.Proxies {
+		workloads[p.Instance] = p.Workload
+	}
+	st.Warnings = onlyInScope(a, st.Warnings, func(w *ztv1.Warning) string {
+		if subject := cmp.Or(workloads[w.Subject], w.Subject); strings.Contains(subject, "/") || w.Code == "quota" {
+			return subject
+		}
+		return a.settings.Scope // the warning concerns the whole mesh
+	})
+	st.Proxies = onlyInScope(a, st.Proxies, (*ztv1.Proxy).GetWorkload)
+	st.Certificates = onlyInScope(a, st.Certificates, (*ztv1.GatewayCertificate).GetGateway)
+	st.LeftBehind = onlyInScope(a, st.LeftBehind, (*ztv1.LeftBehind).GetNamespace)
+	st.Unresolved = slices.DeleteFunc(st.Unresolved, func(h *ztv1.UnresolvedHost) bool {
+		return !slices.ContainsFunc(h.NamedBy, func(document string) bool {
+			_, name, _ := strings.Cut(document, " ")
+			return a.inScope(name) || strings.HasPrefix(name, spec.MeshNamespace+"/")
+		})
+	})
+	if st.Spire != nil {
+		st.Spire.Problems = onlyInScope(a, st.Spire.Problems, func(p *ztv1.SPIREProblem) string { return cmp.Or(p.Workload, a.settings.Scope) })
+	}
 }
 
 func (a *app) printStatus(st *ztv1.GetStatusResponse) error {
@@ -84,7 +120,11 @@ func (a *app) printStatus(st *ztv1.GetStatusResponse) error {
 		fmt.Fprint(a.out, "\n", a.leftBehindText(st.LeftBehind))
 	}
 	if len(st.Proxies) == 0 {
-		fmt.Fprintln(a.out, "\nno proxy is enrolled")
+		where := ""
+		if a.settings.Scope != "" {
+			where = " in namespace " + printable(a.settings.Scope)
+		}
+		fmt.Fprintln(a.out, "\nno proxy is enrolled"+where)
 		return nil
 	}
 	fmt.Fprintln(a.out)

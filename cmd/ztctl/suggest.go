@@ -110,7 +110,7 @@ func (a *app) suggest(ctx context.Context, o suggestOptions) error {
 		return err
 	}
 	j := loaded.Judge
-	if err := checkNamespace(j, a.settings.Namespace); err != nil {
+	if err := checkNamespace(j.Documents(), a.settings.Namespace); err != nil {
 		return err
 	}
 	o.learn.Namespace, o.learn.Destinations = a.settings.Namespace, true
@@ -130,14 +130,6 @@ func (a *app) suggest(ctx context.Context, o suggestOptions) error {
 		return err
 	}
 	a.printSuggestionNotes(s, o)
-	return nil
-}
-
-// checkNamespace returns an error if namespace is set and the spec has no documents in that namespace.
-func checkNamespace(j *learn.Judge, namespace string) error {
-	if namespace != "" && !slices.ContainsFunc(j.Documents(), func(d *spec.Document) bool { return d.Ref().Namespace == namespace }) {
-		return withHint(fmt.Errorf("the spec has no namespace %q", namespace), "run \"ztctl get\" to list the stored documents")
-	}
 	return nil
 }
 
@@ -397,7 +389,7 @@ func (a *app) printNextSteps(s suggested, o suggestOptions) {
 		}
 	}
 	for _, c := range s.Changes {
-		if o.complete && c.Removes() && checkNamespace(s.After, c.Replaces.Namespace) != nil && !strings.Contains(apply, "--empty") {
+		if o.complete && c.Removes() && checkNamespace(s.After.Documents(), c.Replaces.Namespace) != nil && !strings.Contains(apply, "--empty") {
 			apply += " --empty " + c.Replaces.Namespace
 		}
 	}

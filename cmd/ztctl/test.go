@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -31,7 +32,8 @@ func (a *app) newTest() *cobra.Command {
 		Long: `test runs every test and every "never" and "always" statement in the Assertions,
 and shows each result. With -f, it treats the files as the complete spec and
 does not need a server. Without -f, it tests the cluster's stored spec, ignoring
-Blocks created with "ztctl block". The exit code is 3 if a test fails.
+Blocks created with "ztctl block". The exit code is 3 if a test fails. With
+-n, it reports only on the Assertions and grants of that namespace.
 
 A test can set the time at which its request is evaluated. Other tests use the
 time given with --at, which defaults to the current time. The time matters
@@ -93,6 +95,9 @@ func (a *app) test(ctx context.Context, o testOptions) error {
 	} else {
 		docs, ix, err = a.loadStoredSpec(ctx)
 	}
+	if err == nil {
+		err = checkNamespace(docs, a.settings.Scope)
+	}
 	if err != nil {
 		report := &junitReport{}
 		report.addError(err)
@@ -109,11 +114,13 @@ func (a *app) reportTests(results []policy.TestResult, docs []*spec.Document, no
 		byKey[d.Key()] = d
 	}
 	report := &junitReport{}
+	all := results // a test in any namespace can exercise a grant
+	results = onlyInScope(a, slices.Clone(all), func(r policy.TestResult) string { return r.Assertion.Namespace })
 	report.addResults(results, byKey)
 	var covered *coverage
 	var tooLow error
 	if o.coverage {
-		covered = newCoverage(results, docs, byKey, now)
+		covered = newCoverage(all, onlyInScope(a, slices.Clone(docs), namespaceOfDocument), byKey, now)
 		tooLow = covered.atLeast(o.minCoverage)
 		report.addCoverage(covered, tooLow)
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +12,6 @@ import (
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
-	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/privatefile"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -43,8 +43,10 @@ It cannot be retrieved later.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			req.Ttl = durationpb.New(ttl)
-			if !req.Server {
-				ref, err := spec.ParseRef(workload, a.settings.Namespace)
+			if req.Server {
+				a.warnOutsideScope("a server's token")
+			} else {
+				ref, err := a.resolveRef(workload)
 				if err != nil {
 					return fmt.Errorf("--workload: %w", err)
 				}
@@ -98,7 +100,7 @@ func (a *app) newTokenList() *cobra.Command {
 	var stale bool
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the join tokens that are still valid", Args: cobra.NoArgs,
-		Example: "  ztctl token list",
+		Example: "  ztctl token list\n  ztctl token list -n shop",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return a.listTokens(cmd.Context(), stale) },
 	}
 	staleFlag(cmd, &stale)
@@ -111,6 +113,7 @@ func (a *app) listTokens(ctx context.Context, stale bool) error {
 		if err != nil {
 			return err
 		}
+		resp.Tokens = onlyInScope(a, resp.Tokens, (*ztv1.TokenInfo).GetWorkload)
 		return a.print(resp, func() error {
 			a.printStaleness(resp.Staleness)
 			var rows [][]string
@@ -134,6 +137,9 @@ func (a *app) newTokenDelete() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Id = args[0]
 			return a.withClient(func(c *client.Client) error {
+				if err := a.requireTokenInScope(cmd.Context(), c, req.Id); err != nil {
+					return err
+				}
 				if _, err := mutate(cmd.Context(), a, c.DeleteToken, req); err != nil {
 					return err
 				}
@@ -144,4 +150,18 @@ func (a *app) newTokenDelete() *cobra.Command {
 	}
 	idempotencyKeyFlag(cmd, &req.IdempotencyKey)
 	return cmd
+}
+
+// requireTokenInScope returns an error if a valid token is outside the namespace that -n selects.
+func (a *app) requireTokenInScope(ctx context.Context, c *client.Client, id string) error {
+	if a.settings.Scope == "" {
+		return nil
+	}
+	resp, err := call(ctx, a, c.ListTokens, &ztv1.ListTokensRequest{})
+	for _, t := range resp.GetTokens() {
+		if t.Id == id {
+			return a.requireScope("the token for", cmp.Or(t.Workload, "a server"))
+		}
+	}
+	return err
 }

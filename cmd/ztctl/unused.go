@@ -62,7 +62,7 @@ func (a *app) unused(ctx context.Context, paths []string, o trafficOptions) erro
 		return err
 	}
 	j := loaded.Judge
-	if err := checkNamespace(j, a.settings.Namespace); err != nil {
+	if err := checkNamespace(j.Documents(), a.settings.Namespace); err != nil {
 		return err
 	}
 	usage := learn.NewUsage(j)

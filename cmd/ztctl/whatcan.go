@@ -49,6 +49,9 @@ func (a *app) whatCan(ctx context.Context, caller string, f accessFlags) error {
 	if err != nil {
 		return err
 	}
+	if strings.Contains(caller, "/") {
+		a.warnOutsideScope(caller)
+	}
 	var resp *ztv1.WhatCanResponse
 	if len(f.paths) > 0 {
 		resp, err = a.whatCanOffline(ctx, caller, at, f)

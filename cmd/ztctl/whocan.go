@@ -69,6 +69,9 @@ func (a *app) whoCan(ctx context.Context, request string, f accessFlags) error {
 	if err != nil {
 		return err
 	}
+	if service := serviceIn(request); strings.Contains(service, "/") {
+		a.warnOutsideScope(service)
+	}
 	var resp *ztv1.WhoCanResponse
 	if len(f.paths) > 0 {
 		resp, err = a.whoCanOffline(ctx, request, at, f)

@@ -2,12 +2,11 @@ package api
 
 import (
 	"context"
-	"slices"
-	"strings"
 
 	"google.golang.org/grpc/codes"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/internal/auditlog"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -35,7 +34,7 @@ func (s *Server) ListAudit(ctx context.Context, req *ztv1.ListAuditRequest) (*zt
 		case req.Since != nil && r.When.AsTime().Before(req.Since.AsTime()), r.Revision < req.Revision:
 			resp.NextBefore = 0
 			return false
-		case matches(r, req):
+		case auditlog.Matches(r, req):
 			resp.Records = append(resp.Records, r)
 		}
 		seen++
@@ -49,12 +48,6 @@ func (s *Server) ListAudit(ctx context.Context, req *ztv1.ListAuditRequest) (*zt
 		resp.NextBefore = 0
 	}
 	return resp, nil
-}
-
-func matches(r *logv1.AuditRecord, req *ztv1.ListAuditRequest) bool {
-	return strings.Contains(r.Who, req.Who) && strings.Contains(r.Method, req.Method) &&
-		(req.Namespace == "" || slices.Contains(r.Namespaces, req.Namespace)) &&
-		(req.Revision == 0 || r.Revision == req.Revision && r.Index == req.Revision)
 }
 
 // ReadAudit implements AdminService.ReadAudit.

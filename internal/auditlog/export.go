@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/encoding/protojson"
 
@@ -60,4 +62,11 @@ func (c *Chain) AddExport(name string, export io.Reader, onRestore func(firstLos
 		}
 	}
 	return lines.Err()
+}
+
+// Matches reports whether a record passes the filters of a request, apart from its time and its position in the log.
+func Matches(r *logv1.AuditRecord, req *ztv1.ListAuditRequest) bool {
+	return strings.Contains(r.Who, req.Who) && strings.Contains(r.Method, req.Method) &&
+		(req.Namespace == "" || slices.Contains(r.Namespaces, req.Namespace)) &&
+		(req.Revision == 0 || r.Revision == req.Revision && r.Index == req.Revision)
 }

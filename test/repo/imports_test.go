@@ -169,7 +169,7 @@ var table = map[string]row{
 	}},
 	"controlplane/api": {imports: []string{
 		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget", "controlplane/federation", "controlplane/fetch", "controlplane/internal/claims", "controlplane/internal/credentials", "controlplane/internal/logins", "controlplane/internal/leases", "controlplane/internal/meter", "controlplane/internal/quota", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals", "controlplane/spec", "controlplane/tokens", "controlplane/view", "controlplane/why",
-		"identity", "internal/certcheck", "internal/failpoint", "internal/journal", "internal/logintoken", "internal/nodeheader", "internal/phrase", "internal/wait", "store/state", "xds",
+		"identity", "internal/auditlog", "internal/certcheck", "internal/failpoint", "internal/journal", "internal/logintoken", "internal/nodeheader", "internal/phrase", "internal/wait", "store/state", "xds",
 	}},
 	"controlplane/kubernetes": {imports: []string{
 		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/broadcast", "internal/phrase", "internal/wait", "store/state",

@@ -1,0 +1,32 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/spf13/cobra"
+)
+
+// TestEveryCommandDeclaresNamespaceUse checks that no command can ignore -n by accident.
+func TestEveryCommandDeclaresNamespaceUse(t *testing.T) {
+	declared := map[string]int{}
+	for _, commands := range namespaceUses {
+		for _, name := range commands {
+			declared[name]++
+		}
+	}
+	var walk func(*cobra.Command)
+	walk = func(cmd *cobra.Command) {
+		name := commandName(cmd)
+		if cmd.Runnable() && declared[name] != 1 {
+			t.Errorf("namespaceUses lists %q %d times, want once", name, declared[name])
+		}
+		delete(declared, name)
+		for _, sub := range cmd.Commands() {
+			walk(sub)
+		}
+	}
+	walk((&app{}).root(nil))
+	for name := range declared {
+		t.Errorf("namespaceUses lists %q, which is not a command", name)
+	}
+}
