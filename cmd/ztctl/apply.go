@@ -124,6 +124,9 @@ func (a *app) apply(ctx context.Context, o applyOptions) error {
 		if req.Bases, err = a.baseRevisions(ctx, c, docs, o); err != nil {
 			return a.explain(err)
 		}
+		if err := a.checkOnboarded(ctx, c, files, docs, o.merge); err != nil {
+			return err
+		}
 		return a.commit(ctx, c, req, o, docs)
 	})
 }

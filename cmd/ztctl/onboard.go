@@ -21,7 +21,7 @@ import (
 type onboardFlags struct {
 	onboard.Options
 	onboard.HostOptions
-	paths, ports            []string
+	paths, ports, base      []string
 	host, probe, offline    bool
 	kubeconfig, kubeContext string
 	period                  time.Duration
@@ -44,16 +44,20 @@ The temporary documents expire. Before they do, replace them with the output of
 "ztctl suggest". Guesses and warnings are listed on stderr. A port is declared
 as tcp unless the input shows that it carries only HTTP or only gRPC.
 
-If you run onboard again, existing Workloads keep their settings and gain only
-missing ports, and ports that have finished onboarding stay closed. With -f or
---host, this requires a login, because onboard must see the existing documents.
+onboard adds only what is new. Existing Workloads keep their settings and gain
+only missing ports. A port keeps its learned, imported or edited policy, even
+with --renew, unless you pass --reopen.
 
 onboard reads the cluster with kubectl, or with the service account of the pod
-in which it runs. It needs no login. With a login, it also reads the stored spec.`,
+in which it runs. It needs no login. It finds the existing documents in the
+cluster, in the stored spec if you have a login, or in the files given with
+--base. If it can read none of these, it prints a warning, and "ztctl apply"
+rejects the output if it would overwrite existing policy.`,
 		Example: `  ztctl onboard -n shop | kubectl apply -f -
   ztctl onboard -n shop -n search --for 30d --port web:8080=http | kubectl apply -f -
   helm template shop ./chart | ztctl onboard -n shop -f - | kubectl apply -f -
-  sudo ztctl onboard --host --probe -n shop --user orders > orders.yaml`,
+  sudo ztctl onboard --host --probe -n shop --user orders > orders.yaml
+  ztctl get -o yaml | ssh vm sudo ztctl onboard --host -n shop --base - > vm.yaml`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := a.checkOnboardFlags(cmd, &f); err != nil {
@@ -77,11 +81,14 @@ in which it runs. It needs no login. With a login, it also reads the stored spec
 	flags.StringSliceVar(&f.Peers, "peers", nil, "address `RANGES` of all callers outside the mesh (default: the private ranges, or every address for a public port)")
 	flags.StringSliceVar(&f.Calls, "calls", nil, "`NAMESPACE` in the mesh that the pods call, in addition to those that their configuration names; repeatable")
 	flags.StringVar(&f.Owner, "owner", "", "`TEAM` that owns the Exceptions (default: the name of the namespace)")
-	flags.BoolVar(&f.Renew, "renew", false, "extend the temporary documents, and reopen ports that have finished onboarding")
+	flags.BoolVar(&f.Renew, "renew", false, "extend the temporary documents that no permanent policy has replaced yet")
+	flags.StringVar(&f.Reopen, "reopen", "", "open even the ports that already have a policy to these `CALLERS`: outside (adds Exceptions) or all (adds Grants too)")
+	completeFlag(cmd, "reopen", onboard.ReopenOutside, onboard.ReopenAll)
+	flags.StringArrayVar(&f.base, "base", nil, "read the existing spec from this `FILE`, directory or - for stdin instead of the servers; repeatable")
 	flags.StringVar(&f.Cluster, "cluster", "", "`NAME` of the Kubernetes cluster in the spec (default: taken from the spec, or main)")
 	flags.StringVar(&f.kubeconfig, "kubeconfig", "", "kubeconfig `FILE` for kubectl")
 	flags.StringVar(&f.kubeContext, "kube-context", "", "kubeconfig context `NAME` for kubectl")
-	flags.BoolVar(&f.offline, "offline", false, "do not read the stored spec, even with a login")
+	flags.BoolVar(&f.offline, "offline", false, "do not read the stored spec, even with a login; with -f, do not read the cluster either")
 	flags.BoolVar(&f.host, "host", false, "read the listening ports of this Linux machine")
 	flags.StringSliceVar(&f.Users, "user", nil, "with --host, onboard only this Unix `USER`; repeatable")
 	flags.StringVar(&f.Name, "name", "", "with --host, put all ports into one Workload with this `NAME` (default: one Workload per user)")
@@ -98,7 +105,8 @@ func (a *app) checkOnboardFlags(cmd *cobra.Command, f *onboardFlags) error {
 	}{
 		{f.host, []string{"file", "calls", "cluster", "kubeconfig", "kube-context"}, "cannot be combined with --host"},
 		{!f.host, []string{"user", "name", "probe"}, "requires --host"},
-		{f.paths != nil, []string{"kubeconfig", "kube-context"}, "cannot be combined with --file"},
+		{f.paths != nil && f.offline, []string{"kubeconfig", "kube-context"}, "cannot be combined with --file and --offline"},
+		{f.Reopen != onboard.ReopenOutside && f.Reopen != onboard.ReopenAll, []string{"reopen"}, "must be outside or all"},
 	} {
 		for _, name := range rule.flags {
 			if rule.applies && cmd.Flags().Changed(name) {
@@ -138,12 +146,12 @@ func (a *app) checkOnboardFlags(cmd *cobra.Command, f *onboardFlags) error {
 	}
 	f.Now = a.now()
 	f.Until = f.Now.Add(f.period)
-	return nil
+	return checkOneStdin(f.paths, f.base)
 }
 
 func (a *app) onboard(ctx context.Context, f *onboardFlags) (r *onboard.Result, err error) {
-	if f.Online = !f.offline && a.hasLogin(); f.Online {
-		if f.Stored, err = a.storedForOnboarding(ctx); err != nil {
+	if f.Online = f.base != nil || !f.offline && a.hasLogin(); f.Online {
+		if f.Stored, err = a.storedForOnboarding(ctx, f.base); err != nil {
 			return nil, err
 		}
 	}

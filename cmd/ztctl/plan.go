@@ -123,6 +123,9 @@ func (a *app) plan(ctx context.Context, o planOptions) error {
 		out, err = a.planOnFiles(ctx, &change, o.base)
 	} else {
 		err = a.withClient(func(c *client.Client) (err error) {
+			if err := a.checkOnboarded(ctx, c, files, docs, o.merge); err != nil {
+				return err
+			}
 			out, err = a.planOnCluster(ctx, c, &change, files, sourceName(o.paths))
 			return err
 		})

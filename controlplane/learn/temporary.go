@@ -57,14 +57,12 @@ func hasExpired(d *spec.Document, now time.Time) bool {
 	return until != nil && !until.AsTime().After(now)
 }
 
-// lasting returns a permanent copy of a temporary grant. The copy omits the expiration time and the reason.
+// lasting returns a permanent copy of a temporary grant. The copy omits the expiration time and the reason. It keeps
+// the ports, so that the learned grant stays valid if its service gains a port.
 func lasting(d *spec.Document) *spec.Document {
 	copied := proto.CloneOf(d.Document)
 	g := copied.GetGrant()
 	g.Until, g.Reason, g.Learn = nil, "", false
-	if len(g.GetTo().GetPorts()) == 1 {
-		g.To.Ports = nil // shape.grant adds the port again if it is required
-	}
 	return &spec.Document{Document: copied}
 }
 
@@ -74,14 +72,11 @@ func (j *Judge) ExpiredCopy(d *spec.Document, now time.Time) *spec.Document {
 	if hasExpired(d, now) {
 		return nil
 	}
-	const (
-		margin = time.Hour // the clocks of servers and proxies may be behind the clock of this machine
-		reason = "closed by ztctl suggest; this document has expired and can be deleted"
-	)
+	const margin = time.Hour // the clocks of servers and proxies may be behind the clock of this machine
 	copied := &spec.Document{Document: proto.CloneOf(d.Document)}
 	until := timestamppb.New(now.Add(-margin).Truncate(time.Second))
 	if g := copied.GetGrant(); g != nil {
-		g.Until, g.Reason = until, reason
+		g.Until, g.Reason = until, spec.ClosedReason
 		// Even an expired grant gives its callers a route to the port, where their connections are closed instead of
 		// getting a 403. A grant needs a caller, so the copy names only the workload that it targets.
 		if services := g.GetTo().GetServices(); len(services) > 0 && len(g.GetFrom().GetGateways()) == 0 {
@@ -92,7 +87,7 @@ func (j *Judge) ExpiredCopy(d *spec.Document, now time.Time) *spec.Document {
 			}
 		}
 	} else {
-		copied.GetException().Until, copied.GetException().Reason = until, reason
+		copied.GetException().Until, copied.GetException().Reason = until, spec.ClosedReason
 	}
 	removeToolMarks(copied)
 	copied.Metadata.Labels = withEntry(copied.Metadata.Labels, d.GetMetadata().GetLabels(), spec.TemporaryLabel)

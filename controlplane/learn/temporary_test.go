@@ -90,7 +90,7 @@ func TestReleasedAnnotationMarksTemporaryGrants(t *testing.T) {
 			got += fmt.Sprint(brief(d), d.Metadata.Annotations)
 		}
 	}
-	if want := "web-to-orders from: workloads: [web] to: services: [orders] methods: [GET] paths: [/a]map[]"; got != want {
+	if want := "web-to-orders from: workloads: [web] to: services: [orders] ports: [http] methods: [GET] paths: [/a]map[]"; got != want {
 		t.Errorf("the grants are %q, want %q", got, want)
 	}
 }

@@ -11,6 +11,9 @@ const (
 // TemporaryAnnotation is the annotation with which earlier versions of "ztctl suggest --start" marked temporary grants.
 const TemporaryAnnotation = "ztctl-suggest"
 
+// ClosedReason is the reason of the expired copy with which "ztctl suggest" closes a temporary document.
+const ClosedReason = "closed by ztctl suggest; this document has expired and can be deleted"
+
 // IsTemporary reports whether the document is a Grant or an Exception that "ztctl suggest" is meant to replace.
 func (d *Document) IsTemporary() bool {
 	m := d.GetMetadata()

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/phrase"
@@ -33,12 +34,13 @@ func (g *generator) addCalls(o *Objects, namespace string, joining []string) err
 			return errorf("remove it from --calls; calls to namespaces outside the mesh keep working", "namespace %s has no documents that you can read", ns)
 		}
 	}
-	joined := g.learned[from] && !g.Renew && !slices.ContainsFunc(o.pods, func(p *pod) bool {
+	joined := g.learned[from] && g.Reopen != ReopenAll && !slices.ContainsFunc(o.pods, func(p *pod) bool {
 		return p.Metadata.Namespace == namespace && p.isRunning() && !p.hasSidecar() && g.canJoin(p)
 	})
 	var others []string
 	for _, ns := range slices.Sorted(maps.Keys(reachable)) {
 		switch {
+		case g.Reopen != ReopenAll && g.owner(ns) == g.owner(from) && g.keepCalls(from, reachable[ns], !joined || slices.Contains(g.Calls, ns)):
 		case !slices.Contains(g.Calls, ns) && joined:
 		case !slices.Contains(g.Calls, ns) && !o.mentions(namespace, ns):
 			others = append(others, ns)
@@ -46,7 +48,9 @@ func (g *generator) addCalls(o *Objects, namespace string, joining []string) err
 			g.notes.add(Warning, "ask its owners for Grants before you restart the pods", "namespace %s calls namespace %s, whose documents have another owner", namespace, ns)
 		default:
 			for _, t := range reachable[ns] {
-				g.addGrants(t, from+"-to", &ztv1.Caller{Namespaces: []string{from}})
+				if g.Reopen == ReopenAll || g.callGrants(from, t) == nil {
+					g.addGrants(t, from+"-to", &ztv1.Caller{Namespaces: []string{from}})
+				}
 			}
 			g.notes.add(Info, "run \"ztctl suggest -n "+ns+"\" too before they expire", "the output has temporary Grants in namespace %s, because namespace %s calls it", ns, namespace)
 		}
@@ -56,6 +60,33 @@ func (g *generator) addCalls(o *Objects, namespace string, joining []string) err
 			namespace, phrase.List(others, maxListed))
 	}
 	return nil
+}
+
+// callGrants returns the temporary Grants that an earlier run created for the calls from a namespace to a port.
+func (g *generator) callGrants(from string, t target) []*spec.Document {
+	return slices.DeleteFunc(g.policyOf(t).temporary, func(d *spec.Document) bool {
+		return d.GetGrant() == nil || !strings.HasPrefix(d.Ref().Name, from+"-to-")
+	})
+}
+
+// keepCalls keeps the temporary Grants for the calls from a namespace to the given ports of another namespace. It
+// reports whether permanent Grants already define which of these calls are allowed.
+func (g *generator) keepCalls(from string, ports []target, explain bool) (learned bool) {
+	callee := ports[0].workload.Namespace
+	learned = slices.ContainsFunc(g.existing, func(d *spec.Document) bool {
+		callers := d.GetGrant().GetFrom()
+		return d.Ref().Namespace == callee && !d.IsTemporary() && (slices.Contains(callers.GetNamespaces(), from) ||
+			slices.ContainsFunc(callers.GetWorkloads(), func(name string) bool { return strings.HasPrefix(name, from+"/") }))
+	})
+	for _, t := range ports {
+		if g.keep(g.callGrants(from, t), learned) && !g.Renew {
+			g.expired = append(g.expired, t.String())
+		}
+	}
+	if learned && explain {
+		g.notes.add(Warning, "check that they cover its calls, or add --reopen all", "left namespace %s unchanged, because it already has Grants for namespace %s", callee, from)
+	}
+	return learned
 }
 
 // mayUse reports whether an Exception may admit pods of the namespace. Without pod addresses, every Exception may.

@@ -137,6 +137,9 @@ const (
 	required             // an error
 )
 
+// ownResources lists the custom resources that onboarding must know in each onboarded namespace.
+var ownResources = []string{"workloads", "grants", "exceptions", "services", "edgegateways"}
+
 // ReadCluster reads the objects of the given namespaces.
 func ReadCluster(ctx context.Context, cluster Cluster, namespaces []string) (*Objects, error) {
 	var all []*fetch
@@ -153,7 +156,8 @@ func ReadCluster(ctx context.Context, cluster Cluster, namespaces []string) (*Ob
 		want(useful, ns, "batch/v1", "cronjobs", "jobs")
 		want(optional, ns, "networking.k8s.io/v1", "ingresses", "networkpolicies")
 		want(optional, ns, "v1", "configmaps")
-		want(required, ns, spec.APIVersion, "workloads", "grants", "exceptions", "services", "edgegateways")
+		want(optional, ns, spec.APIVersion, "assertions", "edgeroutes")
+		want(required, ns, spec.APIVersion, ownResources...)
 	}
 	all = append(all, &fetch{Request: Request{APIVersion: "admissionregistration.k8s.io/v1", Resource: "mutatingwebhookconfigurations", Name: webhookName}})
 	want(optional, "", "v1", "nodes")
@@ -179,6 +183,29 @@ func ReadCluster(ctx context.Context, cluster Cluster, namespaces []string) (*Ob
 		return nil, cmp.Or(ctx.Err(), err)
 	}
 	return combine(all)
+}
+
+// ReadApplied adds the ztmesh objects that a cluster has in the namespaces of the manifests' pods, so that the output does
+// not overwrite them.
+func (o *Objects) ReadApplied(ctx context.Context, cluster Cluster, wanted []string) error {
+	namespaces, err := o.selectNamespaces(wanted)
+	if err != nil {
+		return nil //nolint:nilerr // Kubernetes reports this error
+	}
+	live := &Objects{custom: map[string][]string{}}
+	for _, ns := range namespaces {
+		for _, resource := range ownResources {
+			body, err := cluster(ctx, Request{APIVersion: spec.APIVersion, Resource: resource, Namespace: ns})
+			if err == nil {
+				err = live.read(spec.File{Name: "the cluster's " + resource, Content: body}, "")
+			}
+			if err != nil {
+				return fmt.Errorf("cannot list %s (%s) in namespace %s: %w", resource, spec.APIVersion, ns, err)
+			}
+		}
+	}
+	o.applied, o.checked = live.documents, true
+	return nil
 }
 
 // combine parses the responses of a cluster.

@@ -27,20 +27,25 @@ type generator struct {
 	learned  map[string]bool   // namespaces that have permanent Grants
 	reserved map[spec.Ref]bool // names that a new Workload cannot have
 
-	out     map[spec.Key]*spec.Document
-	notes   notes
-	closed  []string // ports that have finished onboarding
-	expired []string // ports whose temporary documents expired without a replacement
-	public  []string // ports that admit every address
-	guessed string   // an example of a flag that corrects a guess
+	unchecked bool              // the existing spec is unknown
+	inFiles   map[spec.Key]bool // the documents among the manifests
+
+	out        map[spec.Key]*spec.Document
+	notes      notes
+	left       []string // ports whose policy is unchanged
+	unexcepted []string // those of them that may not have joined the mesh, and have no Exception
+	ungranted  []string // ports that get an Exception, but keep their Grants
+	expired    []string // ports whose temporary documents expired without a replacement
+	public     []string // ports that admit every address
+	guessed    string   // an example of a flag that corrects a guess
 }
 
-// newGenerator combines the stored documents with the documents among the Kubernetes objects. The objects take
-// precedence, because applying the output overwrites them, unless they are in a cluster that does not own them.
-func newGenerator(opts Options, objects []*spec.Document, live bool) *generator {
+// newGenerator combines the stored documents with the documents among the Kubernetes objects.
+func newGenerator(opts Options, o *Objects) *generator {
 	g := &generator{
-		Options: opts, mesh: spec.MeshOf(slices.Concat(opts.Stored, objects)), owners: map[string]string{},
+		Options: opts, mesh: spec.MeshOf(slices.Concat(opts.Stored, o.applied, o.documents)), owners: map[string]string{},
 		byKey: map[spec.Key]*spec.Document{}, learned: map[string]bool{}, reserved: map[spec.Ref]bool{}, out: map[spec.Key]*spec.Document{},
+		unchecked: !opts.Online && !o.live && !o.checked, inFiles: map[spec.Key]bool{},
 	}
 	for _, d := range opts.Stored {
 		if !d.ByOperator() {
@@ -49,14 +54,15 @@ func newGenerator(opts Options, objects []*spec.Document, live bool) *generator 
 			g.byKey[d.Key()] = d
 		}
 	}
-	if !opts.Online && !live {
-		g.notes.add(Warning, "if the namespace has been onboarded before, log in first, or else the output overwrites its Workloads and learned policy",
-			"the stored spec was not read")
+	if g.unchecked {
+		g.notes.add(Warning, "if the namespace has been onboarded before, log in first or add --base, because \"kubectl apply\" would overwrite "+
+			"its Workloads and learned policy, and \"ztctl apply\" would reject the output", "the stored spec was not read")
 	}
-	for _, d := range objects {
-		if !live || g.byKey[d.Key()] == nil || g.owner(d.Ref().Namespace) != "" {
-			g.byKey[d.Key()] = d
-		}
+	if o.live {
+		g.addLive(o.documents)
+	} else {
+		g.addLive(o.applied)
+		g.addFiles(o.documents)
 	}
 	for _, key := range slices.SortedFunc(maps.Keys(g.byKey), spec.Key.Compare) {
 		d := g.byKey[key]
@@ -64,6 +70,42 @@ func newGenerator(opts Options, objects []*spec.Document, live bool) *generator 
 		g.learned[key.Namespace] = g.learned[key.Namespace] || d.GetGrant() != nil && !d.IsTemporary()
 	}
 	return g
+}
+
+// addLive adds the documents of a cluster. They take precedence over the stored ones, because applying the output
+// overwrites them, unless the cluster does not own them.
+func (g *generator) addLive(docs []*spec.Document) {
+	for _, d := range docs {
+		if g.byKey[d.Key()] == nil || g.owner(d.Ref().Namespace) != "" {
+			g.byKey[d.Key()] = d
+		}
+	}
+}
+
+// addFiles adds the documents among the manifests. They take precedence over the applied ones, unless they are the
+// output of an earlier run that a learned policy has since replaced.
+func (g *generator) addFiles(docs []*spec.Document) {
+	granted, outdated := map[string]bool{}, map[string]bool{}
+	for key, d := range g.byKey {
+		granted[key.Namespace] = granted[key.Namespace] || d.GetGrant() != nil && !d.IsTemporary()
+	}
+	for _, d := range docs {
+		applied, ns := g.byKey[d.Key()], d.Ref().Namespace
+		replaced := applied == nil && granted[ns] || applied != nil && (!applied.IsTemporary() || closedBySuggest(applied))
+		outdated[ns] = outdated[ns] || d.IsTemporary() && !closedBySuggest(d) && replaced
+	}
+	for _, d := range docs {
+		applied, ns := g.byKey[d.Key()], d.Ref().Namespace
+		if outdated[ns] && (d.IsTemporary() || d.GetWorkload() != nil && applied != nil) {
+			g.notes.add(Warning, "update those files, because applying them would undo that policy",
+				"ignored the temporary documents and the existing Workloads in the manifests of namespace %s, because a permanent policy has replaced them", ns)
+			continue
+		}
+		if d.GetWorkload() != nil && applied != nil && !proto.Equal(d.GetWorkload(), applied.GetWorkload()) {
+			g.notes.add(Warning, "if the applied version is newer, update the manifests first", "the output uses the manifests' version of %s, which differs from the applied one", d.Key())
+		}
+		g.byKey[d.Key()], g.inFiles[d.Key()] = d, true
+	}
 }
 
 // owner returns the cluster that owns a namespace, or "" if there is none or the stored spec is unknown.
@@ -80,9 +122,38 @@ func newDocument(kind string, ref spec.Ref) *spec.Document {
 
 func (g *generator) put(d *spec.Document) { g.out[d.Key()] = d }
 
+// editable returns the output's version of an existing document, and adds a copy to the output if there is none.
+func (g *generator) editable(old *spec.Document) *spec.Document {
+	if g.out[old.Key()] == nil {
+		g.put(&spec.Document{Document: proto.CloneOf(old.Document)})
+	}
+	return g.out[old.Key()]
+}
+
+// repeatOthers adds the other documents of the output's namespaces. Otherwise, they would be lost if "ztctl apply"
+// replaced a whole namespace with the output, or if the output replaced a file in a GitOps repository. For kubectl, the
+// documents among the manifests are not repeated, because they have a file of their own.
+func (g *generator) repeatOthers(direct, onboarded []string) {
+	own := len(g.out)
+	for _, d := range g.Stored {
+		if slices.Contains(direct, d.Ref().Namespace) && !d.ByOperator() && g.out[d.Key()] == nil {
+			g.put(d)
+		}
+	}
+	for _, d := range g.existing {
+		ns := d.Ref().Namespace
+		if slices.Contains(onboarded, ns) && (!g.Online || g.owner(ns) != "") && !g.inFiles[d.Key()] && g.out[d.Key()] == nil {
+			g.put(d)
+		}
+	}
+	if n := len(g.out) - own; n > 0 {
+		g.notes.add(Info, "", "the output repeats %s unchanged", phrase.Count(n, "other existing document", "other existing documents"))
+	}
+}
+
 // result validates the documents and returns them.
 func (g *generator) result(namespaces []string) (*Result, error) {
-	r := &Result{Namespaces: namespaces}
+	r := &Result{Namespaces: namespaces, Unchecked: g.unchecked}
 	if err := g.validate(); err != nil {
 		return nil, err
 	}
@@ -104,12 +175,7 @@ func (g *generator) result(namespaces []string) (*Result, error) {
 			direct = append(direct, ns)
 		}
 	}
-	// "ztctl apply" replaces whole namespaces, so the output must contain their other documents too.
-	for _, d := range g.Stored {
-		if slices.Contains(direct, d.Ref().Namespace) && !d.ByOperator() && g.out[d.Key()] == nil {
-			g.put(d)
-		}
-	}
+	g.repeatOthers(direct, namespaces)
 	r.Direct = (g.Online || g.cluster == "") && len(direct) == len(touched)
 	if g.cluster != "" && g.Online && direct != nil {
 		g.notes.add(Warning, "apply the documents with \"ztctl apply -f -\", or add the namespace to the cluster's \"owns\" list",
@@ -141,8 +207,16 @@ func (g *generator) summarize() {
 	if g.expired != nil {
 		g.notes.add(Warning, "to extend them, add --renew", "the temporary documents of these ports have expired: %s", phrase.List(g.expired, maxListed))
 	}
-	if g.closed != nil {
-		g.notes.add(Info, "to open them again, add --renew", "left the access to these ports unchanged, because they were onboarded before: %s", phrase.List(g.closed, maxListed))
+	if g.left != nil {
+		g.notes.add(Info, "to open them to all callers, add --reopen all", "left the existing policy of these ports unchanged: %s", phrase.List(g.left, maxListed))
+	}
+	if g.unexcepted != nil {
+		g.notes.add(Warning, "if their callers have not all joined the mesh yet, add --reopen outside",
+			"these ports have no Exception, so their proxies deny callers outside the mesh: %s", phrase.List(g.unexcepted, maxListed))
+	}
+	if g.ungranted != nil {
+		g.notes.add(Warning, "check that those Grants cover all callers, or add --reopen all",
+			"added only Exceptions for these ports, so callers that join the mesh depend on the namespace's existing Grants: %s", phrase.List(g.ungranted, maxListed))
 	}
 }
 

@@ -49,7 +49,7 @@ func (l Listener) String() string {
 // Host returns the documents for the applications that listen on a host. An agent recognizes an application by its
 // Unix user, so each user becomes one Workload in the only namespace of opts.
 func Host(listeners []Listener, h HostOptions, opts Options) (*Result, error) {
-	g := newGenerator(opts, nil, false)
+	g := newGenerator(opts, &Objects{})
 	g.peers = everywhere // the host's firewall keeps deciding who can connect
 	apps, users := map[string]*application{}, map[*application][]string{}
 	appOf := func(user string) *application {
@@ -101,7 +101,8 @@ func Host(listeners []Listener, h HostOptions, opts Options) (*Result, error) {
 		}
 		g.notes.add(Info, "", "the agent of Workload %s needs the setting intercept: [%s]", a.ref, strings.Join(names, ", "))
 	}
-	if opts.Peers == nil && len(g.out) > len(list) {
+	isNewException := func(k spec.Key) bool { return k.Kind == spec.KindException && g.byKey[k] == nil }
+	if opts.Peers == nil && slices.ContainsFunc(slices.Collect(maps.Keys(g.out)), isNewException) {
 		g.notes.add(Info, "to admit fewer, list the callers' ranges with --peers", "the Exceptions admit every address that the host's firewall admits")
 	}
 	return g.result(opts.Namespaces)

@@ -29,6 +29,8 @@ type Objects struct {
 	accounts   []metadata
 	namespaces []metadata
 	documents  []*spec.Document    // ztmesh's custom resources
+	applied    []*spec.Document    // the custom resources in the cluster, if the other objects come from manifests
+	checked    bool                // ReadApplied has succeeded
 	custom     map[string][]string // the kinds of other custom resources, by namespace
 	live       bool                // the objects come from a cluster
 	lenient    bool                // skip invalid objects

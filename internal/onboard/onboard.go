@@ -7,6 +7,10 @@
 //     host.go lists the listening sockets of a machine.
 //   - pods.go and host.go turn the input into applications, and protocol.go chooses the protocol of each port.
 //   - documents.go combines the applications with the existing spec, and validates the result.
+//
+// Existing policy is never replaced or widened. openings.go leaves the ports that have a policy alone, references.go
+// preserves the meaning of the documents that refer to a Workload which gains a port, and overwrite.go checks output that
+// was generated without the existing spec.
 package onboard
 
 import (
@@ -33,14 +37,22 @@ type Options struct {
 	Peers []string
 	// Owner is the owner of the Exceptions. The default is the name of the namespace.
 	Owner string
-	// Renew moves the expiration of existing temporary documents to Until, and reopens ports that were onboarded before.
+	// Renew moves the expiration of existing temporary documents to Until, unless a permanent policy has replaced them.
 	Renew bool
+	// Reopen is empty, ReopenOutside or ReopenAll.
+	Reopen string
 	// Now is the current time, and Until is the expiration time of new temporary documents.
 	Now, Until time.Time
 	// Online reports whether the caller could read the servers' documents, and Stored contains those documents.
 	Online bool
 	Stored []*spec.Document
 }
+
+// The values of Options.Reopen, which adds temporary documents even for ports that already have a policy.
+const (
+	ReopenOutside = "outside" // only Exceptions
+	ReopenAll     = "all"     // Grants and Exceptions
+)
 
 // A Level ranks a Note. Results list their notes in the order of the constants.
 type Level string
@@ -76,6 +88,8 @@ type Result struct {
 	Added, Changed int
 	// Direct reports whether the documents must be applied with ztctl, because no cluster owns their namespaces.
 	Direct bool
+	// Unchecked reports whether the documents were generated without reading the existing spec.
+	Unchecked bool
 	// Until is the earliest expiration time of the active temporary documents, or zero if there are none.
 	Until time.Time
 	Notes []Note
@@ -86,6 +100,9 @@ func (r *Result) YAML() string {
 	texts := make([]string, len(r.Documents))
 	for i, d := range r.Documents {
 		texts[i] = spec.YAML(d)
+	}
+	if r.Unchecked {
+		return UncheckedMark + "\n" + strings.Join(texts, "---\n")
 	}
 	return strings.Join(texts, "---\n")
 }

@@ -300,11 +300,17 @@ func TestExistingWorkload(t *testing.T) {
 		t.Errorf("want only the new port opened:\n%s", r.YAML())
 	}
 
-	// Pods without a sidecar still have to join, so their port is opened without overwriting the existing Grant.
-	r = run(t, web+handwritten+runningPod("web", false), Options{})
-	if find(r, "Grant shop/to-front-main").Document != nil || !find(r, "Grant shop/to-front-main-2").IsTemporary() {
-		t.Errorf("want a second Grant:\n%s", r.YAML())
+	reopened := run(t, web+handwritten, Options{Reopen: ReopenAll})
+	if find(reopened, "Grant shop/to-front-main").Document != nil || !find(reopened, "Grant shop/to-front-main-2").IsTemporary() {
+		t.Errorf("want a second Grant after ReopenAll:\n%s", reopened.YAML())
 	}
+
+	// Pods without a sidecar still have to join, so their port gets an Exception, but no wider Grant.
+	r = run(t, web+handwritten+runningPod("web", false), Options{})
+	if strings.Contains(r.YAML(), "to-front-main") {
+		t.Errorf("want no Grant for the existing port:\n%s", r.YAML())
+	}
+	wantNotes(t, r, "warning: added only Exceptions for these ports")
 	if peers := find(r, "Exception shop/outside-front-main").GetException().GetPeers(); !slices.Contains(peers, "10.244.0.0/16") {
 		t.Errorf("the peers %v lack the pod network", peers)
 	}
@@ -349,4 +355,14 @@ func TestCallsToOtherNamespaces(t *testing.T) {
 	equal(t, "grants", grants(r), []string{"data/shop-to-db-pg [shop]"})
 	wantNotes(t, r, "can reach bank in the mesh")
 	equal(t, "grants with Calls", grants(run(t, manifests, Options{Calls: []string{"bank"}})), []string{"bank/shop-to-db-pg [shop]", "data/shop-to-db-pg [shop]"})
+
+	first := "---\n" + r.YAML()
+	renewed := run(t, manifests+first, Options{Renew: true, Now: start.Add(48 * time.Hour)})
+	equal(t, "renewed grants", grants(renewed), []string{"data/shop-to-db-pg [shop]"})
+	equal(t, "renewed until", renewed.Until, start.Add(72*time.Hour))
+
+	learned := document("Grant data/shop-to-db-pg", "from: {workloads: [shop/web]}, to: {services: [db], ports: [pg]}")
+	r = run(t, manifests+learned, Options{Renew: true, Calls: []string{"data"}})
+	equal(t, "grants after learning", grants(r), nil)
+	wantNotes(t, r, "left namespace data unchanged")
 }

@@ -58,27 +58,103 @@ func (g *generator) active(d *spec.Document) bool {
 	return until(d) == nil || until(d).AsTime().After(g.Now)
 }
 
-// The open method adds the temporary documents for one port of an application. It does not reopen a port that has
-// finished onboarding, so that a second run cannot undo least privilege.
-func (g *generator) open(a *application, t target, public []string, isNew bool) {
-	var learning, used, excepted bool
+// The reasons of the temporary documents.
+const (
+	grantReason     = "allows and records all calls during onboarding"
+	exceptionReason = "admits callers outside the mesh during onboarding"
+)
+
+// closedBySuggest reports whether "ztctl suggest" has closed a temporary document.
+func closedBySuggest(d *spec.Document) bool {
+	return cmp.Or(d.GetGrant().GetReason(), d.GetException().GetReason()) == spec.ClosedReason
+}
+
+// portPolicy summarizes the existing Grants and Exceptions of a port.
+type portPolicy struct {
+	temporary []*spec.Document
+	learning  *ztv1.Grant // an active temporary Grant that opens the port, if any
+	granted   bool        // a permanent Grant exists
+	excepted  bool        // an Exception exists, even if it has expired
+}
+
+func (g *generator) policyOf(t target) (p portPolicy) {
 	for _, d := range g.existing {
-		if t.grantedBy(d) || t.exceptedBy(d) {
-			learning = learning || d.IsTemporary() && g.active(d) && d.GetGrant() != nil && len(d.GetGrant().GetFrom().GetNamespaces()) == 0
-			used, excepted = used || d.IsTemporary(), excepted || d.GetException() != nil
+		if !t.grantedBy(d) && !t.exceptedBy(d) {
+			continue
+		}
+		grant := d.GetGrant()
+		p.granted, p.excepted = p.granted || grant != nil && !d.IsTemporary(), p.excepted || grant == nil
+		if !d.IsTemporary() {
+			continue
+		}
+		p.temporary = append(p.temporary, d)
+		if p.learning == nil && g.active(d) && len(grant.GetFrom().GetNamespaces()) == 0 {
+			p.learning = grant
 		}
 	}
-	finished := used || a.inside || !a.outside && g.learned[t.workload.Namespace]
-	if finished && !learning && !isNew && !g.Renew {
-		if used && !g.learned[t.workload.Namespace] {
-			g.expired = append(g.expired, t.String())
-		} else {
-			g.closed = append(g.closed, t.String())
+	return p
+}
+
+// The open method adds the temporary documents for one port of an application. It opens only a port that has no policy
+// yet, so that a later run cannot undo least privilege. The port as it was before this run is nil for a new port.
+func (g *generator) open(a *application, t target, before *ztv1.Port, public []string) {
+	p := g.policyOf(t)
+	lapsed := g.keep(p.temporary, p.granted)
+	notJoined := a.outside && !a.inside
+	admitsOutside := !p.excepted
+	switch {
+	case before == nil || g.Reopen == ReopenAll:
+		g.addGrants(t, "to", g.admitted(t.workload))
+		admitsOutside = true
+	case p.learning != nil:
+		if !proto.Equal(before, t.port) { // --port has changed the protocol
+			g.addGrants(t, "to", p.learning.GetFrom())
 		}
+		// If an earlier run created the Grant, someone has deleted the Exception that came with it.
+		admitsOutside = admitsOutside && (a.outside || p.learning.GetReason() != grantReason)
+	case lapsed:
+		admitsOutside = false
+		if !g.Renew {
+			g.expired = append(g.expired, t.String())
+		}
+	case p.temporary == nil && !a.inside && !g.learned[t.workload.Namespace]:
+		g.addGrants(t, "to", g.admitted(t.workload))
+	case p.temporary == nil && admitsOutside && notJoined, g.Reopen == ReopenOutside:
+		g.ungranted = append(g.ungranted, t.String())
+	default:
+		g.left = append(g.left, t.String())
+		if p.temporary == nil && admitsOutside && !a.inside {
+			g.unexcepted = append(g.unexcepted, t.String())
+		}
+		admitsOutside = false
+	}
+	if admitsOutside || g.Reopen != "" {
+		g.addException(a, t, public)
+	}
+	for _, d := range g.out {
+		if g.Peers != nil && d.IsTemporary() && t.exceptedBy(d) {
+			d.GetException().Peers = g.Peers
+		}
+	}
+}
+
+// keep repeats the active documents among the temporary documents of one port, and extends them if requested. It reports
+// whether any of the documents has lapsed, which means that it expired although no permanent Grant replaced it.
+func (g *generator) keep(temporary []*spec.Document, granted bool) (lapsed bool) {
+	for _, d := range temporary {
+		expired := !g.active(d) && !granted && !closedBySuggest(d)
+		if lapsed = lapsed || expired; g.active(d) || expired && g.Renew {
+			g.repeat(d, g.Renew)
+		}
+	}
+	return lapsed
+}
+
+// addException admits the callers outside the mesh to a port.
+func (g *generator) addException(a *application, t target, public []string) {
+	if g.reuse(t.exceptedBy) != nil {
 		return
 	}
-	g.addGrants(t, "to", g.admitted(t.workload))
-
 	peers := g.Peers
 	if peers == nil {
 		if peers = sortedSet(slices.Concat(g.peers, public)); len(peers) > maxPeers {
@@ -88,19 +164,10 @@ func (g *generator) open(a *application, t target, public []string, isNew bool) 
 			g.public = append(g.public, t.String())
 		}
 	}
-	if old := g.temporary(t.exceptedBy); old != nil {
-		if g.Peers != nil {
-			old.GetException().Peers = peers
-		}
-		return
-	}
-	if finished && excepted && !g.Renew {
-		return // "ztctl suggest" has already replaced the Exception
-	}
 	d := g.newTemporary(spec.KindException, t, "outside", "")
 	d.Spec = &ztv1.Document_Exception{Exception: &ztv1.Exception{
 		Finding: spec.FindingPlaintext, Subject: t.workload.Name + ":" + t.port.Name, Peers: peers, Owner: cmp.Or(g.Owner, t.workload.Namespace),
-		Reason: "admits callers outside the mesh during onboarding", Until: g.expiration(),
+		Reason: exceptionReason, Until: g.expiration(),
 	}}
 }
 
@@ -114,36 +181,43 @@ func (g *generator) addGrants(t target, prefix string, from *ztv1.Caller) {
 		same := func(d *spec.Document) bool {
 			return t.grantedBy(d) && proto.Equal(d.GetGrant().GetFrom(), from) && slices.Equal(d.GetGrant().GetTo().GetUpgrades(), to.Upgrades)
 		}
-		if g.temporary(same) == nil {
+		if g.reuse(same) == nil {
 			d := g.newTemporary(spec.KindGrant, t, prefix, upgrade)
-			d.Spec = &ztv1.Document_Grant{Grant: &ztv1.Grant{From: from, To: to, Reason: "allows and records all calls during onboarding", Until: g.expiration(), Learn: true}}
+			d.Spec = &ztv1.Document_Grant{Grant: &ztv1.Grant{From: from, To: to, Reason: grantReason, Until: g.expiration(), Learn: true}}
 		}
 	}
 	if len(t.port.Upgrades) > 0 {
 		return
 	}
 	// The user has changed the port's protocol, and "kubectl apply" cannot delete the Grant for its WebSockets.
-	if old := g.temporary(func(d *spec.Document) bool { return t.grantedBy(d) && len(d.GetGrant().GetTo().GetUpgrades()) > 0 }); old != nil {
+	if old := g.reuse(func(d *spec.Document) bool { return t.grantedBy(d) && len(d.GetGrant().GetTo().GetUpgrades()) > 0 }); old != nil {
 		old.GetGrant().To.Upgrades = nil
 	}
 }
 
-// temporary repeats the existing temporary document that matches, and returns the copy. It returns nil if there is none.
-func (g *generator) temporary(matches func(*spec.Document) bool) *spec.Document {
+// reuse repeats the existing temporary document that matches, and returns the copy. It returns nil if there is none.
+func (g *generator) reuse(matches func(*spec.Document) bool) *spec.Document {
 	for _, old := range g.existing {
-		if !old.IsTemporary() || !matches(old) {
-			continue
+		if old.IsTemporary() && matches(old) {
+			return g.repeat(old, g.Renew && g.active(old) || g.Reopen != "" && !g.active(old))
 		}
-		d := &spec.Document{Document: proto.CloneOf(old.Document)}
-		if grant := d.GetGrant(); g.Renew && grant != nil {
-			grant.Until, grant.Learn = g.expiration(), true
-		} else if g.Renew {
-			d.GetException().Until = g.expiration()
-		}
-		g.put(d)
-		return d
 	}
 	return nil
+}
+
+// repeat adds a copy of a temporary document to the output, and returns the copy.
+func (g *generator) repeat(old *spec.Document, extend bool) *spec.Document {
+	d := g.editable(old)
+	switch grant, e := d.GetGrant(), d.GetException(); {
+	case extend && grant != nil:
+		grant.Until, grant.Learn = g.expiration(), true
+	case extend:
+		e.Until = g.expiration()
+		if closedBySuggest(d) {
+			e.Reason = exceptionReason
+		}
+	}
+	return d
 }
 
 // newTemporary adds a temporary document without a spec. Its name does not mention onboarding, because "ztctl suggest"

@@ -14,7 +14,7 @@ import (
 
 // Kubernetes returns the documents for the pods of the selected namespaces.
 func Kubernetes(o *Objects, opts Options) (*Result, error) {
-	g := newGenerator(opts, o.documents, o.live)
+	g := newGenerator(opts, o)
 	g.notes = append(g.notes, o.notes...)
 	namespaces, err := o.selectNamespaces(opts.Namespaces)
 	if err != nil {

@@ -73,6 +73,7 @@ func (g *generator) addApplications(apps []*application) error {
 			g.addWorkload(a, d)
 		}
 	}
+	g.nameImplicitPorts()
 	return nil
 }
 
@@ -155,7 +156,6 @@ func (g *generator) addWorkload(a *application, existing *spec.Document) {
 		g.notes.add(Warning, "remove the field until \"ztctl suggest\" has declared the destinations", "Workload %s sets otherDestinations: refuse, so its calls to destinations outside the mesh will fail", a.ref)
 	}
 
-	had := len(w.Serves)
 	slices.SortFunc(a.ports, func(p, q *port) int { return cmp.Compare(p.number, q.number) })
 	for _, p := range a.ports {
 		g.addPort(a, w, p, existing != nil)
@@ -165,7 +165,11 @@ func (g *generator) addWorkload(a *application, existing *spec.Document) {
 		if p := a.port(served.Port); p != nil {
 			public = p.public
 		}
-		g.open(a, target{a.ref, served}, public, i >= had)
+		var before *ztv1.Port
+		if existing != nil && i < len(existing.GetWorkload().Serves) {
+			before = existing.GetWorkload().Serves[i]
+		}
+		g.open(a, target{a.ref, served}, before, public)
 	}
 }
 
@@ -195,7 +199,7 @@ func (g *generator) addPort(a *application, w *ztv1.Workload, p *port, exists bo
 		return
 	}
 	taken := func(name string) bool {
-		return slices.ContainsFunc(w.Serves, func(served *ztv1.Port) bool { return served.Name == name })
+		return slices.ContainsFunc(w.Serves, func(served *ztv1.Port) bool { return served.Name == name }) || exists && g.wouldBeGranted(a.ref, name)
 	}
 	name := strings.Join(words(p.name), "-")
 	if name == "" || taken(name) {
@@ -203,6 +207,11 @@ func (g *generator) addPort(a *application, w *ztv1.Workload, p *port, exists bo
 	}
 	served := &ztv1.Port{Name: freeName(name, taken), Port: p.number}
 	setProtocol(served, p.protocol)
+	if others := slices.DeleteFunc(slices.Clone(w.Serves), isTCPPort); exists && len(others) > 0 && !isTCPPort(served) &&
+		!slices.ContainsFunc(others, func(o *ztv1.Port) bool { return o.Port < served.Port }) {
+		g.notes.add(Warning, "add the port's name to the host name in those callers", "callers that use the explicit proxy port with the host %s.%s.mesh will reach the new port %d, because it is the lowest",
+			a.ref.Name, a.ref.Namespace, p.number)
+	}
 	w.Serves = append(w.Serves, served)
 	if exists {
 		g.notes.add(Info, "", "added port %d to the existing Workload %s", p.number, a.ref)

@@ -1,0 +1,139 @@
+package onboard
+
+import (
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+)
+
+// A document may omit the port of a service that has only one. This file keeps such documents valid, and their meaning
+// unchanged, when the service gains a port.
+
+func isTCPPort(p *ztv1.Port) bool { return p.GetProtocol() == protocolTCP }
+
+// members returns the Workloads that provide a service, which is a Service or a Workload.
+func (g *generator) members(service spec.Ref) []spec.Ref {
+	s := g.byKey[spec.Key{Kind: spec.KindService, Namespace: service.Namespace, Name: service.Name}]
+	if s == nil {
+		return []spec.Ref{service}
+	}
+	var refs []spec.Ref
+	for _, name := range s.GetService().GetWorkloads() {
+		ref, _ := spec.ParseRef(name, service.Namespace)
+		refs = append(refs, ref)
+	}
+	return refs
+}
+
+// portNames returns the names of a service's ports before and after this run. It counts only the ports that usable
+// accepts, or all ports if usable is nil.
+func (g *generator) portNames(name, namespace string, usable func(*ztv1.Port) bool) (before, after []string) {
+	service, _ := spec.ParseRef(name, namespace)
+	members := g.members(service)
+	if members == nil {
+		return []string{spec.ExternalPort}, []string{spec.ExternalPort}
+	}
+	add := func(names []string, w *spec.Document) []string {
+		if w != nil {
+			for _, p := range w.GetWorkload().GetServes() {
+				if usable == nil || usable(p) {
+					names = append(names, p.Name)
+				}
+			}
+		}
+		return names
+	}
+	for _, ref := range members {
+		key := spec.Key{Kind: spec.KindWorkload, Namespace: ref.Namespace, Name: ref.Name}
+		before, after = add(before, g.byKey[key]), add(add(after, g.byKey[key]), g.out[key])
+	}
+	return sortedSet(before), sortedSet(after)
+}
+
+// implicitPort returns the only port of a service that gains ports in this run. For any other service, it returns "".
+func (g *generator) implicitPort(name, namespace string, usable func(*ztv1.Port) bool) string {
+	if before, after := g.portNames(name, namespace, usable); len(before) == 1 && len(after) > 1 {
+		return before[0]
+	}
+	return ""
+}
+
+// grantedPorts returns the names of the ports that an existing Grant covers.
+func (g *generator) grantedPorts(d *spec.Document) []string {
+	to := d.GetGrant().GetTo()
+	if len(to.GetPorts()) > 0 {
+		return to.GetPorts()
+	}
+	var names []string
+	for _, service := range to.GetServices() {
+		before, _ := g.portNames(service, d.Ref().Namespace, nil)
+		names = append(names, before...)
+	}
+	return sortedSet(names)
+}
+
+// wouldBeGranted reports whether an existing Grant would cover a new port of a Workload. That happens if the Grant also
+// targets another service, and that service has a port of the same name.
+func (g *generator) wouldBeGranted(workload spec.Ref, port string) bool {
+	return slices.ContainsFunc(g.existing, func(d *spec.Document) bool {
+		return slices.ContainsFunc(d.GetGrant().GetTo().GetServices(), func(name string) bool {
+			service, _ := spec.ParseRef(name, d.Ref().Namespace)
+			return slices.Contains(g.members(service), workload)
+		}) && slices.Contains(g.grantedPorts(d), port)
+	})
+}
+
+// nameImplicitPorts adds the port's name to each reference that a new port would make ambiguous. It changes only the
+// namespaces of the output.
+func (g *generator) nameImplicitPorts() {
+	namespaces := map[string]bool{}
+	for key := range g.out {
+		namespaces[key.Namespace] = true
+	}
+	for _, d := range g.existing {
+		if !namespaces[d.Ref().Namespace] {
+			continue
+		}
+		if repeated := g.out[d.Key()]; repeated != nil {
+			d = repeated
+		}
+		named := &spec.Document{Document: proto.CloneOf(d.Document)}
+		if g.namePorts(named); !proto.Equal(named.Document, d.Document) {
+			g.put(named)
+			g.notes.add(Info, "make the same change in your files", "%s now names the port that it meant before, because its service has gained a port", d.Key())
+		}
+	}
+}
+
+func (g *generator) namePorts(d *spec.Document) {
+	namespace := d.Ref().Namespace
+	qualify := func(service string, usable func(*ztv1.Port) bool) string {
+		if port := g.implicitPort(service, namespace, usable); port != "" && !strings.Contains(service, ":") {
+			return service + ":" + port
+		}
+		return service
+	}
+	if to := d.GetGrant().GetTo(); slices.ContainsFunc(to.GetServices(), func(s string) bool { return qualify(s, nil) != s }) {
+		to.Ports = g.grantedPorts(d)
+	}
+	for _, call := range d.GetWorkload().GetTcpCalls() {
+		call.Service = qualify(call.Service, isTCPPort)
+	}
+	for _, test := range d.GetAssertion().GetTests() {
+		if words := strings.Split(test.Request, " "); len(words) > 1 {
+			words[1] = qualify(words[1], nil)
+			test.Request = strings.Join(words, " ")
+		}
+	}
+	for _, rule := range d.GetEdgeRoute().GetRules() {
+		for _, b := range rule.GetTo() {
+			if b.Port == "" {
+				b.Port = g.implicitPort(b.Service, namespace, func(p *ztv1.Port) bool { return !isTCPPort(p) })
+			}
+		}
+	}
+}
