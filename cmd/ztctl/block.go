@@ -90,6 +90,7 @@ func (a *app) block(ctx context.Context, o blockOptions) error {
 	if err != nil {
 		return err
 	}
+	a.warnBlockScope(ref, o.target.in)
 	until, err := a.blockEnd(o)
 	if err != nil {
 		return err
@@ -224,6 +225,7 @@ func (a *app) unblock(ctx context.Context, t blockTarget, w waitOptions, idempot
 	if err != nil {
 		return err
 	}
+	a.warnBlockScope(ref, t.in)
 	return a.withClient(func(c *client.Client) error {
 		p := &blockedPeople{}
 		if t.hasPeople() && t.name == "" {

@@ -97,6 +97,14 @@ func (a *app) warnOutsideScope(name string) {
 	}
 }
 
+// warnBlockScope warns if a Block is outside the namespace that -n selects, and --in did not ask for that. In an
+// incident, -n must neither narrow a Block nor make the command fail.
+func (a *app) warnBlockScope(block spec.Ref, in string) {
+	if in == "" && !a.inScope(block.Namespace) {
+		a.note("warning: -n %s does not limit a Block; this Block is in namespace %s", printable(a.settings.Scope), block.Namespace)
+	}
+}
+
 // resolveRef parses a name that may be unqualified, and warns if it is outside the namespace that -n selects.
 func (a *app) resolveRef(name string) (spec.Ref, error) {
 	ref, err := spec.ParseRef(name, a.settings.Namespace)
