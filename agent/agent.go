@@ -22,6 +22,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
 	"github.com/ztmesh/ztmesh/agent/internal/lookups"
+	"github.com/ztmesh/ztmesh/agent/internal/memory"
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
 	"github.com/ztmesh/ztmesh/agent/internal/reporting"
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
@@ -90,6 +91,8 @@ type Agent struct {
 	// replaceAll is set, the renewal also replaces the node certificate.
 	renewNow   chan chan<- error
 	replaceAll atomic.Bool
+	// memoryGuard is nil unless the agent runs Envoy on Linux.
+	memoryGuard *memory.Guard
 	// canTerminate reports whether the kernel permits this process to terminate Envoy's connections.
 	canTerminate bool
 	claim        *claim
@@ -252,7 +255,7 @@ func (a *Agent) checkConfig(in *instance) error {
 // canceled.
 func (a *Agent) serve(ctx context.Context) error {
 	in := a.instance.Load()
-	a.canTerminate = canTerminate(terminateConnection)
+	a.canTerminate, a.memoryGuard = canTerminate(terminateConnection), a.newMemoryGuard()
 	a.dir.check()
 	if err := a.trackApps(in); err != nil {
 		return err
@@ -329,7 +332,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 	connections := newConnectionTracker(&connectionTracker{
 		workload: in.Workload, readClosedGates: a.envoy.closedGates, terminate: a.terminator(), log: a.log, now: a.now,
 		revoked: a.newExceptionReader(in.Workload).revoked, countBytes: a.bytesCounter(), recordEgress: a.recordEgress,
-		calls: a.newOpenCalls(),
+		calls: a.newOpenCalls(), closeShed: a.shedCloser(),
 	})
 	g.Go(func() error {
 		return a.secrets.serve(serving, sds, connections, &dialServer{apps: a.apps, names: a.external.dialed})
@@ -367,6 +370,9 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 	}
 	if a.supervisor != nil {
 		run(working, a.envoy.flushPeriodically)
+	}
+	if a.memoryGuard != nil {
+		run(working, a.memoryGuard.Run)
 	}
 	if a.interceptor != nil {
 		run(serving, a.interceptor.run)
@@ -439,7 +445,7 @@ func (a *Agent) features() xds.Features {
 		CutsSilent:        a.canTerminate || a.terminatesThroughEnvoy(),
 		InternalListeners: true, Intercepts: a.cfg.intercepts(), SPIRE: a.cfg.SPIRESocket != "", Pod: a.cfg.inPod(),
 		Transparent: true, CallerAddress: a.apps != nil, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true,
-		ServesEdge: true, SocketLoadBalancing: a.socketLoadBalancing, OnDemand: a.cfg.OnDemand,
+		ServesEdge: true, SocketLoadBalancing: a.socketLoadBalancing, OnDemand: a.cfg.OnDemand, IsolatesStreams: true,
 	}
 }
 

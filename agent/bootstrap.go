@@ -44,7 +44,7 @@ func (a *Agent) writeBootstrap(in *instance) error {
 func (a *Agent) bootstrap(in *instance, socketPath func(name string) (string, error)) ([]byte, error) {
 	admin, err := socketPath(adminSocket)
 	var terminate string
-	if err == nil && a.terminatesThroughEnvoy() {
+	if err == nil && (a.terminatesThroughEnvoy() || a.memoryGuard != nil) {
 		terminate, err = socketPath(terminateSocket)
 	}
 	if err != nil {
@@ -65,6 +65,7 @@ func (a *Agent) bootstrap(in *instance, socketPath func(name string) (string, er
 		BindAddress:     at.BindAddress,
 		PublicRoots:     a.cfg.PublicRoots,
 		SPIRESocket:     a.cfg.SPIRESocket,
+		MaxHeap:         a.cfg.Envoy.MaxHeap,
 		FlushOnAdmin:    a.supervisor != nil, // an external Envoy's admin socket may be closed to the agent
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/agent/internal/memory"
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
 	"github.com/ztmesh/ztmesh/agent/pod"
 	"github.com/ztmesh/ztmesh/identity"
@@ -109,6 +110,7 @@ type Config struct {
 type Envoy struct {
 	Path        string        // path, or a name to look up in PATH; empty if Envoy is managed externally
 	Concurrency int           // worker threads; 0 means one per CPU
+	MaxHeap     uint64        // limit of Envoy's heap in bytes; 0 derives it from the cgroup's limit or the host's memory
 	LogLevel    string        // Envoy's log level; default "warning"
 	Output      io.Writer     // receives Envoy's log and access log; nil discards them
 	Grace       time.Duration // delay between SIGTERM and SIGKILL; default 10 seconds
@@ -210,6 +212,9 @@ func (c Config) withDefaults() Config {
 	c.PublicRoots = cmp.Or(c.PublicRoots, identity.PublicRoots())
 	c.Envoy.LogLevel = cmp.Or(c.Envoy.LogLevel, "warning")
 	c.Envoy.Grace = cmp.Or(c.Envoy.Grace, 10*time.Second)
+	if c.Envoy.MaxHeap == 0 {
+		c.Envoy.MaxHeap = memory.DefaultHeap(c.Envoy.Path != "")
+	}
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, DefaultDrainTimeout)
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)

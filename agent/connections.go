@@ -71,7 +71,9 @@ type connectionTracker struct {
 	countBytes func(*accesslogdatav3.TCPAccessLogEntry) bool
 	// The recordEgress function, which may be nil, does the same for xds.EgressLog and xds.FailureLog.
 	recordEgress func(*accesslogdatav3.TCPAccessLogEntry) bool
-	calls        *openCalls // receives the entries of xds.OpenCallsLog; may be nil
+	// The closeShed function, which may be nil, receives each batch of entries (see xds.ReadShedConnection).
+	closeShed func(context.Context, []*accesslogdatav3.TCPAccessLogEntry)
+	calls     *openCalls // receives the entries of xds.OpenCallsLog; may be nil
 
 	mu          sync.Mutex // guards the following fields
 	open        map[ends]connection
@@ -98,6 +100,9 @@ func (t *connectionTracker) StreamAccessLogs(stream accesslogv3.AccessLogService
 		}
 		if err != nil {
 			return err
+		}
+		if t.closeShed != nil {
+			t.closeShed(stream.Context(), m.GetTcpLogs().GetLogEntry())
 		}
 		for _, entry := range m.GetTcpLogs().GetLogEntry() {
 			if t.calls.record(entry.GetCommonProperties()) {

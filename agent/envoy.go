@@ -33,6 +33,7 @@ type supervisor struct {
 	exited func() // if set, called each time Envoy has exited
 	// restarts counts the times that Envoy has exited or failed to start while the agent was running.
 	restarts atomic.Uint64
+	pid      atomic.Int64 // of the most recent process
 }
 
 func newSupervisor(cfg Config) (*supervisor, error) {
@@ -79,7 +80,8 @@ func (s *supervisor) runOnce(ctx context.Context, bootstrap []string) error {
 	if err != nil {
 		return err
 	}
-	s.log.Info("envoy started", "pid", cmd.Process.Pid)
+	s.pid.Store(int64(cmd.Process.Pid))
+	s.log.Info("envoy started", "pid", cmd.Process.Pid, "max_heap_bytes", s.cfg.Envoy.MaxHeap)
 	select {
 	case err := <-exited:
 		if err == nil {

@@ -183,7 +183,10 @@ func (p envoyPorts) explicit() (all []netip.AddrPort) {
 
 // placeListeners adapts the listeners that the relay sends to Envoy.
 func (a *Agent) placeListeners(ctx context.Context, listeners []*discoveryv3.Resource) ([]*discoveryv3.Resource, error) {
+	listeners, err := a.limitSendQueues(listeners)
 	switch {
+	case err != nil:
+		return nil, err
 	case a.interceptor != nil:
 		return a.interceptor.placeListeners(ctx, listeners)
 	case a.podEgress != nil:

@@ -103,6 +103,9 @@ func (a *Agent) metricsState(started time.Time) metrics.State {
 	if a.supervisor != nil {
 		p.Supervised, p.Restarts = true, a.supervisor.restarts.Load()
 	}
+	if p.MaxHeap = a.cfg.Envoy.MaxHeap; a.memoryGuard != nil {
+		p.ShedConnections = a.memoryGuard.Resets()
+	}
 	out.Instance.Proxy = p
 	return out
 }

@@ -29,12 +29,25 @@ func (b *builder) appCluster(in *Inbound) *clusterv3.Cluster {
 	}
 	switch in.Protocol {
 	case HTTP:
+		c.PerConnectionBufferLimitBytes = wrapperspb.UInt32(sharedReadLimit)
 		c.TypedExtensionProtocolOptions = b.httpOptions(http1(), closeIdleAfter(appIdleTimeout))
 	case HTTP2, GRPC:
-		c.TypedExtensionProtocolOptions = b.httpOptions(http2(nil), limitStreams(minServerStreams))
+		c.TypedExtensionProtocolOptions = b.httpOptions(http2(nil), isolateStreams(localStreamWindow, appStreams(in)), closeIdleAfter(http2AppIdleTimeout))
 	case TCP:
 	}
 	return c
+}
+
+// appStreams returns the number of concurrent streams on an HTTP/2 connection to the application.
+//
+// The application chooses its own windows. In common HTTP/2 servers, such as Go's, one request body that a handler is
+// not reading fills the window of the connection, so requests of different callers must not share one. gRPC libraries
+// return the connection's window at once.
+func appStreams(in *Inbound) uint32 {
+	if in.Protocol == HTTP2 && !in.PerConnection {
+		return 1
+	}
+	return minServerStreams
 }
 
 // checkedCluster returns the name of the cluster that runs the health checks of a port's application.

@@ -13,9 +13,7 @@ import (
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
 	metricsv3 "github.com/envoyproxy/go-control-plane/envoy/config/metrics/v3"
-	overloadv3 "github.com/envoyproxy/go-control-plane/envoy/config/overload/v3"
 	internallistenerv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/bootstrap/internal_listener/v3"
-	downstreamv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/resource_monitors/downstream_connections/v3"
 	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
 	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
@@ -24,6 +22,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/heaplimit"
 )
 
 // DefaultMaxConnections is the default limit on a proxy's downstream connections.
@@ -63,8 +62,8 @@ type BootstrapConfig struct {
 	RelaySocket string `yaml:"relaySocket"`
 
 	// TerminateSocket is the path of a Unix socket on which Envoy accepts requests to reset its connections (see
-	// TerminateLine). Envoy creates the socket with mode 0600. The path may be empty, and must be empty unless Envoy
-	// runs on Linux.
+	// TerminateLine and TerminateStalled). Envoy creates the socket with mode 0600. The path may be empty, and must be
+	// empty unless Envoy runs on Linux.
 	TerminateSocket string `yaml:"terminateSocket,omitempty"`
 
 	// PortalSocket is the path of the Unix socket on which the agent of a gateway serves the login pages over HTTP/1.1.
@@ -93,6 +92,9 @@ type BootstrapConfig struct {
 	PublicRoots string `yaml:"publicRoots"`
 	// MaxConnections limits downstream connections; 0 means DefaultMaxConnections.
 	MaxConnections int64 `yaml:"maxConnections"`
+	// MaxHeap limits Envoy's heap, in bytes; 0 means no limit. As the heap nears the limit, Envoy resets the streams that
+	// buffer the most data, and finally rejects new connections and requests.
+	MaxHeap uint64 `yaml:"maxHeap,omitempty"`
 	// FlushInterval replaces the constant FlushInterval if it is positive. It is meant for tests.
 	FlushInterval time.Duration `yaml:"flushInterval,omitempty"`
 	// If FlushOnAdmin is true, the proxy has no flush timer. It sends its traffic counts whenever a client of the admin
@@ -212,7 +214,7 @@ func (b *builder) bootstrap(c *BootstrapConfig) *bootstrapv3.Bootstrap {
 			}},
 		}}},
 		ClusterManager:      c.bindPeers(),
-		OverloadManager:     b.overloadManager(c.MaxConnections),
+		OverloadManager:     b.overloadManager(c),
 		StatsConfig:         statsConfig(),
 		BootstrapExtensions: b.extensions(),
 	}
@@ -259,7 +261,7 @@ func (f *Features) byKey() map[string]*bool {
 		"cuts_silent": &f.CutsSilent, "internal_listeners": &f.InternalListeners, "intercepts": &f.Intercepts, "spire": &f.SPIRE, "pod": &f.Pod,
 		"transparent": &f.Transparent, "caller_address": &f.CallerAddress, "counts_traffic": &f.CountsTraffic,
 		"sorts_egress": &f.SortsEgress, "holds_credentials": &f.HoldsCredentials, "serves_edge": &f.ServesEdge,
-		"socket_load_balancing": &f.SocketLoadBalancing, "on_demand": &f.OnDemand,
+		"socket_load_balancing": &f.SocketLoadBalancing, "on_demand": &f.OnDemand, "isolates_streams": &f.IsolatesStreams,
 	}
 }
 
@@ -405,26 +407,13 @@ func (b *builder) socketCluster(name, socket string) *clusterv3.Cluster {
 	return out
 }
 
-// overloadManager limits the total number of connections across all listeners.
-func (b *builder) overloadManager(limit int64) *overloadv3.OverloadManager {
-	if limit == 0 {
-		limit = DefaultMaxConnections
-	}
-	return &overloadv3.OverloadManager{ResourceMonitors: []*overloadv3.ResourceMonitor{{
-		Name: "envoy.resource_monitors.global_downstream_max_connections",
-		ConfigType: &overloadv3.ResourceMonitor_TypedConfig{TypedConfig: b.any(&downstreamv3.DownstreamConnectionsConfig{
-			MaxActiveDownstreamConnections: limit,
-		})},
-	}}}
-}
-
 // statsConfig restricts Envoy's statistics to the ones that operators need: configuration updates, policy
 // denials and request performance.
 func statsConfig() *metricsv3.StatsConfig {
 	keep := &typematcherv3.ListStringMatcher{}
 	for _, p := range []string{
 		"server.", "runtime.", "control_plane.", "listener_manager.", "cluster_manager.",
-		"sds.", "cluster." + XDSCluster + ".", "extension_config_discovery.",
+		"sds.", "cluster." + XDSCluster + ".", "extension_config_discovery.", heaplimit.ResetStreamsCounter,
 	} {
 		keep.Patterns = append(keep.Patterns, hasPrefix(p))
 	}

@@ -181,6 +181,6 @@ func bootstraps() map[string]xds.BootstrapConfig {
 	agent := base
 	agent.Instance.Secrets, agent.NodeDir, agent.AgentSocket, agent.RelaySocket = xds.FromAgent, "", "/run/ztmesh/agent", "/run/ztmesh/relay"
 	agent.Servers = nil
-	agent.BindAddress, agent.MaxConnections = true, 100
+	agent.BindAddress, agent.MaxConnections, agent.MaxHeap = true, 100, 448<<20
 	return map[string]xds.BootstrapConfig{"files": base, "agent": agent}
 }

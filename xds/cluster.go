@@ -35,6 +35,8 @@ const (
 	// uses. The timeout for external servers is below the 5 s that Apache and Node use.
 	appIdleTimeout      = time.Second
 	externalIdleTimeout = 4 * time.Second
+	// http2AppIdleTimeout releases the connections that a burst of requests has opened to an HTTP/2 application.
+	http2AppIdleTimeout = time.Minute
 
 	outlierInterval     = time.Second
 	outlierBaseEjection = 10 * time.Second // multiplied by the number of ejections so far
@@ -66,9 +68,8 @@ func (b *builder) destinationCluster(d *Destination) *clusterv3.Cluster {
 	}
 	if d.Protocol.IsHTTP() {
 		options := http2(&corev3.KeepaliveSettings{Interval: durationpb.New(peerPingInterval), Timeout: durationpb.New(peerPingInterval)})
-		peerWindows(options.GetHttp2ProtocolOptions())
 		options.GetHttp2ProtocolOptions().AllowConnect = len(d.Upgrades) > 0
-		c.TypedExtensionProtocolOptions = b.httpOptions(options, b.retryPeers, limitStreams(maxStreams))
+		c.TypedExtensionProtocolOptions = b.httpOptions(options, b.retryPeers, isolateStreams(peerStreamWindow, peerStreams))
 		b.nameHealthChecks(c)
 	} else {
 		c.ConnectTimeout = durationpb.New(tcpConnectTimeout)
@@ -155,18 +156,9 @@ func lbEndpoint(a *corev3.Address) *endpointv3.LbEndpoint {
 
 func http2(keepalive *corev3.KeepaliveSettings) *upstreamhttpv3.HttpProtocolOptions_ExplicitHttpConfig {
 	o := &corev3.Http2ProtocolOptions{ConnectionKeepalive: keepalive}
-	localWindows(o)
+	setWindows(o, localStreamWindow, localConnectionWindow)
 	return &upstreamhttpv3.HttpProtocolOptions_ExplicitHttpConfig{
 		ProtocolConfig: &upstreamhttpv3.HttpProtocolOptions_ExplicitHttpConfig_Http2ProtocolOptions{Http2ProtocolOptions: o},
-	}
-}
-
-// limitStreams sets the maximum number of streams per HTTP/2 connection. Envoy opens another connection when
-// it reaches the limit. Without this setting, Envoy would open up to 1,024 streams on a new connection before
-// learning how many the server allows, and the excess streams would fail.
-func limitStreams(limit uint32) func(*upstreamhttpv3.HttpProtocolOptions) {
-	return func(m *upstreamhttpv3.HttpProtocolOptions) {
-		m.GetExplicitHttpConfig().GetHttp2ProtocolOptions().MaxConcurrentStreams = wrapperspb.UInt32(limit)
 	}
 }
 

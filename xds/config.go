@@ -441,6 +441,9 @@ type Features struct {
 	SocketLoadBalancing bool `yaml:"socketLoadBalancing,omitempty"`
 	// OnDemand is true if the agent withholds marked clusters until Envoy asks for them; see ReadOnDemand.
 	OnDemand bool `yaml:"onDemand,omitempty"`
+	// IsolatesStreams is true if the proxy's listeners get connection windows that stalled streams cannot fill. Other
+	// proxies keep the listeners of earlier releases.
+	IsolatesStreams bool `yaml:"isolatesStreams,omitempty"`
 }
 
 // SecretSource specifies where a proxy gets its certificate and key.

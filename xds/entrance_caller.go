@@ -4,6 +4,8 @@ import (
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
+	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
+	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
 // entranceCluster returns the cluster with which a gateway calls a destination.
@@ -14,6 +16,12 @@ func (b *builder) entranceCluster(d *Destination) *clusterv3.Cluster {
 		b.nameHealthChecks(c)
 		return c
 	}
+	c.PerConnectionBufferLimitBytes = wrapperspb.UInt32(publicBufferLimit) // Envoy passes this much at once to a client's buffer
+	b.changeHTTPOptions(c, func(o *upstreamhttpv3.HttpProtocolOptions) {
+		if h := o.GetExplicitHttpConfig().GetHttp2ProtocolOptions(); h != nil { // a port with PerConnection may use HTTP/1.1
+			setWindows(h, gatewayStreamWindow, trafficConnectionWindow)
+		}
+	})
 	tls := &tlsv3.UpstreamTlsContext{}
 	if err := c.TransportSocket.GetTypedConfig().UnmarshalTo(tls); err != nil {
 		b.errs = append(b.errs, err)

@@ -47,7 +47,7 @@ func (b *builder) directCluster(name string, o externalServer) *clusterv3.Cluste
 	case HTTP:
 		c.TypedExtensionProtocolOptions = b.httpOptions(http1(), b.retryUnsent, closeIdleAfter(externalIdleTimeout))
 	case HTTP2, GRPC:
-		c.TypedExtensionProtocolOptions = b.httpOptions(http2(nil), b.retryUnsent, limitStreams(minServerStreams))
+		c.TypedExtensionProtocolOptions = b.httpOptions(http2(nil), b.retryUnsent, isolateStreams(localStreamWindow, minServerStreams))
 	case TCP:
 	}
 	if !o.plaintext {

@@ -32,7 +32,7 @@ func (b *builder) gatewayRequestFilter() *listenerv3.Filter {
 	hcm.CodecType = hcmv3.HttpConnectionManager_HTTP2
 	hcm.Http2ProtocolOptions.ConnectionKeepalive = &corev3.KeepaliveSettings{Interval: durationpb.New(pingInterval), Timeout: durationpb.New(pingTimeout)}
 	hcm.CommonHttpProtocolOptions.MaxConnectionDuration = durationpb.New(b.c.MaxConnectionAge)
-	peerWindows(hcm.Http2ProtocolOptions)
+	b.listenerWindows(hcm, peerStreamWindow, peerConnectionWindow)
 	// The server learns neither the caller's identity nor its address.
 	hcm.ForwardClientCertDetails, hcm.SetCurrentClientCertDetails, hcm.SkipXffAppend = hcmv3.HttpConnectionManager_SANITIZE, nil, true
 	b.addEarlyHeader(hcm, setHeader(gatewayPortHeader, stateFormat(gatewayPortKey)))

@@ -22,7 +22,7 @@ const (
 	idleTimeout      = 5 * time.Minute // for a connection with no active requests
 	drainTime        = 5 * time.Second // between sending GOAWAY and closing the connection
 
-	maxStreams       = 256 // concurrent streams per HTTP/2 connection
+	maxStreams       = 256 // concurrent streams that a listener accepts on an HTTP/2 connection
 	minServerStreams = 100 // concurrent streams that every server should accept (RFC 9113, 6.5.2)
 	pingInterval     = 2 * time.Second
 	pingTimeout      = 5 * time.Second
@@ -72,7 +72,7 @@ func (b *builder) connectionManager(statPrefix string, filters ...*hcmv3.HttpFil
 		},
 		AccessLog: append(b.accessLog("http"), b.decisionLog()),
 	}
-	localWindows(hcm.Http2ProtocolOptions)
+	b.listenerWindows(hcm, localStreamWindow, localConnectionWindow)
 	passUnchanged(hcm)
 	if statPrefix != plainStatPrefix && statPrefix != sortStatPrefix {
 		b.trace(hcm, strings.HasPrefix(statPrefix, "in_"))

@@ -127,7 +127,7 @@ func (b *builder) inboundManager(in *Inbound, gated bool, filters []*hcmv3.HttpF
 		allowWebSockets(hcm)
 	}
 	b.limitConnectionAge(hcm, gated)
-	peerWindows(hcm.Http2ProtocolOptions)
+	b.listenerWindows(hcm, peerStreamWindow, peerConnectionWindow)
 	// The connection gate checks a connection only when the client sends data. HTTP/2 pings force even an
 	// idle or read-only client to reply, so the gate can terminate the connection after the client loses
 	// access.

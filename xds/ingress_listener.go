@@ -150,6 +150,7 @@ func (b *builder) httpsManager(p PublicPort, certificate string) *hcmv3.HttpConn
 	}})
 	b.reportDeadlines(hcm)
 	hcm.AccessLog = append(hcm.AccessLog, b.ingressDecisionLog())
+	b.reportShedRequests(hcm)
 	b.countIngress(hcm)
 	b.leaseAtGateway(hcm)
 	return hcm

@@ -235,7 +235,7 @@ func (b *builder) plainCluster(name string, p Protocol) *clusterv3.Cluster {
 	if p == HTTP {
 		c.TypedExtensionProtocolOptions = b.httpOptions(http1(), closeIdleAfter(appIdleTimeout))
 	} else if p.IsHTTP() {
-		c.TypedExtensionProtocolOptions = b.httpOptions(http2(nil), limitStreams(minServerStreams))
+		c.TypedExtensionProtocolOptions = b.httpOptions(http2(nil), isolateStreams(localStreamWindow, minServerStreams))
 	}
 	return c
 }

@@ -62,6 +62,7 @@ func (b *builder) outboundManager(statPrefix, routes string, filters ...*hcmv3.H
 	b.reportDeadlines(hcm)
 	b.countCalls(hcm)
 	b.logRequestFailures(hcm)
+	b.reportShedRequests(hcm)
 	hcm.RouteSpecifier = routesByRDS(routes)
 	return hcm
 }

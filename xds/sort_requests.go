@@ -59,7 +59,7 @@ func (b *builder) sortedRequestsManager() *hcmv3.HttpConnectionManager {
 		Http2ProtocolOptions:      &corev3.Http2ProtocolOptions{AllowConnect: true, MaxConcurrentStreams: wrapperspb.UInt32(DefaultMaxConnections)},
 		AccessLog:                 b.accessLog("http"),
 	}
-	localWindows(hcm.Http2ProtocolOptions)
+	b.listenerWindows(hcm, localStreamWindow, localConnectionWindow)
 	passUnchanged(hcm)
 	http1 := hcm.HttpProtocolOptions
 	http1.HeaderKeyFormat, http1.DefaultHostForHttp_10 = b.preserveCase(), missingHost
@@ -151,7 +151,7 @@ func (b *builder) sortLoop() *clusterv3.Cluster {
 // clientProtocol makes a cluster use the HTTP version of each request's client.
 func clientProtocol(http1 *corev3.Http1ProtocolOptions) func(*upstreamhttpv3.HttpProtocolOptions) {
 	http2 := &corev3.Http2ProtocolOptions{AllowConnect: true}
-	localWindows(http2)
+	setWindows(http2, localStreamWindow, trafficConnectionWindow) // Envoy opens at most 1,024 streams on a connection
 	return func(o *upstreamhttpv3.HttpProtocolOptions) {
 		o.UpstreamProtocolOptions = &upstreamhttpv3.HttpProtocolOptions_UseDownstreamProtocolConfig{
 			UseDownstreamProtocolConfig: &upstreamhttpv3.HttpProtocolOptions_UseDownstreamHttpConfig{HttpProtocolOptions: http1, Http2ProtocolOptions: http2},

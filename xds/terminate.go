@@ -31,6 +31,10 @@ func TerminateLine(local, remote netip.AddrPort) string {
 	return fmt.Sprintf("%x%04x %x%04x", local.Addr().As16(), local.Port(), remote.Addr().As16(), remote.Port())
 }
 
+// TerminateStalled returns the body of a request to BootstrapConfig.TerminateSocket that resets up to n connections whose
+// peers have stopped reading, starting with the one that has waited the longest. The response has a line for each.
+func TerminateStalled(n int) string { return fmt.Sprint("stalled ", n) }
+
 // terminateListeners returns the listener that runs terminateScript, or nil if the socket path is empty. The
 // listener is static, so it works with the servers of every release.
 func (b *builder) terminateListeners(socket string) []*listenerv3.Listener {
@@ -43,6 +47,7 @@ func (b *builder) terminateListeners(socket string) []*listenerv3.Listener {
 	l.Address = &corev3.Address{Address: &corev3.Address_Pipe{Pipe: &corev3.Pipe{Path: socket, Mode: 0o600}}}
 	l.StatPrefix = name
 	l.IgnoreGlobalConnLimit = true // a caller must not be able to keep its connections by opening more
+	l.BypassOverloadManager = true
 	l.FilterChains = []*listenerv3.FilterChain{b.httpChain(name, &hcmv3.HttpConnectionManager{
 		StatPrefix: "zt.terminate", // the dot hides these connections from the agent's count of open calls
 		HttpFilters: []*hcmv3.HttpFilter{

@@ -1,6 +1,7 @@
 -- Resets TCP connections of this Envoy process. Each line of the request body identifies a connection by its local
 -- and remote ends. An end is a 16-byte IP address and a port, in hexadecimal. The response repeats the lines of
--- the connections that were reset. The constants are those of Linux.
+-- the connections that were reset. The body "stalled N" instead selects the N connections that have been stalled the
+-- longest. The constants are those of Linux.
 local ffi = require("ffi")
 ffi.cdef[[
 int dup(int fd);
@@ -13,6 +14,8 @@ int getsockopt(int fd, int level, int name, void *value, uint32_t *size);
 local C = ffi.C
 local AF_INET, AF_INET6, SOL_IP, SOL_IPV6, SO_ORIGINAL_DST = 2, 10, 0, 41, 80
 local SOCKADDR_SIZE = 28
+local SOL_TCP, TCP_INFO, TCP_INFO_SIZE = 6, 11, 148
+local UNACKED, LAST_DATA_SENT, NOTSENT_BYTES = 6, 11, 36 -- indexes of 32-bit fields in struct tcp_info
 
 local address, size = ffi.new("uint16_t[?]", SOCKADDR_SIZE / 2), ffi.new("uint32_t[1]")
 local bytes = ffi.cast("uint8_t *", address)
@@ -79,9 +82,28 @@ local function descriptor_limit()
   return tonumber(status:match("FDSize:%s*(%d+)"))
 end
 
+-- Returns the lines of up to count stalled connections. A connection is stalled if it has data to send, but none in
+-- flight, which means that the peer's window is closed. A connection on a congested network is therefore not stalled.
+local function longest_stalled(count)
+  local info, found, lines = ffi.new("uint32_t[?]", TCP_INFO_SIZE / 4), {}, {}
+  for fd = 0, descriptor_limit() - 1 do
+    size[0] = TCP_INFO_SIZE
+    if C.getsockopt(fd, SOL_TCP, TCP_INFO, info, size) == 0 and info[NOTSENT_BYTES] > 0 and info[UNACKED] == 0 then
+      found[#found + 1] = {waited = info[LAST_DATA_SENT], line = read_end(C.getsockname, fd) .. " " .. read_end(C.getpeername, fd)}
+    end
+  end
+  table.sort(found, function(a, b) return a.waited > b.waited end)
+  for i = 1, math.min(count, #found) do
+    lines[i] = found[i].line
+  end
+  return table.concat(lines, "\n")
+end
+
 function envoy_on_request(request)
   local body, wanted, done = request:body(), {}, {}
-  for line in body:getBytes(0, body:length()):gmatch("[^\n]+") do
+  local lines = body:getBytes(0, body:length())
+  local count = lines:match("^stalled (%d+)$")
+  for line in (count and longest_stalled(tonumber(count)) or lines):gmatch("[^\n]+") do
     wanted[line] = line
   end
   for fd = 0, descriptor_limit() - 1 do

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/ztmesh/ztmesh/agent"
+	"github.com/ztmesh/ztmesh/internal/heaplimit"
 	"github.com/ztmesh/ztmesh/internal/settings"
 	"github.com/ztmesh/ztmesh/internal/wait"
 )
@@ -53,6 +54,7 @@ type config struct {
 	Envoy            string
 	NoEnvoy          bool
 	EnvoyConcurrency int
+	EnvoyMemory      uint32
 	EnvoyLogLevel    string
 	EnvoyGrace       time.Duration
 	DrainTimeout     time.Duration
@@ -111,6 +113,8 @@ func keys(c *config) *pflag.FlagSet {
 	f.StringVar(&c.Envoy, "envoy", "envoy", "`PATH` of the Envoy executable")
 	f.BoolVar(&c.NoEnvoy, "no-envoy", false, "do not start Envoy; only serve certificates and write a bootstrap configuration for a proxy that you run yourself")
 	f.IntVar(&c.EnvoyConcurrency, "envoy-concurrency", 0, "number of Envoy worker threads (default: one per CPU)")
+	f.Uint32Var(&c.EnvoyMemory, "envoy-memory", 0, "limit of Envoy's heap in `MIB`; near the limit, the proxy resets the transfers that buffer the most data "+
+		"(default: the cgroup's memory limit minus 64 MiB, and at most half of the host's memory)")
 	f.StringVar(&c.EnvoyLogLevel, "envoy-log-level", "warning", "Envoy log level: trace, debug, info, warning, error, critical or off")
 	f.DurationVar(&c.EnvoyGrace, "envoy-grace", 10*time.Second, "how long to wait for Envoy to exit before killing it")
 	f.DurationVar(&c.DrainTimeout, "drain-timeout", agent.DefaultDrainTimeout, "how long to wait for active requests and connections to finish when the agent stops; 0 disables draining")
@@ -143,6 +147,7 @@ func (p *program) loadConfig(cmd *cobra.Command) (agent.Config, error) {
 		}
 		s.Require(c.DrainTimeout >= 0, "drain-timeout", "must not be negative, but is %s (use 0 to disable draining)", c.DrainTimeout)
 		s.Require(c.EnvoyConcurrency <= 1024, "envoy-concurrency", "%d exceeds the maximum of 1024", c.EnvoyConcurrency)
+		s.Require(c.EnvoyMemory == 0 || c.EnvoyMemory >= heaplimit.MinMiB, "envoy-memory", "%d MiB is below the minimum of %d MiB", c.EnvoyMemory, heaplimit.MinMiB)
 		s.Require(slices.Contains([]string{"auto", "always", "never"}, c.OnDemand), "on-demand", "%q must be one of auto, always, never", c.OnDemand)
 		s.Require(c.NoEnvoy || c.Envoy != "", "envoy", "must not be empty; specify the Envoy executable, or use --no-envoy")
 		cfg := c.agentConfig()
@@ -174,7 +179,7 @@ func (c config) agentConfig() agent.Config {
 		Zone: c.Zone, Weight: c.Weight, Intercept: c.Intercept, InterceptInterfaces: c.Interfaces, InterceptSubnets: c.Subnets,
 		WorkloadAPI: strings.TrimPrefix(c.WorkloadAPI, "unix://"), User: c.User, Proxyless: c.Proxyless, OnDemand: c.OnDemand != "never",
 		MetricsListen: c.MetricsListen, MetricsTokenFile: c.MetricsTokenFile,
-		Envoy:        agent.Envoy{Path: c.Envoy, Concurrency: c.EnvoyConcurrency, LogLevel: c.EnvoyLogLevel, Grace: cmp.Or(c.EnvoyGrace, 1)},
+		Envoy:        agent.Envoy{Path: c.Envoy, Concurrency: c.EnvoyConcurrency, MaxHeap: uint64(c.EnvoyMemory) << 20, LogLevel: c.EnvoyLogLevel, Grace: cmp.Or(c.EnvoyGrace, 1)},
 		DrainTimeout: cmp.Or(c.DrainTimeout, -1), DeregisterOnExit: c.DeregisterOnExit,
 	}
 	if c.OnDemand == "auto" {

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/heaplimit"
 )
 
 const (
@@ -18,7 +20,7 @@ const (
 	// statsFilter selects the statistics that envoyStats.add understands.
 	statsFilter = `^(server\.(memory_allocated|memory_physical_size|total_connections)` +
 		`|cluster\.(svc|ext)/.*\.membership_(healthy|total)` +
-		`|cluster\.app/.*\.upstream_(rq|cx)_active)$`
+		`|cluster\.app/.*\.upstream_(rq|cx)_active|` + heaplimit.ResetStreamsCounter + `)$`
 )
 
 // Admin sends a GET request to Envoy's admin interface. It returns an error unless the status is 200.
@@ -29,6 +31,7 @@ type Admin func(ctx context.Context, path string) ([]byte, error)
 type envoyStats struct {
 	up, ready                   bool
 	allocated, physical         float64
+	shedStreams                 float64
 	endpoints, healthy          float64
 	unavailable                 float64 // clusters without a healthy endpoint
 	connections                 float64
@@ -53,7 +56,7 @@ func (r *envoyReader) read() envoyStats {
 	ctx, cancel := context.WithTimeout(context.Background(), envoyTimeout)
 	defer cancel()
 	r.stats = envoyStats{}
-	if body, err := r.get(ctx, "/stats?type=Gauges&filter="+url.QueryEscape(statsFilter)); err == nil {
+	if body, err := r.get(ctx, "/stats?filter="+url.QueryEscape(statsFilter)); err == nil {
 		for line := range strings.Lines(string(body)) {
 			name, text, _ := strings.Cut(strings.TrimSpace(line), ": ")
 			if value, err := strconv.ParseFloat(text, 64); err == nil {
@@ -73,6 +76,8 @@ func (s *envoyStats) add(name string, value float64) {
 		s.allocated = value
 	case "memory_physical_size":
 		s.physical = value
+	case "count":
+		s.shedStreams = value
 	case "total_connections":
 		s.connections = value
 	case "membership_total":
@@ -97,6 +102,7 @@ func (s envoyStats) writeHealth(out output) {
 	const endpoints = "Endpoints of the service ports that the proxy has loaded."
 	out.gauge("envoy_memory_allocated_bytes", "Heap memory that Envoy is using.", s.allocated)
 	out.gauge("envoy_memory_physical_bytes", "Physical memory that Envoy's heap occupies.", s.physical)
+	out.counter("envoy_shed_streams_total", "HTTP streams that Envoy reset because it was near its memory limit.", uint64(s.shedStreams))
 	out.gauge("envoy_upstream_endpoints", endpoints, s.healthy, "health", "healthy")
 	out.gauge("envoy_upstream_endpoints", endpoints, max(0, s.endpoints-s.healthy), "health", "unhealthy")
 	out.gauge("envoy_upstreams_unavailable", "Service ports that the proxy has loaded and that have no healthy endpoint.", s.unavailable)

@@ -36,7 +36,7 @@ func fullConfig(t *testing.T) Config {
 				SVID: cert, Node: cert, SVIDRenewal: &Renewals{}, NodeRenewal: &Renewals{},
 				Roots: []*x509.Certificate{{NotAfter: time.Unix(3000, 0)}, {NotAfter: time.Unix(2000, 0)}},
 				Proxy: &Proxy{
-					Config: relay.Status{Source: relay.FromStore, Since: at}, Confirmed: at, StartsUntil: at, Supervised: true,
+					Config: relay.Status{Source: relay.FromStore, Since: at}, Confirmed: at, StartsUntil: at, Supervised: true, MaxHeap: 448 << 20,
 					Interception: Active, Reports: reporting.Status{Pending: 1, Oldest: at},
 				},
 			}}
@@ -154,7 +154,7 @@ func TestEnvoyDown(t *testing.T) {
 		return nil, errors.New("connection refused")
 	}
 	body := scrape(t, NewHandler(cfg), "", http.StatusOK)
-	if wantLines(t, body, "envoy_up 0", "envoy_ready 0", "enrolled 1"); strings.Contains(body, "envoy_memory") {
+	if wantLines(t, body, "envoy_up 0", "envoy_ready 0", "enrolled 1"); strings.Contains(body, "envoy_memory_allocated") {
 		t.Errorf("a stopped Envoy has statistics:\n%s", body)
 	}
 }

@@ -43,6 +43,9 @@ type Proxy struct {
 	Reports      reporting.Status
 	Credentials  []credentials.Status
 	Leases       leases.Status
+
+	MaxHeap         uint64 // the limit of Envoy's heap in bytes, or 0
+	ShedConnections uint64 // stalled connections that the agent has reset to free memory
 }
 
 // Interception is the state of an instance's interception rules.
@@ -113,6 +116,10 @@ func (p *Proxy) write(out output) {
 	out.flag("instance_conflict", "Whether the servers reject the agent because another machine runs the instance.", p.Config.Conflict != "")
 	if p.Supervised {
 		out.counter("envoy_restarts_total", "Times that Envoy exited or failed to start, and was started again.", p.Restarts)
+		out.counter("envoy_shed_connections_total", "Stalled connections that were reset because Envoy was near its memory limit.", p.ShedConnections)
+	}
+	if p.MaxHeap > 0 {
+		out.gauge("envoy_memory_limit_bytes", "The limit of Envoy's heap.", float64(p.MaxHeap))
 	}
 	for _, state := range []Interception{Off, Pending, Active, Failed} {
 		out.flag("interception", "Whether the interception rules are in this state.", p.Interception == state, "state", string(state))

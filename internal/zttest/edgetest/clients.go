@@ -3,6 +3,8 @@ package edgetest
 import (
 	"crypto/rand"
 	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/base64"
 	"encoding/json"
 	"net/http"
@@ -76,4 +78,20 @@ func (w *World) CLIToken(b *browser.Browser, user, stepUp string) string {
 		w.t.Fatal(problem)
 	}
 	return resp.Token
+}
+
+// PooledClient returns a client for the gateway that keeps its connections open, and that uses only HTTP/2 or only HTTP/1.1.
+func (w *World) PooledClient(http2 bool) *http.Client {
+	transport := &http.Transport{DialContext: w.Network.Dial, TLSClientConfig: w.ClientTLS(), Protocols: &http.Protocols{}}
+	transport.Protocols.SetHTTP1(!http2)
+	transport.Protocols.SetHTTP2(http2)
+	w.t.Cleanup(transport.CloseIdleConnections)
+	return &http.Client{Transport: transport}
+}
+
+// ClientTLS returns the settings of a client that trusts the gateway's certificate.
+func (w *World) ClientTLS() *tls.Config {
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM([]byte(w.CA.PEM()))
+	return &tls.Config{RootCAs: roots}
 }

@@ -72,6 +72,8 @@ type Config struct {
 	Documents map[string]string
 	// App is the HTTP application. By default, it responds with an Echo.
 	App http.HandlerFunc
+	// Agent, if set, changes the configuration of each agent.
+	Agent func(*agent.Config)
 }
 
 // Echo is the response of the default application.
@@ -93,6 +95,7 @@ type World struct {
 	documents zttest.Documents
 	values    *strings.Replacer
 	revision  uint64
+	configure func(*agent.Config)
 }
 
 // User returns a user whose password and code match Account.
@@ -108,7 +111,7 @@ func Account(name string) browser.Account {
 // New starts the servers and the provider.
 func New(t testing.TB, cfg Config) *World {
 	t.Helper()
-	w := &World{Mesh: mesh.New(t, cfg.Mesh), CA: webca.New(t), t: t, documents: maps.Clone(defaults)}
+	w := &World{Mesh: mesh.New(t, cfg.Mesh), CA: webca.New(t), t: t, documents: maps.Clone(defaults), configure: cfg.Agent}
 	w.Network = browser.NewNetwork(t, w.CA.PEM())
 	cfg.Provider.HTTP = w.Network.Client()
 	cfg.Provider.Users = append([]demoidp.User{User("anna", "staff"), User("bob")}, cfg.Provider.Users...)
@@ -217,6 +220,9 @@ func (w *World) Run(workload string) *Agent {
 		DataDir: filepath.Join(dir, "state"), Workload: workload, Servers: []string{w.Servers[0].Addresses().Node}, TokenFile: filepath.Join(dir, "token"),
 		Address: w.Loopback(), EgressAddress: w.Loopback(), DrainTimeout: -1,
 		Envoy: agent.Envoy{Path: path, Concurrency: 1, Output: a.Log}, Logger: slog.New(slog.NewJSONHandler(a.Log, nil)),
+	}
+	if w.configure != nil {
+		w.configure(&a.Config)
 	}
 	w.check(os.WriteFile(a.Config.TokenFile, []byte(w.Token(workload)), 0o600))
 	running, err := agent.New(a.Config)

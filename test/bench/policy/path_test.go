@@ -121,7 +121,7 @@ func (d *bed) callers(p *pair, w work) loadgen.Load {
 // meshed starts the mesh proxies for a caller and a callee, with a grant that allows the call.
 func (d *bed) meshed(w work) *pair {
 	d.b.Helper()
-	d.features.CountsTraffic, d.features.OnDemand = true, true // the defaults of ztagent
+	d.features.CountsTraffic, d.features.OnDemand, d.features.IsolatesStreams = true, true, true // the defaults of ztagent
 	ns := map[bool]string{false: "near", true: "far"}[w.far]
 	docs := []*spec.Document{
 		workload(ns, "web"),

@@ -1,0 +1,71 @@
+package agent
+
+import (
+	"context"
+	"runtime"
+	"slices"
+	"strings"
+
+	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
+	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
+	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
+
+	"github.com/ztmesh/ztmesh/agent/internal/memory"
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+// newMemoryGuard returns nil unless the agent runs Envoy on Linux, with a heap limit.
+func (a *Agent) newMemoryGuard() *memory.Guard {
+	if a.supervisor == nil || a.cfg.Envoy.MaxHeap == 0 || runtime.GOOS != "linux" {
+		return nil
+	}
+	client := newAdminClient(a.runtime, terminateSocket).http
+	return &memory.Guard{
+		Limit: a.cfg.Envoy.MaxHeap, PID: func() int { return int(a.supervisor.pid.Load()) }, Admin: a.envoy.get, Logger: a.log,
+		ResetStalled: func(ctx context.Context, n int) (int, error) {
+			lines, err := postLines(ctx, client, xds.TerminateStalled(n))
+			return len(slices.Collect(strings.Lines(lines))), err
+		},
+	}
+}
+
+// shedCloser returns a function that resets the HTTP/1.1 connections whose requests Envoy's overload manager has reset. It
+// returns nil without a memory guard.
+func (a *Agent) shedCloser() func(context.Context, []*accesslogdatav3.TCPAccessLogEntry) {
+	if a.memoryGuard == nil {
+		return nil
+	}
+	client := newAdminClient(a.runtime, terminateSocket).http
+	return func(ctx context.Context, entries []*accesslogdatav3.TCPAccessLogEntry) {
+		var lines []string
+		for _, e := range entries {
+			if line := xds.ReadShedConnection(e.GetCommonProperties()); line != "" {
+				lines = append(lines, line)
+			}
+		}
+		if lines == nil {
+			return
+		}
+		if _, err := postLines(ctx, client, strings.Join(lines, "\n")); err != nil && ctx.Err() == nil {
+			a.log.Warn("clients whose requests Envoy has reset must wait for the idle timeout", "connections", len(lines), "error", err)
+		}
+	}
+}
+
+// limitSendQueues returns the listeners with memory.LimitSendQueues applied to copies of a gateway's public listeners. An
+// Envoy that the agent does not run keeps its listeners, because it may have opened them under an earlier agent.
+func (a *Agent) limitSendQueues(listeners []*discoveryv3.Resource) (out []*discoveryv3.Resource, err error) {
+	if a.supervisor == nil {
+		return listeners, nil
+	}
+	out = slices.Clone(listeners)
+	for n, resource := range listeners {
+		var l listenerv3.Listener
+		if xds.IsPublicListener(resource.GetName()) && resource.GetResource().UnmarshalTo(&l) == nil && memory.LimitSendQueues(&l) {
+			if out[n], err = withListener(resource, &l); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return out, nil
+}

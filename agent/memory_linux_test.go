@@ -1,0 +1,187 @@
+package agent_test
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"regexp"
+	"strconv"
+	"testing"
+
+	"github.com/ztmesh/ztmesh/agent"
+	"github.com/ztmesh/ztmesh/internal/heaplimit"
+	"github.com/ztmesh/ztmesh/internal/tunnelconn"
+	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
+	"github.com/ztmesh/ztmesh/internal/zttest/loadgen"
+	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
+)
+
+// slowWorld has one application behind an HTTP/1.1, an HTTP/2 and a TCP port. A gateway and the workload wiki/web may call
+// all of them.
+type slowWorld struct {
+	*edgetest.World
+	app    *loadgen.Staller
+	caller *edgetest.Agent
+}
+
+func newSlowWorld(t *testing.T, maxHeap uint64) *slowWorld {
+	t.Helper()
+	w := &slowWorld{app: &loadgen.Staller{}}
+	w.World = edgetest.New(t, edgetest.Config{
+		App:   w.app.ServeHTTP,
+		Agent: func(c *agent.Config) { c.Envoy.MaxHeap, c.MetricsListen = maxHeap, c.Address+":9102" },
+		Documents: map[string]string{
+			"Workload " + edgetest.Workload: "{serves: [{name: http, port: 8080, protocol: http, target: $APP}, " +
+				"{name: h2, port: 8081, protocol: http2, target: $APP}, {name: db, port: 5432, protocol: tcp, target: $APP}]}",
+			"Workload wiki/web":   "{tcpCalls: [{service: 'wiki:db', localPort: 15432}]}",
+			"EdgeRoute wiki/wiki": "{gateways: [edge/public], hosts: [wiki.corp.example], rules: [{to: [{service: wiki, port: http}]}]}",
+			"Grant wiki/staff":    "{from: {gateways: [edge/public], anonymous: true}, to: {services: [wiki], ports: [http, db]}}",
+			"Grant wiki/web":      "{from: {workloads: [web]}, to: {services: [wiki], ports: [http, h2, db]}}",
+		},
+	})
+	w.caller = w.Run("wiki/web")
+	w.Start(1)
+	return w
+}
+
+// slowPath is one way for a client to reach the application.
+type slowPath struct {
+	name, origin string
+	client       *http.Client
+}
+
+func (w *slowWorld) paths() []slowPath {
+	over := func(http2 bool, dial func(context.Context) (net.Conn, error)) *http.Client {
+		transport := &http.Transport{
+			Protocols:   &http.Protocols{},
+			DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
+		}
+		transport.Protocols.SetHTTP1(!http2)
+		transport.Protocols.SetUnencryptedHTTP2(http2)
+		return &http.Client{Transport: transport}
+	}
+	sidecar := func(port string) func(context.Context) (net.Conn, error) {
+		return func(ctx context.Context) (net.Conn, error) {
+			return (&net.Dialer{}).DialContext(ctx, "tcp", net.JoinHostPort(w.caller.Config.EgressAddress, port))
+		}
+	}
+	return []slowPath{
+		{"sidecars, HTTP1", "http://wiki.wiki.mesh", over(false, sidecar("15001"))},
+		{"sidecars, HTTP2 client and application", "http://h2.wiki.wiki.mesh", over(true, sidecar("15001"))},
+		{"sidecars, TCP", "http://db", over(false, sidecar("15432"))},
+		{"gateway, HTTP1", edgetest.WikiURL, w.PooledClient(false)},
+		{"gateway, HTTP2", edgetest.WikiURL, w.PooledClient(true)},
+		{"tunnel", "http://db", over(false, w.dialTunnel)},
+	}
+}
+
+// tunnel is a net.Conn whose data passes through a tunnel.
+type tunnel struct {
+	net.Conn
+	stream *tunnelconn.Conn
+}
+
+func (c tunnel) Read(b []byte) (int, error)  { return c.stream.Read(b) }
+func (c tunnel) Write(b []byte) (int, error) { return c.stream.Write(b) }
+func (c tunnel) Close() error                { return c.stream.Close() }
+
+func (w *slowWorld) dialTunnel(ctx context.Context) (net.Conn, error) {
+	config := w.ClientTLS()
+	config.ServerName, config.NextProtos = "login.corp.example", []string{"h2"}
+	conn, err := (&tls.Dialer{Config: config}).DialContext(ctx, "tcp", w.Gateways[0].Config.Address+":"+edgetest.Port)
+	if err != nil {
+		return nil, err
+	}
+	stream, err := tunnelconn.Open(ctx, conn, "wiki.wiki.mesh:5432", nil)
+	return tunnel{conn, stream}, err
+}
+
+func (p slowPath) await(t *testing.T) {
+	t.Helper()
+	t.Cleanup(p.client.CloseIdleConnections)
+	poll.Wait(t, mesh.Patience, "the path to work", func() error { return loadgen.Echo(t.Context(), p.client, p.origin) })
+}
+
+func (p slowPath) checkOthers(t *testing.T, beside string) {
+	t.Helper()
+	for range 5 {
+		if err := loadgen.Echo(t.Context(), p.client, p.origin); err != nil {
+			t.Fatalf("a small request beside %s failed: %v", beside, err)
+		}
+	}
+}
+
+// TestSlowClients checks that stalled transfers delay no other request, and that they can continue.
+func TestSlowClients(t *testing.T) {
+	t.Parallel()
+	const stalled = 7 // enough to fill a window of 24 MiB at a gateway
+	w := newSlowWorld(t, 2<<30)
+	for _, p := range w.paths() {
+		t.Run(p.name, func(t *testing.T) {
+			p.await(t)
+			downloads := w.app.Downloads(t, p.client, p.origin, stalled)
+			w.app.Uploads(t, p.client, p.origin, stalled)
+			p.checkOthers(t, "stalled transfers")
+			if downloads.Finish(t, 1) > 0 {
+				t.Error("a paused download failed when it continued, want the whole body")
+			}
+		})
+	}
+}
+
+// TestMemoryLimit stalls downloads that need more memory than the proxies have. The proxies must reset some of them,
+// free the memory, and keep serving other requests.
+func TestMemoryLimit(t *testing.T) {
+	t.Parallel()
+	const maxHeap, stalled = 96 << 20, 80
+	w := newSlowWorld(t, maxHeap)
+	proxies := []*edgetest.Agent{w.caller, w.Gateways[0], w.Callee}
+	shed := func() (n float64) {
+		for _, a := range proxies {
+			n += metricOf(t, a, "zt_agent_envoy_shed_streams_total") + metricOf(t, a, "zt_agent_envoy_shed_connections_total")
+		}
+		return n
+	}
+	for _, p := range w.paths() {
+		t.Run(p.name, func(t *testing.T) {
+			p.await(t)
+			before := shed()
+			downloads := w.app.Downloads(t, p.client, p.origin, stalled)
+			w.Until("the metrics count the resets", func() bool { return shed() > before })
+			for _, a := range proxies {
+				poll.Wait(t, mesh.Patience, "the heap of "+a.Config.Workload+" to shrink", func() error {
+					if heap := metricOf(t, a, "zt_agent_envoy_memory_allocated_bytes"); heap > heaplimit.ResetConnections*maxHeap {
+						return fmt.Errorf("it has %.0f of %d bytes", heap, maxHeap)
+					}
+					return nil
+				})
+				if n := metricOf(t, a, "zt_agent_envoy_restarts_total"); n > 0 {
+					t.Errorf("the Envoy of %s restarted %v times, want 0", a.Config.Workload, n)
+				}
+			}
+			p.checkOthers(t, "more stalled downloads than fit into memory")
+			downloads.Finish(t, 4) // a client must notice that its download was reset
+		})
+	}
+}
+
+// metricOf returns a metric that has no labels other than the workload.
+func metricOf(t *testing.T, a *edgetest.Agent, name string) float64 {
+	t.Helper()
+	resp, err := http.Get("http://" + a.Config.MetricsListen + "/metrics")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	body, _ := io.ReadAll(resp.Body)
+	m := regexp.MustCompile(`(?m)^` + name + `\S* (\S+)$`).FindSubmatch(body)
+	if m == nil {
+		t.Fatalf("the metrics of %s lack %s", a.Config.Workload, name)
+	}
+	value, _ := strconv.ParseFloat(string(m[1]), 64)
+	return value
+}

@@ -1,0 +1,88 @@
+package xds
+
+import (
+	"cmp"
+	"net/netip"
+	"strings"
+	"time"
+
+	overloadv3 "github.com/envoyproxy/go-control-plane/envoy/config/overload/v3"
+	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	downstreamv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/resource_monitors/downstream_connections/v3"
+	fixedheapv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/resource_monitors/fixed_heap/v3"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/ztmesh/ztmesh/internal/heaplimit"
+)
+
+const (
+	connectionMonitor = "envoy.resource_monitors.global_downstream_max_connections"
+	heapMonitor       = "envoy.resource_monitors.fixed_heap"
+
+	// smallestTracked is the binary logarithm of the fewest buffered bytes for which Envoy may reset a stream. Envoy sorts
+	// streams into eight classes, so the first streams to be reset are those that hold a whole peerStreamWindow.
+	smallestTracked = 17
+)
+
+// overloadManager limits the number of connections across all listeners, and the heap if it has a limit.
+func (b *builder) overloadManager(c *BootstrapConfig) *overloadv3.OverloadManager {
+	m := &overloadv3.OverloadManager{ResourceMonitors: []*overloadv3.ResourceMonitor{
+		b.resourceMonitor(connectionMonitor, &downstreamv3.DownstreamConnectionsConfig{
+			MaxActiveDownstreamConnections: cmp.Or(c.MaxConnections, DefaultMaxConnections),
+		}),
+	}}
+	if c.MaxHeap == 0 {
+		return m
+	}
+	m.ResourceMonitors = append(m.ResourceMonitors, b.resourceMonitor(heapMonitor, &fixedheapv3.FixedHeapConfig{MaxHeapSizeBytes: c.MaxHeap}))
+	// The heap must not outgrow a class of streams by much between two measurements.
+	m.RefreshInterval = durationpb.New(min(heaplimit.TimeToFill(c.MaxHeap/8), time.Second))
+	m.BufferFactoryConfig = &overloadv3.BufferFactoryConfig{MinimumAccountToTrackPowerOfTwo: smallestTracked}
+	// Envoy resets streams only when the value of the trigger changes, so the trigger must not saturate below the limit.
+	growing := []*overloadv3.Trigger{{Name: heapMonitor, TriggerOneof: &overloadv3.Trigger_Scaled{
+		Scaled: &overloadv3.ScaledTrigger{ScalingThreshold: heaplimit.ResetStreams, SaturationThreshold: 1},
+	}}}
+	full := []*overloadv3.Trigger{{Name: heapMonitor, TriggerOneof: &overloadv3.Trigger_Threshold{
+		Threshold: &overloadv3.ThresholdTrigger{Value: heaplimit.RejectWork},
+	}}}
+	m.Actions = []*overloadv3.OverloadAction{
+		{Name: "envoy.overload_actions.reset_high_memory_stream", Triggers: growing},
+		{Name: "envoy.overload_actions.stop_accepting_requests", Triggers: full},
+		{Name: "envoy.overload_actions.reject_incoming_connections", Triggers: full},
+	}
+	return m
+}
+
+func (b *builder) resourceMonitor(name string, config proto.Message) *overloadv3.ResourceMonitor {
+	return &overloadv3.ResourceMonitor{Name: name, ConfigType: &overloadv3.ResourceMonitor_TypedConfig{TypedConfig: b.any(config)}}
+}
+
+// shedTag holds the protocol, the status and the local address of a request that the overload manager has ended.
+const shedTag = "shed"
+
+// reportShedRequests tells the agent about the requests that the overload manager has ended. When Envoy resets an
+// HTTP/1.1 request, it leaves the connection open, so the client would wait for the rest until the idle timeout.
+func (b *builder) reportShedRequests(hcm *hcmv3.HttpConnectionManager) {
+	if b.host.IsolatesStreams && b.host.Secrets == FromAgent {
+		tag := customTag(shedTag, "%PROTOCOL% %RESPONSE_CODE% %DOWNSTREAM_DIRECT_LOCAL_ADDRESS%")
+		hcm.AccessLog = append(hcm.AccessLog, b.agentLog(responseFlags("OM"), tag))
+	}
+}
+
+// ReadShedConnection interprets an entry of the ConnectionLog. If the overload manager has reset an HTTP/1.1 request, it
+// returns the TerminateLine of the connection that must be closed. Otherwise, it returns "".
+func ReadShedConnection(p *accesslogdatav3.AccessLogCommon) string {
+	fields := strings.Fields(p.GetCustomTags()[shedTag])
+	if len(fields) != 3 || !strings.HasPrefix(fields[0], "HTTP/1") || fields[1] == "503" { // a rejected request has its response
+		return ""
+	}
+	peer := p.GetDownstreamDirectRemoteAddress().GetSocketAddress()
+	address, err1 := netip.ParseAddr(peer.GetAddress())
+	local, err2 := netip.ParseAddrPort(fields[2])
+	if err1 != nil || err2 != nil { // an internal listener
+		return ""
+	}
+	return TerminateLine(local, netip.AddrPortFrom(address, uint16(peer.GetPortValue())))
+}
