@@ -18,6 +18,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/heaplimit"
 	"github.com/ztmesh/ztmesh/internal/preflight"
 	"github.com/ztmesh/ztmesh/internal/reach"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -28,7 +29,7 @@ type bootstrapOptions struct {
 	workload, tokenFile, address, egress, adminSocket, spireSocket string
 	servers                                                        []string
 	zone                                                           string
-	weight                                                         uint32
+	weight, memory                                                 uint32
 	envoy                                                          string
 }
 
@@ -67,6 +68,9 @@ with --renew and a new address in --server, and then restart Envoy.`,
 			if !identity.IsZone(o.zone) || o.weight > identity.MaxWeight {
 				return fmt.Errorf("--zone must be a DNS label, and --weight must be at most %d", identity.MaxWeight)
 			}
+			if o.memory != 0 && o.memory < heaplimit.MinMiB {
+				return fmt.Errorf("--envoy-memory: %d MiB is below the minimum of %d MiB", o.memory, heaplimit.MinMiB)
+			}
 			for _, s := range o.servers {
 				if err := reach.Node.Check(s); err != nil {
 					return fmt.Errorf("--server: %w", err)
@@ -90,6 +94,8 @@ with --renew and a new address in --server, and then restart Envoy.`,
 	f.StringVar(&o.spireSocket, "spire-socket", "", "`SOCKET` of the local SPIRE agent; if SPIRE issues the workload's "+
 		"certificates, Envoy fetches them from this socket (default: none)")
 	f.StringVar(&o.envoy, "envoy", "", "check that the Envoy executable at `PATH` is supported and that the egress address is unused")
+	f.Uint32Var(&o.memory, "envoy-memory", 0, fmt.Sprintf("limit of Envoy's heap in `MIB`; near the limit, Envoy resets the transfers that buffer the most data "+
+		"(default %d); can be changed with --renew", defaultEnvoyMemory))
 	f.BoolVar(&renew, "renew", false, "renew the certificate of the instance that is already enrolled in DIR")
 	f.BoolVar(&ifDue, "if-due", false, "skip --renew unless at least half of the certificate's lifetime has passed, or the certificate expires together with its root")
 	cmd.MarkFlagsOneRequired("token-file", "renew")
@@ -146,7 +152,7 @@ func (a *app) bootstrap(ctx context.Context, dir string, o bootstrapOptions) err
 		Address: enrolled.Address, EgressAddress: enrolled.EgressAddress, BindAddress: o.address != "", PublicRoots: identity.PublicRoots(),
 		SPIRESocket: o.spireSocket,
 		AdminSocket: o.adminSocket,
-		ServerList:  enrolled.ServerList, Zone: o.zone, Weight: o.weight,
+		ServerList:  enrolled.ServerList, Zone: o.zone, Weight: o.weight, EnvoyMemory: o.memory,
 	}
 	if err := in.write(dir, enrolled.Certificates); err != nil {
 		return err
@@ -197,7 +203,9 @@ func (a *app) renew(ctx context.Context, dir string, ifDue bool, o bootstrapOpti
 	shortened := old.NotAfter().Equal(certificates.Roots[0].NotAfter)
 	stored := in.ServerList
 	added := slices.DeleteFunc(slices.Clone(o.servers), func(s string) bool { return slices.Contains(stored.Servers, s) })
-	if ifDue && !moves && len(added) == 0 && !shortened && a.now().Before(due) {
+	resized := o.memory != 0 && o.memory != in.EnvoyMemory
+	in.EnvoyMemory = cmp.Or(o.memory, in.EnvoyMemory)
+	if ifDue && !moves && !resized && len(added) == 0 && !shortened && a.now().Before(due) {
 		a.note("nothing to do: the certificate expires on %s and is not due for renewal until %s", old.NotAfter().Format(time.DateOnly), due.Format(time.DateOnly))
 		return nil
 	}
@@ -244,6 +252,9 @@ func (a *app) renew(ctx context.Context, dir string, ifDue bool, o bootstrapOpti
 	a.note("instance %s was renewed; its certificate expires on %s", in.Instance, certificates.Node.NotAfter().Format(time.DateOnly))
 	if !slices.Equal(in.Sorted(), stored.Sorted()) {
 		a.note("the list of servers has changed; restart Envoy to use the new list")
+	}
+	if resized {
+		a.note("restart Envoy to use the new memory limit")
 	}
 	return nil
 }

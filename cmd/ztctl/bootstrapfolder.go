@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -39,7 +40,12 @@ type instance struct {
 	nodeclient.ServerList
 	Zone   string `json:"zone,omitempty"`
 	Weight uint32 `json:"weight,omitempty"` // load balancing weight; 0 means the default of 100
+
+	EnvoyMemory uint32 `json:"envoyMemory,omitempty"` // limit of Envoy's heap in MiB; 0 means defaultEnvoyMemory
 }
+
+// defaultEnvoyMemory is in MiB. The command cannot derive the limit, because it does not know where Envoy will run.
+const defaultEnvoyMemory = 2048
 
 func (in instance) subject() nodeclient.Subject {
 	return nodeclient.Subject{TrustDomain: in.TrustDomain, Workload: in.Workload, Instance: in.Instance}
@@ -51,9 +57,10 @@ func (in instance) write(dir string, certificates nodeclient.Certificates) error
 		TrustDomain: in.TrustDomain, Workload: in.Workload, Servers: in.Sorted(), NearServers: in.Near, AdminSocket: in.AdminSocket,
 		Instance: xds.Instance{
 			ID: in.Instance, Address: in.Address, Egress: in.EgressAddress, Secrets: xds.FromADS,
-			Features: xds.Features{InternalListeners: true, SPIRE: in.SPIRESocket != "", CountsTraffic: true},
+			Features: xds.Features{InternalListeners: true, SPIRE: in.SPIRESocket != "", CountsTraffic: true, IsolatesStreams: true},
 		},
 		NodeDir: dir, BindAddress: in.BindAddress, PublicRoots: in.PublicRoots, SPIRESocket: in.SPIRESocket,
+		MaxHeap: uint64(cmp.Or(in.EnvoyMemory, defaultEnvoyMemory)) << 20,
 	})
 	if err != nil {
 		return err
