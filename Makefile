@@ -204,7 +204,7 @@ include test/suites.mk
 # A benchmark that has a goal prints this line once per round:
 #   figure NAME VALUE UNIT goal <=|>= LIMIT met|short
 # The last round is the one reported. A missed goal does not fail the target.
-.PHONY: bench bench-edge bench-path bench-policy bench-store bench-tools
+.PHONY: bench bench-edge bench-path bench-policy bench-stalled bench-store bench-tools
 bench: envoy ## Run the benchmarks and summarize the results that have goals; requires Valgrind
 bench: dirs = $$($(call test_dirs,^func Benchmark))
 bench-policy: envoy ## Benchmark policy compilation and enforcement in Envoy
@@ -214,14 +214,17 @@ bench-path: envoy ## Compare calls through the mesh with calls through two manua
 bench-path: dirs = ./test/bench/policy
 bench-path: BENCH = ^BenchmarkPath$$
 bench-edge: envoy ## Compare an edge gateway with a manually configured Envoy gateway, and time logouts
-bench-edge: dirs = ./test/bench/edge
+bench-edge bench-stalled: dirs = ./test/bench/edge
+bench bench-edge: SKIP = ^BenchmarkStalled$$
+bench-stalled: envoy ## Measure small requests through a gateway that has 200 stalled downloads and 512 MiB; requires root
+bench-stalled: BENCH = ^BenchmarkStalled$$
 bench-store: ## Benchmark the store against plain Raft and with large specs
 bench-store: dirs = ./store ./store/disk ./store/state ./controlplane/refusals
 bench-tools: ## Benchmark import, plan, replay, suggest, and audit at the usual size and at ten times that
 bench-tools: dirs = ./test/bench/tools ./controlplane/plan
 bench-tools: BENCH = ^Benchmark(Tools|ManyGrants)$$
 BENCH ?= .
-bench bench-edge bench-path bench-policy bench-store bench-tools:
+bench bench-edge bench-path bench-policy bench-stalled bench-store bench-tools:
 	@mkdir -p .bin; \
 	$(GO) test -run '^$$' -bench '$(BENCH)' $(if $(SKIP),-skip '$(SKIP)') -benchmem -timeout $(TEST_TIMEOUT) $(TESTFLAGS) $(dirs) | tee .bin/$@.txt; \
 	awk 'match($$0, /figure [^ ]+ [^ ]+ [^ ]+ goal (<=|>=) [^ ]+ (met|short)/) { \
