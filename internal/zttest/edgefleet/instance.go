@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"sync"
+	"syscall"
 
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
@@ -22,6 +24,16 @@ type Instance struct {
 
 	envoy *zttest.Process
 	first int // the index of the server that the agent tries first
+}
+
+// findEnvoy returns the path of Envoy, or of a script that adds a flag which the agent does not offer.
+func (w *World) findEnvoy(fastDrain bool) string {
+	binary, err := envoy.Find()
+	if w.Check(err); !fastDrain {
+		return binary
+	}
+	w.Check(os.WriteFile(w.Path("envoy"), fmt.Appendf(nil, "#!/bin/sh\nexec %q --drain-time-s 1 \"$@\"\n", binary), 0o700))
+	return w.Path("envoy")
 }
 
 // NewInstance returns an instance of a workload or a gateway, without starting it. Consecutive instances prefer
@@ -43,8 +55,6 @@ func (w *World) Run(instances ...*Instance) {
 // wait for the proxy.
 func (w *World) StartAgent(i *Instance) {
 	w.T.Helper()
-	binary, err := envoy.Find()
-	w.Check(err)
 	args := []string{"run", "--data-dir", w.Path(i.Name), "--workload", i.Workload, "--address", i.Address, "--egress-address", i.Egress, "--drain-timeout", "0"}
 	for _, s := range slices.Concat(w.Servers[i.first:], w.Servers[:i.first]) {
 		args = append(args, "--server", s.Node())
@@ -55,7 +65,7 @@ func (w *World) StartAgent(i *Instance) {
 	if i.OwnEnvoy {
 		args = append(args, "--no-envoy")
 	} else {
-		args = append(args, "--envoy", binary, "--envoy-concurrency", "1")
+		args = append(args, "--envoy", w.envoy, "--envoy-concurrency", "1")
 	}
 	i.Agent = w.Daemon(i.Name, w.Program("ztagent"), args...)
 	if i.OwnEnvoy && i.envoy == nil {
@@ -64,8 +74,19 @@ func (w *World) StartAgent(i *Instance) {
 			_, err := os.Stat(bootstrap)
 			return err
 		}))
-		i.envoy = w.Daemon(i.Name+"-envoy", binary, "-c", bootstrap, "--concurrency", "1", "--disable-hot-restart", "--log-level", "warning")
+		i.envoy = w.Daemon(i.Name+"-envoy", w.envoy, "-c", bootstrap, "--concurrency", "1", "--disable-hot-restart", "--log-level", "warning")
 	}
+}
+
+// Pause stops the agent of an instance with SIGSTOP, until the returned function is called or the test ends. The
+// agent's connections stay open, and its Envoy keeps running.
+func (w *World) Pause(i *Instance) (resume func()) {
+	w.T.Helper()
+	pid := i.Agent.PID()
+	w.Check(syscall.Kill(pid, syscall.SIGSTOP))
+	resume = sync.OnceFunc(func() { _ = syscall.Kill(pid, syscall.SIGCONT) }) // the agent may have been killed
+	w.T.Cleanup(resume)
+	return resume
 }
 
 // AwaitReady waits until the status shows that instances enforce their configuration and receive calls.
@@ -89,8 +110,10 @@ func (w *World) Daemon(name, path string, args ...string) *zttest.Process {
 	w.T.Helper()
 	p, err := zttest.Start(zttest.Command{Name: name, Path: path, Args: args, Dir: w.Dir, Env: w.Env, Log: w.Log(name)})
 	w.Check(err)
+	restarted := w.daemons[name] // the log is shared, so the first process prints it
+	w.daemons[name] = true
 	w.root.Cleanup(func() {
-		if p.Stop(patience); w.root.Failed() {
+		if p.Stop(patience); w.root.Failed() && !restarted {
 			w.root.Logf("--- the last lines of %s\n%s", p.Log(), zttest.Tail(p.Log(), 15))
 		}
 	})

@@ -50,6 +50,8 @@ type Config struct {
 	ACME bool
 	// ServerFlags are additional flags for "ztd run".
 	ServerFlags []string
+	// FastDrain makes Envoy close the connections of a replaced listener after a second, instead of ten minutes.
+	FastDrain bool
 }
 
 // World is a cluster with the gateway edge/public, which serves *.corp.example for all namespaces, and with the
@@ -73,14 +75,17 @@ type World struct {
 // shared is the state that the results of In have in common.
 type shared struct {
 	root      *testing.T
-	proxy     string // the URL of a forward proxy that leads to the login host
-	addresses int    // the last address of Block that is in use
+	envoy     string          // the program that runs Envoy
+	proxy     string          // the URL of a forward proxy that leads to the login host
+	addresses int             // the last address of Block that is in use
+	daemons   map[string]bool // the names of the programs that Daemon has started
 }
 
 // New starts the servers and the provider. Add to Documents, and then call Start.
 func New(t *testing.T, cfg Config) *World {
 	t.Helper()
-	w := &World{Test: fleet.NewNormalTest(t, patience), CA: webca.New(t), shared: &shared{root: t}}
+	w := &World{Test: fleet.NewNormalTest(t, patience), CA: webca.New(t), shared: &shared{root: t, daemons: map[string]bool{}}}
+	w.envoy = w.findEnvoy(cfg.FastDrain)
 	var servers []*fleet.Server
 	for n := range cfg.Servers {
 		// A busy machine must not cause elections, because a logout reports a missing leader to the user.
