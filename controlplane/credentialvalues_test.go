@@ -195,6 +195,36 @@ func TestCredentialDelivery(t *testing.T) {
 	c.followValues(c.Restore(backup, keys), web, "Bearer one;")
 }
 
+// TestReceiptAwaitsErasure checks that a revision which erases a value is confirmed only after the proxies have discarded
+// the value, even if it changes no proxy's configuration.
+func TestReceiptAwaitsErasure(t *testing.T) {
+	t.Parallel()
+	c := newCredentialCluster(t, 2)
+	c.Submit(payShop(443) + payCredential + payGrant)
+	version, web := c.setValue("shop/pay", "one"), c.EnrolAgent("shop/web")
+	values := c.followValues(c.Others(c.Leader())[0], web, "Bearer one;")
+	values.confirm(version)
+	c.Until("the agent to hold the value", func() bool {
+		h := c.payStatus().Holders
+		return len(h) == 1 && h[0].Version == version
+	})
+
+	revision := c.Submit(payShop(443) + strings.Replace(payCredential, "hosts: [", "hosts: [other.example, ", 1) + payGrant).Revision
+	receipts, err := c.Admin().WatchReceipt(c.ctx(), &ztv1.WatchReceiptRequest{Revision: revision})
+	c.check(err)
+	receipt, err := receipts.Recv()
+	c.check(err)
+	if receipt.Complete || len(receipt.Proxies) != 1 || receipt.Proxies[0].Instance != web.ID {
+		t.Fatalf("the receipt while the agent holds the erased value: got %v, want it to wait for %s", receipt, web.ID)
+	}
+	values.await(";")
+	values.confirm(0)
+	for !receipt.Complete {
+		receipt, err = receipts.Recv()
+		c.check(err)
+	}
+}
+
 // TestEditErasesValue checks that no sequence of changes carries a value to another destination or restores it.
 func TestEditErasesValue(t *testing.T) {
 	t.Parallel()

@@ -64,6 +64,9 @@ var stateOrder = []string{stateNacked, stateUnconfirmed, stateSent, stateAcked, 
 // A proxy with an agent enforces a revision once Envoy has ACKed the configuration and the agent has
 // confirmed that the configuration is active. For a proxy without an agent, the ACK is sufficient. A proxy is
 // unconfirmed if it is disconnected or its server is not responding.
+//
+// Credential values are not part of the configuration. A connected proxy must also have discarded any value that the
+// revision erased.
 func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminService_WatchReceiptServer) error {
 	ctx := stream.Context()
 	if err := s.waitFor(ctx, req.Revision); err != nil {
@@ -80,10 +83,19 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 	optional := time.NewTimer(wait)
 	defer optional.Stop()
 	var last *ztv1.WatchReceiptResponse
+	rebound := e.Rebound()
 	for patient, waitsForOptional := true, wait > 0; ; {
 		changed := s.cfg.Proxies.Changed() // subscribe before reading, so that no change is missed
+		holders, err := s.holdersOfErased(ctx, rebound)
+		if err != nil {
+			return err
+		}
+		var askAgain <-chan time.Time // nothing announces that a holder has discarded a value
+		if len(holders) > 0 {
+			askAgain = time.After(receiptPause)
+		}
 		began := time.Now()
-		receipt := s.receipt(e, patient, req.All)
+		receipt := s.receipt(e, patient, req.All, holders...)
 		if waitsForOptional && slices.ContainsFunc(receipt.Proxies, isApplying) {
 			receipt.Complete = false
 		}
@@ -107,6 +119,7 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 			waitsForOptional = false
 			continue
 		case <-changed:
+		case <-askAgain:
 		}
 		select {
 		case <-ctx.Done():
@@ -152,8 +165,9 @@ func (s *Server) waitFor(ctx context.Context, revision uint64) error {
 
 // receipt returns the rollout progress of a revision. The "patient" parameter decides how to count a proxy
 // that has ACKed the revision but whose agent is disconnected. If it is true, the proxy counts as
-// unconfirmed, to give the agent time to reconnect. If it is false, the ACK counts as confirmation.
-func (s *Server) receipt(e *apply.Effect, patient, all bool) *ztv1.WatchReceiptResponse {
+// unconfirmed, to give the agent time to reconnect. If it is false, the ACK counts as confirmation. The
+// given holders still use a value that the revision erased, so they have not confirmed it.
+func (s *Server) receipt(e *apply.Effect, patient, all bool, holders ...*ztv1.CredentialHolder) *ztv1.WatchReceiptResponse {
 	r := e.Revision
 	out := &ztv1.WatchReceiptResponse{
 		Revision: r.GetRevision(), Who: r.GetWho(), Committed: r.GetWhen(), Unreachable: s.cfg.Proxies.Unreachable(),
@@ -163,6 +177,12 @@ func (s *Server) receipt(e *apply.Effect, patient, all bool) *ztv1.WatchReceiptR
 		out.NoneOpenAfter = timestamppb.New(e.NoneOpenAfter)
 	}
 	confirmed, open := s.proxyReceipts(e, patient)
+	for _, h := range holders {
+		same := func(p *ztv1.ProxyReceipt) bool { return p.Instance == h.Instance }
+		if confirmed = slices.DeleteFunc(confirmed, same); !slices.ContainsFunc(open, same) {
+			open = append(open, &ztv1.ProxyReceipt{Instance: h.Instance, Workload: h.Workload, State: stateSent})
+		}
+	}
 	out.Complete = !slices.ContainsFunc(open, isRequired)
 	named := append(open, confirmed...)
 	out.Counts = count(named)

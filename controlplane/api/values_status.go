@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
@@ -122,6 +123,28 @@ func (s *Server) credentialHolders(st *state.State, ix *policy.Index, c *policy.
 		}
 	}
 	return out
+}
+
+// holdersOfErased returns the connected instances that still use a value of one of the Credentials, although that
+// Credential no longer has one.
+func (s *Server) holdersOfErased(ctx context.Context, refs []spec.Ref) (out []*ztv1.CredentialHolder, err error) {
+	if len(refs) == 0 {
+		return nil, nil
+	}
+	st := s.cfg.Log.State()
+	v, err := s.cfg.Views.At(st)
+	if err != nil {
+		return nil, err
+	}
+	ix, _ := v.Index.WithoutExpired(s.cfg.Now())
+	reports := sync.OnceValues(func() (credentialReports, []string) { return s.credentialReports(ctx) })
+	for _, ref := range refs {
+		if c, exists := ix.Credential(ref); exists && credentials.Usable(st, ix, ref) == nil {
+			r, _ := reports()
+			out = append(out, s.credentialHolders(st, ix, c, r)...)
+		}
+	}
+	return slices.DeleteFunc(out, func(h *ztv1.CredentialHolder) bool { return h.Version == 0 }), ctx.Err()
 }
 
 // ListCredentialHolders implements PeerService.ListCredentialHolders.

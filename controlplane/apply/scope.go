@@ -82,6 +82,25 @@ func (e *Effect) Requires(workload string) bool {
 	return required
 }
 
+// Rebound returns the Credentials that the revision kept, but whose destinations it changed. The revision may have
+// erased their values.
+func (e *Effect) Rebound() (out []spec.Ref) {
+	s := e.scope
+	if s == nil {
+		return nil
+	}
+	for namespace := range s.namespaces {
+		for d := range s.state.Documents(spec.KindCredential, namespace) {
+			ref := spec.Ref{Namespace: namespace, Name: d.Key.Name}
+			before, existed := s.before.Binding(ref)
+			if after, exists := s.at.Binding(ref); existed && exists && after.Token() != before.Token() {
+				out = append(out, ref)
+			}
+		}
+	}
+	return out
+}
+
 // access returns a caller's destinations and external services in the changed namespaces. For an egress gateway, it
 // returns the services that the gateway forwards.
 func (s *scope) access(ix *policy.Index, caller spec.Ref) (out []any) {
