@@ -98,7 +98,7 @@ test-console: build-demo $(NODE_MODULES) ## Test the web console in a browser ag
 	@$(E2E) tests
 
 ##@ Long-running tests
-LONG := fuzz-authz fuzz-certs fuzz-plan crash netsplit kill-leader rotate disk lin lin-bugs isolation
+LONG := gameday fuzz-authz fuzz-certs fuzz-plan crash netsplit kill-leader rotate disk lin lin-bugs isolation
 NEW_SEED := $(shell echo $$((RANDOM << 15 | RANDOM)))
 $(LONG): TIER := full
 $(LONG): SEED := $(or $(SEED),$(NEW_SEED))
@@ -139,6 +139,12 @@ crash: ## Kill real servers at every failpoint, N times; SEED replays a run
 
 netsplit: ## Partition the network between real servers, with N rounds of each fault; SEED replays a run
 	ZT_ROUNDS='$(ROUNDS)' ZT_PAUSE_MS='$(PAUSE_MS)' $(GO) test -tags system -count 1 -timeout 0 -v $(TESTFLAGS) ./test/system/netsplit
+
+# Without N, the test runs the number of steps of its tier.
+STEPS = $(if $(filter file,$(origin N)),,$(N))
+.PHONY: gameday
+gameday: envoy ## Check that N random changes, restarts, and pauses do exactly what ztctl says; SEED replays a run
+	ZT_STEPS='$(STEPS)' $(GO) test -tags system -count 1 -timeout 0 -v $(TESTFLAGS) ./test/system/gameday
 
 .PHONY: soak
 soak: envoy ## Check for MINUTES (default 60) that memory, goroutines, descriptors, series, and disk use level off

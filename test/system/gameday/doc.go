@@ -1,0 +1,15 @@
+// Package gameday checks that a change does exactly what ztctl says, and nothing else. It contains only tests, which
+// have the system build tag.
+//
+// The test runs three servers, a gateway and four sidecars as real processes on loopback addresses. While bystanders
+// keep calling, it performs a seeded sequence of operations, and later undoes each of them. It checks these
+// invariants after every command:
+//
+//  1. Every probe whose verdict changed was announced by the plan or the dry run, and "ztctl can" agrees with the
+//     proxies.
+//  2. Exit code 0 means that the change is in effect on every required proxy, and lagging optional proxies are listed.
+//  3. No bystander failed, apart from those of a proxy that the step stopped.
+//  4. Undoing a step restores the earlier verdicts, apart from announced erasures, ended logins and tombstones.
+//
+// To cover a new feature, add an entry to the table in operations_test.go. ZT_STEPS sets the number of steps.
+package gameday
