@@ -52,7 +52,8 @@ onboard reads the cluster with kubectl, or with the service account of the pod
 in which it runs. It needs no login. It finds the existing documents in the
 cluster, in the stored spec if you have a login, or in the files given with
 --base. If it can read none of these, it prints a warning, and "ztctl apply"
-rejects the output if it would overwrite existing policy.`,
+rejects the output if it would overwrite existing policy. apply makes the same
+check if the --base files differ from the stored documents of a namespace.`,
 		Example: `  ztctl onboard -n shop | kubectl apply -f -
   ztctl onboard -n shop -n search --for 30d --port web:8080=http | kubectl apply -f -
   helm template shop ./chart | ztctl onboard -n shop -f - | kubectl apply -f -
@@ -150,7 +151,8 @@ func (a *app) checkOnboardFlags(cmd *cobra.Command, f *onboardFlags) error {
 }
 
 func (a *app) onboard(ctx context.Context, f *onboardFlags) (r *onboard.Result, err error) {
-	if f.Online = f.base != nil || !f.offline && a.hasLogin(); f.Online {
+	f.Copied = f.base != nil
+	if f.Online = f.Copied || !f.offline && a.hasLogin(); f.Online {
 		if f.Stored, err = a.storedForOnboarding(ctx, f.base); err != nil {
 			return nil, err
 		}

@@ -89,9 +89,9 @@ func (a *app) checkOnboarded(ctx context.Context, c *client.Client, files []spec
 			replaced = append(replaced, ns)
 		}
 	}
-	if harm := onboard.Overwritten(unchecked, stored, replaced); harm != nil {
+	if harm := onboard.Overwritten(files, unchecked, stored, replaced); harm != nil {
 		return withHint(fmt.Errorf("\"ztctl onboard\" generated these documents without the stored spec, and they would %s", phrase.List(harm, 10)),
-			"nothing was changed; run onboard again with a login or --base, or remove its comment from the top of the file to apply the file anyway")
+			"nothing was changed; run onboard again with a login or a current and complete --base, or remove its comment from the top of the file to apply the file anyway")
 	}
 	return nil
 }

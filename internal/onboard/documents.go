@@ -153,7 +153,7 @@ func (g *generator) repeatOthers(direct, onboarded []string) {
 
 // result validates the documents and returns them.
 func (g *generator) result(namespaces []string) (*Result, error) {
-	r := &Result{Namespaces: namespaces, Unchecked: g.unchecked}
+	r := &Result{Namespaces: namespaces}
 	if err := g.validate(); err != nil {
 		return nil, err
 	}
@@ -176,6 +176,7 @@ func (g *generator) result(namespaces []string) (*Result, error) {
 		}
 	}
 	g.repeatOthers(direct, namespaces)
+	r.Mark = g.mark(slices.Sorted(maps.Keys(touched)))
 	r.Direct = (g.Online || g.cluster == "") && len(direct) == len(touched)
 	if g.cluster != "" && g.Online && direct != nil {
 		g.notes.add(Warning, "apply the documents with \"ztctl apply -f -\", or add the namespace to the cluster's \"owns\" list",

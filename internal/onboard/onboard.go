@@ -46,6 +46,8 @@ type Options struct {
 	// Online reports whether the caller could read the servers' documents, and Stored contains those documents.
 	Online bool
 	Stored []*spec.Document
+	// Copied reports whether Stored comes from files, which may be incomplete or out of date.
+	Copied bool
 }
 
 // The values of Options.Reopen, which adds temporary documents even for ports that already have a policy.
@@ -88,8 +90,8 @@ type Result struct {
 	Added, Changed int
 	// Direct reports whether the documents must be applied with ztctl, because no cluster owns their namespaces.
 	Direct bool
-	// Unchecked reports whether the documents were generated without reading the existing spec.
-	Unchecked bool
+	// Mark holds the comment lines that precede documents which were generated without reading the existing spec itself.
+	Mark string
 	// Until is the earliest expiration time of the active temporary documents, or zero if there are none.
 	Until time.Time
 	Notes []Note
@@ -101,10 +103,7 @@ func (r *Result) YAML() string {
 	for i, d := range r.Documents {
 		texts[i] = spec.YAML(d)
 	}
-	if r.Unchecked {
-		return UncheckedMark + "\n" + strings.Join(texts, "---\n")
-	}
-	return strings.Join(texts, "---\n")
+	return r.Mark + strings.Join(texts, "---\n")
 }
 
 // An Error is a problem with the input that the user can fix.

@@ -131,6 +131,6 @@ func TestOverwritten(t *testing.T) {
 		}},
 		{"learned under another name", plainWorkloads + strings.Replace(webGrant, "to-web-http", "g", 1), []string{"shop"}, []string{"remove Grant shop/g", "open the port shop/web:http"}},
 	} {
-		equal(t, test.name, Overwritten(later.Documents, parse(t, test.stored), test.replaced), test.want)
+		equal(t, test.name, Overwritten(nil, later.Documents, parse(t, test.stored), test.replaced), test.want)
 	}
 }
