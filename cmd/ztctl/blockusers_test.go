@@ -170,8 +170,10 @@ func (w *peopleWorld) checkSessionEnd() {
 	w.run("session end chief@corp.example", exitError, "the unverified email address of corp:id-oscar")
 	w.run("session list chief@corp.example", exitOK, "corp:id-oscar")
 	w.run("session end --subject corp:id-absent", exitOK, "no listed login matches")
-	w.run("session end id-tina -n wiki", exitError, "namespace wiki has no EdgeGateway")
-	if out := w.run("session list -n wiki", exitOK); strings.Contains(out, "id-") {
+	w.run("session end id-tina -n wiki", exitError, "namespace wiki has no EdgeGateway", "leaves out the logins at edge/public")
+	w.run("session end id-tina -n wiki --gateway edge/public", exitError, "-n wiki does not include gateway edge/public")
+	w.run("session list -n wiki --gateway edge/public", exitOK, "-n wiki has no effect on edge/public", "id-tina")
+	if out := w.run("session list -n wiki", exitOK, "leaves out the logins at edge/public"); strings.Contains(out, "id-") {
 		w.t.Errorf("session list -n wiki printed %s, want no logins", out)
 	}
 	w.run("session list -n edge --limit 1", exitOK, "id-bob", "more logins match")

@@ -52,16 +52,26 @@ func (a *app) qualifyGateway(name *string) error {
 }
 
 // sessionGateways returns the values for the gateway field of the requests that cover what --gateway and -n select. The
-// empty value selects all gateways.
+// empty value selects all gateways. A gateway often serves the routes of other namespaces, so sessionGateways warns about
+// the gateways that -n leaves out.
 func (a *app) sessionGateways(ctx context.Context, c *client.Client, gateway string) (names []string, err error) {
 	if gateway != "" || a.settings.Scope == "" {
 		return []string{gateway}, nil
 	}
-	docs, err := a.awaitDocuments(ctx, c, spec.KindEdgeGateway, a.settings.Scope)
+	docs, err := a.awaitDocuments(ctx, c, spec.KindEdgeGateway, "")
+	var others []string
 	for _, d := range docs {
-		if d.GetEdgeGateway().GetLogin() != nil {
-			names = append(names, d.Ref().String())
+		switch name := d.Ref().String(); {
+		case d.GetEdgeGateway().GetLogin() == nil:
+		case a.inScope(name):
+			names = append(names, name)
+		default:
+			others = append(others, name)
 		}
+	}
+	if len(others) > 0 {
+		a.note("warning: -n %s selects only the gateways of that namespace, and leaves out the logins at %s; "+
+			"to include them, omit -n or replace it with --gateway", printable(a.settings.Scope), phrase.List(others, len(others)))
 	}
 	return names, err
 }
@@ -94,6 +104,9 @@ sees only the logins at the gateways of the editor's own namespaces.`,
 			}
 			if err := a.qualifyGateway(&req.Gateway); err != nil {
 				return err
+			}
+			if req.Gateway != "" {
+				a.warnOutsideScope(req.Gateway)
 			}
 			return a.withClient(func(c *client.Client) error { return a.listSessions(cmd.Context(), c, req) })
 		},
@@ -186,7 +199,8 @@ The user can log in again, without a password if the identity provider still has
 a session. To keep a user out, disable the account there or run "ztctl block".
 
 This command requires the editor role for the gateway's namespace. Without
---gateway or -n, it applies to every gateway for which you have that role.`,
+--gateway or -n, it applies to every gateway for which you have that role. -n
+selects the gateways of a namespace, not the gateways that serve its routes.`,
 		Example: "  ztctl session end anna@corp.example --dry-run\n  ztctl session end anna@corp.example\n  ztctl session end --id 5f0c1d2e3a4b5c6d7e8f",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if min(len(args), 1)+min(len(req.Id), 1)+min(len(subject), 1) != 1 || len(args) > 0 && args[0] == "" {
@@ -199,6 +213,9 @@ This command requires the editor role for the gateway's namespace. Without
 				req.User = args[0]
 			}
 			if err := a.qualifyGateway(&req.Gateway); err != nil {
+				return err
+			}
+			if err := a.requireScope("gateway", req.Gateway); req.Gateway != "" && err != nil {
 				return err
 			}
 			return a.withClient(func(c *client.Client) error { return a.endSessions(cmd.Context(), c, req) })
@@ -281,8 +298,8 @@ func (a *app) endSessions(ctx context.Context, c *client.Client, req *ztv1.EndSe
 		return err
 	}
 	if len(gateways) == 0 {
-		return withHint(fmt.Errorf("namespace %s has no EdgeGateway with a login, so there are no logins to end", a.settings.Scope),
-			"omit -n, or run \"ztctl get edgegateways\" to list the gateways")
+		return withHint(fmt.Errorf("namespace %s has no EdgeGateway with a login, so nothing was changed", a.settings.Scope),
+			"omit -n, or replace it with --gateway NAMESPACE/NAME")
 	}
 	users, exact, err := a.usersToEnd(ctx, c, req, gateways)
 	if err != nil {
