@@ -103,6 +103,9 @@ func (w *peopleWorld) checkForms() {
 	for _, form := range []string{"corp:id-anna", "corp/id-anna", "id-anna", "user:corp/id-anna", "corp:ANNA@corp.example", "anna@corp.example"} {
 		w.run("block --reason r --dry-run --user "+form, exitOK, "user corp:id-anna may call nothing", "2 logins match corp:id-anna (anna@corp.example)", "corp:id-mallory")
 	}
+	for _, form := range []string{"corp:id-anna (anna@corp.example)", " corp:id-anna "} {
+		w.operator.start(nil, "block", "--reason", "r", "--dry-run", "--user", form, "--config", w.config).expect(exitOK, "user corp:id-anna may call nothing")
+	}
 	w.run("block --reason r --dry-run"+strings.Repeat(" --user corp:other", maxListedPeople)+" --user anna@corp.example", exitOK, "2 logins match corp:id-anna")
 	w.wantBlocks(0)
 	w.run("block --reason r --user corp:anna@corp.example", exitOK, "2 logins match", "--subject corp:anna@corp.example")

@@ -149,7 +149,7 @@ func (a *app) listSessions(ctx context.Context, c *client.Client, req *ztv1.List
 
 // noteOtherReadings names the people whom an unsuccessful search may have meant.
 func (a *app) noteOtherReadings(ctx context.Context, c *client.Client, req *ztv1.ListSessionsRequest, gateways []string) {
-	prefix, _ := people.Split(req.User)
+	prefix, _ := people.Split(strings.TrimSpace(req.User))
 	found, _ := a.findLogins(ctx, c, people.Parse(req.User, []string{prefix.Provider}), gateways, req.Provider)
 	if current := slices.DeleteFunc(found.Best, func(p people.Person) bool { return p.Logins == 0 }); len(current) > 0 {
 		a.note("%q is %s; to list those logins, specify the subject without its provider", req.User, printable(matchText(current)))

@@ -41,8 +41,21 @@ type Name struct {
 // Parse reads every form in which the product displays a person: PROVIDER:NAME, PROVIDER/NAME, NAME, the audit log's
 // "user:PROVIDER/SUBJECT (NAME)", and each of these as a JSON string. Subjects can contain any separator, so a prefix
 // counts as a provider only if it is one of the given providers.
+//
+// The last readings ignore surrounding spaces, and then a final remark in parentheses, as in "corp:7 (ann@corp.example)".
 func Parse(text string, providers []string) Name {
-	n, forms := Name{Text: text}, []string{text}
+	n, trimmed := Name{Text: text}, strings.TrimSpace(text)
+	n.read(text, providers)
+	n.read(trimmed, providers)
+	if at := strings.LastIndex(trimmed, " ("); at > 0 && strings.HasSuffix(trimmed, ")") {
+		n.read(strings.TrimSpace(trimmed[:at]), providers)
+	}
+	return n
+}
+
+// The read method adds the readings of a text.
+func (n *Name) read(text string, providers []string) {
+	forms := []string{text}
 	for _, quoted := range []string{text, `"` + text + `"`} {
 		if plain, err := strconv.Unquote(quoted); err == nil && quoted[0] == '"' {
 			forms = append(forms, plain)
@@ -58,7 +71,6 @@ func Parse(text string, providers []string) Name {
 	for _, form := range forms {
 		n.add(ID{Subject: form})
 	}
-	return n
 }
 
 // qualified returns the readings of a text that starts with a provider.

@@ -16,7 +16,7 @@ var providers = []string{"corp", "partner"}
 
 // TestDisplayedForms checks that each form selects its own subject, although all the other subjects are known too.
 func TestDisplayedForms(t *testing.T) {
-	subjects := []string{"4711", "a:b", "repo:x/y:ref", "auth0|7", "https://id.example/7", "Ann@corp.example", `CORP\ann`, `a"b`, "a b (c)", "50%", "a\u202eb"}
+	subjects := []string{"4711", "a:b", "repo:x/y:ref", "auth0|7", "https://id.example/7", "Ann@corp.example", `CORP\ann`, `a"b`, "a b (c)", "a b", " 4711", "50%", "a\u202eb"}
 	d := &people.Directory{}
 	for _, s := range subjects {
 		d.Logins = append(d.Logins, &ztv1.Session{Provider: "corp", Subject: s}, &ztv1.Session{Provider: "corp", Subject: "namesake of " + s, Email: s, Username: s})
@@ -58,24 +58,28 @@ func TestFind(t *testing.T) {
 		Requests: []*ztv1.AccessRequest{{Provider: "corp", Subject: "requester", Name: "req@corp.example"}},
 	}
 	for text, want := range map[string]string{
-		"corp:1":                   "corp:1 by subject with 2",
-		"partner/1":                "partner:1 by subject with 1",
-		"1":                        "refused corp:1 partner:1",
-		"corp:KIM@corp.example":    "corp:1 by verified email address with 2",
-		"corp:kim@corp.example":    "corp:1 by verified email address with 2",
-		"kim@corp.example":         "corp:1 by verified email address with 2",
-		"partner:kim@corp.example": "unknown",
-		"corp:sub-1":               "corp:1 by sub claim with 2",
-		"corp:kim":                 "refused corp:1",
-		"corp:team@corp.example":   "refused corp:4 corp:5",
-		"corp:new@corp.example":    "refused corp:6",
-		"gone@corp.example":        "corp:gone by verified email address with 0",
-		"corp:requester":           "corp:requester by subject with 0",
-		"corp:req@corp.example":    "refused corp:requester",
-		"corp:GONE":                "unknown",
-		"corp:7":                   "corp:corp:7 by subject with 1",
-		"corp:8":                   "refused partner:corp:8",
-		"":                         "unknown",
+		"corp:1":                    "corp:1 by subject with 2",
+		"partner/1":                 "partner:1 by subject with 1",
+		"1":                         "refused corp:1 partner:1",
+		"corp:KIM@corp.example":     "corp:1 by verified email address with 2",
+		"corp:kim@corp.example":     "corp:1 by verified email address with 2",
+		"kim@corp.example":          "corp:1 by verified email address with 2",
+		"partner:kim@corp.example":  "unknown",
+		"corp:sub-1":                "corp:1 by sub claim with 2",
+		"corp:kim":                  "refused corp:1",
+		"corp:team@corp.example":    "refused corp:4 corp:5",
+		"corp:new@corp.example":     "refused corp:6",
+		"gone@corp.example":         "corp:gone by verified email address with 0",
+		"corp:requester":            "corp:requester by subject with 0",
+		"corp:req@corp.example":     "refused corp:requester",
+		"corp:1 (kim@corp.example)": "corp:1 by subject with 2",
+		" corp:1\n":                 "corp:1 by subject with 2",
+		" kim@corp.example ":        "corp:1 by verified email address with 2",
+		"corp:9 (kim@corp.example)": "unknown",
+		"corp:GONE":                 "unknown",
+		"corp:7":                    "corp:corp:7 by subject with 1",
+		"corp:8":                    "refused partner:corp:8",
+		"":                          "unknown",
 	} {
 		found, got := d.Find(people.Parse(text, providers)), "unknown"
 		if p, ok := found.One(); ok {
