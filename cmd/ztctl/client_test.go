@@ -28,7 +28,8 @@ type flaky struct {
 	errs   []error
 	keys   []string // idempotency keys received, excluding dry runs
 	tokens int
-	hangs  bool // whether dry runs hang without a response
+	ended  []string // IDs of the logins that EndSessions has ended
+	hangs  bool     // whether dry runs hang without a response
 }
 
 func (*flaky) WatchReceipt(req *ztv1.WatchReceiptRequest, s grpc.ServerStreamingServer[ztv1.WatchReceiptResponse]) error {
@@ -68,6 +69,19 @@ func (f *flaky) CreateToken(_ context.Context, req *ztv1.CreateTokenRequest) (*z
 	f.tokens++
 	f.keys = append(f.keys, req.IdempotencyKey)
 	return &ztv1.CreateTokenResponse{Token: "t"}, f.next()
+}
+
+// EndSessions ignores the Exact field, like an older server.
+func (f *flaky) EndSessions(_ context.Context, req *ztv1.EndSessionsRequest) (*ztv1.EndSessionsResponse, error) {
+	resp := &ztv1.EndSessionsResponse{}
+	for _, s := range []*ztv1.Session{{Id: "1", Subject: "id-anna", Username: "anna"}, {Id: "2", Subject: "id-mallory", Username: "id-anna"}} {
+		if req.Id == s.Id || req.User == s.Subject || req.User == s.Username {
+			if resp.Sessions = append(resp.Sessions, s); !req.DryRun {
+				f.ended = append(f.ended, s.Id)
+			}
+		}
+	}
+	return resp, nil
 }
 
 // serveFlaky serves f and returns the path of a contexts file that lists two servers: an address with no
@@ -184,6 +198,19 @@ func TestEmptyCommitsNothingWithAnOlderServer(t *testing.T) {
 }
 
 // TestCreateTokenAsksAgainWithTheSameKey checks that a retry cannot create a second join token.
+func TestSessionEndSparesNamesakesWithAnOlderServer(t *testing.T) {
+	for _, test := range []struct {
+		args, ended string
+		code        int
+	}{{"corp:id-anna", "1", exitOK}, {"corp:id-anna --dry-run", "", exitOK}, {"corp:anna", "", exitError}, {"corp:id-mallory", "2", exitOK}} {
+		f := &flaky{}
+		code, stdout, stderr := runFlaky(t, f, strings.Fields("session end --provider corp --subject "+test.args)...)
+		if ended := strings.Join(f.ended, " "); code != test.code || ended != test.ended || strings.Contains(stdout, "2 logins") {
+			t.Errorf("session end --subject %s exited with %d and ended %q, want %d and %q\n%s%s", test.args, code, ended, test.code, test.ended, stdout, stderr)
+		}
+	}
+}
+
 func TestCreateTokenAsksAgainWithTheSameKey(t *testing.T) {
 	f := &flaky{errs: []error{status.Error(codes.Unavailable, "going away")}}
 	code, _, stderr := runFlaky(t, f, "token", "create", "--server")

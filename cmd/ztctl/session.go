@@ -305,20 +305,56 @@ func (a *app) endSessions(ctx context.Context, c *client.Client, req *ztv1.EndSe
 	if err != nil {
 		return err
 	}
-	all := &ztv1.EndSessionsResponse{}
+	all, onlyListed := &ztv1.EndSessionsResponse{}, false
 	for _, user := range users {
 		for _, gateway := range gateways {
-			resp, err := mutate(ctx, a, c.EndSessions, &ztv1.EndSessionsRequest{
+			resp, byID, err := a.endLogins(ctx, c, &ztv1.EndSessionsRequest{
 				Gateway: gateway, Provider: cmp.Or(user.Provider, req.Provider), User: user.Subject, Exact: exact, Id: req.Id, DryRun: req.DryRun,
 			})
 			if err != nil {
 				return err
 			}
 			proto.Merge(all, resp)
+			onlyListed = onlyListed || byID
 		}
+	}
+	if onlyListed {
+		const problem = "the server's version cannot tell this subject from other people's names"
+		if len(all.Sessions) == 0 {
+			return withHint(fmt.Errorf("no listed login has the subject %q, and %s", users[0].Subject, problem),
+				"to end unlisted logins, upgrade all servers; to keep the user out, run \"ztctl block\"")
+		}
+		a.note("warning: %s, so this command covers only the listed logins", problem)
 	}
 	all.Unreachable = slices.Compact(slices.Sorted(slices.Values(all.Unreachable)))
 	return a.printEnded(req, users[0].Subject, all)
+}
+
+// endLogins sends one request. Older servers ignore its Exact field, and would also end the logins of the subject's
+// namesakes. If a dry run shows that, endLogins ends the subject's logins by their IDs instead, and returns true.
+func (a *app) endLogins(ctx context.Context, c *client.Client, req *ztv1.EndSessionsRequest) (resp *ztv1.EndSessionsResponse, byID bool, err error) {
+	if req.Exact {
+		preview := proto.CloneOf(req)
+		preview.DryRun = true
+		if resp, err = mutate(ctx, a, c.EndSessions, preview); err != nil {
+			return nil, false, err
+		}
+		matches := len(resp.Sessions)
+		resp.Sessions = slices.DeleteFunc(resp.Sessions, func(s *ztv1.Session) bool { return s.Subject != req.User })
+		if byID = len(resp.Sessions) < matches; req.DryRun {
+			return resp, byID, nil
+		}
+	}
+	if !byID {
+		resp, err = mutate(ctx, a, c.EndSessions, req)
+		return resp, false, err
+	}
+	for _, s := range resp.Sessions {
+		if _, err := mutate(ctx, a, c.EndSessions, &ztv1.EndSessionsRequest{Gateway: s.Gateway, Id: s.Id}); err != nil {
+			return nil, true, err
+		}
+	}
+	return resp, true, nil
 }
 
 func (a *app) printEnded(req *ztv1.EndSessionsRequest, subject string, resp *ztv1.EndSessionsResponse) error {
