@@ -49,8 +49,9 @@ only adds and updates documents.
 apply warns you if the change removes a workload that has running instances,
 removes that workload's access to a service that it calls, takes namespaces from
 a Kubernetes cluster, or erases a secret, which no rollback restores. In a
-terminal, apply also asks for confirmation unless you pass --yes. It never
-prompts in a script.
+terminal, apply also asks for confirmation unless you pass --yes. It does not ask
+if standard input is not a terminal (with "-f -", if standard error is not). It
+asks about a secret only if standard error is a terminal too.
 
 Namespaces that do not appear in the files are left unchanged. apply prints a
 note if a namespace was applied from the same directory before but is missing

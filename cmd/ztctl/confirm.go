@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/client"
@@ -24,6 +25,10 @@ func yesFlag(cmd *cobra.Command, yes *bool) {
 	cmd.Flags().BoolVarP(yes, "yes", "y", false, "do not ask for confirmation in a terminal")
 }
 
+// watched reports whether standard error is a terminal. A script that was started from a terminal inherits it as standard
+// input, but if the script's messages go to a log, nobody may be there to answer a question.
+func watched() bool { return term.IsTerminal(int(os.Stderr.Fd())) }
+
 // confirmApply asks for confirmation in a terminal before an apply erases a secret. Unless the user has already
 // reviewed the change, it also asks if the apply would:
 //
@@ -32,7 +37,8 @@ func yesFlag(cmd *cobra.Command, yes *bool) {
 //   - remove the workload of running instances, or
 //   - remove a running instance's access to a service.
 //
-// confirmApply prints the whole plan before the prompt, and returns the plan if it printed it.
+// confirmApply prints the whole plan before the prompt, and returns the plan if it printed it. An erased secret alone
+// causes a prompt only if the command is watched.
 //
 // Older servers ignore a request to empty a namespace but still commit the files. To detect such a server in
 // advance, confirmApply performs a dry run whenever a namespace is being emptied, even without a terminal.
@@ -64,7 +70,7 @@ func (a *app) confirmApply(ctx context.Context, c *client.Client, req *ztv1.Appl
 			harm += emptiedText(plan, o.emptied) + lossesText(plan.Losses)
 		}
 	}
-	if harm == "" && len(erasures(plan)) == 0 {
+	if harm == "" && (len(erasures(plan)) == 0 || !watched()) {
 		return nil, nil
 	}
 	a.printPlan(plan)
@@ -100,7 +106,7 @@ func (a *app) confirmPlan(ctx context.Context, terminal io.ReadWriter, plan impa
 // confirmErasure asks in a terminal before a command erases a secret. The describe function explains what would be
 // lost, or returns "" if nothing would be. It is called only if there is someone to ask.
 func confirmErasure(ctx context.Context, yes bool, describe func() (string, error)) error {
-	if yes {
+	if yes || !watched() {
 		return nil
 	}
 	terminal := openTerminal(false)

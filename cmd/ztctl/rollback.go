@@ -42,8 +42,9 @@ rollback shows the changes, commits them, and waits for the proxies. In a
 terminal, it first asks for confirmation if the rollback would erase a secret,
 empty a namespace, take namespaces from a Kubernetes cluster, or remove a
 running instance's workload or its access to a service. Use --yes to skip the
-question. rollback never prompts in a script. If someone else changes one of the
-namespaces in the meantime, nothing is committed (exit code 5).
+question. rollback asks only if both standard input and standard error are
+terminals. If someone else changes one of the namespaces in the meantime,
+nothing is committed (exit code 5).
 
 The history is never rewritten, and rollback prints a command that brings back
 the documents that it replaced. However, revisions contain no secrets. If a
@@ -151,7 +152,7 @@ func (a *app) planRollback(ctx context.Context, c *client.Client, req *ztv1.Roll
 		}
 	}
 	var terminal *os.File
-	if !o.dryRun && !o.yes {
+	if !o.dryRun && !o.yes && watched() {
 		terminal = openTerminal(false)
 	}
 	if terminal == nil {
