@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -148,6 +149,8 @@ func (a *app) newAdminList() *cobra.Command {
 	var stale bool
 	cmd := &cobra.Command{
 		Use: "list", Short: "List admins and their roles", Args: cobra.NoArgs,
+		Long: `list shows each admin with a role. With -n, it omits the editors who cannot
+change that namespace. The admin and viewer roles cover every namespace.`,
 		Example: "  ztctl admin list -o json",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return a.listAdmins(cmd.Context(), stale) },
 	}
@@ -161,6 +164,9 @@ func (a *app) listAdmins(ctx context.Context, stale bool) error {
 		if err != nil {
 			return err
 		}
+		resp.Admins = slices.DeleteFunc(resp.Admins, func(x *ztv1.AdminInfo) bool {
+			return len(x.Namespaces) > 0 && !slices.ContainsFunc(x.Namespaces, a.inScope)
+		})
 		return a.print(resp, func() error {
 			a.printStaleness(resp.Staleness)
 			var rows [][]string

@@ -30,7 +30,7 @@ var namespaceUses = map[namespaceUse][]string{
 		"onboard", "lint", "test", "plan", "apply", "get", "history", "receipt", "rollback", "shadow", "shadow end", "promote",
 		"audit", "suggest", "unused", "status", "top", "denied", "decisions", "plaintext", "deregister", "log", "budget",
 		"session list", "session end", "token list", "token delete", "credential set", "credential unset", "credential list",
-		"access request", "access approve", "access deny", "access revoke", "access list",
+		"access request", "access approve", "access deny", "access revoke", "access list", "admin list",
 	},
 	resolvesName: {
 		"init", "import istio", "import networkpolicy", "import consul", "can", "who-can", "what-can", "why", "block", "unblock",
@@ -41,7 +41,7 @@ var namespaceUses = map[namespaceUse][]string{
 		"log verify", "log export", "log refusals", "log accept",
 		"members", "members list", "members remove", "members promote", "members demote", "members transfer",
 		"ca status", "ca rotate", "ca taint", "ca revoke", "ca renew", "key status", "key rotate", "key drop",
-		"context list", "context use", "context import", "context remove", "context set-servers", "admin add", "admin list", "admin remove",
+		"context list", "context use", "context import", "context remove", "context set-servers", "admin add", "admin remove",
 		"", "import", "session", "ca", "key", "token", "credential", "access", "context", "admin", // these only show help
 	},
 }
