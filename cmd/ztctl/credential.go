@@ -52,7 +52,8 @@ func (a *app) newCredentialSet() *cobra.Command {
 		Use: "set NAMESPACE/NAME", Short: "Set or rotate the value of a Credential",
 		Long: `set stores the value of a Credential, and waits until every connected proxy
 that needs the value uses it. You can then revoke the previous value at its
-issuer. Apply the Credential and its Service first.
+issuer. Apply the Credential and its Service first. set replaces a stored value
+without asking, and no rollback restores that value.
 
 The value is read from standard input, or from the file given by --from-file. On
 a terminal, set prompts for the value without displaying it. The value cannot be
@@ -147,7 +148,8 @@ func (a *app) setCredential(ctx context.Context, name string, o valueOptions) er
 		if err != nil {
 			return err
 		}
-		resp, err := mutate(ctx, a, c.SetCredential, &ztv1.SetCredentialRequest{Credential: ref.String(), Value: value, DryRun: o.dryRun})
+		req := &ztv1.SetCredentialRequest{Credential: ref.String(), Value: value, DryRun: true}
+		resp, err := mutate(ctx, a, c.SetCredential, req) // only a dry run reports the previous version
 		if err != nil {
 			return err
 		}
@@ -159,8 +161,19 @@ func (a *app) setCredential(ctx context.Context, name string, o valueOptions) er
 		case len(status.GetServices()) == 0 && ref.Namespace != spec.MeshNamespace:
 			a.note("warning: no Service uses %s yet; a Service with a private CA or without TLS will need the value to be set again", ref)
 		}
+		previous := resp.Credential.GetVersion()
 		if o.dryRun {
+			if previous > 0 {
+				a.note("the value would replace version %d of %s", previous, ref)
+			}
 			return a.printValueChange(resp.Credential, "the value is valid for %s; nothing was stored (--dry-run)", ref)
+		}
+		req.DryRun = false
+		if resp, err = mutate(ctx, a, c.SetCredential, req); err != nil {
+			return err
+		}
+		if previous > 0 {
+			a.note("replaced version %d of %s; no rollback restores that value", previous, ref)
 		}
 		return a.awaitHolders(ctx, c, o.wait, resp.Credential)
 	})
