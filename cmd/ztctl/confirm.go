@@ -91,7 +91,7 @@ func (a *app) confirmPlan(ctx context.Context, terminal io.ReadWriter, plan impa
 		for _, w := range erased {
 			harm += w.Message + "\n  " + w.Hint + "\n"
 		}
-		if err := confirm(ctx, terminal, harm); err != nil {
+		if err := confirm(ctx, terminal, harm, "commit", "committed"); err != nil {
 			return err
 		}
 		accepted := plan
@@ -118,7 +118,7 @@ func confirmErasure(ctx context.Context, yes bool, describe func() (string, erro
 	if err != nil || text == "" {
 		return err
 	}
-	return confirm(ctx, readWriter(terminal), text)
+	return confirm(ctx, readWriter(terminal), text, "erase", "erased")
 }
 
 // takenText returns one line for each Kubernetes cluster that a change takes namespaces from.
@@ -131,13 +131,13 @@ func takenText(warnings []*ztv1.Problem) (text string) {
 	return text
 }
 
-// The confirm function prints text to the terminal and asks whether to commit. It returns an error unless the
-// user types "yes".
-func confirm(ctx context.Context, terminal io.ReadWriter, text string) error {
+// The confirm function prints text to the terminal and asks whether to do what a verb names. It returns an error
+// unless the user types "yes".
+func confirm(ctx context.Context, terminal io.ReadWriter, text, verb, participle string) error {
 	for line := range strings.Lines(text) {
 		fmt.Fprintln(terminal, printable(strings.TrimSuffix(line, "\n")))
 	}
-	fmt.Fprint(terminal, "Type yes to commit: ")
+	fmt.Fprintf(terminal, "Type yes to %s: ", verb)
 	answer, err := wait.Until(ctx, func() (string, error) {
 		line, _ := bufio.NewReader(terminal).ReadString('\n') // a read error is treated like any other input that is not "yes"
 		return line, nil
@@ -147,7 +147,7 @@ func confirm(ctx context.Context, terminal io.ReadWriter, text string) error {
 		return err
 	}
 	if strings.TrimSpace(answer) != "yes" {
-		return withHint(errors.New("nothing was committed"), "use --yes to commit without confirmation")
+		return withHint(errors.New("nothing was "+participle), "use --yes to %s without confirmation", verb)
 	}
 	return nil
 }

@@ -93,8 +93,8 @@ ZTCTL_NAMESPACE also filters the output of get, top, denied, decisions,
 plaintext, shadow, suggest, unused, budget, "credential list" and "access list".
 Only an explicit -n limits the other commands, such as rollback, apply, status
 and history. A command that has no use for -n prints a warning. If an argument
-names another namespace than -n, a command that would change or remove something
-fails. Commands that only read, and those that create a token or create or
-remove a Block, follow the argument instead.`,
+names a namespace other than the one in -n, a command that would change or
+remove something fails. Commands that only read, and those that create a token
+or create or remove a Block, follow the argument instead.`,
 	}
 }

@@ -73,7 +73,7 @@ func (a *app) status(ctx context.Context, watch, stale bool, interval time.Durat
 	})
 }
 
-// limitStatus removes the parts of a status that belong to another namespace than the one that -n selects.
+// limitStatus removes the parts of a status that belong to a namespace other than the one in -n.
 func (a *app) limitStatus(st *ztv1.GetStatusResponse) {
 	if a.settings.Scope == "" {
 		return
