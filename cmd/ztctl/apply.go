@@ -58,7 +58,8 @@ note if a namespace was applied from the same directory before but is missing
 from the files. Use --empty to remove all documents from that namespace in the
 same revision. To rename a namespace, rename it in the files and empty the old
 namespace. Blocks created with "ztctl block" are kept. With -n, apply fails if
-the change includes any other namespace.
+it would add, change or remove a document in any other namespace. A dry run only
+warns about that.
 
 apply prints the changes, commits them, and waits until every affected proxy has
 confirmed its new configuration. A proxy with an agent confirms when Envoy is
@@ -138,6 +139,9 @@ func (a *app) submit(ctx context.Context, c *client.Client, req *ztv1.ApplyReque
 	req.Merge, req.Message, req.Shadow, req.Empties, req.Detail = o.merge, o.message, o.shadow, o.emptied, a.changeDetail()
 	if req.DryRun = o.dryRun; !o.dryRun {
 		req.IdempotencyKey = o.idempotencyKey
+		if err := a.requireApplyInScope(ctx, c, req, docs); err != nil {
+			return nil, err
+		}
 	}
 	shown, err := a.confirmApply(ctx, c, req, o, docs)
 	if err != nil {
@@ -152,6 +156,9 @@ func (a *app) submit(ctx context.Context, c *client.Client, req *ztv1.ApplyReque
 	default:
 		a.printPlan(resp)
 		a.printLosses(resp.Losses)
+	}
+	if o.dryRun {
+		a.warnChangesOutsideScope(changesOf(resp))
 	}
 	return resp, nil
 }
@@ -184,7 +191,7 @@ func (a *app) readApplied(o applyOptions) ([]spec.File, []*spec.Document, error)
 		return nil, nil, withHint(errors.New(`required flag(s) "file" not set`), "specify the files to apply: ztctl apply -f DIR")
 	}
 	if len(o.paths) == 0 {
-		return nil, nil, a.requireDocumentsInScope(nil, o.emptied)
+		return nil, nil, nil
 	}
 	files, docs, problems, err := a.parseSpec(o.paths)
 	if err != nil {
@@ -195,7 +202,7 @@ func (a *app) readApplied(o applyOptions) ([]spec.File, []*spec.Document, error)
 		return nil, nil, withHint(fmt.Errorf("%s; nothing was committed", phrase.Count(len(problems), "problem", "problems")), fixProblems)
 	}
 	a.allowTimeFor(files)
-	return files, docs, a.requireDocumentsInScope(docs, o.emptied)
+	return files, docs, nil
 }
 
 func (a *app) allowTimeFor(files []spec.File) {

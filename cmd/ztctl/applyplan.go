@@ -31,9 +31,6 @@ func (a *app) applyPlan(ctx context.Context, o applyOptions) error {
 		a.printProblems(problems)
 		return withHint(fmt.Errorf("--plan %s: %w", o.plan, plan.ErrEdited), planAgain)
 	}
-	if err := a.requireDocumentsInScope(docs, saved.Emptied); err != nil {
-		return err
-	}
 	a.allowTimeFor(files)
 	o.merge, o.emptied, o.reviewed = saved.Merge, saved.Emptied, true
 	return a.withClient(func(c *client.Client) error {

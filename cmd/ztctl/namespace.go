@@ -1,13 +1,18 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/phrase"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // The -n flag and ZTCTL_NAMESPACE both set the namespace of unqualified names (settingValues.Namespace). Only the flag
@@ -114,19 +119,53 @@ func (a *app) resolveRef(name string) (spec.Ref, error) {
 	return ref, err
 }
 
-// requireDocumentsInScope returns an error unless an apply changes only the namespace that -n selects. Skipping the other
-// documents instead would apply only a part of what the user has reviewed.
-func (a *app) requireDocumentsInScope(docs []*spec.Document, emptied []string) error {
-	others := slices.Clone(emptied)
-	for _, d := range docs {
-		others = append(others, d.Ref().Namespace)
+// documentChange is a change to one document, in a server's response or in a plan.
+type documentChange struct{ action, kind, namespace, name string }
+
+func changesOf(resp impact) (out []documentChange) {
+	for _, c := range resp.GetChanges() {
+		out = append(out, documentChange{c.Action, c.Kind, c.Namespace, c.Name})
 	}
-	slices.Sort(others)
-	if others = slices.DeleteFunc(slices.Compact(others), a.inScope); len(others) == 0 {
+	return out
+}
+
+// requireChangesInScope returns an error if any of the changes is outside the namespace that -n selects.
+func (a *app) requireChangesInScope(changes []documentChange) error {
+	var outside []string
+	for _, c := range changes {
+		if !a.inScope(c.namespace) {
+			outside = append(outside, fmt.Sprintf("%s %s %s/%s", c.action, c.kind, c.namespace, c.name))
+		}
+	}
+	if outside == nil {
 		return nil
 	}
-	return withHint(fmt.Errorf("-n %s does not include all namespaces of this change: %s", a.settings.Scope, strings.Join(others, ", ")),
-		"nothing was changed; pass only the files of that namespace, or omit -n")
+	return withHint(fmt.Errorf("-n %s does not include all of this change, which would %s", a.settings.Scope, phrase.List(outside, 10)),
+		"nothing was changed; to apply the whole change, omit -n")
+}
+
+// warnChangesOutsideScope warns that a previewed change cannot be applied with the same -n.
+func (a *app) warnChangesOutsideScope(changes []documentChange) {
+	if err := a.requireChangesInScope(changes); err != nil {
+		a.note("warning: %s; to apply it, omit -n", printable(err.Error()))
+	}
+}
+
+// requireApplyInScope returns an error unless an apply changes only the namespace that -n selects. Skipping the other
+// documents instead would apply only a part of what the user has reviewed. The request's base revisions guarantee that
+// the commit changes the same documents as the dry run.
+func (a *app) requireApplyInScope(ctx context.Context, c *client.Client, req *ztv1.ApplyRequest, docs []*spec.Document) error {
+	outside := func(namespace string) bool { return !a.inScope(namespace) }
+	if !slices.ContainsFunc(req.Empties, outside) && !slices.ContainsFunc(docs, func(d *spec.Document) bool { return outside(d.Ref().Namespace) }) {
+		return nil
+	}
+	preview := proto.CloneOf(req)
+	preview.DryRun, preview.Detail = true, ztv1.Detail_DETAIL_NAMES
+	resp, err := a.sendApply(ctx, c, preview, len(docs))
+	if err != nil {
+		return err
+	}
+	return a.requireChangesInScope(changesOf(resp))
 }
 
 // checkNamespace returns an error if a namespace is given but has no documents, so that a typo cannot pass a check.

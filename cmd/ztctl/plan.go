@@ -139,6 +139,11 @@ func (a *app) plan(ctx context.Context, o planOptions) error {
 	if err := a.printPlanOutput(out); err != nil {
 		return err
 	}
+	var changes []documentChange
+	for _, d := range out.Documents {
+		changes = append(changes, documentChange{d.Action, d.Kind, d.Namespace, d.Name})
+	}
+	a.warnChangesOutsideScope(changes)
 	if broken := len(out.Assertions.Broken); broken > 0 {
 		err := fmt.Errorf("this change cannot be applied because it breaks %s", phrase.Count(broken, "test", "tests"))
 		return &codedError{exitDenied, withHint(err, "fix the grants, or update the Assertions if the change is intended")}

@@ -109,8 +109,10 @@ func (a *app) promote(ctx context.Context, c *client.Client, grants []string, o 
 	if err != nil || len(what.Puts) == 0 {
 		return err
 	}
-	if err := a.requireDocumentsInScope(what.Puts, nil); err != nil {
-		return err
+	for _, d := range what.Puts {
+		if err := a.requireScope("namespace", d.Ref().Namespace); err != nil {
+			return err
+		}
 	}
 	if what.owned, err = ownedByCluster(before, what); err != nil {
 		return err
