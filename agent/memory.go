@@ -22,8 +22,8 @@ func (a *Agent) newMemoryGuard() *memory.Guard {
 	client := newAdminClient(a.runtime, terminateSocket).http
 	return &memory.Guard{
 		Limit: a.cfg.Envoy.MaxHeap, PID: func() int { return int(a.supervisor.pid.Load()) }, Admin: a.envoy.get, Logger: a.log,
-		ResetStalled: func(ctx context.Context, n int) (int, error) {
-			lines, err := postLines(ctx, client, xds.TerminateStalled(n))
+		ResetStalled: func(ctx context.Context, share float64) (int, error) {
+			lines, err := postLines(ctx, client, xds.TerminateStalled(share))
 			return len(slices.Collect(strings.Lines(lines))), err
 		},
 	}
@@ -52,8 +52,8 @@ func (a *Agent) shedCloser() func(context.Context, []*accesslogdatav3.TCPAccessL
 	}
 }
 
-// limitSendQueues returns the listeners with memory.LimitSendQueues applied to copies of a gateway's public listeners. An
-// Envoy that the agent does not run keeps its listeners, because it may have opened them under an earlier agent.
+// limitSendQueues returns copies of the listeners with memory.LimitSendQueues applied. An Envoy that the agent does not
+// run keeps its listeners, because it may have opened them under an earlier agent.
 func (a *Agent) limitSendQueues(listeners []*discoveryv3.Resource) (out []*discoveryv3.Resource, err error) {
 	if a.supervisor == nil {
 		return listeners, nil
@@ -61,7 +61,7 @@ func (a *Agent) limitSendQueues(listeners []*discoveryv3.Resource) (out []*disco
 	out = slices.Clone(listeners)
 	for n, resource := range listeners {
 		var l listenerv3.Listener
-		if xds.IsPublicListener(resource.GetName()) && resource.GetResource().UnmarshalTo(&l) == nil && memory.LimitSendQueues(&l) {
+		if resource.GetResource().UnmarshalTo(&l) == nil && memory.LimitSendQueues(&l) {
 			if out[n], err = withListener(resource, &l); err != nil {
 				return nil, err
 			}

@@ -8,7 +8,9 @@ import (
 	"net"
 	"net/http"
 	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/ztmesh/ztmesh/agent"
@@ -28,12 +30,18 @@ type slowWorld struct {
 	caller *edgetest.Agent
 }
 
-func newSlowWorld(t *testing.T, maxHeap uint64) *slowWorld {
+// newSlowWorld limits the heaps of the given workloads' proxies. The other proxies have plenty of memory.
+func newSlowWorld(t *testing.T, maxHeap uint64, limited ...string) *slowWorld {
 	t.Helper()
 	w := &slowWorld{app: &loadgen.Staller{}}
 	w.World = edgetest.New(t, edgetest.Config{
-		App:   w.app.ServeHTTP,
-		Agent: func(c *agent.Config) { c.Envoy.MaxHeap, c.MetricsListen = maxHeap, c.Address+":9102" },
+		App: w.app.ServeHTTP,
+		Agent: func(c *agent.Config) {
+			c.Envoy.MaxHeap, c.MetricsListen = 2<<30, c.Address+":9102"
+			if slices.Contains(limited, c.Workload) {
+				c.Envoy.MaxHeap = maxHeap
+			}
+		},
 		Documents: map[string]string{
 			"Workload " + edgetest.Workload: "{serves: [{name: http, port: 8080, protocol: http, target: $APP}, " +
 				"{name: h2, port: 8081, protocol: http2, target: $APP}, {name: db, port: 5432, protocol: tcp, target: $APP}]}",
@@ -119,7 +127,7 @@ func (p slowPath) checkOthers(t *testing.T, beside string) {
 func TestSlowClients(t *testing.T) {
 	t.Parallel()
 	const stalled = 7 // enough to fill a window of 24 MiB at a gateway
-	w := newSlowWorld(t, 2<<30)
+	w := newSlowWorld(t, 0)
 	for _, p := range w.paths() {
 		t.Run(p.name, func(t *testing.T) {
 			p.await(t)
@@ -137,24 +145,18 @@ func TestSlowClients(t *testing.T) {
 // free the memory, and keep serving other requests.
 func TestMemoryLimit(t *testing.T) {
 	t.Parallel()
-	const maxHeap, stalled = 96 << 20, 80
-	w := newSlowWorld(t, maxHeap)
+	const maxHeap, stalled = 96 << 20, 100
+	w := newSlowWorld(t, maxHeap, "wiki/web", edgetest.Gateway, edgetest.Workload)
 	proxies := []*edgetest.Agent{w.caller, w.Gateways[0], w.Callee}
-	shed := func() (n float64) {
-		for _, a := range proxies {
-			n += metricOf(t, a, "zt_agent_envoy_shed_streams_total") + metricOf(t, a, "zt_agent_envoy_shed_connections_total")
-		}
-		return n
-	}
 	for _, p := range w.paths() {
 		t.Run(p.name, func(t *testing.T) {
 			p.await(t)
-			before := shed()
+			before := shedBy(t, proxies...)
 			downloads := w.app.Downloads(t, p.client, p.origin, stalled)
-			w.Until("the metrics count the resets", func() bool { return shed() > before })
+			w.Until("the metrics count the resets", func() bool { return shedBy(t, proxies...) > before })
 			for _, a := range proxies {
 				poll.Wait(t, mesh.Patience, "the heap of "+a.Config.Workload+" to shrink", func() error {
-					if heap := metricOf(t, a, "zt_agent_envoy_memory_allocated_bytes"); heap > heaplimit.ResetConnections*maxHeap {
+					if heap := metricOf(t, a, "zt_agent_envoy_memory_allocated_bytes"); heap > heaplimit.RejectWork*maxHeap {
 						return fmt.Errorf("it has %.0f of %d bytes", heap, maxHeap)
 					}
 					return nil
@@ -163,10 +165,39 @@ func TestMemoryLimit(t *testing.T) {
 					t.Errorf("the Envoy of %s restarted %v times, want 0", a.Config.Workload, n)
 				}
 			}
+			p.await(t) // the metrics can be two seconds old
 			p.checkOthers(t, "more stalled downloads than fit into memory")
 			downloads.Finish(t, 4) // a client must notice that its download was reset
 		})
 	}
+}
+
+// TestMemoryLimitResetsFew checks that one download too many does not make the client's proxy reset all of them.
+func TestMemoryLimitResetsFew(t *testing.T) {
+	t.Parallel()
+	const fit, tooMany = 10, 30
+	w := newSlowWorld(t, 320<<20, "wiki/web")
+	p := w.paths()[0]
+	p.await(t)
+	w.app.Downloads(t, p.client, p.origin, fit)
+	for n := fit; !strings.Contains(w.caller.Log.String(), "stalled connections were reset"); n++ {
+		if n == tooMany {
+			t.Fatalf("the agent has reset none of %d stalled downloads, want a reset", n)
+		}
+		w.app.Downloads(t, p.client, p.origin, 1)
+	}
+	p.checkOthers(t, "stalled downloads")
+	if reset := shedBy(t, w.caller); reset < 1 || reset > fit {
+		t.Errorf("the proxy has reset %v downloads, want 1 to %d", reset, fit)
+	}
+}
+
+func shedBy(t *testing.T, proxies ...*edgetest.Agent) (resets float64) {
+	t.Helper()
+	for _, a := range proxies {
+		resets += metricOf(t, a, "zt_agent_envoy_shed_streams_total") + metricOf(t, a, "zt_agent_envoy_shed_connections_total")
+	}
+	return resets
 }
 
 // metricOf returns a metric that has no labels other than the workload.

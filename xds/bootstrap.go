@@ -214,10 +214,11 @@ func (b *builder) bootstrap(c *BootstrapConfig) *bootstrapv3.Bootstrap {
 			}},
 		}}},
 		ClusterManager:      c.bindPeers(),
-		OverloadManager:     b.overloadManager(c),
+		OverloadManager:     b.overloadManager(c.MaxConnections),
 		StatsConfig:         statsConfig(),
 		BootstrapExtensions: b.extensions(),
 	}
+	b.limitHeap(bs, c.MaxHeap)
 	b.reportTraffic(bs, c)
 	return bs
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	bootstrapv3 "github.com/envoyproxy/go-control-plane/envoy/config/bootstrap/v3"
 	overloadv3 "github.com/envoyproxy/go-control-plane/envoy/config/overload/v3"
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
@@ -13,6 +14,7 @@ import (
 	fixedheapv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/resource_monitors/fixed_heap/v3"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/ztmesh/ztmesh/internal/heaplimit"
 )
@@ -22,23 +24,29 @@ const (
 	heapMonitor       = "envoy.resource_monitors.fixed_heap"
 
 	// smallestTracked is the binary logarithm of the fewest buffered bytes for which Envoy may reset a stream. Envoy sorts
-	// streams into eight classes, so the first streams to be reset are those that hold a whole peerStreamWindow.
-	smallestTracked = 17
+	// streams into eight classes, so the first streams to be reset are those that hold at least 4 MiB.
+	smallestTracked = 15
 )
 
-// overloadManager limits the number of connections across all listeners, and the heap if it has a limit.
-func (b *builder) overloadManager(c *BootstrapConfig) *overloadv3.OverloadManager {
-	m := &overloadv3.OverloadManager{ResourceMonitors: []*overloadv3.ResourceMonitor{
-		b.resourceMonitor(connectionMonitor, &downstreamv3.DownstreamConnectionsConfig{
-			MaxActiveDownstreamConnections: cmp.Or(c.MaxConnections, DefaultMaxConnections),
-		}),
+// overloadManager limits the total number of connections across all listeners.
+func (b *builder) overloadManager(limit int64) *overloadv3.OverloadManager {
+	return &overloadv3.OverloadManager{ResourceMonitors: []*overloadv3.ResourceMonitor{
+		b.resourceMonitor(connectionMonitor, &downstreamv3.DownstreamConnectionsConfig{MaxActiveDownstreamConnections: cmp.Or(limit, DefaultMaxConnections)}),
 	}}
-	if c.MaxHeap == 0 {
-		return m
+}
+
+// limitHeap adds the overload actions for BootstrapConfig.MaxHeap.
+func (b *builder) limitHeap(bs *bootstrapv3.Bootstrap, limit uint64) {
+	if limit == 0 {
+		return
 	}
-	m.ResourceMonitors = append(m.ResourceMonitors, b.resourceMonitor(heapMonitor, &fixedheapv3.FixedHeapConfig{MaxHeapSizeBytes: c.MaxHeap}))
+	// By default, Envoy also counts the allocator's caches and fragments. They do not shrink while Envoy rejects all work,
+	// so it might never recover.
+	bs.LayeredRuntime.Layers[0].GetStaticLayer().Fields["envoy.reloadable_features.fixed_heap_use_allocated"] = structpb.NewBoolValue(true)
+	m := bs.OverloadManager
+	m.ResourceMonitors = append(m.ResourceMonitors, b.resourceMonitor(heapMonitor, &fixedheapv3.FixedHeapConfig{MaxHeapSizeBytes: limit}))
 	// The heap must not outgrow a class of streams by much between two measurements.
-	m.RefreshInterval = durationpb.New(min(heaplimit.TimeToFill(c.MaxHeap/8), time.Second))
+	m.RefreshInterval = durationpb.New(min(heaplimit.TimeToFill(limit/8), time.Second))
 	m.BufferFactoryConfig = &overloadv3.BufferFactoryConfig{MinimumAccountToTrackPowerOfTwo: smallestTracked}
 	// Envoy resets streams only when the value of the trigger changes, so the trigger must not saturate below the limit.
 	growing := []*overloadv3.Trigger{{Name: heapMonitor, TriggerOneof: &overloadv3.Trigger_Scaled{
@@ -52,7 +60,6 @@ func (b *builder) overloadManager(c *BootstrapConfig) *overloadv3.OverloadManage
 		{Name: "envoy.overload_actions.stop_accepting_requests", Triggers: full},
 		{Name: "envoy.overload_actions.reject_incoming_connections", Triggers: full},
 	}
-	return m
 }
 
 func (b *builder) resourceMonitor(name string, config proto.Message) *overloadv3.ResourceMonitor {

@@ -31,9 +31,10 @@ func TerminateLine(local, remote netip.AddrPort) string {
 	return fmt.Sprintf("%x%04x %x%04x", local.Addr().As16(), local.Port(), remote.Addr().As16(), remote.Port())
 }
 
-// TerminateStalled returns the body of a request to BootstrapConfig.TerminateSocket that resets up to n connections whose
-// peers have stopped reading, starting with the one that has waited the longest. The response has a line for each.
-func TerminateStalled(n int) string { return fmt.Sprint("stalled ", n) }
+// TerminateStalled returns the body of a request to BootstrapConfig.TerminateSocket that resets a share, between 0 and 1,
+// of the connections that wait for a slow reader. The request rounds up, and selects those that have waited the longest.
+// The response has a line for each.
+func TerminateStalled(share float64) string { return fmt.Sprint("stalled ", share) }
 
 // terminateListeners returns the listener that runs terminateScript, or nil if the socket path is empty. The
 // listener is static, so it works with the servers of every release.

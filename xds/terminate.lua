@@ -1,7 +1,7 @@
 -- Resets TCP connections of this Envoy process. Each line of the request body identifies a connection by its local
 -- and remote ends. An end is a 16-byte IP address and a port, in hexadecimal. The response repeats the lines of
--- the connections that were reset. The body "stalled N" instead selects the N connections that have been stalled the
--- longest. The constants are those of Linux.
+-- the connections that were reset. A body such as "stalled 0.25" instead selects that share of the stalled
+-- connections. The constants are those of Linux.
 local ffi = require("ffi")
 ffi.cdef[[
 int dup(int fd);
@@ -14,7 +14,7 @@ int getsockopt(int fd, int level, int name, void *value, uint32_t *size);
 local C = ffi.C
 local AF_INET, AF_INET6, SOL_IP, SOL_IPV6, SO_ORIGINAL_DST = 2, 10, 0, 41, 80
 local SOCKADDR_SIZE = 28
-local SOL_TCP, TCP_INFO, TCP_INFO_SIZE = 6, 11, 148
+local SOL_TCP, TCP_INFO, TCP_INFO_SIZE, TCP_NOTSENT_LOWAT = 6, 11, 148, 25
 local UNACKED, LAST_DATA_SENT, NOTSENT_BYTES = 6, 11, 36 -- indexes of 32-bit fields in struct tcp_info
 
 local address, size = ffi.new("uint16_t[?]", SOCKADDR_SIZE / 2), ffi.new("uint32_t[1]")
@@ -82,18 +82,32 @@ local function descriptor_limit()
   return tonumber(status:match("FDSize:%s*(%d+)"))
 end
 
--- Returns the lines of up to count stalled connections. A connection is stalled if it has data to send, but none in
--- flight, which means that the peer's window is closed. A connection on a congested network is therefore not stalled.
-local function longest_stalled(count)
-  local info, found, lines = ffi.new("uint32_t[?]", TCP_INFO_SIZE / 4), {}, {}
+local info, number = ffi.new("uint32_t[?]", TCP_INFO_SIZE / 4), ffi.new("int[1]")
+
+-- Returns the milliseconds since a connection last sent data, or nil unless it waits for a slow reader. A connection to
+-- another proxy may carry the requests of others, so it does not count merely because it is busy.
+local function stalled_for(fd)
+  size[0] = TCP_INFO_SIZE
+  if C.getsockopt(fd, SOL_TCP, TCP_INFO, info, size) ~= 0 or info[NOTSENT_BYTES] == 0 then
+    return nil
+  end
+  size[0] = 4
+  local client = C.getsockopt(fd, SOL_TCP, TCP_NOTSENT_LOWAT, number, size) == 0 and number[0] > 0 -- set by the agent
+  local window_stays_closed = info[UNACKED] == 0 and info[LAST_DATA_SENT] >= 1000
+  return (client or window_stays_closed) and info[LAST_DATA_SENT] or nil
+end
+
+-- Returns the lines of a share of the stalled connections.
+local function longest_stalled(share)
+  local found, lines = {}, {}
   for fd = 0, descriptor_limit() - 1 do
-    size[0] = TCP_INFO_SIZE
-    if C.getsockopt(fd, SOL_TCP, TCP_INFO, info, size) == 0 and info[NOTSENT_BYTES] > 0 and info[UNACKED] == 0 then
-      found[#found + 1] = {waited = info[LAST_DATA_SENT], line = read_end(C.getsockname, fd) .. " " .. read_end(C.getpeername, fd)}
+    local waited = stalled_for(fd)
+    if waited then
+      found[#found + 1] = {waited = waited, line = read_end(C.getsockname, fd) .. " " .. read_end(C.getpeername, fd)}
     end
   end
   table.sort(found, function(a, b) return a.waited > b.waited end)
-  for i = 1, math.min(count, #found) do
+  for i = 1, math.min(math.ceil(share * #found), #found) do
     lines[i] = found[i].line
   end
   return table.concat(lines, "\n")
@@ -102,8 +116,8 @@ end
 function envoy_on_request(request)
   local body, wanted, done = request:body(), {}, {}
   local lines = body:getBytes(0, body:length())
-  local count = lines:match("^stalled (%d+)$")
-  for line in (count and longest_stalled(tonumber(count)) or lines):gmatch("[^\n]+") do
+  local share = tonumber(lines:match("^stalled (.*)") or "")
+  for line in (share and longest_stalled(share) or lines):gmatch("[^\n]+") do
     wanted[line] = line
   end
   for fd = 0, descriptor_limit() - 1 do

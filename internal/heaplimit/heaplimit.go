@@ -6,11 +6,11 @@ import "time"
 
 // A proxy sheds load in three stages. Each starts when the heap exceeds a share of its limit.
 const (
-	// ResetStreams makes Envoy reset the streams that buffer the most data. It includes smaller streams as the heap grows.
-	// Envoy accounts only for streams that use HTTP/2 on at least one side.
-	ResetStreams = 0.5
-	// ResetConnections makes the agent reset connections whose peers have stopped reading, which covers TCP and HTTP/1.1.
-	ResetConnections = 0.6
+	// ResetConnections makes the agent reset just enough of the connections that wait for a slow reader.
+	ResetConnections = 0.7
+	// ResetStreams makes Envoy reset the streams that buffer the most data, and smaller ones as the heap grows. This stage
+	// is faster, but resets up to 50 streams where one would suffice, and only those that use HTTP/2 on at least one side.
+	ResetStreams = 0.8
 	// RejectWork makes Envoy reject new connections and requests.
 	RejectWork = 0.95
 )

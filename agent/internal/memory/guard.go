@@ -12,18 +12,14 @@ import (
 	"github.com/ztmesh/ztmesh/internal/heaplimit"
 )
 
-// stalledSize is the least memory that Envoy holds for a stalled connection between proxies or to an application.
-const stalledSize = 1 << 20
-
-// A Guard resets the connections that have been stalled the longest when Envoy's heap nears its limit. Envoy does not
-// account for the buffers of TCP proxies, or of requests that use HTTP/1.1 on both sides.
+// A Guard resets the connections that have waited the longest for a slow reader when Envoy's heap nears its limit.
 type Guard struct {
 	Limit uint64     // of the heap, in bytes
 	PID   func() int // of Envoy
 	// Admin sends a GET request to Envoy's admin interface.
 	Admin func(ctx context.Context, path string) ([]byte, error)
-	// ResetStalled resets up to n connections, and returns how many it has reset.
-	ResetStalled func(ctx context.Context, n int) (int, error)
+	// ResetStalled resets a share of the stalled connections, and returns how many it has reset.
+	ResetStalled func(ctx context.Context, share float64) (int, error)
 	Logger       *slog.Logger
 
 	resets atomic.Uint64
@@ -38,7 +34,7 @@ func (g *Guard) Run(ctx context.Context) error {
 	for {
 		used := g.used(ctx, threshold)
 		if used > threshold {
-			g.shed(ctx, used, int((used-threshold)/stalledSize)+1)
+			g.shed(ctx, used, float64(used-threshold)/float64(used)) // as if stalled connections held the whole heap
 		}
 		select {
 		case <-ctx.Done():
@@ -63,8 +59,8 @@ func (g *Guard) used(ctx context.Context, threshold uint64) uint64 {
 	return memory.Allocated
 }
 
-func (g *Guard) shed(ctx context.Context, used uint64, connections int) {
-	n, err := g.ResetStalled(ctx, connections)
+func (g *Guard) shed(ctx context.Context, used uint64, share float64) {
+	n, err := g.ResetStalled(ctx, share)
 	if err != nil && ctx.Err() == nil {
 		g.Logger.Error("Envoy is near its memory limit, and its stalled connections cannot be reset", "error", err)
 	}

@@ -1,5 +1,5 @@
 // Package memory keeps the agent's Envoy within the memory that is available to it. It chooses the limit of Envoy's
-// heap, bounds the kernel's send queues, and resets the stalled connections that Envoy's overload manager cannot see.
+// heap, bounds the kernel's send queues, and resets stalled connections when the heap nears the limit.
 package memory
 
 import "github.com/KimMachineGun/automemlimit/memlimit"
