@@ -34,17 +34,20 @@ func TestPublicCertificates(t *testing.T) {
 	m.Agent.Envoy.LogLevel = "debug"
 	stop := m.StartAgent()
 	var keys []string
-	// set returns when the server reports that the proxy uses the value, as "ztctl credential set" does.
+	// confirm returns when the server reports that the proxy uses a version, as "ztctl credential" does.
+	confirm := func(name string, version uint64) {
+		t.Helper()
+		m.Until("the proxy confirms the certificate", func() bool {
+			resp, _ := m.Admin().ListCredentials(t.Context(), &ztv1.ListCredentialsRequest{Namespace: "shop", Name: name})
+			listed := resp.GetCredentials()
+			return len(listed) == 1 && len(listed[0].Holders) == 1 && listed[0].Holders[0].Version == version && !listed[0].Holders[0].Unconfirmed
+		})
+	}
 	set := func(name, host string) {
 		t.Helper()
 		chain, key := ca.IssuePEM(host)
 		keys = append(keys, key)
-		version := m.Set(name, chain+key)
-		m.Until("the proxy confirms the certificate", func() bool {
-			resp, _ := m.Admin().ListCredentials(t.Context(), &ztv1.ListCredentialsRequest{Namespace: "shop", Name: name})
-			listed := resp.GetCredentials()
-			return len(listed) == 1 && len(listed[0].Holders) == 1 && listed[0].Holders[0].Version == version
-		})
+		confirm(name, m.Set(name, chain+key))
 	}
 	applyAndConfirm := func(hosts string) {
 		t.Helper()
@@ -85,6 +88,7 @@ func TestPublicCertificates(t *testing.T) {
 	mesh.Retry(m.Mesh, "erase the value", func() (*ztv1.UnsetCredentialResponse, error) {
 		return m.Admin().UnsetCredential(t.Context(), &ztv1.UnsetCredentialRequest{Credential: "shop/shop"})
 	})
+	confirm("shop", 0)
 	wantRejected(shop)
 	applyAndConfirm("[wiki.corp.example, shop.example]") // the open connection keeps Envoy subscribed to the erased secret
 	set("shop", shop)

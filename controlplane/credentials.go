@@ -34,6 +34,7 @@ func (s *Server) newCredentials(p *parts, views *view.Cache) *api.Credentials {
 			Forbidden: func(st *state.State, ix *policy.Index) []string { return p.reconciler.ForbiddenAddresses(st, ix) },
 		}),
 		Direct: func() []*ztv1.CredentialHolder { return p.reconciler.CredentialHolders() },
+		Seen:   func(instance string) bool { return p.proxies.Seen(instance) },
 		Peers: func(ctx context.Context) ([]*ztv1.ListCredentialHoldersResponse, []string) {
 			answers, unreachable, _ := cluster.AskAll(ctx, p.cluster, func(ctx context.Context, c ztv1.PeerServiceClient) (*ztv1.ListCredentialHoldersResponse, error) {
 				return c.ListCredentialHolders(ctx, &ztv1.ListCredentialHoldersRequest{})

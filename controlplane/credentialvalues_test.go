@@ -371,6 +371,10 @@ func TestCredentialsOverADS(t *testing.T) {
 		}
 	}
 	next := subscribe(c.Enrol("shop/web"))
+	c.Until("the proxy to be unconfirmed, because it has sent no ACK", func() bool {
+		h := c.payStatus().Holders
+		return len(h) == 1 && h[0].Unconfirmed
+	})
 	await := func(want string) {
 		for next() != want { // fails when the stream's context expires
 			t.Logf("waiting for %q", want)

@@ -50,9 +50,10 @@ func (a *app) newCredentialSet() *cobra.Command {
 	var o valueOptions
 	cmd := &cobra.Command{
 		Use: "set NAMESPACE/NAME", Short: "Set or rotate the value of a Credential",
-		Long: `set stores the value of a Credential, and waits until every connected proxy
-that needs the value uses it. You can then revoke the previous value at its
-issuer. Apply the Credential and its Service first. set replaces a stored value
+		Long: `set stores the value of a Credential, and waits until every proxy that needs the
+value uses it. You can then revoke the previous value at its issuer. If a proxy
+is disconnected or does not confirm the value in time, set exits with code 4.
+Apply the Credential and its Service first. set replaces a stored value
 without asking, and no rollback restores that value.
 
 The value is read from standard input, or from the file given by --from-file. On
@@ -101,9 +102,10 @@ func (a *app) newCredentialUnset() *cobra.Command {
 	var o valueOptions
 	cmd := &cobra.Command{
 		Use: "unset NAMESPACE/NAME", Short: "Erase the value of a Credential", Args: cobra.ExactArgs(1),
-		Long: `unset erases the value of a Credential, and waits until every connected proxy
-has discarded it. Calls that need the value then fail with status 503. Without
-a certificate, a gateway rejects HTTPS connections to the certificate's hosts.
+		Long: `unset erases the value of a Credential, and waits until every proxy has
+discarded it. Calls that need the value then fail with status 503. Without a
+certificate, a gateway rejects HTTPS connections to the certificate's hosts. If
+a proxy is disconnected or does not confirm in time, unset exits with code 4.
 
 No rollback restores the value. In a terminal, unset asks for confirmation
 unless you pass --yes.
@@ -175,7 +177,7 @@ func (a *app) setCredential(ctx context.Context, name string, o valueOptions) er
 		if previous > 0 {
 			a.note("replaced version %d of %s; no rollback restores that value", previous, ref)
 		}
-		return a.awaitHolders(ctx, c, o.wait, resp.Credential)
+		return a.awaitHolders(ctx, c, o.wait, resp.Credential, resp.BeforeProxies)
 	})
 }
 
@@ -207,7 +209,7 @@ func (a *app) unsetCredential(ctx context.Context, name string, o valueOptions) 
 		if resp, err = mutate(ctx, a, c.UnsetCredential, req); err != nil {
 			return err
 		}
-		return a.awaitHolders(ctx, c, o.wait, resp.Credential)
+		return a.awaitHolders(ctx, c, o.wait, resp.Credential, false)
 	})
 }
 
@@ -225,8 +227,9 @@ func (a *app) newCredentialList() *cobra.Command {
 		Use: "list [NAMESPACE/NAME]", Short: "Show the age, source and users of each Credential's value", Args: cobra.MaximumNArgs(1),
 		Long: `list shows each Credential with the source and age of its value, and with the
 workloads and gateways that may use it. PROXIES shows how many of the connected
-proxies that need the value have its newest version. Problems are listed below
-the table. "ztctl status" shows when certificates expire.
+proxies that need the value have its newest version. Problems and disconnected
+proxies are listed below the table. "ztctl status" shows when certificates
+expire.
 
 An editor sees only the Credentials of the editor's own namespaces.`,
 		Example: "  ztctl credential list\n  ztctl credential list -n shop -o json",
@@ -279,6 +282,9 @@ func (a *app) printCredentials(resp *ztv1.ListCredentialsResponse) error {
 				fmt.Fprintf(a.out, "%s: %s\n", printable(c.Credential), line)
 			}
 		}
+		for _, line := range holderProblems(disconnected(c)) {
+			fmt.Fprintf(a.out, "%s: %s\n", printable(c.Credential), line)
+		}
 	}
 	a.noteUnreachableHolders(resp.Unreachable)
 	return nil
@@ -286,6 +292,6 @@ func (a *app) printCredentials(resp *ztv1.ListCredentialsResponse) error {
 
 func (a *app) noteUnreachableHolders(servers []string) {
 	if len(servers) > 0 {
-		a.note("warning: the proxies that are connected to these unreachable servers are not included: %s", printable(strings.Join(servers, ", ")))
+		a.note("warning: the proxies that are connected to these unreachable servers cannot be checked: %s", printable(strings.Join(servers, ", ")))
 	}
 }

@@ -17,8 +17,9 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// awaitHolders waits until the connected proxies have a committed change to a value, and prints the result.
-func (a *app) awaitHolders(ctx context.Context, c *client.Client, w waitOptions, committed *ztv1.CredentialStatus) error {
+// awaitHolders waits until the proxies have a committed change to a value, and prints the result. As for a revision,
+// disconnected instances must confirm the change too, unless beforeProxies says that none of them has run yet.
+func (a *app) awaitHolders(ctx context.Context, c *client.Client, w waitOptions, committed *ztv1.CredentialStatus, beforeProxies bool) error {
 	done := "the value of " + committed.GetCredential() + " is erased"
 	if committed.GetVersion() > 0 {
 		done = fmt.Sprintf("version %d of %s is stored", committed.Version, committed.Credential)
@@ -26,9 +27,18 @@ func (a *app) awaitHolders(ctx context.Context, c *client.Client, w waitOptions,
 	if w.skip || committed.GetType() == spec.CredentialLoginClient { // only the servers use a client secret
 		return a.printValueChange(committed, "%s", done)
 	}
-	last, unreachable, err := a.pollHolders(ctx, c, w.timeout, committed)
-	if last != nil && len(lagging(last)) == 0 && (last.Version == 0) == (committed.Version == 0) {
-		a.noteUnreachableHolders(unreachable)
+	awaited := func(s *ztv1.CredentialStatus) []*ztv1.CredentialHolder {
+		if beforeProxies {
+			return lagging(s)
+		}
+		return append(lagging(s), disconnected(s)...)
+	}
+	last, unreachable, err := a.pollHolders(ctx, c, w.timeout, committed, awaited)
+	a.noteUnreachableHolders(unreachable)
+	if last != nil && len(awaited(last)) == 0 && (last.Version == 0) == (committed.Version == 0) {
+		for _, line := range holderProblems(disconnected(last)) {
+			a.note("%s; it will receive the value when it connects", line)
+		}
 		if len(last.Holders) == 0 {
 			return a.printValueChange(last, "%s; no connected proxy needs it", done)
 		}
@@ -37,7 +47,7 @@ func (a *app) awaitHolders(ctx context.Context, c *client.Client, w waitOptions,
 	if perr := a.printValueChange(cmp.Or(last, committed), "%s", done); perr != nil {
 		return perr
 	}
-	const check = "run \"ztctl credential list %s\" to check the proxies"
+	hint := "run \"ztctl credential list %s\" to check the proxies"
 	switch {
 	case ctx.Err() != nil:
 		err = fmt.Errorf("interrupted while waiting for the proxies; %s", done)
@@ -46,15 +56,21 @@ func (a *app) awaitHolders(ctx context.Context, c *client.Client, w waitOptions,
 	case (last.Version == 0) != (committed.Version == 0):
 		err = fmt.Errorf("another change to the value of %s has followed this one", committed.Credential)
 	default:
-		late := lagging(last)
-		err = fmt.Errorf("%d of %s did not confirm the change\n%s", len(late), phrase.Count(len(last.Holders), "proxy", "proxies"), strings.Join(holderProblems(withReasons(late)), "\n"))
+		late, all := awaited(last), len(last.Holders)+len(last.Disconnected)
+		if len(last.Disconnected) > 0 {
+			hint = "a disconnected proxy may use the previous value until it reconnects; use \"ztctl deregister\" to remove " +
+				"an instance that is permanently gone; " + hint
+		}
+		err = fmt.Errorf("%d of %s did not confirm the change\n%s", len(late), phrase.Count(all, "proxy", "proxies"), strings.Join(holderProblems(withReasons(late)), "\n"))
 	}
-	return &codedError{exitUnconfirmed, withHint(err, check, committed.Credential)}
+	return &codedError{exitUnconfirmed, withHint(err, hint, committed.Credential)}
 }
 
-// pollHolders reads a Credential's status until no holder lags or the timeout expires. It returns the last status,
+// pollHolders reads a Credential's status until no holder is awaited or the timeout expires. It returns the last status,
 // which is nil if there was none, the servers that were unreachable, and the last error.
-func (a *app) pollHolders(ctx context.Context, c *client.Client, timeout time.Duration, committed *ztv1.CredentialStatus) (last *ztv1.CredentialStatus, unreachable []string, err error) {
+func (a *app) pollHolders(ctx context.Context, c *client.Client, timeout time.Duration, committed *ztv1.CredentialStatus,
+	awaited func(*ztv1.CredentialStatus) []*ztv1.CredentialHolder,
+) (last *ztv1.CredentialStatus, unreachable []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	namespace, name, _ := strings.Cut(committed.GetCredential(), "/")
@@ -69,7 +85,7 @@ func (a *app) pollHolders(ctx context.Context, c *client.Client, timeout time.Du
 		case len(resp.Credentials) == 0: // the Credential was deleted
 			return &ztv1.CredentialStatus{Credential: committed.Credential}, nil, nil
 		default:
-			if last, unreachable = resp.Credentials[0], resp.Unreachable; len(lagging(last)) == 0 {
+			if last, unreachable = resp.Credentials[0], resp.Unreachable; len(awaited(last)) == 0 {
 				return last, unreachable, nil
 			}
 		}
@@ -77,7 +93,7 @@ func (a *app) pollHolders(ctx context.Context, c *client.Client, timeout time.Du
 		case <-ctx.Done():
 			return last, unreachable, err
 		case <-explain:
-			for _, line := range holderProblems(lagging(last)) {
+			for _, line := range holderProblems(awaited(last)) {
 				a.note("waiting for %s", line)
 			}
 		case <-time.After(pause):
@@ -85,11 +101,19 @@ func (a *app) pollHolders(ctx context.Context, c *client.Client, timeout time.Du
 	}
 }
 
-// lagging returns the holders that do not use a Credential's current version.
+// lagging returns the connected holders that are not known to use a Credential's current version.
 func lagging(c *ztv1.CredentialStatus) []*ztv1.CredentialHolder {
 	return slices.DeleteFunc(slices.Clone(c.GetHolders()), func(h *ztv1.CredentialHolder) bool {
-		return h.Version == c.Version || c.Version > 0 && h.Version > c.Version
+		return !h.Unconfirmed && (h.Version == c.Version || c.Version > 0 && h.Version > c.Version)
 	})
+}
+
+// disconnected returns the disconnected instances that need a Credential's value, each with that fact as its problem.
+func disconnected(c *ztv1.CredentialStatus) (out []*ztv1.CredentialHolder) {
+	for _, h := range c.GetDisconnected() {
+		out = append(out, &ztv1.CredentialHolder{Workload: h.Workload, Instance: h.Instance, Problem: "the proxy is not connected"})
+	}
+	return out
 }
 
 // withReasons returns copies of lagging holders in which every holder has a problem.

@@ -65,8 +65,8 @@ var stateOrder = []string{stateNacked, stateUnconfirmed, stateSent, stateAcked, 
 // confirmed that the configuration is active. For a proxy without an agent, the ACK is sufficient. A proxy is
 // unconfirmed if it is disconnected or its server is not responding.
 //
-// Credential values are not part of the configuration. A connected proxy must also have discarded any value that the
-// revision erased.
+// Credential values are not part of the configuration. A proxy must also have confirmed that it has discarded any value
+// that the revision erased.
 func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminService_WatchReceiptServer) error {
 	ctx := stream.Context()
 	if err := s.waitFor(ctx, req.Revision); err != nil {
@@ -83,16 +83,17 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 	optional := time.NewTimer(wait)
 	defer optional.Stop()
 	var last *ztv1.WatchReceiptResponse
-	rebound := e.Rebound()
+	rebound, askPause := e.Rebound(), receiptPause
 	for patient, waitsForOptional := true, wait > 0; ; {
 		changed := s.cfg.Proxies.Changed() // subscribe before reading, so that no change is missed
-		holders, err := s.holdersOfErased(ctx, rebound)
+		holders, err := s.holdersOfErased(ctx, rebound, e.Revision.GetWhen().AsTime())
 		if err != nil {
 			return err
 		}
 		var askAgain <-chan time.Time // nothing announces that a holder has discarded a value
 		if len(holders) > 0 {
-			askAgain = time.After(receiptPause)
+			askAgain = time.After(askPause)
+			askPause = min(askPause*3/2, receiptRest) // a holder may stay disconnected for a long time
 		}
 		began := time.Now()
 		receipt := s.receipt(e, patient, req.All, holders...)
@@ -166,7 +167,7 @@ func (s *Server) waitFor(ctx context.Context, revision uint64) error {
 // receipt returns the rollout progress of a revision. The "patient" parameter decides how to count a proxy
 // that has ACKed the revision but whose agent is disconnected. If it is true, the proxy counts as
 // unconfirmed, to give the agent time to reconnect. If it is false, the ACK counts as confirmation. The
-// given holders still use a value that the revision erased, so they have not confirmed it.
+// given holders may still use a value that the revision erased, so they have not confirmed it.
 func (s *Server) receipt(e *apply.Effect, patient, all bool, holders ...*ztv1.CredentialHolder) *ztv1.WatchReceiptResponse {
 	r := e.Revision
 	out := &ztv1.WatchReceiptResponse{
@@ -180,7 +181,11 @@ func (s *Server) receipt(e *apply.Effect, patient, all bool, holders ...*ztv1.Cr
 	for _, h := range holders {
 		same := func(p *ztv1.ProxyReceipt) bool { return p.Instance == h.Instance }
 		if confirmed = slices.DeleteFunc(confirmed, same); !slices.ContainsFunc(open, same) {
-			open = append(open, &ztv1.ProxyReceipt{Instance: h.Instance, Workload: h.Workload, State: stateSent})
+			p := &ztv1.ProxyReceipt{Instance: h.Instance, Workload: h.Workload, State: stateUnconfirmed}
+			if held, _ := s.cfg.Proxies.Status(h.Instance); held.GetProxy().GetConnected() {
+				p.State = stateSent
+			}
+			open = append(open, p)
 		}
 	}
 	out.Complete = !slices.ContainsFunc(open, isRequired)

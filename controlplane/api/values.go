@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -25,6 +26,8 @@ type Credentials struct {
 	Sources *credentials.Sources
 	// Direct returns the holders on this server that do not get their values from an agent.
 	Direct func() []*ztv1.CredentialHolder
+	// Seen reports whether this server, as the leader, has seen an instance's proxy connected.
+	Seen func(instance string) bool
 	// Peers calls ListCredentialHolders on the other servers, and also returns the IDs of those that did not respond.
 	Peers func(context.Context) (answers []*ztv1.ListCredentialHoldersResponse, unreachable []string)
 }
@@ -121,12 +124,20 @@ func (s *Server) SetCredential(ctx context.Context, req *ztv1.SetCredentialReque
 	if err = cmp.Or(c.byHand(), err); err != nil {
 		return nil, err
 	}
+	early := s.beforeProxies(c)
 	if !req.DryRun {
 		if c.state, err = s.putValue(ctx, c, c.operation(callOf(ctx).principal.String()), value); err != nil {
 			return nil, err
 		}
 	}
-	return &ztv1.SetCredentialResponse{Credential: s.credentialStatus(c.state, c.index, c.credential)}, nil
+	return &ztv1.SetCredentialResponse{Credential: s.credentialStatus(c.state, c.index, c.credential), BeforeProxies: early}, nil
+}
+
+// beforeProxies reports whether a Credential has no value, and none of the proxies that need it is known to have run.
+func (s *Server) beforeProxies(c valueChange) bool {
+	seen := s.cfg.Credentials.Seen
+	return seen != nil && c.state.CredentialValue(c.credential.Ref.String()) == nil &&
+		!slices.ContainsFunc(s.instancesNeeding(c.state, c.index, c.credential), func(i *logv1.Instance) bool { return seen(i.Id) })
 }
 
 // UnsetCredential implements AdminService.UnsetCredential.

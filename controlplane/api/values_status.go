@@ -5,11 +5,13 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -55,7 +57,7 @@ func (s *Server) ListCredentials(ctx context.Context, req *ztv1.ListCredentialsR
 		if p := reports.sources[status.Credential]; p != nil && c.Source.Kind != spec.SourceSet {
 			status.Problem, status.Hint = p.Problem, p.Hint
 		}
-		status.Holders = s.credentialHolders(st, ix, c, reports)
+		status.Holders, status.Disconnected = s.credentialHolders(st, ix, c, reports)
 		resp.Credentials = append(resp.Credentials, status)
 	}
 	return resp, ctx.Err()
@@ -104,30 +106,39 @@ func (s *Server) credentialReports(ctx context.Context) (credentialReports, []st
 	return r, unreachable
 }
 
-// credentialHolders returns the connected instances that need a value, sorted by workload and ID.
-func (s *Server) credentialHolders(st *state.State, ix *policy.Index, c *policy.Credential, r credentialReports) (out []*ztv1.CredentialHolder) {
-	credential, workloads := c.Ref, ix.CredentialHolders(c.Ref, s.cfg.Now())
+// instancesNeeding returns the registered instances whose proxies need a value, sorted by workload and ID.
+func (s *Server) instancesNeeding(st *state.State, ix *policy.Index, c *policy.Credential) (out []*logv1.Instance) {
+	workloads := ix.CredentialHolders(c.Ref, s.cfg.Now())
 	if c.Type == spec.CredentialCertificate {
-		workloads = ix.CredentialGateways(credential)
+		workloads = ix.CredentialGateways(c.Ref)
 	}
 	for _, workload := range workloads {
-		for i := range st.InstancesOf(workload.String()) {
-			held, _ := s.cfg.Proxies.Status(i.Id)
-			switch h := r.holders[[2]string{credential.String(), i.Id}]; {
-			case i.Proxyless:
-			case h != nil:
-				out = append(out, h)
-			case held.GetProxy().GetConnected():
-				out = append(out, &ztv1.CredentialHolder{Credential: credential.String(), Workload: i.Workload, Instance: i.Id})
-			}
-		}
+		out = slices.AppendSeq(out, st.InstancesOf(workload.String()))
 	}
-	return out
+	return slices.DeleteFunc(out, (*logv1.Instance).GetProxyless)
 }
 
-// holdersOfErased returns the connected instances that still use a value of one of the Credentials, although that
-// Credential no longer has one.
-func (s *Server) holdersOfErased(ctx context.Context, refs []spec.Ref) (out []*ztv1.CredentialHolder, err error) {
+// credentialHolders returns the state of each instance that needs a value, sorted by workload and ID.
+func (s *Server) credentialHolders(st *state.State, ix *policy.Index, c *policy.Credential, r credentialReports) (connected, disconnected []*ztv1.CredentialHolder) {
+	credential := c.Ref.String()
+	for _, i := range s.instancesNeeding(st, ix, c) {
+		if h := r.holders[[2]string{credential, i.Id}]; h != nil {
+			connected = append(connected, h)
+			continue
+		}
+		silent := &ztv1.CredentialHolder{Credential: credential, Workload: i.Workload, Instance: i.Id, Unconfirmed: true}
+		if held, _ := s.cfg.Proxies.Status(i.Id); held.GetProxy().GetConnected() {
+			connected = append(connected, silent)
+		} else {
+			disconnected = append(disconnected, silent)
+		}
+	}
+	return connected, disconnected
+}
+
+// holdersOfErased returns the instances that may still use a value of one of the Credentials, although that Credential no
+// longer has one. An instance whose state is unknown counts only if the value was erased at or after the given time.
+func (s *Server) holdersOfErased(ctx context.Context, refs []spec.Ref, since time.Time) (out []*ztv1.CredentialHolder, err error) {
 	if len(refs) == 0 {
 		return nil, nil
 	}
@@ -139,12 +150,20 @@ func (s *Server) holdersOfErased(ctx context.Context, refs []spec.Ref) (out []*z
 	ix, _ := v.Index.WithoutExpired(s.cfg.Now())
 	reports := sync.OnceValues(func() (credentialReports, []string) { return s.credentialReports(ctx) })
 	for _, ref := range refs {
-		if c, exists := ix.Credential(ref); exists && credentials.Usable(st, ix, ref) == nil {
-			r, _ := reports()
-			out = append(out, s.credentialHolders(st, ix, c, r)...)
+		c, exists := ix.Credential(ref)
+		if !exists || credentials.Usable(st, ix, ref) != nil {
+			continue
+		}
+		value := st.CredentialValue(ref.String())
+		erased := value.GetErased() != "" && !value.GetSetAt().AsTime().Before(since)
+		r, _ := reports()
+		for _, h := range slices.Concat(s.credentialHolders(st, ix, c, r)) {
+			if h.Version > 0 || h.Unconfirmed && erased {
+				out = append(out, h)
+			}
 		}
 	}
-	return slices.DeleteFunc(out, func(h *ztv1.CredentialHolder) bool { return h.Version == 0 }), ctx.Err()
+	return out, ctx.Err()
 }
 
 // ListCredentialHolders implements PeerService.ListCredentialHolders.

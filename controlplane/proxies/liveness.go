@@ -87,6 +87,8 @@ const arrivalPause = 100 * time.Millisecond
 // canceled.
 func (t *Tracker) lead(ctx context.Context, rule Liveness, s *store.Store, log *slog.Logger) {
 	c := &livenessCheck{Tracker: t, rule: rule, store: s, log: log, elected: t.cfg.Now(), seen: map[string]time.Time{}, leaving: leaving{}}
+	t.term.Store(c)
+	defer t.term.Store(nil)
 	t.watchArrivals()
 	defer t.ignoreArrivals()
 	tick := time.NewTicker(rule.Check)
@@ -113,14 +115,28 @@ type livenessCheck struct {
 	store   *store.Store
 	log     *slog.Logger
 	elected time.Time
-	seen    map[string]time.Time // when each instance was last seen connected
 	leaving leaving
+
+	seenMu sync.Mutex           // held by the leader's goroutine to write seen, and by others to read it
+	seen   map[string]time.Time // when each instance was last seen connected
+}
+
+// Seen reports whether this server is the leader and has seen an instance connected since its election.
+func (t *Tracker) Seen(instance string) bool {
+	c := t.term.Load()
+	if c == nil {
+		return false
+	}
+	c.seenMu.Lock()
+	defer c.seenMu.Unlock()
+	return !c.seen[instance].IsZero()
 }
 
 // The all method checks the liveness of every instance.
 func (c *livenessCheck) all(ctx context.Context) {
 	st, arrived, connected := c.store.State(), c.takeArrivals(), c.connected()
 	instances, now := slices.AppendSeq(make([]*logv1.Instance, 0, len(c.seen)), st.Instances()), c.cfg.Now()
+	c.seenMu.Lock()
 	for _, i := range instances {
 		if connected[i.Id] {
 			c.seen[i.Id] = now
@@ -132,6 +148,7 @@ func (c *livenessCheck) all(ctx context.Context) {
 	}
 	// The instances that were just seen are enrolled. Looking them up would double the cost of the check.
 	maps.DeleteFunc(c.seen, func(id string, at time.Time) bool { return !at.Equal(now) && removed(id, at) })
+	c.seenMu.Unlock()
 	maps.DeleteFunc(c.leaving, removed)
 	c.apply(ctx, instances, arrived, connected)
 }
@@ -140,12 +157,14 @@ func (c *livenessCheck) all(ctx context.Context) {
 func (c *livenessCheck) arrived(ctx context.Context) {
 	st, arrived := c.store.State(), c.takeArrivals()
 	var instances []*logv1.Instance
+	c.seenMu.Lock()
 	for id := range arrived {
 		if i, enrolled := st.Instance(id); enrolled {
 			c.seen[id] = c.cfg.Now()
 			instances = append(instances, i)
 		}
 	}
+	c.seenMu.Unlock()
 	c.apply(ctx, instances, arrived, arrived)
 }
 

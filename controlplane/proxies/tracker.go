@@ -3,6 +3,7 @@ package proxies
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -35,7 +36,8 @@ type Config struct {
 // xDS server (serve.Fleet), and the status of all other proxies from the other servers' reports. It
 // implements api.Proxies.
 type Tracker struct {
-	cfg Config
+	cfg  Config
+	term atomic.Pointer[livenessCheck] // nil unless this server is the leader
 
 	mu       sync.Mutex             // guards the fields below; never held while calling other packages
 	revision uint64                 // the revision of the newest configuration that this server serves

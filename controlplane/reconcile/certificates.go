@@ -110,7 +110,9 @@ func (r *Reconciler) certificateHolders() (out []*ztv1.CredentialHolder) {
 			if !active || problem != "" {
 				version = 0
 			}
-			out = append(out, &ztv1.CredentialHolder{Credential: name, Workload: p.workload.String(), Instance: id, Version: version, Problem: problem})
+			out = append(out, &ztv1.CredentialHolder{
+				Credential: name, Workload: p.workload.String(), Instance: id, Version: version, Problem: problem, Unconfirmed: !active,
+			})
 		}
 		if thumbprint := c.Ingress().ACMEThumbprint; thumbprint != "" {
 			add(credentials.ChallengeHolder(thumbprint), 1, "")

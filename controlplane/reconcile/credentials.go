@@ -94,7 +94,7 @@ func (r *Reconciler) CredentialHolders() (out []*ztv1.CredentialHolder) {
 		status, _ := r.cfg.Fleet.StatusOf(id)
 		acked := status.Acked.Current || status.Rest != nil && status.Rest.Acked.Current && status.Trust != ""
 		for _, h := range held {
-			holder := &ztv1.CredentialHolder{Credential: h.Credential, Workload: h.Workload, Instance: id, Problem: h.Problem}
+			holder := &ztv1.CredentialHolder{Credential: h.Credential, Workload: h.Workload, Instance: id, Problem: h.Problem, Unconfirmed: !acked}
 			if acked {
 				holder.Version = h.Version
 			}

@@ -87,8 +87,11 @@ func (x *SetCredentialRequest) GetDryRun() bool {
 }
 
 type SetCredentialResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Credential    *CredentialStatus      `protobuf:"bytes,1,opt,name=credential,proto3" json:"credential,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Credential *CredentialStatus      `protobuf:"bytes,1,opt,name=credential,proto3" json:"credential,omitempty"`
+	// Whether the Credential had no value, and the leader has not seen any of the proxies that need one. Disconnected
+	// instances then do not have to confirm the value.
+	BeforeProxies bool `protobuf:"varint,2,opt,name=before_proxies,json=beforeProxies,proto3" json:"before_proxies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -128,6 +131,13 @@ func (x *SetCredentialResponse) GetCredential() *CredentialStatus {
 		return x.Credential
 	}
 	return nil
+}
+
+func (x *SetCredentialResponse) GetBeforeProxies() bool {
+	if x != nil {
+		return x.BeforeProxies
+	}
+	return false
 }
 
 type UnsetCredentialRequest struct {
@@ -295,7 +305,7 @@ type ListCredentialsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sorted by namespace and name.
 	Credentials []*CredentialStatus `protobuf:"bytes,1,rep,name=credentials,proto3" json:"credentials,omitempty"`
-	// Servers that could not be queried. The proxies that are connected to them are missing from `holders`.
+	// Servers that could not be queried. The proxies that are connected to them count as disconnected.
 	Unreachable   []string `protobuf:"bytes,2,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -369,7 +379,9 @@ type CredentialStatus struct {
 	// The workloads that have a grant for one of those services, as namespace/name.
 	Users []string `protobuf:"bytes,11,rep,name=users,proto3" json:"users,omitempty"`
 	// The connected proxies that need the value.
-	Holders       []*CredentialHolder `protobuf:"bytes,12,rep,name=holders,proto3" json:"holders,omitempty"`
+	Holders []*CredentialHolder `protobuf:"bytes,12,rep,name=holders,proto3" json:"holders,omitempty"`
+	// The other registered instances that need the value. They may still use an earlier version.
+	Disconnected  []*CredentialHolder `protobuf:"bytes,13,rep,name=disconnected,proto3" json:"disconnected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -488,6 +500,13 @@ func (x *CredentialStatus) GetHolders() []*CredentialHolder {
 	return nil
 }
 
+func (x *CredentialStatus) GetDisconnected() []*CredentialHolder {
+	if x != nil {
+		return x.Disconnected
+	}
+	return nil
+}
+
 // CredentialHolder describes a proxy that needs a credential's value.
 type CredentialHolder struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -499,7 +518,9 @@ type CredentialHolder struct {
 	// The version that the proxy uses, or 0 if it has none.
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	// Why the proxy cannot use the newest version, such as an error from the token endpoint.
-	Problem       string `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`
+	Problem string `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`
+	// Whether the proxy has yet to confirm which version it uses. If so, `version` is 0 even if the proxy has a value.
+	Unconfirmed   bool `protobuf:"varint,6,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -569,9 +590,16 @@ func (x *CredentialHolder) GetProblem() string {
 	return ""
 }
 
+func (x *CredentialHolder) GetUnconfirmed() bool {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return false
+}
+
 type WatchCredentialsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The state of every credential that the agent has received. The server ignores `workload` and `instance`.
+	// The state of every credential that the agent has received. The server ignores `workload`, `instance` and `unconfirmed`.
 	Held          []*CredentialHolder `protobuf:"bytes,1,rep,name=held,proto3" json:"held,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -987,11 +1015,12 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"credential\x18\x01 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18\x7fR\n" +
 	"credential\x12$\n" +
 	"\x05value\x18\x02 \x01(\fB\x0e\xbaH\bz\x06\x10\x01\x18\x80\x80\x04\x80\x01\x01R\x05value\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"V\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"}\n" +
 	"\x15SetCredentialResponse\x12=\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\v2\x1d.zt.v1alpha1.CredentialStatusR\n" +
-	"credential\"\\\n" +
+	"credential\x12%\n" +
+	"\x0ebefore_proxies\x18\x02 \x01(\bR\rbeforeProxies\"\\\n" +
 	"\x16UnsetCredentialRequest\x12)\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18\x7fR\n" +
@@ -1007,7 +1036,7 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\x05stale\x18\x03 \x01(\bR\x05stale\"|\n" +
 	"\x17ListCredentialsResponse\x12?\n" +
 	"\vcredentials\x18\x01 \x03(\v2\x1d.zt.v1alpha1.CredentialStatusR\vcredentials\x12 \n" +
-	"\vunreachable\x18\x02 \x03(\tR\vunreachable\"\xf1\x02\n" +
+	"\vunreachable\x18\x02 \x03(\tR\vunreachable\"\xb4\x03\n" +
 	"\x10CredentialStatus\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tR\n" +
@@ -1023,7 +1052,8 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\bservices\x18\n" +
 	" \x03(\tR\bservices\x12\x14\n" +
 	"\x05users\x18\v \x03(\tR\x05users\x127\n" +
-	"\aholders\x18\f \x03(\v2\x1d.zt.v1alpha1.CredentialHolderR\aholders\"\xa8\x01\n" +
+	"\aholders\x18\f \x03(\v2\x1d.zt.v1alpha1.CredentialHolderR\aholders\x12A\n" +
+	"\fdisconnected\x18\r \x03(\v2\x1d.zt.v1alpha1.CredentialHolderR\fdisconnected\"\xca\x01\n" +
 	"\x10CredentialHolder\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tR\n" +
@@ -1031,7 +1061,8 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x1a\n" +
 	"\binstance\x18\x03 \x01(\tR\binstance\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\x12\"\n" +
-	"\aproblem\x18\x05 \x01(\tB\b\xbaH\x05r\x03\x18\x80\bR\aproblem\"W\n" +
+	"\aproblem\x18\x05 \x01(\tB\b\xbaH\x05r\x03\x18\x80\bR\aproblem\x12 \n" +
+	"\vunconfirmed\x18\x06 \x01(\bR\vunconfirmed\"W\n" +
 	"\x17WatchCredentialsRequest\x12<\n" +
 	"\x04held\x18\x01 \x03(\v2\x1d.zt.v1alpha1.CredentialHolderB\t\xbaH\x06\x92\x01\x03\x10\x80 R\x04held\"Z\n" +
 	"\x18WatchCredentialsResponse\x12>\n" +
@@ -1105,16 +1136,17 @@ var file_zt_v1alpha1_credentials_proto_depIdxs = []int32{
 	6,  // 2: zt.v1alpha1.ListCredentialsResponse.credentials:type_name -> zt.v1alpha1.CredentialStatus
 	14, // 3: zt.v1alpha1.CredentialStatus.set_at:type_name -> google.protobuf.Timestamp
 	7,  // 4: zt.v1alpha1.CredentialStatus.holders:type_name -> zt.v1alpha1.CredentialHolder
-	7,  // 5: zt.v1alpha1.WatchCredentialsRequest.held:type_name -> zt.v1alpha1.CredentialHolder
-	10, // 6: zt.v1alpha1.WatchCredentialsResponse.credentials:type_name -> zt.v1alpha1.CredentialValue
-	11, // 7: zt.v1alpha1.CredentialValue.oauth:type_name -> zt.v1alpha1.OAuthClient
-	12, // 8: zt.v1alpha1.CredentialValue.aws:type_name -> zt.v1alpha1.AWSKey
-	13, // 9: zt.v1alpha1.OAuthClient.parameters:type_name -> zt.v1alpha1.OAuthClient.ParametersEntry
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	7,  // 5: zt.v1alpha1.CredentialStatus.disconnected:type_name -> zt.v1alpha1.CredentialHolder
+	7,  // 6: zt.v1alpha1.WatchCredentialsRequest.held:type_name -> zt.v1alpha1.CredentialHolder
+	10, // 7: zt.v1alpha1.WatchCredentialsResponse.credentials:type_name -> zt.v1alpha1.CredentialValue
+	11, // 8: zt.v1alpha1.CredentialValue.oauth:type_name -> zt.v1alpha1.OAuthClient
+	12, // 9: zt.v1alpha1.CredentialValue.aws:type_name -> zt.v1alpha1.AWSKey
+	13, // 10: zt.v1alpha1.OAuthClient.parameters:type_name -> zt.v1alpha1.OAuthClient.ParametersEntry
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_credentials_proto_init() }

@@ -3,6 +3,8 @@
 package gameday
 
 import (
+	"errors"
+
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgefleet"
 )
@@ -29,15 +31,33 @@ func grantNamed(key string) changingGrant {
 	return filter(grants, func(g changingGrant) bool { return g.key == key })[0]
 }
 
-// pauseHolder replaces the gateway's certificate while its agent cannot confirm that.
+// pauseHolder replaces the gateway's certificate while its agent cannot confirm that. The exit code must not depend on
+// whether the servers have noticed the pause, so the step sometimes waits until they have.
 func (d *day) pauseHolder() {
 	d.undoable(nil)
-	args, resume := d.settingSecret(mainCertificate, d.newSecret(mainCertificate)), d.pause(d.gateway)
-	d.ztctl(exitUnconfirmed, nil, append(args, "--timeout", "1s")...)
+	resume := d.pause(d.gateway)
+	if pick(d, true, false) {
+		d.awaitDisconnection(mainCertificate)
+	}
+	d.ztctl(exitUnconfirmed, nil, append(d.settingSecret(mainCertificate, d.newSecret(mainCertificate)), "--timeout", "1s")...)
 	d.checkBystanders()
 	resume()
 	d.awaitVerdicts()
 	d.checkQuiet()
+}
+
+// awaitDisconnection waits until the servers report that a proxy which needs a Credential is disconnected.
+func (d *day) awaitDisconnection(credential string) {
+	d.journal.note("the servers notice the pause")
+	d.await("a holder of "+credential+" to be disconnected", func() error {
+		var list struct {
+			Credentials []struct{ Disconnected []proxy }
+		}
+		if d.ztctl(0, &list, "credential", "list", credential); len(list.Credentials[0].Disconnected) == 0 {
+			return errors.New("all holders are connected")
+		}
+		return nil
+	})
 }
 
 // restartServer stops or kills the server that is the given number of places after the leader. It changes a Grant while

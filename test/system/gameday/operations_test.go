@@ -52,7 +52,7 @@ var operations = []operation{
 	{"restart a sidecar's agent", 1, nil, func(d *day) { d.restartAgent(pick(d, d.instances()[1:]...)) }},
 	{"pause a required proxy's agent", 1, hasFreePeople, (*day).pauseRequired},
 	{"pause an optional proxy's agent", 1, (*day).webCallsLedger, func(d *day) { d.blockWorkload(d.web, d.ledger) }},
-	{"pause an agent that needs a new secret", 1, nil, (*day).pauseHolder},
+	{"pause an agent that needs a new secret", 1, hasSecrets, (*day).pauseHolder},
 	{"pause an agent that holds an erased secret", 1, (*day).webHoldsPayKey, func(d *day) { d.do(d.wideningPayKey().pausing(d.web)) }},
 }
 

@@ -1346,6 +1346,7 @@ export interface components {
             instance?: string;
             version?: string;
             problem?: string;
+            unconfirmed?: boolean;
         };
         v1alpha1CredentialStatus: {
             credential?: string;
@@ -1360,6 +1361,7 @@ export interface components {
             services?: string[];
             users?: string[];
             holders?: components["schemas"]["v1alpha1CredentialHolder"][];
+            disconnected?: components["schemas"]["v1alpha1CredentialHolder"][];
         };
         v1alpha1DecisionRecord: {
             ids?: string[];
@@ -2588,6 +2590,7 @@ export interface components {
         };
         v1alpha1SetCredentialResponse: {
             credential?: components["schemas"]["v1alpha1CredentialStatus"];
+            beforeProxies?: boolean;
         };
         v1alpha1ShadowDifference: {
             service?: string;
