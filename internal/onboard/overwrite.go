@@ -19,7 +19,7 @@ const UncheckedMark = "# ztctl onboard did not read the stored spec. Because of 
 // basePrefix starts the comments that follow the UncheckedMark if onboarding has read a copy of the stored spec.
 const basePrefix = "# --base of namespace "
 
-// mark returns the comments for output that changes the given namespaces.
+// mark returns the marker comments that precede the output, or "" if onboarding has read the stored spec itself.
 func (g *generator) mark(namespaces []string) string {
 	if !g.unchecked && !g.Copied {
 		return ""

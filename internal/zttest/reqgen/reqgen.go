@@ -36,7 +36,8 @@ type Request struct {
 	Target string
 	// Authorization holds the Authorization header values that correspond to the Token field. The values
 	// contain placeholders instead of real JWTs. GoodToken represents a JWT with the content of the Token
-	// field, and BadToken represents a JWT that fails verification. If Token is not valid, neither names a blocked user.
+	// field, and BadToken represents a JWT that fails verification. If the Token field is not valid, neither
+	// placeholder represents a blocked user.
 	Authorization []string
 	// Login is set if the request has a login token. Authorization is then unrelated to the Token field.
 	Login *Login
