@@ -105,6 +105,9 @@ func (v version) addGateway(e edge, ref spec.Ref) {
 			"provider " + l.Provider + " (" + p.Issuer + ")", "host " + l.Host, "client " + l.Client,
 			"lifetime " + spec.FormatDuration(l.Lifetime), "recheck " + spec.FormatDuration(l.Recheck),
 		}
+		if key := (edgePart{name, "", PartLogin}); l.MaxUnchecked > 0 {
+			e.parts[key] = append(e.parts[key], "maxUnchecked "+spec.FormatDuration(l.MaxUnchecked))
+		}
 	}
 	for _, site := range v.Inbound(ref).Ingress.Sites {
 		var rules []string

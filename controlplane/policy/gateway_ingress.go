@@ -26,7 +26,8 @@ type GatewayLogin struct {
 	Client            string
 	Credential        spec.Ref // zero for a public client; see Index.LoginSecret
 	Lifetime, Recheck time.Duration
-	Scopes            []string // sorted; includes "openid"
+	Scopes            []string      // sorted; includes "openid"
+	MaxUnchecked      time.Duration // zero means no limit
 }
 
 // ACME is the certificate authority of a gateway.
@@ -92,6 +93,7 @@ func newGatewayLogin(namespace string, l *ztv1.GatewayLogin) *GatewayLogin {
 	out := &GatewayLogin{
 		Provider: l.GetProvider(), Host: l.GetHost(), Client: l.GetClient(), Scopes: []string{"email", "openid", "profile"},
 		Lifetime: cmp.Or(l.GetLifetime().AsDuration(), spec.DefaultLoginLifetime), Recheck: cmp.Or(l.GetRecheck().AsDuration(), spec.DefaultLoginRecheck),
+		MaxUnchecked: l.GetMaxUnchecked().AsDuration(),
 	}
 	if len(l.GetScopes()) > 0 {
 		out.Scopes = sortedSet(append([]string{"openid"}, l.GetScopes()...))

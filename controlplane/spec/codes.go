@@ -238,6 +238,7 @@ const (
 	codeACME                = "ZT2809"
 	codeNoListener          = "ZT2810"
 	codeLoginProvider       = "ZT2811"
+	codeLoginLimit          = "ZT2812"
 )
 
 // Problems with EdgeRoute documents, reported by Parse and Check (kind_route.go, route_rules.go).
@@ -544,6 +545,7 @@ var codeGroups = []codeGroup{
 		{codeACME, "A listener uses ACME, but the gateway has no ACME server or no HTTP port", "Add \"acme: {directory: URL}\" to the gateway's spec."},
 		{codeNoListener, "The gateway has no listener for the host", "Use a host that a listener matches, or ask the gateway's owners to add a listener. A wildcard matches only one label."},
 		{codeLoginProvider, "The provider of a login has no issuer URL", "Use an IdentityProvider whose issuer publishes an OpenID Connect discovery document."},
+		{codeLoginLimit, "The maxUnchecked of a login leaves too little time for a recheck", "Set maxUnchecked to at least twice the recheck interval, or shorten recheck."},
 	}},
 	{"EdgeRoute", "", []codeInfo{
 		{codeRouteHostTwice, "Two routes have the same host on one gateway", "Use another host, or put all rules for the host in one EdgeRoute."},

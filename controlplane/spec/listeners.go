@@ -264,6 +264,11 @@ func (r *documentChecker) checkLogin(l *ztv1.GatewayLogin, listeners Listeners) 
 		r.checkCredentialName(path+".credential", l.GetCredential())
 	}
 	r.checkScopes(path+".scopes", l.GetScopes())
+	limit, recheck := l.GetMaxUnchecked().AsDuration(), cmp.Or(l.GetRecheck().AsDuration(), DefaultLoginRecheck)
+	if limit != 0 && limit < 2*recheck && !r.document.hasProblemNear(path+".maxUnchecked") && !r.document.hasProblemNear(path+".recheck") {
+		r.report(codeLoginLimit, path+".maxUnchecked", "", "maxUnchecked is %s, which is less than twice the recheck interval of %s",
+			FormatDuration(limit), FormatDuration(recheck))
+	}
 }
 
 // checkIngress checks a gateway's listeners, ACME server and login against other documents.

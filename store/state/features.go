@@ -53,6 +53,8 @@ const (
 	ServiceEndpoints  Feature = "session affinity and individual pods of Kubernetes Services"
 	CredentialValues  Feature = "the values of Credentials"
 	EdgeState         Feature = "logins, ACME certificates and access requests at edge gateways"
+
+	Format6Fields Feature = "documents with fields that were added in format 6"
 )
 
 // Format returns the oldest format that supports the feature.
@@ -68,13 +70,18 @@ func (f Feature) Format() uint32 {
 	case NewerFields, ReleasedAddresses, AdminOrigins, ProvenAddresses, ScopedEvidence, ScopedKeys, EgressAddresses, DefaultRouting, ServiceEndpoints,
 		CredentialValues, EdgeState, ReplacedEvidence:
 		return 5
+	case Format6Fields:
+		return 6
 	}
 	return Format + 1 // No server supports an unknown feature.
 }
 
 // FieldsOf returns the feature that stands for the document fields that a log format introduced.
 func FieldsOf(format uint32) Feature {
-	if format >= NewerFields.Format() {
+	switch {
+	case format >= Format6Fields.Format():
+		return Format6Fields
+	case format >= NewerFields.Format():
 		return NewerFields
 	}
 	return NewFields

@@ -42,9 +42,10 @@ import (
 //     keys, attested instances, admin logins, and Kubernetes pods and Services.
 //   - Format 5 adds, among other data, credential values and the state of edge gateways. See
 //     docs/development/formats.md for the complete list.
+//   - Format 6 adds documents with newer fields.
 //
-// Formats 1 to 5 are released and cannot be extended. Anything new in the log requires format 6.
-const Format = 5
+// Formats 1 to 5 are released and cannot be extended. Anything new in the log belongs to format 6.
+const Format = 6
 
 // Retention limits.
 const (

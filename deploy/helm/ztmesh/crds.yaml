@@ -1416,6 +1416,14 @@ spec:
                       x-kubernetes-validations:
                         - message: must be from 5s to 168h
                           rule: duration(self) >= duration('5s') && duration(self) <= duration('168h')
+                    maxUnchecked:
+                      description: How long a login may go without a successful recheck before it ends, for example because it has no refresh token or because the provider is down. It must be at least twice `recheck`. By default, such a login keeps its `lifetime`.
+                      maxLength: 32
+                      nullable: true
+                      type: string
+                      x-kubernetes-validations:
+                        - message: must be from 5s to 168h
+                          rule: duration(self) >= duration('5s') && duration(self) <= duration('168h')
                     provider:
                       description: The name of the IdentityProvider. Its issuer must publish an OpenID Connect discovery document.
                       maxLength: 63

@@ -3672,7 +3672,10 @@ type GatewayLogin struct {
 	// How often the servers ask the provider whether a user is still enabled and has the same claims. Default: 4m.
 	Recheck *durationpb.Duration `protobuf:"bytes,6,opt,name=recheck,proto3" json:"recheck,omitempty"`
 	// The scopes to request in addition to "openid". Default: profile and email.
-	Scopes        []string `protobuf:"bytes,7,rep,name=scopes,proto3" json:"scopes,omitempty"`
+	Scopes []string `protobuf:"bytes,7,rep,name=scopes,proto3" json:"scopes,omitempty"`
+	// How long a login may go without a successful recheck before it ends, for example because it has no refresh token
+	// or because the provider is down. It must be at least twice `recheck`. By default, such a login keeps its `lifetime`.
+	MaxUnchecked  *durationpb.Duration `protobuf:"bytes,8,opt,name=max_unchecked,json=maxUnchecked,proto3" json:"max_unchecked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3752,6 +3755,13 @@ func (x *GatewayLogin) GetRecheck() *durationpb.Duration {
 func (x *GatewayLogin) GetScopes() []string {
 	if x != nil {
 		return x.Scopes
+	}
+	return nil
+}
+
+func (x *GatewayLogin) GetMaxUnchecked() *durationpb.Duration {
+	if x != nil {
+		return x.MaxUnchecked
 	}
 	return nil
 }
@@ -6622,7 +6632,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x04ACME\x12,\n" +
 	"\tdirectory\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x10\xa8\xa0&\x05R\tdirectory\x12\"\n" +
 	"\x05email\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\xfe\x01\xa8\xa0&\x05R\x05email\x12\x1d\n" +
-	"\x02ca\x18\x03 \x01(\tB\r\xbaH\x06r\x04\x18\x80\x80\x04\xa8\xa0&\x05R\x02ca\"\xf0\x02\n" +
+	"\x02ca\x18\x03 \x01(\tB\r\xbaH\x06r\x04\x18\x80\x80\x04\xa8\xa0&\x05R\x02ca\"\xc6\x03\n" +
 	"\fGatewayLogin\x12)\n" +
 	"\bprovider\x18\x01 \x01(\tB\r\xbaH\x06r\x04\x10\x01\x18?\xa8\xa0&\x05R\bprovider\x12\"\n" +
 	"\x04host\x18\x02 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\xfd\x01\xa8\xa0&\x05R\x04host\x12&\n" +
@@ -6634,7 +6644,9 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\"\x04\b\x80\xf5$2\x02\b\x05\xa8\xa0&\x05R\blifetime\x12I\n" +
 	"\arecheck\x18\x06 \x01(\v2\x19.google.protobuf.DurationB\x14\xbaH\r\xaa\x01\n" +
 	"\"\x04\b\x80\xa3\x052\x02\b\x01\xa8\xa0&\x05R\arecheck\x12$\n" +
-	"\x06scopes\x18\a \x03(\tB\f\xbaH\x05\x92\x01\x02\x10 \xa8\xa0&\x05R\x06scopes\"\xb6\x02\n" +
+	"\x06scopes\x18\a \x03(\tB\f\xbaH\x05\x92\x01\x02\x10 \xa8\xa0&\x05R\x06scopes\x12T\n" +
+	"\rmax_unchecked\x18\b \x01(\v2\x19.google.protobuf.DurationB\x14\xbaH\r\xaa\x01\n" +
+	"\"\x04\b\x80\xf5$2\x02\b\x05\xa8\xa0&\x06R\fmaxUnchecked\"\xb6\x02\n" +
 	"\tEdgeRoute\x12*\n" +
 	"\bgateways\x18\x01 \x03(\tB\x0e\xbaH\a\x92\x01\x04\b\x01\x10\x10\xa8\xa0&\x05R\bgateways\x12%\n" +
 	"\x05hosts\x18\x02 \x03(\tB\x0f\xbaH\b\x92\x01\x05\b\x01\x10\x80\x02\xa8\xa0&\x05R\x05hosts\x12=\n" +
@@ -7042,61 +7054,62 @@ var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	41,  // 67: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
 	84,  // 68: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
 	84,  // 69: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
-	43,  // 70: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
-	47,  // 71: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
-	76,  // 72: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
-	44,  // 73: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
-	45,  // 74: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
-	46,  // 75: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
-	46,  // 76: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
-	77,  // 77: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
-	78,  // 78: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
-	84,  // 79: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
-	53,  // 80: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
-	57,  // 81: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
-	55,  // 82: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
-	85,  // 83: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
-	51,  // 84: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
-	52,  // 85: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
-	54,  // 86: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
-	84,  // 87: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
-	54,  // 88: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
-	79,  // 89: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
-	84,  // 90: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
-	80,  // 91: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
-	56,  // 92: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
-	58,  // 93: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
-	60,  // 94: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
-	85,  // 95: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
-	62,  // 96: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
-	84,  // 97: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
-	63,  // 98: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
-	64,  // 99: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
-	81,  // 100: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
-	84,  // 101: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
-	84,  // 102: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
-	85,  // 103: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
-	69,  // 104: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
-	68,  // 105: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
-	68,  // 106: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
-	53,  // 107: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
-	57,  // 108: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
-	70,  // 109: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
-	85,  // 110: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
-	82,  // 111: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
-	71,  // 112: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
-	83,  // 113: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
-	85,  // 114: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
-	1,   // 115: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 116: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 117: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 118: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	86,  // 119: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
-	120, // [120:120] is the sub-list for method output_type
-	120, // [120:120] is the sub-list for method input_type
-	120, // [120:120] is the sub-list for extension type_name
-	119, // [119:120] is the sub-list for extension extendee
-	0,   // [0:119] is the sub-list for field type_name
+	84,  // 70: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
+	43,  // 71: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
+	47,  // 72: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
+	76,  // 73: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
+	44,  // 74: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
+	45,  // 75: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
+	46,  // 76: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
+	46,  // 77: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
+	77,  // 78: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
+	78,  // 79: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
+	84,  // 80: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
+	53,  // 81: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
+	57,  // 82: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
+	55,  // 83: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
+	85,  // 84: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
+	51,  // 85: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
+	52,  // 86: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
+	54,  // 87: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
+	84,  // 88: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
+	54,  // 89: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
+	79,  // 90: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
+	84,  // 91: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
+	80,  // 92: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
+	56,  // 93: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
+	58,  // 94: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
+	60,  // 95: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
+	85,  // 96: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
+	62,  // 97: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
+	84,  // 98: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
+	63,  // 99: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
+	64,  // 100: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
+	81,  // 101: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
+	84,  // 102: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
+	84,  // 103: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
+	85,  // 104: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
+	69,  // 105: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
+	68,  // 106: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
+	68,  // 107: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
+	53,  // 108: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
+	57,  // 109: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
+	70,  // 110: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
+	85,  // 111: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
+	82,  // 112: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
+	71,  // 113: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
+	83,  // 114: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
+	85,  // 115: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
+	1,   // 116: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 117: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 118: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 119: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	86,  // 120: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
+	121, // [121:121] is the sub-list for method output_type
+	121, // [121:121] is the sub-list for method input_type
+	121, // [121:121] is the sub-list for extension type_name
+	120, // [120:121] is the sub-list for extension extendee
+	0,   // [0:120] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_spec_proto_init() }

@@ -2022,6 +2022,7 @@ export interface components {
             lifetime?: string;
             recheck?: string;
             scopes?: string[];
+            maxUnchecked?: string;
         };
         v1alpha1GetBudgetResponse: {
             target?: string;
