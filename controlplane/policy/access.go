@@ -138,6 +138,20 @@ func (ix *Index) RequestableRules(workload spec.Ref, port string) []Rule {
 	return ix.rulesOf(c, p, func(g *grant) bool { return g.onRequest != nil })
 }
 
+// GrantsToRequest returns the unexpired grants with onRequest that name a request's gateway, user and port, sorted. The
+// request may target a Service.
+func (ix *Index) GrantsToRequest(r Request) (out []spec.Ref) {
+	caller, _ := ix.principal(r.CallerID)
+	for _, member := range ix.Resolve(r.Service) {
+		for _, rule := range ix.RequestableRules(member, r.Port) {
+			if rule.Callers.contains(caller) && rule.Users.names(r.Token) && (rule.Until.IsZero() || r.Time.Before(rule.Until)) {
+				out = append(out, rule.Grant)
+			}
+		}
+	}
+	return sortedRefs(out)
+}
+
 // OnRequestTargets returns the workloads and Services that a change may have opened to a grant with onRequest. The
 // parameter lists the changed documents. Touched omits such a workload if its proxies already admit the grant's gateway.
 func (ix *Index) OnRequestTargets(changed []spec.Key) []spec.Ref {

@@ -266,6 +266,74 @@ func TestLoginClaims(t *testing.T) {
 	}
 }
 
+// TestLoginFingerprints pins the fingerprints, which issued tokens carry. With other values, an upgrade would ask users to
+// log in again.
+func TestLoginFingerprints(t *testing.T) {
+	_, ix := edgeSpec(t)
+	for host, want := range map[string]string{"shop.corp.example": "jjvkUkAP", "db.shop.mesh": "Wt8a5C1c", "login.corp.example": "7AlmDOt2", "": "pRa7zQ6E"} {
+		if got := ix.LoginNeeds(publicGateway, host).Fingerprint; got != want {
+			t.Errorf("the fingerprint of the host %q is %s, want %s", host, got, want)
+		}
+	}
+}
+
+// TestReducedTokenAfterRemoval removes a grant that covers the grant of a user's group. The reduced token must then either
+// have the group or be outdated, so that the user is not locked out until it expires.
+func TestReducedTokenAfterRemoval(t *testing.T) {
+	const host, to = "shop.corp.example", "}}, to: {services: [web], paths: [/x]}"
+	ops := oneDocument("Grant", "shop/ops", throughPublic+"users: {provider: corp, claims: {groups: [ops]}"+to+", until: 2029-01-01T12:30:00Z")
+	for name, cover := range map[string]string{
+		"another group": "users: {provider: corp, claims: {groups: [dev]}" + to,
+		"all users":     "users: {provider: corp" + to,
+		"a subject":     "users: {provider: corp, subjects: [ada]" + to,
+		"an approval":   "users: {provider: corp, claims: {groups: [dev]}" + to + ", onRequest: {approvers: {provider: corp, subjects: [bob]}}",
+	} {
+		docs, ix := edgeSpec(t, ops, oneDocument("Grant", "shop/cover", throughPublic+cover))
+		removed := docs[len(docs)-1]
+		if approved, err := policy.ApprovedGrant(removed, "approved", "ada", edgeNow.Add(time.Hour), "1", "corp/bob"); err == nil {
+			ix, removed = ix.With([]*spec.Document{approved}, nil), approved
+		}
+		needs := ix.LoginNeeds(publicGateway, host)
+		claims, fingerprint := needs.Reduce("ada", map[string]any{"groups": []any{"dev", "ops"}})
+		if !needs.IsCurrent(fingerprint) {
+			t.Errorf("%s: a new token is outdated, want it to be current", name)
+		}
+		after := ix.With(nil, []spec.Key{removed.Key()}).LoginNeeds(publicGateway, host)
+		if after.IsCurrent(fingerprint) && !strings.Contains(fmt.Sprint(claims), "ops") {
+			t.Errorf("%s: after the removal, the token with %v is current, want the group ops or an outdated token", name, claims)
+		}
+	}
+}
+
+func TestStepUpForPage(t *testing.T) {
+	grant := func(name, users, more string) string {
+		return oneDocument("Grant", "shop/"+name, throughPublic+"users: {provider: corp, "+users+"}}, to: {services: [web], paths: [/x]}"+more)
+	}
+	route := func(changes string) string {
+		return oneDocument("EdgeRoute", "shop/web", "gateways: [edge/public], hosts: [shop.corp.example], rules: [{to: [{service: web}], requestHeaders: "+changes+"}]")
+	}
+	header := grant("a", "acr: [gold]", ", when: {headers: {x-tier: [a]}}")
+	for name, tt := range map[string]struct {
+		more []string
+		want string
+	}{
+		"the order of preference":   {[]string{grant("a", "acr: [silver, gold]", "")}, "{[silver gold] 0s false}"},
+		"a requirement that is met": {[]string{grant("a", "acr: [bronze], maxAge: 5m", "")}, "{[bronze] 5m0s false}"},
+		"a method":                  {[]string{grant("a", "amr: [hwk]", "")}, "{[] 0s true}"},
+		"the easiest grant":         {[]string{grant("a", "acr: [gold]", ""), grant("b", "maxAge: 5m", "")}, "{[] 5m0s false}"},
+		"an unknown header":         {[]string{header}, "{[gold] 0s false}"},
+		"a removed header":          {[]string{header, route("{remove: [x-tier]}")}, "{[] 0s false}"},
+		"a header for CEL":          {[]string{grant("a", "acr: [gold]", `, when: {cel: 'request.headers["x-tier"] == "a"'}`), route("{set: {x-tier: a}}")}, "{[gold] 0s false}"},
+	} {
+		_, ix := edgeSpec(t, tt.more...)
+		r := pageRequest("/x", loggedIn("shop.corp.example", "dev"))
+		r.Authority, r.Token.Claims["acr"] = "shop.corp.example", "bronze"
+		if s, _ := ix.StepUpForPage(publicGateway, r); fmt.Sprint(s.Demand) != tt.want {
+			t.Errorf("%s: StepUpForPage demands %v, want %s", name, s.Demand, tt.want)
+		}
+	}
+}
+
 func TestStepUp(t *testing.T) {
 	_, ix := edgeSpec(t)
 	for _, tt := range []struct{ path, group, want string }{{"/admin", "staff", "acr gold, at most 5m old"}, {"/admin", "dev", ""}, {"/docs", "staff", ""}, {"/other", "staff", ""}} {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // equal reports whether two values are deeply equal. It compares every field of every type, including
@@ -20,6 +21,7 @@ func equal[T any](a, b T) bool {
 var parsed = map[reflect.Type]bool{
 	reflect.TypeFor[*spec.Expr]():     true, // Conditions.CELText
 	reflect.TypeFor[*time.Location](): true, // Window.Zone
+	reflect.TypeFor[*ztv1.Grant]():    true, // the other fields of grant are parsed from it
 }
 
 // equalValues is like reflect.DeepEqual, with two differences. It treats nil and empty collections as equal.

@@ -13,6 +13,7 @@ import (
 // more.
 type grant struct {
 	ref      spec.Ref
+	document *ztv1.Grant
 	services []spec.Ref // sorted; nil for a wide grant
 	ports    []string   // sorted; nil means the service's only port
 	callers  callerSpec
@@ -55,7 +56,7 @@ func (g *grant) wide() bool { return g.all || g.namespaces != nil }
 func newGrant(trustDomain string, ref spec.Ref, d *ztv1.Grant) *grant {
 	to := d.GetTo()
 	g := &grant{
-		ref: ref, ports: sortedSet(to.GetPorts()), callers: newCallerSpec(trustDomain, ref.Namespace, d.GetFrom()),
+		ref: ref, document: d, ports: sortedSet(to.GetPorts()), callers: newCallerSpec(trustDomain, ref.Namespace, d.GetFrom()),
 		shadow: d.GetMode() == "shadow", all: to.GetAllServices(), namespaces: sortedSet(to.GetNamespaces()),
 	}
 	for _, s := range references(to.GetServices(), ref.Namespace) {

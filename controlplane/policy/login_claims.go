@@ -1,13 +1,18 @@
 package policy
 
 import (
+	"crypto/sha256"
+	"encoding/base64"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // NeededClaim is a declared claim that a login token must carry.
@@ -21,45 +26,119 @@ type NeededClaim struct {
 // which every login token has.
 type NeededClaims []NeededClaim
 
+// LoginNeeds decides which of a user's claims go into the login tokens for one host. It is immutable.
+type LoginNeeds struct {
+	Claims NeededClaims
+	// Fingerprint changes if a token that was signed earlier may lack a needed value. Tokens carry it, so all releases
+	// must compute the same text from the same spec.
+	Fingerprint string
+
+	provider *Provider
+	grants   []loginGrant // sorted
+	fixed    NeededClaims // the part of Claims that Reduce keeps for every user
+	strict   string       // like Fingerprint, but also depends on the grants that name no claims
+}
+
+// A loginGrant is a grant for the users of a gateway's login.
+type loginGrant struct {
+	*grant
+	users  *Users
+	effect effect
+}
+
+// LoginNeeds returns the needs of the login tokens for a host of a gateway, or nil if the gateway has no login. The host
+// is as in LoginClaims, or empty for the token of ztctl, which is exchanged for the token of any tunnel.
+func (ix *Index) LoginNeeds(gateway spec.Ref, host string) *LoginNeeds {
+	login, ok := ix.Login(gateway)
+	if !ok {
+		return nil
+	}
+	provider, _ := ix.Provider(login.Provider)
+	n := &LoginNeeds{provider: provider}
+	needed := claimNeeds{provider: login.Provider, claims: map[string]*NeededClaim{}}
+	grants := ix.grantsAtHost(gateway, host)
+	var approvers []string
+	walk(ix.byCaller, []byte(gatewayTerm(gateway)), func(g *grant) bool {
+		if g.onRequest != nil && (host == "" || host == login.Host) {
+			grants = append(grants, g)
+			if needed.addUsers(ix.usersOf(g.onRequest.approvers), nil); g.onRequest.approvers.Provider == login.Provider {
+				approvers = append(approvers, describeClaims(g.document.GetOnRequest().GetApprovers()))
+			}
+		}
+		return true
+	})
+	slices.SortFunc(grants, func(a, b *grant) int { return a.ref.Compare(b.ref) })
+	for _, g := range slices.Compact(grants) {
+		if u := g.conditions.Users; u != nil && u.Provider == login.Provider {
+			n.grants = append(n.grants, loginGrant{g, ix.usersOf(u), effectOf(g)})
+			inPaths, _ := ix.pathClaims(u, g.http.paths)
+			needed.addUsers(&Users{Provider: u.Provider}, inPaths)
+		}
+	}
+	n.setFingerprints(approvers, func(c Claim) bool {
+		return needed.claims[c.Name] != nil && needed.claims[c.Name].Whole || host != "" && provider.forwards(c)
+	})
+	if g, _ := ix.Gateway(gateway); ix.routeOf(g, host) != nil {
+		needed.addForwarded(provider)
+	}
+	n.fixed = needed.list()
+	for _, g := range n.grants {
+		needed.addUsers(g.users, nil)
+	}
+	n.Claims = needed.list()
+	return n
+}
+
+// grantsAtHost returns the grants that name a gateway and a port at which the tokens for a host can arrive. It includes
+// grants that have no effect there today, because a change to a Segment or a protocol does not change the fingerprint.
+func (ix *Index) grantsAtHost(gateway spec.Ref, host string) (out []*grant) {
+	var ports []servicePort
+	tunnels := ix.tunnelPorts(gateway, host)
+	if g, _ := ix.Gateway(gateway); host == "" {
+		tunnels = ix.Destinations(gateway)
+	} else if r := ix.routeOf(g, host); r != nil {
+		ports = ix.backendPorts(r)
+	}
+	for _, d := range tunnels {
+		if d.Port.Protocol == TCP {
+			ports = append(ports, servicePort{d.Service, d.Port.Name})
+		}
+	}
+	for _, p := range ports {
+		for _, member := range ix.Resolve(p.service) {
+			if c, ok := ix.callee(member); ok {
+				ix.grantsTo(c, func(g *grant) bool {
+					if slices.Contains(g.callers.Gateways, gateway) && (g.ports == nil || slices.Contains(g.ports, p.port)) {
+						out = append(out, g)
+					}
+					return true
+				})
+			}
+		}
+	}
+	return out
+}
+
 // LoginClaims returns the claims that the login token for a host of a gateway needs. The host is lowercase and has no
 // port. It is the host of a route, the mesh name of a TCP service, or the login host, whose tokens also get the claims
 // of AccessClaims. LoginClaims returns false if the gateway has no login or does not serve the host.
 //
 // The result does not depend on approvals, so a login token stays sufficient when a request is approved.
 func (ix *Index) LoginClaims(gateway spec.Ref, host string) (NeededClaims, bool) {
-	login, ok := ix.Login(gateway)
-	if !ok {
+	n := ix.LoginNeeds(gateway, host)
+	if n == nil || !ix.ServesHost(gateway, host) && len(ix.tunnelPorts(gateway, host)) == 0 {
 		return nil, false
 	}
-	g, _ := ix.Gateway(gateway)
-	var ports []servicePort
-	for _, d := range ix.tunnelPorts(gateway, host) {
-		ports = append(ports, servicePort{d.Service, d.Port.Name})
-	}
-	served := ix.routeOf(g, host)
-	if ports == nil && served == nil && host != login.Host {
-		return nil, false
-	}
-	n := claimNeeds{provider: login.Provider, claims: map[string]*NeededClaim{}}
-	if served != nil {
-		ports = ix.backendPorts(served)
-		n.addForwarded(ix)
-	}
-	for _, p := range ports {
-		for _, r := range ix.rulesThrough(gateway, p.service, p.port) {
-			n.addUsers(r.Users, r.PathClaims)
-		}
-	}
-	if host == login.Host {
-		n.addAccess(ix, gateway)
-	}
-	return n.list(), true
+	return n.Claims, true
 }
 
 // AccessClaims returns the claims that identify the requesters and the approvers of a gateway's grants with onRequest.
 func (ix *Index) AccessClaims(gateway spec.Ref) NeededClaims {
 	n := claimNeeds{provider: ix.loginProvider(gateway), claims: map[string]*NeededClaim{}}
-	n.addAccess(ix, gateway)
+	for _, g := range ix.RequestableGrants(gateway) {
+		n.addUsers(g.Users, nil)
+		n.addUsers(g.Approvers, nil)
+	}
 	return n.list()
 }
 
@@ -92,20 +171,16 @@ func (n claimNeeds) addUsers(u *Users, inPaths []Claim) {
 	}
 }
 
-func (n claimNeeds) addForwarded(ix *Index) {
-	p, _ := ix.Provider(n.provider)
+func (n claimNeeds) addForwarded(p *Provider) {
 	for _, c := range p.Claims {
-		if slices.ContainsFunc(p.Headers, func(h ClaimHeader) bool { return slices.Equal(h.Path, c.Path) }) {
+		if p.forwards(c) {
 			n.add(c, nil, true)
 		}
 	}
 }
 
-func (n claimNeeds) addAccess(ix *Index, gateway spec.Ref) {
-	for _, g := range ix.RequestableGrants(gateway) {
-		n.addUsers(g.Users, nil)
-		n.addUsers(g.Approvers, nil)
-	}
+func (p *Provider) forwards(c Claim) bool {
+	return slices.ContainsFunc(p.Headers, func(h ClaimHeader) bool { return slices.Equal(h.Path, c.Path) })
 }
 
 func (n claimNeeds) list() NeededClaims {
@@ -122,6 +197,11 @@ func (n claimNeeds) list() NeededClaims {
 
 // Hash returns a short text that changes whenever the list changes.
 func (list NeededClaims) Hash() string { return shortHash(fmt.Sprintf("%#v", list))[:12] }
+
+// Has reports whether the list needs a value of a claim.
+func (list NeededClaims) Has(claim, value string) bool {
+	return slices.ContainsFunc(list, func(c NeededClaim) bool { return c.Name == claim && (c.Whole || slices.Contains(c.Values, value)) })
+}
 
 // Select returns the needed part of a provider's claims, with each claim at its original location. Every grant that
 // contributed to the list matches the result if and only if it matches the original claims.
@@ -168,6 +248,151 @@ func (c NeededClaim) selectFrom(claims map[string]any) (value any, needed bool) 
 	return value, named != nil
 }
 
+// Select returns the claims of a user's token: the needed values of the provider's claims, and the claims that describe
+// how the user has authenticated.
+func (n *LoginNeeds) Select(subject string, claims map[string]any) map[string]any {
+	return n.complete(n.Claims.Select(claims), subject, claims)
+}
+
+func (n *LoginNeeds) complete(selected map[string]any, subject string, claims map[string]any) map[string]any {
+	for _, name := range []string{acrClaim.Name, amrClaim.Name, "auth_time"} {
+		if v := claims[name]; v != nil {
+			selected[name] = v
+		}
+	}
+	if name := n.provider.SubjectClaim; name != "" { // rules and Blocks expect the subject where the provider's own JWTs have it
+		selected[name] = subject
+	}
+	return selected
+}
+
+// Reduce is like Select, but gives the user the same access with fewer values. It keeps one value for each claim of each
+// grant that names the user, unless another such grant allows at least as much. It also returns the token's fingerprint.
+func (n *LoginNeeds) Reduce(subject string, claims map[string]any) (reduced map[string]any, fingerprint string) {
+	useful, fingerprint := n.usefulGrants(subject, claims)
+	var options []UserClaim // the token needs one value of each
+	uses := map[[2]string]int{}
+	for _, g := range useful {
+		for _, c := range g.users.Claims {
+			c.Values = intersection(sortedSet(c.ValuesIn(claims)), c.Values)
+			for _, v := range c.Values {
+				uses[[2]string{c.Name, v}]++
+			}
+			if _, declared := n.provider.Claims[c.Name]; declared {
+				options = append(options, c)
+			}
+		}
+	}
+	kept := slices.Clone(n.fixed)
+	for _, c := range options {
+		if !slices.ContainsFunc(c.Values, func(v string) bool { return kept.Has(c.Name, v) }) {
+			best := slices.MaxFunc(c.Values, func(a, b string) int { return uses[[2]string{c.Name, a}] - uses[[2]string{c.Name, b}] })
+			kept = append(kept, NeededClaim{Claim: c.Claim, Values: []string{best}})
+		}
+	}
+	return n.complete(kept.Select(claims), subject, claims), fingerprint
+}
+
+// usefulGrants returns the grants that name a user and that no other such grant covers, and a fingerprint that changes
+// with them. An approval covers nothing, because it can be revoked without a change of the fingerprint.
+func (n *LoginNeeds) usefulGrants(subject string, claims map[string]any) (useful []loginGrant, fingerprint string) {
+	user := n.Select(subject, claims)
+	user[subjectClaim.Name] = subject
+	naming := slices.DeleteFunc(slices.Clone(n.grants), func(g loginGrant) bool {
+		return g.isApproval() || !g.users.names(Token{State: TokenValid, Provider: n.provider.Name, Claims: user})
+	})
+	for _, g := range naming {
+		if !slices.ContainsFunc(useful, func(o loginGrant) bool { return o.effect.covers(g.effect) }) {
+			useful = append(slices.DeleteFunc(useful, func(o loginGrant) bool { return g.effect.covers(o.effect) }), g)
+		}
+	}
+	for _, g := range useful {
+		if !g.namesClaims() && slices.ContainsFunc(naming, func(o loginGrant) bool { return o.namesClaims() && g.effect.covers(o.effect) }) {
+			return useful, n.strict
+		}
+	}
+	return useful, n.Fingerprint
+}
+
+func (g loginGrant) namesClaims() bool { return len(g.document.GetFrom().GetUsers().GetClaims()) > 0 }
+
+// names reports whether u selects the user of a token, regardless of how and when the user has authenticated.
+func (u *Users) names(t Token) bool {
+	who := Users{Provider: u.Provider, Claims: slices.DeleteFunc(slices.Clone(u.Claims), func(c UserClaim) bool {
+		return c.Name == acrClaim.Name || c.Name == amrClaim.Name
+	})}
+	return who.unmet(&Request{Token: t}) == nil
+}
+
+// An effect describes what a grant allows to the users that it names. The fields other than target are empty if the
+// grant has no such restriction. Fingerprints include the printed form of an effect, so it must not change.
+type effect struct {
+	target                       string
+	requests, conditions, strong string
+	until                        time.Time
+	shadow                       bool
+}
+
+func effectOf(g *grant) effect {
+	encode := func(m proto.Message) string {
+		raw, _ := proto.MarshalOptions{Deterministic: true}.Marshal(m) // the message was decoded from a document
+		return string(raw)
+	}
+	to, users := g.document.GetTo(), g.document.GetFrom().GetUsers()
+	e := effect{
+		target:   fmt.Sprintf("%q %q %t %q %q", g.ref.Namespace, [][]string{to.GetServices(), to.GetNamespaces()}, g.all, to.GetPorts(), to.GetUpgrades()),
+		requests: encode(&ztv1.Target{Methods: to.GetMethods(), Paths: to.GetPaths(), UserPaths: to.GetUserPaths(), Except: to.GetExcept()}),
+		strong:   encode(&ztv1.Users{Acr: users.GetAcr(), Amr: users.GetAmr(), MaxAge: users.GetMaxAge()}),
+		until:    g.conditions.Until, shadow: g.shadow, conditions: encode(g.document.GetWhen()),
+	}
+	if g.onRequest != nil { // a user chooses among these grants by name
+		e.target += g.ref.Name
+	}
+	return e
+}
+
+// covers reports whether e allows everything that o allows. It may return false for effects that it cannot compare.
+func (e effect) covers(o effect) bool {
+	within := func(limit, other string) bool { return limit == "" || limit == other }
+	return e.target == o.target && within(e.requests, o.requests) && within(e.conditions, o.conditions) && within(e.strong, o.strong) &&
+		(e.until.IsZero() || !o.until.IsZero() && !e.until.Before(o.until)) && (!e.shadow || o.shadow)
+}
+
+// IsCurrent reports whether a token with the given fingerprint has every value that it needs.
+func (n *LoginNeeds) IsCurrent(fingerprint string) bool {
+	return fingerprint == n.Fingerprint || fingerprint == n.strict
+}
+
+func (n *LoginNeeds) setFingerprints(parts []string, whole func(Claim) bool) {
+	var claimless []string
+	for _, g := range n.grants {
+		users := g.document.GetFrom().GetUsers()
+		switch text := describeClaims(users) + fmt.Sprint(g.effect, users.GetSubjects()); {
+		case g.isApproval(): // it needs no other values than its request
+		case g.namesClaims():
+			parts = append(parts, text)
+		default:
+			claimless = append(claimless, text)
+		}
+	}
+	for _, c := range n.provider.Claims {
+		parts = append(parts, fmt.Sprintf("%q %t", c, whole(c)))
+	}
+	digest := func(parts []string) string {
+		sum := sha256.Sum256(fmt.Appendf(nil, "%q", sortedSet(parts)))
+		return base64.RawURLEncoding.EncodeToString(sum[:6])
+	}
+	n.Fingerprint, n.strict = digest(parts), digest(slices.Concat(parts, claimless))
+}
+
+// describeClaims returns a text that changes whenever the claims of a selector do.
+func describeClaims(u *ztv1.Users) (text string) {
+	for _, name := range slices.Sorted(maps.Keys(u.GetClaims())) {
+		text += fmt.Sprintf("%q=%q", name, u.GetClaims()[name].GetValues())
+	}
+	return text
+}
+
 // Unmet returns the reasons why a verified token does not match the given users, or nil if it matches. It is like
 // UnmetBy for users that are already parsed, such as those of a RequestableGrant.
 func (ix *Index) Unmet(t Token, users *Users, now time.Time) []string {
@@ -177,12 +402,21 @@ func (ix *Index) Unmet(t Token, users *Users, now time.Time) []string {
 	return ix.usersOf(users).unmet(&Request{Token: t, Time: now})
 }
 
-// StepUp describes a stronger login. Each field is set only if the current login lacks it.
+// StepUp describes a stronger login. ACR, AMR and MaxAge are set only if the current login lacks them.
 type StepUp struct {
 	Grant  spec.Ref
 	ACR    []string      // the login needs one of these authentication context classes
 	AMR    []string      // the login needs one of these authentication methods
 	MaxAge time.Duration // the login must be at most this old
+	Demand Demand
+}
+
+// Demand is what a login must ask of the provider. It repeats the requirements that the current login meets, because
+// the new login could lose them.
+type Demand struct {
+	ACR    []string // in the order of preference
+	MaxAge time.Duration
+	Prompt bool // the user must authenticate again
 }
 
 // String describes the login, as in "acr gold, at most 5m old".
@@ -204,12 +438,33 @@ func (s StepUp) String() string {
 // request is already allowed, or if it would be denied anyway. The request may target a Service. If several grants
 // qualify, StepUp prefers a login that only has to be more recent.
 func (ix *Index) StepUp(r Request) (best StepUp, ok bool) {
-	if r.Token.State != TokenValid {
-		return StepUp{}, false
+	ix.stepUps(r, func(*Rule) []Header { return r.Headers }, &best)
+	return best, best.String() != ""
+}
+
+// StepUpForPage is like StepUp for a request that a client has sent to a gateway, and whose headers are unknown. It skips
+// the route's rules that match headers, and assumes that the client sent the headers that a grant requires.
+func (ix *Index) StepUpForPage(gateway spec.Ref, r Request) (best StepUp, ok bool) {
+	routed, _ := ix.Route(gateway, r) // without a rule, there are no backends
+	for _, b := range routed.Backends {
+		r.Service, r.Port = b.Service, b.Port
+		ix.stepUps(r, func(rule *Rule) (sent []Header) {
+			for _, h := range rule.Headers {
+				if _, added := routed.RequestHeaders.Add[h.Name]; !added {
+					sent = append(sent, Header{h.Name, h.Values[0]})
+				}
+			}
+			return routed.RequestHeaders.apply(sent)
+		}, &best)
 	}
+	return best, best.String() != ""
+}
+
+// stepUps replaces best with each easier login that a rule would allow, given the headers that the request has for it.
+func (ix *Index) stepUps(r Request, headers func(*Rule) []Header, best *StepUp) {
 	for _, r.Service = range ix.Resolve(r.Service) {
 		w, declared := ix.Workload(r.Service)
-		if !declared || ix.Decide(r).Reason != ReasonDefault {
+		if !declared {
 			continue
 		}
 		port, _ := choosePort(w, r.Port)
@@ -217,41 +472,46 @@ func (ix *Index) StepUp(r Request) (best StepUp, ok bool) {
 			continue
 		}
 		for _, rule := range ix.Rules(r.Service, port.Name) {
-			s, stronger := rule.stepUp(r)
-			if s.String() != "" && (!ok || s.effort() < best.effort()) && slices.Contains(ix.Decide(stronger).Grants, rule.Grant) {
-				best, ok = s, true
+			if rule.Users == nil || !rule.Users.names(r.Token) {
+				continue
+			}
+			r.Headers = headers(&rule)
+			g, _ := ix.grants.Get(key(rule.Grant))
+			s, stronger := strengthen(r, g.document.GetFrom().GetUsers())
+			if s.Grant = rule.Grant; s.String() != "" && (best.String() == "" || s.effort() < best.effort()) &&
+				ix.Decide(r).Reason == ReasonDefault && slices.Contains(ix.Decide(stronger).Grants, rule.Grant) {
+				*best = s
 			}
 		}
 	}
-	return best, ok
 }
 
 func (s StepUp) effort() int { return min(len(s.ACR), 1) + min(len(s.AMR), 1) }
 
-// stepUp returns what a rule requires of a login but the request's login lacks, and the request with such a login.
-func (rule *Rule) stepUp(r Request) (StepUp, Request) {
-	s, u := StepUp{Grant: rule.Grant}, rule.Users
-	if u == nil || u.Provider != r.Token.Provider {
-		return s, r
-	}
+// DemandFor returns what the user of a token must ask of the provider to get the acr, amr and maxAge of the given users.
+func DemandFor(t Token, users *ztv1.Users) Demand {
+	s, _ := strengthen(Request{Token: t}, users)
+	return s.Demand
+}
+
+// strengthen returns what the users require of a login but the request's login lacks, and the request with such a login.
+func strengthen(r Request, u *ztv1.Users) (s StepUp, stronger Request) {
 	claims := map[string]any{}
 	maps.Copy(claims, r.Token.Claims)
-	lacks := func(part Users) bool {
-		part.Provider = u.Provider
-		return part.unmet(&r) != nil
+	lacks := func(c Claim, values []string) bool {
+		return len(values) > 0 && !slices.ContainsFunc(c.ValuesIn(claims), func(v string) bool { return slices.Contains(values, v) })
 	}
-	for _, c := range u.Claims {
-		switch {
-		case !lacks(Users{Claims: []UserClaim{c}}):
-		case c.Name == acrClaim.Name:
-			s.ACR, claims[c.Name] = c.Values, c.Values[0]
-		case c.Name == amrClaim.Name:
-			s.AMR, claims[c.Name] = c.Values, anyList(c.Values)
-		}
+	if lacks(acrClaim, u.GetAcr()) {
+		s.ACR, claims[acrClaim.Name] = sortedSet(u.GetAcr()), u.GetAcr()[0]
 	}
-	if lacks(Users{MaxAge: u.MaxAge}) {
-		s.MaxAge, claims["auth_time"] = u.MaxAge, float64(r.Time.Unix()+1)
+	if lacks(amrClaim, u.GetAmr()) {
+		s.AMR, claims[amrClaim.Name] = sortedSet(u.GetAmr()), anyList(u.GetAmr())
 	}
+	if age := (Users{Provider: r.Token.Provider, MaxAge: u.GetMaxAge().AsDuration()}); age.unmet(&r) != nil {
+		s.MaxAge, claims["auth_time"] = age.MaxAge, float64(r.Time.Unix()+1)
+	}
+	// OpenID Connect has no parameter for amr, so the user gets another chance to choose a method.
+	s.Demand = Demand{ACR: u.GetAcr(), MaxAge: u.GetMaxAge().AsDuration(), Prompt: s.AMR != nil && s.ACR == nil}
 	r.Token.Claims = claims
 	return s, r
 }

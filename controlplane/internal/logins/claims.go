@@ -15,6 +15,9 @@ const maxName = 254
 // authenticationClaims describe how the user has authenticated. Every token has them.
 var authenticationClaims = []string{"acr", "amr", "auth_time"}
 
+// A claimValue is one value of a declared claim.
+type claimValue struct{ claim, value string }
+
 // valuesOf returns the values of a provider's declared claims.
 func valuesOf(p *policy.Provider, claims map[string]any) map[claimValue]bool {
 	out := map[claimValue]bool{}
@@ -26,53 +29,13 @@ func valuesOf(p *policy.Provider, claims map[string]any) map[claimValue]bool {
 	return out
 }
 
-// selectClaims returns the declared claims with the values that keep selects, at their original locations. A claim that
-// keeps all of its values also keeps its JSON type.
-func selectClaims(p *policy.Provider, claims map[string]any, keep func(claimValue) bool) map[string]any {
-	out := map[string]any{}
+// declaredClaims returns the claims that a provider declares, at their original locations.
+func declaredClaims(p *policy.Provider, claims map[string]any) map[string]any {
+	var all policy.NeededClaims
 	for _, c := range p.Claims {
-		values := c.ValuesIn(claims)
-		var kept []any
-		for _, v := range values {
-			for name, other := range p.Claims { // several declarations can have the same location
-				if slices.Equal(other.Path, c.Path) && keep(claimValue{name, v}) {
-					kept = append(kept, v)
-					break
-				}
-			}
-		}
-		if len(kept) == 0 || len(c.Path) == 0 {
-			continue
-		}
-		from, to, last := claims, out, c.Path[len(c.Path)-1]
-		for _, key := range c.Path[:len(c.Path)-1] {
-			if to[key] == nil {
-				to[key] = map[string]any{}
-			}
-			from, _ = from[key].(map[string]any)
-			to, _ = to[key].(map[string]any)
-		}
-		if to[last] = kept; len(kept) == len(values) {
-			to[last] = from[last]
-		}
+		all = append(all, policy.NeededClaim{Claim: c, Whole: true})
 	}
-	return out
-}
-
-func everyValue(claimValue) bool { return true }
-
-// withClaims returns a copy of a token with the subject, the authentication claims and the selected values of the given claims.
-func (t Token) withClaims(p *policy.Provider, claims map[string]any, keep func(claimValue) bool) *Token {
-	t.Claims = selectClaims(p, claims, keep)
-	for _, name := range authenticationClaims {
-		if v := claims[name]; v != nil {
-			t.Claims[name] = v
-		}
-	}
-	if p.SubjectClaim != "" { // rules and Blocks expect the subject where the provider's own JWTs have it
-		t.Claims[p.SubjectClaim] = t.Subject
-	}
-	return &t
+	return all.Select(claims)
 }
 
 // lacksClaims reports whether any declared claim has no value.

@@ -58,8 +58,14 @@ func (v *visit) chooseTunnel(cli *Token, host string, port uint32) (xds.Destinat
 			continue
 		}
 		known = append(known, d)
-		own := v.requests(servicePort{d.Service, d.Port}, policy.Request{TCP: true})
-		if requests = append(requests, own...); slices.ContainsFunc(own, func(r policy.Request) bool { return v.allows(&t, r) }) {
+		service, _ := spec.ParseRef(d.Service, "") // the compiler wrote the name
+		var own []policy.Request
+		for _, w := range v.view.Index.Resolve(service) {
+			r := v.request(&t)
+			r.TCP, r.Service, r.Port = true, w, d.Port
+			own = append(own, r)
+		}
+		if requests = append(requests, own...); slices.ContainsFunc(own, func(r policy.Request) bool { return v.view.Index.Decide(r).Allowed }) {
 			allowed, ports = append(allowed, d), append(ports, strconv.Itoa(int(d.PortNumber)))
 		}
 	}
@@ -78,19 +84,18 @@ func (v *visit) chooseTunnel(cli *Token, host string, port uint32) (xds.Destinat
 }
 
 func (v *visit) explainTunnel(cli, t *Token, requests []policy.Request) *edgev1.Problem {
-	if demand := v.stepUp(t, requests); demand != nil {
-		return stepUpProblem(demand, t.Host+" requires a stronger or more recent login.")
-	}
 	var grants []string
-	for _, g := range v.grants {
-		if g.GetOnRequest() != nil && g.users.GetProvider() == t.Provider && g.names(v.provider, t.Subject, t.Claims) &&
-			(g.effect.until.IsZero() || v.now.Before(g.effect.until)) &&
-			slices.ContainsFunc(requests, func(r policy.Request) bool { return g.reaches(r.Service, r.Port) }) {
-			grants = append(grants, g.ref.String())
+	for _, r := range requests {
+		if s, ok := v.view.Index.StepUp(r); ok {
+			return stepUpProblem(demandOf(s.Demand), t.Host+" requires a stronger or more recent login.")
+		}
+		for _, g := range v.view.Index.GrantsToRequest(r) {
+			grants = append(grants, g.String())
 		}
 	}
+	grants = slices.Compact(slices.Sorted(slices.Values(grants)))
 	switch {
-	case cli.policyHash != v.needsOf(cliHost).hash:
+	case v.isOutdated(cli):
 		return stepUpProblem(nil, "The grants have changed since you logged in. Log in again.")
 	case grants != nil:
 		return &edgev1.Problem{

@@ -24,11 +24,9 @@ type gateway struct {
 	provider *policy.Provider
 	binding  string
 
-	origins map[string]string    // by host, such as "https://wiki.corp.example"
-	sites   map[string]*xds.Site // by host
+	origins map[string]string // by host, such as "https://wiki.corp.example"
 	tunnels []xds.Destination
-	grants  []*userGrant // the grants for the provider's users at this gateway, sorted
-	needs   sync.Map     // *needs by host; see needsOf
+	needs   sync.Map // *policy.LoginNeeds by host; see needsOf
 }
 
 // loginOf returns the login of a gateway and its provider, or nil if there is no usable login.
@@ -81,11 +79,11 @@ func newGateway(v *view.View, ref spec.Ref) (*gateway, error) {
 	}
 	g := &gateway{
 		ref: ref, name: ref.String(), view: v, login: login, provider: p, binding: bindingOf(login, p),
-		origins: map[string]string{in.Login.Host: origin(in.Login.PublicHost)}, sites: map[string]*xds.Site{},
+		origins: map[string]string{in.Login.Host: origin(in.Login.PublicHost)},
 	}
-	for i, s := range in.Sites {
+	for _, s := range in.Sites {
 		for _, h := range s.Hosts {
-			g.origins[h.Host], g.sites[h.Host] = origin(h), &in.Sites[i]
+			g.origins[h.Host] = origin(h)
 		}
 	}
 	isTunnel := map[[2]string]bool{}
@@ -97,9 +95,20 @@ func newGateway(v *view.View, ref spec.Ref) (*gateway, error) {
 			g.tunnels = append(g.tunnels, d)
 		}
 	}
-	g.grants = userGrants(v, ref, p.Name)
 	return g, nil
 }
+
+// needsOf returns the needs of a public host, of a tunnel's mesh name, or of cliHost.
+func (g *gateway) needsOf(host string) *policy.LoginNeeds {
+	n, ok := g.needs.Load(host)
+	if !ok {
+		n, _ = g.needs.LoadOrStore(host, g.view.Index.LoginNeeds(g.ref, host))
+	}
+	return n.(*policy.LoginNeeds)
+}
+
+// isOutdated reports whether the spec has changed since a token was signed, so that it may lack a value that it needs.
+func (g *gateway) isOutdated(t *Token) bool { return !g.needsOf(t.Host).IsCurrent(t.policyHash) }
 
 func origin(h xds.PublicHost) string {
 	if h.PublicPort == spec.DefaultListenerPort {

@@ -21,8 +21,8 @@ var errTooLarge = errors.New("the token is too large")
 // issue adds the claim values that its host needs to a token, and signs it.
 func (s signer) issue(g *gateway, base Token, claims map[string]any) (t *Token, signed string, err error) {
 	n := g.needsOf(base.Host)
-	base.policyHash = n.hash
-	t = base.withClaims(g.provider, claims, n.wants)
+	t = &base
+	t.Claims, t.policyHash = n.Select(t.Subject, claims), n.Fingerprint
 	if signed, err = s.sign(t); err != nil || len(signed) <= smallToken {
 		return t, signed, err
 	}
@@ -30,7 +30,7 @@ func (s signer) issue(g *gateway, base Token, claims map[string]any) (t *Token, 
 	if base.Host == cliHost {
 		limit = maxToken
 	}
-	t = base.withClaims(g.provider, claims, n.essential(base.Subject, claims))
+	t.Claims, t.policyHash = n.Reduce(t.Subject, claims)
 	if signed, err = s.sign(t); err == nil && len(signed) > limit {
 		err = fmt.Errorf("%w: a user needs %d claim values for %q, which take %d bytes instead of at most %d; "+
 			"grant the same access through fewer groups", errTooLarge, len(valuesOf(g.provider, t.Claims)), base.Host, len(signed), limit)

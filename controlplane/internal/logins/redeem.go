@@ -91,7 +91,7 @@ func (m *Manager) redeem(ctx context.Context, v *visit, ticket *edgev1.Ticket, v
 	m.metrics.logins.Inc()
 	m.health.clearFailure(v.name)
 	resp.Token, resp.User = signed, t.user()
-	resp.Insufficient = a.GetStepUp() && v.stepUp(t, v.pageRequests(a.GetReturnTo())) != nil
+	resp.Insufficient = a.GetStepUp() && v.stepUpForPage(t, a.GetReturnTo()) != nil
 }
 
 // complete signs the token for a login and stores its session.
@@ -168,7 +168,8 @@ func (v *visit) newToken(l *providerLogin, a *edgev1.Attempt) Token {
 	}
 	// The time and the state are from before the provider's response, so a logout since then also ends this token.
 	t.Sequence = max(uint64(v.now.UnixMilli()), v.state.EndedSequence(v.name, t.SessionKey, t.UserKey)+1)
-	return *t.withClaims(v.provider, nil, everyValue)
+	t.Claims = v.needsOf(t.Host).Select(t.Subject, nil)
+	return t
 }
 
 // sessionKey identifies a session. If the provider has no session IDs, all logins of a user form one session.

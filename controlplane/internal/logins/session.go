@@ -49,7 +49,7 @@ func claimsOf(s *edgev1.Session) (claims map[string]any) {
 }
 
 func (g *gateway) encodeClaims(claims map[string]any) []byte {
-	raw, _ := json.Marshal(selectClaims(g.provider, claims, everyValue)) // the values were decoded from JSON
+	raw, _ := json.Marshal(declaredClaims(g.provider, claims)) // the values were decoded from JSON
 	return raw
 }
 
@@ -73,7 +73,7 @@ func (g *gateway) lostValue(s *edgev1.Session, claims map[string]any) string {
 func (g *gateway) gainedValue(s *edgev1.Session, claims map[string]any) string {
 	known := valuesOf(g.provider, claimsOf(s))
 	for v := range valuesOf(g.provider, claims) {
-		if !known[v] && slices.ContainsFunc(s.GetHosts(), func(host string) bool { return g.needsOf(host).wants(v) }) {
+		if !known[v] && slices.ContainsFunc(s.GetHosts(), func(host string) bool { return g.needsOf(host).Claims.Has(v.claim, v.value) }) {
 			return v.claim
 		}
 	}

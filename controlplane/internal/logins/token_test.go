@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/view"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -36,20 +38,33 @@ func decode(t testing.TB, object string) (claims map[string]any) {
 	return claims
 }
 
-func TestSelectClaims(t *testing.T) {
+func TestDeclaredClaims(t *testing.T) {
 	claims := decode(t, `{"groups": ["a", "b", 3], "realm": {"roles": "x y", "level": 2, "secret": "s"}, "aud": "edge/other/wiki", "acr": "mfa", "phone": "1"}`)
-	token := Token{Gateway: "edge/public", Host: "wiki", Provider: "corp"}.withClaims(corp, claims, func(v claimValue) bool {
-		return v.value == "b" || v.value == "y" || v.claim == "level" || v.claim == "aud"
-	})
+	token := Token{Gateway: "edge/public", Host: "wiki", Provider: "corp", Claims: declaredClaims(corp, claims)}
 	raw, _ := json.Marshal(token.payload())
 	got, ok := parsePayload(raw)
 	if !ok || got.Gateway != "edge/public" || got.Host != "wiki" {
 		t.Fatalf("a provider's claim has changed the audience: %s", raw)
 	}
-	if diff := cmp.Diff(decode(t, `{"groups": ["b"], "realm": {"roles": ["y"], "level": 2}, "acr": "mfa"}`), got.Claims); diff != "" {
+	if diff := cmp.Diff(decode(t, `{"groups": ["a", "b", 3], "realm": {"roles": "x y", "level": 2}}`), got.Claims); diff != "" {
 		t.Error(diff)
 	}
 }
+
+const wikiSite = `
+{apiVersion: ztmesh.dev/v1alpha1, kind: IdentityProvider, metadata: {namespace: mesh, name: corp},
+ spec: {issuer: "https://id.example", audiences: [wiki], jwks: {uri: "https://id.example/keys"}, claims: [{name: groups, kind: list}]}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Credential, metadata: {namespace: edge, name: wild}, spec: {hosts: ["*.corp.example"], certificate: {}}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: EdgeGateway, metadata: {namespace: edge, name: public},
+ spec: {listeners: [{host: "*.corp.example", namespaces: [wiki], certificate: wild}], login: {provider: corp, host: login.corp.example, client: edge}}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Workload, metadata: {namespace: wiki, name: wiki}, spec: {serves: [{name: http, port: 8080, protocol: http}]}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: EdgeRoute, metadata: {namespace: wiki, name: wiki},
+ spec: {gateways: [edge/public], hosts: [wiki.corp.example], rules: [{to: [{service: wiki}]}]}}
+`
 
 // TestTokenSize issues tokens for a user with 200 groups, each of which has a grant.
 func TestTokenSize(t *testing.T) {
@@ -57,6 +72,10 @@ func TestTokenSize(t *testing.T) {
 	s, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: jose.JSONWebKey{Key: key, KeyID: "12345678"}}, nil)
 	if err != nil {
 		t.Fatal(err)
+	}
+	site, problems := spec.Parse([]spec.File{{Name: "wiki.yaml", Content: []byte(wikiSite)}})
+	if problems != nil {
+		t.Fatal(problems)
 	}
 	ownPath := func(i int, g *ztv1.Grant) { g.To.Paths = []string{fmt.Sprint("/", i)} }
 	for name, c := range map[string]struct {
@@ -85,20 +104,23 @@ func TestTokenSize(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			group := func(i int) string { return fmt.Sprintf("6f1c2a9e-0000-4000-8000-%012d", i) }
-			n := &needs{provider: corp, approvers: map[claimValue]bool{}, named: map[claimValue]bool{}, hash: "12345678"}
+			docs := slices.Clone(site)
 			var groups, want []any
 			for i := range 200 {
 				users := &ztv1.Users{Provider: "corp", Claims: map[string]*ztv1.Strings{"groups": {Values: []string{group(i)}}}}
-				g := &ztv1.Grant{From: &ztv1.Caller{Users: users}, To: &ztv1.Target{Services: []string{"wiki"}}}
+				g := &ztv1.Grant{From: &ztv1.Caller{Gateways: []string{"edge/public"}, Users: users}, To: &ztv1.Target{Services: []string{"wiki"}}}
 				c.change(i, g)
-				n.grants, groups = append(n.grants, &userGrant{Grant: g, users: users, effect: effectOf(spec.Ref{Namespace: "wiki"}, g)}), append(groups, group(i))
-				addValues(n.named, users)
+				docs, groups = append(docs, &spec.Document{Document: &ztv1.Document{
+					Kind: spec.KindGrant, Metadata: &ztv1.Metadata{Namespace: "wiki", Name: fmt.Sprintf("g%03d", i)}, Spec: &ztv1.Document_Grant{Grant: g},
+				}}), append(groups, group(i))
 			}
 			for _, i := range c.want {
 				want = append(want, group(i))
 			}
-			g := &gateway{provider: corp}
-			g.needs.Store("wiki.corp.example", n)
+			g, err := newGateway(view.New("corp.example").With(docs, nil), spec.Ref{Namespace: "edge", Name: "public"})
+			if g == nil {
+				t.Fatalf("newGateway returned no login, and the error %v", err)
+			}
 			token, signed, err := signer{Signer: s}.issue(g, Token{
 				Gateway: "edge/public", Host: "wiki.corp.example", Provider: "corp", Subject: group(0), Email: "anna.example@corp.example", Username: "anna.example",
 				SessionKey: digest(22), UserKey: digest(22), Sequence: 2e12, Expires: time.Unix(2e9, 0),
@@ -147,7 +169,7 @@ func FuzzToken(f *testing.F) {
 			t.Errorf("without keys, the error is %v", err)
 		}
 		if token, ok := parsePayload([]byte(input)); ok {
-			if diff := cmp.Diff(valuesOf(corp, token.Claims), valuesOf(corp, selectClaims(corp, token.Claims, everyValue))); diff != "" {
+			if diff := cmp.Diff(valuesOf(corp, token.Claims), valuesOf(corp, declaredClaims(corp, token.Claims))); diff != "" {
 				t.Errorf("selecting every value changes them:\n%s", diff)
 			}
 		}

@@ -3,6 +3,9 @@ package logins
 import (
 	"encoding/base64"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
@@ -16,8 +19,6 @@ type Visitor struct {
 	Address string // empty if unknown
 	// Outdated is true if the spec has changed since the login, so that the token may lack a claim value that it needs.
 	Outdated bool
-
-	visit *visit
 }
 
 // Authenticate verifies the token in a call from an instance of the given gateway. The token must be a CLI token if cli
@@ -31,13 +32,12 @@ func (m *Manager) Authenticate(caller spec.Ref, from *edgev1.Visit, cli bool) (*
 	if problem != nil {
 		return nil, problem
 	}
-	return &Visitor{Token: t, User: t.user(), Address: v.address, Outdated: t.policyHash != v.needsOf(t.Host).hash, visit: v}, nil
+	return &Visitor{Token: t, User: t.user(), Address: v.address, Outdated: v.isOutdated(t)}, nil
 }
 
 // StepUp returns a problem that asks for a login with the acr, amr and maxAge that the users require.
 func (v *Visitor) StepUp(users *ztv1.Users, message string) *edgev1.Problem {
-	_, demand := v.visit.strengthen(v.Token, &userGrant{users: users})
-	return stepUpProblem(demand, message)
+	return stepUpProblem(demandOf(policy.DemandFor(v.Policy(), users)), message)
 }
 
 // Refresh returns a problem that asks for a new login, because the token is outdated.
@@ -48,4 +48,10 @@ func (v *Visitor) Refresh() *edgev1.Problem {
 func stepUpProblem(demand *edgev1.Demand, message string) *edgev1.Problem {
 	// The prefix keeps the value from being empty.
 	return &edgev1.Problem{Code: logintoken.ProblemStepUp, Message: message, StepUp: "1" + base64.RawURLEncoding.EncodeToString([]byte(encode(demand)))}
+}
+
+// encode returns a text that is equal for equal messages, and empty for an empty message.
+func encode(m proto.Message) string {
+	raw, _ := proto.MarshalOptions{Deterministic: true}.Marshal(m) // the message was decoded or built by the server
+	return string(raw)
 }

@@ -63,19 +63,18 @@ func (s *Spec) loginHeaders(q Probe) []policy.Header {
 	return []policy.Header{{Name: logintoken.Header, Value: token}}
 }
 
-// loginClaims returns the claims of a probe's login token. Like the servers, it keeps only the values that the spec needs
-// at the token's host. The evaluator sees all values, so a value that is dropped by mistake causes a difference.
+// loginClaims returns the claims of a probe's login token, which it selects or reduces with the functions that the servers
+// use. The evaluator sees all values, so a value that is dropped by mistake causes a difference.
 func (s *Spec) loginClaims(q Probe) map[string]any {
-	at, claims := q.Token.Login, map[string]any{}
-	needed, served := s.Index.LoginClaims(at.Gateway, at.Host)
-	if login, _ := s.Index.Login(at.Gateway); served && login != nil && login.Provider == q.Login.Provider {
-		maps.Copy(claims, needed.Select(q.Login.Claims))
-	} else {
-		maps.Copy(claims, q.Login.Claims)
+	at, claims := q.Token.Login, maps.Clone(q.Login.Claims)
+	subject, _ := claims[s.Index.SubjectClaim(q.Login.Provider)].(string)
+	if login, ok := s.Index.Login(at.Gateway); ok && login.Provider == q.Login.Provider {
+		needs := s.Index.LoginNeeds(at.Gateway, at.Host)
+		if claims = needs.Select(subject, q.Login.Claims); q.Reduced {
+			claims, _ = needs.Reduce(subject, q.Login.Claims)
+		}
 	}
-	for _, name := range []string{"sub", s.Index.SubjectClaim(q.Login.Provider), "acr", "amr", "auth_time"} {
-		claims[name] = q.Login.Claims[name]
-	}
+	claims["sub"] = q.Login.Claims["sub"]
 	claims["iss"], claims["aud"] = logintoken.Issuer(q.Login.Provider), logintoken.Audience(at.Gateway.String(), at.Host)
 	return claims
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -41,10 +42,11 @@ const (
 type Probe struct {
 	reqgen.Request
 	Protocol string
+	Reduced  bool // the login token has only the values that servers put into a large token
 }
 
 func (q Probe) String() string {
-	return fmt.Sprintf("%s %+v target %q authorization %q login %+v %+v", q.Protocol, q.Request.Request, q.Target, q.Authorization, q.Token.Login, q.Login)
+	return fmt.Sprintf("%s %+v target %q authorization %q login %+v %+v reduced %t", q.Protocol, q.Request.Request, q.Target, q.Authorization, q.Token.Login, q.Login, q.Reduced)
 }
 
 // ProxyFor returns the workload whose proxy authorizes a request. That is normally the destination workload.
@@ -143,7 +145,7 @@ func (s *Spec) Probes(r reqgen.Request) []Probe {
 		return nil
 	}
 	if r.TCP {
-		return []Probe{{r, TCP}}
+		return s.withReduced([]Probe{{Request: r, Protocol: TCP}})
 	}
 	// Skip upgrade requests to the health path, because they would never receive a response. Envoy's health
 	// check filter waits until a request is complete, and an upgrade request stays open.
@@ -155,13 +157,24 @@ func (s *Spec) Probes(r reqgen.Request) []Probe {
 	// CONNECT, so an upgrade request cannot have a method of its own. A plain CONNECT request cannot have a
 	// path.
 	if r.Target == "" && r.Method != "CONNECT" && (r.Upgrade == "" || r.Method == "GET") {
-		out = append(out, Probe{r, HTTP2})
+		out = append(out, Probe{Request: r, Protocol: HTTP2})
 	}
 	// In HTTP/1.1, the proxies ignore requests to upgrade to any protocol other than WebSocket.
 	if slices.Contains(methods, r.Method) && (r.Upgrade == "" || strings.EqualFold(r.Upgrade, "websocket")) {
-		out = append(out, Probe{r, HTTP1})
+		out = append(out, Probe{Request: r, Protocol: HTTP1})
 	}
-	return out
+	return s.withReduced(out)
+}
+
+// withReduced adds a probe with a reduced login token for each probe whose token the reduction changes.
+func (s *Spec) withReduced(probes []Probe) []Probe {
+	for _, q := range probes {
+		reduced := q
+		if reduced.Reduced = true; q.Login != nil && !reflect.DeepEqual(s.loginClaims(q), s.loginClaims(reduced)) {
+			probes = append(probes, reduced)
+		}
+	}
+	return probes
 }
 
 // ClosesSlowly reports whether a probe is malformed according to HTTP/2 (RFC 9113, section 8.3.1; RFC 8441,
