@@ -35,6 +35,11 @@ type Change struct {
 	Witness       Request
 	Before, After Decision // the decisions for Witness
 
+	// Public is set if the set describes requests as clients send them to a gateway. Only DiffWithRoutes returns such sets.
+	Public *Public
+	// Published lists the requests to public URLs whose verdict changes together with this set's. See DiffWithRoutes.
+	Published []Change
+
 	from      time.Time
 	external  bool
 	malformed []Match // requests that are excluded from the set but not mentioned in its description
@@ -105,6 +110,8 @@ type differ struct {
 	sharedHosts map[string]bool
 	acceptance  bool // an acceptExternal list differs
 
+	followsRoutes bool // see DiffWithRoutes
+
 	limits diffLimits
 	budget *mdd.Budget // for the current port
 	brief  bool        // minimal descriptions of the current port are too expensive
@@ -160,7 +167,7 @@ func (ix *Index) addSharedHosts(shared map[string]bool) {
 // If only Grants and Assertions changed, the list holds the targets of the changed grants, plus every
 // external service that shares a host with another. Otherwise, it holds all workloads and external services.
 func (d *differ) services(changed []spec.Key) []spec.Ref {
-	onlyGrants := !slices.ContainsFunc(changed, func(k spec.Key) bool { return k.Kind != spec.KindGrant && k.Kind != spec.KindAssertion })
+	onlyGrants := onlyGrants(changed)
 	var out []spec.Ref
 	if !onlyGrants {
 		out = d.sides[0].AllWorkloads(d.sides[1].Index)
@@ -179,6 +186,11 @@ func (d *differ) services(changed []spec.Key) []spec.Ref {
 		}
 	}
 	return sortedRefs(out)
+}
+
+// onlyGrants reports whether only Grants and Assertions changed.
+func onlyGrants(changed []spec.Key) bool {
+	return !slices.ContainsFunc(changed, func(k spec.Key) bool { return k.Kind != spec.KindGrant && k.Kind != spec.KindAssertion })
 }
 
 func (d *differ) sharesHost(host string) bool { return d.sharedHosts[host] }
@@ -318,18 +330,28 @@ func (d *differ) confirm(c *Change, a *access, r Request) {
 		r.Path += "?"
 	}
 	c.Witness, c.Before, c.After = r, d.sides[0].Decide(r), d.sides[1].Decide(r)
+	c.checkWitness()
+}
+
+// checkWitness sets the fields of c that depend on the decisions for its witness.
+func (c *Change) checkWitness() {
 	// The evaluator knows that the witness has no approval.
 	unknown := func(c Clause) bool { return c.isOpaque() && c.Field != FieldApproval }
-	c.May = c.After.Allowed != c.Allowed || c.Before.Allowed == c.Allowed || !c.Contains(r) ||
+	c.May = c.After.Allowed != c.Allowed || c.Before.Allowed == c.Allowed || !c.Contains(c.Witness) ||
 		slices.ContainsFunc(c.matches(), func(m Match) bool { return slices.ContainsFunc(m, unknown) })
 	c.rest = c.keyWithoutWhere()
 }
 
-// Contains reports whether c includes a request. The request must specify its port.
+// Contains reports whether c includes a request. The request must specify its port. If c.Public is set, the request is
+// the one that the client sends, and its service and port are ignored.
 func (c *Change) Contains(r Request) bool {
 	_, listed := slices.BinarySearch(c.Callers, r.CallerID)
 	if r.Plaintext {
 		listed = c.Callers == nil
+	}
+	if c.Public != nil {
+		r.Service, r.Port, listed = c.Service, c.Port, listed && c.Public.hasPortOf(r.Authority)
+		r.Authority, _ = hostAndPort(r.Authority)
 	}
 	if !listed || r.Service != c.Service || r.Port != c.Port || r.TCP != (c.Protocol == TCP) || r.Time.Before(c.from) {
 		return false

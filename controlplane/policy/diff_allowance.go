@@ -117,9 +117,7 @@ func (s side) conditionClauses(c Conditions) []Clause {
 		}
 	}
 	for _, h := range c.Headers {
-		header := stringClause(FieldHeader, h.Values...)
-		header.Name = h.Name
-		out = append(out, header)
+		out = append(out, headerClause(FieldHeader, h.Name, h.Values))
 	}
 	if c.Windows != nil {
 		out = append(out, newClause(FieldWindow, c.Windows, Window.String))

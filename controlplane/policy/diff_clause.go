@@ -21,9 +21,13 @@ type Clause struct {
 	// "before" for the spec before the change and "after" for the spec after it. It is empty if the change
 	// leaves the definition as it was.
 	Side string `json:"side,omitempty"`
+	// AfterRoute is set if the clause tests the request after a route has changed its headers, as in "sets header
+	// x-tier to gold".
+	AfterRoute string `json:"afterRoute,omitempty"`
 
-	parsed []any // parsed form of Values, in the same order
-	claim  Claim // set for FieldClaim
+	parsed  []any          // parsed form of Values, in the same order
+	claim   Claim          // set for FieldClaim
+	changes *HeaderChanges // the changes that AfterRoute describes
 }
 
 // Field identifies the part of a request that a Clause tests.
@@ -35,6 +39,7 @@ const (
 	FieldMethod        Field = "method"          //
 	FieldMethodAnyCase Field = "methodInAnyCase" //
 	FieldPath          Field = "path"            // matched like a grant's paths and userPaths
+	FieldRoutePath     Field = "routePath"       // like FieldPath, but an encoded slash is not also read as a slash
 	FieldPathAnyCase   Field = "pathInAnyCase"   // matched like the paths in a grant's except list
 	FieldOddPath       Field = "oddPath"         // the canonical path contains "%", ";", or "//"
 	FieldEncodedSlash  Field = "encodedSlash"    //
@@ -46,6 +51,8 @@ const (
 	FieldClaim         Field = "claim"           //
 	FieldLoginWithin   Field = "loginWithin"     //
 	FieldHeader        Field = "header"          //
+	FieldHeaderIfSent  Field = "headerIfSent"    // the header is absent, or has one of the values
+	FieldOtherOrigin   Field = "otherOrigin"     // the Origin header names neither the request's host nor one of the values
 	FieldSource        Field = "source"          //
 	FieldWindow        Field = "window"          //
 	FieldBefore        Field = "before"          // the request starts before this time
@@ -57,9 +64,9 @@ const (
 )
 
 var fieldOrder = []Field{
-	FieldUpgrade, FieldMethod, FieldMethodAnyCase, FieldPath, FieldPathAnyCase, FieldOddPath, FieldEncodedSlash, FieldHost,
-	FieldPreflight, FieldUser, FieldBadToken, FieldIssuer, FieldClaim, FieldLoginWithin, FieldHeader, FieldSource, FieldWindow,
-	FieldBefore, FieldInstance, FieldIntercepting, FieldCEL, FieldAuthorizer, FieldApproval,
+	FieldUpgrade, FieldMethod, FieldMethodAnyCase, FieldPath, FieldRoutePath, FieldPathAnyCase, FieldOddPath, FieldEncodedSlash, FieldHost,
+	FieldPreflight, FieldUser, FieldBadToken, FieldIssuer, FieldClaim, FieldLoginWithin, FieldHeader, FieldHeaderIfSent, FieldOtherOrigin,
+	FieldSource, FieldWindow, FieldBefore, FieldInstance, FieldIntercepting, FieldCEL, FieldAuthorizer, FieldApproval,
 }
 
 // newClause returns a clause with a list of values.
@@ -112,12 +119,12 @@ func (c Clause) negated() Clause {
 // isList reports whether c is a list of alternatives. Such a clause is satisfied if any one of its values
 // matches.
 func (c Clause) isList() bool {
-	return slices.Contains([]Field{FieldMethod, FieldMethodAnyCase, FieldPath, FieldPathAnyCase, FieldHost, FieldClaim, FieldHeader, FieldSource, FieldWindow}, c.Field)
+	return slices.Contains([]Field{FieldMethod, FieldMethodAnyCase, FieldPath, FieldRoutePath, FieldPathAnyCase, FieldHost, FieldClaim, FieldHeader, FieldSource, FieldWindow}, c.Field)
 }
 
 // subject returns a key for the property that c tests, ignoring the values.
 func (c Clause) subject() string {
-	out := string(c.Field) + "\x00" + c.Name + "\x00" + c.Side
+	out := string(c.Field) + "\x00" + c.Name + "\x00" + c.Side + c.AfterRoute
 	if c.Not {
 		out += "!"
 	}
@@ -168,6 +175,10 @@ func (c Clause) holds(p *probe) bool { return c.matches(p) != c.Not }
 // The matches method reports whether a request satisfies c, ignoring c.Not. It delegates each comparison to
 // the code that Decide uses.
 func (c Clause) matches(p *probe) bool {
+	if c.changes != nil {
+		received := *p
+		received.Headers, p = c.changes.apply(p.Headers), &received
+	}
 	switch c.Field {
 	case FieldUpgrade:
 		return p.Upgrade != ""
@@ -180,6 +191,8 @@ func (c Clause) matches(p *probe) bool {
 			return some(c, func(v userPath) bool { return v.matchesFor(path, v.claims, p.Token) })
 		}
 		return has(p.path) && (p.decoded == p.path || has(p.decoded))
+	case FieldRoutePath:
+		return some(c, func(v userPath) bool { return v.Matches(p.path) })
 	case FieldPathAnyCase:
 		return some(c, func(v Path) bool { return Except{Paths: []Path{v}}.path(p.path) })
 	case FieldOddPath:
@@ -205,6 +218,11 @@ func (c Clause) matches(p *probe) bool {
 	case FieldHeader:
 		got, present := p.header(c.Name)
 		return present && slices.Contains(c.Values, got)
+	case FieldHeaderIfSent:
+		got, present := p.header(c.Name)
+		return !present || slices.Contains(c.Values, got)
+	case FieldOtherOrigin:
+		return p.hasOtherOrigin(c.Values)
 	case FieldSource:
 		return some(c, func(v netip.Prefix) bool { return v.Contains(p.source()) })
 	case FieldWindow:
@@ -264,6 +282,7 @@ var phrases = map[Field][2]string{
 	FieldMethod:        {"the method is %[2]s", "the method is not %[2]s"},
 	FieldMethodAnyCase: {"the method is %[2]s in any letter case", "the method is not %[2]s in any letter case"},
 	FieldPath:          {"the path is %[2]s", "the path is not %[2]s"},
+	FieldRoutePath:     {"the path without decoding slashes is %[2]s", "the path without decoding slashes is not %[2]s"},
 	FieldPathAnyCase:   {"the path is %[2]s in any letter case", "the path is not %[2]s in any letter case"},
 	FieldOddPath:       {"the path contains " + oddParts, "the path does not contain " + oddParts},
 	FieldEncodedSlash:  {"the path has an encoded slash", "the path has no encoded slash"},
@@ -275,6 +294,8 @@ var phrases = map[Field][2]string{
 	FieldClaim:         {"the user's %[1]s claim matches %[2]s", "the user's %[1]s claim does not match %[2]s"},
 	FieldLoginWithin:   {"the user logged in within the last %[2]s", "the user did not log in within the last %[2]s"},
 	FieldHeader:        {"header %[1]s is %[2]s", "header %[1]s is not %[2]s"},
+	FieldHeaderIfSent:  {"header %[1]s is absent or is %[2]s", "header %[1]s is present and is not %[2]s"},
+	FieldOtherOrigin:   {"the request comes from another origin than its host or %[2]s", "the request comes from no other origin than its host or %[2]s"},
 	FieldSource:        {"the source address is in %[2]s", "the source address is not in %[2]s"},
 	FieldWindow:        {"the time is within %[2]s", "the time is outside %[2]s"},
 	FieldBefore:        {"the time is before %[2]s", "the time is %[2]s or later"},
@@ -285,11 +306,24 @@ var phrases = map[Field][2]string{
 	FieldApproval:      {"a request for access is approved %[2]s", "no request for access is approved %[2]s"},
 }
 
+// phrasesWithoutValues replaces phrases for the fields whose list of values can be empty.
+var phrasesWithoutValues = map[Field][2]string{
+	FieldHeaderIfSent: {"header %[1]s is absent", "header %[1]s is present"},
+	FieldOtherOrigin:  {"the request comes from another origin", "the request does not come from another origin"},
+}
+
 // String describes c as a phrase that can follow "if".
 func (c Clause) String() string {
-	phrase := phrases[c.Field][0]
+	both := phrases[c.Field]
+	if short, ok := phrasesWithoutValues[c.Field]; ok && len(c.Values) == 0 {
+		both = short
+	}
+	phrase := both[0]
 	if c.Not {
-		phrase = phrases[c.Field][1]
+		phrase = both[1]
+	}
+	if c.AfterRoute != "" {
+		phrase += " after the route " + strings.ReplaceAll(c.AfterRoute, "%", "%%")
 	}
 	return fmt.Sprintf(phrase+"%.0[1]s", c.Name, joinOr(c.Values)) + c.SideNote()
 }
@@ -322,6 +356,11 @@ func (m Match) with(more ...Clause) Match {
 	return out
 }
 
+// The and method returns the requests that match both m and o.
+func (m Match) and(o Match) Match {
+	return slices.CompactFunc(m.with(o...), func(a, b Clause) bool { return a.Field == b.Field && a.key() == b.key() })
+}
+
 // The of method returns the clauses of m that test the given field.
 func (m Match) of(f Field) []Clause {
 	var out []Clause
@@ -350,6 +389,11 @@ type Requests struct {
 
 func (r Requests) holds(p *probe) bool {
 	return r.Where.holds(p) && !slices.ContainsFunc(r.Except, func(m Match) bool { return m.holds(p) })
+}
+
+// The and method returns the requests that are in both r and o.
+func (r Requests) and(o Requests) Requests {
+	return Requests{r.Where.and(o.Where), slices.Concat(r.Except, o.Except)}
 }
 
 func (r Requests) matches() []Match { return append([]Match{r.Where}, r.Except...) }

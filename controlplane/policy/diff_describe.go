@@ -225,13 +225,17 @@ func joinBy[T any](items []T, f Field, nth int, parts func(*T) (*Match, string),
 // foldConditions simplifies r. If an entry of r.Except consists of a single condition, the entry is removed
 // and its negation is added to r.Where.
 func foldConditions(r Requests) Requests {
-	out := Requests{Where: r.Where}
+	var out Requests
+	var folded []Clause
 	for _, x := range r.Except {
 		if len(x) == 1 && (x[0].Field == FieldUpgrade || !x[0].NamesRequest()) {
-			out.Where = out.Where.with(x[0].negated())
+			folded = append(folded, x[0].negated())
 		} else {
 			out.Except = append(out.Except, x)
 		}
+	}
+	if out.Where = r.Where; folded != nil {
+		out.Where = r.Where.with(folded...)
 	}
 	return out
 }

@@ -31,7 +31,7 @@ func (s *space) example(of piece) Request {
 
 // probeOf returns the request that has the given sample of each variable.
 func (s *space) probeOf(values []int) *probe {
-	p := &probe{Request: Request{Token: Token{Claims: map[string]any{}}}}
+	p := &probe{Request: Request{Authority: s.host, Token: Token{Claims: map[string]any{}}}}
 	for i, v := range values {
 		s.variables[i][v](p)
 	}

@@ -62,7 +62,7 @@ func (c *Change) NeedsApproval() bool {
 	return slices.ContainsFunc(c.Where.of(FieldApproval), func(clause Clause) bool { return !clause.Not })
 }
 
-// Anonymous reports whether c includes requests that arrive through a gateway without a user.
+// Anonymous reports whether c includes requests that arrive at a service through a gateway without a user.
 func (c *Change) Anonymous() bool {
-	return c.Gateway && !slices.ContainsFunc(c.Where, func(clause Clause) bool { return !clause.Not && clause.namesProviders() })
+	return c.Gateway && c.Service != (spec.Ref{}) && !slices.ContainsFunc(c.Where, func(clause Clause) bool { return !clause.Not && clause.namesProviders() })
 }

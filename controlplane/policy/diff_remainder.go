@@ -15,6 +15,7 @@ type subtraction struct {
 	deniedByB []Match         // requests that b denies but a does not
 	inB       map[string]bool // the IDs of b's allowances
 	many      bool            // descriptions need not be minimal where many allowances overlap
+	host      string          // see scope
 }
 
 // finding is a non-empty set of requests with an example.
@@ -23,21 +24,33 @@ type finding struct {
 	example Request
 }
 
+// newSubtraction returns a subtraction, and the allowances of a that may have requests that b denies.
+func (d *differ) newSubtraction(a, b *access, deniedByB []Match) (*subtraction, []*allowance) {
+	s := &subtraction{differ: d, a: a, b: b, deniedByB: deniedByB, inB: map[string]bool{}}
+	for _, al := range b.allowances {
+		s.inB[al.id] = true
+	}
+	return s, slices.DeleteFunc(slices.Clone(a.allowances), func(al *allowance) bool { return s.inB[al.id] && len(deniedByB) == 0 })
+}
+
+// deniesBeyond returns the denials of a, together with the given ones, that the other access set does not have.
+func (a *access) deniesBeyond(other *access, more []Match) []Match {
+	if a.allowances == nil {
+		return nil
+	}
+	shared := stringsOf(slices.Concat(other.denials, other.badToken), Match.key)
+	return slices.DeleteFunc(slices.Concat(a.denials, a.badToken, more), func(m Match) bool { return slices.Contains(shared, m.key()) })
+}
+
 // onlyBy returns the requests that a allows and b denies. The intercepting parameter lists the workloads that have
 // interception enabled only in b's version. The last parameter is a template that supplies the common fields
 // of every returned Change.
 func (d *differ) onlyBy(a, b *access, intercepting []spec.Ref, empty Change) ([]Change, error) {
-	s := &subtraction{differ: d, a: a, b: b, inB: map[string]bool{}}
-	if b.allowances != nil {
-		deniedByA := stringsOf(slices.Concat(a.denials, a.badToken), Match.key)
-		s.deniedByB = slices.DeleteFunc(slices.Concat(b.denials, b.badToken, b.stricterThan(a, intercepting)), func(m Match) bool {
-			return slices.Contains(deniedByA, m.key())
-		})
+	if d.followsRoutes && empty.Gateway { // a gateway sends only the hosts of its routes, which are compared separately
+		sameHosts := *b
+		sameHosts.hosts, b = a.hosts, &sameHosts
 	}
-	for _, al := range b.allowances {
-		s.inB[al.id] = true
-	}
-	changed := slices.DeleteFunc(slices.Clone(a.allowances), func(al *allowance) bool { return s.inB[al.id] && len(s.deniedByB) == 0 })
+	s, changed := d.newSubtraction(a, b, b.deniesBeyond(a, b.stricterThan(a, intercepting)))
 	s.many = d.brief || len(changed) > d.limits.manyGrants
 	disjoint := !d.crowded(changed)
 	var out []Change
@@ -132,7 +145,7 @@ func (s *subtraction) remainder(al *allowance, listed []*allowance) ([]finding, 
 	return append(out, more...), err
 }
 
-func (s *subtraction) scope() scope { return scope{now: s.now, slashes: s.a.slashes} }
+func (s *subtraction) scope() scope { return scope{now: s.now, slashes: s.a.slashes, host: s.host} }
 
 // unlisted returns the malformed requests that a space for the given matches can tell apart. Descriptions do not
 // mention them.

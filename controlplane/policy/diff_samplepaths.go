@@ -80,6 +80,7 @@ func samplePaths(byField map[Field][]Clause, of scope, budget *mdd.Budget) (*pat
 	}
 	slices.SortFunc(s.samples, func(a, b pathSample) int {
 		return cmp.Or(
+			compareBool(strings.HasPrefix(a.path, portalRoot), strings.HasPrefix(b.path, portalRoot)),
 			compareBool(isOdd(a.path), isOdd(b.path)), compareBool(a.path != a.decoded, b.path != b.decoded),
 			strings.Compare(strings.ToLower(a.path), strings.ToLower(b.path)), strings.Compare(b.path, a.path), // lowercase first
 		)
@@ -109,7 +110,7 @@ func (s *pathSampler) inFocus(path string) bool {
 func newPathSampler(byField map[Field][]Clause, slashes bool) *pathSampler {
 	s := &pathSampler{seen: map[string]bool{}}
 	patterns := map[string]sampledPattern{}
-	for _, p := range parsedOf[userPath](byField[FieldPath]) {
+	for _, p := range parsedOf[userPath](slices.Concat(byField[FieldPath], byField[FieldRoutePath])) {
 		patterns[p.String()] = sampledPattern{segments: p.segments(), claims: p.ClaimSegments()}
 	}
 	for _, p := range parsedOf[Path](byField[FieldPathAnyCase]) {

@@ -37,6 +37,7 @@ type sample func(*probe)
 type scope struct {
 	now     time.Time // the requests arrive at or after this time
 	slashes bool      // paths may contain encoded slashes
+	host    string    // the host of all requests, unless a clause tests it; only FieldOtherOrigin depends on it
 	// If focus is set, the space is exact only for the paths that these patterns match. Leaving out the other paths
 	// avoids most combinations of overlapping patterns.
 	focus []userPath
@@ -75,7 +76,7 @@ func newSpace(matches []Match, of scope, budget *mdd.Budget) (*space, error) {
 	addVariable(s, "host", sampleHosts(byField[FieldHost]), func(p *probe, v string) { p.Authority = v })
 	addVariable(s, "time", s.times.samples, func(p *probe, v time.Time) { p.Time = v })
 	addVariable(s, "source", sampleSources(byField[FieldSource]), func(p *probe, v netip.Addr) { p.Source = v })
-	s.addHeaders(byField[FieldHeader], byField[FieldPreflight] != nil)
+	s.addHeaders(byField)
 	s.addUser(byField, paths.owned)
 	// Add the Boolean variables last, in order of use, to keep the decision diagrams small.
 	for _, m := range matches {
@@ -105,20 +106,27 @@ func addVariable[T any](s *space, name string, values []T, set func(*probe, T)) 
 
 // addHeaders adds a variable for each header that the clauses name. The variable's samples are the absent
 // header and each value that a clause lists. Other values need no sample, because the clauses treat them the
-// same as an absent header. The headers that identify a CORS preflight are an exception. If the last parameter
-// is true, they also get a value that no clause lists.
-func (s *space) addHeaders(clauses []Clause, preflight bool) {
-	values := map[string][]string{}
-	for _, c := range clauses {
+// same as an absent header. If a clause does depend on whether a header is present, the header also gets a value that
+// no clause lists.
+func (s *space) addHeaders(byField map[Field][]Clause) {
+	values, unlisted := map[string][]string{}, map[string]string{}
+	for _, c := range byField[FieldHeader] {
 		values[c.Name] = append(values[c.Name], c.Values...)
 	}
-	if preflight {
-		for name, v := range map[string]string{originHeader: exampleOrigin, requestMethodHeader: "GET"} {
-			for slices.Contains(values[name], v) {
-				v += "X"
-			}
-			values[name] = append(values[name], v)
+	for _, c := range byField[FieldHeaderIfSent] {
+		values[c.Name], unlisted[c.Name] = append(values[c.Name], c.Values...), "other"
+	}
+	for _, c := range byField[FieldOtherOrigin] {
+		values[originHeader], unlisted[originHeader] = append(values[originHeader], c.Values...), exampleOrigin
+	}
+	if byField[FieldPreflight] != nil {
+		unlisted[originHeader], unlisted[requestMethodHeader] = exampleOrigin, "GET"
+	}
+	for name, v := range unlisted {
+		for slices.Contains(values[name], v) || isOriginOf(v, s.host) {
+			v += "X"
 		}
+		values[name] = append(values[name], v)
 	}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		samples := [][]Header{nil}
@@ -328,14 +336,16 @@ func (c Clause) reads() []string {
 	switch c.Field {
 	case FieldMethod, FieldMethodAnyCase:
 		return []string{"method"}
-	case FieldPath, FieldPathAnyCase, FieldOddPath, FieldEncodedSlash:
+	case FieldPath, FieldRoutePath, FieldPathAnyCase, FieldOddPath, FieldEncodedSlash:
 		return []string{"path"}
 	case FieldClaim:
 		return []string{claimKey(c.claim)}
 	case FieldLoginWithin:
 		return []string{"login"}
-	case FieldHeader:
+	case FieldHeader, FieldHeaderIfSent:
 		return []string{"header " + c.Name}
+	case FieldOtherOrigin:
+		return []string{"header " + originHeader}
 	case FieldPreflight:
 		return []string{"method", "header " + originHeader, "header " + requestMethodHeader}
 	case FieldBefore:
@@ -354,7 +364,7 @@ func (s *space) sampled(names []string, holds func(*probe) bool) mdd.Set {
 	}
 	slices.Sort(variables)
 	variables = slices.Compact(variables)
-	p := &probe{Request: Request{Time: s.now, Token: Token{Claims: map[string]any{}}}}
+	p := &probe{Request: Request{Time: s.now, Authority: s.host, Token: Token{Claims: map[string]any{}}}}
 	return s.Where(variables, func(values []int) bool {
 		s.Spend(stepsOfSample)
 		p.Headers = p.Headers[:0]

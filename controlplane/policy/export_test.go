@@ -22,3 +22,10 @@ func DiffWithin(before, after *Index, changed []spec.Key, now time.Time, first, 
 	d.limits.minimalSteps, d.limits.steps = first, final
 	return d.diff(changed)
 }
+
+// DiffWithRoutesBriefly is like DiffWithRoutes, but skips the first attempt at each port and host.
+func DiffWithRoutesBriefly(before, after *Index, changed []spec.Key, now time.Time, ended func() error) ([]Change, error) {
+	d := newDiffer(before, after, changed, now, ended)
+	d.followsRoutes, d.limits.minimalSteps = true, 0
+	return d.diffWithRoutes(changed)
+}

@@ -71,6 +71,18 @@ func (r PublicRequest) To(service string) string {
 	return r.Method + " " + service + " " + r.Path
 }
 
+// String returns the request in the syntax of ParsePublicRequest.
+func (r PublicRequest) String() string {
+	scheme, port := "https", ""
+	if r.Plain {
+		scheme = "http"
+	}
+	if r.Port != 0 {
+		port = fmt.Sprint(":", r.Port)
+	}
+	return r.Method + " " + scheme + "://" + r.Host + port + r.Path
+}
+
 // GatewaysFor returns the gateways that serve a lowercase host, sorted. If there are none, it returns the gateways that
 // have a listener for the host.
 func (ix *Index) GatewaysFor(host string) []spec.Ref {
@@ -117,18 +129,28 @@ func (ix *Index) Visit(gateway spec.Ref, public PublicRequest, t *ztv1.Test, now
 	if err != nil {
 		return Visit{}, err
 	}
-	r.Authority = public.Host
-	g, _ := ix.Gateway(gateway)
+	return ix.VisitWith(gateway, public, r), nil
+}
+
+// VisitWith is like Visit, for a request that a test cannot express, such as one that repeats a header. The PublicRequest
+// supplies only the scheme, the host and the port. The Request's caller and destination are ignored.
+func (ix *Index) VisitWith(gateway spec.Ref, public PublicRequest, r Request) Visit {
+	g, ok := ix.Gateway(gateway)
+	if !ok {
+		return Visit{Decision: *deny(ReasonListener, fmt.Sprintf("EdgeGateway %s does not exist", gateway))}
+	}
+	r.CallerID, r.Authority = ID(ix.trustDomain, gateway), public.Host
+	r.Token = ix.AsLogin(r.CallerID, r.Token)
 	if v, answered := ix.answerAtListener(g, public, r.Path); answered {
-		return v, nil
+		return v
 	}
 	served := ix.routeOf(g, public.Host)
 	if served != nil && served.cors != nil && r.isPreflight() {
-		return Visit{Route: served.ref, Decision: served.cors.preflight(&r)}, nil
+		return Visit{Route: served.ref, Decision: served.cors.preflight(&r)}
 	}
 	routed, err := ix.Route(gateway, r)
 	if err != nil {
-		return Visit{Status: 404, Decision: *deny(ReasonRoute, err.Error(), ix.routeRemedy(g, public.Host))}, nil //nolint:nilerr // the error is the outcome
+		return Visit{Status: 404, Decision: *deny(ReasonRoute, err.Error(), ix.routeRemedy(g, public.Host))}
 	}
 	v := Visit{Route: routed.Route, Rule: routed.Index}
 	switch {
@@ -142,7 +164,7 @@ func (ix *Index) Visit(gateway spec.Ref, public PublicRequest, t *ztv1.Test, now
 		v.Backends = ix.visitBackends(routed, r)
 		v.Decision = v.Backends[max(0, slices.IndexFunc(v.Backends, func(b BackendVisit) bool { return !b.Allowed }))].Decision
 	}
-	return v, nil
+	return v
 }
 
 // answerAtListener returns the outcome of a request that does not reach a route.
@@ -233,13 +255,29 @@ func (c *CORS) preflight(r *Request) Decision {
 
 // isCrossSite reports whether a gateway denies a request because a page of another origin sent it with a login.
 func isCrossSite(r *Request, cors *CORS) bool {
-	origin, sent := r.header(originHeader)
-	safe := r.Upgrade == "" && (r.Method == "GET" || r.Method == "HEAD" || r.Method == "OPTIONS")
-	if !sent || safe || r.Token.Login == nil {
-		return false
+	safe := r.Upgrade == "" && slices.Contains(safeMethods, r.Method)
+	return !safe && r.Token.Login != nil && r.hasOtherOrigin(cors.trustedOrigins())
+}
+
+// safeMethods lists the methods that a page of any origin may use with a login.
+var safeMethods = []string{"GET", "HEAD", "OPTIONS"}
+
+// trustedOrigins returns the origins that may use a login. c may be nil.
+func (c *CORS) trustedOrigins() []string {
+	if c == nil || !c.Credentials {
+		return nil
 	}
-	own := strings.HasPrefix(origin, "https://") && hostOfURL(origin) == r.Authority
-	return !own && (cors == nil || !cors.Credentials || !slices.Contains(cors.Origins, origin))
+	return c.Origins
+}
+
+// hasOtherOrigin reports whether r has an Origin header that is neither of its own host nor among the given origins.
+func (r *Request) hasOtherOrigin(trusted []string) bool {
+	origin, sent := r.header(originHeader)
+	return sent && !isOriginOf(origin, r.Authority) && !slices.Contains(trusted, origin)
+}
+
+func isOriginOf(origin, host string) bool {
+	return strings.HasPrefix(origin, "https://") && hostOfURL(origin) == host
 }
 
 // apply returns a copy of the headers with the changes made.

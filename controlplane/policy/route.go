@@ -75,10 +75,11 @@ type CORS struct {
 // route is a parsed EdgeRoute document.
 type route struct {
 	ref               spec.Ref
-	gateways          []spec.Ref  // sorted
-	hosts             []string    // sorted
-	services          []spec.Ref  // the backends of all rules; sorted
-	rules             []RouteRule // with the ports as they were written
+	gateways          []spec.Ref       // sorted
+	hosts             []string         // sorted
+	services          []spec.Ref       // the backends of all rules; sorted
+	rules             []RouteRule      // with the ports as they were written
+	idle              [][]RouteBackend // the backends with the weight 0, for each rule
 	requestsPerMinute uint32
 	cors              *CORS
 }
@@ -88,6 +89,8 @@ type servicePort struct {
 	service spec.Ref
 	port    string
 }
+
+func (p servicePort) String() string { return p.service.String() + ":" + p.port }
 
 func newRoute(ref spec.Ref, d *ztv1.EdgeRoute) *route {
 	r := &route{
@@ -100,7 +103,7 @@ func newRoute(ref spec.Ref, d *ztv1.EdgeRoute) *route {
 			break // the rule is invalid, and later rules must not receive its requests
 		}
 		rule.MaxBodyBytes = cmp.Or(rule.MaxBodyBytes, d.GetMaxBodyBytes())
-		r.rules = append(r.rules, rule)
+		r.rules, r.idle = append(r.rules, rule), append(r.idle, newBackends(ref.Namespace, written, true))
 		for _, b := range rule.Backends {
 			r.services = append(r.services, b.Service)
 		}
@@ -113,18 +116,38 @@ func newRouteRule(namespace string, d *ztv1.RouteRule) RouteRule {
 	rule := RouteRule{
 		Paths: newPaths(d.GetPaths()), Methods: sortedSet(d.GetMethods()), Headers: headerValues(d.GetHeaders()),
 		RequestHeaders: newHeaderChanges(d.GetRequestHeaders()), ResponseHeaders: newHeaderChanges(d.GetResponseHeaders()),
-		RequestsPerMinute: d.GetRequestsPerMinute(), MaxBodyBytes: d.GetMaxBodyBytes(),
-	}
-	for _, b := range d.GetTo() {
-		if ref, err := spec.ParseRef(b.GetService(), namespace); err == nil && ref.Namespace == namespace && spec.BackendWeight(b) > 0 {
-			rule.Backends = append(rule.Backends, RouteBackend{Service: ref, Port: b.GetPort(), Weight: spec.BackendWeight(b)})
-		}
+		RequestsPerMinute: d.GetRequestsPerMinute(), MaxBodyBytes: d.GetMaxBodyBytes(), Backends: newBackends(namespace, d, false),
 	}
 	if to := d.GetRedirect(); to != nil {
 		host, port, _ := spec.RedirectTarget(to)
 		rule.Redirect = &Redirect{Host: host, Port: port, Path: to.GetPath(), Status: cmp.Or(to.GetStatus(), spec.DefaultRedirectStatus)}
 	}
 	return rule
+}
+
+// newBackends returns either the backends of a rule that have the weight 0, or the others.
+func newBackends(namespace string, d *ztv1.RouteRule, idle bool) (out []RouteBackend) {
+	for _, b := range d.GetTo() {
+		if ref, err := spec.ParseRef(b.GetService(), namespace); err == nil && ref.Namespace == namespace && (spec.BackendWeight(b) == 0) == idle {
+			out = append(out, RouteBackend{Service: ref, Port: b.GetPort(), Weight: spec.BackendWeight(b)})
+		}
+	}
+	return out
+}
+
+// listedBackends returns the backends of a rule, including those with the weight 0.
+func (r *route) listedBackends(rule int) []RouteBackend {
+	return slices.Concat(r.rules[rule].Backends, r.idle[rule])
+}
+
+// workloadsOf returns the ports of the workloads that receive a backend's requests, or nil if there are none.
+func (ix *Index) workloadsOf(b RouteBackend) (out []servicePort) {
+	if name, ok := ix.backendPort(b); ok {
+		for _, member := range ix.Resolve(b.Service) {
+			out = append(out, servicePort{member, name})
+		}
+	}
+	return out
 }
 
 func newHeaderChanges(d *ztv1.HeaderChanges) HeaderChanges {

@@ -1,0 +1,316 @@
+package policy
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/mdd"
+)
+
+// This file expresses the rules of a route as sets of requests. Grants judge the request that the callee receives, so a
+// rule handles its match minus the earlier matches, and allows those requests whose changed form a grant allows.
+//
+// The sets treat a header as one value. A route matches each line of a repeated header separately, but such a request
+// reaches only a rule that the client also reaches by sending one of the lines.
+
+// Reach is the set of requests that one rule of a route can send to a port. It does not consider grants.
+type Reach struct {
+	Route spec.Ref
+	Rule  int      // the position of the rule in the route, starting at 0
+	Hosts []string // sorted
+	// Requests describes the requests as clients send them. It can be empty if earlier rules match all of them.
+	Requests
+	Changes HeaderChanges
+}
+
+// Reaching returns the requests that a gateway can send to a port of a workload, sorted by route and rule. A backend with
+// the weight 0 counts, because its weight can change at any time. It returns an error if the routes are too large.
+func (ix *Index) Reaching(gateway, workload spec.Ref, port string) ([]Reach, error) {
+	g, ok := ix.Gateway(gateway)
+	if !ok {
+		return nil, nil
+	}
+	var out []Reach
+	budget := new(mdd.Budget(maxPortSteps))
+	leadsThere := func(b RouteBackend) bool { return slices.Contains(ix.workloadsOf(b), servicePort{workload, port}) }
+	walk(ix.routesByGateway, key(gateway), func(r *route) bool {
+		if r.ref.Namespace != workload.Namespace {
+			return true
+		}
+		hosts, rules := ix.servedHosts(g, r), newRuleList(r)
+		for _, rule := range rules.all {
+			if hosts == nil || rule.index < 0 || !slices.ContainsFunc(r.listedBackends(rule.index), leadsThere) {
+				continue
+			}
+			reach := Reach{Route: r.ref, Rule: rule.index, Hosts: hosts, Requests: Requests{Where: rule.match}, Changes: r.rules[rule.index].RequestHeaders}
+			for _, earlier := range before(rules.overlapping(rule, budget), rule) {
+				reach.Except = append(reach.Except, earlier.match)
+			}
+			out = append(out, reach)
+		}
+		return budget.Err() == nil
+	})
+	if err := budget.Err(); err != nil {
+		return nil, fmt.Errorf("the routes to %s:%s: %w", workload, port, err)
+	}
+	return out, nil
+}
+
+// Arriving returns the requests of r that the callee receives as requests of the given set. It returns false if there
+// are obviously none.
+func (r Reach) Arriving(received Requests) (Requests, bool) {
+	sent, ok := r.Changes.undo(received)
+	return r.and(sent), ok && r.Where.mayOverlap(sent.Where)
+}
+
+// listedRule is the match of one rule of a route.
+type listedRule struct {
+	match      Match
+	key        string // of match
+	paths      []Path
+	conditions Match // match without the paths
+	index      int   // the position in the route; -1 for the gateway's own answer to CORS preflights
+}
+
+// ruleList holds the rules of a route in the order in which a gateway tries them.
+type ruleList struct {
+	all    []*listedRule
+	byKey  map[string]*listedRule // the first rule with each match
+	byPath pathTree
+	near   map[*listedRule][]*listedRule // the cache of overlapping
+}
+
+// newRuleList returns the rules of a route, which may be nil.
+func newRuleList(r *route) *ruleList {
+	l := &ruleList{byKey: map[string]*listedRule{}, near: map[*listedRule][]*listedRule{}}
+	if r == nil {
+		return l
+	}
+	if r.cors != nil {
+		l.add(-1, nil, Match{stringClause(FieldMethod, "OPTIONS"), {Field: FieldPreflight}})
+	}
+	for i, rule := range r.rules {
+		l.add(i, rule.Paths, rule.conditions())
+	}
+	return l
+}
+
+// conditions returns the clauses for the methods and headers of a rule.
+func (rule *RouteRule) conditions() (m Match) {
+	if rule.Methods != nil {
+		m = append(m, stringClause(FieldMethod, rule.Methods...))
+	}
+	for _, h := range rule.Headers {
+		m = append(m, headerClause(FieldHeader, h.Name, h.Values))
+	}
+	return m
+}
+
+func (l *ruleList) add(index int, paths []Path, conditions Match) {
+	rule := &listedRule{match: conditions, paths: anyPath(paths), conditions: conditions, index: index}
+	if paths != nil {
+		rule.match = conditions.with(pathClause(paths, nil))
+	}
+	if rule.key = rule.match.key(); l.byKey[rule.key] == nil {
+		l.byKey[rule.key] = rule
+	}
+	for _, p := range rule.paths {
+		l.byPath.add(p.segments(), len(l.all))
+	}
+	l.all = append(l.all, rule)
+}
+
+// overlapping returns the rules of l that may share a request with the given rule, in order. The result must not be modified.
+func (l *ruleList) overlapping(rule *listedRule, budget *mdd.Budget) []*listedRule {
+	out, known := l.near[rule]
+	if known {
+		return out
+	}
+	found := make([]bool, len(l.all))
+	for _, p := range rule.paths {
+		l.byPath.mark(p.segments(), found, budget)
+	}
+	for i, other := range l.all {
+		if found[i] && budget.Spend(1+len(rule.conditions)*len(other.conditions)) && rule.conditions.mayOverlap(other.conditions) {
+			out = append(out, other)
+		}
+	}
+	l.near[rule] = out
+	return out
+}
+
+// before returns the rules of an ordered list that precede the given rule of the same route.
+func before(rules []*listedRule, rule *listedRule) []*listedRule {
+	n, _ := slices.BinarySearchFunc(rules, rule.index, func(r *listedRule, index int) int { return r.index - index })
+	return rules[:n:n]
+}
+
+// pathTree finds the path patterns that may overlap with a pattern, without comparing every pair.
+type pathTree struct {
+	next       map[string]*pathTree // by segment
+	ends, rest []int                // the items whose pattern ends here, without and with "**"
+}
+
+func (t *pathTree) add(segments []string, item int) {
+	switch {
+	case len(segments) == 0:
+		t.ends = append(t.ends, item)
+	case segments[0] == anyRest:
+		t.rest = append(t.rest, item)
+	default:
+		if t.next == nil {
+			t.next = map[string]*pathTree{}
+		}
+		if t.next[segments[0]] == nil {
+			t.next[segments[0]] = &pathTree{}
+		}
+		t.next[segments[0]].add(segments[1:], item)
+	}
+}
+
+// mark sets the elements of found whose items may overlap with a pattern. t may be nil.
+func (t *pathTree) mark(segments []string, found []bool, budget *mdd.Budget) {
+	if t == nil || !budget.Spend(1+(len(t.rest)+len(t.ends))/stepsOfClause) {
+		return
+	}
+	for _, item := range t.rest {
+		found[item] = true
+	}
+	if len(segments) == 0 || segments[0] == anyRest {
+		for _, item := range t.ends {
+			found[item] = true
+		}
+	}
+	switch {
+	case len(segments) == 0:
+	case segments[0] == anyRest:
+		for _, child := range t.next {
+			child.mark(segments, found, budget)
+		}
+	case segments[0] == anySegment:
+		for _, child := range t.next {
+			child.mark(segments[1:], found, budget)
+		}
+	default:
+		t.next[segments[0]].mark(segments[1:], found, budget)
+		t.next[anySegment].mark(segments[1:], found, budget)
+	}
+}
+
+func headerClause(f Field, name string, values []string) Clause {
+	c := stringClause(f, values...)
+	c.Name = name
+	return c
+}
+
+// The undo method returns the requests that are in the given set once the changes are made. It returns false if there are
+// obviously none.
+func (c HeaderChanges) undo(received Requests) (sent Requests, ok bool) {
+	if sent.Where, ok = c.undoMatch(received.Where); !ok {
+		return sent, false
+	}
+	for _, x := range received.Except {
+		if m, possible := c.undoMatch(x); possible {
+			sent.Except = append(sent.Except, m)
+		}
+	}
+	return sent, true
+}
+
+func (c HeaderChanges) undoMatch(received Match) (sent Match, possible bool) {
+	for _, clause := range received {
+		undone, fixed, matches := c.only(clause.headersRead()).undoClause(clause)
+		if !fixed {
+			undone.Not = clause.Not
+			sent = append(sent, undone)
+		} else if matches == clause.Not {
+			return nil, false
+		}
+	}
+	return sent.with(), true
+}
+
+// undoClause returns the clause that a request matches if it matches the given one after the changes, ignoring Clause.Not.
+// If the changes alone decide that, it returns the result instead. The clause must read every changed header.
+func (c HeaderChanges) undoClause(received Clause) (sent Clause, fixed, matches bool) {
+	changed := &probe{Request: Request{Headers: c.apply(nil)}}
+	switch added, adds := c.Add[received.Name]; {
+	case c.empty():
+		return received, false, false
+	case received.Field == FieldHeader && !adds:
+		return sent, true, received.matches(changed)
+	case received.Field == FieldHeader:
+		var values []string
+		for _, v := range received.Values {
+			if first, ok := strings.CutSuffix(v, ","+added); ok {
+				values = append(values, first)
+			}
+		}
+		if received.matches(changed) {
+			return headerClause(FieldHeaderIfSent, received.Name, values), false, false
+		}
+		return headerClause(FieldHeader, received.Name, values), values == nil, false
+	case received.Field == FieldCEL && len(c.Set)+len(c.Remove) == len(received.headersRead()):
+		if matches, fixed = decideByHeaders(received.parsed[0].(*spec.Expr), changed.variables()[celHeaders]); fixed {
+			return sent, true, matches
+		}
+	}
+	received.AfterRoute, received.changes = c.describe(), &c
+	return received, false, false
+}
+
+// celHeaders is the CEL variable for a request's headers.
+const celHeaders = "request.headers"
+
+// decideByHeaders evaluates an expression with only the headers. An expression fails if its result depends on a missing
+// variable, so a result holds for every request with these headers.
+func decideByHeaders(e *spec.Expr, headers any) (holds, decided bool) {
+	holds, err := e.Eval(map[string]any{celHeaders: headers})
+	readsMore := slices.ContainsFunc(spec.CELVariables(), func(name string) bool { return name != celHeaders && e.Reads(name) })
+	return holds && err == nil, err == nil || !readsMore
+}
+
+// headersRead returns the headers that a grant's clause tests and that a route can change.
+func (c Clause) headersRead() []string {
+	switch c.Field {
+	case FieldHeader:
+		return []string{c.Name}
+	case FieldPreflight:
+		return []string{requestMethodHeader}
+	case FieldCEL:
+		return c.parsed[0].(*spec.Expr).Headers()
+	}
+	return nil
+}
+
+// The only method returns the changes to the named headers, which must be sorted.
+func (c HeaderChanges) only(names []string) (out HeaderChanges) {
+	if len(names) == 0 {
+		return out
+	}
+	other := func(name, _ string) bool { return !slices.Contains(names, name) }
+	out = HeaderChanges{maps.Clone(c.Set), maps.Clone(c.Add), intersection(c.Remove, names)}
+	maps.DeleteFunc(out.Set, other)
+	maps.DeleteFunc(out.Add, other)
+	return out
+}
+
+func (c HeaderChanges) empty() bool { return len(c.Set)+len(c.Add)+len(c.Remove) == 0 }
+
+// describe returns a phrase such as `sets header x-tier to "gold"`. Different changes have different phrases.
+func (c HeaderChanges) describe() string {
+	var parts []string
+	for _, name := range slices.Sorted(maps.Keys(c.Set)) {
+		parts = append(parts, fmt.Sprintf("sets header %s to %q", name, c.Set[name]))
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.Add)) {
+		parts = append(parts, fmt.Sprintf("adds %q to header %s", c.Add[name], name))
+	}
+	for _, name := range c.Remove {
+		parts = append(parts, "removes header "+name)
+	}
+	return strings.Join(parts, " and ")
+}
