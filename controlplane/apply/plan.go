@@ -186,10 +186,10 @@ func (p *plan) lint(stop policy.Stop, v *view.View, f parsedFiles) (out spec.Pro
 
 // affectedKeys returns the sorted keys of the following, limited to the given namespaces:
 //   - documents that the plan writes
-//   - workloads whose configuration may change
+//   - workloads whose configuration may change, and the routes that lead to them
 //   - services that a changed grant targets
 func (p *plan) affectedKeys(v *view.View, namespaces map[string]bool) []spec.Key {
-	keys := slices.Clone(p.changed)
+	keys := slices.Concat(p.changed, v.Index.RoutesTo(p.touched))
 	for _, ref := range p.touched {
 		keys = append(keys, spec.Key{Kind: spec.KindWorkload, Namespace: ref.Namespace, Name: ref.Name})
 	}

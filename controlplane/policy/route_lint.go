@@ -2,6 +2,7 @@ package policy
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -32,8 +33,135 @@ func (l *linter) route(r *route) bool {
 					fmt.Sprintf("Add a Grant with \"gateways: [%s]\" and either users or \"anonymous: true\".", ref))
 			}
 		}
+		if served != nil {
+			l.routeGrants(r, ref)
+		}
 	}
 	return true
+}
+
+// RoutesTo returns the keys of the routes that have one of the workloads behind a backend, sorted.
+func (ix *Index) RoutesTo(workloads []spec.Ref) (keys []spec.Key) {
+	for i := 0; i < len(workloads) && ix.routes.Len() > 0; i++ {
+		if c, ok := ix.callee(workloads[i]); ok {
+			for _, name := range c.names {
+				walk(ix.routesByService, key(name), func(r *route) bool {
+					keys = append(keys, spec.Key{Kind: spec.KindEdgeRoute, Namespace: r.ref.Namespace, Name: r.ref.Name})
+					return true
+				})
+			}
+		}
+	}
+	slices.SortFunc(keys, spec.Key.Compare)
+	return slices.Compact(keys)
+}
+
+// routeLinter checks the rules of a route against the grants for one gateway. It reports each cause only at the first rule.
+type routeLinter struct {
+	*linter
+	ref      spec.Ref
+	rules    []RouteRule
+	gateway  spec.Ref
+	ports    map[servicePort]*grantedPort
+	reported map[string]bool
+	compared int // the work spent on comparing grants; see maxCounted
+}
+
+// grantedPort summarizes the grants that name a gateway on a workload's port.
+type grantedPort struct {
+	allowances []*allowance        // of the grants that are not in shadow mode
+	key        string              // equal if the allowances are
+	testers    map[string]spec.Ref // the first grant that tests each header
+}
+
+// routeGrants warns about the rules that change a header that a grant tests, or whose backends have different grants.
+// Backends with the weight 0 count, so that the warning comes before a canary receives requests.
+func (l *linter) routeGrants(r *route, gateway spec.Ref) {
+	rl := &routeLinter{linter: l, ref: r.ref, rules: r.rules, gateway: gateway, ports: map[servicePort]*grantedPort{}, reported: map[string]bool{}}
+	for i := range r.rules {
+		var workloads []servicePort
+		for _, b := range r.listedBackends(i) {
+			workloads = append(workloads, l.ix.workloadsOf(b)...)
+		}
+		for _, at := range workloads {
+			rl.changedHeaders(i, at)
+		}
+		rl.split(i, workloads)
+	}
+}
+
+func (l *routeLinter) granted(at servicePort) *grantedPort {
+	if g := l.ports[at]; g != nil {
+		return g
+	}
+	g := &grantedPort{testers: map[string]spec.Ref{}}
+	_, port := l.ix.port(at.service, at.port)
+	for _, rule := range slices.Backward(l.ix.rulesThrough(l.gateway, at.service, at.port)) {
+		al := side{l.ix, "", l.ix}.ruleAllowance(port, &rule)
+		if !rule.shadow {
+			g.allowances = append(g.allowances, al)
+		}
+		for _, c := range al.Where {
+			for _, name := range c.headersRead() {
+				g.testers[name] = rule.Grant
+			}
+		}
+	}
+	g.key, l.ports[at] = allowancesKey(g.allowances), g
+	return g
+}
+
+// first reports whether a cause has not been passed to it before.
+func (l *routeLinter) first(cause ...any) bool {
+	key := fmt.Sprintln(cause...)
+	seen := l.reported[key]
+	l.reported[key] = true
+	return !seen
+}
+
+func (l *routeLinter) changedHeaders(rule int, at servicePort) {
+	c := l.rules[rule].RequestHeaders
+	check := func(field, verb, effect string, names []string) {
+		for _, name := range names {
+			grant, tested := l.granted(at).testers[name]
+			if !tested || !l.first(field, name, grant) {
+				continue
+			}
+			tester := "Grant " + grant.String()
+			if grant.Namespace != l.ref.Namespace {
+				tester = "a Grant of namespace " + grant.Namespace
+			}
+			l.add(spec.WarnRouteHeader, spec.KindEdgeRoute, l.ref, fmt.Sprintf("spec.rules[%d].requestHeaders.%s", rule, field),
+				fmt.Sprintf("the route %s header %s, which %s tests at %s, so the grant %s", verb, name, tester, at, effect),
+				"If the grant is meant to test what the client sent, remove the header from requestHeaders or test another header.")
+		}
+	}
+	check("set", "sets", "sees the route's value, whatever the client sends", slices.Sorted(maps.Keys(c.Set)))
+	check("add", "adds", "sees the route's value, after any value that the client sends", slices.Sorted(maps.Keys(c.Add)))
+	check("remove", "removes", "never sees the header", c.Remove)
+}
+
+// The split method compares the grants as they are written, and ignores those that the rule's requests cannot match.
+func (l *routeLinter) split(rule int, workloads []servicePort) {
+	match := l.rules[rule].conditions().with(pathClause(anyPath(l.rules[rule].Paths), nil))
+	relevant := func(at servicePort) string {
+		return allowancesKey(slices.DeleteFunc(slices.Clone(l.granted(at).allowances), func(al *allowance) bool {
+			sent, ok := l.rules[rule].RequestHeaders.undo(al.Requests)
+			return !ok || !sent.Where.mayOverlap(match)
+		}))
+	}
+	for i := 1; i < len(workloads) && l.compared < maxCounted; i++ {
+		a, b := workloads[0], workloads[i]
+		if l.granted(a).key == l.granted(b).key {
+			continue
+		}
+		l.compared += stepsOfClause * len(anyPath(l.rules[rule].Paths)) * (len(l.granted(a).allowances) + len(l.granted(b).allowances))
+		if relevant(a) != relevant(b) && l.first(a, b) {
+			l.add(spec.WarnRouteSplit, spec.KindEdgeRoute, l.ref, fmt.Sprintf("spec.rules[%d].to", rule),
+				fmt.Sprintf("%s and %s have different grants for the rule's requests through %s, so a verdict can depend on which one receives a request", a, b, l.gateway),
+				"Give the workloads the same Grants for the gateway, for example by listing all of them in to.services.")
+		}
+	}
 }
 
 func (ix *Index) whyNotServed(g *Gateway, r *route, host string) (why, hint string) {

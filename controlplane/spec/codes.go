@@ -296,6 +296,8 @@ const (
 	WarnVia          = "ZT3012"
 	WarnRoute        = "ZT3013"
 	WarnGatewayGrant = "ZT3014"
+	WarnRouteHeader  = "ZT3015"
+	WarnRouteSplit   = "ZT3016"
 )
 
 // Codes for conflicts with the cluster's stored state. Only the server reports them (packages apply and
@@ -572,6 +574,8 @@ var codeGroups = []codeGroup{
 		{WarnVia, "Calls to an external service are denied, because its gateway was deleted or no longer admits the service's namespace", "Restore the gateway's settings, or change the Service's via field."},
 		{WarnRoute, "A gateway does not serve a host of a route, or denies the requests for one of its backends", "Restore the gateway's listener, change the route, or add a Grant that lists the gateway in from.gateways."},
 		{WarnGatewayGrant, "A grant cannot work as written through one of its gateways", "Restore the gateway's settings, or change the grant."},
+		{WarnRouteHeader, "A route sets, adds or removes a header that a Grant of its backend tests", "If the Grant is meant to test what the client sent, remove the header from requestHeaders or test another header."},
+		{WarnRouteSplit, "The workloads that share a rule's requests have different Grants", "Give the workloads the same Grants for the gateway, for example by listing all of them in to.services."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{
 		{CodeNameReserved, "The name belonged to a deleted workload whose certificates may still be valid", "Choose another name, or apply the workload after the old certificates expire."},
