@@ -102,15 +102,26 @@ func (a *app) canVisit(ctx context.Context, q question) error {
 	if err := validateTest(t, ""); err != nil {
 		return err
 	}
-	v, err := ix.Visit(gateway, public, t, a.now())
+	r, err := ix.RequestOf("", t, a.now())
 	if err != nil {
 		return err
 	}
+	r.Headers = headerLines(q.headers)
+	v := ix.VisitWith(gateway, public, r)
 	out := newVisitOutput(gateway, v)
 	if err = a.print(out, func() error { return a.printVisit(out, t.As, clusterread.WithoutCredentials(q.request)) }); err == nil && !v.Allowed {
 		return &codedError{code: exitDenied}
 	}
 	return err
+}
+
+// headerLines returns one header line for each valid --header flag. A route matches each line separately.
+func headerLines(flags []string) (out []policy.Header) {
+	for _, flag := range flags {
+		name, value, _ := strings.Cut(flag, "=")
+		out = append(out, policy.Header{Name: strings.ToLower(name), Value: value})
+	}
+	return out
 }
 
 // storedIndex returns the index of the cluster's spec.
