@@ -15,6 +15,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/controlplane/plan"
+	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/parallel"
 	"github.com/ztmesh/ztmesh/internal/phrase"
@@ -57,6 +58,10 @@ an identity provider's keys. Access through a gateway is marked "anonymous" if i
 needs no user, and "on request" if it needs an approval. A set names the Block
 that denies it. If the change removes an Assertion or some of its tests, the
 plan starts with that, and shows which of the removed tests would fail.
+
+plan follows the gateways' routes. It lists the requests to public URLs whose
+verdict changes, as clients send them. If a backend's own verdict changes with
+them, they appear below the backend's set, after "published as".
 
 After the requests, plan lists the calls that go to another host, port or target,
 the changes to the gateways' routes and listeners, who gains or loses the use of
@@ -223,6 +228,9 @@ func (a *app) planOnCluster(ctx context.Context, c *client.Client, change *plan.
 	}
 	var others spec.Problems
 	for _, w := range problemsFromProto(resp.Warnings) {
+		if slices.ContainsFunc(out.RouteWarnings, func(own plan.RouteWarning) bool { return own.Code == w.Code && own.Message == w.Message }) {
+			continue
+		}
 		if taken := (plan.Warning{Code: w.Code, Message: w.Message, Hint: w.Hint}); w.Code != spec.CodeNamespaceTaken {
 			others = append(others, w)
 		} else if !slices.Contains(out.Taken, taken) { // only a server can tell that no cluster has written to a namespace yet
@@ -287,6 +295,10 @@ func (a *app) makePlan(ctx context.Context, change plan.Change) (*planOutput, er
 	if done(); len(problems) > 0 {
 		a.printProblems(problems)
 		return nil, withHint(errors.New(phrase.Count(len(problems), "problem", "problems")), fixProblems)
+	}
+	if _, isRoute := errors.AsType[*policy.RouteError](err); isRoute {
+		return nil, withHint(err, "change fewer rules or grants at a time, or give the route fewer rules whose headers or \"*\" paths overlap; "+
+			"run \"ztctl apply --dry-run\" to see only the document changes")
 	}
 	if err != nil {
 		return nil, withHint(err, "split the change into smaller changes that each modify fewer grants for this port, "+

@@ -15,6 +15,8 @@ const (
 	maxRequestsSection = 12_000
 	maxEffectsSection  = 5_000
 	maxListSection     = 3_000
+	maxWarningsSection = 2_000
+	maxPublished       = 2_500 // per set of requests
 	maxInlineCode      = 1_000
 	maxValues          = 800 // per list of methods, paths or other values
 )
@@ -68,6 +70,10 @@ func planMarkdown(p *planOutput) string {
 	if lines := p.EdgeLines(inlineCode); lines != nil {
 		b.WriteString("### Routes and listeners\n\n")
 		writeList(&b, lines, maxListSection, asIs)
+	}
+	if lines := p.RouteWarningLines(inlineCode); lines != nil {
+		b.WriteString("### Warnings about routes\n\n")
+		writeList(&b, lines, maxWarningsSection, asIs)
 	}
 	if lines := p.CredentialLines(inlineCode); lines != nil {
 		b.WriteString("### Credentials\n\n")
@@ -140,9 +146,12 @@ func requestsMarkdown(r plan.Requests, can, may, by, blockedBy string) string {
 	if r.May {
 		can = may
 	}
-	var omitted int
-	r.Words, omitted = r.ShortWords(maxValues)
-	lines := []string{fmt.Sprintf("%s **%s** call %s (port %s): %s", inlineCode(someOf(r.Words.Callers)), can, inlineCode(r.Service), inlineCode(r.Port), inlineCode(r.Words.Requests))}
+	called := fmt.Sprintf("%s (port %s)", inlineCode(r.Service), inlineCode(r.Port))
+	if r.Public != nil {
+		called = inlineCode(r.Destination())
+	}
+	words, _ := r.ShortWords(maxValues)
+	lines := []string{fmt.Sprintf("%s **%s** call %s: %s", inlineCode(someOf(r.Words.Callers)), can, called, inlineCode(words.Requests))}
 	if r.Anonymous {
 		lines = append(lines, "**anonymous:** this includes everyone who can reach the gateway, without a login")
 	}
@@ -155,6 +164,33 @@ func requestsMarkdown(r plan.Requests, can, may, by, blockedBy string) string {
 	if more := len(r.Blocks) - maxNamed; more > 0 {
 		lines = append(lines, "and "+phrase.Count(more, "more Block", "more Blocks")+"; "+listsAll)
 	}
+	lines = append(lines, restrictionsMarkdown(r)...)
+	lines = append(lines, fmt.Sprintf("%s %s; for example %s", by, inlineCode(someOf(r.By)), inlineCode(witnessText(r.Witness))))
+	if r.Unpublished() {
+		lines = append(lines, "this changes the verdict of no public URL")
+	}
+	return strings.Join(append(lines, publishedMarkdown(r.Published)...), "\n  - ")
+}
+
+// publishedMarkdown returns a list item for each set of public requests that fits.
+func publishedMarkdown(sets []plan.Requests) (items []string) {
+	size := 0
+	for i, r := range sets {
+		words, _ := r.ShortWords(maxValues)
+		lines := slices.Concat([]string{"**published as** " + inlineCode(words.Requests)}, restrictionsMarkdown(r), []string{"for example " + inlineCode(witnessText(r.Witness))})
+		item := strings.Join(lines, "\n    - ")
+		if size += len(item); size > maxPublished {
+			return append(items, fmt.Sprintf("**%s not shown here**; %s", phrase.Count(len(sets)-i, "published set is", "published sets are"), listsAll))
+		}
+		items = append(items, item)
+	}
+	return items
+}
+
+// restrictionsMarkdown returns the lines for the conditions and the exceptions of a set.
+func restrictionsMarkdown(r plan.Requests) (lines []string) {
+	var omitted int
+	r.Words, omitted = r.ShortWords(maxValues)
 	for _, c := range r.Words.Conditions {
 		lines = append(lines, "only if "+inlineCode(c))
 	}
@@ -170,8 +206,7 @@ func requestsMarkdown(r plan.Requests, can, may, by, blockedBy string) string {
 	if omitted > 0 {
 		lines = append(lines, fmt.Sprintf("**%s not shown here**; %s", phrase.Count(omitted, "more value is", "more values are"), listsAll))
 	}
-	lines = append(lines, fmt.Sprintf("%s %s; for example %s", by, inlineCode(someOf(r.By)), inlineCode(witnessText(r.Witness))))
-	return strings.Join(lines, "\n  - ")
+	return append(lines, r.Public.Lines(inlineCode)...)
 }
 
 // inlineCode formats text from the spec as Markdown inline code, so that the text cannot inject formatting,

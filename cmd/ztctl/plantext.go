@@ -27,6 +27,7 @@ func (a *app) printPlanText(p *planOutput) {
 	a.printRequests("Becomes denied:", red, "-", p.Denied)
 	a.printLines("Goes to another destination:", p.RerouteLines(printable))
 	a.printLines("Routes and listeners:", p.EdgeLines(printable))
+	a.printLines("Warnings about routes:", p.RouteWarningLines(printable))
 	a.printLines("Credentials:", p.CredentialLines(printable))
 	if len(p.Allowed)+len(p.Denied) == 0 {
 		fmt.Fprint(a.out, "No request changes its verdict.\n\n")
@@ -69,28 +70,13 @@ func (a *app) printRequests(title, color, sign string, sets []plan.Requests) {
 	}
 	fmt.Fprintln(a.out, a.paint(bold, title))
 	for _, r := range sets {
-		head := fmt.Sprintf("%s %s -> %s:%s  %s", sign, someOf(r.Words.Callers), r.Service, r.Port, r.Words.Requests)
-		switch {
-		case r.OnRequest:
-			head += "  (on request)"
-		case r.May:
-			head += "  (may)"
-		}
-		if r.Anonymous {
-			head += "  (anonymous)"
-		}
+		head := fmt.Sprintf("%s %s -> %s  %s", sign, someOf(r.Words.Callers), r.Destination(), labeled(r))
 		fmt.Fprintln(a.out, a.paint(color, wrapList(printable(head))))
 		detail := func(format string, args ...any) {
 			fmt.Fprintln(a.out, wrapList("    "+printable(fmt.Sprintf(format, args...))))
 		}
-		for _, c := range r.Words.Conditions {
-			detail("if %s", c)
-		}
-		for _, x := range r.Words.Exceptions {
-			detail("except %s", x)
-		}
-		if r.Overlaps {
-			detail("may overlap with other sets of this port")
+		for _, line := range restrictions(r) {
+			detail("%s", line)
 		}
 		if sign == "+" {
 			detail("by %s", someOf(r.By))
@@ -104,8 +90,47 @@ func (a *app) printRequests(title, color, sign string, sets []plan.Requests) {
 			detail("was allowed by %s", someOf(r.By))
 		}
 		fmt.Fprintln(a.out, "    example: "+printable(witnessText(r.Witness))) // a command must stay on one line
+		if r.Unpublished() {
+			detail("this changes the verdict of no public URL")
+		}
+		for _, public := range r.Published {
+			detail("published as %s", labeled(public))
+			for _, line := range restrictions(public) {
+				detail("    %s", line)
+			}
+			fmt.Fprintln(a.out, "        example: "+printable(witnessText(public.Witness)))
+		}
 	}
 	fmt.Fprintln(a.out)
+}
+
+// labeled returns the methods and paths of a set, followed by its labels.
+func labeled(r plan.Requests) string {
+	text := r.Words.Requests
+	switch {
+	case r.OnRequest:
+		text += "  (on request)"
+	case r.May:
+		text += "  (may)"
+	}
+	if r.Anonymous {
+		text += "  (anonymous)"
+	}
+	return text
+}
+
+// restrictions returns the lines that follow the methods and paths of a set.
+func restrictions(r plan.Requests) (lines []string) {
+	for _, c := range r.Words.Conditions {
+		lines = append(lines, "if "+c)
+	}
+	for _, x := range r.Words.Exceptions {
+		lines = append(lines, "except "+x)
+	}
+	if r.Overlaps {
+		lines = append(lines, "may overlap with other sets of this port")
+	}
+	return append(lines, r.Public.Lines(printable)...)
 }
 
 var listItem = regexp.MustCompile(`.+?(, | or |$)`)

@@ -56,7 +56,11 @@ func (v version) blocksOf(c policy.Change) []Block {
 	for _, id := range ids {
 		r := c.Witness
 		r.CallerID = id
-		for _, ref := range v.Decide(r).Blocks {
+		decision := v.Decide(r)
+		if c.Public != nil {
+			decision = v.VisitWith(c.Public.Gateway, c.Public.Example, r).Decision
+		}
+		for _, ref := range decision.Blocks {
 			callers[ref] = append(callers[ref], callerName(v.Index, id))
 		}
 	}

@@ -113,6 +113,8 @@ type Plan struct {
 	Credentials []CredentialChange `json:"credentials"`
 	Edge        []EdgeChange       `json:"edge"`
 	Taken       []Warning          `json:"taken,omitempty"` // namespaces that Kubernetes clusters lose
+	// RouteWarnings is about the routes that the change edits, and the routes whose backends it affects.
+	RouteWarnings []RouteWarning `json:"routeWarnings,omitempty"`
 }
 
 // Document describes a document that is added, changed, or removed.
@@ -161,7 +163,7 @@ func Make(c Change, ended func() error) (*Plan, error) {
 	p.Assertions = runAssertions(c, before, after, result, lost, byKey(puts))
 	before, _ = before.WithoutExpired(c.from())
 	after, _ = after.WithoutExpired(c.from())
-	changes, err := policy.Diff(before, after, changed, c.from(), ended)
+	changes, err := policy.DiffWithRoutes(before, after, changed, c.from(), ended)
 	if err != nil {
 		return nil, err
 	}
@@ -173,6 +175,7 @@ func Make(c Change, ended func() error) (*Plan, error) {
 		p.Workloads = append(p.Workloads, ref.String())
 	}
 	p.Rerouted, p.Edge = reroutes(was, is, changed, touched), edgeChanges(was, is)
+	p.RouteWarnings = routeWarnings(is, changed, touched, c.Namespaces())
 	p.Credentials = credentialChanges(before, after, c.from())
 	p.Taken = taken(c.Stored, result)
 	return p, nil

@@ -29,6 +29,11 @@ type Requests struct {
 	Overlaps bool    `json:"overlaps,omitempty"`
 	Words    Words   `json:"words"`
 	Witness  Witness `json:"witness"`
+	// Public is set if the set describes requests as clients send them to a gateway, before a route changes them.
+	Public *Public `json:"public,omitempty"`
+	// Published lists the requests to public URLs whose verdict changes with this set's. It is nil unless the set describes
+	// what an HTTP port allows from gateways.
+	Published []Requests `json:"published,omitzero"`
 
 	webSockets bool // the port accepts WebSocket upgrades
 	repeats    bool // the set has the same long list of exceptions as the previous set
@@ -56,7 +61,7 @@ func (p *Plan) addRequests(changes []policy.Change, before, after *census, fixed
 			continue
 		}
 		p.Denied = appendSet(p.Denied, newRequests(c, before, now))
-		if name := c.Service.String() + ":" + c.Port; !closed[name] {
+		if name := c.Service.String() + ":" + c.Port; !closed[name] && c.Public == nil {
 			closed[name] = true
 			if hasPort(after.Index, c.Service, c.Port) && !after.HasCallers(c.Service, c.Port, p.At) {
 				p.Uncalled = append(p.Uncalled, name)
@@ -94,7 +99,7 @@ func hasPort(ix *policy.Index, ref spec.Ref, port string) bool {
 func newRequests(c policy.Change, of *census, now time.Time) Requests {
 	r := Requests{
 		Callers: make([]string, 0, len(c.Callers)), Plaintext: c.Callers == nil, Service: c.Service.String(), Port: c.Port, Protocol: c.Protocol,
-		Requests: c.Requests, By: c.By, May: c.May, Overlaps: c.Overlaps, Witness: newWitness(c, of.Index, now),
+		Requests: c.Requests, By: c.By, May: c.May, Overlaps: c.Overlaps, Witness: newWitness(c, of.Index, now), Public: newPublic(c),
 		Gateway: c.Gateway, Anonymous: c.Anonymous(), OnRequest: c.NeedsApproval(),
 	}
 	for _, id := range c.Callers {
@@ -102,9 +107,28 @@ func newRequests(c policy.Change, of *census, now time.Time) Requests {
 	}
 	slices.Sort(r.Callers)
 	r.Words.Callers = of.summarize(c.Callers)
-	w, _ := of.Workload(c.Service)
-	r.webSockets = w != nil && slices.ContainsFunc(w.Ports, func(p policy.Port) bool { return p.Name == c.Port && p.WebSocket })
+	if c.Service == (spec.Ref{}) {
+		r.Service = ""
+	}
+	if c.Gateway && c.Public == nil && c.Protocol != policy.TCP {
+		r.Published = []Requests{}
+	}
+	for _, public := range c.Published {
+		r.Published = appendSet(r.Published, newRequests(public, of, now))
+	}
+	r.webSockets = of.acceptsWebSockets(c.Service, c.Port) || c.Public != nil && slices.ContainsFunc(c.Public.Backends, func(backend string) bool {
+		service, port, _ := spec.ParseServicePort(backend, "")
+		return of.acceptsWebSockets(service, port)
+	})
 	return r
+}
+
+// acceptsWebSockets reports whether a port of a workload, or of any workload of a Service, accepts WebSocket upgrades.
+func (c *census) acceptsWebSockets(service spec.Ref, port string) bool {
+	return slices.ContainsFunc(c.Resolve(service), func(ref spec.Ref) bool {
+		w, _ := c.Workload(ref)
+		return w != nil && slices.ContainsFunc(w.Ports, func(p policy.Port) bool { return p.Name == port && p.WebSocket })
+	})
 }
 
 // ShortWords is like Words, but truncates each list of methods, paths, or other values to about the given
@@ -126,16 +150,18 @@ func (r Requests) ShortWords(limit int) (w Words, omitted int) {
 		return m
 	}
 	w.Callers = r.Words.Callers
-	where := slices.DeleteFunc(shorten(r.Where), func(c policy.Clause) bool { return c.Field == policy.FieldUpgrade && c.Not })
+	where, urls := r.Public.cutURLs(shorten(r.Where))
+	clauses := len(where)
+	where = slices.DeleteFunc(where, func(c policy.Clause) bool { return c.Field == policy.FieldUpgrade && c.Not })
 	switch w.Requests, w.Conditions = describe(where, r.Protocol); {
 	case r.Protocol == policy.TCP:
 		w.Requests = "any connection"
-	case w.Requests == "" && r.webSockets && len(where) < len(r.Where):
+	case w.Requests == "" && r.webSockets && len(where) < clauses:
 		w.Requests = "any request except WebSockets"
 	case w.Requests == "":
 		w.Requests = "any request"
 	}
-	if r.repeats {
+	if w.Requests += urls; r.repeats {
 		w.Exceptions = []string{fmt.Sprintf("the same %d exclusions as in the previous set", len(r.Except))}
 		return w, omitted
 	}
@@ -165,7 +191,7 @@ func describe(m policy.Match, protocol string) (request string, conditions []str
 	webSocket, calls := false, false
 	for _, c := range m {
 		isMethod := c.Field == policy.FieldMethod || c.Field == policy.FieldMethodAnyCase
-		isPath := c.Field == policy.FieldPath || c.Field == policy.FieldPathAnyCase
+		isPath := c.Field == policy.FieldPath || c.Field == policy.FieldRoutePath || c.Field == policy.FieldPathAnyCase
 		switch {
 		case !c.Not && c.Field == policy.FieldUpgrade:
 			webSocket = true

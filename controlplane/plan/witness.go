@@ -11,7 +11,7 @@ import (
 // Witness is an example request from a set, expressed as arguments to "ztctl can".
 type Witness struct {
 	Caller  string   `json:"caller,omitempty"` // empty for plaintext callers
-	Request string   `json:"request"`          // "GET shop/orders:http /orders"
+	Request string   `json:"request"`          // "GET shop/orders:http /orders" or "GET https://shop.example/orders"
 	Flags   []string `json:"flags,omitempty"`  // flags for "ztctl can", each followed by its value
 	Notes   []string `json:"notes,omitempty"`  // properties of the request that "ztctl can" has no flag for
 	Before  string   `json:"before"`           // the decision's reason before the change
@@ -24,6 +24,9 @@ type Witness struct {
 func newWitness(c policy.Change, ix *policy.Index, now time.Time) Witness {
 	r := c.Witness
 	w := Witness{Caller: callerName(ix, r.CallerID), Request: r.Text(), Before: c.Before.Reason, After: c.After.Reason}
+	if c.Public != nil {
+		w.Request = c.Public.Example.String()
+	}
 	flag := func(name string, values ...string) {
 		for _, v := range values {
 			if v != "" {
@@ -63,14 +66,14 @@ func newWitness(c policy.Change, ix *policy.Index, now time.Time) Witness {
 		}
 	}
 	note(r.Plaintext, "without TLS")
-	note(names(c.Requests, policy.FieldHost), "for the host "+r.Authority)
+	note(c.Public == nil && names(c.Requests, policy.FieldHost), "for the host "+r.Authority)
 	note(r.Token.State == policy.TokenInvalid, "with an invalid token")
 	for _, name := range ix.ListedWords(r.Token) {
 		w.Notes = append(w.Notes, "with the claim "+name+" as a list")
 	}
 	note(c.NeedsApproval(), "after an approval")
 	// "ztctl can" treats a user as logged in at the gateway if it can.
-	note(ix.AsLogin(r.CallerID, r.Token).Login != nil && (c.Before.Reason == policy.ReasonToken || c.After.Reason == policy.ReasonToken), "with a bearer token")
+	note(c.Public == nil && ix.AsLogin(r.CallerID, r.Token).Login != nil && (c.Before.Reason == policy.ReasonToken || c.After.Reason == policy.ReasonToken), "with a bearer token")
 	note(r.Denied, "if the external authorizer denies it")
 	return w
 }

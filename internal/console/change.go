@@ -177,9 +177,15 @@ func namespacesOf(r *ztv1.Revision) (namespaces []string) {
 
 func accessChanges(sets []plan.Requests) (out []*consolev1.AccessChange) {
 	for _, r := range sets[:min(len(sets), maxListed)] {
+		conditions := r.Words.Conditions
+		if r.Public != nil && r.Service == "" { // the gateway responds itself
+			r.Service = r.Public.Gateway
+		} else if r.Public != nil && r.Public.Partial {
+			conditions = append(slices.Clip(conditions), "only at some of the route's backends")
+		}
 		out = append(out, &consolev1.AccessChange{
 			Callers: r.Words.Callers, Service: r.Service, Port: r.Port, Requests: r.Words.Requests,
-			Conditions: r.Words.Conditions, Exceptions: r.Words.Exceptions, By: r.By,
+			Conditions: conditions, Exceptions: r.Words.Exceptions, By: r.By,
 		})
 	}
 	return out

@@ -1,0 +1,114 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/phrase"
+)
+
+// Public locates a set of requests that clients send to a gateway. See policy.Public.
+type Public struct {
+	Gateway  string   `json:"gateway"`
+	Route    string   `json:"route"`
+	Hosts    []string `json:"hosts"`
+	Ports    []uint32 `json:"ports,omitempty"`    // set if only the URLs that name one of these ports are affected
+	Backends []string `json:"backends"`           // as namespace/name:port; empty if the gateway responds itself
+	Partial  bool     `json:"partial,omitempty"`  // only some of the backends' workloads allow, or allowed, the requests
+	Unrouted string   `json:"unrouted,omitempty"` // listener, route or redirect; see policy.Change.Unrouted
+
+	allowed bool
+}
+
+func newPublic(c policy.Change) *Public {
+	p := c.Public
+	if p == nil {
+		return nil
+	}
+	return &Public{
+		Gateway: p.Gateway.String(), Route: p.Route.String(), Hosts: p.Hosts, Ports: p.Ports, Backends: append([]string{}, p.Backends...),
+		Partial: p.Partial, Unrouted: c.Unrouted(), allowed: c.Allowed,
+	}
+}
+
+// cutURLs removes the hosts from the clauses of a public set, and returns a text such as " at https://shop.example". p may
+// be nil.
+func (p *Public) cutURLs(where policy.Match) (rest policy.Match, urls string) {
+	i := slices.IndexFunc(where, func(c policy.Clause) bool { return c.Field == policy.FieldHost })
+	if p == nil || i < 0 {
+		return where, ""
+	}
+	urls = " at https://" + strings.Join(where[i].Values, ", ")
+	separator := " on port "
+	for _, port := range p.Ports {
+		urls, separator = urls+fmt.Sprint(separator, port), " or "
+	}
+	return slices.Delete(where, i, i+1), urls
+}
+
+// Lines describes how the gateway treats the requests of a set. The quote parameter formats text from the spec. p may be nil.
+func (p *Public) Lines(quote func(string) string) []string {
+	if p == nil {
+		return nil
+	}
+	route := "through EdgeRoute " + quote(p.Route)
+	if texts, ok := map[string][2]string{
+		policy.ReasonListener: {"no listener accepted them before", "no listener accepts them now"},
+		policy.ReasonRoute:    {"no rule matched them before", "no rule matches them now"},
+		policy.ReasonRedirect: {"they were redirected before", "they are redirected now"},
+	}[p.Unrouted]; ok && p.allowed {
+		route += "; " + texts[0]
+	} else if ok {
+		route += "; " + texts[1]
+	}
+	if p.Partial {
+		return []string{route, "only at some of the workloads behind " + quote(phrase.List(p.Backends, maxInLine)) + ", because the others deny them"}
+	}
+	return []string{route}
+}
+
+// Destination returns the ports that receive the requests, such as "shop/orders:http".
+func (r Requests) Destination() string {
+	switch {
+	case r.Public == nil:
+		return r.Service + ":" + r.Port
+	case len(r.Public.Backends) == 0:
+		return "the gateway itself"
+	}
+	return phrase.List(r.Public.Backends, maxInLine)
+}
+
+// Unpublished reports whether a port's verdict for a gateway changes, but the verdict of no public URL changes with it.
+func (r Requests) Unpublished() bool { return r.Published != nil && len(r.Published) == 0 }
+
+// RouteWarning reports a rule that changes a header that a Grant tests, or whose backends have different Grants.
+type RouteWarning struct {
+	Warning
+	Route string `json:"route"`
+	Path  string `json:"path"` // the field in the route
+}
+
+// routeWarnings returns the warnings that an apply of the same change gives about the Grants behind routes.
+func routeWarnings(after version, changed []spec.Key, touched []spec.Ref, namespaces map[string]bool) (out []RouteWarning) {
+	routes := slices.DeleteFunc(slices.Concat(changed, after.RoutesTo(touched)), func(k spec.Key) bool {
+		return k.Kind != spec.KindEdgeRoute || !namespaces[k.Namespace]
+	})
+	slices.SortFunc(routes, spec.Key.Compare)
+	for _, w := range after.LintOf(slices.Compact(routes)) {
+		if w.Code == spec.WarnRouteHeader || w.Code == spec.WarnRouteSplit {
+			out = append(out, RouteWarning{Warning{Code: w.Code, Message: w.Message, Hint: w.Hint}, w.Key.Namespace + "/" + w.Key.Name, w.Path})
+		}
+	}
+	return out
+}
+
+// RouteWarningLines describes the RouteWarnings. The quote parameter formats text from the spec.
+func (p *Plan) RouteWarningLines(quote func(string) string) (out []string) {
+	for _, w := range p.RouteWarnings {
+		out = append(out, fmt.Sprintf("%s at %s of EdgeRoute %s: %s. %s", w.Code, quote(w.Path), quote(w.Route), quote(w.Message), w.Hint))
+	}
+	return out
+}
