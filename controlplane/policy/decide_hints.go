@@ -44,7 +44,7 @@ func (m miss) compare(o miss) int {
 //
 //	grant shop/web-reads-orders allows GET, not DELETE: add DELETE to the grant's methods
 func (e *evaluation) hints() []string {
-	if !e.request.Started.IsZero() {
+	if e.request.isOpen() {
 		return nil // nobody reads the hints for an open stream, and one change may deny thousands of streams
 	}
 	if !e.index.declared(e.caller) {

@@ -183,7 +183,7 @@ func (e *evaluation) checkLogin() *Decision {
 		return deny(ReasonToken, fmt.Sprintf("the gateway %s has no login with provider %s", own.Gateway, t.Provider))
 	case t.Login.Host == "":
 		return nil
-	case !slices.Contains(own.Hosts, t.Login.Host):
+	case !slices.Contains(own.Hosts, t.Login.Host) && (e.request.TCP || !e.request.isOpen()): // see checkHost
 		return deny(ReasonToken, fmt.Sprintf("the login token is for the host %s, which does not lead to port %s of %s", t.Login.Host, e.port.Name, e.callee.ref))
 	case !e.request.TCP && !strings.EqualFold(bareHost(e.request.Authority), t.Login.Host):
 		return deny(ReasonToken, fmt.Sprintf("the login token is for the host %s, not %q", t.Login.Host, e.request.Authority))

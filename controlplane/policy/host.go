@@ -33,9 +33,10 @@ func (ix *Index) AcceptsHost(workload spec.Ref, port, authority string) bool {
 	return p != nil && hasHost(ix.hostPatterns(c, port), authority)
 }
 
-// checkHost denies a request whose authority the port does not accept.
+// checkHost denies a request whose authority the port does not accept. An open stream keeps the host that its
+// proxy has accepted.
 func (e *evaluation) checkHost() *Decision {
-	if e.request.TCP || hasHost(e.acceptedHosts, e.request.Authority) {
+	if e.request.TCP || e.request.isOpen() || hasHost(e.acceptedHosts, e.request.Authority) {
 		return nil
 	}
 	hint := fmt.Sprintf("port %s of %s accepts the host %s, not %q", e.port.Name, e.target.ref, strings.Join(e.acceptedHosts, " or "), e.request.Authority)

@@ -43,9 +43,11 @@ func (ix *Index) activeUntil(grants []spec.Ref, now time.Time) (last time.Time) 
 	return last
 }
 
+func (r *Request) isOpen() bool { return !r.Started.IsZero() }
+
 // start returns when the request started.
 func (r *Request) start() time.Time {
-	if r.Started.IsZero() {
+	if !r.isOpen() {
 		return r.Time
 	}
 	return r.Started
@@ -61,7 +63,8 @@ func (d Decision) BlockedBy() (string, bool) { return strings.CutPrefix(d.Reason
 
 // Forwards reports whether a gateway can send a request to the service and port in r. Unlike Route, it takes the request
 // as the callee receives it, which is after the rule's header changes. The original values of those headers are unknown,
-// so a condition on them neither excludes the rule nor lets an earlier rule take the request.
+// so a condition on them neither excludes the rule nor lets an earlier rule take the request. If r names no
+// service, any backend counts.
 func (ix *Index) Forwards(gateway spec.Ref, r Request) bool {
 	host, _ := hostAndPort(r.Authority)
 	g, ok := ix.Gateway(gateway)
@@ -75,7 +78,7 @@ func (ix *Index) Forwards(gateway spec.Ref, r Request) bool {
 	}
 	leadsThere := func(b RouteBackend) bool {
 		port, ok := ix.backendPort(b)
-		return ok && b.Service == r.Service && port == r.Port
+		return r.Service == spec.Ref{} || ok && b.Service == r.Service && port == r.Port
 	}
 	for i, rule := range served.rules {
 		if !slices.ContainsFunc(rule.Backends, leadsThere) {

@@ -15,12 +15,13 @@ import (
 var ErrFetching = errors.New("the keys of the identity provider are being fetched")
 
 // Reverify is like Verify, but for a token that a proxy accepted at or before the given time. It never waits for a
-// provider. Instead, it starts a fetch and returns ErrFetching.
+// provider. Instead, it starts a fetch and returns ErrFetching. It also accepts a token that has expired, because some
+// requests may outlast their token. The caller must check Token.Expires.
 //
 // The proxy may have newer keys than this server, so only keys that were fetched after that time can reject the token.
 // If this server cannot fetch keys, Reverify relies on the proxy's verification of the signature.
 func (v *Verifier) Reverify(ix *policy.Index, token string, accepted time.Time) (Token, error) {
-	return v.verify(ix, token, func(p *policy.Provider, parsed *jwt.JSONWebToken) error {
+	return v.verify(ix, token, true, func(p *policy.Provider, parsed *jwt.JSONWebToken) error {
 		if p.KeysURI == "" {
 			return v.checkSignature(context.Background(), ix, p, parsed)
 		}

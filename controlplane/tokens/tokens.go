@@ -36,11 +36,11 @@ type Token struct {
 // against the "users" conditions of a rule, pass the result to Index.UnmetBy. Errors are meant for the
 // server's log and must not be returned to the token's sender.
 func (v *Verifier) Verify(ctx context.Context, ix *policy.Index, token string) (Token, error) {
-	return v.verify(ix, token, func(p *policy.Provider, parsed *jwt.JSONWebToken) error { return v.checkSignature(ctx, ix, p, parsed) })
+	return v.verify(ix, token, false, func(p *policy.Provider, parsed *jwt.JSONWebToken) error { return v.checkSignature(ctx, ix, p, parsed) })
 }
 
 // verify checks a token's claims, and then calls checkSignature.
-func (v *Verifier) verify(ix *policy.Index, token string, checkSignature func(*policy.Provider, *jwt.JSONWebToken) error) (Token, error) {
+func (v *Verifier) verify(ix *policy.Index, token string, mayHaveExpired bool, checkSignature func(*policy.Provider, *jwt.JSONWebToken) error) (Token, error) {
 	parsed, err := jwt.ParseSigned(token, algorithms)
 	if err != nil {
 		return Token{}, fmt.Errorf("the token is not a JWT with a public-key signature: %w", err)
@@ -56,7 +56,11 @@ func (v *Verifier) verify(ix *policy.Index, token string, checkSignature func(*p
 	if !ok {
 		return Token{}, fmt.Errorf("no identity provider has the issuer %q", registered.Issuer)
 	}
-	if err := check(p, registered, claims, v.cfg.Now()); err != nil {
+	now := v.cfg.Now()
+	if expires := registered.Expiry.Time(); mayHaveExpired && expires.Before(now) {
+		now = expires
+	}
+	if err := check(p, registered, claims, now); err != nil {
 		return Token{}, fmt.Errorf("token from %s: %w", p.Name, err)
 	}
 	if err := checkSignature(p, parsed); err != nil {

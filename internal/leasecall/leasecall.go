@@ -1,5 +1,5 @@
 // Package leasecall names the contents of a lease: the ext_proc call that Envoy keeps open to its agent for each
-// WebSocket, event stream, gRPC call and tunnel. Servers generate the configuration and agents read the calls, so a
+// long response, WebSocket, gRPC call and tunnel. Servers generate the configuration and agents read the calls, so a
 // released name must not change.
 package leasecall
 
@@ -7,6 +7,10 @@ import "github.com/ztmesh/ztmesh/internal/logintoken"
 
 // PortHeader is the gRPC metadata that names a continuous port. The calls of a gateway lack it.
 const PortHeader = "x-ztmesh-port"
+
+// AnyResponseHeader is the gRPC metadata of the calls that start with a response of any type. Their first message has
+// the response's content-type and content-length. Other responses are WebSockets, event streams or tunnels.
+const AnyResponseHeader = "x-ztmesh-any-response"
 
 // The namespaces of Envoy's dynamic metadata that a call includes.
 const (
@@ -52,6 +56,8 @@ const (
 	Events    = "events"
 	GRPC      = "grpc"
 	Tunnel    = "tunnel"
+	Download  = "download" // a response of known length
+	Response  = "response" // any other response
 )
 
 // The causes for which a lease ends. They are the values of a metric label.
@@ -65,7 +71,10 @@ const (
 )
 
 // Kinds returns all kinds of streams.
-func Kinds() []string { return []string{WebSocket, Events, GRPC, Tunnel} }
+func Kinds() []string { return []string{WebSocket, Events, GRPC, Tunnel, Download, Response} }
+
+// Ordinary reports whether streams of a kind normally end by themselves. Their clients may be unable to reconnect.
+func Ordinary(kind string) bool { return kind == Download || kind == Response }
 
 // Causes returns all causes.
 func Causes() []string { return []string{Logout, Token, Block, Grant, Route, Limit} }

@@ -58,7 +58,9 @@ func (t *table) decide(l *lease, now time.Time) outcome {
 		if t.verify(tok, now); tok.login && tok.cause != "" {
 			return outcome{cause: tok.cause, reason: tok.reason}
 		}
-		r.Token = tok.value
+		if r.Token = tok.value; tok.expiredFor(l, now) {
+			tok, r.Token = nil, policy.Token{State: policy.TokenInvalid}
+		}
 	}
 	if r.Token.Unverified = l.payloads; l.bearer != nil {
 		r.Token.Unverified = l.bearer.text // a Block also ends a stream whose token has expired since it started
@@ -73,10 +75,13 @@ func (t *table) decide(l *lease, now time.Time) outcome {
 	return tok.limit(best, r.Started)
 }
 
-// routed reports whether the gateway still forwards the request of a lease. A tunnel needs no route.
+// routed reports whether the gateway still forwards the request of a lease. A tunnel needs no route, and an ordinary
+// response may finish even if new requests go to another backend.
 func (t *table) routed(l *lease) bool {
 	r := l.request
-	r.Service = l.service
+	if !leasecall.Ordinary(l.kind) {
+		r.Service = l.service
+	}
 	return r.TCP || !t.index.IsGateway(t.own) || t.index.Forwards(t.own, r)
 }
 

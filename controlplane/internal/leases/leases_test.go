@@ -362,6 +362,32 @@ func TestCauses(t *testing.T) {
 	}
 }
 
+// TestOrdinaryResponses checks that ordinary responses outlast their token and their backend, but not their route.
+func TestOrdinaryResponses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBed(t)
+		token, leases := b.sign("anna", "https://corp.example", "api", time.Minute), map[string]*edgev1.Lease{}
+		add := func(name, kind string) {
+			leases[name] = events("/", "v1", "", token)
+			leases[name].Kind = kind
+		}
+		for _, kind := range []string{leasecall.Download, leasecall.Response, leasecall.Events} {
+			add(kind, kind)
+		}
+		leases["login"] = events("/", "v1", b.login("anna", "wiki.corp.example"), "")
+		leases["login"].Kind = leasecall.Download
+		time.Sleep(time.Hour)
+		add("late", leasecall.Download)
+		a := b.connect(public, &edgev1.HoldLeasesRequest{})
+		a.open(leases)
+		a.want("events=token late=token")
+		b.apply(map[string]string{"EdgeRoute wiki/wiki": fmt.Sprintf(route, "{to: [{service: v2, port: http}]}")})
+		a.want("events=token late=token")
+		b.apply(map[string]string{"EdgeRoute wiki/wiki": fmt.Sprintf(route, "{redirect: {path: /}}")})
+		a.want("events=token late=token download=route response=route login=route")
+	})
+}
+
 func TestContinuousPort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBed(t)
@@ -369,7 +395,7 @@ func TestContinuousPort(t *testing.T) {
 			l := events("/", "", login, bearer)
 			l.Service, l.Peer, l.Source = "", "spiffe://shop.example/ns/"+caller, "192.0.2.1"
 			if login == "" {
-				l.Authority = "wiki.wiki.mesh"
+				l.Authority = "wiki.wiki.svc.cluster.local" // the proxy accepts the name of a Kubernetes Service
 			}
 			return l
 		}

@@ -126,6 +126,15 @@ func (t *table) verifyLogin(tok *token) {
 	}
 }
 
+// expiredFor reports whether a bearer token is too old for a lease. For an ordinary response, it only had to be valid at
+// the start. The agent decides whether such a response may outlast it.
+func (tok *token) expiredFor(l *lease, now time.Time) bool {
+	if leasecall.Ordinary(l.kind) {
+		now = l.request.Started
+	}
+	return earlier(tok.expires, now)
+}
+
 // limit applies the state of a bearer token to the outcome of a lease. The receiver may be nil.
 func (tok *token) limit(o outcome, started time.Time) outcome {
 	switch {

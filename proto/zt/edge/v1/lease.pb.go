@@ -162,7 +162,8 @@ type Lease struct {
 	Peer string `protobuf:"bytes,5,opt,name=peer,proto3" json:"peer,omitempty"`
 	// The caller's IP address. Empty at a gateway.
 	Source string `protobuf:"bytes,6,opt,name=source,proto3" json:"source,omitempty"`
-	// "websocket", "events", "grpc" or "tunnel". A tunnel has no method, path or headers.
+	// "websocket", "events", "grpc", "tunnel", "download" (a response of known length) or "response" (any other
+	// response). A tunnel has no method, path or headers.
 	Kind      string `protobuf:"bytes,7,opt,name=kind,proto3" json:"kind,omitempty"`
 	Method    string `protobuf:"bytes,8,opt,name=method,proto3" json:"method,omitempty"`
 	Authority string `protobuf:"bytes,9,opt,name=authority,proto3" json:"authority,omitempty"`
