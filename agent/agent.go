@@ -446,6 +446,7 @@ func (a *Agent) features() xds.Features {
 		InternalListeners: true, Intercepts: a.cfg.intercepts(), SPIRE: a.cfg.SPIRESocket != "", Pod: a.cfg.inPod(),
 		Transparent: true, CallerAddress: a.apps != nil, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true,
 		ServesEdge: true, SocketLoadBalancing: a.socketLoadBalancing, OnDemand: a.cfg.OnDemand, IsolatesStreams: true,
+		LeasesResponses: true,
 	}
 }
 

@@ -89,7 +89,7 @@ func TestUserBlockWithoutUserGrants(t *testing.T) {
 		"Grant wiki/sockets":  "{" + anybody + ", to: {services: [wiki], ports: [http], upgrades: [websocket]}}",
 		"Grant wiki/web":      "{from: {workloads: [web]}, to: {services: [wiki], ports: [h2]}}",
 	})
-	web := w.workloadClient()
+	web := w.workloadClient("8081")
 	open := func(tokens ...string) (streams []*stream.Echo) {
 		for _, token := range tokens {
 			streams = append(streams, w.openWebAt(0, token)...)
@@ -148,7 +148,8 @@ func newLeaseWorld(t *testing.T, documents map[string]string) *leaseWorld {
 }
 
 // echoStream returns the request's body line by line. A request to a path that ends in /mute gets no response headers
-// before its first line.
+// before its first line. The request's headers whose names start with "Respond-" become headers of the response.
+// A path that ends in /whole gets a short response in one write.
 func echoStream(rw http.ResponseWriter, r *http.Request) {
 	control := http.NewResponseController(rw)
 	if r.Header.Get("Upgrade") != "" {
@@ -160,7 +161,15 @@ func echoStream(rw http.ResponseWriter, r *http.Request) {
 		return
 	}
 	_ = control.EnableFullDuplex() // HTTP/2 needs no such call
-	rw.Header().Set("Content-Type", r.Header.Get("X-Respond-With"))
+	for name, values := range r.Header {
+		if name, ok := strings.CutPrefix(name, "Respond-"); ok {
+			rw.Header()[name] = values
+		}
+	}
+	if strings.HasSuffix(r.URL.Path, "/whole") {
+		fmt.Fprint(rw, "whole")
+		return
+	}
 	if !strings.HasSuffix(r.URL.Path, "/mute") {
 		_ = control.Flush() // the test notices a failure
 	}
@@ -196,20 +205,24 @@ func tokenHeader(token string) (name, value string) {
 	return "Authorization", "Bearer " + token
 }
 
-// request opens an event stream or a gRPC call over HTTP/2, depending on the path.
-func (w *leaseWorld) request(client *http.Client, url, token string) (s *stream.Echo) {
+// request opens an event stream or a gRPC call over HTTP/2, depending on the path. The headers are pairs of a name and
+// a value, and can ask for another type of response.
+func (w *leaseWorld) request(client *http.Client, url, token string, headers ...string) (s *stream.Echo) {
 	w.t.Helper()
 	w.Until(url+" opens", func() bool {
 		body, out := io.Pipe()
 		w.t.Cleanup(func() { out.Close() })
-		s = stream.New(url, out)
+		s = stream.New(fmt.Sprintf("%s %.30s", url, headers), out)
 		req := must(http.NewRequestWithContext(w.t.Context(), http.MethodPost, url, body))(w.t)
-		req.Header = http.Header{"X-Respond-With": {"Text/Event-Stream; charset=utf-8"}, "X-Binary": {"\xff%"}}
+		req.Header = http.Header{"Respond-Content-Type": {"Text/Event-Stream; charset=utf-8"}, "X-Binary": {"\xff%"}}
 		if strings.Contains(url, "/a.B/") {
-			req.Header = http.Header{"X-Respond-With": {"application/grpc"}, "Content-Type": {"application/grpc"}}
+			req.Header = http.Header{"Respond-Content-Type": {"application/grpc"}, "Content-Type": {"application/grpc"}}
 		}
 		if token != "" {
 			req.Header.Set(tokenHeader(token))
+		}
+		for pair := range slices.Chunk(headers, 2) {
+			req.Header.Set(pair[0], pair[1])
 		}
 		opened := make(chan bool, 1)
 		go func(s *stream.Echo) {
@@ -320,16 +333,16 @@ func (w *leaseWorld) checkGrantsAndRoutes() {
 	stream.WantEnded(w.t, expiring)
 }
 
-// workloadClient returns a client that calls the callee's port h2 as the workload wiki/web.
-func (w *leaseWorld) workloadClient() *http.Client {
-	return w.http2Client(w.app.cfg.Address+":8081", &tls.Config{
+// workloadClient returns a client that calls a port of the callee as the workload wiki/web.
+func (w *leaseWorld) workloadClient(port string) *http.Client {
+	return w.http2Client(w.app.cfg.Address+":"+port, &tls.Config{
 		Certificates:       []tls.Certificate{*w.Certificate("spiffe://shop.example/ns/wiki/sa/web")},
 		InsecureSkipVerify: true, // this test checks the callee's decisions, not its identity
 	})
 }
 
 func (w *leaseWorld) checkContinuous() {
-	client := w.workloadClient()
+	client := w.workloadClient("8081")
 	open := func(user string) []*stream.Echo {
 		token := w.token(user, time.Hour)
 		return []*stream.Echo{w.request(client, "https://h2.wiki.wiki.mesh/events", token), w.request(client, "https://h2.wiki.wiki.mesh/a.B/call", token)}

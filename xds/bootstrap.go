@@ -156,6 +156,7 @@ func Bootstrap(c BootstrapConfig) ([]byte, error) {
 
 func (b *builder) bootstrap(c *BootstrapConfig) *bootstrapv3.Bootstrap {
 	var static []*clusterv3.Cluster
+	listeners := b.terminateListeners(c.TerminateSocket)
 	if c.Instance.Secrets == FromAgent {
 		agent := b.socketCluster(AgentCluster, c.AgentSocket)
 		if c.Instance.HoldsCredentials { // each credential takes a stream, and Envoy allows only 1,024 by default
@@ -164,6 +165,9 @@ func (b *builder) bootstrap(c *BootstrapConfig) *bootstrapv3.Bootstrap {
 		static = append(static, b.socketCluster(XDSCluster, c.RelaySocket), agent)
 		if c.Instance.ServesEdge {
 			static = append(static, b.leaseCluster(c.AgentSocket))
+		}
+		if c.Instance.LeasesResponses {
+			static, listeners = append(static, b.delayedLeaseCluster(c.AgentSocket)), append(listeners, b.silentListener())
 		}
 	} else {
 		static = append(static, b.xdsCluster(c))
@@ -184,7 +188,7 @@ func (b *builder) bootstrap(c *BootstrapConfig) *bootstrapv3.Bootstrap {
 			IgnoreGlobalConnLimit: true,
 		},
 		StaticResources: &bootstrapv3.Bootstrap_StaticResources{
-			Listeners: b.terminateListeners(c.TerminateSocket), Clusters: static, Secrets: c.publicRoots(),
+			Listeners: listeners, Clusters: static, Secrets: c.publicRoots(),
 		},
 		DynamicResources: &bootstrapv3.Bootstrap_DynamicResources{
 			LdsConfig: adsSource(),
@@ -263,6 +267,7 @@ func (f *Features) byKey() map[string]*bool {
 		"transparent": &f.Transparent, "caller_address": &f.CallerAddress, "counts_traffic": &f.CountsTraffic,
 		"sorts_egress": &f.SortsEgress, "holds_credentials": &f.HoldsCredentials, "serves_edge": &f.ServesEdge,
 		"socket_load_balancing": &f.SocketLoadBalancing, "on_demand": &f.OnDemand, "isolates_streams": &f.IsolatesStreams,
+		"leases_responses": &f.LeasesResponses,
 	}
 }
 

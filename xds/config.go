@@ -444,6 +444,9 @@ type Features struct {
 	// IsolatesStreams is true if the proxy's listeners get connection windows that stalled streams cannot fill. Other
 	// proxies keep the listeners of earlier releases.
 	IsolatesStreams bool `yaml:"isolatesStreams,omitempty"`
+	// LeasesResponses is true if the agent holds a lease for any long response, and the bootstrap has
+	// DelayedLeaseCluster. It requires ServesEdge and InternalListeners.
+	LeasesResponses bool `yaml:"leasesResponses,omitempty"`
 }
 
 // SecretSource specifies where a proxy gets its certificate and key.

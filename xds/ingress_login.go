@@ -143,6 +143,7 @@ func (b *builder) ingressFilterResources() {
 	b.addExtension(responsesFilter, filterChain(b.filterConfig("response", b.responseFilter())))
 	b.addExtension(tokensFilter, filterChain(slices.Insert(b.subjectFilters(), 0, b.filterConfig("jwt", b.ingressJWTFilter()))...))
 	b.addExtension(ratesFilter, b.rateFilters())
+	b.addGatewayLeases()
 
 	crossSite := b.matches(b.headerInput(crossSiteHeader), equals("true"))
 	deny := func(skip *predicate, otherwise string) *corev3.TypedExtensionConfig {

@@ -58,6 +58,9 @@ func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 		RequestHeadersToRemove:  []string{certificateHeader, externalAddress},
 		ResponseHeadersToRemove: append(proxyResponseHeaders(), HintHeader),
 	})
+	if !b.leasesResponses() { // otherwise, leasesFilter reads the header and then removes it
+		rc.ResponseHeadersToRemove = append(rc.ResponseHeadersToRemove, progressHeader)
+	}
 	certificates := map[string]string{} // by host
 	for _, c := range in.Certificates {
 		for _, host := range c.Hosts {
@@ -102,6 +105,9 @@ func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 		if b.holdsLeases() {
 			b.enable(r, tunnelLeaseFilter)
 		}
+		if b.leasesResponses() {
+			b.disable(r, leasesFilter)
+		}
 	})...)
 	rc.VirtualHosts = append(rc.VirtualHosts, &routev3.VirtualHost{Name: "unknown", Domains: []string{"*"}, Routes: []*routev3.Route{notFound()}})
 	return rc
@@ -130,7 +136,9 @@ func (b *builder) portalRoute() *routev3.Route {
 		// The filter of limitSize would log the query of a request that it rejects.
 		b.addRuleFilters(r, []*corev3.TypedExtensionConfig{b.filterConfig("size", &bufferv3.Buffer{MaxRequestBytes: wrapperspb.UInt32(portalMaxBodyBytes)})})
 	}
-	b.disable(r, responsesFilter, corsFilter, EndedLoginsName, tokensFilter)
+	if b.disable(r, responsesFilter, corsFilter, EndedLoginsName, tokensFilter); b.leasesResponses() {
+		b.disable(r, leasesFilter)
+	}
 	return r
 }
 

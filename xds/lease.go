@@ -34,9 +34,12 @@ import (
 // filter, which the agent keeps open. When the agent fails the call, Envoy resets that stream and no other. The call
 // carries headers, but no payload. Package leasecall describes its contents.
 //
-// A WebSocket, an event stream or a tunnel gets its lease when the response starts, because only the response identifies
-// an event stream. A gRPC call gets its lease when the request starts, because it may stream for hours before the
-// response starts. Most gRPC calls are unary, so Envoy does not wait for the agent in that case.
+// A gRPC call gets its lease when the request starts, because it may stream for hours before the response starts. Other
+// requests get one when the response starts, unless the response is already complete (see lease_response.go). Most of
+// these streams are short, so their calls reach the agent only after a delay (see lease_delay.go).
+//
+// Without Features.LeasesResponses, no call is delayed, and only WebSockets and event streams get a lease when the
+// response starts.
 
 // LeaseCluster is the static cluster for the calls that hold leases. It uses the same socket as AgentCluster, but has
 // its own connections and limits, so that open streams cannot delay certificates.
@@ -45,6 +48,7 @@ const LeaseCluster = "zt_leases"
 const (
 	tunnelLeaseFilter   = "zt.tunnel_lease"
 	responseLeaseFilter = "zt.response_lease"
+	leasesFilter        = publicPrefix + "leases" // replaces responseLeaseFilter with Features.LeasesResponses
 )
 
 const (
@@ -57,8 +61,20 @@ const (
 	leaseCloseDelay = 500 * time.Millisecond
 )
 
-//go:embed lease.lua
-var leaseScript string
+// The attributes that describe a request to the agent.
+var (
+	gatewayAttributes = []string{leasecall.Service, leasecall.Port, leasecall.Callee}
+	portAttributes    = []string{leasecall.Caller, leasecall.Source, leasecall.SavedLogin, leasecall.SavedAuthorization}
+)
+
+var (
+	//go:embed lease.lua
+	leaseScript string
+	// releasedLeaseScript is for proxies without Features.LeasesResponses. Changing it would drain their listeners.
+	//
+	//go:embed lease_released.lua
+	releasedLeaseScript string
+)
 
 // leaseCluster returns LeaseCluster. It has no limits, because those of the streams' own clusters apply.
 func (b *builder) leaseCluster(socket string) *clusterv3.Cluster {
@@ -72,6 +88,8 @@ func (b *builder) leaseCluster(socket string) *clusterv3.Cluster {
 }
 
 func (b *builder) holdsLeases() bool { return b.host.ServesEdge && b.host.Secrets == FromAgent }
+
+func (b *builder) leasesResponses() bool { return b.holdsLeases() && b.host.LeasesResponses }
 
 // leaseAtGateway gives a lease to the streams of a gateway's connection manager.
 //
@@ -87,15 +105,33 @@ func (b *builder) leaseAtGateway(hcm *hcmv3.HttpConnectionManager) {
 	if err := hcm.HttpFilters[last].GetTypedConfig().UnmarshalTo(router); err != nil {
 		b.errs = append(b.errs, err)
 	}
-	early, late := b.leaseMatches("", leasecall.Service, leasecall.Port, leasecall.Callee)
-	// This order makes Envoy wait for the response, so that both filters see the content type after the route's changes.
-	late.Predicate = allOf(late.Predicate, not(early.Predicate))
 	router.UpstreamHttpFilters = []*hcmv3.HttpFilter{
-		b.httpFilter("lease", b.leaseFilter(early)),
+		b.httpFilter("lease", b.leaseFilter(b.grpcMatch("", gatewayAttributes))),
 		b.httpFilter("envoy.filters.http.upstream_codec", &codecv3.UpstreamCodec{}),
 	}
 	hcm.HttpFilters[last] = b.httpFilter(hcm.HttpFilters[last].GetName(), router)
-	hcm.HttpFilters = slices.Insert(hcm.HttpFilters, last, b.tunnelLease(), b.httpFilter(responseLeaseFilter, b.leaseFilter(late)))
+	responses := b.httpFilterByECDS(leasesFilter, b.denyAllChain())
+	if !b.leasesResponses() {
+		responses = b.httpFilter(responseLeaseFilter, b.gatewayResponseLease())
+	}
+	hcm.HttpFilters = slices.Insert(hcm.HttpFilters, last, b.tunnelLease(), responses)
+}
+
+// addGatewayLeases builds leasesFilter. It is an ECDS resource, so that it can change without draining connections.
+func (b *builder) addGatewayLeases() {
+	if b.leasesResponses() {
+		b.addExtension(leasesFilter, filterChain(b.filterConfig("hide", hideProgress()), b.filterConfig("lease", b.gatewayResponseLease())))
+	}
+}
+
+// gatewayResponseLease returns the filter that starts a gateway's leases with the response.
+func (b *builder) gatewayResponseLease() proto.Message {
+	matches := b.responseMatches("", gatewayAttributes)
+	for _, m := range matches {
+		// This order makes Envoy wait for the response, so that both filters see the content type after the route's changes.
+		m.Predicate = allOf(m.Predicate, not(b.isGRPC()))
+	}
+	return b.leaseFilter(matches...)
 }
 
 // tunnelLease returns the filter that gives a lease to each tunnel of a gateway. Only the routes of tunnels enable it.
@@ -106,13 +142,25 @@ func (b *builder) tunnelLease() *hcmv3.HttpFilter {
 	return f
 }
 
-// withLease appends the filter that gives a lease to the streams of a continuous port to a result of policyChain. The
-// filter is part of the policy's ECDS resource, so that the setting does not affect the listener.
+// withLease appends the filters that give a lease to the streams of a continuous port to a result of policyChain, and
+// those that report progress to gateways. They are part of the policy's ECDS resource, so that they do not affect the
+// listener.
 func (b *builder) withLease(in *Inbound, policy proto.Message) proto.Message {
+	chain := policy.(*filterchainv3.FilterChainConfig).DefaultFilterChain
+	add := func(name string, filter proto.Message) {
+		chain.Filters = append(chain.Filters, b.filterConfig(name, filter))
+	}
+	measures := in.Continuous && b.leasesResponses()
+	if measures { // a response passes the last filter first
+		add("hide", b.skipIf(b.markedByGateway(), "hide", hideProgress()))
+	}
 	if in.Continuous && b.holdsLeases() {
-		chain := policy.(*filterchainv3.FilterChainConfig).DefaultFilterChain
-		chain.Filters = append(chain.Filters, b.filterConfig("lease",
-			b.leaseFilter(b.leaseMatches(in.Name, leasecall.Caller, leasecall.Source, leasecall.SavedLogin, leasecall.SavedAuthorization))))
+		add("lease", b.leaseFilter(slices.Insert(b.responseMatches(in.Name, portAttributes), 0, b.grpcMatch(in.Name, portAttributes))...))
+	}
+	if measures {
+		chain.Filters = append(chain.Filters, b.progressFilters()...)
+	} else if len(in.Entrances) > 0 {
+		add("progress", b.leaseFilter(&fieldMatch{Predicate: b.markedByGateway(), OnMatch: b.executeAll(b.progressFilters())}))
 	}
 	return policy
 }
@@ -123,15 +171,19 @@ func (b *builder) withSavedTokens(in *Inbound, tokens proto.Message) proto.Messa
 	if !in.Continuous || !b.holdsLeases() {
 		return tokens
 	}
+	// The agent takes a missing login for a request that preceded this filter. The key therefore starts with a constant,
+	// which an empty header cannot erase.
+	login := filterStateValue(leasecall.LoginKey, "%REQ("+logintoken.Header+")%")
+	login.SkipIfEmpty = true
 	save := b.filterConfig("lease", &httpsetstatev3.Config{OnRequestHeaders: []*setstatev3.FilterStateValue{
-		filterStateValue(leasecall.LoginKey, "%REQ("+logintoken.Header+")%"),
+		filterStateValue(leasecall.LoginKey, "-"), login,
 		filterStateValue(leasecall.AuthorizationKey, "%REQ(authorization)%"),
 	}})
 	return filterChain(slices.Insert(tokens.(*filterchainv3.FilterChainConfig).GetDefaultFilterChain().GetFilters(), 0, save)...)
 }
 
-// leaseFilter returns the filter that recognizes streams and starts their leases. It is a composite filter, which
-// creates its inner filters only after a match, so other requests pay only for three header comparisons.
+// leaseFilter returns a composite filter with the given matches. Such a filter creates its inner filters only after a
+// match, so other requests pay only for the comparisons.
 func (b *builder) leaseFilter(matches ...*fieldMatch) proto.Message {
 	return &matchingv3.ExtensionWithMatcher{
 		ExtensionConfig: b.filterConfig("lease", &compositev3.Composite{}),
@@ -139,40 +191,58 @@ func (b *builder) leaseFilter(matches ...*fieldMatch) proto.Message {
 	}
 }
 
-// leaseMatches returns the matches for leaseFilter. The first starts the lease of a gRPC call with the request. The
-// second holds the response of any other stream until the agent replies.
-func (b *builder) leaseMatches(port string, attributes ...string) (onRequest, onResponse *fieldMatch) {
-	early := leaseCall(port, attributes...)
-	early.ObservabilityMode, early.DeferredCloseTimeout = true, durationpb.New(time.Millisecond)
-	early.StatusOnError = &typev3.HttpStatus{Code: typev3.StatusCode_ServiceUnavailable} // gRPC clients retry UNAVAILABLE
-	early.RequestAttributes, early.ResponseAttributes, early.ForwardRules = early.ResponseAttributes, nil, nil
-	early.ProcessingMode = &extprocv3.ProcessingMode{ResponseHeaderMode: extprocv3.ProcessingMode_SKIP}
+func (b *builder) isGRPC() *predicate {
+	return b.matches(b.headerInput("content-type"), ignoringCase(beginsWith("application/grpc")))
+}
+
+// grpcMatch returns the match for leaseFilter that starts the lease of a gRPC call with the request.
+func (b *builder) grpcMatch(port string, attributes []string) *fieldMatch {
+	call := leaseCall(port, attributes...)
+	call.StatusOnError = &typev3.HttpStatus{Code: typev3.StatusCode_ServiceUnavailable} // gRPC clients retry UNAVAILABLE
+	call.RequestAttributes, call.ResponseAttributes, call.ForwardRules = call.ResponseAttributes, nil, nil
+	call.ProcessingMode = &extprocv3.ProcessingMode{ResponseHeaderMode: extprocv3.ProcessingMode_SKIP}
 	if slices.Contains(attributes, leasecall.Callee) { // known only once the request has a connection
-		early.ProcessingMode.ResponseHeaderMode, early.ResponseAttributes = extprocv3.ProcessingMode_SEND, []string{leasecall.Callee}
+		call.ProcessingMode.ResponseHeaderMode, call.ResponseAttributes = extprocv3.ProcessingMode_SEND, []string{leasecall.Callee}
 	}
-	late := &compositev3.FilterChainConfiguration{TypedConfig: []*corev3.TypedExtensionConfig{ // a response passes the last filter first
-		b.filterConfig("call", leaseCall(port, attributes...)),
-		b.filterConfig("request", &luav3.Lua{
-			DefaultSourceCode: &corev3.DataSource{Specifier: &corev3.DataSource_InlineString{InlineString: leaseScript}},
-			ClearRouteCache:   wrapperspb.Bool(false),
-			SharedVmId:        "lease",
-		}),
-	}}
-	run := func(action *compositev3.ExecuteFilterAction) *onMatch {
-		return &onMatch{OnMatch: &matcherv3.Matcher_OnMatch_Action{Action: &xcorev3.TypedExtensionConfig{Name: "lease", TypedConfig: b.any(action)}}}
+	if observe(call); b.leasesResponses() {
+		b.delayLease(call)
 	}
-	response := func(name string, m *matcherv3.StringMatcher) *predicate {
-		return b.matches(b.typedConfig(name, &typematcherv3.HttpResponseHeaderMatchInput{HeaderName: name}), m)
+	return &fieldMatch{Predicate: b.isGRPC(), OnMatch: b.execute(&compositev3.ExecuteFilterAction{TypedConfig: b.filterConfig("call", call)})}
+}
+
+// callWithResponse returns the action that describes the request, and then makes calls in the reverse of the given order.
+func (b *builder) callWithResponse(calls ...*extprocv3.ExternalProcessor) *onMatch {
+	script := leaseScript
+	if !b.leasesResponses() {
+		script = releasedLeaseScript
 	}
-	onRequest = &fieldMatch{
-		Predicate: b.matches(b.headerInput("content-type"), ignoringCase(beginsWith("application/grpc"))),
-		OnMatch:   run(&compositev3.ExecuteFilterAction{TypedConfig: b.filterConfig("call", early)}),
+	var filters []*corev3.TypedExtensionConfig
+	for _, call := range calls {
+		filters = append(filters, b.filterConfig("call", call))
 	}
-	onResponse = &fieldMatch{
-		Predicate: anyOf(response(":status", equals("101")), response("content-type", fullMatch(`(?i:text/event-stream|application/grpc)\C*`))),
-		OnMatch:   run(&compositev3.ExecuteFilterAction{FilterChain: late}),
-	}
-	return onRequest, onResponse
+	filters = append(filters, b.filterConfig("request", &luav3.Lua{ // a response passes the last filter first
+		DefaultSourceCode: inlineText(script),
+		ClearRouteCache:   wrapperspb.Bool(false),
+		SharedVmId:        "lease",
+	}))
+	return b.executeAll(filters)
+}
+
+func (b *builder) executeAll(filters []*corev3.TypedExtensionConfig) *onMatch {
+	return b.execute(&compositev3.ExecuteFilterAction{FilterChain: &compositev3.FilterChainConfiguration{TypedConfig: filters}})
+}
+
+func (b *builder) execute(action *compositev3.ExecuteFilterAction) *onMatch {
+	return &onMatch{OnMatch: &matcherv3.Matcher_OnMatch_Action{Action: &xcorev3.TypedExtensionConfig{Name: "lease", TypedConfig: b.any(action)}}}
+}
+
+func (b *builder) responseHeader(name string, m *matcherv3.StringMatcher) *predicate {
+	return b.matches(b.typedConfig(name, &typematcherv3.HttpResponseHeaderMatchInput{HeaderName: name}), m)
+}
+
+// observe makes a lease filter continue without waiting for the agent.
+func observe(call *extprocv3.ExternalProcessor) {
+	call.ObservabilityMode, call.DeferredCloseTimeout = true, durationpb.New(time.Millisecond)
 }
 
 // leaseCall returns a filter that calls the agent when the response starts. The port is empty at a gateway.

@@ -16,7 +16,7 @@ import (
 // could crash Envoy by closing its connection during the wait.
 func TestUpstreamLeasesHoldNothing(t *testing.T) {
 	r, err := xds.Build(publicConfig(), xds.Instance{
-		ID: "i", Address: "10.0.0.1", Egress: "127.0.0.1", Secrets: xds.FromAgent, Features: xds.Features{ServesEdge: true},
+		ID: "i", Address: "10.0.0.1", Egress: "127.0.0.1", Secrets: xds.FromAgent, Features: xds.Features{ServesEdge: true, LeasesResponses: true},
 	})
 	check(t, err)
 	var l listenerv3.Listener

@@ -186,7 +186,7 @@ func (a *app) newSessionEnd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "end {USER | --subject PROVIDER:SUBJECT | --id ID}", Short: "End a user's logins at the gateways",
 		Long: `end ends all logins of a user, or the one login that --id selects, on all hosts
-and gateway instances. Open WebSockets, event streams and tunnels end too.
+and gateway instances. Open streams, downloads and tunnels end too.
 
 USER is a subject, a verified email address or a user name, in that order of
 precedence, and can start with the provider. The command refuses an unverified

@@ -67,7 +67,7 @@ func (s *Server) leaseWarnings(v *view.View, proxies []*ztv1.Proxy) (out []*ztv1
 		if proxies = proxies[n:]; instances != nil {
 			out = append(out, &ztv1.Warning{
 				Code: warnStreamsUnverified, Subject: name,
-				Message: fmt.Sprintf("these instances of %s authorize open streams only when the streams start, because they have no agent, "+
+				Message: fmt.Sprintf("these instances of %s cannot end every open stream and long response, because they have no agent, "+
 					"an old agent or no proxy: %s", name, phrase.List(instances, 3)),
 				Hint: "run each instance's proxy with the current version of ztagent",
 			})

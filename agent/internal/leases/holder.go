@@ -9,7 +9,6 @@
 package leases
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -30,7 +29,8 @@ import (
 )
 
 const (
-	// unaryTime is how long a gRPC call must last before a server hears of it. Most unary calls end sooner.
+	// unaryTime is how long a stream that does not wait for the agent must last before a server hears of it. Most
+	// unary gRPC calls and most responses end sooner.
 	unaryTime = 250 * time.Millisecond
 	// verdictTimeout is how long the start of a response waits for a server's verdict. A later verdict still applies.
 	verdictTimeout = 500 * time.Millisecond
@@ -83,7 +83,8 @@ func (h *Holder) Process(call extprocv3.ExternalProcessor_ProcessServer) error {
 	if err != nil {
 		return err
 	}
-	r, err := readRequest(first, cmp.Or(metadata.ValueFromIncomingContext(call.Context(), leasecall.PortHeader)...))
+	md, _ := metadata.FromIncomingContext(call.Context()) // nil has no values
+	r, err := readRequest(first, md)
 	if errors.Is(err, errNoLease) {
 		return nil
 	} else if err != nil {
@@ -177,11 +178,14 @@ func (s *stream) send(r *extprocv3.ProcessingResponse) {
 
 // end returns why and when the stream must end. The cause is empty if the stream has no limit.
 func (s *stream) end(v *edgev1.LeaseVerdict) (cause, reason string, at time.Time) {
-	expires := s.request.expires
-	switch until := v.GetUntil().AsTime(); {
+	expires, until := s.request.expiration(s.request.expires), v.GetUntil().AsTime()
+	if v.GetCause() == leasecall.Token {
+		until = s.request.expiration(until)
+	}
+	switch {
 	case v.GetCause() != "" && v.GetUntil() == nil:
 		return v.GetCause(), v.GetReason(), time.Time{}
-	case v.GetCause() != "" && (expires.IsZero() || until.Before(expires)):
+	case v.GetCause() != "" && !until.IsZero() && (expires.IsZero() || until.Before(expires)):
 		return v.GetCause(), v.GetReason(), until
 	case !expires.IsZero():
 		return leasecall.Token, "the token has expired", expires

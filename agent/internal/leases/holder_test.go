@@ -302,7 +302,7 @@ func FuzzHeaders(f *testing.F) {
 	f.Fuzz(func(t *testing.T, headers string) {
 		m := eventStream("/", time.Minute)
 		m.MetadataContext.FilterMetadata[leasecall.RequestMetadata].Fields["headers"] = structpb.NewStringValue(headers)
-		if r, err := readRequest(m, ""); err == nil {
+		if r, err := readRequest(m, nil); err == nil {
 			if _, err := proto.Marshal(r.Lease); err != nil {
 				t.Fatal(err)
 			}

@@ -11,6 +11,7 @@ import (
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	extprocv3 "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/internal/jwtscan"
@@ -22,6 +23,9 @@ import (
 const (
 	// maxSkew is the longest time for which a proxy accepts a token after its expiration.
 	maxSkew = 5 * time.Minute
+	// responseGrace is how long a response of unknown length may last, even if its token expires. Most such responses are
+	// short.
+	responseGrace = 10 * time.Second
 	// lastSecond keeps the expiration of a token within the range of time.Time.
 	lastSecond = 1 << 40
 )
@@ -32,13 +36,15 @@ var errNoLease = errors.New("the stream needs no lease")
 // A request describes the request that opened a stream.
 type request struct {
 	*edgev1.Lease
-	id      string    // the x-request-id header, which is also the decision ID
-	user    string    // the subject of the token that Envoy has verified; empty if there is none
-	expires time.Time // when the stream must end because of that token; zero if there is none
+	id        string    // the x-request-id header, which is also the decision ID
+	user      string    // the subject of the token that Envoy has verified; empty if there is none
+	expires   time.Time // when that token expires; zero if there is none
+	responded time.Time // when the agent learned of the stream
 }
 
-// readRequest reads the first message of a call. The port is empty at a gateway.
-func readRequest(m *extprocv3.ProcessingRequest, port string) (*request, error) {
+// readRequest reads the first message and the metadata of a call.
+func readRequest(m *extprocv3.ProcessingRequest, call metadata.MD) (*request, error) {
+	port := cmp.Or(call.Get(leasecall.PortHeader)...) // empty at a gateway
 	started, err := time.Parse(time.RFC3339Nano, attribute(m, leasecall.Started))
 	if err != nil {
 		return nil, fmt.Errorf("the request has no start time: %w", err)
@@ -46,12 +52,15 @@ func readRequest(m *extprocv3.ProcessingRequest, port string) (*request, error) 
 	r := &request{Lease: &edgev1.Lease{
 		Started: timestamppb.New(started), Service: attribute(m, leasecall.Service), Port: cmp.Or(port, attribute(m, leasecall.Port)),
 		Peer: attribute(m, leasecall.Callee),
-	}}
+	}, responded: time.Now()}
 	if r.Port == "" {
 		return nil, errNoLease // the route leads to the agent's own pages
 	}
 	if err := r.readHeaders(m); err != nil {
 		return nil, err
+	}
+	if r.Kind == leasecall.Events && call.Get(leasecall.AnyResponseHeader) != nil {
+		r.Kind = responseKind(m)
 	}
 	if port != "" {
 		login, authorization := attribute(m, leasecall.SavedLogin), attribute(m, leasecall.SavedAuthorization)
@@ -70,14 +79,8 @@ func readRequest(m *extprocv3.ProcessingRequest, port string) (*request, error) 
 
 // readHeaders sets the kind of the stream and the fields that come from the request's headers.
 func (r *request) readHeaders(m *extprocv3.ProcessingRequest) error {
-	var status string
-	for _, h := range m.GetResponseHeaders().GetHeaders().GetHeaders() {
-		if h.GetKey() == ":status" {
-			status = string(h.GetRawValue())
-		}
-	}
 	if authority := attribute(m, leasecall.TunnelAuthority); authority != "" {
-		if !strings.HasPrefix(status, "2") {
+		if !strings.HasPrefix(responseHeader(m, ":status"), "2") {
 			return errNoLease
 		}
 		r.Kind, r.Authority = leasecall.Tunnel, authority
@@ -119,6 +122,39 @@ func (r *request) readHeaders(m *extprocv3.ProcessingRequest) error {
 	}
 	r.setTokens(login, authorization)
 	return nil
+}
+
+// responseKind returns the kind of a response that is not a WebSocket.
+func responseKind(m *extprocv3.ProcessingRequest) string {
+	switch {
+	case responseHeader(m, "content-length") != "":
+		return leasecall.Download
+	case strings.HasPrefix(strings.ToLower(responseHeader(m, "content-type")), "text/event-stream"):
+		return leasecall.Events
+	}
+	return leasecall.Response
+}
+
+// responseHeader returns the value of a response header, or "" if the message lacks it.
+func responseHeader(m *extprocv3.ProcessingRequest, name string) string {
+	for _, h := range m.GetResponseHeaders().GetHeaders().GetHeaders() {
+		if h.GetKey() == name {
+			return string(h.GetRawValue())
+		}
+	}
+	return ""
+}
+
+// expiration returns when the stream must end if its token expires at the given time. The zero
+// time means never.
+func (r *request) expiration(token time.Time) time.Time {
+	switch grace := r.responded.Add(responseGrace); {
+	case r.GetKind() == leasecall.Download:
+		return time.Time{}
+	case r.GetKind() == leasecall.Response && !token.IsZero() && token.Before(grace):
+		return grace
+	}
+	return token
 }
 
 // parseHeaders parses the value that leasecall.RequestMetadata describes. It returns nil if the value is malformed.

@@ -4016,7 +4016,7 @@ spec:
                         nullable: true
                         type: boolean
                       continuous:
-                        description: If true, the instance's agent authorizes open WebSockets, event streams and gRPC calls again whenever the policy changes, and ends them when their JWT or grant expires. By default, a request is authorized only when it starts. Calls through an EdgeGateway are always verified continuously. The field does not apply to TCP.
+                        description: If true, the instance's agent authorizes long responses, WebSockets and gRPC calls again whenever the policy changes, and ends them when they lose their authorization. By default, a request is authorized only when it starts. Calls through an EdgeGateway are always verified continuously. The field does not apply to TCP.
                         nullable: true
                         type: boolean
                       encodedSlashes:

@@ -102,7 +102,7 @@ func (c *consistency) refer(typeURL, name string) {
 	if typeURL == xds.ClusterType && name == "pod/none" {
 		return // a deliberately missing cluster, which closes the connection
 	}
-	if typeURL == xds.ClusterType && (name == xds.PortalCluster || name == xds.LeaseCluster) {
+	if typeURL == xds.ClusterType && (name == xds.PortalCluster || name == xds.LeaseCluster || name == xds.DelayedLeaseCluster) {
 		return // defined in the bootstrap
 	}
 	if c.r.Get(typeURL, name) == nil {

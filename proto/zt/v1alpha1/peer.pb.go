@@ -833,7 +833,7 @@ type HeldProxy struct {
 	// while the proxy rejects a resource.
 	RestAcked    *Progress `protobuf:"bytes,6,opt,name=rest_acked,json=restAcked,proto3" json:"rest_acked,omitempty"`
 	RestEnforced *Progress `protobuf:"bytes,7,opt,name=rest_enforced,json=restEnforced,proto3" json:"rest_enforced,omitempty"`
-	// Whether the proxy's agent holds the leases of open streams.
+	// Whether the proxy's agent holds the leases of open streams and long responses.
 	HoldsLeases   bool `protobuf:"varint,8,opt,name=holds_leases,json=holdsLeases,proto3" json:"holds_leases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

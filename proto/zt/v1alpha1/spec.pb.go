@@ -2278,8 +2278,8 @@ type Port struct {
 	// require. Every request is still authorized, but calls are balanced per connection and are not retried.
 	// The field does not apply to TCP.
 	PerConnection bool `protobuf:"varint,15,opt,name=per_connection,json=perConnection,proto3" json:"per_connection,omitempty"`
-	// If true, the instance's agent authorizes open WebSockets, event streams and gRPC calls again whenever the
-	// policy changes, and ends them when their JWT or grant expires. By default, a request is authorized only when
+	// If true, the instance's agent authorizes long responses, WebSockets and gRPC calls again whenever the
+	// policy changes, and ends them when they lose their authorization. By default, a request is authorized only when
 	// it starts. Calls through an EdgeGateway are always verified continuously. The field does not apply to TCP.
 	Continuous    bool `protobuf:"varint,16,opt,name=continuous,proto3" json:"continuous,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -1,0 +1,223 @@
+package agent_test
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
+	"github.com/ztmesh/ztmesh/internal/zttest/stream"
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+const (
+	responseRoute = "{gateways: [edge/public], hosts: [wiki.corp.example], rules: [{paths: [/h2/*], to: [{service: wiki, port: h2}]}, " +
+		"{to: [{service: wiki, port: http, weight: %d}, {service: wiki, port: h2, weight: %d}]}]}"
+	visitorsGrant = "{" + leaseUsers + ", to: {services: [wiki], ports: [http, h2], paths: [%s]}}"
+	webGrant      = "{from: {workloads: [web], users: {provider: corp}}, to: {services: [wiki], ports: [verified], paths: [%s]}}"
+	publicURL     = "https://wiki.corp.example"
+	verifiedURL   = "https://verified.wiki.wiki.mesh"
+)
+
+// responseWorld has an HTTP/1.1 application and an HTTP/2 application behind a gateway, and a continuous port.
+type responseWorld struct {
+	*leaseWorld
+	web *http.Client // calls the continuous port
+}
+
+func newResponseWorld(t *testing.T) responseWorld {
+	w := newLeaseWorld(t, map[string]string{
+		"EdgeRoute wiki/wiki": fmt.Sprintf(responseRoute, 1, 0),
+		"Workload wiki/wiki": "{serves: [{name: http, port: 8080, protocol: http, target: $APP}, {name: h2, port: 8081, protocol: http2, target: $APP}, " +
+			"{name: verified, port: 8082, protocol: http, target: $APP, continuous: true}]}",
+		"Workload wiki/web": "{}",
+		"Grant wiki/staff":  fmt.Sprintf(visitorsGrant, "'/**'"),
+		"Grant wiki/web":    fmt.Sprintf(webGrant, "'/**'"),
+	})
+	return responseWorld{w, w.workloadClient("8082")}
+}
+
+// openEach opens a response with the given headers from each application.
+func (w responseWorld) openEach(path, token string, headers ...string) []*stream.Echo {
+	w.t.Helper()
+	headers = append([]string{"Respond-Content-Type", "application/x-ndjson"}, headers...)
+	return []*stream.Echo{
+		w.request(w.clients[0], publicURL+path, token, headers...),
+		w.request(w.clients[0], publicURL+"/h2"+path, token, headers...),
+		w.request(w.web, verifiedURL+path, token, headers...),
+	}
+}
+
+// openEveryForm opens responses whose headers could make them look short, or could keep the proxy from describing them.
+func (w responseWorld) openEveryForm(path, token string) (streams []*stream.Echo) {
+	w.t.Helper()
+	for _, headers := range [][]string{
+		nil,
+		{"Respond-Content-Type", ""},
+		{"Respond-Content-Length", "30"},
+		{"Respond-Content-Length", "100000000000"},
+		{"Respond-Content-Length", "100", "Respond-X-Ztmesh-Progress", "0 204 0 0 0"},
+		{"Respond-Transfer-Encoding", "identity"}, // ends when the connection closes
+		{"X-Ztmesh-User", ""},
+		{"X-Large", strings.Repeat("\xff", 50_000)},
+	} {
+		streams = append(streams, w.openEach(path, token, headers...)...)
+	}
+	return streams
+}
+
+// awaitLeases waits until the servers have evaluated a number of leases of the first gateway.
+func (w responseWorld) awaitLeases(kind string, n int) {
+	w.t.Helper()
+	w.gateways[0].waitMetrics(w.t, "", fmt.Sprintf("zt_agent_leases{kind=%q} %d", kind, n), "zt_agent_leases_unverified 0")
+}
+
+// TestLongResponsesEnd checks that a Block and a lost grant end responses of every form, and only those of their user.
+func TestLongResponsesEnd(t *testing.T) {
+	t.Parallel()
+	w := newResponseWorld(t)
+	bystanders := w.openEveryForm("/kept", w.token("ben", time.Hour))
+	blocked, narrowed := w.openEveryForm("/kept", w.token("anna", time.Hour)), w.openEveryForm("/lost", w.token("ben", time.Hour))
+	w.awaitLeases("download", 18)
+	stream.WantOpen(t, append(blocked, narrowed...)...)
+	w.change("Block mesh/anna", "{users: {provider: corp, subjects: [id-anna]}, reason: left}")
+	stream.WantEnded(t, blocked...)
+	w.Change(map[string]string{
+		"Grant wiki/staff": fmt.Sprintf(visitorsGrant, "/kept, /h2/kept"),
+		"Grant wiki/web":   fmt.Sprintf(webGrant, "/kept"),
+	})
+	stream.WantEnded(t, narrowed...)
+	stream.WantOpen(t, bystanders...)
+}
+
+// TestSlowResponseIsChecked blocks a user whose long polls are waiting. Their short responses must not be delivered.
+func TestSlowResponseIsChecked(t *testing.T) {
+	t.Parallel()
+	w := newResponseWorld(t)
+	poll := func(user string) (finish []func() int) {
+		for url, client := range map[string]*http.Client{publicURL: w.clients[0], verifiedURL: w.web} {
+			token := w.token(user, time.Hour)
+			stream.WantOpen(t, w.request(client, url+"/ready", token))
+			body, out := io.Pipe()
+			status := make(chan int)
+			go func() { status <- w.fetch(client, url+"/mute", token, body).StatusCode }()
+			finish = append(finish, func() int { out.Close(); return <-status })
+		}
+		return finish
+	}
+	polls := map[int][]func() int{http.StatusForbidden: poll("anna"), http.StatusOK: poll("ben")}
+	time.Sleep(1500 * time.Millisecond) // makes the responses slow
+	w.change("Block mesh/anna", "{users: {provider: corp, subjects: [id-anna]}, reason: left}")
+	for want, waiting := range polls {
+		for _, finish := range waiting {
+			if got := finish(); got != want {
+				t.Errorf("a long poll after anna's Block: got status %d, want %d", got, want)
+			}
+		}
+	}
+}
+
+// fetch sends a request and reads the response. The status is 0 after an error.
+func (w responseWorld) fetch(client *http.Client, url, token string, body io.Reader) *http.Response {
+	req := must(http.NewRequestWithContext(w.t.Context(), http.MethodPost, url, body))(w.t)
+	req.Header.Set(tokenHeader(token))
+	resp, err := client.Do(req)
+	if err != nil {
+		return &http.Response{}
+	}
+	defer resp.Body.Close()
+	if _, err := io.Copy(io.Discard, resp.Body); err != nil {
+		resp.StatusCode = 0
+	}
+	return resp
+}
+
+// TestDownloadOutlastsTokenAndWeight also restarts the server, which then sees the expired token for the first time.
+func TestDownloadOutlastsTokenAndWeight(t *testing.T) {
+	t.Parallel()
+	w := newResponseWorld(t)
+	lasting := w.token("ben", time.Hour)
+	lines, events := w.openEach("/lines", lasting), w.request(w.clients[0], publicURL+"/events", lasting)
+	var downloads, expiring []*stream.Echo
+	for lifetime := 2 * time.Second; downloads == nil; lifetime *= 2 { // a stream that starts too late would get the clock skew
+		deadline, token := time.Now().Add(lifetime-time.Second), w.token("anna", lifetime)
+		if d, e := w.openEach("/file", token, "Respond-Content-Length", "1000"), w.openEach("/lines", token); time.Now().Before(deadline) {
+			downloads, expiring = d, e
+		}
+	}
+	w.change("EdgeRoute wiki/wiki", fmt.Sprintf(responseRoute, 0, 1))
+	stream.WantEnded(t, append(expiring, events)...)
+	w.Servers[0].Stop()
+	w.Servers[0].Start()
+	w.awaitLeases("response", 2)
+	stream.WantOpen(t, append(downloads, lines...)...)
+
+	w.change("Block mesh/anna", "{users: {provider: corp, subjects: [id-anna]}, reason: left}")
+	stream.WantEnded(t, downloads...)
+	w.change("EdgeRoute wiki/wiki", "")
+	stream.WantEnded(t, lines[:2]...)
+}
+
+// TestShortResponsesNeedNoAgent replaces the agents' sockets: first with nothing, and then with one that never responds.
+func TestShortResponsesNeedNoAgent(t *testing.T) {
+	t.Parallel()
+	w := newResponseWorld(t)
+	token, agents := w.token("ben", time.Hour), []*running{w.gateways[0], w.app}
+	targets := map[string]*http.Client{publicURL: w.clients[0], verifiedURL: w.web}
+	for url, client := range targets {
+		w.Until(url+" responds", func() bool { return w.fetch(client, url+"/whole", token, nil).StatusCode == http.StatusOK })
+	}
+	calls := func() (n uint64) {
+		for _, a := range agents {
+			n += must(envoy.NewAdmin(filepath.Join(a.cfg.DataDir, "envoy-admin.sock")).Stat(t.Context(), "cluster."+xds.DelayedLeaseCluster+".upstream_rq_pending_total"))(t)
+		}
+		return n
+	}
+	before := calls()
+	for url, client := range targets {
+		for range 20 {
+			if resp := w.fetch(client, url+"/whole", token, nil); resp.StatusCode != http.StatusOK || resp.Header.Get("X-Ztmesh-Progress") != "" {
+				t.Fatalf("POST %s/whole: got status %d and the headers %v, want 200 without the proxies' header", url, resp.StatusCode, resp.Header)
+			}
+		}
+	}
+	if n := calls() - before; n > 4 { // a busy machine can make a response slow
+		t.Errorf("40 complete responses started %d lease calls, want none", n)
+	}
+
+	for _, replace := range []func(socket string){
+		func(socket string) { check(t, os.Rename(socket, socket+".moved")) },
+		func(socket string) {
+			l := must(net.Listen("unix", socket))(t)
+			t.Cleanup(func() { l.Close() })
+		},
+	} {
+		for _, a := range agents {
+			replace(filepath.Join(a.cfg.DataDir, "sds.sock"))
+		}
+		w.wantShortResponses(targets, token)
+	}
+}
+
+// wantShortResponses checks chunked responses that take longer than the delay of a lease, and responses that start late.
+func (w responseWorld) wantShortResponses(targets map[string]*http.Client, token string) {
+	results := make(chan string)
+	for url, client := range targets {
+		for _, path := range []string{"/chunked", "/mute"} {
+			body, out := io.Pipe()
+			time.AfterFunc(1500*time.Millisecond, func() { out.Close() })
+			go func() { results <- fmt.Sprint(url, path, " ", w.fetch(client, url+path, token, body).StatusCode) }()
+		}
+	}
+	for range 2 * len(targets) {
+		if result := <-results; !strings.HasSuffix(result, " 200") {
+			w.t.Errorf("without an agent: got %s, want status 200", result)
+		}
+	}
+}
