@@ -1,12 +1,14 @@
 package loadgen
 
 import (
+	"bytes"
 	"io"
 	"net"
 	"testing"
 )
 
-// NewApp runs an application that responds to every HTTP/1.1 request with the same few bytes.
+// NewApp runs an application that responds to every HTTP/1.1 request with the same few bytes. The response to a
+// request for /chunked has no Content-Length.
 func NewApp(b *testing.B) (target string) {
 	b.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -45,7 +47,11 @@ func answer(c net.Conn) {
 			}
 			n += more
 		}
-		if _, err := io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 3\r\n\r\nok\n"); err != nil {
+		response := "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 3\r\n\r\nok\n"
+		if bytes.HasPrefix(buf, []byte("GET /chunked ")) {
+			response = "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nok\n\r\n0\r\n\r\n"
+		}
+		if _, err := io.WriteString(c, response); err != nil {
 			return
 		}
 	}

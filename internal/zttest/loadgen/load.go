@@ -8,7 +8,9 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
+	"net/http/httputil"
 	"strconv"
 	"sync"
 	"time"
@@ -69,7 +71,7 @@ func (c *Client) Ask() error {
 	if len(line) < 12 || string(line[9:12]) != strconv.Itoa(r.status) {
 		return fmt.Errorf("the request %.200q was answered with %q, want status %d", r.Text, line, r.status)
 	}
-	length := 0
+	length, chunked := 0, false
 	for {
 		line, err := c.in.ReadSlice('\n')
 		if err != nil {
@@ -78,11 +80,19 @@ func (c *Client) Ask() error {
 		if line = bytes.TrimRight(line, "\r\n"); len(line) == 0 {
 			break
 		}
-		if value, ok := bytes.CutPrefix(bytes.ToLower(line), []byte("content-length: ")); ok {
+		line = bytes.ToLower(line)
+		chunked = chunked || string(line) == "transfer-encoding: chunked"
+		if value, ok := bytes.CutPrefix(line, []byte("content-length: ")); ok {
 			if length, err = strconv.Atoi(string(value)); err != nil {
 				return err
 			}
 		}
+	}
+	if chunked {
+		if _, err := io.Copy(io.Discard, httputil.NewChunkedReader(c.in)); err != nil {
+			return err
+		}
+		length = len("\r\n") // ends the trailers
 	}
 	_, err = c.in.Discard(length)
 	return err

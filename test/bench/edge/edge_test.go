@@ -59,10 +59,15 @@ func (d *bed) measureRequests() {
 		{"bearer-cached", cached, bearers},
 		{"bearer-default", uncached, bearers},
 		{"large", d.large[0], largeCookies},
+		{"chunked", d.small, cookies},
 	}
 	var variants []*loadgen.Variant
 	for _, s := range setups {
-		l := d.connect(s.site, s.headers)
+		path := "/orders/7?page=2"
+		if s.name == "chunked" { // each response starts a lease
+			path = "/chunked"
+		}
+		l := d.connect(s.site, path, s.headers)
 		defer l.Close()
 		variants = append(variants, &loadgen.Variant{Load: l, Proxies: []int{s.site.gateway.pid, s.site.callee.pid}})
 	}
@@ -82,6 +87,8 @@ func (d *bed) measureRequests() {
 	}
 	loadgen.Figure(os.Stdout, "edge-large-over-small-cpu", got["large"].CPU.Over(got["cookie"].CPU), "<=", 1.1)
 	loadgen.Figure(os.Stdout, "edge-large-over-small-throughput", got["large"].Rate.Over(got["cookie"].Rate), ">=", 0.91)
+	fmt.Printf("edge-chunked-over-cookie: throughput %s, CPU time of the gateway %s\n",
+		got["chunked"].Rate.Over(got["cookie"].Rate), got["chunked"].Each[0].Over(got["cookie"].Each[0]))
 
 	requests := after.requests - before.requests
 	if requests == 0 || before.agentCalls < users {
@@ -105,10 +112,10 @@ func (d *bed) signAgain(cookie string) string {
 }
 
 // connect opens one connection for each header, and checks that the site denies a request without such a header.
-func (d *bed) connect(s site, headers []string) (l loadgen.Load) {
+func (d *bed) connect(s site, path string, headers []string) (l loadgen.Load) {
 	d.b.Helper()
 	open := func(status int, header string) *loadgen.Client {
-		request := loadgen.Wire(status, "GET", s.host, "/orders/7?page=2", "User-Agent: benchmark", "Accept: */*", header)
+		request := loadgen.Wire(status, "GET", s.host, path, "User-Agent: benchmark", "Accept: */*", header)
 		c, err := loadgen.Dial(s.address(), &tls.Config{ServerName: s.host, InsecureSkipVerify: true}, []loadgen.Request{request})
 		d.check(err)
 		d.check(c.Ask())
@@ -142,7 +149,7 @@ func (d *bed) traffic() (t traffic) {
 			case strings.HasPrefix(name, "cluster.svc/") && calls:
 				t.requests += n
 			case strings.HasPrefix(name, "cluster.svc/"), strings.HasPrefix(name, "cluster.app/"):
-			case calls && (strings.HasPrefix(name, "cluster."+xds.PortalCluster+".") || strings.HasPrefix(name, "cluster."+xds.LeaseCluster+".")):
+			case calls && (strings.HasPrefix(name, "cluster."+xds.PortalCluster+".") || strings.HasPrefix(name, "cluster."+xds.DelayedLeaseCluster+".")):
 				t.agentCalls += n
 			case calls:
 				t.otherCalls += n
