@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"regexp"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -16,10 +15,7 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// urlRequest matches "[METHOD] URL".
-var urlRequest = regexp.MustCompile(`^([A-Z_-]+ )?(?i:https?|wss?)://`)
-
-func isURL(request string) bool { return urlRequest.MatchString(request) }
+func isURL(request string) bool { return spec.IsURLRequest(request) }
 
 // splitCaller returns the caller and the request, which may be one quoted argument or several arguments. The caller is
 // empty if the arguments are only a URL with an optional method.

@@ -22,18 +22,19 @@ func (a *app) newLint() *cobra.Command {
 cross-namespace grants, implicit trust, and grants that hurt performance in
 large numbers. Each warning includes a location, a code and advice. lint treats
 the files as the complete spec. With -n, it reports only the warnings about the
-documents of that namespace.
+documents of that namespace. lint also warns about failed tests of public URLs,
+and about tests and statements that a gateway's routes contradict (ZT2006).
 
 The exit code is 0 even if there are warnings. With --strict, the exit code is 1
-if there is any warning other than ZT3009 (a path placeholder that is named like
-a claim).`,
+if there is any warning other than ZT2006 and ZT3009 (a path placeholder that is
+named like a claim).`,
 		Example: `  ztctl lint -f shop/
   ztctl lint -f shop/ --strict`,
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error { return a.lint(paths, strict) },
 	}
 	fileFlag(cmd, &paths, true)
-	cmd.Flags().BoolVar(&strict, "strict", false, "exit with code 1 if there is any warning other than ZT3009")
+	cmd.Flags().BoolVar(&strict, "strict", false, "exit with code 1 if there is any warning other than ZT2006 and ZT3009")
 	return cmd
 }
 
@@ -56,7 +57,7 @@ func (a *app) lint(paths []string, strict bool) error {
 	if err := checkNamespace(docs, a.settings.Scope); err != nil {
 		return err
 	}
-	warnings := onlyInScope(a, locateWarnings(ix.Lint(), docs), func(w spec.Problem) string { return w.Document.Namespace })
+	warnings := onlyInScope(a, append(locateWarnings(ix.Lint(), docs), a.routeTestWarnings(ix, docs)...), func(w spec.Problem) string { return w.Document.Namespace })
 	docs = onlyInScope(a, slices.Clone(docs), namespaceOfDocument)
 	output := []warningOutput{}
 	for _, w := range warnings {
@@ -82,7 +83,19 @@ func (a *app) lint(paths []string, strict bool) error {
 // failsStrict reports whether a warning causes "ztctl lint --strict" to fail. Every warning does, except
 // spec.WarnPlaceholder. Earlier releases did not have that warning, so failing on it would break CI pipelines
 // whose specs have not changed.
-func failsStrict(w spec.Problem) bool { return w.Code != spec.WarnPlaceholder }
+func failsStrict(w spec.Problem) bool {
+	return w.Code != spec.WarnPlaceholder && w.Code != spec.CodeRouteDiffers
+}
+
+// routeTestWarnings returns the failed tests of URLs, and the notes about routes of the other tests and statements.
+func (a *app) routeTestWarnings(ix *policy.Index, docs []*spec.Document) spec.Problems {
+	if !slices.ContainsFunc(docs, func(d *spec.Document) bool { return d.GetEdgeGateway() != nil }) {
+		return nil
+	}
+	results := policy.RunTests(ix, docs, a.now())
+	notes := policy.TestWarnings(results, spec.CodeRouteDiffers)
+	return append(policy.TestProblems(slices.DeleteFunc(results, func(r policy.TestResult) bool { return !spec.IsURLRequest(r.Test.GetRequest()) })), notes...)
+}
 
 // locateWarnings converts warnings to problems that include the file, line and column of the affected field.
 func locateWarnings(warnings []policy.Warning, docs []*spec.Document) spec.Problems {

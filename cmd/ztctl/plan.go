@@ -151,7 +151,7 @@ func (a *app) plan(ctx context.Context, o planOptions) error {
 	a.warnChangesOutsideScope(changes)
 	if broken := len(out.Assertions.Broken); broken > 0 {
 		err := fmt.Errorf("this change cannot be applied because it breaks %s", phrase.Count(broken, "test", "tests"))
-		return &codedError{exitDenied, withHint(err, "fix the grants, or update the Assertions if the change is intended")}
+		return &codedError{exitDenied, withHint(err, "fix the grants or routes, or update the Assertions if the change is intended")}
 	}
 	if o.out == "" {
 		return nil
@@ -237,7 +237,7 @@ func (a *app) planOnCluster(ctx context.Context, c *client.Client, change *plan.
 			out.Taken = append(out.Taken, taken)
 		}
 	}
-	a.printWarnings(others)
+	a.printWarnings(slices.DeleteFunc(others, func(w spec.Problem) bool { return w.Code == spec.CodeRouteDiffers })) // the plan lists these
 	for _, w := range erasures(resp) {
 		out.Erased = append(out.Erased, plan.Warning{Code: w.Code, Message: w.Message, Hint: w.Hint})
 	}

@@ -96,7 +96,7 @@ func planMarkdown(p *planOutput) string {
 		fmt.Fprintf(&b, "**Not in the files, but still active:** namespace %s. To remove a namespace, run `ztctl apply --empty NAMESPACE`.\n\n", inlineCode(someOf(p.LeftBehind)))
 	}
 	fmt.Fprintf(&b, "**Tests of the spec:** %s. **Proxies:** %s.\n\n", p.assertionsText(), p.proxiesText(inlineCode))
-	writeList(&b, p.Assertions.Warnings, maxListSection, func(failure string) string { return "warning: " + inlineCode(failure) })
+	writeList(&b, slices.Concat(p.Assertions.Warnings, p.Assertions.Notes), maxListSection, func(failure string) string { return "warning: " + inlineCode(failure) })
 	if len(p.Documents) > 0 {
 		fmt.Fprintf(&b, "<details><summary>%s</summary>\n\n", phrase.Count(len(p.Documents), "document changes", "documents change"))
 		writeList(&b, p.Documents, maxListSection, func(d plan.Document) string {

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/plan"
@@ -43,7 +44,7 @@ func (a *app) printPlanText(p *planOutput) {
 	for _, failure := range p.Assertions.Broken {
 		fmt.Fprintln(a.out, "    "+a.paint(red, printable(failure)))
 	}
-	for _, failure := range p.Assertions.Warnings {
+	for _, failure := range slices.Concat(p.Assertions.Warnings, p.Assertions.Notes) {
 		fmt.Fprintln(a.out, "    warning: "+printable(failure))
 	}
 	if len(p.Uncalled) > 0 {

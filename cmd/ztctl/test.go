@@ -76,7 +76,7 @@ type testOutput struct {
 	Want      string   `json:"want"`
 	Got       string   `json:"got"`
 	Reason    string   `json:"reason"`
-	Notes     []string `json:"notes"` // caveats on the proof of a "never" or "always" statement
+	Notes     []string `json:"notes"` // caveats of a test or statement that has passed
 	Passed    bool     `json:"passed"`
 }
 
@@ -132,6 +132,7 @@ func (a *app) reportTests(results []policy.TestResult, docs []*spec.Document, no
 	if err := a.writeJUnit(o.junit, report); err != nil {
 		return err
 	}
+	a.printWarnings(policy.TestWarnings(results, spec.CodeRouteDiffers))
 	return cmp.Or(a.failedTests(results), tooLow)
 }
 

@@ -61,7 +61,7 @@ func (a *app) validate(paths []string) error {
 	if err != nil {
 		return err
 	}
-	a.printWarnings(locateWarnings(ix.Lint(), docs))
+	a.printWarnings(append(locateWarnings(ix.Lint(), docs), policy.TestWarnings(results, spec.CodeRouteDiffers)...))
 	a.note("%s valid: %s, %s passed", phrase.Count(len(docs), "document is", "documents are"),
 		phrase.Count(workloads, "workload", "workloads"), phrase.Count(len(results), "test", "tests"))
 	return nil

@@ -123,7 +123,8 @@ func problemAt(d *spec.Document, path, code, message, hint string) spec.Problem 
 // checkAssertions runs the tests and statements that a change may affect. It returns three lists:
 //   - broken: new failures, plus any failure in an Assertion that the change adds or modifies
 //   - stale: existing failures, which do not block the change
-//   - undecided: the caveats of statements that pass
+//   - undecided: the caveats of tests and statements that pass. Those about routes are listed only if they are new,
+//     because most changes behind a shared gateway rerun the tests of all its namespaces.
 //
 // Like "ztctl test", it ignores Blocks created by "ztctl block", so that an operator's emergency Block does
 // not cause a change to be rejected.
@@ -143,37 +144,35 @@ func checkAssertions(old, next *view.View, c view.Change, f parsedFiles, now tim
 		effort *= 50 // changes to the mesh namespace are rare and affect everyone
 	}
 	theirs := policy.RunSomeTests(next.Index, others, now, touch.Alters, effort)
-	undecided = append(notesOf(results, binding, "always", spec.CodeUndecided), notesOf(slices.Concat(results, theirs), slices.Concat(binding, others), "never", spec.CodeExceptPlaintext)...)
-	compare := func(assertions []*spec.Document, failures spec.Problems, effort int) (fresh, known spec.Problems) {
+	compare := func(assertions []*spec.Document, results []policy.TestResult, effort int) (fresh, known spec.Problems) {
+		found := failuresAndRouteNotes(results)
 		assertions = slices.DeleteFunc(assertions, func(a *spec.Document) bool {
-			return touch.Writes(a) || !slices.ContainsFunc(failures, func(p spec.Problem) bool { return p.Document == a.Key() })
+			return touch.Writes(a) || !slices.ContainsFunc(found, func(p spec.Problem) bool { return p.Document == a.Key() })
 		})
-		return newFailures(policy.TestProblems(policy.RunSomeTests(old.Index, assertions, now, touch.Alters, effort)), failures)
+		return newFailures(failuresAndRouteNotes(policy.RunSomeTests(old.Index, assertions, now, touch.Alters, effort)), found)
 	}
-	broken, stale = compare(binding, policy.TestProblems(results), 0)
-	warned, _ := compare(others, policy.TestProblems(theirs), effort)
-	return append(broken, warned...), stale, undecided
+	undecided = append(policy.TestWarnings(results, spec.CodeUndecided), policy.TestWarnings(slices.Concat(results, theirs), spec.CodeExceptPlaintext)...)
+	fresh, stale := compare(binding, results, 0)
+	warned, _ := compare(others, theirs, effort)
+	var notes spec.Problems
+	for _, p := range append(fresh, warned...) {
+		if !isRouteNote(p) {
+			broken = append(broken, p)
+		} else if len(notes) < maxRouteNotes {
+			notes = append(notes, p)
+		}
+	}
+	return broken, slices.DeleteFunc(stale, isRouteNote), append(undecided, notes...)
 }
 
-// notesOf converts the notes on the results of Assertion statements to problems with the given code. An
-// Assertion has two lists of statements, "never" and "always", and the list parameter selects which one to
-// convert.
-func notesOf(results []policy.TestResult, assertions []*spec.Document, list, code string) spec.Problems {
-	documents := map[spec.Key]*spec.Document{}
-	for _, a := range assertions {
-		documents[a.Key()] = a
-	}
-	var out spec.Problems
-	for _, r := range results {
-		if r.List != list {
-			continue
-		}
-		for _, note := range r.Notes {
-			out = append(out, problemAt(documents[r.Assertion], fmt.Sprintf("spec.%s[%d]", r.List, r.Index), code, note, ""))
-		}
-	}
-	return out
+// maxRouteNotes limits the warnings about routes in a response, because removing one route can affect thousands of tests.
+const maxRouteNotes = 20
+
+func failuresAndRouteNotes(results []policy.TestResult) spec.Problems {
+	return append(policy.TestProblems(results), policy.TestWarnings(results, spec.CodeRouteDiffers)...)
 }
+
+func isRouteNote(p spec.Problem) bool { return p.Code == spec.CodeRouteDiffers }
 
 // newFailures separates new failures from those that already occurred with the same message.
 func newFailures(before, now spec.Problems) (fresh, known spec.Problems) {

@@ -50,6 +50,15 @@ func TestSuggestForGateways(t *testing.T) {
 	}
 }
 
+func TestSuggestKeepsTestedURLs(t *testing.T) {
+	tests := `Assertion shop/a {tests: [{as: {gateway: public, user: {provider: sso, subject: ada}}, request: "https://shop.example/rare", want: allow}]}`
+	l := learn.NewLearner(withGateway(t, publicRoute, staff, tests), learn.Options{})
+	l.Add(entered("GET orders /common", "g"))
+	if s := l.Suggest(now); len(s.Changes) != 1 || !strings.Contains(brief(s.Changes[0].Grants[0]), "/common, /rare") {
+		t.Errorf("Suggest returned %+v, want one grant for /common and /rare", s)
+	}
+}
+
 func TestGatewayUsageAndReplay(t *testing.T) {
 	before := withGateway(t, publicRoute, staff, dba)
 	requests := []traffic.Request{entered("GET orders /", "g"), entered("TCP db", "an-expired-copy")}

@@ -10,6 +10,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // Suggestion is a set of spec changes that is valid and does not break any Assertion.
@@ -160,30 +161,45 @@ func (l *Learner) addTests(now time.Time) {
 		if result.Test == nil || result.Problem != nil || !result.Decision.Allowed {
 			continue
 		}
-		namespace, as := result.Assertion.Namespace, result.Test.GetAs()
-		words, _ := spec.ParseRequest(result.Test.GetRequest(), namespace) // cannot fail because the test passed
-		r := traffic.Request{
-			Caller: as.GetSpiffeId(), Service: words.Service, Port: words.Port,
-			TCP: words.TCP, Method: words.Method, Path: words.Path, Upgrade: words.Upgrade,
+		if !spec.IsURLRequest(result.Test.GetRequest()) {
+			l.addTest(l.requestOfTest(result.Assertion.Namespace, result.Test), result.Decision.Grants)
 		}
-		if caller, err := spec.ParseRef(cmp.Or(as.GetWorkload(), as.GetGateway()), namespace); err == nil {
-			r.Caller = policy.ID(l.judge.ix.TrustDomain(), caller)
+		for _, b := range result.Backends {
+			r := b.Request
+			l.addTest(traffic.Request{Caller: r.CallerID, Service: r.Service, Port: r.Port, Method: r.Method, Path: r.Path, Upgrade: r.Upgrade}, result.Exercised)
 		}
-		if r.Port == "" {
-			r.Port = spec.ExternalPort
-			if ports := l.judge.ix.Backends(r.Service); len(ports) > 0 {
-				r.Port = ports[0].Port
-			}
+	}
+}
+
+// requestOfTest returns the request of a passing test that names a service.
+func (l *Learner) requestOfTest(namespace string, t *ztv1.Test) traffic.Request {
+	words, _ := spec.ParseRequest(t.GetRequest(), namespace) // cannot fail because the test passed
+	r := traffic.Request{
+		Caller: t.GetAs().GetSpiffeId(), Service: words.Service, Port: words.Port,
+		TCP: words.TCP, Method: words.Method, Path: words.Path, Upgrade: words.Upgrade,
+	}
+	if caller, err := spec.ParseRef(cmp.Or(t.GetAs().GetWorkload(), t.GetAs().GetGateway()), namespace); err == nil {
+		r.Caller = policy.ID(l.judge.ix.TrustDomain(), caller)
+	}
+	if r.Port == "" {
+		r.Port = spec.ExternalPort
+		if ports := l.judge.ix.Backends(r.Service); len(ports) > 0 {
+			r.Port = ports[0].Port
 		}
-		covered := slices.ContainsFunc(result.Decision.Grants, func(g spec.Ref) bool { return !l.needless(g) })
-		for _, m := range l.judge.evaluate(r).matches {
-			g := m.rule.Grant
-			if covered && l.needless(g) {
-				continue
-			}
-			if slices.Contains(result.Decision.Grants, g) && (l.seen[g] != nil || isTemporary(l.judge.grants[g])) {
-				l.addMatch(r, m)
-			}
+	}
+	return r
+}
+
+// addTest records a test's request for the given grants, which allow it.
+func (l *Learner) addTest(r traffic.Request, grants []spec.Ref) {
+	covered := slices.ContainsFunc(grants, func(g spec.Ref) bool { return !l.needless(g) })
+	for _, m := range l.judge.evaluate(r).matches {
+		g := m.rule.Grant
+		if covered && l.needless(g) {
+			continue
+		}
+		if slices.Contains(grants, g) && (l.seen[g] != nil || isTemporary(l.judge.grants[g])) {
+			l.addMatch(r, m)
 		}
 	}
 }

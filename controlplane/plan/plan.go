@@ -139,6 +139,8 @@ type Assertions struct {
 	// warning if it already existed before the change, or if its Assertion is neither in the "mesh" namespace
 	// nor in a namespace that the change targets.
 	Warnings []string `json:"warnings"`
+	// Notes lists the passing tests and statements for which the change makes a gateway's routes give another result.
+	Notes []string `json:"notes,omitempty"`
 	// Removed lists the Assertions that the change removes, or from which it removes tests or statements.
 	Removed []RemovedAssertion `json:"removed"`
 }
@@ -240,15 +242,21 @@ func runAssertions(c Change, before, after *policy.Index, result, lost []*spec.D
 	out, namespaces := Assertions{Broken: []string{}, Warnings: []string{}}, c.Namespaces()
 	out.Removed = removedAssertions(after, lost, puts, c.from())
 	results := policy.RunTests(after, assertions, c.from())
-	failures := policy.TestProblems(results)
+	failures, notes := policy.TestProblems(results), policy.TestWarnings(results, spec.CodeRouteDiffers)
 	out.Passed = len(results) - len(failures)
-	if len(failures) == 0 {
+	if len(failures)+len(notes) == 0 {
 		return out
 	}
 	id := func(f spec.Problem) string { return f.Document.String() + f.Path + f.Message } // excludes the hint, which may differ
 	known := map[string]bool{}
-	for _, f := range policy.TestProblems(policy.RunTests(before, assertions, c.from())) {
+	earlier := policy.RunTests(before, assertions, c.from())
+	for _, f := range append(policy.TestProblems(earlier), policy.TestWarnings(earlier, spec.CodeRouteDiffers)...) {
 		known[id(f)] = puts[f.Document] == nil
+	}
+	for _, n := range notes {
+		if !known[id(n)] {
+			out.Notes = append(out.Notes, n.Error())
+		}
 	}
 	for _, f := range failures {
 		if ns := f.Document.Namespace; !known[id(f)] && (namespaces[ns] || ns == spec.MeshNamespace) {

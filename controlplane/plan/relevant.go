@@ -12,7 +12,7 @@ import (
 //
 // A grant outside the "mesh" namespace affects only services in its own namespace. If the change consists
 // only of such grants and of Assertions, a grant in an unchanged namespace matters in only two cases:
-//   - An Assertion refers to the grant's namespace.
+//   - An Assertion refers to the grant's namespace, or tests a URL of one of its routes.
 //   - The grant targets an external service, whose hosts may conflict with those of other external services.
 func relevant(stored, result []*spec.Document, changed []spec.Key) []*spec.Document {
 	needed := map[string]bool{spec.MeshNamespace: true} // by namespace
@@ -23,7 +23,18 @@ func relevant(stored, result []*spec.Document, changed []spec.Key) []*spec.Docum
 		needed[k.Namespace] = true
 	}
 	external := map[spec.Ref]bool{}
+	tested := map[spec.Mention]bool{}
 	for _, d := range result {
+		for _, t := range d.GetAssertion().GetTests() {
+			for _, m := range spec.MentionsOfTest(d.Ref().Namespace, t) {
+				tested[m] = true
+			}
+		}
+	}
+	for _, d := range result {
+		if slices.ContainsFunc(spec.URLMentions(d), func(m spec.Mention) bool { return tested[m] }) {
+			needed[d.Ref().Namespace] = true
+		}
 		if d.GetService().GetExternal() != nil {
 			external[d.Ref()] = true
 		}

@@ -19,10 +19,14 @@ type TestResult struct {
 	Test      *ztv1.Test // set, along with Decision, when List is "tests"
 	Decision  Decision
 	Exercised []spec.Ref // grants that match the test's request at any of the target workloads; sorted
-	// Notes holds the caveats of an Assertion statement that passed. For an "always" statement, each note
-	// names something that may still deny the requests. For a "never" statement, each note names peers that
-	// can still send the requests without TLS.
+	// Backends holds the requests that the backends receive, if the test names a URL and has passed.
+	Backends []BackendVisit
+	// Notes holds the caveats of a test or statement that passed. For an "always" statement, a note may name
+	// something that can still deny the requests. For a "never" statement, each note names peers that can still
+	// send the requests without TLS. Other notes say how a gateway's routes give a client another result.
 	Notes []string
+	// Warnings holds the Notes with their codes, positions and hints.
+	Warnings spec.Problems
 	// Problem describes the failure and its position in the file. It is nil if the test or statement passed.
 	Problem *spec.Problem
 }
@@ -43,63 +47,124 @@ const QuickEffort = 20_000
 // when it reaches the limit. One unit of work is one rule examined for one caller or port. If the last
 // parameter is 0, the same per-namespace limits apply as in RunTests.
 func RunSomeTests(ix *Index, docs []*spec.Document, now time.Time, selected func(*spec.Document, []spec.Mention) bool, most int) []TestResult {
-	var results []TestResult
-	efforts := map[string]*effort{} // by namespace
-	all := &effort{most}
+	run := &testRun{
+		routeTester: &routeTester{Index: ix, now: now, withIdle: map[*route]*Index{}, reach: map[entry][]Reach{}},
+		selected:    selected, limited: most > 0,
+	}
+	efforts := map[string]*[2]effort{} // by namespace
 	for _, doc := range docs {
-		a, namespace := doc.GetAssertion(), doc.Ref().Namespace
-		left := all
-		if most == 0 {
-			if efforts[namespace] == nil {
-				efforts[namespace] = newEffort(namespace)
-			}
-			left = efforts[namespace]
+		namespace := doc.Ref().Namespace
+		limits := [2]effort{*newEffort(namespace), {maxNoteEffort}}
+		if run.limited {
+			namespace, limits = "", [2]effort{{most}, {most}}
 		}
-		add := func(r TestResult, code, failure, hint string) {
-			r.Assertion = doc.Key()
-			if code != "" {
-				path := fmt.Sprintf("spec.%s[%d]", r.List, r.Index)
-				r.Problem = &spec.Problem{Code: code, Path: path, Message: failure, Hint: hint, Document: doc.Key()}
-				r.Problem.File, r.Problem.Line, r.Problem.Column = doc.At(path)
-			}
-			results = append(results, r)
+		if efforts[namespace] == nil {
+			efforts[namespace] = &limits
 		}
-		for i, t := range a.GetTests() {
-			if !selected(doc, spec.MentionsOfTest(namespace, t)) {
-				continue
-			}
-			if most > 0 && !all.spend(effortOfTest) {
-				return results
-			}
-			r := TestResult{List: "tests", Index: i, Test: t}
-			code, failure := "", ""
-			if failure = ix.runTest(&r, namespace, now); failure != "" {
-				code = spec.CodeTestFailed
-			}
-			add(r, code, failure, strings.Join(r.Decision.Hints, "; "))
-		}
-		for i, s := range a.GetNever() {
-			if !selected(doc, spec.MentionsOfStatement(namespace, s)) {
-				continue
-			}
-			code, failure, notes := ix.never(namespace, s, now, left)
-			if most > 0 && all.left < 0 {
-				return results
-			}
-			add(TestResult{List: "never", Index: i, Notes: notes}, code, failure, "")
-		}
-		for i, s := range a.GetAlways() {
-			if !selected(doc, spec.MentionsOfStatement(namespace, s)) {
-				continue
-			}
-			code, failure, notes := ix.always(namespace, s, left)
-			if most > 0 && all.left < 0 {
-				return results
-			}
-			add(TestResult{List: "always", Index: i, Notes: notes}, code, failure, "")
+		run.doc, run.left, run.leftForNotes = doc, &efforts[namespace][0], &efforts[namespace][1]
+		if !run.tests() || !run.statements() {
+			break
 		}
 	}
-	return results
+	return run.results
+}
+
+// testRun is the state of RunSomeTests. The methods for a list return false if the run has reached its total limit.
+type testRun struct {
+	*routeTester
+	selected func(*spec.Document, []spec.Mention) bool
+	limited  bool // all namespaces share one limit
+	results  []TestResult
+
+	doc                *spec.Document // the current Assertion
+	left, leftForNotes *effort
+}
+
+func (run *testRun) tests() bool {
+	namespace := run.doc.Ref().Namespace
+	for i, t := range run.doc.GetAssertion().GetTests() {
+		if !run.selected(run.doc, spec.MentionsOfTest(namespace, t)) {
+			continue
+		}
+		if run.limited && !run.left.spend(effortOfTest) {
+			return false
+		}
+		r := TestResult{List: "tests", Index: i, Test: t}
+		var code, failure string
+		var notes []note
+		if spec.IsURLRequest(t.GetRequest()) {
+			var work int
+			if failure, notes, work = run.runURLTest(&r, namespace); run.limited {
+				run.left.spend(work)
+			}
+		} else if failure = run.runTest(&r, namespace, run.now); failure == "" {
+			notes = run.routeNotes(func() ([]note, error) { return run.testNotes(namespace, t, run.leftForNotes) })
+		}
+		if failure != "" {
+			code = spec.CodeTestFailed
+		}
+		run.add(r, note{code, failure, strings.Join(r.Decision.Hints, "; ")}, notes)
+	}
+	return true
+}
+
+func (run *testRun) statements() bool {
+	a, namespace := run.doc.GetAssertion(), run.doc.Ref().Namespace
+	for i, st := range slices.Concat(a.GetNever(), a.GetAlways()) {
+		if !run.selected(run.doc, spec.MentionsOfStatement(namespace, st)) {
+			continue
+		}
+		r, caveatCode := TestResult{List: "never", Index: i}, spec.CodeExceptPlaintext
+		var failure note
+		var caveats []string
+		if i < len(a.GetNever()) {
+			failure.code, failure.message, caveats = run.never(namespace, st, run.now, run.left)
+		} else {
+			r, caveatCode = TestResult{List: "always", Index: i - len(a.GetNever())}, spec.CodeUndecided
+			failure.code, failure.message, caveats = run.always(namespace, st, run.left)
+		}
+		if run.limited && run.left.left < 0 {
+			return false
+		}
+		var notes []note
+		for _, text := range caveats {
+			notes = append(notes, note{code: caveatCode, message: text})
+		}
+		if r.List == "always" && failure.code == "" && len(st.GetFrom().GetGateways()) > 0 {
+			notes = append(notes, run.routeNotes(func() ([]note, error) { return run.statementNotes(namespace, st, run.leftForNotes) })...)
+		}
+		run.add(r, failure, notes)
+	}
+	return true
+}
+
+// add records a result of the current Assertion. The failure has no code if the test or statement has passed.
+func (run *testRun) add(r TestResult, failure note, notes []note) {
+	r.Assertion = run.doc.Key()
+	locate := func(n note) spec.Problem {
+		p := spec.Problem{Code: n.code, Path: fmt.Sprintf("spec.%s[%d]", r.List, r.Index), Message: n.message, Hint: n.hint, Document: r.Assertion}
+		p.File, p.Line, p.Column = run.doc.At(p.Path)
+		return p
+	}
+	if failure.code != "" {
+		r.Problem = new(locate(failure))
+	}
+	for _, n := range notes {
+		r.Notes, r.Warnings = append(r.Notes, n.message), append(r.Warnings, locate(n))
+	}
+	run.results = append(run.results, r)
+}
+
+// TestWarnings returns the warnings of the results that have one of the given codes.
+func TestWarnings(results []TestResult, codes ...string) (out spec.Problems) {
+	for _, r := range results {
+		for _, w := range r.Warnings {
+			if slices.Contains(codes, w.Code) {
+				out = append(out, w)
+			}
+		}
+	}
+	return out
 }
 
 // TestProblems returns the problems of the failed tests and statements.
@@ -120,10 +185,6 @@ func (ix *Index) runTest(r *TestResult, namespace string, now time.Time) (failur
 	if err != nil {
 		return err.Error()
 	}
-	who := cmp.Or(t.GetAs().GetWorkload(), t.GetAs().GetGateway(), t.GetAs().GetSpiffeId())
-	if u := t.GetAs().GetUser(); u != nil {
-		who += " with a user from " + u.GetProvider()
-	}
 	for _, at := range decisions {
 		d := at.Decision
 		r.Decision, r.Exercised = d, sortedRefs(append(r.Exercised, d.Grants...))
@@ -131,17 +192,29 @@ func (ix *Index) runTest(r *TestResult, namespace string, now time.Time) (failur
 		if len(decisions) > 1 {
 			where = " at " + at.ref.String()
 		}
-		if got := verdict(d); got != t.GetWant() {
-			return fmt.Sprintf("%s from %s: got %s (%s)%s, want %s", t.GetRequest(), who, got, d.Reason, where, t.GetWant())
+		if failure := judgeTest(t, namespace, d, where); failure != "" {
+			return failure
 		}
-		if by := t.GetBy(); by != "" {
-			want, err := spec.ParseRef(by, namespace)
-			if err != nil {
-				return err.Error()
-			}
-			if !slices.Contains(d.Grants, want) {
-				return fmt.Sprintf("%s from %s is allowed by %s%s, not by %s", t.GetRequest(), who, reasons(d), where, want)
-			}
+	}
+	return ""
+}
+
+// judgeTest returns the reason why a decision fails a test, or "". The last parameter is inserted after the decision.
+func judgeTest(t *ztv1.Test, namespace string, d Decision, where string) (failure string) {
+	who := cmp.Or(t.GetAs().GetWorkload(), t.GetAs().GetGateway(), t.GetAs().GetSpiffeId())
+	if u := t.GetAs().GetUser(); u != nil {
+		who += " with a user from " + u.GetProvider()
+	}
+	if got := verdict(d); got != t.GetWant() {
+		return fmt.Sprintf("%s from %s: got %s (%s)%s, want %s", t.GetRequest(), who, got, d.Reason, where, t.GetWant())
+	}
+	if by := t.GetBy(); by != "" {
+		want, err := spec.ParseRef(by, namespace)
+		if err != nil {
+			return err.Error()
+		}
+		if !slices.Contains(d.Grants, want) {
+			return fmt.Sprintf("%s from %s is allowed by %s%s, not by %s", t.GetRequest(), who, reasons(d), where, want)
 		}
 	}
 	return ""

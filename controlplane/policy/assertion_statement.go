@@ -306,12 +306,7 @@ func (p requestSet) match() Match {
 // method and path in e. This general search is slow, so it is used only for rules with except entries. Other
 // rules are checked by comparing their path patterns directly.
 func (e *example) find(r Requests, others []Requests, left *effort) (found bool, err error) {
-	budget := left.budget()
-	granted := budget
-	request, found, err := search{budget: &budget, atOnce: defaultDiffLimits.manyGrants}.outside(r, others)
-	if !left.spendSteps(granted - budget) {
-		return false, errEffort
-	}
+	request, found, err := left.outside(r, others)
 	if found {
 		e.method, e.path = request.Method, request.Path
 	}

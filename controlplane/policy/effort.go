@@ -42,6 +42,17 @@ func (e *effort) budget() mdd.Budget {
 	return mdd.Budget(min(e.left, maxPortSteps/stepsPerEffort)*stepsPerEffort + includedSteps + stepsPerEffort)
 }
 
+// outside returns a request that is in r but in none of the others, and spends the steps of the search.
+func (e *effort) outside(r Requests, others []Requests) (request Request, found bool, err error) {
+	budget := e.budget()
+	granted := budget
+	request, found, err = search{budget: &budget, atOnce: defaultDiffLimits.manyGrants}.outside(r, others)
+	if !e.spendSteps(granted - budget) {
+		return Request{}, false, errEffort
+	}
+	return request, found, err
+}
+
 // spendSteps is like spend, for the steps that a search took.
 func (e *effort) spendSteps(steps mdd.Budget) bool {
 	return e.spend(max(int(steps)-includedSteps, 0) / stepsPerEffort)

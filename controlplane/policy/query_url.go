@@ -2,10 +2,8 @@ package policy
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -39,36 +37,13 @@ type PublicRequest struct {
 
 // ParsePublicRequest parses "[METHOD] URL". Its errors do not repeat the URL, which may contain a password.
 func ParsePublicRequest(text string) (PublicRequest, error) {
-	method, address, hasMethod := strings.Cut(text, " ")
-	if !hasMethod {
-		method, address = "GET", text
-	}
-	u, err := url.Parse(address)
-	if err != nil || u.Hostname() == "" || !slices.Contains([]string{"http", "https", "ws", "wss"}, u.Scheme) {
-		return PublicRequest{}, errors.New(`write a request to a gateway as "METHOD https://HOST/PATH"`)
-	}
-	r := PublicRequest{Method: method, Plain: u.Scheme == "http" || u.Scheme == "ws", Path: "/"}
-	if r.Host, r.Port = hostAndPort(u.Host); r.Port == 0 && u.Port() != "" {
-		return r, errors.New("the URL's port must be a number from 1 to 65535")
-	}
-	if strings.HasPrefix(u.Scheme, "ws") {
-		r.Method = "WS"
-	}
-	// Use the path as it was written, because url.Parse may change its encoding.
-	_, rest, _ := strings.Cut(address, "://")
-	rest, _, _ = strings.Cut(rest, "#")
-	if i := strings.IndexAny(rest, "/?"); i >= 0 {
-		r.Path += strings.TrimPrefix(rest[i:], "/")
-	}
-	return r, nil
+	r, err := spec.ParseURLRequest(text)
+	return PublicRequest(r), err
 }
 
 // To returns the request in the syntax of spec.ParseRequest, addressed to SERVICE[:PORT].
 func (r PublicRequest) To(service string) string {
-	if r.Method == "GRPC" {
-		return r.Method + " " + service + " " + strings.TrimPrefix(r.Path, "/")
-	}
-	return r.Method + " " + service + " " + r.Path
+	return spec.URLRequest(r).To(service)
 }
 
 // String returns the request in the syntax of ParsePublicRequest.

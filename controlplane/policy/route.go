@@ -171,8 +171,9 @@ func newCORS(d *ztv1.CORS) *CORS {
 	return c
 }
 
-func (c *change) addRoute(d *spec.Document) {
-	r := newRoute(d.Ref(), d.GetEdgeRoute())
+func (c *change) addRoute(d *spec.Document) { c.insertRoute(newRoute(d.Ref(), d.GetEdgeRoute())) }
+
+func (c *change) insertRoute(r *route) {
 	c.routes.Insert(key(r.ref), r)
 	for _, g := range r.gateways {
 		c.routesByGateway.Insert(pairKey(key(g), r.ref), r)

@@ -279,6 +279,7 @@ const (
 	CodeUndecided  = "ZT2004"
 
 	CodeExceptPlaintext = "ZT2005"
+	CodeRouteDiffers    = "ZT2006"
 )
 
 // Codes for warnings, reported by package policy (lint.go).
@@ -514,11 +515,12 @@ var codeGroups = []codeGroup{
 		{codeNoUse, "The field has no effect", "Remove the field or Exception that has no effect."},
 	}},
 	{"Failed assertions", "`ztctl test` and `ztctl apply`", []codeInfo{
-		{CodeTestFailed, "A test failed because the actual verdict differs from the expected verdict", "Correct the grants or the test."},
+		{CodeTestFailed, "A test failed because the actual verdict differs from the expected verdict", "Correct the grants, the routes or the test."},
 		{CodeNever, "A grant allows a request that a \"never\" statement forbids", "Narrow the grant or the statement."},
 		{CodeAlways, "An \"always\" statement requires a request to be allowed, but no unconditional grant allows the request", "Add a grant without conditions, or narrow the statement."},
 		{CodeUndecided, "The statement cannot be verified, because it is too large or because an external authorizer may deny the requests", "Split the statement into smaller statements."},
 		{CodeExceptPlaintext, "A \"never\" statement passes, but an Exception still allows matching calls without TLS", "No action is needed if the Exception is intended. After the Exception expires, the statement applies to all callers."},
+		{CodeRouteDiffers, "A test or statement passes, but a gateway's routes give a client another result, or do not forward the request", "Correct the EdgeRoute, or test the public URL."},
 	}},
 	{"SPIRE", "", []codeInfo{
 		{codeNoSPIRE, "The Mesh does not configure a SPIRE server", "Add \"spire\" to the Mesh, or remove the field that requires SPIRE."},

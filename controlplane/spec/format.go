@@ -50,6 +50,9 @@ func formatOf(m protoreflect.Message) (format uint32, path string) {
 		if c, ok := m.Interface().(*ztv1.KubernetesCluster); ok && name == "owns" && slices.ContainsFunc(c.GetOwns(), IsNamespacePattern) {
 			found(ownsPatternsFormat, name)
 		}
+		if t, ok := m.Interface().(*ztv1.Test); ok && name == "request" && IsURLRequest(t.GetRequest()) {
+			found(urlTestFormat, name)
+		}
 		switch {
 		case fd.IsMap():
 		case fd.Message() != nil && fd.IsList():

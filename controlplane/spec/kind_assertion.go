@@ -92,7 +92,9 @@ func (r *documentChecker) checkTest(path string, t *ztv1.Test) {
 		r.checkSubject(path+".as", as)
 	}
 	request, err := ParseRequest(t.GetRequest(), r.namespace)
-	if err != nil {
+	if IsURLRequest(t.GetRequest()) {
+		r.checkURLTest(path, t)
+	} else if err != nil {
 		r.report(codeRequest, path+".request", "", "%v", err)
 	}
 	switch {

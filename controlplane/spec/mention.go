@@ -24,6 +24,7 @@ const (
 	MentionMachines  MentionKind = 'm' // machines that a workload accepts
 	MentionEntry     MentionKind = 'e' // a SPIRE registration entry; see entryName
 	MentionRouteHost MentionKind = 'r' // a host of an EdgeGateway, as "namespace/gateway/host"
+	MentionURL       MentionKind = 'u' // whatever serves a host of an EdgeGateway, named as for MentionRouteHost
 )
 
 // Mentions returns the references in d, in no particular order and possibly with duplicates. A Workload or
@@ -126,6 +127,9 @@ func (m *mentions) test(t *ztv1.Test) {
 	}
 	if r, err := ParseRequest(t.GetRequest(), m.namespace); err == nil {
 		m.add(MentionName, r.Service.String())
+	} else if u, err := ParseURLRequest(t.GetRequest()); err == nil {
+		gateway, _ := ParseRef(t.GetAs().GetGateway(), m.namespace) // an invalid name is reported elsewhere
+		m.add(MentionURL, routeHostName(gateway, u.Host))
 	}
 	if ref, err := ParseRef(t.GetBy(), m.namespace); err == nil {
 		m.add(MentionGrant, ref.String())

@@ -17,7 +17,7 @@ type Impact struct {
 	names      map[string]bool // workloads and services whose decisions can change, as "namespace/name"
 	namespaces map[string]bool // the namespaces that appear in names
 	// The changed field identifies each changed document, such as a Grant, by the spec.Mention that other
-	// documents would use to refer to it. It excludes Workloads and Services.
+	// documents would use to refer to it. It excludes Workloads and Services, and includes the affected public hosts.
 	changed map[spec.Mention]bool
 }
 
@@ -46,7 +46,7 @@ func (v *View) Impact(next *View, c Change) *Impact {
 		}
 	}
 	// A grant with onRequest counts for "never" statements, although it may change no proxy's configuration.
-	for _, ref := range append(next.Index.TouchedUnless(v.Index, changed, c.Stop), next.Index.OnRequestTargets(changed)...) {
+	for _, ref := range slices.Concat(next.Index.TouchedUnless(v.Index, changed, c.Stop), next.Index.OnRequestTargets(changed), t.addRoutes(v, changed)) {
 		t.name(ref)
 		for _, side := range []*View{v, next} {
 			for d := range side.mentioned(spec.Mention{What: spec.MentionName, Name: ref.String()}) {
@@ -56,7 +56,48 @@ func (v *View) Impact(next *View, c Change) *Impact {
 			}
 		}
 	}
+	t.addURLs()
 	return t
+}
+
+// addRoutes adds the hosts of the changed routes, and returns the workloads that these routes lead to, before and after
+// the change. A route can change the notes of their tests without changing their proxies' configuration.
+func (t *Impact) addRoutes(old *View, changed []spec.Key) (workloads []spec.Ref) {
+	for _, k := range changed {
+		for _, side := range []*View{old, t.next} {
+			if d, ok := side.Document(k); ok && d.GetEdgeRoute() != nil {
+				t.addHosts(d)
+				for _, m := range spec.Mentions(d) {
+					if ref, err := spec.ParseRef(m.Name, ""); err == nil && m.What == spec.MentionName {
+						workloads = append(workloads, side.Index.Resolve(ref)...)
+					}
+				}
+			}
+		}
+	}
+	slices.SortFunc(workloads, spec.Ref.Compare)
+	return slices.Compact(workloads)
+}
+
+// addURLs adds the hosts of the routes that have an affected backend. A test of a URL names its gateway, but no backend.
+func (t *Impact) addURLs() {
+	if !t.next.has(spec.KindEdgeRoute) {
+		return
+	}
+	for name := range t.names {
+		if ref, _ := spec.ParseRef(name, ""); !t.next.Index.IsGateway(ref) {
+			for d := range t.next.mentioned(spec.Mention{What: spec.MentionName, Name: name}) {
+				t.addHosts(d)
+			}
+		}
+	}
+}
+
+// addHosts adds the hosts of a document if it is a route.
+func (t *Impact) addHosts(d *spec.Document) {
+	for _, m := range spec.URLMentions(d) {
+		t.changed[m] = true
+	}
 }
 
 func (t *Impact) name(ref spec.Ref) {

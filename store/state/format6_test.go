@@ -27,3 +27,21 @@ func sampleCluster6(t testing.TB) *cluster {
 	c.must(e)
 	return c
 }
+
+// sampleURLTests returns a cluster with an Assertion that tests a URL, which is a value of format 6.
+func sampleURLTests(t testing.TB) *cluster {
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&ztv1.Document{
+		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "Assertion", Metadata: &ztv1.Metadata{Namespace: "shop", Name: "urls"},
+		Spec: &ztv1.Document_Assertion{Assertion: &ztv1.Assertion{Tests: []*ztv1.Test{
+			{As: &ztv1.Subject{Gateway: "edge/public"}, Request: "GET https://shop.example/admin", Want: "deny"},
+		}}},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := newCluster(t)
+	e := c.put(doc("Assertion", "shop", "urls", string(b)))
+	e.GetApply().DocumentsFormat = 6
+	c.must(e)
+	return c
+}

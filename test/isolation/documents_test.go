@@ -318,6 +318,9 @@ func (g *generator) block(string) string {
 }
 
 func (g *generator) assertion(string) string {
+	if g.rival && g.public && g.chance(40) {
+		return fmt.Sprintf(`{tests: [{as: {gateway: %s}, request: "https://%s/", want: %s}]}`, g.someIngress(), g.pick(publicHosts...), g.pick("allow", "deny", "deny"))
+	}
 	service, port := g.targetIn(g.peer())
 	if g.chance(50) {
 		request := "GET " + service + " /"

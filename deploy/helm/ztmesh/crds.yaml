@@ -50,7 +50,7 @@ spec:
             spec:
               properties:
                 always:
-                  description: Requests that must always be allowed. The Assertion fails unless enforced grants allow these requests at all times, for all end users and under all conditions. Only grants are considered, so a Block that denies the requests does not cause a failure.
+                  description: Requests that must always be allowed. The Assertion fails unless enforced grants allow these requests at all times, for all end users and under all conditions. Only grants are considered, so a Block that denies the requests does not cause a failure. If a gateway's routes do not forward them, the result is a warning.
                   items:
                     properties:
                       from:
@@ -532,12 +532,12 @@ spec:
                         additionalProperties:
                           nullable: true
                           type: string
-                        description: The request headers, keyed by lowercase name.
+                        description: The request headers, keyed by lowercase name. For a URL, they are the headers that the client sends.
                         maxProperties: 64
                         nullable: true
                         type: object
                       request:
-                        description: 'The request, in one of these forms: "METHOD service[:port] /path", "WS service[:port] /path", "GRPC service[:port] pkg.Service/Method" or "TCP service[:port]". Write the service as name or namespace/name.'
+                        description: 'The request, in one of these forms: "METHOD service[:port] /path", "WS service[:port] /path", "GRPC service[:port] pkg.Service/Method" or "TCP service[:port]". Write the service as name or namespace/name. With `as.gateway`, the request can also be a public URL: "METHOD https://host/path", "wss://host/path" or "GRPC https://host/pkg.Service/Method". Such a test follows the gateway''s route, and every backend of the matching rule must give the expected verdict. A redirect or a missing route counts as `deny`.'
                         maxLength: 8192
                         minLength: 1
                         nullable: true

@@ -5913,7 +5913,7 @@ type Assertion struct {
 	Never []*Statement `protobuf:"bytes,2,rep,name=never,proto3" json:"never,omitempty"`
 	// Requests that must always be allowed. The Assertion fails unless enforced grants allow these requests at
 	// all times, for all end users and under all conditions. Only grants are considered, so a Block that denies
-	// the requests does not cause a failure.
+	// the requests does not cause a failure. If a gateway's routes do not forward them, the result is a warning.
 	Always        []*Statement `protobuf:"bytes,3,rep,name=always,proto3" json:"always,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6034,6 +6034,9 @@ type Test struct {
 	As *Subject `protobuf:"bytes,1,opt,name=as,proto3" json:"as,omitempty"`
 	// The request, in one of these forms: "METHOD service[:port] /path", "WS service[:port] /path", "GRPC
 	// service[:port] pkg.Service/Method" or "TCP service[:port]". Write the service as name or namespace/name.
+	// With `as.gateway`, the request can also be a public URL: "METHOD https://host/path", "wss://host/path" or
+	// "GRPC https://host/pkg.Service/Method". Such a test follows the gateway's route, and every backend of the
+	// matching rule must give the expected verdict. A redirect or a missing route counts as `deny`.
 	Request string `protobuf:"bytes,2,opt,name=request,proto3" json:"request,omitempty"`
 	// The expected verdict.
 	Want string `protobuf:"bytes,3,opt,name=want,proto3" json:"want,omitempty"`
@@ -6044,7 +6047,7 @@ type Test struct {
 	At *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=at,proto3" json:"at,omitempty"`
 	// The request's source IP address (the TCP peer). Default: 127.0.0.1.
 	Source string `protobuf:"bytes,6,opt,name=source,proto3" json:"source,omitempty"`
-	// The request headers, keyed by lowercase name.
+	// The request headers, keyed by lowercase name. For a URL, they are the headers that the client sends.
 	Headers       map[string]string `protobuf:"bytes,7,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
