@@ -57,10 +57,13 @@ func (w responseWorld) openEach(path, token string, headers ...string) []*stream
 // openEveryForm opens responses whose headers could make them look short, or could keep the proxy from describing them.
 func (w responseWorld) openEveryForm(path, token string) (streams []*stream.Echo) {
 	w.t.Helper()
+	for range 3 { // the bytes of earlier responses on the same connection must not count
+		w.awaitWhole(token)
+	}
 	for _, headers := range [][]string{
+		{"Respond-Content-Length", "30"},
 		nil,
 		{"Respond-Content-Type", ""},
-		{"Respond-Content-Length", "30"},
 		{"Respond-Content-Length", "100000000000"},
 		{"Respond-Content-Length", "100", "Respond-X-Ztmesh-Progress", "0 204 0 0 0"},
 		{"Respond-Transfer-Encoding", "identity"}, // ends when the connection closes
@@ -70,6 +73,19 @@ func (w responseWorld) openEveryForm(path, token string) (streams []*stream.Echo
 		streams = append(streams, w.openEach(path, token, headers...)...)
 	}
 	return streams
+}
+
+// targets returns the clients for the HTTP/1.1 application, by URL.
+func (w responseWorld) targets() map[string]*http.Client {
+	return map[string]*http.Client{publicURL: w.clients[0], verifiedURL: w.web}
+}
+
+// awaitWhole waits until each target sends a short response.
+func (w responseWorld) awaitWhole(token string) {
+	w.t.Helper()
+	for url, client := range w.targets() {
+		w.Until(url+" responds", func() bool { return w.fetch(client, url+"/whole", token, nil).StatusCode == http.StatusOK })
+	}
 }
 
 // awaitLeases waits until the servers have evaluated a number of leases of the first gateway.
@@ -101,9 +117,9 @@ func TestSlowResponseIsChecked(t *testing.T) {
 	t.Parallel()
 	w := newResponseWorld(t)
 	poll := func(user string) (finish []func() int) {
-		for url, client := range map[string]*http.Client{publicURL: w.clients[0], verifiedURL: w.web} {
-			token := w.token(user, time.Hour)
-			stream.WantOpen(t, w.request(client, url+"/ready", token))
+		token := w.token(user, time.Hour)
+		for url, client := range w.targets() {
+			w.request(client, url+"/events", token) // makes the agent connect to the server
 			body, out := io.Pipe()
 			status := make(chan int)
 			go func() { status <- w.fetch(client, url+"/mute", token, body).StatusCode }()
@@ -112,6 +128,7 @@ func TestSlowResponseIsChecked(t *testing.T) {
 		return finish
 	}
 	polls := map[int][]func() int{http.StatusForbidden: poll("anna"), http.StatusOK: poll("ben")}
+	w.awaitLeases("events", 2)
 	time.Sleep(1500 * time.Millisecond) // makes the responses slow
 	w.change("Block mesh/anna", "{users: {provider: corp, subjects: [id-anna]}, reason: left}")
 	for want, waiting := range polls {
@@ -169,10 +186,7 @@ func TestShortResponsesNeedNoAgent(t *testing.T) {
 	t.Parallel()
 	w := newResponseWorld(t)
 	token, agents := w.token("ben", time.Hour), []*running{w.gateways[0], w.app}
-	targets := map[string]*http.Client{publicURL: w.clients[0], verifiedURL: w.web}
-	for url, client := range targets {
-		w.Until(url+" responds", func() bool { return w.fetch(client, url+"/whole", token, nil).StatusCode == http.StatusOK })
-	}
+	w.awaitWhole(token)
 	calls := func() (n uint64) {
 		for _, a := range agents {
 			n += must(envoy.NewAdmin(filepath.Join(a.cfg.DataDir, "envoy-admin.sock")).Stat(t.Context(), "cluster."+xds.DelayedLeaseCluster+".upstream_rq_pending_total"))(t)
@@ -180,7 +194,7 @@ func TestShortResponsesNeedNoAgent(t *testing.T) {
 		return n
 	}
 	before := calls()
-	for url, client := range targets {
+	for url, client := range w.targets() {
 		for range 20 {
 			if resp := w.fetch(client, url+"/whole", token, nil); resp.StatusCode != http.StatusOK || resp.Header.Get("X-Ztmesh-Progress") != "" {
 				t.Fatalf("POST %s/whole: got status %d and the headers %v, want 200 without the proxies' header", url, resp.StatusCode, resp.Header)
@@ -201,21 +215,21 @@ func TestShortResponsesNeedNoAgent(t *testing.T) {
 		for _, a := range agents {
 			replace(filepath.Join(a.cfg.DataDir, "sds.sock"))
 		}
-		w.wantShortResponses(targets, token)
+		w.wantShortResponses(token)
 	}
 }
 
 // wantShortResponses checks chunked responses that take longer than the delay of a lease, and responses that start late.
-func (w responseWorld) wantShortResponses(targets map[string]*http.Client, token string) {
+func (w responseWorld) wantShortResponses(token string) {
 	results := make(chan string)
-	for url, client := range targets {
+	for url, client := range w.targets() {
 		for _, path := range []string{"/chunked", "/mute"} {
 			body, out := io.Pipe()
 			time.AfterFunc(1500*time.Millisecond, func() { out.Close() })
 			go func() { results <- fmt.Sprint(url, path, " ", w.fetch(client, url+path, token, body).StatusCode) }()
 		}
 	}
-	for range 2 * len(targets) {
+	for range 2 * len(w.targets()) {
 		if result := <-results; !strings.HasSuffix(result, " 200") {
 			w.t.Errorf("without an agent: got %s, want status 200", result)
 		}

@@ -37,7 +37,7 @@ end`
 	slowProgress = `\d{4,}`
 
 	// slowCheckTimeout limits how long a slow response waits for the agent. The response then continues.
-	slowCheckTimeout = time.Second
+	slowCheckTimeout = 2 * time.Second
 )
 
 // progressFilters returns the filters that add progressHeader to a response. Only a callee runs completeScript, because

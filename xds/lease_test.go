@@ -33,3 +33,15 @@ func TestUpstreamLeasesHoldNothing(t *testing.T) {
 		t.Errorf("the router has %d ext_proc filters, and %d are in observability mode; want one of each", calls, observers)
 	}
 }
+
+// TestReleasedGatewayListener checks that a gateway whose agent is from release 624cc9fd keeps its listener. Otherwise,
+// upgrading the servers would drain the gateway's connections.
+func TestReleasedGatewayListener(t *testing.T) {
+	r, err := xds.Build(publicConfig(), xds.Instance{ID: "i", Address: "10.0.0.1", Egress: "127.0.0.1", Secrets: xds.FromAgent, Features: xds.Features{
+		InternalListeners: true, Transparent: true, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true, ServesEdge: true,
+	}})
+	check(t, err)
+	if got, want := r.Get(xds.ListenerType, "edge/8443").Version, "9a7c71686e7429352eb694562c5c4958"; got != want {
+		t.Errorf("the listener has the version %s, want the released version %s", got, want)
+	}
+}

@@ -33,7 +33,7 @@ const (
 	// unary gRPC calls and most responses end sooner.
 	unaryTime = 250 * time.Millisecond
 	// verdictTimeout is how long the start of a response waits for a server's verdict. A later verdict still applies.
-	verdictTimeout = 500 * time.Millisecond
+	verdictTimeout = 1500 * time.Millisecond
 )
 
 // Config configures a Holder. All fields are required.
@@ -131,7 +131,7 @@ func (s *stream) hold() error {
 		if deadline.Stop(); cause != "" {
 			deadline.Reset(time.Until(at))
 		}
-		if s.waiting && (proceed || v != nil) {
+		if s.waiting && (proceed || v != nil && !v.GetUndecided()) {
 			s.waiting = false
 			s.send(&extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ResponseHeaders{ResponseHeaders: &extprocv3.HeadersResponse{}}})
 		}

@@ -228,6 +228,22 @@ func TestVerdicts(t *testing.T) {
 	})
 }
 
+// TestUndecided checks that a response keeps waiting while the server fetches the keys for its token.
+func TestUndecided(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBed(t)
+		b.after(0, func() {
+			b.verdicts["/blocked"], b.verdicts["/"] = &edgev1.LeaseVerdict{Undecided: true}, &edgev1.LeaseVerdict{Undecided: true}
+		})
+		blocked, other := b.start(eventStream("/blocked", 0)), b.start(eventStream("/", 0))
+		b.after(verdictTimeout/2, func() {})
+		b.want("waiting", blocked, other)
+		b.after(verdictTimeout, func() { b.verdicts["/blocked"] = &edgev1.LeaseVerdict{Cause: leasecall.Block} })
+		b.want("denied", blocked)
+		b.want("open", other)
+	})
+}
+
 func TestWithoutServers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBed(t)
