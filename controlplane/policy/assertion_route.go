@@ -230,14 +230,18 @@ func (t *routeTester) testNotes(namespace string, test *ztv1.Test, left *effort)
 			}
 			if forwarded = true; !noted[p.Route] && judgeTest(test, namespace, d.Decision, "") != "" {
 				noted[p.Route] = true
-				notes = append(notes, note{spec.CodeRouteDiffers,
-					fmt.Sprintf("a client that sends %s gets %s (%s); %s", public, verdict(d.Decision), d.Reason, p.forwarding(d)), hintTestURL})
+				notes = append(notes, note{
+					spec.CodeRouteDiffers,
+					fmt.Sprintf("a client that sends %s gets %s (%s); %s", public, verdict(d.Decision), d.Reason, p.forwarding(d)), hintTestURL,
+				})
 			}
 		}
 	}
 	if !forwarded && test.GetWant() == "allow" {
-		notes = []note{{spec.CodeRouteDiffers, fmt.Sprintf("no route of %s forwards this request to %s%s", gateway, sent.Service, instead),
-			"Add a rule to an EdgeRoute if clients need the request. " + hintTestURL}}
+		notes = []note{{
+			spec.CodeRouteDiffers, fmt.Sprintf("no route of %s forwards this request to %s%s", gateway, sent.Service, instead),
+			"Add a rule to an EdgeRoute if clients need the request. " + hintTestURL,
+		}}
 	}
 	return notes, nil
 }
