@@ -132,6 +132,7 @@ var ingressEdits = map[protoreflect.FullName]edit{
 	"GatewayLogin.lifetime":          {"lifetime: 7h", "lifetime: 6h", true},
 	"GatewayLogin.recheck":           {"recheck: 3m", "recheck: 2m", true},
 	"GatewayLogin.max_unchecked":     {"recheck: 3m", "recheck: 3m, maxUnchecked: 1h", true},
+	"GatewayLogin.allow_unchecked":   {"recheck: 3m", "recheck: 3m, allowUnchecked: true", true},
 	"GatewayLogin.scopes":            {"[email]", "[email, groups]", true},
 
 	"EdgeRoute.gateways":            {"[edge/public]\n  hosts: [wiki.corp.example]", "[edge/idle]\n  hosts: [idle.corp.example]", false},

@@ -33,8 +33,7 @@ func (c *chosenServer) Invoke(ctx context.Context, method string, req, resp any,
 	return c.conn.Load().Invoke(ctx, method, req, resp, grpc.WaitForReady(true))
 }
 
-// portalWorld has the agent's pages in front of several servers, without proxies. Its provider has neither session IDs
-// nor an end-session endpoint.
+// portalWorld has the agent's pages in front of several servers, without proxies.
 type portalWorld struct {
 	loginWorld
 	gateway *mesh.Instance
@@ -43,12 +42,25 @@ type portalWorld struct {
 
 const homePath = logintoken.LoginPath + "?" + logintoken.Prefix
 
+// newPortalWorld starts a world whose provider has neither session IDs nor an end-session endpoint, like Google and Dex.
+func newPortalWorld(t *testing.T, cfg edgetest.Config) portalWorld {
+	cfg.Provider.NoSessionIDs, cfg.Provider.NoEndSession = true, true
+	w := portalWorld{chosen: &chosenServer{}, loginWorld: loginWorld{edgetest.New(t, cfg), t}}
+	w.gateway = w.EnrolAgent(edgetest.Gateway)
+	server := httptest.NewUnstartedServer(portal.New(portal.Config{Servers: w.chosen, Logger: slog.New(slog.DiscardHandler), Now: time.Now}))
+	server.TLS = &tls.Config{Certificates: []tls.Certificate{w.CA.Issue("*.corp.example")}}
+	server.StartTLS()
+	t.Cleanup(server.Close)
+	w.Network.Route("*.corp.example", server.Listener.Addr().String())
+	return w
+}
+
 // TestLoginAcrossServers checks the parts of the login that depend on which servers are running.
 func TestLoginAcrossServers(t *testing.T) {
 	t.Parallel()
-	w := portalWorld{chosen: &chosenServer{}, loginWorld: loginWorld{edgetest.New(t, edgetest.Config{
+	w := newPortalWorld(t, edgetest.Config{
 		Mesh: mesh.Config{Servers: 3},
-		Provider: demoidp.Config{NoSessionIDs: true, NoEndSession: true, Users: []demoidp.User{
+		Provider: demoidp.Config{Users: []demoidp.User{
 			edgetest.User("carl", "staff"), edgetest.User("dora", "staff"), edgetest.User("emma", "staff"),
 		}},
 		Documents: map[string]string{
@@ -56,13 +68,7 @@ func TestLoginAcrossServers(t *testing.T) {
 			"EdgeGateway edge/twin":   edgetest.GatewaySpec(""), // any namespace could declare the same hosts
 			"EdgeRoute wiki/wiki":     "{gateways: [edge/public, edge/twin], hosts: [wiki.corp.example, docs.corp.example], rules: [{to: [{service: wiki}]}]}",
 		},
-	}), t}}
-	w.gateway = w.EnrolAgent(edgetest.Gateway)
-	server := httptest.NewUnstartedServer(portal.New(portal.Config{Servers: w.chosen, Logger: slog.New(slog.DiscardHandler), Now: time.Now}))
-	server.TLS = &tls.Config{Certificates: []tls.Certificate{w.CA.Issue("*.corp.example")}}
-	server.StartTLS()
-	t.Cleanup(server.Close)
-	w.Network.Route("*.corp.example", server.Listener.Addr().String())
+	})
 	for _, step := range []func(){w.checkOtherGateway, w.checkPrompt, w.checkSecretHosts, w.checkIssuerDown, w.checkNoLeader} {
 		if step(); t.Failed() {
 			return

@@ -5,6 +5,7 @@ import (
 	"io"
 	"io/fs"
 	"net"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -93,6 +94,28 @@ func TestConnect(t *testing.T) {
 	os.WriteFile(saved, copied, 0o600)
 	anna.run("connect --stdio wiki.wiki.mesh", exitOK, "log in with your browser")
 
+	checkConsent(w)
 	w.Callee.Stop()
 	anna.run("connect wiki.wiki.mesh", exitError, "no instance")
+}
+
+// checkConsent checks that ztctl repeats a login without a refresh token exactly once. The step-up that follows joins
+// the same session, so it needs no repetition.
+func checkConsent(w *edgeWorld) {
+	defer w.Provider.LimitRefreshTokens(nil)
+	w.Provider.SetUser(edgetest.User("carl", "staff"))
+	carl := w.laptop("carl")
+	opened := func(want int) {
+		w.t.Helper()
+		if n := int(carl.logins.Swap(0)); n != want {
+			w.t.Errorf("the browser was opened %d times, want %d", n, want)
+		}
+	}
+	w.Provider.LimitRefreshTokens(func(url.Values) bool { return false })
+	carl.start(nil, strings.Fields("connect --stdio wiki.wiki.mesh"+w.firstFlags())...).expect(exitError, "did not issue a refresh token")
+	opened(2)
+
+	w.Provider.LimitRefreshTokens(func(request url.Values) bool { return request.Get("prompt") == "consent" })
+	carl.start(strings.NewReader("hello"), strings.Fields("connect --stdio wiki.wiki.mesh"+w.firstFlags())...).expect(exitOK, "hello", "needs your consent")
+	opened(3)
 }

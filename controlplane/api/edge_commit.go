@@ -96,7 +96,7 @@ func (s *Server) applied(ctx context.Context, index uint64) (*state.State, error
 func (s *Server) CommitEntry(ctx context.Context, req *edgev1.CommitEntryRequest) (*edgev1.CommitEntryResponse, error) {
 	e := req.GetEntry()
 	if !state.IsEdge(e) {
-		return nil, apierr.Errorf(codes.InvalidArgument, "the entry must change login keys, ended logins, ACME records or access requests")
+		return nil, apierr.Errorf(codes.InvalidArgument, "the entry must change login keys, ended logins, refresh clients, ACME records or access requests")
 	}
 	if e.Who == "" {
 		s.sign(ctx, e)

@@ -17,7 +17,7 @@ var warningCodes = []string{
 	warnRootExpires, warnRootPrepared, warnOldRootExpires, warnBundleExpires, warnUnusableBundle, warnUnusableCA, warnUnusableKeys, warnStreamsUnverified,
 	warnCertificateMissing, warnCertificateExpired, warnCertificateExpiring, warnCertificateRenewal,
 	"quota", "virtual-range", "instance-conflict", warnCredentialMissing, warnRoutingByName, warnOldAgents, warnGatewayUnusable, warnGatewayDown,
-	logins.WarnUnchecked, logins.WarnFailing, warnGrantExpires, warnExceptionExpires, warnSocketLoadBalancing,
+	logins.WarnUnchecked, logins.WarnFailing, logins.WarnRefused, warnGrantExpires, warnExceptionExpires, warnSocketLoadBalancing,
 }
 
 // stateSampler returns a collector that derives metrics from this server's state. The collector has no series while

@@ -108,6 +108,9 @@ func (v version) addGateway(e edge, ref spec.Ref) {
 		if key := (edgePart{name, "", PartLogin}); l.MaxUnchecked > 0 {
 			e.parts[key] = append(e.parts[key], "maxUnchecked "+spec.FormatDuration(l.MaxUnchecked))
 		}
+		if key := (edgePart{name, "", PartLogin}); l.AllowUnchecked {
+			e.parts[key] = append(e.parts[key], "allowUnchecked")
+		}
 	}
 	for _, site := range v.Inbound(ref).Ingress.Sites {
 		var rules []string

@@ -28,6 +28,7 @@ type GatewayLogin struct {
 	Lifetime, Recheck time.Duration
 	Scopes            []string      // sorted; includes "openid"
 	MaxUnchecked      time.Duration // zero means no limit
+	AllowUnchecked    bool
 }
 
 // ACME is the certificate authority of a gateway.
@@ -93,7 +94,7 @@ func newGatewayLogin(namespace string, l *ztv1.GatewayLogin) *GatewayLogin {
 	out := &GatewayLogin{
 		Provider: l.GetProvider(), Host: l.GetHost(), Client: l.GetClient(), Scopes: []string{"email", "openid", "profile"},
 		Lifetime: cmp.Or(l.GetLifetime().AsDuration(), spec.DefaultLoginLifetime), Recheck: cmp.Or(l.GetRecheck().AsDuration(), spec.DefaultLoginRecheck),
-		MaxUnchecked: l.GetMaxUnchecked().AsDuration(),
+		MaxUnchecked: l.GetMaxUnchecked().AsDuration(), AllowUnchecked: l.GetAllowUnchecked(),
 	}
 	if len(l.GetScopes()) > 0 {
 		out.Scopes = sortedSet(append([]string{"openid"}, l.GetScopes()...))

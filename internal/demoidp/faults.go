@@ -3,6 +3,7 @@ package demoidp
 import (
 	"io"
 	"net/http"
+	"net/url"
 )
 
 // Fail replaces an endpoint with the given handler until Heal is called.
@@ -10,6 +11,17 @@ func (p *Provider) Fail(e Endpoint, fault http.HandlerFunc) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.faults[e] = fault
+}
+
+// FailIf is like Fail, but only for the requests that a function selects. Their forms are parsed.
+func (p *Provider) FailIf(e Endpoint, selected func(*http.Request) bool, fault http.HandlerFunc) {
+	p.Fail(e, func(w http.ResponseWriter, r *http.Request) {
+		if selected(r) {
+			fault(w, r)
+		} else {
+			p.handlerOf(e)(w, r)
+		}
+	})
 }
 
 // Heal restores all endpoints.
@@ -25,6 +37,14 @@ func (p *Provider) EditIDTokens(edit func(claims map[string]any)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.edit = edit
+}
+
+// LimitRefreshTokens sets a function that decides whether an authorization request leads to a refresh token. The function
+// must not call the provider. A nil function restores the default.
+func (p *Provider) LimitRefreshTokens(allowed func(request url.Values) bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.offline = allowed
 }
 
 // Requests returns the number of requests that an endpoint has received, including the requests during a fault.

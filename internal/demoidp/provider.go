@@ -78,6 +78,7 @@ type Provider struct {
 	requests  map[Endpoint]int
 	faults    map[Endpoint]http.Handler
 	edit      func(claims map[string]any)
+	offline   func(request url.Values) bool
 }
 
 // New returns a provider with a new signing key.

@@ -122,7 +122,7 @@ func (p *Provider) issue(g *grant, client Client, refresh bool) map[string]any {
 	}
 	maps.Copy(claims, p.users[g.session.user].claims())
 	response := p.access(maps.Clone(claims), client, g.query.Get("scope"))
-	if !p.cfg.NoRefreshTokens {
+	if !p.cfg.NoRefreshTokens && (refresh || p.offline == nil || p.offline(g.query)) {
 		token := rand.Text()
 		p.refreshes[token], response["refresh_token"] = g, token
 	}

@@ -80,10 +80,23 @@ func (c *Client) currentLogin(ctx context.Context, rejected, stepUp string) (l L
 	if err := c.checkGateway(ctx); err != nil {
 		return l, false, err
 	}
-	if l, err = c.logIn(ctx, stepUp); err != nil {
+	l, err = c.logIn(ctx, stepUp, logintoken.FirstSuffix)
+	if again := repetition(err); again != nil {
+		c.User.Tell("the identity provider needs your consent, so the login is repeated once")
+		l, err = c.logIn(ctx, again.StepUp, logintoken.ConsentSuffix)
+	}
+	if err != nil {
 		return l, false, fmt.Errorf("%w: %w", ErrLogin, err)
 	}
 	return l, true, c.Store.saveLogin(c.Gateway, l)
+}
+
+// repetition returns the problem with which a gateway asks to repeat a login, or nil.
+func repetition(err error) *logintoken.Problem {
+	if p, ok := errors.AsType[*logintoken.Problem](err); ok && p.Code == logintoken.ProblemStepUp {
+		return p
+	}
+	return nil
 }
 
 // checkGateway returns an error if a login is certain to fail, so that the person does not enter a password in vain.
@@ -96,10 +109,10 @@ func (c *Client) checkGateway(ctx context.Context) error {
 }
 
 // logIn obtains a code through a browser and redeems it.
-func (c *Client) logIn(ctx context.Context, stepUp string) (l Login, err error) {
+func (c *Client) logIn(ctx context.Context, stepUp, suffix string) (l Login, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, loginTimeout, fmt.Errorf("nobody logged in within %d minutes", loginTimeout/time.Minute))
 	defer cancel()
-	req := logintoken.TokenRequest{State: rand.Text(), Verifier: oauth2.GenerateVerifier()}
+	req := logintoken.TokenRequest{State: rand.Text() + suffix, Verifier: oauth2.GenerateVerifier()}
 	address := func(port int) string {
 		query := url.Values{
 			logintoken.PortParameter: {strconv.Itoa(port)}, logintoken.StateParameter: {req.State},
@@ -152,8 +165,12 @@ func (c *Client) viaLoopback(ctx context.Context, state string, address func(por
 		}
 		select {
 		case callbacks <- r.URL.Query():
-			if <-results == nil {
+			switch err := <-results; {
+			case err == nil:
 				io.WriteString(w, "You are logged in. You can close this tab and return to your terminal.\n")
+				return
+			case repetition(err) != nil:
+				io.WriteString(w, "The login needs one more step. If no new tab opens, your terminal shows the address.\n")
 				return
 			}
 		case <-done:

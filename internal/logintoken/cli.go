@@ -31,6 +31,15 @@ const (
 	StepUpParameter = "step_up"
 )
 
+// A client that can repeat a login ends its StateParameter with one of these suffixes. They are part of the state
+// because agents of every version pass that value on.
+const (
+	// FirstSuffix marks the first login. If it brings no refresh token, CLITokenPath may respond with ProblemStepUp.
+	FirstSuffix = "-first"
+	// ConsentSuffix marks the repetition after that response. The provider is asked to show its consent page.
+	ConsentSuffix = "-consent"
+)
+
 // CLIAudience returns the aud claim of a CLI token. No proxy accepts that audience.
 func CLIAudience(gateway string) string { return "ztmesh:cli:" + gateway }
 

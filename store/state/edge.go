@@ -13,12 +13,12 @@ import (
 // maxDropped limits the number of expired records of one kind that an entry removes, so that no entry is slow.
 const maxDropped = 1000
 
-// IsEdge reports whether an entry's operation changes login keys, ended logins, ACME records or access requests,
-// and nothing else.
+// IsEdge reports whether an entry's operation changes login keys, ended logins, refresh clients, ACME records or
+// access requests, and nothing else.
 func IsEdge(e *logv1.Entry) bool {
 	switch e.GetOp().(type) {
 	case *logv1.Entry_PutLoginKeys, *logv1.Entry_EndLogins, *logv1.Entry_PutAcmeAccount, *logv1.Entry_PutAcmeCertificate,
-		*logv1.Entry_RequestAccess, *logv1.Entry_DecideAccess:
+		*logv1.Entry_RequestAccess, *logv1.Entry_DecideAccess, *logv1.Entry_AddRefreshClient:
 		return true
 	}
 	return false
@@ -54,6 +54,8 @@ func (s *State) applyEdge(e *logv1.Entry) Result {
 		return s.applyPutLoginKeys(op.PutLoginKeys)
 	case *logv1.Entry_EndLogins:
 		return s.applyEndLogins(op.EndLogins)
+	case *logv1.Entry_AddRefreshClient:
+		return s.applyAddRefreshClient(op.AddRefreshClient)
 	case *logv1.Entry_PutAcmeAccount:
 		return s.applyPutACMEAccount(op.PutAcmeAccount)
 	case *logv1.Entry_PutAcmeCertificate:

@@ -31,6 +31,8 @@ func (a *about) addEdge(before *State, e *logv1.Entry, r Result) {
 		}
 	case *logv1.Entry_EndLogins:
 		a.endedLogins(before, op.EndLogins, r)
+	case *logv1.Entry_AddRefreshClient:
+		a.add("RefreshClient", "", op.AddRefreshClient.GetId())
 	case *logv1.Entry_PutAcmeAccount:
 		account := op.PutAcmeAccount.GetAccount()
 		a.addKey(refKey("ACMEAccount", account.GetGateway()))

@@ -36,3 +36,25 @@ func (s *State) applyPutLoginKeys(op *logv1.PutLoginKeys) Result {
 	}
 	return Result{Changed: Changes{LoginKeys: true}}
 }
+
+// maxRefreshClients limits the records of OAuth clients. It determines the result of an entry, so it must never change.
+const maxRefreshClients = 10_000
+
+// HasRefreshClient reports whether the OAuth client with the given hash has ever received a refresh token.
+func (s *State) HasRefreshClient(id string) bool {
+	_, ok := s.refreshClients.Get([]byte(id))
+	return ok
+}
+
+func (s *State) applyAddRefreshClient(c *logv1.RefreshClient) Result {
+	switch {
+	case !isIdentifier(c.GetId()):
+		return Result{Err: fmt.Errorf("%w: a refresh client requires an ID", ErrInvalid)}
+	case s.HasRefreshClient(c.GetId()):
+	case s.refreshClients.Len() >= maxRefreshClients:
+		return Result{Err: fmt.Errorf("%w: a cluster records at most %d refresh clients", ErrInvalid, maxRefreshClients)}
+	default:
+		s.refreshClients, _, _ = s.refreshClients.Insert([]byte(c.GetId()), c)
+	}
+	return Result{}
+}

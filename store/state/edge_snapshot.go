@@ -20,6 +20,9 @@ func (s *State) writeEdge(w *snapshotWriter) {
 	for r := range values(s.requests) {
 		w.put(&logv1.Record{Record: &logv1.Record_AccessRequest{AccessRequest: r}})
 	}
+	for c := range values(s.refreshClients) {
+		w.put(&logv1.Record{Record: &logv1.Record_RefreshClient{RefreshClient: c}})
+	}
 }
 
 // addEdge loads a record that writeEdge wrote. It returns an error for any other record.
@@ -43,6 +46,11 @@ func (l *loader) addEdge(rec *logv1.Record) error {
 		}
 		l.s.putRequest(r.AccessRequest)
 		return l.ascend(42, []byte(r.AccessRequest.GetId()))
+	case *logv1.Record_RefreshClient:
+		if err := l.s.applyAddRefreshClient(r.RefreshClient).Err; err != nil {
+			return err
+		}
+		return l.ascend(43, []byte(r.RefreshClient.GetId()))
 	}
 	return errors.New("unknown record type")
 }

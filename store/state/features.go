@@ -54,7 +54,8 @@ const (
 	CredentialValues  Feature = "the values of Credentials"
 	EdgeState         Feature = "logins, ACME certificates and access requests at edge gateways"
 
-	Format6Fields Feature = "documents with fields that were added in format 6"
+	Format6Fields  Feature = "documents with fields that were added in format 6"
+	RefreshClients Feature = "recording which OAuth clients have received refresh tokens"
 )
 
 // Format returns the oldest format that supports the feature.
@@ -70,7 +71,7 @@ func (f Feature) Format() uint32 {
 	case NewerFields, ReleasedAddresses, AdminOrigins, ProvenAddresses, ScopedEvidence, ScopedKeys, EgressAddresses, DefaultRouting, ServiceEndpoints,
 		CredentialValues, EdgeState, ReplacedEvidence:
 		return 5
-	case Format6Fields:
+	case Format6Fields, RefreshClients:
 		return 6
 	}
 	return Format + 1 // No server supports an unknown feature.

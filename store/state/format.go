@@ -63,6 +63,8 @@ func formatOfOperation(e *logv1.Entry) uint32 {
 			return 5
 		}
 		return max(4, formatOfInstance(op.Attest.GetInstance()))
+	case *logv1.Entry_AddRefreshClient:
+		return 6
 	case *logv1.Entry_PutCredential:
 		return 5
 	case *logv1.Entry_ReplaceRootKey:
@@ -216,6 +218,8 @@ func formatOfRecord(r *logv1.Record) uint32 {
 		return formatOfServices(r.KubernetesService)
 	case *logv1.Record_CredentialValue, *logv1.Record_EndedLogin, *logv1.Record_AcmeAccount, *logv1.Record_AcmeCertificate, *logv1.Record_AccessRequest:
 		return 5
+	case *logv1.Record_RefreshClient:
+		return 6
 	case *logv1.Record_Server:
 		return formatOfServer(r.Server)
 	case *logv1.Record_Admin:

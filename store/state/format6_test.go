@@ -7,7 +7,9 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/store/state"
 )
 
 // sampleCluster6 returns a cluster with a gateway whose login has a field of format 6.
@@ -44,4 +46,32 @@ func sampleURLTests(t testing.TB) *cluster {
 	e.GetApply().DocumentsFormat = 6
 	c.must(e)
 	return c
+}
+
+func addRefreshClient(id string) *logv1.Entry {
+	return &logv1.Entry{Op: &logv1.Entry_AddRefreshClient{AddRefreshClient: &logv1.RefreshClient{Id: id}}}
+}
+
+// sampleRefreshClients returns a cluster in which two servers have recorded the same client, and that has since lost
+// one of its gateways.
+func sampleRefreshClients(t testing.TB) *cluster {
+	c := withGateways(t)
+	for _, id := range []string{"second", "first", "second"} {
+		c.must(addRefreshClient(id))
+	}
+	c.must(c.remove(key("EdgeGateway", "edge", "public")))
+	return c
+}
+
+func TestRefreshClients(t *testing.T) {
+	c := sampleRefreshClients(t)
+	older := addRefreshClient("third")
+	older.Format = 5
+	c.rejects("an entry of format 5", older, state.ErrInvalid)
+	c.rejects("a client without an ID", addRefreshClient(""), state.ErrInvalid)
+	for id, want := range map[string]bool{"first": true, "second": true, "third": false} {
+		if got := c.s.HasRefreshClient(id); got != want {
+			t.Errorf("HasRefreshClient(%q) returned %v, want %v", id, got, want)
+		}
+	}
 }

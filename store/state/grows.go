@@ -25,7 +25,7 @@ func Grows(e *logv1.Entry) bool {
 		return op.PutAcmeAccount.GetReplaces() == 0
 	case *logv1.Entry_PutAcmeCertificate:
 		return op.PutAcmeCertificate.GetReplaces() == 0
-	case *logv1.Entry_RequestAccess, *logv1.Entry_PutToken, *logv1.Entry_Redeem, *logv1.Entry_PutAdmin, *logv1.Entry_Attest:
+	case *logv1.Entry_RequestAccess, *logv1.Entry_PutToken, *logv1.Entry_Redeem, *logv1.Entry_PutAdmin, *logv1.Entry_Attest, *logv1.Entry_AddRefreshClient:
 		return true
 	}
 	return false

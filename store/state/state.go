@@ -42,7 +42,7 @@ import (
 //     keys, attested instances, admin logins, and Kubernetes pods and Services.
 //   - Format 5 adds, among other data, credential values and the state of edge gateways. See
 //     docs/development/formats.md for the complete list.
-//   - Format 6 adds documents with newer fields.
+//   - Format 6 adds documents with newer fields, and the OAuth clients that have received refresh tokens.
 //
 // Formats 1 to 5 are released and cannot be extended. Anything new in the log belongs to format 6.
 const Format = 6
@@ -107,6 +107,7 @@ type State struct {
 	ended            *tree[*logv1.EndedLogin]          // by gateway and key
 	endedEnd         *radix.Tree[*logv1.EndedLogin]    // ordered by expiration time
 	endedLists       *radix.Tree[endedList]            // by gateway
+	refreshClients   *tree[*logv1.RefreshClient]       // by ID
 	acmeAccounts     *tree[*logv1.ACMEAccount]         // by gateway and directory
 	acmeCertificates *tree[*logv1.ACMECertificate]     // by gateway and host
 	requests         *tree[*logv1.AccessRequest]       // by ID
@@ -154,6 +155,7 @@ func New() *State {
 		ended:            newTree(encodeMessage[*logv1.EndedLogin]),
 		endedEnd:         radix.New[*logv1.EndedLogin](),
 		endedLists:       radix.New[endedList](),
+		refreshClients:   newTree(encodeMessage[*logv1.RefreshClient]),
 		acmeAccounts:     newTree(encodeMessage[*logv1.ACMEAccount]),
 		acmeCertificates: newTree(encodeMessage[*logv1.ACMECertificate]),
 		requests:         newTree(encodeMessage[*logv1.AccessRequest]),

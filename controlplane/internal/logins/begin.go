@@ -34,6 +34,7 @@ func (m *Manager) Begin(ctx context.Context, caller spec.Ref, req *edgev1.BeginL
 		resp.Problem = m.fail(failedRequest, logintoken.ProblemInvalid, "The request to log in is malformed.")
 	default:
 		a.Host = v.host
+		m.planConsent(ctx, v, a)
 		resp.Url, resp.Problem = m.authorizationURL(ctx, v, a)
 	}
 	return resp
@@ -53,6 +54,7 @@ func (m *Manager) authorizationURL(ctx context.Context, v *visit, a *edgev1.Atte
 		return "", m.broken(v.name, err)
 	}
 	r := relying.Request{State: sealed, Nonce: a.Nonce, Challenge: a.GetChallenge(), ACRValues: a.GetDemand().GetAcr(), Online: a.GetOnline()}
+	r.Consent = a.GetConsent() == edgev1.Consent_CONSENT_ASKED
 	if seconds := a.GetDemand().GetMaxAgeSeconds(); seconds > 0 {
 		r.MaxAge = new(time.Duration(seconds) * time.Second)
 	}
@@ -88,6 +90,9 @@ func (m *Manager) Relay(ctx context.Context, caller spec.Ref, req *edgev1.RelayC
 		resp.RetryUrl, resp.Problem = m.authorizationURL(ctx, v, a)
 	case failure == "temporarily_unavailable" && !a.GetRepeated(): // Keycloak's response if another tab has completed the login
 		a.Repeated = true
+		resp.RetryUrl, resp.Problem = m.authorizationURL(ctx, v, a)
+	case failure != "" && a.GetConsent() == edgev1.Consent_CONSENT_ASKED: // the first code is used up, so the login needs another one
+		a.Consent = edgev1.Consent_CONSENT_DECLINED
 		resp.RetryUrl, resp.Problem = m.authorizationURL(ctx, v, a)
 	case failure != "":
 		m.metrics.failures.WithLabelValues(failedRequest).Inc()

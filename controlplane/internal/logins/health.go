@@ -20,18 +20,23 @@ import (
 const (
 	WarnUnchecked = "login-unchecked"
 	WarnFailing   = "login-failing"
+	WarnRefused   = "login-refused"
 )
 
 const (
 	healthInterval = 5 * time.Second
-	// failureMemory is how long a failed login is reported, unless a login succeeds on the same server.
+	// failureMemory is how long a failed login is reported, unless a login succeeds on the same server. A refused
+	// login is reported for as long, even if others succeed.
 	failureMemory = 10 * time.Minute
+	// maxRefusals limits the refused logins that a server counts at each gateway.
+	maxRefusals = 1000
 )
 
-// healthReports holds this server's last failure at each gateway, and the last reports of the other servers.
+// healthReports holds this server's last failure and recent refusals at each gateway, and the last reports of the other servers.
 type healthReports struct {
 	mu          sync.Mutex // guards the fields below
 	failures    map[string]failure
+	refusals    map[string][]time.Time
 	peers       []*edgev1.GetLoginHealthResponse
 	unreachable []string
 }
@@ -48,6 +53,16 @@ func (h *healthReports) setFailure(gateway, text string, now time.Time) {
 		h.failures = map[string]failure{}
 	}
 	h.failures[gateway] = failure{text, now}
+}
+
+func (h *healthReports) addRefusal(gateway string, now time.Time) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.refusals == nil {
+		h.refusals = map[string][]time.Time{}
+	}
+	times := h.refusals[gateway]
+	h.refusals[gateway] = append(times[max(0, len(times)+1-maxRefusals):], now)
 }
 
 func (h *healthReports) clearFailure(gateway string) {
@@ -74,6 +89,13 @@ func (m *Manager) Health() *edgev1.GetLoginHealthResponse {
 	maps.DeleteFunc(m.health.failures, func(_ string, f failure) bool { return now.Sub(f.at) > failureMemory })
 	for gateway, f := range m.health.failures {
 		of(gateway).Failure = strings.ToValidUTF8(f.text, "?")
+	}
+	for gateway, times := range m.health.refusals {
+		if first := slices.IndexFunc(times, func(at time.Time) bool { return now.Sub(at) <= failureMemory }); first >= 0 {
+			of(gateway).Refused = uint32(len(times) - first)
+		} else {
+			delete(m.health.refusals, gateway)
+		}
 	}
 	return &edgev1.GetLoginHealthResponse{Gateways: slices.Collect(maps.Values(byGateway))}
 }
@@ -105,33 +127,53 @@ func (m *Manager) Warnings(v *view.View) (out []*ztv1.Warning) {
 	reports, unreachable := append(slices.Clone(m.health.peers), own), m.health.unreachable
 	m.health.mu.Unlock()
 	for _, g := range gateways {
-		sum := &edgev1.LoginHealth{}
-		for _, report := range reports {
-			for _, h := range report.GetGateways() {
-				if h.GetGateway() == g.String() {
-					sum.Unchecked += h.GetUnchecked()
-					sum.UncheckedReason, sum.Failure = max(sum.UncheckedReason, h.GetUncheckedReason()), max(sum.Failure, h.GetFailure())
-				}
-			}
-		}
-		if sum.Unchecked > 0 {
-			out = append(out, &ztv1.Warning{
-				Code: WarnUnchecked, Subject: g.String(),
-				Message: fmt.Sprintf("%s at gateway %s cannot be rechecked: %s", phrase.Count(int(sum.Unchecked), "login", "logins"), g, sum.UncheckedReason),
-				Hint:    `A user whom the provider has disabled keeps access until the login expires. Run "ztctl session list" to see the logins.`,
-			})
-		}
-		if sum.Failure != "" {
-			out = append(out, &ztv1.Warning{
-				Code: WarnFailing, Subject: g.String(), Message: fmt.Sprintf("a recent login at gateway %s failed: %s", g, sum.Failure),
-				Hint: "Check the gateway's login, its Credential and the IdentityProvider. Existing logins keep working.",
-			})
-		}
+		login, _ := loginOf(v, g)
+		out = append(out, warningsOf(sumHealth(g.String(), reports), login)...)
 	}
 	for _, server := range unreachable {
 		out = append(out, &ztv1.Warning{
 			Code: WarnUnchecked, Subject: server, Message: fmt.Sprintf("server %s is unreachable, so the logins that it issued may not be rechecked", server),
 			Hint: `Start the server. To end a user's logins in the meantime, run "ztctl session end SUBJECT".`,
+		})
+	}
+	return out
+}
+
+func sumHealth(gateway string, reports []*edgev1.GetLoginHealthResponse) *edgev1.LoginHealth {
+	sum := &edgev1.LoginHealth{Gateway: gateway}
+	for _, report := range reports {
+		for _, h := range report.GetGateways() {
+			if h.GetGateway() == gateway {
+				sum.Unchecked, sum.Refused = sum.Unchecked+h.GetUnchecked(), sum.Refused+h.GetRefused()
+				sum.UncheckedReason, sum.Failure = max(sum.UncheckedReason, h.GetUncheckedReason()), max(sum.Failure, h.GetFailure())
+			}
+		}
+	}
+	return sum
+}
+
+func warningsOf(h *edgev1.LoginHealth, login *ztv1.GatewayLogin) (out []*ztv1.Warning) {
+	g := h.GetGateway()
+	if h.GetUnchecked() > 0 {
+		out = append(out, &ztv1.Warning{
+			Code: WarnUnchecked, Subject: g,
+			Message: fmt.Sprintf("%s at gateway %s cannot be rechecked: %s", phrase.Count(int(h.GetUnchecked()), "login", "logins"), g, h.GetUncheckedReason()),
+			Hint:    `A user whom the provider has disabled keeps access until the login expires. Run "ztctl session list" to see the logins.`,
+		})
+	}
+	if h.GetFailure() != "" {
+		out = append(out, &ztv1.Warning{
+			Code: WarnFailing, Subject: g, Message: fmt.Sprintf("a recent login at gateway %s failed: %s", g, h.GetFailure()),
+			Hint: "Check the gateway's login, its Credential and the IdentityProvider. Existing logins keep working.",
+		})
+	}
+	if h.GetRefused() > 0 && !login.GetAllowUnchecked() {
+		out = append(out, &ztv1.Warning{
+			Code: WarnRefused, Subject: g,
+			Message: fmt.Sprintf("gateway %s recently refused %s without a refresh token, because its client has received refresh tokens before",
+				g, phrase.Count(int(h.GetRefused()), "login", "logins")),
+			Hint: "Allow refresh tokens for the client and for these users, whom the servers' log names. " +
+				"If you have turned refresh tokens off deliberately, set login.allowUnchecked and login.maxUnchecked on the gateway.",
 		})
 	}
 	return out

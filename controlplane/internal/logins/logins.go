@@ -1,7 +1,7 @@
 // Package logins logs people in at edge gateways. It redeems the provider's codes, signs login tokens, rechecks the
 // sessions, and ends them. docs/concepts/login.md describes the flow.
 //
-// A login writes nothing to the Raft log, and any server can handle any step, because the data between the steps
+// A login does not wait for the Raft log, and any server can handle any step, because the data between the steps
 // travels with the browser in sealed form. The server that redeems a code keeps the session on its own disk.
 package logins
 
@@ -63,7 +63,9 @@ type Manager struct {
 	gateways  gatewayCache
 	pending   pendingEnds
 	health    healthReports
-	changed   *broadcast.Signal // the bindings or the login keys have changed
+	consents  consentMemory
+	clients   sync.Map          // the IDs of the clients with refresh tokens that are not in the log yet
+	changed   *broadcast.Signal // the bindings, the login keys or the clients have changed
 	logLimit  *rate.Limiter     // limits the messages that visitors can cause
 
 	mu       sync.Mutex           // guards the fields below
@@ -89,7 +91,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		return ctx.Err()
 	}
 	g, ctx := errgroup.WithContext(ctx)
-	for _, run := range []func(context.Context) error{m.runRechecks, m.runKeys, m.runPendingEnds, m.runHealth} {
+	for _, run := range []func(context.Context) error{m.runRechecks, m.runKeys, m.runPendingEnds, m.runHealth, m.runRefreshClients} {
 		g.Go(func() error { return run(ctx) })
 	}
 	return g.Wait()

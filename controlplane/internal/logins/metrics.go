@@ -13,6 +13,7 @@ const (
 	failedSettings = "settings" // an operator must correct the spec, the client or the server
 	failedBlocked  = "blocked"
 	failedLimit    = "limit"
+	failedRefresh  = "refresh" // the login has no refresh token
 )
 
 // The values of the label "result" of zt_logins_rechecks_total.
@@ -46,7 +47,7 @@ func (m *Manager) registerMetrics() {
 			Name: "zt_logins_completed_total", Help: "Number of logins at gateways that this server completed. Each host counts separately.",
 		}),
 		failures: counters("zt_logins_failures_total", "Number of steps of logins at gateways that failed on this server, by reason.",
-			"reason", failedRequest, failedProvider, failedSettings, failedBlocked, failedLimit),
+			"reason", failedRequest, failedProvider, failedSettings, failedBlocked, failedLimit, failedRefresh),
 		ended: counters("zt_logins_ended_total", "Number of sessions and users whose logins this server ended, by cause.", "cause"),
 		rechecks: counters("zt_logins_rechecks_total", "Number of times that this server asked a provider about a session, by result.",
 			"result", recheckConfirmed, recheckEnded, recheckFailed),

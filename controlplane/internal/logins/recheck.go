@@ -22,7 +22,10 @@ import (
 // shutdownGrace is how long a stopping server waits for the provider's response to a refresh.
 const shutdownGrace = 2 * time.Second
 
-var errNoRefreshToken = errors.New(noRefreshToken)
+var (
+	errNoRefreshToken = errors.New(noRefreshToken)
+	errHolderDown     = errors.New("the server that keeps the refresh token is unreachable")
+)
 
 // A verdict is the result of a recheck. At most one of claims, end and failure is set.
 type verdict struct {
@@ -31,6 +34,7 @@ type verdict struct {
 	end          string         // why the session must end
 	failure      error          // why there is no result
 	refreshToken string         // the token for the next recheck; empty if it has not changed
+	rejected     bool           // the provider no longer accepts this server's refresh token
 }
 
 // recheck asks the provider about a session, and ends the session unless the provider confirms it or is unavailable.
@@ -74,6 +78,9 @@ func (m *Manager) record(st *state.State, g *gateway, asked entry, result verdic
 		if result.refreshToken != "" && result.refreshToken != e.RefreshToken {
 			e.RefreshToken, write = result.refreshToken, true
 		}
+		if result.rejected { // unless the session ends, a peer has a newer token
+			e.RefreshToken, e.Redeemed, e.SharesRefreshToken, write = "", nil, true, true
+		}
 		e.due = m.cfg.Now().Add(jitter(interval))
 		switch {
 		case result.end != "":
@@ -94,19 +101,16 @@ func (m *Manager) record(st *state.State, g *gateway, asked entry, result verdic
 
 func (m *Manager) ask(ctx context.Context, st *state.State, g *gateway, e entry) verdict {
 	result := m.refresh(ctx, st, g, e)
-	rejected := errors.Is(result.failure, relying.ErrRejected)
-	if rejected || errors.Is(result.failure, errNoRefreshToken) {
-		switch newer := m.newerAtPeer(ctx, e); {
-		case newer == nil && rejected:
-			return verdict{end: result.failure.Error()}
-		case newer == nil:
-		case newer.GetProblem() != "":
-			result.failure = errors.New(newer.GetProblem())
-		default:
-			result = verdict{claims: claimsOf(newer), checked: newer.GetChecked().AsTime()}
-		}
+	switch {
+	case result.failure == nil:
+		m.noteRefreshClient(st, g)
+	case errors.Is(result.failure, relying.ErrRejected):
+		result = m.askHolder(ctx, st, e, verdict{end: result.failure.Error()})
+		result.rejected = true
+	case errors.Is(result.failure, errNoRefreshToken):
+		result = m.askHolder(ctx, st, e, result)
 	}
-	if result.failure != nil {
+	if result.failure != nil || result.end != "" {
 		return result
 	}
 	if claim := g.lostValue(e.Session, result.claims); claim != "" {
@@ -154,15 +158,31 @@ func (m *Manager) refresh(ctx context.Context, st *state.State, g *gateway, e en
 	return result
 }
 
+// askHolder returns the verdict of the server that has a session's newest refresh token. Some providers invalidate a
+// refresh token when the user logs in to another host, or issue only one. If no other server has a newer token, the
+// result is the given verdict, unless the session has relied on such a token.
+func (m *Manager) askHolder(ctx context.Context, st *state.State, e entry, own verdict) verdict {
+	switch newer, unreachable := m.newerAtPeer(ctx, st, e); {
+	case newer.GetProblem() != "":
+		return verdict{failure: errors.New(newer.GetProblem())}
+	case newer != nil:
+		return verdict{claims: claimsOf(newer), checked: newer.GetChecked().AsTime()}
+	case own.end != "" || !e.GetSharesRefreshToken():
+		return own
+	case unreachable != nil:
+		return verdict{failure: errHolderDown}
+	}
+	return verdict{end: "no server has the session's refresh token anymore"}
+}
+
 // newerAtPeer returns the same session from the server that has its newest refresh token, or nil if that is this server.
-// Some providers invalidate a refresh token when the user logs in to another host, or issue only one.
-func (m *Manager) newerAtPeer(ctx context.Context, e entry) (newest *edgev1.Session) {
-	found, _ := m.findAtPeers(ctx, &edgev1.FindSessionsRequest{Gateways: []string{e.GetGateway()}, Id: e.id, Details: true})
+func (m *Manager) newerAtPeer(ctx context.Context, st *state.State, e entry) (newest *edgev1.Session, unreachable []string) {
+	found, unreachable := m.findAtPeers(ctx, &edgev1.FindSessionsRequest{Gateways: []string{e.GetGateway()}, Id: e.id, Details: true})
 	redeemed := e.GetRedeemed().AsTime()
 	for _, s := range found {
-		if s.GetBinding() == e.GetBinding() && s.GetRedeemed().AsTime().After(redeemed) {
+		if s.GetBinding() == e.GetBinding() && s.GetRedeemed().AsTime().After(redeemed) && !hasEnded(st, s) {
 			newest, redeemed = s, s.GetRedeemed().AsTime()
 		}
 	}
-	return newest
+	return newest, unreachable
 }

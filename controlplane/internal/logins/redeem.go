@@ -84,6 +84,9 @@ func (m *Manager) redeem(ctx context.Context, v *visit, ticket *edgev1.Ticket, v
 		resp.Problem, resp.StartOver = &edgev1.Problem{Code: logintoken.ProblemLogin, Message: "You have logged out. Log in again."}, true
 		return
 	}
+	if resp.Problem, resp.StartOver = m.checkRefreshToken(ctx, v, a, &base, login); resp.Problem != nil {
+		return
+	}
 	t, signed, problem := m.complete(ctx, v, base, login)
 	if resp.Problem = problem; problem != nil {
 		return
@@ -117,6 +120,7 @@ type providerLogin struct {
 	subject       string         // the value of sub, or of the provider's subjectClaim
 	claims        map[string]any // from the ID token and the userinfo endpoint
 	needsUserInfo bool
+	shared        bool // the login has no refresh token, but its session has one
 }
 
 func (m *Manager) askProvider(ctx context.Context, v *visit, ticket *edgev1.Ticket, verifier string) (*providerLogin, error) {

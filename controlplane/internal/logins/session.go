@@ -142,9 +142,12 @@ func (m *Manager) remember(v *visit, t *Token, keyID string, login *providerLogi
 		if e.IdToken = ""; len(login.IDToken) <= maxHint {
 			e.IdToken = login.IDToken
 		}
-		if login.RefreshToken != "" {
+		switch e.SharesRefreshToken = login.shared; {
+		case login.RefreshToken != "":
 			e.RefreshToken, e.Redeemed, e.Problem = login.RefreshToken, timestamppb.New(m.cfg.Now()), ""
-		} else if e.RefreshToken == "" {
+		case login.shared:
+			e.Problem = ""
+		case e.RefreshToken == "":
 			e.Problem = noRefreshToken
 		}
 		e.due, e.endedAt = v.now.Add(jitter(recheckOf(v.login))), time.Time{}

@@ -29,7 +29,6 @@ type Metadata struct {
 	// The remaining fields are optional.
 
 	UserInfo          string   `json:"userinfo_endpoint"`
-	Revocation        string   `json:"revocation_endpoint"`
 	EndSession        string   `json:"end_session_endpoint"`
 	Scopes            []string `json:"scopes_supported"`
 	AuthMethods       []string `json:"token_endpoint_auth_methods_supported"`
@@ -148,7 +147,6 @@ func (c Client) parseMetadata(body []byte) (*Metadata, error) {
 		{"authorization endpoint", m.Authorization},
 		{"token endpoint", m.Token},
 		{"userinfo endpoint", m.UserInfo},
-		{"revocation endpoint", m.Revocation},
 		{"end-session endpoint", m.EndSession},
 	} {
 		if endpoint[1] == "" {

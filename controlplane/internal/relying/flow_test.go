@@ -281,17 +281,9 @@ func TestUserInfo(t *testing.T) {
 	}
 }
 
-func TestRevokeAndEndSession(t *testing.T) {
+func TestEndSession(t *testing.T) {
 	f, ctx := newFixture(t, demoidp.Config{}), t.Context()
 	login := f.login(Request{})
-	wantClass(t, f.Revoke(ctx, login.RefreshToken), nil)
-	_, err := f.Refresh(ctx, login.RefreshToken, "anna")
-	wantClass(t, err, ErrRejected)
-	f.idp.Fail(demoidp.Revoke, demoidp.Reject(400, "invalid_token"))
-	wantClass(t, f.Revoke(ctx, login.RefreshToken), nil)
-	f.idp.Fail(demoidp.Revoke, demoidp.Outage)
-	wantClass(t, f.Revoke(ctx, login.RefreshToken), ErrUnavailable)
-
 	page := must(f.browser.Open(must(f.EndSessionURL(ctx, login.IDToken, signedOut, "s"))))
 	if page.URL.String() != signedOut+"?state=s" || f.idp.Sessions("anna") != nil {
 		t.Errorf("the sign-out ended at %s with the sessions %q", page, f.idp.Sessions("anna"))
@@ -301,7 +293,7 @@ func TestRevokeAndEndSession(t *testing.T) {
 	if login := f.login(Request{}); login.Identity.SessionID != "" || login.RefreshToken != "" {
 		t.Error("the login has a session ID or a refresh token")
 	}
-	_, err = f.EndSessionURL(ctx, "", "", "")
+	_, err := f.EndSessionURL(ctx, "", "", "")
 	wantClass(t, err, errors.ErrUnsupported)
 }
 
@@ -389,6 +381,10 @@ func TestAuthorizationURL(t *testing.T) {
 		"online":                 {"https://idp.example", "/token", offline, Request{Online: true}, nil},
 		"Keycloak":               {"https://idp.example/realms/corp", "/protocol/openid-connect/token", offline, Request{}, nil},
 		"Google":                 {googleIssuer, "/token", "", Request{Prompt: PromptLogin}, url.Values{"access_type": {"offline"}, "prompt": {"select_account"}}},
+		"Google with consent": {
+			googleIssuer, "/token", "", Request{Prompt: PromptLogin, Consent: true}, url.Values{"access_type": {"offline"}, "prompt": {"select_account consent"}},
+		},
+		"consent": {"https://idp.example", "/token", "", Request{Consent: true}, url.Values{"prompt": {"consent"}}},
 		"step-up": {
 			"https://idp.example", "/token", "",
 			Request{ACRValues: []string{"a", "b"}, MaxAge: new(time.Duration(0)), Prompt: PromptLogin, LoginHint: "anna"},

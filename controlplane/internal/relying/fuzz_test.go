@@ -26,7 +26,7 @@ func FuzzMetadata(f *testing.F) {
 			checkError(t, err)
 			return
 		}
-		for _, endpoint := range []string{m.Authorization, m.Token, m.UserInfo, m.Revocation, m.EndSession} {
+		for _, endpoint := range []string{m.Authorization, m.Token, m.UserInfo, m.EndSession} {
 			if endpoint == "" {
 				continue
 			}

@@ -65,27 +65,6 @@ func (c Client) Refresh(ctx context.Context, refreshToken, subject string) (Logi
 	return login, nil
 }
 
-// Revoke revokes a refresh token (RFC 7009). Some providers, such as Keycloak, then also revoke the other tokens that
-// the client received in the same session.
-func (c Client) Revoke(ctx context.Context, refreshToken string) error {
-	const name = "revocation endpoint"
-	m, err := c.Metadata(ctx)
-	if err != nil {
-		return err
-	}
-	if m.Revocation == "" {
-		return failure(errors.ErrUnsupported, "the provider has no %s", name)
-	}
-	resp, err := c.sendAsClient(ctx, m, name, m.Revocation, url.Values{"token": {refreshToken}, "token_type_hint": {"refresh_token"}})
-	if err != nil || resp.status == http.StatusOK || resp.status == http.StatusNoContent {
-		return err
-	}
-	if err := c.classify(name, resp, false); !errors.Is(err, ErrRejected) { // Google rejects a token that is already invalid
-		return err
-	}
-	return nil
-}
-
 func (c Client) requestTokens(ctx context.Context, form url.Values) (Login, error) {
 	m, err := c.Metadata(ctx)
 	if err != nil {
@@ -105,7 +84,7 @@ func (c Client) requestTokens(ctx context.Context, form url.Values) (Login, erro
 // parseTokens parses a response of the token endpoint. It returns a usable refresh token even with an error.
 func (c Client) parseTokens(resp response, refresh bool) (Login, error) {
 	if resp.status != http.StatusOK {
-		return Login{}, c.classify("token endpoint", resp, refresh)
+		return Login{}, c.classify(resp, refresh)
 	}
 	var body struct {
 		Access  string `json:"access_token"`
@@ -139,15 +118,16 @@ func (r response) errorCode() string {
 	return body.Error
 }
 
-// classify returns the error for an unsuccessful response to an authenticated request.
-func (c Client) classify(name string, resp response, refresh bool) error {
+// classify returns the error for an unsuccessful response of the token endpoint.
+func (c Client) classify(resp response, refresh bool) error {
+	const name = "token endpoint"
 	code := resp.errorCode()
 	switch code {
 	case "invalid_grant", "invalid_token", "access_denied", "interaction_required", "login_required", "consent_required":
 		return failure(ErrRejected, "the %s responded with %s", name, code)
 	case "invalid_client", "unauthorized_client":
 		return failure(ErrMisconfigured, "the %s responded with %s; check the ID, the secret and the allowed grant types of the client %q", name, code, c.ID)
-	case "invalid_request", "invalid_scope", "unsupported_grant_type", "unsupported_token_type", "redirect_uri_mismatch":
+	case "invalid_request", "invalid_scope", "unsupported_grant_type", "redirect_uri_mismatch":
 		if refresh && code == "invalid_request" && describesRefreshToken(resp) {
 			return failure(ErrRejected, "the %s reported that the refresh token is invalid or has expired", name)
 		}

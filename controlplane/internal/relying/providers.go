@@ -12,7 +12,7 @@ import (
 const googleIssuer = "https://accounts.google.com"
 
 // RefreshNeedsConsent reports whether the provider issues a refresh token only after it has shown its consent page.
-// Google shows that page on a user's first login, and later only if the prompt is PromptConsent.
+// Google shows that page on a user's first login, and later only for Request.Consent.
 func (m *Metadata) RefreshNeedsConsent() bool { return m.Issuer == googleIssuer }
 
 // needsOfflineScope reports whether to request the offline_access scope. Okta, Entra ID and Dex issue no refresh token

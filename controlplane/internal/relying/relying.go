@@ -1,6 +1,9 @@
 // Package relying is the OpenID Connect relying party with which servers log people in at a gateway. It builds the
 // URLs for the browser, calls the provider's endpoints, and validates ID tokens and logout tokens. It stores no logins.
 //
+// The package never revokes a refresh token. Google would then revoke the user's whole grant to the client, and
+// Keycloak the other tokens of the session, which would end logins that should continue.
+//
 // The package does not use golang.org/x/oauth2 for its requests. That package repeats every failed request with
 // another authentication method, which would send a rotating refresh token twice after a timeout.
 package relying

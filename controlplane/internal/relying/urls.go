@@ -18,9 +18,8 @@ type Prompt string
 
 // The prompts of OpenID Connect Core 1.0, section 3.1.2.1.
 const (
-	PromptNone    Prompt = "none"    // fail instead of showing a page
-	PromptLogin   Prompt = "login"   // authenticate the user again
-	PromptConsent Prompt = "consent" // see Metadata.RefreshNeedsConsent
+	PromptNone  Prompt = "none"  // fail instead of showing a page
+	PromptLogin Prompt = "login" // authenticate the user again
 )
 
 // Request describes one authorization request. A provider may ignore ACRValues, MaxAge and Prompt, so the caller must
@@ -34,6 +33,8 @@ type Request struct {
 	MaxAge    *time.Duration // rounded down to seconds
 	Prompt    Prompt
 	LoginHint string
+	// Consent adds "consent" to the prompt. Some providers issue a refresh token only after their consent page.
+	Consent bool
 	// Online omits the parameters that the Client adds to obtain a refresh token. Set it to repeat a request that the
 	// provider answered with invalid_scope.
 	Online bool
@@ -64,6 +65,9 @@ func (c Client) AuthorizationURL(ctx context.Context, r Request) (string, error)
 		query.Set("max_age", strconv.FormatInt(int64(max(*r.MaxAge, 0)/time.Second), 10))
 	}
 	m.adapt(query, r)
+	if r.Consent {
+		query.Set("prompt", strings.TrimSpace(query.Get("prompt")+" consent"))
+	}
 	return withQuery(m.Authorization, query), nil
 }
 

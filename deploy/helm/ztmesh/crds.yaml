@@ -1391,6 +1391,10 @@ spec:
                   description: Lets people log in with OpenID Connect. By default, users can identify themselves only with bearer tokens.
                   nullable: true
                   properties:
+                    allowUnchecked:
+                      description: Accepts logins without a refresh token, which the servers cannot recheck. By default, such a login is repeated once with `prompt=consent`, and is then refused if the client has ever received a refresh token.
+                      nullable: true
+                      type: boolean
                     client:
                       description: The ID of the gateway's OAuth client at the provider.
                       maxLength: 256

@@ -3675,9 +3675,12 @@ type GatewayLogin struct {
 	Scopes []string `protobuf:"bytes,7,rep,name=scopes,proto3" json:"scopes,omitempty"`
 	// How long a login may go without a successful recheck before it ends, for example because it has no refresh token
 	// or because the provider is down. It must be at least twice `recheck`. By default, such a login keeps its `lifetime`.
-	MaxUnchecked  *durationpb.Duration `protobuf:"bytes,8,opt,name=max_unchecked,json=maxUnchecked,proto3" json:"max_unchecked,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	MaxUnchecked *durationpb.Duration `protobuf:"bytes,8,opt,name=max_unchecked,json=maxUnchecked,proto3" json:"max_unchecked,omitempty"`
+	// Accepts logins without a refresh token, which the servers cannot recheck. By default, such a login is repeated once
+	// with `prompt=consent`, and is then refused if the client has ever received a refresh token.
+	AllowUnchecked bool `protobuf:"varint,9,opt,name=allow_unchecked,json=allowUnchecked,proto3" json:"allow_unchecked,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GatewayLogin) Reset() {
@@ -3764,6 +3767,13 @@ func (x *GatewayLogin) GetMaxUnchecked() *durationpb.Duration {
 		return x.MaxUnchecked
 	}
 	return nil
+}
+
+func (x *GatewayLogin) GetAllowUnchecked() bool {
+	if x != nil {
+		return x.AllowUnchecked
+	}
+	return false
 }
 
 // EdgeRoute sends the requests that gateways receive for some hosts to services in the route's namespace. A route
@@ -6635,7 +6645,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x04ACME\x12,\n" +
 	"\tdirectory\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x10\xa8\xa0&\x05R\tdirectory\x12\"\n" +
 	"\x05email\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\xfe\x01\xa8\xa0&\x05R\x05email\x12\x1d\n" +
-	"\x02ca\x18\x03 \x01(\tB\r\xbaH\x06r\x04\x18\x80\x80\x04\xa8\xa0&\x05R\x02ca\"\xc6\x03\n" +
+	"\x02ca\x18\x03 \x01(\tB\r\xbaH\x06r\x04\x18\x80\x80\x04\xa8\xa0&\x05R\x02ca\"\xf5\x03\n" +
 	"\fGatewayLogin\x12)\n" +
 	"\bprovider\x18\x01 \x01(\tB\r\xbaH\x06r\x04\x10\x01\x18?\xa8\xa0&\x05R\bprovider\x12\"\n" +
 	"\x04host\x18\x02 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\xfd\x01\xa8\xa0&\x05R\x04host\x12&\n" +
@@ -6649,7 +6659,8 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\"\x04\b\x80\xa3\x052\x02\b\x01\xa8\xa0&\x05R\arecheck\x12$\n" +
 	"\x06scopes\x18\a \x03(\tB\f\xbaH\x05\x92\x01\x02\x10 \xa8\xa0&\x05R\x06scopes\x12T\n" +
 	"\rmax_unchecked\x18\b \x01(\v2\x19.google.protobuf.DurationB\x14\xbaH\r\xaa\x01\n" +
-	"\"\x04\b\x80\xf5$2\x02\b\x05\xa8\xa0&\x06R\fmaxUnchecked\"\xb6\x02\n" +
+	"\"\x04\b\x80\xf5$2\x02\b\x05\xa8\xa0&\x06R\fmaxUnchecked\x12-\n" +
+	"\x0fallow_unchecked\x18\t \x01(\bB\x04\xa8\xa0&\x06R\x0eallowUnchecked\"\xb6\x02\n" +
 	"\tEdgeRoute\x12*\n" +
 	"\bgateways\x18\x01 \x03(\tB\x0e\xbaH\a\x92\x01\x04\b\x01\x10\x10\xa8\xa0&\x05R\bgateways\x12%\n" +
 	"\x05hosts\x18\x02 \x03(\tB\x0f\xbaH\b\x92\x01\x05\b\x01\x10\x80\x02\xa8\xa0&\x05R\x05hosts\x12=\n" +

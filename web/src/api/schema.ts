@@ -2023,6 +2023,7 @@ export interface components {
             recheck?: string;
             scopes?: string[];
             maxUnchecked?: string;
+            allowUnchecked?: boolean;
         };
         v1alpha1GetBudgetResponse: {
             target?: string;

@@ -22,6 +22,63 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Consent describes the one repetition of a login that has brought no refresh token.
+type Consent int32
+
+const (
+	// The attempt is not such a repetition.
+	Consent_CONSENT_UNSPECIFIED Consent = 0
+	// The next authorization request must ask for consent.
+	Consent_CONSENT_WANTED Consent = 1
+	// The authorization request has `prompt=consent`.
+	Consent_CONSENT_ASKED Consent = 2
+	// The provider or the user has rejected that request, so the attempt continues without the parameter.
+	Consent_CONSENT_DECLINED Consent = 3
+)
+
+// Enum value maps for Consent.
+var (
+	Consent_name = map[int32]string{
+		0: "CONSENT_UNSPECIFIED",
+		1: "CONSENT_WANTED",
+		2: "CONSENT_ASKED",
+		3: "CONSENT_DECLINED",
+	}
+	Consent_value = map[string]int32{
+		"CONSENT_UNSPECIFIED": 0,
+		"CONSENT_WANTED":      1,
+		"CONSENT_ASKED":       2,
+		"CONSENT_DECLINED":    3,
+	}
+)
+
+func (x Consent) Enum() *Consent {
+	p := new(Consent)
+	*p = x
+	return p
+}
+
+func (x Consent) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Consent) Descriptor() protoreflect.EnumDescriptor {
+	return file_zt_edge_v1_login_proto_enumTypes[0].Descriptor()
+}
+
+func (Consent) Type() protoreflect.EnumType {
+	return &file_zt_edge_v1_login_proto_enumTypes[0]
+}
+
+func (x Consent) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Consent.Descriptor instead.
+func (Consent) EnumDescriptor() ([]byte, []int) {
+	return file_zt_edge_v1_login_proto_rawDescGZIP(), []int{0}
+}
+
 // Visit describes the public request that causes a call.
 type Visit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -340,7 +397,8 @@ type Attempt struct {
 	Host  string `protobuf:"bytes,10,opt,name=host,proto3" json:"host,omitempty"`
 	Nonce string `protobuf:"bytes,11,opt,name=nonce,proto3" json:"nonce,omitempty"`
 	// Whether the provider has rejected the scope for refresh tokens.
-	Online        bool `protobuf:"varint,12,opt,name=online,proto3" json:"online,omitempty"`
+	Online        bool    `protobuf:"varint,12,opt,name=online,proto3" json:"online,omitempty"`
+	Consent       Consent `protobuf:"varint,13,opt,name=consent,proto3,enum=zt.edge.v1.Consent" json:"consent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -457,6 +515,13 @@ func (x *Attempt) GetOnline() bool {
 		return x.Online
 	}
 	return false
+}
+
+func (x *Attempt) GetConsent() Consent {
+	if x != nil {
+		return x.Consent
+	}
+	return Consent_CONSENT_UNSPECIFIED
 }
 
 // LoggedOut describes the last logout of a browser.
@@ -1698,7 +1763,7 @@ const file_zt_edge_v1_login_proto_rawDesc = "" +
 	"\x06Demand\x12\x10\n" +
 	"\x03acr\x18\x01 \x03(\tR\x03acr\x12&\n" +
 	"\x0fmax_age_seconds\x18\x02 \x01(\rR\rmaxAgeSeconds\x12\x16\n" +
-	"\x06prompt\x18\x03 \x01(\bR\x06prompt\"\xb9\x02\n" +
+	"\x06prompt\x18\x03 \x01(\bR\x06prompt\"\xe8\x02\n" +
 	"\aAttempt\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\tchallenge\x18\x02 \x01(\tR\tchallenge\x12\x1b\n" +
@@ -1712,7 +1777,8 @@ const file_zt_edge_v1_login_proto_rawDesc = "" +
 	"\x04host\x18\n" +
 	" \x01(\tR\x04host\x12\x14\n" +
 	"\x05nonce\x18\v \x01(\tR\x05nonce\x12\x16\n" +
-	"\x06online\x18\f \x01(\bR\x06online\"O\n" +
+	"\x06online\x18\f \x01(\bR\x06online\x12-\n" +
+	"\aconsent\x18\r \x01(\x0e2\x13.zt.edge.v1.ConsentR\aconsent\"O\n" +
 	"\tLoggedOut\x12\x1f\n" +
 	"\vsession_key\x18\x01 \x01(\tR\n" +
 	"sessionKey\x12!\n" +
@@ -1804,7 +1870,12 @@ const file_zt_edge_v1_login_proto_rawDesc = "" +
 	"\x05visit\x18\x01 \x01(\v2\x11.zt.edge.v1.VisitR\x05visit\x12&\n" +
 	"\flogout_token\x18\x02 \x01(\tB\x03\x80\x01\x01R\vlogoutToken\"F\n" +
 	"\x15ReceiveLogoutResponse\x12-\n" +
-	"\aproblem\x18\x01 \x01(\v2\x13.zt.edge.v1.ProblemR\aproblem2\x85\x05\n" +
+	"\aproblem\x18\x01 \x01(\v2\x13.zt.edge.v1.ProblemR\aproblem*_\n" +
+	"\aConsent\x12\x17\n" +
+	"\x13CONSENT_UNSPECIFIED\x10\x00\x12\x12\n" +
+	"\x0eCONSENT_WANTED\x10\x01\x12\x11\n" +
+	"\rCONSENT_ASKED\x10\x02\x12\x14\n" +
+	"\x10CONSENT_DECLINED\x10\x032\x85\x05\n" +
 	"\fLoginService\x12K\n" +
 	"\n" +
 	"BeginLogin\x12\x1d.zt.edge.v1.BeginLoginRequest\x1a\x1e.zt.edge.v1.BeginLoginResponse\x12H\n" +
@@ -1828,87 +1899,90 @@ func file_zt_edge_v1_login_proto_rawDescGZIP() []byte {
 	return file_zt_edge_v1_login_proto_rawDescData
 }
 
+var file_zt_edge_v1_login_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_zt_edge_v1_login_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_zt_edge_v1_login_proto_goTypes = []any{
-	(*Visit)(nil),                 // 0: zt.edge.v1.Visit
-	(*Problem)(nil),               // 1: zt.edge.v1.Problem
-	(*User)(nil),                  // 2: zt.edge.v1.User
-	(*Demand)(nil),                // 3: zt.edge.v1.Demand
-	(*Attempt)(nil),               // 4: zt.edge.v1.Attempt
-	(*LoggedOut)(nil),             // 5: zt.edge.v1.LoggedOut
-	(*Ticket)(nil),                // 6: zt.edge.v1.Ticket
-	(*LogoutTicket)(nil),          // 7: zt.edge.v1.LogoutTicket
-	(*BeginLoginRequest)(nil),     // 8: zt.edge.v1.BeginLoginRequest
-	(*BeginLoginResponse)(nil),    // 9: zt.edge.v1.BeginLoginResponse
-	(*RelayCodeRequest)(nil),      // 10: zt.edge.v1.RelayCodeRequest
-	(*RelayCodeResponse)(nil),     // 11: zt.edge.v1.RelayCodeResponse
-	(*RedeemTicketRequest)(nil),   // 12: zt.edge.v1.RedeemTicketRequest
-	(*RedeemTicketResponse)(nil),  // 13: zt.edge.v1.RedeemTicketResponse
-	(*DescribeLoginRequest)(nil),  // 14: zt.edge.v1.DescribeLoginRequest
-	(*DescribeLoginResponse)(nil), // 15: zt.edge.v1.DescribeLoginResponse
-	(*ExchangeTokenRequest)(nil),  // 16: zt.edge.v1.ExchangeTokenRequest
-	(*ExchangeTokenResponse)(nil), // 17: zt.edge.v1.ExchangeTokenResponse
-	(*EndLoginRequest)(nil),       // 18: zt.edge.v1.EndLoginRequest
-	(*EndLoginResponse)(nil),      // 19: zt.edge.v1.EndLoginResponse
-	(*SignOutRequest)(nil),        // 20: zt.edge.v1.SignOutRequest
-	(*SignOutResponse)(nil),       // 21: zt.edge.v1.SignOutResponse
-	(*ReceiveLogoutRequest)(nil),  // 22: zt.edge.v1.ReceiveLogoutRequest
-	(*ReceiveLogoutResponse)(nil), // 23: zt.edge.v1.ReceiveLogoutResponse
-	(*timestamppb.Timestamp)(nil), // 24: google.protobuf.Timestamp
+	(Consent)(0),                  // 0: zt.edge.v1.Consent
+	(*Visit)(nil),                 // 1: zt.edge.v1.Visit
+	(*Problem)(nil),               // 2: zt.edge.v1.Problem
+	(*User)(nil),                  // 3: zt.edge.v1.User
+	(*Demand)(nil),                // 4: zt.edge.v1.Demand
+	(*Attempt)(nil),               // 5: zt.edge.v1.Attempt
+	(*LoggedOut)(nil),             // 6: zt.edge.v1.LoggedOut
+	(*Ticket)(nil),                // 7: zt.edge.v1.Ticket
+	(*LogoutTicket)(nil),          // 8: zt.edge.v1.LogoutTicket
+	(*BeginLoginRequest)(nil),     // 9: zt.edge.v1.BeginLoginRequest
+	(*BeginLoginResponse)(nil),    // 10: zt.edge.v1.BeginLoginResponse
+	(*RelayCodeRequest)(nil),      // 11: zt.edge.v1.RelayCodeRequest
+	(*RelayCodeResponse)(nil),     // 12: zt.edge.v1.RelayCodeResponse
+	(*RedeemTicketRequest)(nil),   // 13: zt.edge.v1.RedeemTicketRequest
+	(*RedeemTicketResponse)(nil),  // 14: zt.edge.v1.RedeemTicketResponse
+	(*DescribeLoginRequest)(nil),  // 15: zt.edge.v1.DescribeLoginRequest
+	(*DescribeLoginResponse)(nil), // 16: zt.edge.v1.DescribeLoginResponse
+	(*ExchangeTokenRequest)(nil),  // 17: zt.edge.v1.ExchangeTokenRequest
+	(*ExchangeTokenResponse)(nil), // 18: zt.edge.v1.ExchangeTokenResponse
+	(*EndLoginRequest)(nil),       // 19: zt.edge.v1.EndLoginRequest
+	(*EndLoginResponse)(nil),      // 20: zt.edge.v1.EndLoginResponse
+	(*SignOutRequest)(nil),        // 21: zt.edge.v1.SignOutRequest
+	(*SignOutResponse)(nil),       // 22: zt.edge.v1.SignOutResponse
+	(*ReceiveLogoutRequest)(nil),  // 23: zt.edge.v1.ReceiveLogoutRequest
+	(*ReceiveLogoutResponse)(nil), // 24: zt.edge.v1.ReceiveLogoutResponse
+	(*timestamppb.Timestamp)(nil), // 25: google.protobuf.Timestamp
 }
 var file_zt_edge_v1_login_proto_depIdxs = []int32{
-	24, // 0: zt.edge.v1.User.expires:type_name -> google.protobuf.Timestamp
-	3,  // 1: zt.edge.v1.Attempt.demand:type_name -> zt.edge.v1.Demand
-	4,  // 2: zt.edge.v1.Ticket.attempt:type_name -> zt.edge.v1.Attempt
-	5,  // 3: zt.edge.v1.Ticket.logged_out:type_name -> zt.edge.v1.LoggedOut
-	24, // 4: zt.edge.v1.Ticket.expires:type_name -> google.protobuf.Timestamp
-	24, // 5: zt.edge.v1.LogoutTicket.expires:type_name -> google.protobuf.Timestamp
-	0,  // 6: zt.edge.v1.BeginLoginRequest.visit:type_name -> zt.edge.v1.Visit
-	4,  // 7: zt.edge.v1.BeginLoginRequest.attempt:type_name -> zt.edge.v1.Attempt
-	1,  // 8: zt.edge.v1.BeginLoginResponse.problem:type_name -> zt.edge.v1.Problem
-	0,  // 9: zt.edge.v1.RelayCodeRequest.visit:type_name -> zt.edge.v1.Visit
-	5,  // 10: zt.edge.v1.RelayCodeRequest.logged_out:type_name -> zt.edge.v1.LoggedOut
-	1,  // 11: zt.edge.v1.RelayCodeResponse.problem:type_name -> zt.edge.v1.Problem
-	4,  // 12: zt.edge.v1.RelayCodeResponse.attempt:type_name -> zt.edge.v1.Attempt
-	0,  // 13: zt.edge.v1.RedeemTicketRequest.visit:type_name -> zt.edge.v1.Visit
-	1,  // 14: zt.edge.v1.RedeemTicketResponse.problem:type_name -> zt.edge.v1.Problem
-	2,  // 15: zt.edge.v1.RedeemTicketResponse.user:type_name -> zt.edge.v1.User
-	4,  // 16: zt.edge.v1.RedeemTicketResponse.attempt:type_name -> zt.edge.v1.Attempt
-	0,  // 17: zt.edge.v1.DescribeLoginRequest.visit:type_name -> zt.edge.v1.Visit
-	1,  // 18: zt.edge.v1.DescribeLoginResponse.problem:type_name -> zt.edge.v1.Problem
-	2,  // 19: zt.edge.v1.DescribeLoginResponse.user:type_name -> zt.edge.v1.User
-	3,  // 20: zt.edge.v1.DescribeLoginResponse.demand:type_name -> zt.edge.v1.Demand
-	0,  // 21: zt.edge.v1.ExchangeTokenRequest.visit:type_name -> zt.edge.v1.Visit
-	1,  // 22: zt.edge.v1.ExchangeTokenResponse.problem:type_name -> zt.edge.v1.Problem
-	2,  // 23: zt.edge.v1.ExchangeTokenResponse.user:type_name -> zt.edge.v1.User
-	0,  // 24: zt.edge.v1.EndLoginRequest.visit:type_name -> zt.edge.v1.Visit
-	1,  // 25: zt.edge.v1.EndLoginResponse.problem:type_name -> zt.edge.v1.Problem
-	0,  // 26: zt.edge.v1.SignOutRequest.visit:type_name -> zt.edge.v1.Visit
-	1,  // 27: zt.edge.v1.SignOutResponse.problem:type_name -> zt.edge.v1.Problem
-	5,  // 28: zt.edge.v1.SignOutResponse.logged_out:type_name -> zt.edge.v1.LoggedOut
-	0,  // 29: zt.edge.v1.ReceiveLogoutRequest.visit:type_name -> zt.edge.v1.Visit
-	1,  // 30: zt.edge.v1.ReceiveLogoutResponse.problem:type_name -> zt.edge.v1.Problem
-	8,  // 31: zt.edge.v1.LoginService.BeginLogin:input_type -> zt.edge.v1.BeginLoginRequest
-	10, // 32: zt.edge.v1.LoginService.RelayCode:input_type -> zt.edge.v1.RelayCodeRequest
-	12, // 33: zt.edge.v1.LoginService.RedeemTicket:input_type -> zt.edge.v1.RedeemTicketRequest
-	14, // 34: zt.edge.v1.LoginService.DescribeLogin:input_type -> zt.edge.v1.DescribeLoginRequest
-	16, // 35: zt.edge.v1.LoginService.ExchangeToken:input_type -> zt.edge.v1.ExchangeTokenRequest
-	18, // 36: zt.edge.v1.LoginService.EndLogin:input_type -> zt.edge.v1.EndLoginRequest
-	20, // 37: zt.edge.v1.LoginService.SignOut:input_type -> zt.edge.v1.SignOutRequest
-	22, // 38: zt.edge.v1.LoginService.ReceiveLogout:input_type -> zt.edge.v1.ReceiveLogoutRequest
-	9,  // 39: zt.edge.v1.LoginService.BeginLogin:output_type -> zt.edge.v1.BeginLoginResponse
-	11, // 40: zt.edge.v1.LoginService.RelayCode:output_type -> zt.edge.v1.RelayCodeResponse
-	13, // 41: zt.edge.v1.LoginService.RedeemTicket:output_type -> zt.edge.v1.RedeemTicketResponse
-	15, // 42: zt.edge.v1.LoginService.DescribeLogin:output_type -> zt.edge.v1.DescribeLoginResponse
-	17, // 43: zt.edge.v1.LoginService.ExchangeToken:output_type -> zt.edge.v1.ExchangeTokenResponse
-	19, // 44: zt.edge.v1.LoginService.EndLogin:output_type -> zt.edge.v1.EndLoginResponse
-	21, // 45: zt.edge.v1.LoginService.SignOut:output_type -> zt.edge.v1.SignOutResponse
-	23, // 46: zt.edge.v1.LoginService.ReceiveLogout:output_type -> zt.edge.v1.ReceiveLogoutResponse
-	39, // [39:47] is the sub-list for method output_type
-	31, // [31:39] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	25, // 0: zt.edge.v1.User.expires:type_name -> google.protobuf.Timestamp
+	4,  // 1: zt.edge.v1.Attempt.demand:type_name -> zt.edge.v1.Demand
+	0,  // 2: zt.edge.v1.Attempt.consent:type_name -> zt.edge.v1.Consent
+	5,  // 3: zt.edge.v1.Ticket.attempt:type_name -> zt.edge.v1.Attempt
+	6,  // 4: zt.edge.v1.Ticket.logged_out:type_name -> zt.edge.v1.LoggedOut
+	25, // 5: zt.edge.v1.Ticket.expires:type_name -> google.protobuf.Timestamp
+	25, // 6: zt.edge.v1.LogoutTicket.expires:type_name -> google.protobuf.Timestamp
+	1,  // 7: zt.edge.v1.BeginLoginRequest.visit:type_name -> zt.edge.v1.Visit
+	5,  // 8: zt.edge.v1.BeginLoginRequest.attempt:type_name -> zt.edge.v1.Attempt
+	2,  // 9: zt.edge.v1.BeginLoginResponse.problem:type_name -> zt.edge.v1.Problem
+	1,  // 10: zt.edge.v1.RelayCodeRequest.visit:type_name -> zt.edge.v1.Visit
+	6,  // 11: zt.edge.v1.RelayCodeRequest.logged_out:type_name -> zt.edge.v1.LoggedOut
+	2,  // 12: zt.edge.v1.RelayCodeResponse.problem:type_name -> zt.edge.v1.Problem
+	5,  // 13: zt.edge.v1.RelayCodeResponse.attempt:type_name -> zt.edge.v1.Attempt
+	1,  // 14: zt.edge.v1.RedeemTicketRequest.visit:type_name -> zt.edge.v1.Visit
+	2,  // 15: zt.edge.v1.RedeemTicketResponse.problem:type_name -> zt.edge.v1.Problem
+	3,  // 16: zt.edge.v1.RedeemTicketResponse.user:type_name -> zt.edge.v1.User
+	5,  // 17: zt.edge.v1.RedeemTicketResponse.attempt:type_name -> zt.edge.v1.Attempt
+	1,  // 18: zt.edge.v1.DescribeLoginRequest.visit:type_name -> zt.edge.v1.Visit
+	2,  // 19: zt.edge.v1.DescribeLoginResponse.problem:type_name -> zt.edge.v1.Problem
+	3,  // 20: zt.edge.v1.DescribeLoginResponse.user:type_name -> zt.edge.v1.User
+	4,  // 21: zt.edge.v1.DescribeLoginResponse.demand:type_name -> zt.edge.v1.Demand
+	1,  // 22: zt.edge.v1.ExchangeTokenRequest.visit:type_name -> zt.edge.v1.Visit
+	2,  // 23: zt.edge.v1.ExchangeTokenResponse.problem:type_name -> zt.edge.v1.Problem
+	3,  // 24: zt.edge.v1.ExchangeTokenResponse.user:type_name -> zt.edge.v1.User
+	1,  // 25: zt.edge.v1.EndLoginRequest.visit:type_name -> zt.edge.v1.Visit
+	2,  // 26: zt.edge.v1.EndLoginResponse.problem:type_name -> zt.edge.v1.Problem
+	1,  // 27: zt.edge.v1.SignOutRequest.visit:type_name -> zt.edge.v1.Visit
+	2,  // 28: zt.edge.v1.SignOutResponse.problem:type_name -> zt.edge.v1.Problem
+	6,  // 29: zt.edge.v1.SignOutResponse.logged_out:type_name -> zt.edge.v1.LoggedOut
+	1,  // 30: zt.edge.v1.ReceiveLogoutRequest.visit:type_name -> zt.edge.v1.Visit
+	2,  // 31: zt.edge.v1.ReceiveLogoutResponse.problem:type_name -> zt.edge.v1.Problem
+	9,  // 32: zt.edge.v1.LoginService.BeginLogin:input_type -> zt.edge.v1.BeginLoginRequest
+	11, // 33: zt.edge.v1.LoginService.RelayCode:input_type -> zt.edge.v1.RelayCodeRequest
+	13, // 34: zt.edge.v1.LoginService.RedeemTicket:input_type -> zt.edge.v1.RedeemTicketRequest
+	15, // 35: zt.edge.v1.LoginService.DescribeLogin:input_type -> zt.edge.v1.DescribeLoginRequest
+	17, // 36: zt.edge.v1.LoginService.ExchangeToken:input_type -> zt.edge.v1.ExchangeTokenRequest
+	19, // 37: zt.edge.v1.LoginService.EndLogin:input_type -> zt.edge.v1.EndLoginRequest
+	21, // 38: zt.edge.v1.LoginService.SignOut:input_type -> zt.edge.v1.SignOutRequest
+	23, // 39: zt.edge.v1.LoginService.ReceiveLogout:input_type -> zt.edge.v1.ReceiveLogoutRequest
+	10, // 40: zt.edge.v1.LoginService.BeginLogin:output_type -> zt.edge.v1.BeginLoginResponse
+	12, // 41: zt.edge.v1.LoginService.RelayCode:output_type -> zt.edge.v1.RelayCodeResponse
+	14, // 42: zt.edge.v1.LoginService.RedeemTicket:output_type -> zt.edge.v1.RedeemTicketResponse
+	16, // 43: zt.edge.v1.LoginService.DescribeLogin:output_type -> zt.edge.v1.DescribeLoginResponse
+	18, // 44: zt.edge.v1.LoginService.ExchangeToken:output_type -> zt.edge.v1.ExchangeTokenResponse
+	20, // 45: zt.edge.v1.LoginService.EndLogin:output_type -> zt.edge.v1.EndLoginResponse
+	22, // 46: zt.edge.v1.LoginService.SignOut:output_type -> zt.edge.v1.SignOutResponse
+	24, // 47: zt.edge.v1.LoginService.ReceiveLogout:output_type -> zt.edge.v1.ReceiveLogoutResponse
+	40, // [40:48] is the sub-list for method output_type
+	32, // [32:40] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_zt_edge_v1_login_proto_init() }
@@ -1921,13 +1995,14 @@ func file_zt_edge_v1_login_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_edge_v1_login_proto_rawDesc), len(file_zt_edge_v1_login_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_zt_edge_v1_login_proto_goTypes,
 		DependencyIndexes: file_zt_edge_v1_login_proto_depIdxs,
+		EnumInfos:         file_zt_edge_v1_login_proto_enumTypes,
 		MessageInfos:      file_zt_edge_v1_login_proto_msgTypes,
 	}.Build()
 	File_zt_edge_v1_login_proto = out.File

@@ -62,8 +62,11 @@ type Session struct {
 	ProviderSubject string `protobuf:"bytes,22,opt,name=provider_subject,json=providerSubject,proto3" json:"provider_subject,omitempty"`
 	// An email address that the provider has not verified. It appears in no token.
 	UnverifiedEmail string `protobuf:"bytes,23,opt,name=unverified_email,json=unverifiedEmail,proto3" json:"unverified_email,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Whether the session relies on a refresh token that another login has brought, possibly to another server. The
+	// session ends once no server has such a token.
+	SharesRefreshToken bool `protobuf:"varint,24,opt,name=shares_refresh_token,json=sharesRefreshToken,proto3" json:"shares_refresh_token,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Session) Reset() {
@@ -255,6 +258,13 @@ func (x *Session) GetUnverifiedEmail() string {
 		return x.UnverifiedEmail
 	}
 	return ""
+}
+
+func (x *Session) GetSharesRefreshToken() bool {
+	if x != nil {
+		return x.SharesRefreshToken
+	}
+	return false
 }
 
 // ClaimValue is one value of a declared claim.
@@ -538,7 +548,9 @@ type LoginHealth struct {
 	Unchecked       uint32 `protobuf:"varint,2,opt,name=unchecked,proto3" json:"unchecked,omitempty"`
 	UncheckedReason string `protobuf:"bytes,3,opt,name=unchecked_reason,json=uncheckedReason,proto3" json:"unchecked_reason,omitempty"`
 	// Why the last login failed, if the provider or the configuration was the cause.
-	Failure       string `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
+	Failure string `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
+	// The number of recent logins that were refused because they had no refresh token.
+	Refused       uint32 `protobuf:"varint,5,opt,name=refused,proto3" json:"refused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -601,12 +613,19 @@ func (x *LoginHealth) GetFailure() string {
 	return ""
 }
 
+func (x *LoginHealth) GetRefused() uint32 {
+	if x != nil {
+		return x.Refused
+	}
+	return 0
+}
+
 var File_zt_edge_v1_session_proto protoreflect.FileDescriptor
 
 const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"\x18zt/edge/v1/session.proto\x12\n" +
-	"zt.edge.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa9\x06\n" +
+	"zt.edge.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdb\x06\n" +
 	"\aSession\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x1a\n" +
 	"\bprovider\x18\x02 \x01(\tR\bprovider\x12\x18\n" +
@@ -632,7 +651,8 @@ const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\x04held\x18\x14 \x03(\v2\x16.zt.edge.v1.ClaimValueR\x04held\x12&\n" +
 	"\x0fneeds_user_info\x18\x15 \x01(\bR\rneedsUserInfo\x12)\n" +
 	"\x10provider_subject\x18\x16 \x01(\tR\x0fproviderSubject\x12)\n" +
-	"\x10unverified_email\x18\x17 \x01(\tR\x0funverifiedEmail\"8\n" +
+	"\x10unverified_email\x18\x17 \x01(\tR\x0funverifiedEmail\x120\n" +
+	"\x14shares_refresh_token\x18\x18 \x01(\bR\x12sharesRefreshToken\"8\n" +
 	"\n" +
 	"ClaimValue\x12\x14\n" +
 	"\x05claim\x18\x01 \x01(\tR\x05claim\x12\x14\n" +
@@ -649,12 +669,13 @@ const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\bsessions\x18\x01 \x03(\v2\x13.zt.edge.v1.SessionR\bsessions\"\x17\n" +
 	"\x15GetLoginHealthRequest\"M\n" +
 	"\x16GetLoginHealthResponse\x123\n" +
-	"\bgateways\x18\x01 \x03(\v2\x17.zt.edge.v1.LoginHealthR\bgateways\"\x8a\x01\n" +
+	"\bgateways\x18\x01 \x03(\v2\x17.zt.edge.v1.LoginHealthR\bgateways\"\xa4\x01\n" +
 	"\vLoginHealth\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x1c\n" +
 	"\tunchecked\x18\x02 \x01(\rR\tunchecked\x12)\n" +
 	"\x10unchecked_reason\x18\x03 \x01(\tR\x0funcheckedReason\x12\x18\n" +
-	"\afailure\x18\x04 \x01(\tR\afailure2\xc0\x01\n" +
+	"\afailure\x18\x04 \x01(\tR\afailure\x12\x18\n" +
+	"\arefused\x18\x05 \x01(\rR\arefused2\xc0\x01\n" +
 	"\x12SessionPeerService\x12Q\n" +
 	"\fFindSessions\x12\x1f.zt.edge.v1.FindSessionsRequest\x1a .zt.edge.v1.FindSessionsResponse\x12W\n" +
 	"\x0eGetLoginHealth\x12!.zt.edge.v1.GetLoginHealthRequest\x1a\".zt.edge.v1.GetLoginHealthResponseB2Z0github.com/ztmesh/ztmesh/proto/zt/edge/v1;edgev1b\x06proto3"

@@ -4,8 +4,8 @@
 // 	protoc        (unknown)
 // source: zt/log/v1/edge.proto
 
-// This file defines the data that the log holds for edge gateways. All of it requires format 5. Gateways and grants
-// are written as namespace/name, and every `sealed_key` is encrypted with the cluster's credential key.
+// This file defines the data that the log holds for edge gateways. All of it requires at least format 5. Gateways and
+// grants are written as namespace/name, and every `sealed_key` is encrypted with the cluster's credential key.
 
 package logv1
 
@@ -580,6 +580,52 @@ func (x *LoginEnd) GetUser() *Person {
 	return nil
 }
 
+// RefreshClient records that an OAuth client has received a refresh token. Since format 6.
+type RefreshClient struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A hash of the provider's issuer and the client's ID.
+	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefreshClient) Reset() {
+	*x = RefreshClient{}
+	mi := &file_zt_log_v1_edge_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefreshClient) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefreshClient) ProtoMessage() {}
+
+func (x *RefreshClient) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_log_v1_edge_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefreshClient.ProtoReflect.Descriptor instead.
+func (*RefreshClient) Descriptor() ([]byte, []int) {
+	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RefreshClient) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
 // ACMEAccount is the account of one gateway at one ACME server.
 type ACMEAccount struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -600,7 +646,7 @@ type ACMEAccount struct {
 
 func (x *ACMEAccount) Reset() {
 	*x = ACMEAccount{}
-	mi := &file_zt_log_v1_edge_proto_msgTypes[7]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -612,7 +658,7 @@ func (x *ACMEAccount) String() string {
 func (*ACMEAccount) ProtoMessage() {}
 
 func (x *ACMEAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_edge_proto_msgTypes[7]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -625,7 +671,7 @@ func (x *ACMEAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ACMEAccount.ProtoReflect.Descriptor instead.
 func (*ACMEAccount) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{7}
+	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ACMEAccount) GetGateway() string {
@@ -684,7 +730,7 @@ type PutACMEAccount struct {
 
 func (x *PutACMEAccount) Reset() {
 	*x = PutACMEAccount{}
-	mi := &file_zt_log_v1_edge_proto_msgTypes[8]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -696,7 +742,7 @@ func (x *PutACMEAccount) String() string {
 func (*PutACMEAccount) ProtoMessage() {}
 
 func (x *PutACMEAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_edge_proto_msgTypes[8]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -709,7 +755,7 @@ func (x *PutACMEAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutACMEAccount.ProtoReflect.Descriptor instead.
 func (*PutACMEAccount) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{8}
+	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PutACMEAccount) GetAccount() *ACMEAccount {
@@ -758,7 +804,7 @@ type ACMECertificate struct {
 
 func (x *ACMECertificate) Reset() {
 	*x = ACMECertificate{}
-	mi := &file_zt_log_v1_edge_proto_msgTypes[9]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -770,7 +816,7 @@ func (x *ACMECertificate) String() string {
 func (*ACMECertificate) ProtoMessage() {}
 
 func (x *ACMECertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_edge_proto_msgTypes[9]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -783,7 +829,7 @@ func (x *ACMECertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ACMECertificate.ProtoReflect.Descriptor instead.
 func (*ACMECertificate) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{9}
+	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ACMECertificate) GetGateway() string {
@@ -875,7 +921,7 @@ type ACMEFailure struct {
 
 func (x *ACMEFailure) Reset() {
 	*x = ACMEFailure{}
-	mi := &file_zt_log_v1_edge_proto_msgTypes[10]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -887,7 +933,7 @@ func (x *ACMEFailure) String() string {
 func (*ACMEFailure) ProtoMessage() {}
 
 func (x *ACMEFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_edge_proto_msgTypes[10]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -900,7 +946,7 @@ func (x *ACMEFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ACMEFailure.ProtoReflect.Descriptor instead.
 func (*ACMEFailure) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{10}
+	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ACMEFailure) GetDirectory() string {
@@ -959,7 +1005,7 @@ type PutACMECertificate struct {
 
 func (x *PutACMECertificate) Reset() {
 	*x = PutACMECertificate{}
-	mi := &file_zt_log_v1_edge_proto_msgTypes[11]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -971,7 +1017,7 @@ func (x *PutACMECertificate) String() string {
 func (*PutACMECertificate) ProtoMessage() {}
 
 func (x *PutACMECertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_edge_proto_msgTypes[11]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -984,7 +1030,7 @@ func (x *PutACMECertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutACMECertificate.ProtoReflect.Descriptor instead.
 func (*PutACMECertificate) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{11}
+	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PutACMECertificate) GetCertificate() *ACMECertificate {
@@ -1042,7 +1088,7 @@ type AccessRequest struct {
 
 func (x *AccessRequest) Reset() {
 	*x = AccessRequest{}
-	mi := &file_zt_log_v1_edge_proto_msgTypes[12]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1054,7 +1100,7 @@ func (x *AccessRequest) String() string {
 func (*AccessRequest) ProtoMessage() {}
 
 func (x *AccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_edge_proto_msgTypes[12]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1067,7 +1113,7 @@ func (x *AccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRequest.ProtoReflect.Descriptor instead.
 func (*AccessRequest) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{12}
+	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AccessRequest) GetId() string {
@@ -1192,7 +1238,7 @@ type RequestAccess struct {
 
 func (x *RequestAccess) Reset() {
 	*x = RequestAccess{}
-	mi := &file_zt_log_v1_edge_proto_msgTypes[13]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1250,7 @@ func (x *RequestAccess) String() string {
 func (*RequestAccess) ProtoMessage() {}
 
 func (x *RequestAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_edge_proto_msgTypes[13]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1263,7 @@ func (x *RequestAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestAccess.ProtoReflect.Descriptor instead.
 func (*RequestAccess) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{13}
+	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RequestAccess) GetRequest() *AccessRequest {
@@ -1247,7 +1293,7 @@ type AccessDecision struct {
 
 func (x *AccessDecision) Reset() {
 	*x = AccessDecision{}
-	mi := &file_zt_log_v1_edge_proto_msgTypes[14]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1259,7 +1305,7 @@ func (x *AccessDecision) String() string {
 func (*AccessDecision) ProtoMessage() {}
 
 func (x *AccessDecision) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_edge_proto_msgTypes[14]
+	mi := &file_zt_log_v1_edge_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1272,7 +1318,7 @@ func (x *AccessDecision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessDecision.ProtoReflect.Descriptor instead.
 func (*AccessDecision) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{14}
+	return file_zt_log_v1_edge_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AccessDecision) GetId() string {
@@ -1359,7 +1405,9 @@ const file_zt_log_v1_edge_proto_rawDesc = "" +
 	"\x05cause\x18\x02 \x01(\x0e2\x13.zt.log.v1.EndCauseR\x05cause\"^\n" +
 	"\bLoginEnd\x12+\n" +
 	"\x05login\x18\x01 \x01(\v2\x15.zt.log.v1.EndedLoginR\x05login\x12%\n" +
-	"\x04user\x18\x02 \x01(\v2\x11.zt.log.v1.PersonR\x04user\"\xb0\x01\n" +
+	"\x04user\x18\x02 \x01(\v2\x11.zt.log.v1.PersonR\x04user\"\x1f\n" +
+	"\rRefreshClient\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\xb0\x01\n" +
 	"\vACMEAccount\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x1c\n" +
 	"\tdirectory\x18\x02 \x01(\tR\tdirectory\x12\x1d\n" +
@@ -1455,7 +1503,7 @@ func file_zt_log_v1_edge_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_log_v1_edge_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_zt_log_v1_edge_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_zt_log_v1_edge_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_zt_log_v1_edge_proto_goTypes = []any{
 	(EndCause)(0),                 // 0: zt.log.v1.EndCause
 	(AccessState)(0),              // 1: zt.log.v1.AccessState
@@ -1466,47 +1514,48 @@ var file_zt_log_v1_edge_proto_goTypes = []any{
 	(*EndedLogin)(nil),            // 6: zt.log.v1.EndedLogin
 	(*EndLogins)(nil),             // 7: zt.log.v1.EndLogins
 	(*LoginEnd)(nil),              // 8: zt.log.v1.LoginEnd
-	(*ACMEAccount)(nil),           // 9: zt.log.v1.ACMEAccount
-	(*PutACMEAccount)(nil),        // 10: zt.log.v1.PutACMEAccount
-	(*ACMECertificate)(nil),       // 11: zt.log.v1.ACMECertificate
-	(*ACMEFailure)(nil),           // 12: zt.log.v1.ACMEFailure
-	(*PutACMECertificate)(nil),    // 13: zt.log.v1.PutACMECertificate
-	(*AccessRequest)(nil),         // 14: zt.log.v1.AccessRequest
-	(*RequestAccess)(nil),         // 15: zt.log.v1.RequestAccess
-	(*AccessDecision)(nil),        // 16: zt.log.v1.AccessDecision
-	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
+	(*RefreshClient)(nil),         // 9: zt.log.v1.RefreshClient
+	(*ACMEAccount)(nil),           // 10: zt.log.v1.ACMEAccount
+	(*PutACMEAccount)(nil),        // 11: zt.log.v1.PutACMEAccount
+	(*ACMECertificate)(nil),       // 12: zt.log.v1.ACMECertificate
+	(*ACMEFailure)(nil),           // 13: zt.log.v1.ACMEFailure
+	(*PutACMECertificate)(nil),    // 14: zt.log.v1.PutACMECertificate
+	(*AccessRequest)(nil),         // 15: zt.log.v1.AccessRequest
+	(*RequestAccess)(nil),         // 16: zt.log.v1.RequestAccess
+	(*AccessDecision)(nil),        // 17: zt.log.v1.AccessDecision
+	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
 }
 var file_zt_log_v1_edge_proto_depIdxs = []int32{
-	17, // 0: zt.log.v1.LoginKey.signs_from:type_name -> google.protobuf.Timestamp
-	17, // 1: zt.log.v1.LoginKey.published_until:type_name -> google.protobuf.Timestamp
+	18, // 0: zt.log.v1.LoginKey.signs_from:type_name -> google.protobuf.Timestamp
+	18, // 1: zt.log.v1.LoginKey.published_until:type_name -> google.protobuf.Timestamp
 	3,  // 2: zt.log.v1.LoginKeys.keys:type_name -> zt.log.v1.LoginKey
 	3,  // 3: zt.log.v1.PutLoginKeys.keys:type_name -> zt.log.v1.LoginKey
-	17, // 4: zt.log.v1.EndedLogin.until:type_name -> google.protobuf.Timestamp
+	18, // 4: zt.log.v1.EndedLogin.until:type_name -> google.protobuf.Timestamp
 	8,  // 5: zt.log.v1.EndLogins.ends:type_name -> zt.log.v1.LoginEnd
 	0,  // 6: zt.log.v1.EndLogins.cause:type_name -> zt.log.v1.EndCause
 	6,  // 7: zt.log.v1.LoginEnd.login:type_name -> zt.log.v1.EndedLogin
 	2,  // 8: zt.log.v1.LoginEnd.user:type_name -> zt.log.v1.Person
-	9,  // 9: zt.log.v1.PutACMEAccount.account:type_name -> zt.log.v1.ACMEAccount
-	17, // 10: zt.log.v1.ACMECertificate.not_after:type_name -> google.protobuf.Timestamp
-	17, // 11: zt.log.v1.ACMECertificate.renew_at:type_name -> google.protobuf.Timestamp
-	12, // 12: zt.log.v1.ACMECertificate.failure:type_name -> zt.log.v1.ACMEFailure
-	17, // 13: zt.log.v1.ACMEFailure.when:type_name -> google.protobuf.Timestamp
-	17, // 14: zt.log.v1.ACMEFailure.next_attempt:type_name -> google.protobuf.Timestamp
-	11, // 15: zt.log.v1.PutACMECertificate.certificate:type_name -> zt.log.v1.ACMECertificate
+	10, // 9: zt.log.v1.PutACMEAccount.account:type_name -> zt.log.v1.ACMEAccount
+	18, // 10: zt.log.v1.ACMECertificate.not_after:type_name -> google.protobuf.Timestamp
+	18, // 11: zt.log.v1.ACMECertificate.renew_at:type_name -> google.protobuf.Timestamp
+	13, // 12: zt.log.v1.ACMECertificate.failure:type_name -> zt.log.v1.ACMEFailure
+	18, // 13: zt.log.v1.ACMEFailure.when:type_name -> google.protobuf.Timestamp
+	18, // 14: zt.log.v1.ACMEFailure.next_attempt:type_name -> google.protobuf.Timestamp
+	12, // 15: zt.log.v1.PutACMECertificate.certificate:type_name -> zt.log.v1.ACMECertificate
 	2,  // 16: zt.log.v1.AccessRequest.requester:type_name -> zt.log.v1.Person
-	18, // 17: zt.log.v1.AccessRequest.duration:type_name -> google.protobuf.Duration
-	17, // 18: zt.log.v1.AccessRequest.until:type_name -> google.protobuf.Timestamp
-	17, // 19: zt.log.v1.AccessRequest.requested:type_name -> google.protobuf.Timestamp
+	19, // 17: zt.log.v1.AccessRequest.duration:type_name -> google.protobuf.Duration
+	18, // 18: zt.log.v1.AccessRequest.until:type_name -> google.protobuf.Timestamp
+	18, // 19: zt.log.v1.AccessRequest.requested:type_name -> google.protobuf.Timestamp
 	1,  // 20: zt.log.v1.AccessRequest.state:type_name -> zt.log.v1.AccessState
 	2,  // 21: zt.log.v1.AccessRequest.approver:type_name -> zt.log.v1.Person
-	17, // 22: zt.log.v1.AccessRequest.decided:type_name -> google.protobuf.Timestamp
-	17, // 23: zt.log.v1.AccessRequest.finished:type_name -> google.protobuf.Timestamp
-	14, // 24: zt.log.v1.RequestAccess.request:type_name -> zt.log.v1.AccessRequest
+	18, // 22: zt.log.v1.AccessRequest.decided:type_name -> google.protobuf.Timestamp
+	18, // 23: zt.log.v1.AccessRequest.finished:type_name -> google.protobuf.Timestamp
+	15, // 24: zt.log.v1.RequestAccess.request:type_name -> zt.log.v1.AccessRequest
 	1,  // 25: zt.log.v1.AccessDecision.from:type_name -> zt.log.v1.AccessState
 	1,  // 26: zt.log.v1.AccessDecision.to:type_name -> zt.log.v1.AccessState
 	2,  // 27: zt.log.v1.AccessDecision.by:type_name -> zt.log.v1.Person
-	17, // 28: zt.log.v1.AccessDecision.until:type_name -> google.protobuf.Timestamp
+	18, // 28: zt.log.v1.AccessDecision.until:type_name -> google.protobuf.Timestamp
 	29, // [29:29] is the sub-list for method output_type
 	29, // [29:29] is the sub-list for method input_type
 	29, // [29:29] is the sub-list for extension type_name
@@ -1525,7 +1574,7 @@ func file_zt_log_v1_edge_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_log_v1_edge_proto_rawDesc), len(file_zt_log_v1_edge_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

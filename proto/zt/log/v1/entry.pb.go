@@ -148,6 +148,7 @@ type Entry struct {
 	//	*Entry_PutAcmeCertificate
 	//	*Entry_RequestAccess
 	//	*Entry_DecideAccess
+	//	*Entry_AddRefreshClient
 	Op            isEntry_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -548,6 +549,15 @@ func (x *Entry) GetDecideAccess() *AccessDecision {
 	return nil
 }
 
+func (x *Entry) GetAddRefreshClient() *RefreshClient {
+	if x != nil {
+		if x, ok := x.Op.(*Entry_AddRefreshClient); ok {
+			return x.AddRefreshClient
+		}
+	}
+	return nil
+}
+
 type isEntry_Op interface {
 	isEntry_Op()
 }
@@ -683,6 +693,11 @@ type Entry_DecideAccess struct {
 	DecideAccess *AccessDecision `protobuf:"bytes,46,opt,name=decide_access,json=decideAccess,proto3,oneof"`
 }
 
+type Entry_AddRefreshClient struct {
+	// The following fields were added in format 6.
+	AddRefreshClient *RefreshClient `protobuf:"bytes,48,opt,name=add_refresh_client,json=addRefreshClient,proto3,oneof"`
+}
+
 func (*Entry_Init) isEntry_Op() {}
 
 func (*Entry_Apply) isEntry_Op() {}
@@ -746,6 +761,8 @@ func (*Entry_PutAcmeCertificate) isEntry_Op() {}
 func (*Entry_RequestAccess) isEntry_Op() {}
 
 func (*Entry_DecideAccess) isEntry_Op() {}
+
+func (*Entry_AddRefreshClient) isEntry_Op() {}
 
 // CredentialKey is the key that encrypts the secrets in the log. The entry with the cluster's first secret creates it.
 // The entry is rejected if the cluster has a credential key, or if `kek` has been replaced. Since format 5.
@@ -4682,7 +4699,7 @@ var File_zt_log_v1_entry_proto protoreflect.FileDescriptor
 
 const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\n" +
-	"\x15zt/log/v1/entry.proto\x12\tzt.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14zt/log/v1/edge.proto\"\xbe\x11\n" +
+	"\x15zt/log/v1/entry.proto\x12\tzt.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14zt/log/v1/edge.proto\"\x88\x12\n" +
 	"\x05Entry\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12.\n" +
 	"\x04when\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04when\x12\x10\n" +
@@ -4732,7 +4749,8 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\x10put_acme_account\x18+ \x01(\v2\x19.zt.log.v1.PutACMEAccountH\x00R\x0eputAcmeAccount\x12Q\n" +
 	"\x14put_acme_certificate\x18, \x01(\v2\x1d.zt.log.v1.PutACMECertificateH\x00R\x12putAcmeCertificate\x12A\n" +
 	"\x0erequest_access\x18- \x01(\v2\x18.zt.log.v1.RequestAccessH\x00R\rrequestAccess\x12@\n" +
-	"\rdecide_access\x18. \x01(\v2\x19.zt.log.v1.AccessDecisionH\x00R\fdecideAccessB\x04\n" +
+	"\rdecide_access\x18. \x01(\v2\x19.zt.log.v1.AccessDecisionH\x00R\fdecideAccess\x12H\n" +
+	"\x12add_refresh_client\x180 \x01(\v2\x18.zt.log.v1.RefreshClientH\x00R\x10addRefreshClientB\x04\n" +
 	"\x02op\"9\n" +
 	"\rCredentialKey\x12\x16\n" +
 	"\x06sealed\x18\x01 \x01(\fR\x06sealed\x12\x10\n" +
@@ -5136,6 +5154,7 @@ var file_zt_log_v1_entry_proto_goTypes = []any{
 	(*PutACMECertificate)(nil),    // 57: zt.log.v1.PutACMECertificate
 	(*RequestAccess)(nil),         // 58: zt.log.v1.RequestAccess
 	(*AccessDecision)(nil),        // 59: zt.log.v1.AccessDecision
+	(*RefreshClient)(nil),         // 60: zt.log.v1.RefreshClient
 }
 var file_zt_log_v1_entry_proto_depIdxs = []int32{
 	53, // 0: zt.log.v1.Entry.when:type_name -> google.protobuf.Timestamp
@@ -5173,60 +5192,61 @@ var file_zt_log_v1_entry_proto_depIdxs = []int32{
 	57, // 32: zt.log.v1.Entry.put_acme_certificate:type_name -> zt.log.v1.PutACMECertificate
 	58, // 33: zt.log.v1.Entry.request_access:type_name -> zt.log.v1.RequestAccess
 	59, // 34: zt.log.v1.Entry.decide_access:type_name -> zt.log.v1.AccessDecision
-	4,  // 35: zt.log.v1.PutCredential.value:type_name -> zt.log.v1.CredentialValue
-	53, // 36: zt.log.v1.CredentialValue.set_at:type_name -> google.protobuf.Timestamp
-	7,  // 37: zt.log.v1.KubernetesFacts.pods:type_name -> zt.log.v1.PodFacts
-	9,  // 38: zt.log.v1.KubernetesFacts.put_services:type_name -> zt.log.v1.KubernetesService
-	9,  // 39: zt.log.v1.KubernetesFacts.delete_services:type_name -> zt.log.v1.KubernetesService
-	10, // 40: zt.log.v1.KubernetesService.ports:type_name -> zt.log.v1.KubernetesPort
-	12, // 41: zt.log.v1.KubernetesService.backends:type_name -> zt.log.v1.KubernetesBackend
-	11, // 42: zt.log.v1.KubernetesPort.endpoints:type_name -> zt.log.v1.KubernetesEndpoint
-	14, // 43: zt.log.v1.ChangeRoots.roots:type_name -> zt.log.v1.Root
-	53, // 44: zt.log.v1.Root.since:type_name -> google.protobuf.Timestamp
-	16, // 45: zt.log.v1.PutBundle.bundle:type_name -> zt.log.v1.TrustBundle
-	18, // 46: zt.log.v1.PutJWTKeys.keys:type_name -> zt.log.v1.JWTKey
-	53, // 47: zt.log.v1.JWTKey.until:type_name -> google.protobuf.Timestamp
-	36, // 48: zt.log.v1.Attest.instance:type_name -> zt.log.v1.Instance
-	20, // 49: zt.log.v1.Attest.evidence:type_name -> zt.log.v1.UsedEvidence
-	53, // 50: zt.log.v1.UsedEvidence.until:type_name -> google.protobuf.Timestamp
-	43, // 51: zt.log.v1.Init.admin:type_name -> zt.log.v1.Admin
-	52, // 52: zt.log.v1.Apply.bases:type_name -> zt.log.v1.Apply.BasesEntry
-	31, // 53: zt.log.v1.Apply.puts:type_name -> zt.log.v1.Put
-	30, // 54: zt.log.v1.Apply.deletes:type_name -> zt.log.v1.Key
-	26, // 55: zt.log.v1.Apply.retired:type_name -> zt.log.v1.Retired
-	43, // 56: zt.log.v1.Apply.judged:type_name -> zt.log.v1.Admin
-	25, // 57: zt.log.v1.Apply.virtual_addresses:type_name -> zt.log.v1.VirtualAddress
-	26, // 58: zt.log.v1.Apply.suspended:type_name -> zt.log.v1.Retired
-	24, // 59: zt.log.v1.Apply.files:type_name -> zt.log.v1.AppliedFiles
-	5,  // 60: zt.log.v1.Apply.credentials:type_name -> zt.log.v1.CredentialCheck
-	59, // 61: zt.log.v1.Apply.access:type_name -> zt.log.v1.AccessDecision
-	53, // 62: zt.log.v1.VirtualAddress.released:type_name -> google.protobuf.Timestamp
-	53, // 63: zt.log.v1.Retired.until:type_name -> google.protobuf.Timestamp
-	31, // 64: zt.log.v1.Propose.puts:type_name -> zt.log.v1.Put
-	46, // 65: zt.log.v1.Restored.server:type_name -> zt.log.v1.Server
-	30, // 66: zt.log.v1.Put.key:type_name -> zt.log.v1.Key
-	53, // 67: zt.log.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	32, // 68: zt.log.v1.PutToken.token:type_name -> zt.log.v1.Token
-	36, // 69: zt.log.v1.Redeem.instance:type_name -> zt.log.v1.Instance
-	46, // 70: zt.log.v1.Redeem.server:type_name -> zt.log.v1.Server
-	53, // 71: zt.log.v1.Instance.enrolled:type_name -> google.protobuf.Timestamp
-	39, // 72: zt.log.v1.Instance.redeemed:type_name -> zt.log.v1.Redeemed
-	0,  // 73: zt.log.v1.Instance.state:type_name -> zt.log.v1.InstanceState
-	53, // 74: zt.log.v1.Instance.suspended_until:type_name -> google.protobuf.Timestamp
-	53, // 75: zt.log.v1.Instance.other_roots_until:type_name -> google.protobuf.Timestamp
-	8,  // 76: zt.log.v1.Instance.pod:type_name -> zt.log.v1.Pod
-	0,  // 77: zt.log.v1.SetInstanceState.state:type_name -> zt.log.v1.InstanceState
-	53, // 78: zt.log.v1.RenewKey.other_roots_until:type_name -> google.protobuf.Timestamp
-	53, // 79: zt.log.v1.Redeemed.expires:type_name -> google.protobuf.Timestamp
-	53, // 80: zt.log.v1.Deregister.certificate_until:type_name -> google.protobuf.Timestamp
-	53, // 81: zt.log.v1.Admin.expires:type_name -> google.protobuf.Timestamp
-	43, // 82: zt.log.v1.PutAdmin.admin:type_name -> zt.log.v1.Admin
-	46, // 83: zt.log.v1.PutServer.server:type_name -> zt.log.v1.Server
-	84, // [84:84] is the sub-list for method output_type
-	84, // [84:84] is the sub-list for method input_type
-	84, // [84:84] is the sub-list for extension type_name
-	84, // [84:84] is the sub-list for extension extendee
-	0,  // [0:84] is the sub-list for field type_name
+	60, // 35: zt.log.v1.Entry.add_refresh_client:type_name -> zt.log.v1.RefreshClient
+	4,  // 36: zt.log.v1.PutCredential.value:type_name -> zt.log.v1.CredentialValue
+	53, // 37: zt.log.v1.CredentialValue.set_at:type_name -> google.protobuf.Timestamp
+	7,  // 38: zt.log.v1.KubernetesFacts.pods:type_name -> zt.log.v1.PodFacts
+	9,  // 39: zt.log.v1.KubernetesFacts.put_services:type_name -> zt.log.v1.KubernetesService
+	9,  // 40: zt.log.v1.KubernetesFacts.delete_services:type_name -> zt.log.v1.KubernetesService
+	10, // 41: zt.log.v1.KubernetesService.ports:type_name -> zt.log.v1.KubernetesPort
+	12, // 42: zt.log.v1.KubernetesService.backends:type_name -> zt.log.v1.KubernetesBackend
+	11, // 43: zt.log.v1.KubernetesPort.endpoints:type_name -> zt.log.v1.KubernetesEndpoint
+	14, // 44: zt.log.v1.ChangeRoots.roots:type_name -> zt.log.v1.Root
+	53, // 45: zt.log.v1.Root.since:type_name -> google.protobuf.Timestamp
+	16, // 46: zt.log.v1.PutBundle.bundle:type_name -> zt.log.v1.TrustBundle
+	18, // 47: zt.log.v1.PutJWTKeys.keys:type_name -> zt.log.v1.JWTKey
+	53, // 48: zt.log.v1.JWTKey.until:type_name -> google.protobuf.Timestamp
+	36, // 49: zt.log.v1.Attest.instance:type_name -> zt.log.v1.Instance
+	20, // 50: zt.log.v1.Attest.evidence:type_name -> zt.log.v1.UsedEvidence
+	53, // 51: zt.log.v1.UsedEvidence.until:type_name -> google.protobuf.Timestamp
+	43, // 52: zt.log.v1.Init.admin:type_name -> zt.log.v1.Admin
+	52, // 53: zt.log.v1.Apply.bases:type_name -> zt.log.v1.Apply.BasesEntry
+	31, // 54: zt.log.v1.Apply.puts:type_name -> zt.log.v1.Put
+	30, // 55: zt.log.v1.Apply.deletes:type_name -> zt.log.v1.Key
+	26, // 56: zt.log.v1.Apply.retired:type_name -> zt.log.v1.Retired
+	43, // 57: zt.log.v1.Apply.judged:type_name -> zt.log.v1.Admin
+	25, // 58: zt.log.v1.Apply.virtual_addresses:type_name -> zt.log.v1.VirtualAddress
+	26, // 59: zt.log.v1.Apply.suspended:type_name -> zt.log.v1.Retired
+	24, // 60: zt.log.v1.Apply.files:type_name -> zt.log.v1.AppliedFiles
+	5,  // 61: zt.log.v1.Apply.credentials:type_name -> zt.log.v1.CredentialCheck
+	59, // 62: zt.log.v1.Apply.access:type_name -> zt.log.v1.AccessDecision
+	53, // 63: zt.log.v1.VirtualAddress.released:type_name -> google.protobuf.Timestamp
+	53, // 64: zt.log.v1.Retired.until:type_name -> google.protobuf.Timestamp
+	31, // 65: zt.log.v1.Propose.puts:type_name -> zt.log.v1.Put
+	46, // 66: zt.log.v1.Restored.server:type_name -> zt.log.v1.Server
+	30, // 67: zt.log.v1.Put.key:type_name -> zt.log.v1.Key
+	53, // 68: zt.log.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	32, // 69: zt.log.v1.PutToken.token:type_name -> zt.log.v1.Token
+	36, // 70: zt.log.v1.Redeem.instance:type_name -> zt.log.v1.Instance
+	46, // 71: zt.log.v1.Redeem.server:type_name -> zt.log.v1.Server
+	53, // 72: zt.log.v1.Instance.enrolled:type_name -> google.protobuf.Timestamp
+	39, // 73: zt.log.v1.Instance.redeemed:type_name -> zt.log.v1.Redeemed
+	0,  // 74: zt.log.v1.Instance.state:type_name -> zt.log.v1.InstanceState
+	53, // 75: zt.log.v1.Instance.suspended_until:type_name -> google.protobuf.Timestamp
+	53, // 76: zt.log.v1.Instance.other_roots_until:type_name -> google.protobuf.Timestamp
+	8,  // 77: zt.log.v1.Instance.pod:type_name -> zt.log.v1.Pod
+	0,  // 78: zt.log.v1.SetInstanceState.state:type_name -> zt.log.v1.InstanceState
+	53, // 79: zt.log.v1.RenewKey.other_roots_until:type_name -> google.protobuf.Timestamp
+	53, // 80: zt.log.v1.Redeemed.expires:type_name -> google.protobuf.Timestamp
+	53, // 81: zt.log.v1.Deregister.certificate_until:type_name -> google.protobuf.Timestamp
+	53, // 82: zt.log.v1.Admin.expires:type_name -> google.protobuf.Timestamp
+	43, // 83: zt.log.v1.PutAdmin.admin:type_name -> zt.log.v1.Admin
+	46, // 84: zt.log.v1.PutServer.server:type_name -> zt.log.v1.Server
+	85, // [85:85] is the sub-list for method output_type
+	85, // [85:85] is the sub-list for method input_type
+	85, // [85:85] is the sub-list for extension type_name
+	85, // [85:85] is the sub-list for extension extendee
+	0,  // [0:85] is the sub-list for field type_name
 }
 
 func init() { file_zt_log_v1_entry_proto_init() }
@@ -5268,6 +5288,7 @@ func file_zt_log_v1_entry_proto_init() {
 		(*Entry_PutAcmeCertificate)(nil),
 		(*Entry_RequestAccess)(nil),
 		(*Entry_DecideAccess)(nil),
+		(*Entry_AddRefreshClient)(nil),
 	}
 	file_zt_log_v1_entry_proto_msgTypes[2].OneofWrappers = []any{}
 	file_zt_log_v1_entry_proto_msgTypes[41].OneofWrappers = []any{}

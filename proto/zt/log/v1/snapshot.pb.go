@@ -51,6 +51,7 @@ type Record struct {
 	//	*Record_AcmeAccount
 	//	*Record_AcmeCertificate
 	//	*Record_AccessRequest
+	//	*Record_RefreshClient
 	Record        isRecord_Record `protobuf_oneof:"record"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -300,6 +301,15 @@ func (x *Record) GetAccessRequest() *AccessRequest {
 	return nil
 }
 
+func (x *Record) GetRefreshClient() *RefreshClient {
+	if x != nil {
+		if x, ok := x.Record.(*Record_RefreshClient); ok {
+			return x.RefreshClient
+		}
+	}
+	return nil
+}
+
 type isRecord_Record interface {
 	isRecord_Record()
 }
@@ -400,6 +410,11 @@ type Record_AccessRequest struct {
 	AccessRequest *AccessRequest `protobuf:"bytes,42,opt,name=access_request,json=accessRequest,proto3,oneof"`
 }
 
+type Record_RefreshClient struct {
+	// The following fields were added in format 6.
+	RefreshClient *RefreshClient `protobuf:"bytes,43,opt,name=refresh_client,json=refreshClient,proto3,oneof"`
+}
+
 func (*Record_Header) isRecord_Record() {}
 
 func (*Record_Document) isRecord_Record() {}
@@ -445,6 +460,8 @@ func (*Record_AcmeAccount) isRecord_Record() {}
 func (*Record_AcmeCertificate) isRecord_Record() {}
 
 func (*Record_AccessRequest) isRecord_Record() {}
+
+func (*Record_RefreshClient) isRecord_Record() {}
 
 type Header struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1093,7 +1110,7 @@ var File_zt_log_v1_snapshot_proto protoreflect.FileDescriptor
 
 const file_zt_log_v1_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x18zt/log/v1/snapshot.proto\x12\tzt.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15zt/log/v1/audit.proto\x1a\x14zt/log/v1/edge.proto\x1a\x15zt/log/v1/entry.proto\"\xa1\n" +
+	"\x18zt/log/v1/snapshot.proto\x12\tzt.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15zt/log/v1/audit.proto\x1a\x14zt/log/v1/edge.proto\x1a\x15zt/log/v1/entry.proto\"\xe4\n" +
 	"\n" +
 	"\x06Record\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x11.zt.log.v1.HeaderH\x00R\x06header\x127\n" +
@@ -1120,7 +1137,8 @@ const file_zt_log_v1_snapshot_proto_rawDesc = "" +
 	"endedLogin\x12;\n" +
 	"\facme_account\x18( \x01(\v2\x16.zt.log.v1.ACMEAccountH\x00R\vacmeAccount\x12G\n" +
 	"\x10acme_certificate\x18) \x01(\v2\x1a.zt.log.v1.ACMECertificateH\x00R\x0facmeCertificate\x12A\n" +
-	"\x0eaccess_request\x18* \x01(\v2\x18.zt.log.v1.AccessRequestH\x00R\raccessRequestB\b\n" +
+	"\x0eaccess_request\x18* \x01(\v2\x18.zt.log.v1.AccessRequestH\x00R\raccessRequest\x12A\n" +
+	"\x0erefresh_client\x18+ \x01(\v2\x18.zt.log.v1.RefreshClientH\x00R\rrefreshClientB\b\n" +
 	"\x06record\"\xdc\x04\n" +
 	"\x06Header\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x14\n" +
@@ -1213,13 +1231,14 @@ var file_zt_log_v1_snapshot_proto_goTypes = []any{
 	(*ACMEAccount)(nil),           // 22: zt.log.v1.ACMEAccount
 	(*ACMECertificate)(nil),       // 23: zt.log.v1.ACMECertificate
 	(*AccessRequest)(nil),         // 24: zt.log.v1.AccessRequest
-	(*timestamppb.Timestamp)(nil), // 25: google.protobuf.Timestamp
-	(*AuditHead)(nil),             // 26: zt.log.v1.AuditHead
-	(*Root)(nil),                  // 27: zt.log.v1.Root
-	(*LoginKeys)(nil),             // 28: zt.log.v1.LoginKeys
-	(*Put)(nil),                   // 29: zt.log.v1.Put
-	(*AppliedFiles)(nil),          // 30: zt.log.v1.AppliedFiles
-	(*Key)(nil),                   // 31: zt.log.v1.Key
+	(*RefreshClient)(nil),         // 25: zt.log.v1.RefreshClient
+	(*timestamppb.Timestamp)(nil), // 26: google.protobuf.Timestamp
+	(*AuditHead)(nil),             // 27: zt.log.v1.AuditHead
+	(*Root)(nil),                  // 28: zt.log.v1.Root
+	(*LoginKeys)(nil),             // 29: zt.log.v1.LoginKeys
+	(*Put)(nil),                   // 30: zt.log.v1.Put
+	(*AppliedFiles)(nil),          // 31: zt.log.v1.AppliedFiles
+	(*Key)(nil),                   // 32: zt.log.v1.Key
 }
 var file_zt_log_v1_snapshot_proto_depIdxs = []int32{
 	1,  // 0: zt.log.v1.Record.header:type_name -> zt.log.v1.Header
@@ -1245,23 +1264,24 @@ var file_zt_log_v1_snapshot_proto_depIdxs = []int32{
 	22, // 20: zt.log.v1.Record.acme_account:type_name -> zt.log.v1.ACMEAccount
 	23, // 21: zt.log.v1.Record.acme_certificate:type_name -> zt.log.v1.ACMECertificate
 	24, // 22: zt.log.v1.Record.access_request:type_name -> zt.log.v1.AccessRequest
-	25, // 23: zt.log.v1.Header.when:type_name -> google.protobuf.Timestamp
-	26, // 24: zt.log.v1.Header.audit:type_name -> zt.log.v1.AuditHead
-	27, // 25: zt.log.v1.Header.all_roots:type_name -> zt.log.v1.Root
-	28, // 26: zt.log.v1.Header.login_keys:type_name -> zt.log.v1.LoginKeys
-	29, // 27: zt.log.v1.StoredDocument.put:type_name -> zt.log.v1.Put
-	25, // 28: zt.log.v1.Revision.when:type_name -> google.protobuf.Timestamp
-	5,  // 29: zt.log.v1.Revision.changes:type_name -> zt.log.v1.Change
-	30, // 30: zt.log.v1.Revision.files:type_name -> zt.log.v1.AppliedFiles
-	31, // 31: zt.log.v1.Change.key:type_name -> zt.log.v1.Key
-	25, // 32: zt.log.v1.Outcome.when:type_name -> google.protobuf.Timestamp
-	29, // 33: zt.log.v1.Proposal.puts:type_name -> zt.log.v1.Put
-	25, // 34: zt.log.v1.Proposal.when:type_name -> google.protobuf.Timestamp
-	35, // [35:35] is the sub-list for method output_type
-	35, // [35:35] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	25, // 23: zt.log.v1.Record.refresh_client:type_name -> zt.log.v1.RefreshClient
+	26, // 24: zt.log.v1.Header.when:type_name -> google.protobuf.Timestamp
+	27, // 25: zt.log.v1.Header.audit:type_name -> zt.log.v1.AuditHead
+	28, // 26: zt.log.v1.Header.all_roots:type_name -> zt.log.v1.Root
+	29, // 27: zt.log.v1.Header.login_keys:type_name -> zt.log.v1.LoginKeys
+	30, // 28: zt.log.v1.StoredDocument.put:type_name -> zt.log.v1.Put
+	26, // 29: zt.log.v1.Revision.when:type_name -> google.protobuf.Timestamp
+	5,  // 30: zt.log.v1.Revision.changes:type_name -> zt.log.v1.Change
+	31, // 31: zt.log.v1.Revision.files:type_name -> zt.log.v1.AppliedFiles
+	32, // 32: zt.log.v1.Change.key:type_name -> zt.log.v1.Key
+	26, // 33: zt.log.v1.Outcome.when:type_name -> google.protobuf.Timestamp
+	30, // 34: zt.log.v1.Proposal.puts:type_name -> zt.log.v1.Put
+	26, // 35: zt.log.v1.Proposal.when:type_name -> google.protobuf.Timestamp
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_zt_log_v1_snapshot_proto_init() }
@@ -1296,6 +1316,7 @@ func file_zt_log_v1_snapshot_proto_init() {
 		(*Record_AcmeAccount)(nil),
 		(*Record_AcmeCertificate)(nil),
 		(*Record_AccessRequest)(nil),
+		(*Record_RefreshClient)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
