@@ -99,6 +99,6 @@ func (p sessionPeerService) FindSessions(_ context.Context, req *edgev1.FindSess
 }
 
 // GetLoginHealth implements SessionPeerService.GetLoginHealth.
-func (p sessionPeerService) GetLoginHealth(context.Context, *edgev1.GetLoginHealthRequest) (*edgev1.GetLoginHealthResponse, error) {
-	return p.logins.Health(), nil
+func (p sessionPeerService) GetLoginHealth(_ context.Context, req *edgev1.GetLoginHealthRequest) (*edgev1.GetLoginHealthResponse, error) {
+	return p.logins.Health(req), nil
 }

@@ -2,6 +2,7 @@ package demoidp
 
 import (
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 )
@@ -21,6 +22,20 @@ func (p *Provider) FailIf(e Endpoint, selected func(*http.Request) bool, fault h
 		} else {
 			p.handlerOf(e)(w, r)
 		}
+	})
+}
+
+// FailRefreshes is like Fail, but only for the refreshes of some users. Each user has a separate fault.
+func (p *Provider) FailRefreshes(byUser map[string]http.HandlerFunc) {
+	byUser = maps.Clone(byUser)
+	p.Fail(Token, func(w http.ResponseWriter, r *http.Request) {
+		handler := p.handlerOf(Token)
+		p.mu.Lock()
+		if g := p.refreshes[r.PostForm.Get("refresh_token")]; g != nil && byUser[g.session.user] != nil {
+			handler = byUser[g.session.user]
+		}
+		p.mu.Unlock()
+		handler(w, r)
 	})
 }
 

@@ -71,8 +71,9 @@ func (h *healthReports) clearFailure(gateway string) {
 	delete(h.failures, gateway)
 }
 
-// Health implements SessionPeerService.GetLoginHealth.
-func (m *Manager) Health() *edgev1.GetLoginHealthResponse {
+// Health implements SessionPeerService.GetLoginHealth. The request may be nil.
+func (m *Manager) Health(req *edgev1.GetLoginHealthRequest) *edgev1.GetLoginHealthResponse {
+	m.callWitnesses(req.GetDoubted())
 	st, now, byGateway := m.cfg.State(), m.cfg.Now(), map[string]*edgev1.LoginHealth{}
 	of := func(gateway string) *edgev1.LoginHealth {
 		byGateway[gateway] = cmp.Or(byGateway[gateway], &edgev1.LoginHealth{Gateway: gateway})
@@ -97,19 +98,29 @@ func (m *Manager) Health() *edgev1.GetLoginHealthResponse {
 			delete(m.health.refusals, gateway)
 		}
 	}
-	return &edgev1.GetLoginHealthResponse{Gateways: slices.Collect(maps.Values(byGateway))}
+	return &edgev1.GetLoginHealthResponse{Gateways: slices.Collect(maps.Values(byGateway)), Evidence: m.evidence.report()}
 }
 
-// runHealth collects the other servers' reports in advance, because warnings are computed without waiting.
+// runHealth collects the other servers' reports in advance, because warnings are computed without waiting. It asks
+// more often while rechecks need evidence.
 func (m *Manager) runHealth(ctx context.Context) error {
-	return m.every(ctx, healthInterval, func() {
+	var asked time.Time
+	return m.every(ctx, time.Second, func() {
+		req := &edgev1.GetLoginHealthRequest{Doubted: m.evidence.takeDoubted()}
+		if req.Doubted == nil && time.Since(asked) < healthInterval {
+			return
+		}
+		asked = time.Now()
+		m.evidence.forget(m.cfg.Now())
+		m.callWitnesses(req.Doubted)
 		var peers []*edgev1.GetLoginHealthResponse
 		var unreachable []string
 		if m.hasLogins() {
 			peers, unreachable = askPeers(ctx, m.cfg.Peers, func(ctx context.Context, c edgev1.SessionPeerServiceClient) (*edgev1.GetLoginHealthResponse, error) {
-				return c.GetLoginHealth(ctx, &edgev1.GetLoginHealthRequest{})
+				return c.GetLoginHealth(ctx, req)
 			})
 		}
+		m.evidence.setPeers(peers)
 		m.health.mu.Lock()
 		defer m.health.mu.Unlock()
 		m.health.peers, m.health.unreachable = peers, unreachable
@@ -122,7 +133,7 @@ func (m *Manager) Warnings(v *view.View) (out []*ztv1.Warning) {
 	if m == nil || len(gateways) == 0 {
 		return nil
 	}
-	own := m.Health()
+	own := m.Health(nil)
 	m.health.mu.Lock()
 	reports, unreachable := append(slices.Clone(m.health.peers), own), m.health.unreachable
 	m.health.mu.Unlock()

@@ -62,7 +62,7 @@ func (m *Manager) registerMetrics() {
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "zt_logins_unchecked_sessions", Help: "Number of this server's sessions that cannot be rechecked at the provider.",
 		}, func() (n float64) {
-			for _, h := range m.Health().GetGateways() {
+			for _, h := range m.Health(nil).GetGateways() {
 				n += float64(h.GetUnchecked())
 			}
 			return n

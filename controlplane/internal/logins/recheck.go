@@ -34,7 +34,8 @@ type verdict struct {
 	end          string         // why the session must end
 	failure      error          // why there is no result
 	refreshToken string         // the token for the next recheck; empty if it has not changed
-	rejected     bool           // the provider no longer accepts this server's refresh token
+	suspicion    suspicion
+	rejected     bool // the provider no longer accepts this server's refresh token
 }
 
 // recheck asks the provider about a session, and ends the session unless the provider confirms it or is unavailable.
@@ -81,7 +82,7 @@ func (m *Manager) record(st *state.State, g *gateway, asked entry, result verdic
 		if result.rejected { // unless the session ends, a peer has a newer token
 			e.RefreshToken, e.Redeemed, e.SharesRefreshToken, write = "", nil, true, true
 		}
-		e.due = m.cfg.Now().Add(jitter(interval))
+		e.due, e.suspicion = m.cfg.Now().Add(jitter(interval)), result.suspicion
 		switch {
 		case result.end != "":
 		case errors.Is(result.failure, errNoRefreshToken):
@@ -104,6 +105,11 @@ func (m *Manager) ask(ctx context.Context, st *state.State, g *gateway, e entry)
 	switch {
 	case result.failure == nil:
 		m.noteRefreshClient(st, g)
+		m.evidence.confirm(sourceOf(e.Session), e.failures > 0, result.checked)
+	case errors.Is(result.failure, relying.ErrAmbiguous):
+		if result.suspicion = m.evidence.weigh(sourceOf(e.Session), e.suspicion); result.suspicion.strikes >= maxStrikes {
+			return verdict{end: "the provider keeps failing for this user while it confirms others"}
+		}
 	case errors.Is(result.failure, relying.ErrRejected):
 		result = m.askHolder(ctx, st, e, verdict{end: result.failure.Error()})
 		result.rejected = true

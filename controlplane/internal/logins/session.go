@@ -150,7 +150,8 @@ func (m *Manager) remember(v *visit, t *Token, keyID string, login *providerLogi
 		case e.RefreshToken == "":
 			e.Problem = noRefreshToken
 		}
-		e.due, e.endedAt = v.now.Add(jitter(recheckOf(v.login))), time.Time{}
+		e.due, e.endedAt, e.suspicion = v.now.Add(jitter(recheckOf(v.login))), time.Time{}, suspicion{}
+		m.evidence.confirm(sourceOf(e.Session), false, v.now)
 		return true
 	})
 }

@@ -29,6 +29,7 @@ type entry struct {
 	id, userKey string
 	due         time.Time // the time of the next recheck; zero after a restart
 	failures    int       // consecutive rechecks without a result
+	suspicion   suspicion
 	endedAt     time.Time // when the server noticed that the session has ended
 }
 

@@ -95,7 +95,7 @@ func wantClass(t *testing.T, err, want error) {
 	if want == nil && err != nil || strings.Contains(fmt.Sprint(err), "s3cret") {
 		t.Fatalf("got the error %v", err)
 	}
-	for _, class := range []error{ErrRejected, ErrMisconfigured, ErrUnavailable, ErrInvalidToken, errors.ErrUnsupported} {
+	for _, class := range []error{ErrRejected, ErrAmbiguous, ErrMisconfigured, ErrUnavailable, ErrInvalidToken, errors.ErrUnsupported} {
 		if errors.Is(err, class) != (class == want) {
 			t.Fatalf("got the error %v, want only the class %q", err, want)
 		}
@@ -196,6 +196,9 @@ func TestTokenEndpointFailures(t *testing.T) {
 		"firewall":               {respond(403, "<html>Forbidden</html>"), ErrUnavailable},
 		"rate limit":             {demoidp.Reject(429, "invalid_grant"), ErrUnavailable},
 		"server error":           {demoidp.Reject(500, "invalid_grant"), ErrUnavailable},
+		"Dex connector error":    {demoidp.Reject(500, "invalid_request"), ErrAmbiguous},
+		"Keycloak without LDAP":  {demoidp.Reject(500, "unknown_error"), ErrUnavailable},
+		"overloaded":             {demoidp.Reject(503, "invalid_request"), ErrUnavailable},
 		"echoed secret":          {demoidp.Reject(400, clientSecret), ErrUnavailable},
 		"invalid grant":          {demoidp.Reject(400, "invalid_grant"), ErrRejected},
 		"Entra ID interaction":   {demoidp.Reject(400, "interaction_required"), ErrRejected},
@@ -295,6 +298,16 @@ func TestEndSession(t *testing.T) {
 	}
 	_, err := f.EndSessionURL(ctx, "", "", "")
 	wantClass(t, err, errors.ErrUnsupported)
+}
+
+func TestConnector(t *testing.T) {
+	for sub, want := range map[string]string{
+		"CgRhbm5hEgRsZGFw": "ldap", "CgRhbm5hEgRsZGE": "", "CgRhbm5h": "", "": "", "anna": "", "auth0|4711": "", "108234567890123456789": "",
+	} {
+		if got := Connector(sub); got != want {
+			t.Errorf("Connector(%q) returned %q, want %q", sub, got, want)
+		}
+	}
 }
 
 func TestDiscoveryCache(t *testing.T) {

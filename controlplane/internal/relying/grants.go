@@ -121,6 +121,9 @@ func (r response) errorCode() string {
 // classify returns the error for an unsuccessful response of the token endpoint.
 func (c Client) classify(resp response, refresh bool) error {
 	const name = "token endpoint"
+	if refresh && isConnectorError(resp) {
+		return failure(ErrAmbiguous, "the %s responded with status 500 and invalid_request, which Dex sends for a removed user and for a failing connector", name)
+	}
 	code := resp.errorCode()
 	switch code {
 	case "invalid_grant", "invalid_token", "access_denied", "interaction_required", "login_required", "consent_required":

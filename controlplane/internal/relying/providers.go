@@ -1,10 +1,14 @@
 package relying
 
 import (
+	"encoding/base64"
 	"encoding/json"
+	"net/http"
 	"net/url"
 	"slices"
 	"strings"
+
+	"google.golang.org/protobuf/encoding/protowire"
 )
 
 // This file holds the cases in which a widely used provider differs from the specifications.
@@ -47,4 +51,35 @@ func describesRefreshToken(resp response) bool {
 		Description string `json:"error_description"`
 	}
 	return json.Unmarshal(resp.body, &body) == nil && strings.HasPrefix(strings.ToLower(body.Description), "refresh token")
+}
+
+// isConnectorError reports whether a response is the one that Dex sends if it cannot refresh a user. Dex does not say whether
+// its connector is down or no longer finds the user. Other providers use other codes with this status, and only for failures.
+func isConnectorError(resp response) bool {
+	var body struct {
+		Error string `json:"error"`
+	}
+	return resp.status == http.StatusInternalServerError && json.Unmarshal(resp.body, &body) == nil && body.Error == "invalid_request"
+}
+
+// Connector returns the ID of the Dex connector that a sub claim names, or "" for the subjects of other providers. Dex encodes
+// the user's ID and the connector's ID as the fields 1 and 2 of a Protocol Buffers message.
+func Connector(sub string) string {
+	rest, err := base64.RawURLEncoding.DecodeString(sub)
+	if err != nil {
+		return ""
+	}
+	var value []byte
+	for _, field := range []protowire.Number{1, 2} {
+		number, kind, tag := protowire.ConsumeTag(rest)
+		if number != field || kind != protowire.BytesType {
+			return ""
+		}
+		var n int
+		if value, n = protowire.ConsumeBytes(rest[tag:]); n < 0 {
+			return ""
+		}
+		rest = rest[tag+n:]
+	}
+	return string(value)
 }

@@ -22,8 +22,10 @@ import (
 // endpoint. No error quotes a secret, a token, or the free text in a provider's response.
 var (
 	// ErrRejected means that the provider no longer accepts a code or a token. It is the only error that justifies
-	// ending a login.
+	// ending a login without further evidence.
 	ErrRejected = errors.New("the identity provider rejected the login")
+	// ErrAmbiguous means that a refresh failed in a way that can mean either a removed user or an outage.
+	ErrAmbiguous = errors.New("the identity provider did not confirm the user")
 	// ErrMisconfigured means that an operator must correct the spec or the client's registration at the provider.
 	ErrMisconfigured = errors.New("the login is misconfigured")
 	// ErrUnavailable means that the provider did not respond, or that its response was unusable.

@@ -461,7 +461,10 @@ func (x *FindSessionsResponse) GetSessions() []*Session {
 }
 
 type GetLoginHealthRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The sources of logins whose rechecks have just had an ambiguous result. The server rechecks one of its own sessions
+	// from each source early. See Evidence.source.
+	Doubted       []string `protobuf:"bytes,1,rep,name=doubted,proto3" json:"doubted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -496,9 +499,17 @@ func (*GetLoginHealthRequest) Descriptor() ([]byte, []int) {
 	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{4}
 }
 
+func (x *GetLoginHealthRequest) GetDoubted() []string {
+	if x != nil {
+		return x.Doubted
+	}
+	return nil
+}
+
 type GetLoginHealthResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Gateways      []*LoginHealth         `protobuf:"bytes,1,rep,name=gateways,proto3" json:"gateways,omitempty"`
+	Evidence      []*Evidence            `protobuf:"bytes,2,rep,name=evidence,proto3" json:"evidence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -540,6 +551,77 @@ func (x *GetLoginHealthResponse) GetGateways() []*LoginHealth {
 	return nil
 }
 
+func (x *GetLoginHealthResponse) GetEvidence() []*Evidence {
+	if x != nil {
+		return x.Evidence
+	}
+	return nil
+}
+
+// Evidence shows that a provider has recently confirmed users to one server.
+type Evidence struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Identifies the provider, the client and, for Dex, the connector.
+	Source string `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
+	// The time of the last successful login or recheck.
+	Confirmed *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// Whether one of the last few successes has followed a failure for the same session.
+	Unsteady      bool `protobuf:"varint,3,opt,name=unsteady,proto3" json:"unsteady,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Evidence) Reset() {
+	*x = Evidence{}
+	mi := &file_zt_edge_v1_session_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Evidence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Evidence) ProtoMessage() {}
+
+func (x *Evidence) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_session_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Evidence.ProtoReflect.Descriptor instead.
+func (*Evidence) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Evidence) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *Evidence) GetConfirmed() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Confirmed
+	}
+	return nil
+}
+
+func (x *Evidence) GetUnsteady() bool {
+	if x != nil {
+		return x.Unsteady
+	}
+	return false
+}
+
 // LoginHealth describes the problems of one gateway's login on one server.
 type LoginHealth struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -557,7 +639,7 @@ type LoginHealth struct {
 
 func (x *LoginHealth) Reset() {
 	*x = LoginHealth{}
-	mi := &file_zt_edge_v1_session_proto_msgTypes[6]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -569,7 +651,7 @@ func (x *LoginHealth) String() string {
 func (*LoginHealth) ProtoMessage() {}
 
 func (x *LoginHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_session_proto_msgTypes[6]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -582,7 +664,7 @@ func (x *LoginHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginHealth.ProtoReflect.Descriptor instead.
 func (*LoginHealth) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{6}
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LoginHealth) GetGateway() string {
@@ -666,10 +748,16 @@ const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\adetails\x18\x06 \x01(\bR\adetails\x12\x1a\n" +
 	"\bextended\x18\a \x01(\bR\bextended\"G\n" +
 	"\x14FindSessionsResponse\x12/\n" +
-	"\bsessions\x18\x01 \x03(\v2\x13.zt.edge.v1.SessionR\bsessions\"\x17\n" +
-	"\x15GetLoginHealthRequest\"M\n" +
+	"\bsessions\x18\x01 \x03(\v2\x13.zt.edge.v1.SessionR\bsessions\"1\n" +
+	"\x15GetLoginHealthRequest\x12\x18\n" +
+	"\adoubted\x18\x01 \x03(\tR\adoubted\"\x7f\n" +
 	"\x16GetLoginHealthResponse\x123\n" +
-	"\bgateways\x18\x01 \x03(\v2\x17.zt.edge.v1.LoginHealthR\bgateways\"\xa4\x01\n" +
+	"\bgateways\x18\x01 \x03(\v2\x17.zt.edge.v1.LoginHealthR\bgateways\x120\n" +
+	"\bevidence\x18\x02 \x03(\v2\x14.zt.edge.v1.EvidenceR\bevidence\"x\n" +
+	"\bEvidence\x12\x16\n" +
+	"\x06source\x18\x01 \x01(\tR\x06source\x128\n" +
+	"\tconfirmed\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tconfirmed\x12\x1a\n" +
+	"\bunsteady\x18\x03 \x01(\bR\bunsteady\"\xa4\x01\n" +
 	"\vLoginHealth\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x1c\n" +
 	"\tunchecked\x18\x02 \x01(\rR\tunchecked\x12)\n" +
@@ -692,7 +780,7 @@ func file_zt_edge_v1_session_proto_rawDescGZIP() []byte {
 	return file_zt_edge_v1_session_proto_rawDescData
 }
 
-var file_zt_edge_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_zt_edge_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_zt_edge_v1_session_proto_goTypes = []any{
 	(*Session)(nil),                // 0: zt.edge.v1.Session
 	(*ClaimValue)(nil),             // 1: zt.edge.v1.ClaimValue
@@ -700,26 +788,29 @@ var file_zt_edge_v1_session_proto_goTypes = []any{
 	(*FindSessionsResponse)(nil),   // 3: zt.edge.v1.FindSessionsResponse
 	(*GetLoginHealthRequest)(nil),  // 4: zt.edge.v1.GetLoginHealthRequest
 	(*GetLoginHealthResponse)(nil), // 5: zt.edge.v1.GetLoginHealthResponse
-	(*LoginHealth)(nil),            // 6: zt.edge.v1.LoginHealth
-	(*timestamppb.Timestamp)(nil),  // 7: google.protobuf.Timestamp
+	(*Evidence)(nil),               // 6: zt.edge.v1.Evidence
+	(*LoginHealth)(nil),            // 7: zt.edge.v1.LoginHealth
+	(*timestamppb.Timestamp)(nil),  // 8: google.protobuf.Timestamp
 }
 var file_zt_edge_v1_session_proto_depIdxs = []int32{
-	7, // 0: zt.edge.v1.Session.started:type_name -> google.protobuf.Timestamp
-	7, // 1: zt.edge.v1.Session.expires:type_name -> google.protobuf.Timestamp
-	7, // 2: zt.edge.v1.Session.checked:type_name -> google.protobuf.Timestamp
-	7, // 3: zt.edge.v1.Session.redeemed:type_name -> google.protobuf.Timestamp
-	1, // 4: zt.edge.v1.Session.held:type_name -> zt.edge.v1.ClaimValue
-	0, // 5: zt.edge.v1.FindSessionsResponse.sessions:type_name -> zt.edge.v1.Session
-	6, // 6: zt.edge.v1.GetLoginHealthResponse.gateways:type_name -> zt.edge.v1.LoginHealth
-	2, // 7: zt.edge.v1.SessionPeerService.FindSessions:input_type -> zt.edge.v1.FindSessionsRequest
-	4, // 8: zt.edge.v1.SessionPeerService.GetLoginHealth:input_type -> zt.edge.v1.GetLoginHealthRequest
-	3, // 9: zt.edge.v1.SessionPeerService.FindSessions:output_type -> zt.edge.v1.FindSessionsResponse
-	5, // 10: zt.edge.v1.SessionPeerService.GetLoginHealth:output_type -> zt.edge.v1.GetLoginHealthResponse
-	9, // [9:11] is the sub-list for method output_type
-	7, // [7:9] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	8,  // 0: zt.edge.v1.Session.started:type_name -> google.protobuf.Timestamp
+	8,  // 1: zt.edge.v1.Session.expires:type_name -> google.protobuf.Timestamp
+	8,  // 2: zt.edge.v1.Session.checked:type_name -> google.protobuf.Timestamp
+	8,  // 3: zt.edge.v1.Session.redeemed:type_name -> google.protobuf.Timestamp
+	1,  // 4: zt.edge.v1.Session.held:type_name -> zt.edge.v1.ClaimValue
+	0,  // 5: zt.edge.v1.FindSessionsResponse.sessions:type_name -> zt.edge.v1.Session
+	7,  // 6: zt.edge.v1.GetLoginHealthResponse.gateways:type_name -> zt.edge.v1.LoginHealth
+	6,  // 7: zt.edge.v1.GetLoginHealthResponse.evidence:type_name -> zt.edge.v1.Evidence
+	8,  // 8: zt.edge.v1.Evidence.confirmed:type_name -> google.protobuf.Timestamp
+	2,  // 9: zt.edge.v1.SessionPeerService.FindSessions:input_type -> zt.edge.v1.FindSessionsRequest
+	4,  // 10: zt.edge.v1.SessionPeerService.GetLoginHealth:input_type -> zt.edge.v1.GetLoginHealthRequest
+	3,  // 11: zt.edge.v1.SessionPeerService.FindSessions:output_type -> zt.edge.v1.FindSessionsResponse
+	5,  // 12: zt.edge.v1.SessionPeerService.GetLoginHealth:output_type -> zt.edge.v1.GetLoginHealthResponse
+	11, // [11:13] is the sub-list for method output_type
+	9,  // [9:11] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_zt_edge_v1_session_proto_init() }
@@ -733,7 +824,7 @@ func file_zt_edge_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_edge_v1_session_proto_rawDesc), len(file_zt_edge_v1_session_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
