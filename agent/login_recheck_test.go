@@ -3,7 +3,10 @@ package agent_test
 import (
 	"encoding/base64"
 	"fmt"
+	"io"
 	"net/http"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/ztmesh/ztmesh/internal/demoidp"
@@ -48,4 +51,85 @@ func TestRemovedBehindDex(t *testing.T) {
 		w.awaitRechecks(user, 1)
 		w.isValid(wikiURL, cookies[user])
 	}
+}
+
+const limitedLogin = "client: edge, recheck: 1s, maxUnchecked: 8s"
+
+// TestMaxUnchecked checks that the limit ends exactly the logins that cannot be rechecked, together with their streams.
+func TestMaxUnchecked(t *testing.T) {
+	t.Parallel()
+	w := loginWorld{edgetest.New(t, edgetest.Config{
+		Provider: demoidp.Config{Users: []demoidp.User{edgetest.User("failing", "staff"), edgetest.User("earlier", "staff"), edgetest.User("later", "staff")}},
+		App: func(rw http.ResponseWriter, r *http.Request) {
+			if r.URL.Path != "/events" {
+				fmt.Fprint(rw, "{}")
+				return
+			}
+			rw.Header().Set("Content-Type", "text/event-stream")
+			_ = http.NewResponseController(rw).Flush() // the test notices a failure
+			<-r.Context().Done()
+		},
+		Documents: map[string]string{"EdgeGateway edge/public": edgetest.GatewaySpec("client: edge, allowUnchecked: true")},
+	}).Start(1), t}
+	cookies := map[string]string{}
+	var open atomic.Int32
+	logIn := func(user string) {
+		_, cookies[user] = w.loggedIn(user)
+		req := must(http.NewRequestWithContext(t.Context(), http.MethodGet, wikiURL+"/events", nil))(t)
+		req.Header.Set("Cookie", cookies[user])
+		resp := must(w.PooledClient(true).Do(req))(t)
+		if resp.StatusCode != http.StatusOK {
+			t.Fatalf("the stream of %s got status %d, want 200", user, resp.StatusCode)
+		}
+		open.Add(1)
+		go func() {
+			defer open.Add(-1)
+			_, _ = io.Copy(io.Discard, resp.Body) // a reset is the expected end
+			resp.Body.Close()
+		}()
+	}
+	logIn("anna")
+	logIn("failing")
+	w.Provider.LimitRefreshTokens(neverIssues)
+	logIn("earlier")
+	w.awaitWarning("login-unchecked", "set login.maxUnchecked")
+
+	w.Change(map[string]string{"EdgeGateway edge/public": edgetest.GatewaySpec(limitedLogin + ", allowUnchecked: true")})
+	w.Provider.FailRefreshes(map[string]http.HandlerFunc{"failing": demoidp.Outage})
+	logIn("later")
+	for _, user := range []string{"failing", "earlier", "later"} {
+		w.ends(wikiURL, cookies[user])
+	}
+	w.Until("three streams end", func() bool { return open.Load() <= 1 })
+	w.awaitRechecks("anna", 2)
+	if w.lasts(cookies["anna"]); open.Load() != 1 {
+		t.Error("the stream of a confirmed login has ended")
+	}
+}
+
+// TestMaxUncheckedWithoutIssuer stops the server that keeps a login as soon as the login is complete. Both other servers
+// then restart, so only their disks know the login.
+func TestMaxUncheckedWithoutIssuer(t *testing.T) {
+	t.Parallel()
+	w := newPortalWorld(t, edgetest.Config{
+		Mesh:      mesh.Config{Servers: 3},
+		Documents: map[string]string{"EdgeGateway edge/public": edgetest.GatewaySpec(limitedLogin)},
+	})
+	issuer := w.Leader()
+	others := w.Others(issuer)
+	w.choose(issuer)
+	orphan := w.logIn(w.Network.Browser(), "bob", wikiURL)
+	for _, s := range append([]*mesh.Server{issuer}, others...) {
+		s.Stop()
+	}
+	var starting sync.WaitGroup // neither server is ready without the other
+	for _, s := range others {
+		starting.Go(s.Start)
+	}
+	starting.Wait()
+	w.choose(w.Leader())
+	healthy := w.logIn(w.Network.Browser(), "anna", wikiURL)
+	w.awaitEnd(wikiURL, orphan)
+	w.awaitRechecks("anna", 10) // longer than the limit
+	w.isValid(wikiURL, healthy)
 }

@@ -102,3 +102,8 @@ func (p sessionPeerService) FindSessions(_ context.Context, req *edgev1.FindSess
 func (p sessionPeerService) GetLoginHealth(_ context.Context, req *edgev1.GetLoginHealthRequest) (*edgev1.GetLoginHealthResponse, error) {
 	return p.logins.Health(req), nil
 }
+
+// ShareChecks implements SessionPeerService.ShareChecks.
+func (p sessionPeerService) ShareChecks(_ context.Context, req *edgev1.ShareChecksRequest) (*edgev1.ShareChecksResponse, error) {
+	return &edgev1.ShareChecksResponse{Sessions: p.logins.MergeChecks(req.GetSessions())}, nil
+}

@@ -23,6 +23,8 @@ var unloggedLoginMethods = map[string]bool{
 	// These methods only read a token or the server's sessions.
 	edgev1.LoginService_DescribeLogin_FullMethodName:      true,
 	edgev1.SessionPeerService_FindSessions_FullMethodName: true,
+	// ShareChecks only copies the times of rechecks. A login that ends because of them is logged.
+	edgev1.SessionPeerService_ShareChecks_FullMethodName: true,
 }
 
 // TestEveryMethodHasARow checks that the methods table has exactly one row for each method of each service.

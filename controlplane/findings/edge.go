@@ -195,7 +195,8 @@ func (a *auditor) missingCertificates() {
 	}
 }
 
-// uncheckedLogins reports the gateways with logins that the servers cannot confirm with the provider.
+// uncheckedLogins reports the gateways with logins that the servers cannot confirm with the provider, unless maxUnchecked
+// ends those logins before they expire.
 func (a *auditor) uncheckedLogins() {
 	problems := map[string][]string{}
 	for _, s := range a.Cluster.Sessions {
@@ -203,14 +204,24 @@ func (a *auditor) uncheckedLogins() {
 			problems[s.Gateway] = append(problems[s.Gateway], s.Problem)
 		}
 	}
-	for gateway, all := range problems {
-		ref, _ := spec.ParseRef(gateway, "") // an invalid name has no document
-		if d, evidence := a.document(spec.KindEdgeGateway, ref), sortedSet(all); d != nil {
+	a.Index.Gateways(func(g *policy.Gateway) bool {
+		login, ok := a.Index.Login(g.Ref)
+		if !ok || login.MaxUnchecked > 0 && login.MaxUnchecked < login.Lifetime {
+			return true
+		}
+		d, all := a.document(spec.KindEdgeGateway, g.Ref), problems[g.Ref.String()]
+		if evidence := sortedSet(all); all != nil {
 			a.addAt(uncheckedLogin, d, "spec.login", Finding{
 				Message:  fmt.Sprintf("the servers cannot check %d of the gateway's logins with the provider", len(all)),
 				Evidence: evidence[:min(len(evidence), maxListed)],
-				Fix:      Fix{"make the provider reachable and let it issue refresh tokens, or shorten login.lifetime", "ztctl status"},
+				Fix:      Fix{"make the provider reachable and let it issue refresh tokens, or set login.maxUnchecked below login.lifetime", "ztctl status"},
+			})
+		} else if login.AllowUnchecked {
+			a.addAt(uncheckedLogin, d, "spec.login", Finding{
+				Message: "the gateway accepts logins that the servers cannot check with the provider", Evidence: []string{"login.allowUnchecked is true"},
+				Fix: a.edit(d, "set login.maxUnchecked below login.lifetime, or remove login.allowUnchecked"),
 			})
 		}
-	}
+		return true
+	})
 }

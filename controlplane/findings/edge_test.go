@@ -1,6 +1,7 @@
 package findings_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -79,5 +80,23 @@ func TestEdgeClusterRules(t *testing.T) {
 		"unchecked-login EdgeGateway edge/public; endless-grant Grant shop/g"
 	if got := names(findings.Audit(in).Findings); got != want {
 		t.Errorf("got %q", got)
+	}
+}
+
+func TestUncheckedLoginLimit(t *testing.T) {
+	const finding = "unchecked-login EdgeGateway edge/public"
+	for _, test := range []struct{ fields, problem, want string }{
+		{"", "no refresh token", finding},
+		{"maxUnchecked: 1h, ", "no refresh token", ""},
+		{"maxUnchecked: 8h, ", "no refresh token", finding},
+		{"allowUnchecked: true, ", "", finding},
+		{"allowUnchecked: true, maxUnchecked: 1h, ", "", ""},
+	} {
+		in := input(t, strings.Replace(publicGateway, "login: {", "login: {"+test.fields, 1))
+		in.Cluster = &findings.Cluster{Sessions: []*ztv1.Session{{Gateway: "edge/public", Problem: test.problem}}}
+		found := slices.DeleteFunc(findings.Audit(in).Findings, func(f findings.Finding) bool { return names([]findings.Finding{f}) != finding })
+		if got := names(found); got != test.want {
+			t.Errorf("the audit of a login with %q and the problem %q found %q, want %q", test.fields, test.problem, got, test.want)
+		}
 	}
 }

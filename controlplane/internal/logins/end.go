@@ -58,6 +58,14 @@ func (m *Manager) endOf(s *edgev1.Session) *logv1.LoginEnd {
 	return m.newEnd(s.GetGateway(), s.GetSessionKey(), personOf(s), s.GetSequence(), s.GetExpires().AsTime())
 }
 
+// exactEnd is like endOf, but covers only the tokens that the session lists. Committing it again has no effect.
+func exactEnd(s *edgev1.Session) *logv1.LoginEnd {
+	return &logv1.LoginEnd{
+		User:  personOf(s),
+		Login: &logv1.EndedLogin{Gateway: s.GetGateway(), Key: s.GetSessionKey(), Sequence: s.GetSequence(), Until: s.GetExpires()},
+	}
+}
+
 // commitEnds commits ends without their users, because the editors of every namespace can read the audit log. The
 // server's own log connects the keys to the users.
 func (m *Manager) commitEnds(ctx context.Context, component string, cause logv1.EndCause, ends ...*logv1.LoginEnd) error {

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/internal/phrase"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
@@ -169,7 +170,7 @@ func warningsOf(h *edgev1.LoginHealth, login *ztv1.GatewayLogin) (out []*ztv1.Wa
 		out = append(out, &ztv1.Warning{
 			Code: WarnUnchecked, Subject: g,
 			Message: fmt.Sprintf("%s at gateway %s cannot be rechecked: %s", phrase.Count(int(h.GetUnchecked()), "login", "logins"), g, h.GetUncheckedReason()),
-			Hint:    `A user whom the provider has disabled keeps access until the login expires. Run "ztctl session list" to see the logins.`,
+			Hint:    uncheckedHint(login) + ` Run "ztctl session list" to see the logins.`,
 		})
 	}
 	if h.GetFailure() != "" {
@@ -188,4 +189,11 @@ func warningsOf(h *edgev1.LoginHealth, login *ztv1.GatewayLogin) (out []*ztv1.Wa
 		})
 	}
 	return out
+}
+
+func uncheckedHint(login *ztv1.GatewayLogin) string {
+	if limit := login.GetMaxUnchecked().AsDuration(); limit > 0 {
+		return "These logins end " + spec.FormatDuration(limit) + " after their last check, because of login.maxUnchecked."
+	}
+	return "A user whom the provider has disabled keeps access until the login expires. To end such logins sooner, set login.maxUnchecked on the gateway."
 }

@@ -60,6 +60,7 @@ type Manager struct {
 	metrics   metrics
 	discovery relying.Cache
 	sessions  *sessionStore
+	checks    *sessionStore // see unchecked.go
 	gateways  gatewayCache
 	pending   pendingEnds
 	health    healthReports
@@ -78,7 +79,8 @@ type Manager struct {
 // New returns a Manager. It handles calls at once, but needs Run and OnState for everything else.
 func New(cfg Config) *Manager {
 	m := &Manager{
-		cfg: cfg, changed: broadcast.New(), sessions: newSessionStore(cfg), logLimit: rate.NewLimiter(rate.Every(10*time.Second), 10), logouts: map[string]time.Time{},
+		cfg: cfg, changed: broadcast.New(), sessions: newSessionStore(cfg, ""), checks: newSessionStore(cfg, "checks"),
+		logLimit: rate.NewLimiter(rate.Every(10*time.Second), 10), logouts: map[string]time.Time{},
 	}
 	m.registerMetrics()
 	return m
@@ -92,7 +94,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		return ctx.Err()
 	}
 	g, ctx := errgroup.WithContext(ctx)
-	for _, run := range []func(context.Context) error{m.runRechecks, m.runKeys, m.runPendingEnds, m.runHealth, m.runRefreshClients} {
+	for _, run := range []func(context.Context) error{m.runRechecks, m.runKeys, m.runPendingEnds, m.runHealth, m.runRefreshClients, m.runDeadlines} {
 		g.Go(func() error { return run(ctx) })
 	}
 	return g.Wait()

@@ -106,6 +106,7 @@ func (m *Manager) complete(ctx context.Context, v *visit, base Token, login *pro
 	if err != nil {
 		return nil, "", m.broken(v.name, err)
 	}
+	m.limitUnchecked(ctx, v, &base, s.keyID, login)
 	t, signed, err := s.issue(v.gateway, base, login.claims)
 	if err != nil {
 		return nil, "", m.notIssued(v, err)

@@ -132,8 +132,5 @@ func (m *Manager) extendEnd(ctx context.Context, st *state.State, e entry) error
 			return nil
 		}
 	}
-	return m.commitEnds(ctx, "recheck", logv1.EndCause_END_CAUSE_RECHECK, &logv1.LoginEnd{
-		User:  personOf(e.Session),
-		Login: &logv1.EndedLogin{Gateway: e.GetGateway(), Key: e.GetSessionKey(), Sequence: e.GetSequence(), Until: e.GetExpires()},
-	})
+	return m.commitEnds(ctx, "recheck", logv1.EndCause_END_CAUSE_RECHECK, exactEnd(e.Session))
 }

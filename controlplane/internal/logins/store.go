@@ -46,7 +46,9 @@ type sessionStore struct {
 	counts  map[string]int      // by gateway
 }
 
-func newSessionStore(cfg Config) *sessionStore {
+// newSessionStore returns a store in a subdirectory of cfg.Dir, or in cfg.Dir itself if the name is empty.
+func newSessionStore(cfg Config, name string) *sessionStore {
+	cfg.Dir = filepath.Join(cfg.Dir, name)
 	return &sessionStore{
 		cfg: cfg, logLimit: rate.NewLimiter(rate.Every(time.Minute), 3),
 		entries: map[string]entry{}, byUser: map[string][]string{}, counts: map[string]int{},
@@ -71,7 +73,7 @@ func (s *sessionStore) load(st *state.State) {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			s.warn("the sessions are not loaded, so their logins are not rechecked", err)
 		}
-		for _, f := range files {
+		for _, f := range slices.DeleteFunc(files, fs.DirEntry.IsDir) {
 			session, err := s.read(st, f.Name())
 			if err == nil {
 				s.put(entry{Session: session, id: f.Name(), userKey: userKeyOf(session)})

@@ -460,6 +460,96 @@ func (x *FindSessionsResponse) GetSessions() []*Session {
 	return nil
 }
 
+type ShareChecksRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Each session has only `gateway`, `provider`, `subject`, `session_key`, `expires`, `sequence`, `key_id` and `checked`.
+	Sessions      []*Session `protobuf:"bytes,1,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShareChecksRequest) Reset() {
+	*x = ShareChecksRequest{}
+	mi := &file_zt_edge_v1_session_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShareChecksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShareChecksRequest) ProtoMessage() {}
+
+func (x *ShareChecksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_session_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShareChecksRequest.ProtoReflect.Descriptor instead.
+func (*ShareChecksRequest) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ShareChecksRequest) GetSessions() []*Session {
+	if x != nil {
+		return x.Sessions
+	}
+	return nil
+}
+
+type ShareChecksResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The sessions of the request for which the server knows a later check.
+	Sessions      []*Session `protobuf:"bytes,1,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShareChecksResponse) Reset() {
+	*x = ShareChecksResponse{}
+	mi := &file_zt_edge_v1_session_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShareChecksResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShareChecksResponse) ProtoMessage() {}
+
+func (x *ShareChecksResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_edge_v1_session_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShareChecksResponse.ProtoReflect.Descriptor instead.
+func (*ShareChecksResponse) Descriptor() ([]byte, []int) {
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ShareChecksResponse) GetSessions() []*Session {
+	if x != nil {
+		return x.Sessions
+	}
+	return nil
+}
+
 type GetLoginHealthRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The sources of logins whose rechecks have just had an ambiguous result. The server rechecks one of its own sessions
@@ -471,7 +561,7 @@ type GetLoginHealthRequest struct {
 
 func (x *GetLoginHealthRequest) Reset() {
 	*x = GetLoginHealthRequest{}
-	mi := &file_zt_edge_v1_session_proto_msgTypes[4]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -483,7 +573,7 @@ func (x *GetLoginHealthRequest) String() string {
 func (*GetLoginHealthRequest) ProtoMessage() {}
 
 func (x *GetLoginHealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_session_proto_msgTypes[4]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -496,7 +586,7 @@ func (x *GetLoginHealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLoginHealthRequest.ProtoReflect.Descriptor instead.
 func (*GetLoginHealthRequest) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{4}
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetLoginHealthRequest) GetDoubted() []string {
@@ -516,7 +606,7 @@ type GetLoginHealthResponse struct {
 
 func (x *GetLoginHealthResponse) Reset() {
 	*x = GetLoginHealthResponse{}
-	mi := &file_zt_edge_v1_session_proto_msgTypes[5]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -528,7 +618,7 @@ func (x *GetLoginHealthResponse) String() string {
 func (*GetLoginHealthResponse) ProtoMessage() {}
 
 func (x *GetLoginHealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_session_proto_msgTypes[5]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -541,7 +631,7 @@ func (x *GetLoginHealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLoginHealthResponse.ProtoReflect.Descriptor instead.
 func (*GetLoginHealthResponse) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{5}
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetLoginHealthResponse) GetGateways() []*LoginHealth {
@@ -573,7 +663,7 @@ type Evidence struct {
 
 func (x *Evidence) Reset() {
 	*x = Evidence{}
-	mi := &file_zt_edge_v1_session_proto_msgTypes[6]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -585,7 +675,7 @@ func (x *Evidence) String() string {
 func (*Evidence) ProtoMessage() {}
 
 func (x *Evidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_session_proto_msgTypes[6]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -598,7 +688,7 @@ func (x *Evidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Evidence.ProtoReflect.Descriptor instead.
 func (*Evidence) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{6}
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Evidence) GetSource() string {
@@ -639,7 +729,7 @@ type LoginHealth struct {
 
 func (x *LoginHealth) Reset() {
 	*x = LoginHealth{}
-	mi := &file_zt_edge_v1_session_proto_msgTypes[7]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -651,7 +741,7 @@ func (x *LoginHealth) String() string {
 func (*LoginHealth) ProtoMessage() {}
 
 func (x *LoginHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_edge_v1_session_proto_msgTypes[7]
+	mi := &file_zt_edge_v1_session_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -664,7 +754,7 @@ func (x *LoginHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginHealth.ProtoReflect.Descriptor instead.
 func (*LoginHealth) Descriptor() ([]byte, []int) {
-	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{7}
+	return file_zt_edge_v1_session_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *LoginHealth) GetGateway() string {
@@ -748,6 +838,10 @@ const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\adetails\x18\x06 \x01(\bR\adetails\x12\x1a\n" +
 	"\bextended\x18\a \x01(\bR\bextended\"G\n" +
 	"\x14FindSessionsResponse\x12/\n" +
+	"\bsessions\x18\x01 \x03(\v2\x13.zt.edge.v1.SessionR\bsessions\"E\n" +
+	"\x12ShareChecksRequest\x12/\n" +
+	"\bsessions\x18\x01 \x03(\v2\x13.zt.edge.v1.SessionR\bsessions\"F\n" +
+	"\x13ShareChecksResponse\x12/\n" +
 	"\bsessions\x18\x01 \x03(\v2\x13.zt.edge.v1.SessionR\bsessions\"1\n" +
 	"\x15GetLoginHealthRequest\x12\x18\n" +
 	"\adoubted\x18\x01 \x03(\tR\adoubted\"\x7f\n" +
@@ -763,10 +857,11 @@ const file_zt_edge_v1_session_proto_rawDesc = "" +
 	"\tunchecked\x18\x02 \x01(\rR\tunchecked\x12)\n" +
 	"\x10unchecked_reason\x18\x03 \x01(\tR\x0funcheckedReason\x12\x18\n" +
 	"\afailure\x18\x04 \x01(\tR\afailure\x12\x18\n" +
-	"\arefused\x18\x05 \x01(\rR\arefused2\xc0\x01\n" +
+	"\arefused\x18\x05 \x01(\rR\arefused2\x90\x02\n" +
 	"\x12SessionPeerService\x12Q\n" +
 	"\fFindSessions\x12\x1f.zt.edge.v1.FindSessionsRequest\x1a .zt.edge.v1.FindSessionsResponse\x12W\n" +
-	"\x0eGetLoginHealth\x12!.zt.edge.v1.GetLoginHealthRequest\x1a\".zt.edge.v1.GetLoginHealthResponseB2Z0github.com/ztmesh/ztmesh/proto/zt/edge/v1;edgev1b\x06proto3"
+	"\x0eGetLoginHealth\x12!.zt.edge.v1.GetLoginHealthRequest\x1a\".zt.edge.v1.GetLoginHealthResponse\x12N\n" +
+	"\vShareChecks\x12\x1e.zt.edge.v1.ShareChecksRequest\x1a\x1f.zt.edge.v1.ShareChecksResponseB2Z0github.com/ztmesh/ztmesh/proto/zt/edge/v1;edgev1b\x06proto3"
 
 var (
 	file_zt_edge_v1_session_proto_rawDescOnce sync.Once
@@ -780,37 +875,43 @@ func file_zt_edge_v1_session_proto_rawDescGZIP() []byte {
 	return file_zt_edge_v1_session_proto_rawDescData
 }
 
-var file_zt_edge_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_zt_edge_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_zt_edge_v1_session_proto_goTypes = []any{
 	(*Session)(nil),                // 0: zt.edge.v1.Session
 	(*ClaimValue)(nil),             // 1: zt.edge.v1.ClaimValue
 	(*FindSessionsRequest)(nil),    // 2: zt.edge.v1.FindSessionsRequest
 	(*FindSessionsResponse)(nil),   // 3: zt.edge.v1.FindSessionsResponse
-	(*GetLoginHealthRequest)(nil),  // 4: zt.edge.v1.GetLoginHealthRequest
-	(*GetLoginHealthResponse)(nil), // 5: zt.edge.v1.GetLoginHealthResponse
-	(*Evidence)(nil),               // 6: zt.edge.v1.Evidence
-	(*LoginHealth)(nil),            // 7: zt.edge.v1.LoginHealth
-	(*timestamppb.Timestamp)(nil),  // 8: google.protobuf.Timestamp
+	(*ShareChecksRequest)(nil),     // 4: zt.edge.v1.ShareChecksRequest
+	(*ShareChecksResponse)(nil),    // 5: zt.edge.v1.ShareChecksResponse
+	(*GetLoginHealthRequest)(nil),  // 6: zt.edge.v1.GetLoginHealthRequest
+	(*GetLoginHealthResponse)(nil), // 7: zt.edge.v1.GetLoginHealthResponse
+	(*Evidence)(nil),               // 8: zt.edge.v1.Evidence
+	(*LoginHealth)(nil),            // 9: zt.edge.v1.LoginHealth
+	(*timestamppb.Timestamp)(nil),  // 10: google.protobuf.Timestamp
 }
 var file_zt_edge_v1_session_proto_depIdxs = []int32{
-	8,  // 0: zt.edge.v1.Session.started:type_name -> google.protobuf.Timestamp
-	8,  // 1: zt.edge.v1.Session.expires:type_name -> google.protobuf.Timestamp
-	8,  // 2: zt.edge.v1.Session.checked:type_name -> google.protobuf.Timestamp
-	8,  // 3: zt.edge.v1.Session.redeemed:type_name -> google.protobuf.Timestamp
+	10, // 0: zt.edge.v1.Session.started:type_name -> google.protobuf.Timestamp
+	10, // 1: zt.edge.v1.Session.expires:type_name -> google.protobuf.Timestamp
+	10, // 2: zt.edge.v1.Session.checked:type_name -> google.protobuf.Timestamp
+	10, // 3: zt.edge.v1.Session.redeemed:type_name -> google.protobuf.Timestamp
 	1,  // 4: zt.edge.v1.Session.held:type_name -> zt.edge.v1.ClaimValue
 	0,  // 5: zt.edge.v1.FindSessionsResponse.sessions:type_name -> zt.edge.v1.Session
-	7,  // 6: zt.edge.v1.GetLoginHealthResponse.gateways:type_name -> zt.edge.v1.LoginHealth
-	6,  // 7: zt.edge.v1.GetLoginHealthResponse.evidence:type_name -> zt.edge.v1.Evidence
-	8,  // 8: zt.edge.v1.Evidence.confirmed:type_name -> google.protobuf.Timestamp
-	2,  // 9: zt.edge.v1.SessionPeerService.FindSessions:input_type -> zt.edge.v1.FindSessionsRequest
-	4,  // 10: zt.edge.v1.SessionPeerService.GetLoginHealth:input_type -> zt.edge.v1.GetLoginHealthRequest
-	3,  // 11: zt.edge.v1.SessionPeerService.FindSessions:output_type -> zt.edge.v1.FindSessionsResponse
-	5,  // 12: zt.edge.v1.SessionPeerService.GetLoginHealth:output_type -> zt.edge.v1.GetLoginHealthResponse
-	11, // [11:13] is the sub-list for method output_type
-	9,  // [9:11] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	0,  // 6: zt.edge.v1.ShareChecksRequest.sessions:type_name -> zt.edge.v1.Session
+	0,  // 7: zt.edge.v1.ShareChecksResponse.sessions:type_name -> zt.edge.v1.Session
+	9,  // 8: zt.edge.v1.GetLoginHealthResponse.gateways:type_name -> zt.edge.v1.LoginHealth
+	8,  // 9: zt.edge.v1.GetLoginHealthResponse.evidence:type_name -> zt.edge.v1.Evidence
+	10, // 10: zt.edge.v1.Evidence.confirmed:type_name -> google.protobuf.Timestamp
+	2,  // 11: zt.edge.v1.SessionPeerService.FindSessions:input_type -> zt.edge.v1.FindSessionsRequest
+	6,  // 12: zt.edge.v1.SessionPeerService.GetLoginHealth:input_type -> zt.edge.v1.GetLoginHealthRequest
+	4,  // 13: zt.edge.v1.SessionPeerService.ShareChecks:input_type -> zt.edge.v1.ShareChecksRequest
+	3,  // 14: zt.edge.v1.SessionPeerService.FindSessions:output_type -> zt.edge.v1.FindSessionsResponse
+	7,  // 15: zt.edge.v1.SessionPeerService.GetLoginHealth:output_type -> zt.edge.v1.GetLoginHealthResponse
+	5,  // 16: zt.edge.v1.SessionPeerService.ShareChecks:output_type -> zt.edge.v1.ShareChecksResponse
+	14, // [14:17] is the sub-list for method output_type
+	11, // [11:14] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_zt_edge_v1_session_proto_init() }
@@ -824,7 +925,7 @@ func file_zt_edge_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_edge_v1_session_proto_rawDesc), len(file_zt_edge_v1_session_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	SessionPeerService_FindSessions_FullMethodName   = "/zt.edge.v1.SessionPeerService/FindSessions"
 	SessionPeerService_GetLoginHealth_FullMethodName = "/zt.edge.v1.SessionPeerService/GetLoginHealth"
+	SessionPeerService_ShareChecks_FullMethodName    = "/zt.edge.v1.SessionPeerService/ShareChecks"
 )
 
 // SessionPeerServiceClient is the client API for SessionPeerService service.
@@ -33,6 +34,9 @@ type SessionPeerServiceClient interface {
 	FindSessions(ctx context.Context, in *FindSessionsRequest, opts ...grpc.CallOption) (*FindSessionsResponse, error)
 	// GetLoginHealth returns the problems that the server has with the login of each gateway.
 	GetLoginHealth(ctx context.Context, in *GetLoginHealthRequest, opts ...grpc.CallOption) (*GetLoginHealthResponse, error)
+	// ShareChecks tells the server when sessions were last confirmed, so that it can enforce their gateway's
+	// `maxUnchecked` without the server that keeps them.
+	ShareChecks(ctx context.Context, in *ShareChecksRequest, opts ...grpc.CallOption) (*ShareChecksResponse, error)
 }
 
 type sessionPeerServiceClient struct {
@@ -63,6 +67,16 @@ func (c *sessionPeerServiceClient) GetLoginHealth(ctx context.Context, in *GetLo
 	return out, nil
 }
 
+func (c *sessionPeerServiceClient) ShareChecks(ctx context.Context, in *ShareChecksRequest, opts ...grpc.CallOption) (*ShareChecksResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ShareChecksResponse)
+	err := c.cc.Invoke(ctx, SessionPeerService_ShareChecks_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // SessionPeerServiceServer is the server API for SessionPeerService service.
 // All implementations must embed UnimplementedSessionPeerServiceServer
 // for forward compatibility.
@@ -73,6 +87,9 @@ type SessionPeerServiceServer interface {
 	FindSessions(context.Context, *FindSessionsRequest) (*FindSessionsResponse, error)
 	// GetLoginHealth returns the problems that the server has with the login of each gateway.
 	GetLoginHealth(context.Context, *GetLoginHealthRequest) (*GetLoginHealthResponse, error)
+	// ShareChecks tells the server when sessions were last confirmed, so that it can enforce their gateway's
+	// `maxUnchecked` without the server that keeps them.
+	ShareChecks(context.Context, *ShareChecksRequest) (*ShareChecksResponse, error)
 	mustEmbedUnimplementedSessionPeerServiceServer()
 }
 
@@ -88,6 +105,9 @@ func (UnimplementedSessionPeerServiceServer) FindSessions(context.Context, *Find
 }
 func (UnimplementedSessionPeerServiceServer) GetLoginHealth(context.Context, *GetLoginHealthRequest) (*GetLoginHealthResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetLoginHealth not implemented")
+}
+func (UnimplementedSessionPeerServiceServer) ShareChecks(context.Context, *ShareChecksRequest) (*ShareChecksResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ShareChecks not implemented")
 }
 func (UnimplementedSessionPeerServiceServer) mustEmbedUnimplementedSessionPeerServiceServer() {}
 func (UnimplementedSessionPeerServiceServer) testEmbeddedByValue()                            {}
@@ -146,6 +166,24 @@ func _SessionPeerService_GetLoginHealth_Handler(srv interface{}, ctx context.Con
 	return interceptor(ctx, in, info, handler)
 }
 
+func _SessionPeerService_ShareChecks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ShareChecksRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SessionPeerServiceServer).ShareChecks(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SessionPeerService_ShareChecks_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SessionPeerServiceServer).ShareChecks(ctx, req.(*ShareChecksRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // SessionPeerService_ServiceDesc is the grpc.ServiceDesc for SessionPeerService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -160,6 +198,10 @@ var SessionPeerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetLoginHealth",
 			Handler:    _SessionPeerService_GetLoginHealth_Handler,
+		},
+		{
+			MethodName: "ShareChecks",
+			Handler:    _SessionPeerService_ShareChecks_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
