@@ -113,6 +113,19 @@ func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 	return rc
 }
 
+// Replacement returns the resource that a proxy must get instead of the removal of one that it has, or nil if the removal
+// is sufficient. Envoy ignores the removal of a route configuration, so the draining connections of a gateway's former port
+// would keep their last routes for minutes. The status 421 tells a client to use a new connection.
+func Replacement(typeURL, name string) *Resource {
+	if typeURL != RouteType || !strings.HasPrefix(name, publicPrefix) {
+		return nil
+	}
+	return mustResource(name, &routev3.RouteConfiguration{Name: name, VirtualHosts: []*routev3.VirtualHost{{
+		Name: "closed", Domains: []string{"*"},
+		Routes: []*routev3.Route{respond("misdirected", everyPath(), 421, "the gateway no longer listens on this port; use a new connection\n")},
+	}}})
+}
+
 // certificateOf returns the name of the certificate for a host, given the names for exact hosts and wildcards.
 func certificateOf(certificates map[string]string, host string) string {
 	if name, ok := certificates[host]; ok {

@@ -7,6 +7,7 @@
 // Invariants:
 //   - Config.Authorize determines which instance a stream belongs to. The stream can access only the
 //     resources set for that instance. Any other requested name is reported as removed.
+//   - A removed resource that Envoy would keep using is replaced instead (see xds.Replacement).
 //   - A stream waits until its instance has a configuration. It never receives a partial configuration.
 //   - Each version is sent once per stream. If the proxy rejects a version, that resource is resent on its
 //     own, with exponential backoff, until the proxy accepts it or a newer version exists (see Retry). Types

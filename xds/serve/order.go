@@ -45,6 +45,14 @@ func (d desired) get(name string) *xds.Resource {
 	return d.endpoints.get(name, d.zone, d.filter, r.Arrangement(d.instance))
 }
 
+// wanted is like desired.get, but replaces a removed resource that the client would otherwise keep using.
+func (w *watch) wanted(d desired, name string, e entry) *xds.Resource {
+	if r := d.get(name); r != nil || !e.delivered {
+		return r
+	}
+	return xds.Replacement(w.typeURL, name)
+}
+
 // The desired method returns the resources of one type that the stream may access. No other code decides
 // which resources a stream may access.
 func (s *stream) desired(typeURL string, c *proxyConfig) desired {

@@ -99,7 +99,7 @@ func (w *watch) answeredSubscribed(c *proxyConfig) bool {
 	d := w.stream.desired(w.typeURL, c)
 	for name := range w.subscribed.all() {
 		e, _ := w.entries.get(name)
-		if r := d.get(name); r == nil && e.delivered || r != nil && (e.sent != r.Version || !e.answered(r.Version)) {
+		if r := w.wanted(d, name, e); r == nil && e.delivered || r != nil && (e.sent != r.Version || !e.answered(r.Version)) {
 			return false
 		}
 	}

@@ -67,7 +67,14 @@ func (w *watch) syncState(c *proxyConfig) syncState {
 			}
 		}
 		for name, e := range w.entries.allExcept(d.resources) {
-			exact = exact && (!e.delivered || d.resources[name] != nil)
+			if d.resources[name] != nil || !e.delivered {
+				continue
+			}
+			if r := w.wanted(d, name, e); r != nil {
+				check(name, r)
+			} else {
+				exact = false
+			}
 		}
 	}
 	if sent && acked && len(w.outstanding) == 0 && w.typeURL != xds.EndpointType {

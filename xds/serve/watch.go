@@ -200,7 +200,7 @@ func (w *watch) nextResponse(c *proxyConfig) *response {
 	mayRemove := w.stream.mayRemove(w.typeURL, c)
 	for name := range w.relevantNames(d, c) {
 		e, known := w.entries.get(name)
-		want := e.toSend(d.get(name))
+		want := e.toSend(w.wanted(d, name, e))
 		switch {
 		case w.inFlight[name] > 0: // wait for the ACK, and then send only the newest version
 			r.complete = false
