@@ -14,11 +14,17 @@ import (
 // publicPrefix starts the names of all resources for requests from outside the mesh.
 const publicPrefix = "edge/"
 
+// allAddressesSuffix ends the name of a public listener that binds to all addresses.
+const allAddressesSuffix = "/all"
+
 // PublicRoutes returns the name of the route configuration (RDS) of a gateway's public port.
 func PublicRoutes(port uint32) string { return publicPrefix + strconv.FormatUint(uint64(port), 10) }
 
 // IsPublicListener reports whether a listener or a filter chain accepts connections from outside the mesh.
 func IsPublicListener(name string) bool { return strings.HasPrefix(name, publicPrefix) }
+
+// RoutesOfPublicListener returns the name of the route configuration that a public listener uses.
+func RoutesOfPublicListener(name string) string { return strings.TrimSuffix(name, allAddressesSuffix) }
 
 // Ingress returns the requests that the proxies accept from outside the mesh, or nil if they accept none.
 func (c *Config) Ingress() *GatewayIngress {

@@ -82,7 +82,7 @@ func (b *builder) addPublicListener(l *listenerv3.Listener, p PublicPort) {
 		withoutSocket(l)
 	case b.c.Ingress().AllAddresses:
 		// The name differs, because Envoy would otherwise keep the old socket while it tries to bind the new one.
-		l.Name, l.Address, u.port = l.Name+"/all", socketAddress("::", p.Port), 0
+		l.Name, l.Address, u.port = l.Name+allAddressesSuffix, socketAddress("::", p.Port), 0
 		l.Address.GetSocketAddress().Ipv4Compat = true
 	}
 	b.addUnbound(u, l)

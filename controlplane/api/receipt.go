@@ -209,20 +209,21 @@ func (s *Server) receipt(e *apply.Effect, patient, all bool, holders ...*ztv1.Cr
 }
 
 // proxyReceipts returns the proxies that a revision affects, in two groups: those that have confirmed the
-// revision and those that have not.
+// revision and those that have not. A gateway that only has to end streams is listed only in the second group.
 func (s *Server) proxyReceipts(e *apply.Effect, patient bool) (confirmed, open []*ztv1.ProxyReceipt) {
 	st := s.cfg.Log.State()
-	for _, i := range e.Affected {
+	for n, i := range slices.Concat(e.Affected, e.StreamHolders()) {
 		instance, enrolled := st.Instance(i.Instance)
 		if !enrolled {
 			continue // the instance has since been deregistered
 		}
 		p := s.proxyReceipt(e, instance)
-		if p.State == stateEnforced || p.State == stateAcked && !p.AwaitsAgent && !(patient && instance.Agent) {
-			confirmed = append(confirmed, p)
-		} else {
+		switch done := p.State == stateEnforced || p.State == stateAcked && !p.AwaitsAgent && !(patient && instance.Agent); {
+		case !done:
 			p.Optional = !e.Requires(p.Workload)
 			open = append(open, p)
+		case n < len(e.Affected):
+			confirmed = append(confirmed, p)
 		}
 	}
 	return confirmed, open

@@ -9,6 +9,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -19,6 +20,9 @@ type scope struct {
 	state      *state.State
 	before, at *policy.Index
 	namespaces map[string]bool // the namespaces that the revision changed
+
+	findHolders sync.Once
+	holders     []*ztv1.InstanceRef // see Effect.StreamHolders
 
 	mu        sync.Mutex // guards the caches below, which are keyed by workload
 	required  map[spec.Ref]bool
@@ -63,6 +67,8 @@ func (a *Applier) EffectIn(st *state.State, revision uint64, namespace string) (
 //   - The workload's namespace.
 //   - The "mesh" namespace.
 //   - The workload's access to a service in a changed namespace. That namespace or "mesh" granted the access.
+//   - The routes of a gateway, or the requests that it admits. A route or a grant named the gateway.
+//   - The access of a gateway's open streams (see StreamHolders).
 //
 // Any other workload is affected only because its own namespace granted access to the changed workloads. The
 // changed namespace has not agreed to depend on that workload's instances.
@@ -76,7 +82,7 @@ func (e *Effect) Requires(workload string) bool {
 	defer s.mu.Unlock()
 	required, known := s.required[ref]
 	if !known {
-		required = !reflect.DeepEqual(s.access(s.before, ref), s.access(s.at, ref))
+		required = !reflect.DeepEqual(s.access(s.before, ref), s.access(s.at, ref)) || s.endsStreams(ref)
 		s.required[ref] = required
 	}
 	return required
@@ -101,8 +107,67 @@ func (e *Effect) Rebound() (out []spec.Ref) {
 	return out
 }
 
-// access returns a caller's destinations and external services in the changed namespaces. For an egress gateway, it
-// returns the services that the gateway forwards.
+// StreamHolders returns the instances of the gateways that may have to end open streams because of the revision,
+// although their configuration did not change. No other proxy ends those streams, and a gateway can end them only
+// while it is connected to a server.
+func (e *Effect) StreamHolders() []*ztv1.InstanceRef {
+	if e.scope == nil {
+		return nil
+	}
+	s := e.scope
+	s.findHolders.Do(func() {
+		s.before.Gateways(func(g *policy.Gateway) bool {
+			affected := func(i *ztv1.InstanceRef) bool { return i.Workload == g.Ref.String() }
+			if hasInstances(s.state)(g.Ref) && !slices.ContainsFunc(e.Affected, affected) && s.endsStreams(g.Ref) {
+				s.holders = append(s.holders, instancesOf(s.state, []spec.Ref{g.Ref})...)
+			}
+			return true
+		})
+	})
+	return s.holders
+}
+
+// endsStreams reports whether the revision may have revoked the access of a stream that entered through a gateway.
+func (s *scope) endsStreams(gateway spec.Ref) bool {
+	if !s.before.IsGateway(gateway) {
+		return false
+	}
+	for _, d := range s.before.Destinations(gateway) {
+		if !s.namespaces[d.Service.Namespace] && !s.namespaces[spec.MeshNamespace] {
+			continue
+		}
+		for _, callee := range s.before.Resolve(d.Service) {
+			oldRules, oldBlocks := entryPolicy(s.before, gateway, callee, d.Port.Name)
+			rules, blocks := entryPolicy(s.at, gateway, callee, d.Port.Name)
+			if !isSubset(oldRules, rules) || !isSubset(blocks, oldBlocks) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// entryPolicy returns the rules that name a gateway on a workload's port, and the port's Blocks of users. The workload's
+// own proxy terminates the connections that other Blocks deny.
+func entryPolicy(ix *policy.Index, gateway, callee spec.Ref, port string) (rules []policy.Rule, blocks []policy.Block) {
+	in := ix.Inbound(callee)
+	for i := 0; in != nil && i < len(in.Ports); i++ {
+		if p := &in.Ports[i]; p.Name == port {
+			rules, blocks = slices.Concat(p.Rules, p.TunnelRules), slices.Concat(p.Blocks, p.TunnelBlocks)
+		}
+	}
+	return slices.DeleteFunc(rules, func(r policy.Rule) bool { return !slices.Contains(r.Callers.Gateways, gateway) }),
+		slices.DeleteFunc(blocks, func(b policy.Block) bool { return b.Users == nil })
+}
+
+func isSubset[E any](part, whole []E) bool {
+	return !slices.ContainsFunc(part, func(e E) bool {
+		return !slices.ContainsFunc(whole, func(other E) bool { return reflect.DeepEqual(e, other) })
+	})
+}
+
+// access returns a caller's destinations and external services in the changed namespaces. For a gateway, it also
+// returns the services that the gateway forwards, and its policy for requests from outside the mesh.
 func (s *scope) access(ix *policy.Index, caller spec.Ref) (out []any) {
 	for _, d := range ix.Destinations(caller) {
 		if s.namespaces[d.Service.Namespace] {
@@ -119,11 +184,16 @@ func (s *scope) access(ix *policy.Index, caller spec.Ref) (out []any) {
 			out = append(out, f)
 		}
 	}
+	if ix.IsGateway(caller) { // only the routes and grants that name the gateway can change these
+		in := ix.Inbound(caller)
+		out = append(out, in.Ingress, in.Providers)
+	}
 	return out
 }
 
 // Changes reports whether the revision may have changed an xDS resource of a workload's proxies. If it cannot
-// tell, it returns true.
+// tell, it returns true. A gateway's listener counts as changed if its routes have changed, because a gateway that
+// rejects the listener may not serve the routes.
 func (e *Effect) Changes(workload, typeURL, name string) bool {
 	s := e.scope
 	ref, err := spec.ParseRef(workload, "")
@@ -164,6 +234,10 @@ func (s *scope) unchangedResources(ref spec.Ref) map[resourceKey]bool {
 	out := make(map[resourceKey]bool, len(after))
 	for k, versions := range after {
 		out[k] = slices.Equal(before[k], versions)
+		if k.typeURL == xds.ListenerType && xds.IsPublicListener(k.name) {
+			routes := resourceKey{xds.RouteType, xds.RoutesOfPublicListener(k.name)}
+			out[k] = out[k] && slices.Equal(before[routes], after[routes])
+		}
 	}
 	return out
 }
