@@ -165,6 +165,7 @@ func canonicalDestinations(list []Destination) []Destination {
 	for i := range out {
 		d := &out[i]
 		d.Aliases, d.IDs, d.Upgrades = sortedSet(d.Aliases), sortedSet(d.IDs), sortedSet(d.Upgrades)
+		d.ServiceNames = sortedSet(d.ServiceNames)
 	}
 	return out
 }

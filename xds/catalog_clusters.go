@@ -138,7 +138,7 @@ func (b *builder) listClusters(planned []plannedCluster) clusterList {
 	b.out = Resources{ClusterType: make(map[string]*Resource, len(planned))}
 	for _, p := range planned {
 		to := *p.to
-		to.Aliases = nil // differs between namespaces, and no cluster depends on it
+		to.Aliases, to.ServiceNames = nil, nil // they differ between namespaces, and no cluster depends on them
 		key := clusterKey{p.name, b.c.hasTCPCall(&to), !p.byAddress && !b.alwaysAllowsPlainPods() && b.c.hasPermit(&to)}
 		if s := store.list[key]; s != nil && s.host == p.host && s.byAddress == p.byAddress && s.to.equal(&to) {
 			b.addResource(s.resource)

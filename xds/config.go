@@ -356,8 +356,11 @@ type Destination struct {
 	Upgrades    []string `yaml:"upgrades,omitempty"`    // only "websocket"
 	ServerFirst bool     `yaml:"serverFirst,omitempty"` // TCP only
 
+	// ServiceNames lists the names of the service that include no port name, if none of the service's destinations has
+	// them as its Host or Aliases. These names select a port only together with its number.
+	ServiceNames []string `yaml:"serviceNames,omitempty"`
 	// Ungranted lists the numbers of the service's ports that the workload may not call, so that calls to those
-	// ports are denied instead of reaching the service's default port. It is used only if Config.ByAddress is true.
+	// ports are denied instead of reaching the service's default port.
 	Ungranted []uint32 `yaml:"ungranted,omitempty"`
 
 	PerConnection bool     `yaml:"perConnection,omitempty"` // see Inbound

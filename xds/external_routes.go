@@ -53,7 +53,7 @@ func (b *builder) externalHosts() (out []*routev3.VirtualHost) {
 
 // namesDestination reports whether a host is a name of a service in the mesh.
 func (c *Config) namesDestination(host string) bool {
-	return slices.ContainsFunc(c.Destinations, func(d Destination) bool { return d.HasName(host) })
+	return slices.ContainsFunc(c.Destinations, func(d Destination) bool { return d.HasName(host) || slices.Contains(d.ServiceNames, host) })
 }
 
 // externalHost returns the virtual host for the services that share an entry. The port in a request's Host selects

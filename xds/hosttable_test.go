@@ -190,3 +190,41 @@ func lookUpCluster(t *testing.T, rc *routev3.RouteConfiguration, table, domain s
 	target, _, _ := strings.Cut(domain, "|")
 	return strings.TrimPrefix(target, "http/")
 }
+
+// TestSharedHostsWithOwnNumbers checks that services share virtual hosts although each has its own port numbers, and that
+// no service's names can make a regular expression too large for Envoy.
+func TestSharedHostsWithOwnNumbers(t *testing.T) {
+	const services = 500
+	conf := webConfig()
+	conf.Destinations, conf.TCPCalls = nil, nil
+	for i := range uint32(services) {
+		name := fmt.Sprint("s", i)
+		main := xds.Destination{
+			Service: "shop/" + name, Port: "main", ID: id("shop/" + name), Protocol: xds.HTTP, Host: "main." + name + ".shop.mesh",
+			PortNumber: 1000 + i, Ungranted: []uint32{3000 + i},
+		}
+		rpc := main
+		rpc.Port, rpc.Protocol, rpc.Host, rpc.PortNumber = "rpc", xds.GRPC, "rpc."+name+".shop.mesh", 2000+i
+		main.Aliases = []string{name + ".shop.mesh"}
+		for j := 0; i%100 == 0 && j < 200; j++ {
+			main.Aliases = append(main.Aliases, fmt.Sprintf("%s.%d.%s.test", strings.Repeat("k", 60), j, name))
+		}
+		conf.Destinations = append(conf.Destinations, main, rpc)
+	}
+	built, err := xds.Build(conf, xds.Instance{ID: "i", Address: "10.0.0.1", Egress: "127.0.0.1", Secrets: xds.FromAgent, Features: xds.Features{InternalListeners: true, OnDemand: true}})
+	check(t, err)
+	rc := &routev3.RouteConfiguration{}
+	check(t, built.Get(xds.RouteType, xds.OutboundHTTP).Any().UnmarshalTo(rc))
+	if got, want := len(rc.VirtualHosts), services/20; got > want {
+		t.Errorf("building the routes: got %d virtual hosts, want at most %d", got, want)
+	}
+	for _, host := range rc.VirtualHosts {
+		for _, r := range host.Routes {
+			for _, h := range r.Match.Headers {
+				if got, want := len(h.GetStringMatch().GetSafeRegex().GetRegex()), 8<<10; got > want {
+					t.Errorf("the virtual host %s has a regular expression of %d bytes, want at most %d", host.Name, got, want)
+				}
+			}
+		}
+	}
+}

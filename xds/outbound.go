@@ -2,7 +2,6 @@ package xds
 
 import (
 	"slices"
-	"strings"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
@@ -111,40 +110,6 @@ func (b *builder) addOutboundRoutes() {
 	b.addWithTail(RouteType, OutboundHTTP, slices.Concat(b.encode(rc), metadata), l.tail)
 }
 
-// hostsByName returns the virtual hosts for the names of all destinations.
-func (b *builder) hostsByName() []plannedHost {
-	tunnels := b.tunnels()
-	var http, tcp []plannedHost
-	for i := range b.c.Destinations {
-		if d := &b.c.Destinations[i]; d.Protocol.IsHTTP() {
-			http = append(http, b.hostByName(d, tunnels[d]))
-		} else if tunnels[d] != nil {
-			tcp = append(tcp, b.hostByName(d, tunnels[d]))
-		}
-	}
-	return append(http, tcp...)
-}
-
-// hostByName returns the virtual host for the names of a destination, which includes the tunnels to the given TCP ports.
-func (b *builder) hostByName(d *Destination, tcp []*Destination) plannedHost {
-	var clusters, ports []string
-	if d.Protocol.IsHTTP() {
-		clusters = []string{d.Cluster()}
-	}
-	for _, to := range tcp {
-		clusters, ports = append(clusters, to.Cluster()), append(ports, portText(to.PortNumber))
-	}
-	return plannedHost{d.hostShape(strings.Join(ports, " ")), hostDomains(d.names()...), clusters, func() *routev3.VirtualHost {
-		routes := b.connectRoutes(d, tcp)
-		if d.Protocol.IsHTTP() {
-			routes = append(routes, b.destinationRoutes(d, d.routeAction(d.Cluster()))...)
-		} else {
-			routes = append(routes, b.noGrant())
-		}
-		return &routev3.VirtualHost{Name: d.Cluster(), Routes: routes, TypedPerFilterConfig: b.skipEgressFilters()}
-	}}
-}
-
 // noGrantHost returns the virtual host that denies the requests that no other virtual host matches.
 func (b *builder) noGrantHost() *routev3.VirtualHost {
 	return &routev3.VirtualHost{Name: ReasonNoGrant, Domains: []string{"*"}, Routes: []*routev3.Route{b.noGrant()}}
@@ -222,6 +187,7 @@ func (b *builder) outboundResources() {
 	b.addSharedEgressPolicies()
 	if b.host.InternalListeners {
 		b.addSharedListener(loopListener, (*builder).loop)
+		b.addNumberedLoop()
 	}
 	if b.interceptsCalls() {
 		b.interceptedCalls()

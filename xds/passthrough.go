@@ -95,7 +95,7 @@ func hostDomains(hosts ...string) []string {
 	return out
 }
 
-// ignorePort makes a route configuration match host names with any port.
+// ignorePort makes a route configuration choose its virtual host regardless of the port. Routes can still match the port.
 func ignorePort(rc *routev3.RouteConfiguration) *routev3.RouteConfiguration {
 	rc.IgnorePortInHostMatching = true
 	return rc

@@ -208,7 +208,7 @@ func (v *validation) destinations(ds []Destination) {
 			continue // a TCP port's names need not be unique: they resolve to the virtual address, and Host is only the SNI
 		}
 		v.unique(v.usedHosts, d.Host)
-		for _, h := range d.Aliases {
+		for _, h := range slices.Concat(d.Aliases, d.ServiceNames) {
 			v.unique(v.usedHosts, h)
 			v.checkText(names.Host(h), "host %q is not a valid DNS name", h)
 		}

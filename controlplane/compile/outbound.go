@@ -21,7 +21,9 @@ func (c *compiler) destinations(reached []policy.Destination, otherNames [][]str
 			BesideTCP: d.BesideTCP, Ungranted: d.Ungranted, PerConnection: d.Port.PerConnection, Affinity: xds.Affinity(d.Port.Affinity), Limits: xds.Limits(d.Port.Limits),
 			Forwarded: d.Port.PerConnection && c.ix.RoutesByAddress(),
 		}
-		if names := slices.Concat(d.Hosts[1:], otherNames[i]); len(names) > 0 {
+		if d.ServiceHost != "" { // the port has no other name of its own
+			to.ServiceNames = append([]string{d.ServiceHost}, otherNames[i]...)
+		} else if names := slices.Concat(d.Hosts[1:], otherNames[i]); len(names) > 0 {
 			to.Aliases = names
 		}
 		for _, m := range d.Members {

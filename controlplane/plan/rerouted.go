@@ -50,6 +50,7 @@ func reroutes(before, after version, changed []spec.Key, touched []spec.Ref) []R
 	slices.SortFunc(names, spec.Ref.Compare)
 	for _, name := range names {
 		add(before.servers(name), after.servers(name))
+		add(selectedPorts(before, after, name))
 	}
 	add(before.aliases(names), after.aliases(names))
 	add(before.forwardProxy(), after.forwardProxy())
@@ -82,6 +83,45 @@ func (v version) servers(name spec.Ref) map[string]string {
 		out[name.String()+":"+b.Port] = strings.Join(servers, ", ")
 	}
 	return out
+}
+
+// selectedPorts describes the hosts of a service that select another port after the change. Callers may use any number
+// in a URL, because an undeclared number selects the default port. Hosts whose port nobody could call are omitted.
+func selectedPorts(before, after version, name spec.Ref) (was, is map[string]string) {
+	was, is = map[string]string{}, map[string]string{}
+	plain := name.Name + "." + name.Namespace + spec.HostSuffix
+	hosts := []string{plain}
+	for _, b := range slices.Concat(before.Backends(name), after.Backends(name)) {
+		hosts = append(hosts, fmt.Sprint(plain, ":", b.Number))
+	}
+	for _, host := range hosts {
+		old, existed := before.selectedPort(host)
+		now, exists := after.selectedPort(host)
+		granted := func(w spec.Ref) bool { return before.Rules(w, old.Port) != nil }
+		if existed && exists && old.Port != now.Port && old.Number != now.Number && slices.ContainsFunc(old.Workloads, granted) {
+			was[host], is[host] = describePort(name, old), describePort(name, now)
+		}
+	}
+	return was, is
+}
+
+// selectedPort returns the port that a .mesh host selects for an HTTP request. The port is zero if the host has the
+// number of a TCP port.
+func (v version) selectedPort(host string) (_ policy.Backend, exists bool) {
+	service, port, exists := v.ServiceOfHost(host, "")
+	for _, b := range v.Backends(service) {
+		if b.Port == port {
+			return b, true
+		}
+	}
+	return policy.Backend{}, exists
+}
+
+func describePort(service spec.Ref, b policy.Backend) string {
+	if b.Port == "" {
+		return "a TCP port of " + service.String() + " that rejects HTTP requests"
+	}
+	return fmt.Sprintf("%s:%s at port %d", service, b.Port, b.Number)
 }
 
 // externalServer describes where the calls to an external service go, and how that server is verified.

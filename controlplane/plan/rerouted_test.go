@@ -25,10 +25,26 @@ func TestRerouted(t *testing.T) {
 			"Grant shop/g {from: {workloads: [app]}, to: {services: [db, x]}}",
 		}
 	}
+	const otherPort = ", {name: q, port: %d, protocol: %s}"
+	ports := func(granted string, other ...any) []string {
+		serves := "{name: p, port: 8080, protocol: http}"
+		if other != nil {
+			serves += fmt.Sprintf(otherPort, other...)
+		}
+		return []string{"Workload shop/x {serves: [" + serves + "]}", "Grant shop/g {from: {anyWorkload: true}, to: {services: [x], ports: [" + granted + "]}}"}
+	}
 	for name, test := range map[string]struct {
 		before, after []string
 		want          string
 	}{
+		"higher port": {ports("p"), ports("p", 9090, "http"), "[{x.shop.mesh:9090 [] shop/x:p at port 8080 shop/x:q at port 9090}]"},
+		"lower port": {
+			ports("p"), ports("p", 80, "http"),
+			"[{x.shop.mesh [] shop/x:p at port 8080 shop/x:q at port 80} {x.shop.mesh:80 [] shop/x:p at port 8080 shop/x:q at port 80}]",
+		},
+		"TCP port":         {ports("p"), ports("p", 80, "tcp"), "[{x.shop.mesh:80 [] shop/x:p at port 8080 a TCP port of shop/x that rejects HTTP requests}]"},
+		"removed port":     {ports("p, q", 9090, "http"), ports("p"), "[{x.shop.mesh:9090 [] shop/x:q at port 9090 shop/x:p at port 8080}]"},
+		"port of no Grant": {ports("p", 9090, "http"), ports("p"), "[]"},
 		"host": {
 			external("hosts: [a.example], port: 443"), external("hosts: [b.example], port: 443"),
 			"[{shop/x:external [] a.example at port 443 b.example at port 443}]",

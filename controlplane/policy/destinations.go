@@ -16,9 +16,12 @@ type Destination struct {
 	Hosts   []string   // host names, with the primary name first; must not be modified
 	// BesideTCP is true if the service has a TCP port, even if the caller has no access to that port.
 	BesideTCP bool
-	// Ungranted lists the numbers of the service's ports that the caller may not call. It is nil if the mesh routes
-	// by name, because the dialed port then selects nothing.
+	// Ungranted lists the numbers of the service's ports that the caller may not call.
 	Ungranted []uint32
+	// ServiceHost is the service's .mesh name without a port name, if that name is in the Hosts of none of the ports that the
+	// caller may call. It is set for only one of those ports, which also gets the short names and aliases. These names
+	// select a port only together with its number.
+	ServiceHost string
 	// These fields hold the short names and aliases that the service could have. Some of the names may be
 	// unusable because they conflict with the names of other destinations or external hosts. OtherNames
 	// returns only the usable names.
@@ -80,7 +83,10 @@ func (ix *Index) destinations(out []Destination, p principal, at *callee, reache
 		}
 	}
 	var ungranted []uint32
-	if len(out) > before && !p.gateway && ix.RoutesByAddress() {
+	if len(out) > before && !p.gateway {
+		if plain := plainHost(ref); !slices.ContainsFunc(out[before:], func(d Destination) bool { return slices.Contains(d.Hosts, plain) }) {
+			out[before].ServiceHost = plain
+		}
 		for _, port := range ix.portsBy(ref) {
 			if !slices.ContainsFunc(out[before:], func(d Destination) bool { return d.Port.Name == port.Name }) {
 				ungranted = append(ungranted, port.Number)
@@ -91,7 +97,7 @@ func (ix *Index) destinations(out []Destination, p principal, at *callee, reache
 		d := &out[before+i]
 		d.BesideTCP, d.Ungranted = besideTCP, ungranted
 		if !p.gateway { // no application on a gateway's host calls by name
-			d.shortNames, d.aliases = ix.otherNames(p.workload.Namespace, ref, d.Hosts)
+			d.shortNames, d.aliases = ix.otherNames(p.workload.Namespace, d)
 		}
 	}
 	if len(out) > before+1 {

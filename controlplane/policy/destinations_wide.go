@@ -60,7 +60,7 @@ func (ix *Index) Wide(caller spec.Ref) *Wide {
 		if len(ix.aliasesOf(d.Service)) > 0 || isListed(ix.byAlias, short) || isListed(ix.byHost, short) {
 			w.contested = append(w.contested, d.Service)
 		} else {
-			w.OtherNames[i], _ = ix.otherNames("", d.Service, d.Hosts)
+			w.OtherNames[i], _ = ix.otherNames("", d)
 		}
 	}
 	return w

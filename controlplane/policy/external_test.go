@@ -130,6 +130,17 @@ func TestExternalPrecedence(t *testing.T) {
 	}
 }
 
+func TestPortName(t *testing.T) {
+	_, ix := validSpec(t, oneDocument("Workload", "shop/web", "")+grantedExternal("shop/pay", "hosts: [pay.example], ports: [443, 8443]")+
+		oneDocument("Workload", "shop/api", `serves: [{name: http, port: 8080, protocol: http}, {name: "8080", port: 9090, protocol: http}]`))
+	for text, want := range map[string]string{"api:http": "http", "api:9090": "8080", "api:8080": "8080", "api:80": "80", "pay:8443": "external", "pay:80": "80"} {
+		service, port, _ := spec.ParseServicePort(text, "shop")
+		if got := ix.PortName(service, port); got != want {
+			t.Errorf("PortName(%s): got %q, want %q", text, got, want)
+		}
+	}
+}
+
 func TestExternalOfCall(t *testing.T) {
 	_, ix := validSpec(t, oneDocument("Workload", "shop/web", "")+servingWorkload("shop/stock", "stock.pay.example")+
 		grantedExternal("shop/all", `hosts: ["*.pay.example"], ports: [443, 8443]`)+

@@ -82,7 +82,7 @@ func (n naming) owner(host string) string {
 // shortNames returns the two short host names of a service port: <name>.<namespace>, and <name> for callers
 // in the same namespace. A port has short names only if its hosts include <name>.<namespace>.mesh.
 func shortNames(ref spec.Ref, hosts []string) []string {
-	if !slices.Contains(hosts, ref.Name+"."+ref.Namespace+".mesh") {
+	if !slices.Contains(hosts, plainHost(ref)) {
 		return nil
 	}
 	return []string{ref.Name, ref.Name + "." + ref.Namespace}
@@ -179,9 +179,13 @@ func (ix *Index) declaresName(namespace, name string) bool {
 	return isAlias || isHost
 }
 
-// otherNames returns the short names and aliases that callers in a namespace can use for a port of ref. It
+// otherNames returns the short names and aliases that callers in a namespace can use for a destination. It
 // omits the names that meshServiceNamed assigns to another service or to none.
-func (ix *Index) otherNames(caller string, ref spec.Ref, hosts []string) (short, aliases []string) {
+func (ix *Index) otherNames(caller string, d *Destination) (short, aliases []string) {
+	ref, hosts := d.Service, d.Hosts
+	if d.ServiceHost != "" {
+		hosts = []string{d.ServiceHost}
+	}
 	short = shortNames(ref, hosts)
 	if short == nil {
 		return nil, nil

@@ -77,7 +77,7 @@ func (ix *Index) testRequest(namespace string, t *ztv1.Test, now time.Time) (Req
 		return Request{}, fmt.Errorf("request: %w", err)
 	}
 	r := Request{
-		CallerID: t.GetAs().GetSpiffeId(), Service: words.Service, Port: words.Port, TCP: words.TCP,
+		CallerID: t.GetAs().GetSpiffeId(), Service: words.Service, Port: ix.PortName(words.Service, words.Port), TCP: words.TCP,
 		Method: words.Method, Path: words.Path, Upgrade: words.Upgrade, Time: now,
 	}
 	switch name := cmp.Or(t.GetAs().GetWorkload(), t.GetAs().GetGateway()); {

@@ -29,6 +29,7 @@ func WhoCan(ix *Index, namespace, request string, now time.Time, ended func() er
 	if err != nil {
 		return nil, err
 	}
+	q.Port = ix.PortName(q.Service, q.Port)
 	resp := &ztv1.WhoCanResponse{}
 	ports, why := ix.portsAsked(q, now)
 	if why != "" {

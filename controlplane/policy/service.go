@@ -192,6 +192,9 @@ func (ix *Index) Resolve(ref spec.Ref) []spec.Ref {
 // ServiceOfHost returns the service and port that a host resolves to for callers in a namespace, regardless
 // of grants. An external service in that namespace takes precedence over short names and aliases, which take
 // precedence over the external services of other namespaces.
+//
+// Unless the host includes a port name, a declared port number selects that port. The returned port is empty for the
+// number of a TCP port, which receives no HTTP requests.
 func (ix *Index) ServiceOfHost(host, namespace string) (ref spec.Ref, port string, ok bool) {
 	host, number := hostAndPort(host)
 	if name, within := strings.CutSuffix(host, ".mesh"); within {
@@ -200,18 +203,12 @@ func (ix *Index) ServiceOfHost(host, namespace string) (ref spec.Ref, port strin
 			return spec.Ref{}, "", false
 		}
 		ref = spec.Ref{Namespace: labels[len(labels)-1], Name: labels[len(labels)-2]}
-		ports := ix.portsBy(ref)
-		for _, p := range ports {
-			if p.Protocol != TCP && slices.Contains(hosts(ref, ports, p.Name), host) {
-				return ref, p.Name, true
-			}
-		}
-		return spec.Ref{}, "", false
+		return ix.portOfHost(ref, host, number)
 	}
 	candidates := ix.externalsMatching(host)
 	own := serviceOfRequest(slices.DeleteFunc(slices.Clone(candidates), func(e External) bool { return e.Service.Namespace != namespace }), host, number)
 	if named, found := ix.meshServiceNamed(namespace, host); found && (own == nil || !slices.Contains(own.Hosts, host)) {
-		return ix.ServiceOfHost(named.Name+"."+named.Namespace+".mesh", namespace)
+		return ix.portOfHost(named, plainHost(named), number)
 	}
 	if own != nil {
 		return own.Service, spec.ExternalPort, true
@@ -221,6 +218,39 @@ func (ix *Index) ServiceOfHost(host, namespace string) (ref spec.Ref, port strin
 		return e.Service, spec.ExternalPort, true
 	}
 	return spec.Ref{}, "", false
+}
+
+// portOfHost implements ServiceOfHost for a .mesh name of a service.
+func (ix *Index) portOfHost(ref spec.Ref, host string, number uint32) (_ spec.Ref, port string, ok bool) {
+	ports := ix.portsBy(ref)
+	named := slices.IndexFunc(ports, func(p Port) bool { return p.Protocol != TCP && slices.Contains(hosts(ref, ports, p.Name), host) })
+	switch numbered := slices.IndexFunc(ports, func(p Port) bool { return p.Number == number }); {
+	case named < 0:
+		return spec.Ref{}, "", false
+	case numbered < 0 || host != plainHost(ref):
+		return ref, ports[named].Name, true
+	case ports[numbered].Protocol == TCP:
+		return ref, "", true
+	default:
+		return ref, ports[numbered].Name, true
+	}
+}
+
+// PortName returns the name of the service's port that a user gave by its name or by its number. A name takes
+// precedence. If there is no such port, PortName returns the text unchanged.
+func (ix *Index) PortName(service spec.Ref, text string) string {
+	number, err := strconv.ParseUint(text, 10, 16)
+	ports := ix.portsBy(service)
+	if err != nil || portOf(ports, text) != nil {
+		return text
+	}
+	if i := slices.IndexFunc(ports, func(p Port) bool { return p.Number == uint32(number) }); i >= 0 {
+		return ports[i].Name
+	}
+	if e, ok := ix.External(service); ok && slices.Contains(e.Ports, uint32(number)) {
+		return spec.ExternalPort
+	}
+	return text
 }
 
 // ServiceOfCall is like ServiceOfHost, but for one workload. If the workload's proxy routes the host to an

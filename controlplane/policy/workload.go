@@ -225,13 +225,16 @@ func (w *Workload) Hosts(port string) []string {
 	return nil
 }
 
+// plainHost returns the .mesh name of a service without a port name.
+func plainHost(ref spec.Ref) string { return ref.Name + "." + ref.Namespace + spec.HostSuffix }
+
 // hosts returns the host names of one port of ref. ports must be sorted by number.
 func hosts(ref spec.Ref, ports []Port, port string) []string {
 	p := portOf(ports, port)
 	if p == nil {
 		return nil
 	}
-	plain := ref.Name + "." + ref.Namespace + ".mesh"
+	plain := plainHost(ref)
 	if p.Protocol == TCP {
 		return []string{plain}
 	}

@@ -64,7 +64,11 @@ func (w *trace) explicitAddress(from *Instance, service spec.Ref, port string) s
 	if c, ok := w.tcpCall(service, port); ok {
 		return from.egress(c.LocalPort).String()
 	} else if w.target.isHTTP() {
-		return fmt.Sprintf("%s:%d", w.target.host, spec.EgressPort)
+		host := w.target.host
+		if p, byNumber := w.pathByNumber(explicit, host); byNumber && p.portName != "" { // the address cannot have both numbers
+			host = p.portName + "." + xds.TunnelHost(service.String())
+		}
+		return fmt.Sprintf("%s:%d", host, spec.EgressPort)
 	}
 	return "of an entry in tcpCalls"
 }
@@ -129,6 +133,9 @@ func (w *trace) pathWithoutInterception(from *Instance, service spec.Ref, port s
 // pathByHost returns the path of a request whose Host header selects the service.
 func (w *trace) pathByHost(t transport) path {
 	host := w.target.hostName()
+	if p, ok := w.pathByNumber(t, host); ok {
+		return p
+	}
 	for i := range w.config.Destinations {
 		if d := &w.config.Destinations[i]; d.Protocol.IsHTTP() && d.HasName(host) {
 			service, _ := spec.ParseRef(d.Service, "") // valid, because it comes from the index
@@ -152,6 +159,28 @@ func (w *trace) pathByHost(t transport) path {
 		return w.selectedByHost(p)
 	}
 	return p.says(wrong, servedHosts(w.Index, w.caller), "the proxy of %s has no route for the host %s", w.caller, host)
+}
+
+// pathByNumber returns the path of a request whose Host header has a port number. It returns false if the host selects
+// the same port without the number.
+func (w *trace) pathByNumber(t transport, host string) (path, bool) {
+	authority := cmp.Or(w.target.hostHeader, w.target.withPort(host))
+	service, port, _ := w.Index.ServiceOfCall(w.caller, authority)
+	_, byDefault, _ := w.Index.ServiceOfCall(w.caller, host)
+	if _, external := w.Index.External(service); external || w.isFederated() || port == byDefault {
+		return path{}, false
+	}
+	if port == "" {
+		return unknownName("open a tunnel with CONNECT, or add the port to tcpCalls", "%s is a TCP port, which accepts no HTTP requests", authority), true
+	}
+	p := w.selectedByHost(to(t, service, port))
+	switch at := slices.IndexFunc(w.config.Destinations, func(d xds.Destination) bool { return d.Service == service.String() && d.Port == port }); {
+	case at < 0:
+		return p.says(wrong, servedHosts(w.Index, w.caller), "the proxy of %s has no route for the host %s", w.caller, authority), true
+	case !w.config.ByAddress:
+		p.authority = w.config.Destinations[at].Host // the proxy replaces the Host
+	}
+	return p, true
 }
 
 func (w *trace) selectedByHost(p path) path {

@@ -65,6 +65,7 @@ func (w *trace) pathsToService(from *Instance) []path {
 // findService returns the path to the service and port that the call names, if the spec defines them.
 func (w *trace) findService() path {
 	service, port, _ := spec.ParseServicePort(w.target.service, w.Namespace) // parse has validated the name
+	port = w.Index.PortName(service, port)
 	if _, external := w.Index.External(service); external {
 		return to(explicit, service, cmp.Or(port, spec.ExternalPort))
 	}

@@ -67,6 +67,35 @@ func (f *fleet) addPod(workload, id, address string) *why.Instance {
 	return i
 }
 
+// TestPortNumbers checks the diagnosis of calls through the explicit proxy port that select a port by its number.
+func TestPortNumbers(t *testing.T) {
+	for _, c := range []struct{ request, host, wrong string }{
+		{"GET shop/orders:8080 /", "", ""},
+		{"GET shop/orders:9090 /", "", "policy"},
+		{"GET shop/orders:1 /", "", "names"},
+		{"http://127.0.0.1:15001/", "orders.shop.mesh:80", ""},
+		{"http://127.0.0.1:15001/", "http.orders.shop.mesh:9090", ""},
+		{"http://127.0.0.1:15001/", "orders:9090", "policy"},
+		{"http://127.0.0.1:15001/", "orders.shop.mesh:5432", "names"},
+	} {
+		f := newFleet(t)
+		f.put("Workload", "orders", "serves: [{name: http, port: 8080, protocol: http}, {name: metrics, port: 9090, protocol: http}, {name: db, port: 5432, protocol: tcp}]")
+		f.put("Grant", "all", "from: {workloads: [web]}, to: {services: [orders], ports: [http]}")
+		f.call.Test = &ztv1.Test{As: &ztv1.Subject{Workload: "web"}, Request: c.request, Headers: map[string]string{"host": c.host}}
+		resp, err := why.Follow(f.call)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := ""
+		if i := slices.IndexFunc(resp.Checks, func(c *ztv1.WayCheck) bool { return c.State == "wrong" }); i >= 0 {
+			got = resp.Checks[i].Part
+		}
+		if got != c.wrong {
+			t.Errorf("%s with the host %q: the wrong part is %q, want %q in %v", c.request, c.host, got, c.wrong, resp.Checks)
+		}
+	}
+}
+
 // TestPods checks the diagnosis of calls between pods. Each case states the beginning of the most severe check.
 func TestPods(t *testing.T) {
 	noPods := func(f *fleet) { f.proxies["orders"][0].Record.Pod.Services = nil }
