@@ -55,17 +55,18 @@ func TestRemovedBehindDex(t *testing.T) {
 
 const limitedLogin = "client: edge, recheck: 1s, maxUnchecked: 8s"
 
-// TestMaxUnchecked checks that the limit ends exactly the logins that cannot be rechecked, together with their streams.
+// TestMaxUnchecked checks that the limit ends exactly the logins that cannot be rechecked, together with their
+// downloads, which would outlast the mere expiry of a token.
 func TestMaxUnchecked(t *testing.T) {
 	t.Parallel()
 	w := loginWorld{edgetest.New(t, edgetest.Config{
 		Provider: demoidp.Config{Users: []demoidp.User{edgetest.User("failing", "staff"), edgetest.User("earlier", "staff"), edgetest.User("later", "staff")}},
 		App: func(rw http.ResponseWriter, r *http.Request) {
-			if r.URL.Path != "/events" {
+			if r.URL.Path != "/download" {
 				fmt.Fprint(rw, "{}")
 				return
 			}
-			rw.Header().Set("Content-Type", "text/event-stream")
+			rw.Header().Set("Content-Length", "1000000000")
 			_ = http.NewResponseController(rw).Flush() // the test notices a failure
 			<-r.Context().Done()
 		},
@@ -75,11 +76,11 @@ func TestMaxUnchecked(t *testing.T) {
 	var open atomic.Int32
 	logIn := func(user string) {
 		_, cookies[user] = w.loggedIn(user)
-		req := must(http.NewRequestWithContext(t.Context(), http.MethodGet, wikiURL+"/events", nil))(t)
+		req := must(http.NewRequestWithContext(t.Context(), http.MethodGet, wikiURL+"/download", nil))(t)
 		req.Header.Set("Cookie", cookies[user])
 		resp := must(w.PooledClient(true).Do(req))(t)
 		if resp.StatusCode != http.StatusOK {
-			t.Fatalf("the stream of %s got status %d, want 200", user, resp.StatusCode)
+			t.Fatalf("the download of %s got status %d, want 200", user, resp.StatusCode)
 		}
 		open.Add(1)
 		go func() {
@@ -100,10 +101,10 @@ func TestMaxUnchecked(t *testing.T) {
 	for _, user := range []string{"failing", "earlier", "later"} {
 		w.ends(wikiURL, cookies[user])
 	}
-	w.Until("three streams end", func() bool { return open.Load() <= 1 })
+	w.Until("three downloads end", func() bool { return open.Load() <= 1 })
 	w.awaitRechecks("anna", 2)
 	if w.lasts(cookies["anna"]); open.Load() != 1 {
-		t.Error("the stream of a confirmed login has ended")
+		t.Error("the download of a confirmed login has ended")
 	}
 }
 

@@ -101,9 +101,13 @@ type uncheckedLimit struct {
 // uncheckedLimits holds the limits of the gateways that have one.
 type uncheckedLimits map[string]uncheckedLimit
 
+func (l uncheckedLimits) deadline(check *edgev1.Session) time.Time {
+	limit := l[check.GetGateway()]
+	return later(check.GetChecked().AsTime(), limit.since).Add(limit.duration)
+}
+
 func (l uncheckedLimits) overdue(check *edgev1.Session, now time.Time) bool {
-	limit, ok := l[check.GetGateway()]
-	return ok && now.Sub(later(check.GetChecked().AsTime(), limit.since)) >= limit.duration
+	return l[check.GetGateway()].duration > 0 && !now.Before(l.deadline(check))
 }
 
 // runDeadlines shares the checks of this server's sessions, and ends the overdue sessions of all servers. It does not depend
@@ -162,7 +166,9 @@ func (m *Manager) shareOwnChecks(ctx context.Context, st *state.State, limits un
 func (m *Manager) overdueChecks(st *state.State, limits uncheckedLimits) (overdue []*edgev1.Session) {
 	now := m.cfg.Now()
 	for _, e := range m.checks.where(func(e entry) bool { return limits[e.GetGateway()].duration == 0 || limits.overdue(e.Session, now) }) {
-		if limits.overdue(e.Session, now) && !e.isObsolete(st, now) {
+		// A token that has just expired because of the limit also needs an end, because a download outlasts its token.
+		validAt := later(limits.deadline(e.Session).Add(-time.Second), now.Add(-time.Minute))
+		if limits.overdue(e.Session, now) && !e.isObsolete(st, validAt) {
 			overdue = append(overdue, e.Session)
 			continue
 		}
