@@ -18,7 +18,7 @@ type Public struct {
 	Ports    []uint32 `json:"ports,omitempty"`    // set if only the URLs that name one of these ports are affected
 	Backends []string `json:"backends"`           // as namespace/name:port; empty if the gateway responds itself
 	Partial  bool     `json:"partial,omitempty"`  // only some of the backends' workloads allow, or allowed, the requests
-	Unrouted string   `json:"unrouted,omitempty"` // listener, route or redirect; see policy.Change.Unrouted
+	Unrouted string   `json:"unrouted,omitempty"` // listener, route or redirect, if the other spec sends the requests to no backend
 
 	allowed bool
 }
@@ -30,7 +30,7 @@ func newPublic(c policy.Change) *Public {
 	}
 	return &Public{
 		Gateway: p.Gateway.String(), Route: p.Route.String(), Hosts: p.Hosts, Ports: p.Ports, Backends: append([]string{}, p.Backends...),
-		Partial: p.Partial, Unrouted: c.Unrouted(), allowed: c.Allowed,
+		Partial: p.Partial, Unrouted: p.Unrouted, allowed: c.Allowed,
 	}
 }
 

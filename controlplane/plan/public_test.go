@@ -104,6 +104,10 @@ func TestPublicSets(t *testing.T) {
 		"a decided expression": {list{cel(`request.headers["x-tier"] == "gold"`)}, list{routeWith("requestHeaders: {remove: [x-tier]}, TO")}, list{setGold}, list{
 			"+ orders any at shop; GET shop/",
 		}},
+		"an example for an expression": {
+			list{cel(`request.headers["x-tier"] == "gold" && request.method == "PUT"`)}, nil, list{route},
+			list{`+ orders any at shop; (request.headers["x-tier"] == "gold" && request.method == "PUT") is true; may; route; PUT shop/; --header x-tier=gold`},
+		},
 		"an undecided expression": {list{cel(`request.headers["x-tier"] == request.query`)}, nil, list{setGold}, list{
 			`+ orders any at shop; (request.headers["x-tier"] == request.query) is true after the route sets header x-tier to "gold"; may; route; GET shop/`,
 		}},
@@ -205,6 +209,10 @@ func TestLargestRoutes(t *testing.T) {
 	all, get := openGrant("g", "services: [orders]", ""), openGrant("g", "services: [orders], methods: [GET]", "")
 	paths, redirects := manyRules("paths: [/a/%[1]d/**, /b/*/%[1]d], TO"), manyRules("paths: [/a/%[1]d/**, /b/*/%[1]d], redirect: {host: other.example}")
 	tenants := manyRules("headers: {x-tenant: [t%d]}, TO")
+	var groups []string
+	for i := range 100 {
+		groups = append(groups, fmt.Sprintf("Grant shop/g%d {from: {gateways: [edge/public], users: {provider: corp, claims: {groups: [g%[1]d]}}}, to: {services: [orders]}}", i))
+	}
 	reversed := slices.Clone(paths)
 	slices.Reverse(reversed)
 	wide := func(rules []string) string {
@@ -219,6 +227,7 @@ func TestLargestRoutes(t *testing.T) {
 		"a rule is removed":  {[]string{all, routeWith(paths...)}, []string{all, routeWith(paths[1:]...)}, 0, 1},
 		"a last rule":        {[]string{all, routeWith(redirects...)}, []string{all, routeWith(append(redirects, "TO")...)}, 1, 0},
 		"a grant is widened": {[]string{get, routeWith(append(paths, "TO")...)}, []string{all, routeWith(append(paths, "TO")...)}, 1, 0},
+		"many grants":        {[]string{routeWith(paths[:50]...)}, append(groups, routeWith(paths[:50]...)), 1, 0},
 		"headers":            {[]string{all, routeWith(tenants[:500]...)}, []string{all, routeWith(tenants[400:]...)}, 1, 1},
 		"hosts":              {[]string{all, wide(paths[:38])}, []string{all, wide(paths[1:39])}, 1, 1},
 	} {

@@ -1,8 +1,11 @@
 package policy
 
 import (
+	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 )
 
 // example returns the most ordinary request in a non-empty piece.
@@ -43,4 +46,61 @@ func (r Requests) mayHold(p *probe) bool {
 	fails := func(c Clause) bool { return !c.isOpaque() && !c.holds(p) }
 	excludes := func(m Match) bool { return !slices.ContainsFunc(m, Clause.isOpaque) && m.holds(p) }
 	return !slices.ContainsFunc(r.Where, fails) && !slices.ContainsFunc(r.Except, excludes)
+}
+
+// stringLiteral matches the CEL strings that can be a header's value, a method or a path as they are.
+var stringLiteral = regexp.MustCompile(`"[!#-&(-\[\]-~]+"|'[!#-&(-\[\]-~]+'`)
+
+// maxGuesses limits the requests that meetingExpressions tries.
+const maxGuesses = 128
+
+// meetingExpressions returns a variant of an example that also satisfies the set's CEL clauses. It guesses, by trying the
+// expressions' own strings for the parts of the request that they read. If that fails, it returns the example.
+func (c *Change) meetingExpressions(example Request) Request {
+	expressions := parsedOf[*spec.Expr](Match(slices.Concat(c.matches()...)).of(FieldCEL))
+	if expressions == nil || c.Contains(example) {
+		return example
+	}
+	parts := guessedParts(expressions)
+	for n := 1; n <= maxGuesses; n++ {
+		guess, rest := &probe{Request: example}, n
+		for _, values := range parts { // n is a number with one digit for each part, and the digit 0 keeps the example's value
+			if digit := rest % (len(values) + 1); digit > 0 {
+				values[digit-1](guess)
+			}
+			rest /= len(values) + 1
+		}
+		if rest > 0 {
+			break
+		}
+		if c.Contains(guess.Request) {
+			return guess.Request
+		}
+	}
+	return example
+}
+
+// guessedParts returns the values to try for the method, the path and each header that the expressions read.
+func guessedParts(expressions []*spec.Expr) []variable {
+	var texts, headers []string
+	for _, e := range expressions {
+		texts, headers = append(texts, stringLiteral.FindAllString(e.String(), -1)...), append(headers, e.Headers()...)
+	}
+	headers = sortedSet(headers)
+	parts := make([]variable, 2+len(headers))
+	for _, text := range sortedSet(stringsOf(texts, func(quoted string) string { return quoted[1 : len(quoted)-1] })) {
+		switch {
+		case slices.Contains(headers, text):
+			continue
+		case slices.Contains(commonMethods, text):
+			parts[0] = append(parts[0], func(p *probe) { p.Method = text })
+		case text[0] == '/':
+			parts[1] = append(parts[1], func(p *probe) { p.Path = text })
+		}
+		for i, name := range headers {
+			set := HeaderChanges{Set: map[string]string{name: text}}
+			parts[2+i] = append(parts[2+i], func(p *probe) { p.Headers = set.apply(p.Headers) })
+		}
+	}
+	return parts
 }

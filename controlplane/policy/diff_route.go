@@ -21,7 +21,9 @@ type Public struct {
 	// Partial is true if only some of the backends' workloads allow the requests, while none does in the other spec. Visit
 	// denies such a request in both specs.
 	Partial bool
-	Example PublicRequest // the URL of the Change's Witness
+	// Unrouted is ReasonListener, ReasonRoute or ReasonRedirect if that is why the requests reach no backend in the other spec.
+	Unrouted string
+	Example  PublicRequest // the URL of the Change's Witness
 
 	listening []uint32 // the ports that a URL in the set can name
 }
@@ -122,10 +124,10 @@ func (g *gatewayDiff) diff() ([]Change, error) {
 	}
 	for cause, changes := range g.found {
 		if cause != nil {
-			cause.Published = append(cause.Published, joinPublic(changes)...)
+			cause.Published = append(cause.Published, g.joinPublic(changes)...)
 		}
 	}
-	return joinPublic(g.found[nil]), nil
+	return g.joinPublic(g.found[nil]), g.ended()
 }
 
 // hostGroup finds the requests that one side of a change (a) allows and the other (b) denies, for some hosts that each side
@@ -155,7 +157,7 @@ func (g *gatewayDiff) hostGroups(allowing int) (out []*hostGroup) {
 		byKey := map[string]*hostGroup{}
 		for _, host := range a.servedHosts(a.gateway, r) {
 			for _, h := range g.groupsOf(host, a.site(r), b) {
-				key := fmt.Sprintf("%p %v %v", h.b, h.ports, h.byPort)
+				key := fmt.Sprintf("%p %v %v %v", h.b, h.ports, h.byPort, b.listensFor(host))
 				if own := func(origin string) bool { return isOriginOf(origin, host) }; slices.ContainsFunc(h.a.origins, own) || slices.ContainsFunc(h.b.origins, own) {
 					key += host // a listed origin is cross-site for the other hosts, but not for this one
 				}
@@ -267,7 +269,11 @@ func (h *hostGroup) compareRule(rule *listedRule) error {
 			return h.budget.Err() // no request is left for the later rules
 		}
 	}
-	return h.compareOutcomes(own, nothing(), rule.match, slices.Concat(earlier, others))
+	unmatched := nothing(ReasonRoute)
+	if h.byPort || !h.b.listensFor(h.hosts[0]) {
+		unmatched.unrouted = ReasonListener
+	}
+	return h.compareOutcomes(own, unmatched, rule.match, slices.Concat(earlier, others))
 }
 
 // common returns the rules that are in both ordered lists.
@@ -286,11 +292,12 @@ type region struct {
 	*outcome // on side a
 	match    Match
 	earlier  []*listedRule // the rules that take some of the matching requests
+	unrouted string        // see Public.Unrouted
 	partial  bool          // see Public.Partial
 }
 
 func (h *hostGroup) compareOutcomes(own, theirs *outcome, match Match, earlier []*listedRule) error {
-	in, every := region{outcome: own, match: match, earlier: earlier}, own.all(h.budget)
+	in, every := region{outcome: own, match: match, earlier: earlier, unrouted: theirs.unrouted}, own.all(h.budget)
 	if own.backends == nil {
 		every = &access{allowances: every.allowances} // a preflight with an encoded slash is not worth a set of its own
 	}
@@ -330,6 +337,9 @@ func (h *hostGroup) subtract(in region, a, b *access, listed []*allowance) error
 	s.many, s.host = true, h.hosts[0]
 	h.budget.Spend(stepsOfJoin + len(a.allowances) + len(b.allowances) + len(in.earlier))
 	changed = slices.DeleteFunc(changed, func(al *allowance) bool { return !mayOverlap(al.Where, in.match, h.budget) })
+	if len(changed) > h.limits.manyGrants {
+		changed = s.joined(changed)
+	}
 	seen := map[string]bool{}
 	for _, rule := range in.earlier {
 		if !seen[rule.key] {
@@ -348,6 +358,23 @@ func (h *hostGroup) subtract(in region, a, b *access, listed []*allowance) error
 		}
 	}
 	return h.budget.Err()
+}
+
+// The joined method merges the allowances that b lacks and that differ only in one list, so that many similar grants take one
+// set operation for each rule. The reason of a merged allowance lists the original reasons, separated by spaces.
+func (s *subtraction) joined(list []*allowance) []*allowance {
+	s.budget.Spend(stepsOfJoin * len(list))
+	copies := make([]*allowance, len(list))
+	for i, al := range list {
+		copies[i] = &allowance{al.Requests, al.reason, al.id}
+	}
+	parts := func(al **allowance) (*Match, string) {
+		if s.inB[(*al).id] {
+			return &Match{}, ""
+		}
+		return &(*al).Where, Requests{Except: (*al).Except}.key()
+	}
+	return joinAll(copies, s.a.slashes, parts, func(into **allowance, other *allowance) { (*into).reason += " " + other.reason })
 }
 
 // routeMatch returns the match of a rule in the form that suits the subtraction's paths.
@@ -395,12 +422,21 @@ func (h *hostGroup) splitByCause(s *subtraction, in region, al *allowance, liste
 	return some, err
 }
 
-// newChange describes a finding, and evaluates its example against both specs.
+// newChange describes a finding. The changes that remain after merging still need the confirm method.
 func (h *hostGroup) newChange(s *subtraction, in region, f finding, by []string) Change {
-	h.budget.Spend(stepsOfSpace + stepsOfJoin*(len(f.Where)+len(f.Except)) + 2*len(h.a.route.rules))
-	p := &Public{Gateway: h.a.ref, Route: h.a.route.ref, Backends: stringsOf(in.backends, servicePort.String), Partial: in.partial, listening: h.ports}
+	h.budget.Spend(stepsOfJoin * (1 + len(f.Where) + len(f.Except)))
+	p := &Public{
+		Gateway: h.a.ref, Route: h.a.route.ref, Backends: stringsOf(in.backends, servicePort.String), Partial: in.partial, Unrouted: in.unrouted,
+		Example: PublicRequest{Host: h.hosts[0]}, listening: h.ports,
+	}
+	if h.byPort {
+		p.Ports = slices.Sorted(slices.Values(h.ports))
+	}
+	if h.byPort || h.ports != nil && h.ports[0] != defaultHTTPSPort {
+		p.Example.Port = h.ports[0]
+	}
 	c := Change{
-		Allowed: h.allowed, Callers: []string{ID(h.a.trustDomain, p.Gateway)}, Gateway: true, Protocol: HTTP, By: by, Public: p,
+		Allowed: h.allowed, Callers: []string{ID(h.a.trustDomain, p.Gateway)}, Gateway: true, Protocol: HTTP, By: by, Public: p, Witness: f.example,
 		Requests: Requests{f.Where.with(stringClause(FieldHost, h.hosts...)), f.Except}, from: h.now, malformed: slices.Concat(s.a.malformed(), s.a.badToken),
 	}
 	if in.backends != nil {
@@ -409,42 +445,12 @@ func (h *hostGroup) newChange(s *subtraction, in region, f finding, by []string)
 			c.Protocol = port.Protocol
 		}
 	}
-	r := f.example
-	if r.CallerID, r.Service, r.Port = c.Callers[0], c.Service, c.Port; r.Path == HealthPath {
-		r.Path += "?"
-	}
-	p.Example = PublicRequest{Method: r.Method, Host: r.Authority, Path: r.Path}
-	if r.Upgrade != "" {
-		p.Example.Method = "WS"
-	}
-	if h.byPort {
-		p.Ports = slices.Sorted(slices.Values(h.ports))
-	}
-	if h.byPort || h.ports != nil && h.ports[0] != defaultHTTPSPort {
-		p.Example.Port = h.ports[0]
-		r.Authority = fmt.Sprint(r.Authority, ":", h.ports[0])
-	}
-	c.Witness, c.Before, c.After = r, h.sides[0].VisitWith(p.Gateway, p.Example, r).Decision, h.sides[1].VisitWith(p.Gateway, p.Example, r).Decision
-	c.checkWitness()
-	c.rest += fmt.Sprint(p.Route, p.Ports, p.listening, p.Backends, p.Partial, c.Unrouted())
+	c.rest = c.keyWithoutWhere() + fmt.Sprint(p.Route, p.Ports, p.listening, p.Backends, p.Partial, p.Unrouted)
 	return c
 }
 
-// Unrouted returns ReasonListener, ReasonRoute or ReasonRedirect if that is why the requests of a public Change reach no
-// backend in the spec that denies them. Otherwise, it returns "".
-func (c *Change) Unrouted() string {
-	denied := c.After
-	if c.Allowed {
-		denied = c.Before
-	}
-	if slices.Contains([]string{ReasonListener, ReasonRoute, ReasonRedirect}, denied.Reason) {
-		return denied.Reason
-	}
-	return ""
-}
-
-// joinPublic merges the public changes that differ only in the values of one list, such as their hosts.
-func joinPublic(changes []Change) (out []Change) {
+// joinPublic merges the public changes that differ only in the values of one list, such as their hosts, and confirms them.
+func (g *gatewayDiff) joinPublic(changes []Change) (out []Change) {
 	for _, slashes := range []bool{false, true} {
 		some := slices.DeleteFunc(slices.Clone(changes), func(c Change) bool {
 			return slashes == slices.ContainsFunc(c.malformed, func(m Match) bool { return m.of(FieldEncodedSlash) != nil })
@@ -453,9 +459,26 @@ func joinPublic(changes []Change) (out []Change) {
 			into.By, into.Overlaps = append(into.By, other.By...), into.Overlaps || other.Overlaps
 		})...)
 	}
-	for i := range out {
-		c := &out[i]
-		c.By, c.Public.Hosts = sortedSet(c.By), valuesOf(c.Where.of(FieldHost))
+	for i := 0; i < len(out) && g.ended() == nil; i++ {
+		g.confirm(&out[i])
 	}
 	return out
+}
+
+// confirm completes the example of a public change, and evaluates it against both specs.
+func (g *gatewayDiff) confirm(c *Change) {
+	p, r := c.Public, c.Witness
+	c.By, p.Hosts = sortedSet(c.By), valuesOf(c.Where.of(FieldHost))
+	if r.CallerID, r.Service, r.Port = c.Callers[0], c.Service, c.Port; r.Path == HealthPath {
+		r.Path += "?"
+	}
+	if p.Example.Port != 0 {
+		r.Authority = fmt.Sprint(r.Authority, ":", p.Example.Port)
+	}
+	r = c.meetingExpressions(r)
+	if p.Example.Method, p.Example.Path = r.Method, r.Path; r.Upgrade != "" {
+		p.Example.Method = "WS"
+	}
+	c.Witness, c.Before, c.After = r, g.sides[0].VisitWith(p.Gateway, p.Example, r).Decision, g.sides[1].VisitWith(p.Gateway, p.Example, r).Decision
+	c.checkWitness()
 }

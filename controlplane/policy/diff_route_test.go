@@ -247,15 +247,18 @@ func publicChanges(changes []policy.Change) (out []policy.Change) {
 func TestDiffWithRoutes(t *testing.T) {
 	random := rand.New(rand.NewPCG(trial.Seed(t), 0))
 	counts := map[string]int{}
-	for round := range trial.Length(t, "ZT_ROUTE_SPECS", 100, 1000) {
+	rounds, kinds := trial.Length(t, "ZT_ROUTE_SPECS", 100, 1000), []string{"flipped", "partial", "published", "by a route", "by port", "by the gateway", "may"}
+	for round := 0; round < rounds || slices.ContainsFunc(kinds, func(kind string) bool { return counts[kind] == 0 }); round++ {
+		if round > rounds+1000 {
+			t.Fatalf("the random specs had the cases %v, want some of each of %q", counts, kinds)
+		}
 		g := routedSpecs{random, round%5 == 0}
 		docs := g.pair(t)
 		before, after := policy.New("td.example", docs[0]), policy.New("td.example", docs[1])
-		diff := policy.DiffWithRoutes
-		if round%3 == 0 {
-			diff = policy.DiffWithRoutesBriefly
+		changes, err := policy.DiffWithRoutes(before, after, changedKeys(docs[0], docs[1]), routedNow, notCanceled)
+		if round%2 == 1 && err == nil {
+			changes, err = policy.DiffWithRoutesAsIfMany(before, after, changedKeys(docs[0], docs[1]), routedNow, round%4 == 1)
 		}
-		changes, err := diff(before, after, changedKeys(docs[0], docs[1]), routedNow, notCanceled)
 		if err != nil {
 			t.Fatalf("round %d: %v, want no error\nbefore:\n%s\nafter:\n%s", round, err, specText(docs[0]), specText(docs[1]))
 		}
@@ -268,11 +271,6 @@ func TestDiffWithRoutes(t *testing.T) {
 		}
 	}
 	t.Log(counts)
-	for _, kind := range []string{"flipped", "partial", "published", "by a route", "by port", "by the gateway", "may"} {
-		if counts[kind] == 0 {
-			t.Errorf("the random specs had no case of the kind %q, want some", kind)
-		}
-	}
 }
 
 // checkExamples returns a description of the first set whose example is wrong, or "".
@@ -283,6 +281,8 @@ func checkExamples(before, after *policy.Index, changes []policy.Change, counts 
 		switch flips := r.visit(before).Allowed != c.Allowed && r.visit(after).Allowed == c.Allowed; {
 		case c.May != (opaque || c.Public.Partial):
 			return fmt.Sprintf("May is %v for the example %+v, want it only for expressions and partial sets", c.May, r)
+		case c.Public.Unrouted != "" && c.Public.Unrouted != c.Before.Reason && c.Public.Unrouted != c.After.Reason:
+			return fmt.Sprintf("the example %+v is %+v and then %+v, want the reason %s", r, c.Before, c.After, c.Public.Unrouted)
 		case !opaque && (!c.Contains(c.Witness) || flips == c.Public.Partial):
 			return fmt.Sprintf("the example %+v is %+v and then %+v, want it to match its set", r, c.Before, c.After)
 		}
@@ -330,4 +330,35 @@ func checkVerdict(before, after *policy.Index, changes []policy.Change, r client
 		return fmt.Sprintf("%+v is in %d sets of its own and %d published sets, want it reported once", r, own, published)
 	}
 	return ""
+}
+
+// TestReaching checks that a request is in the set of a rule exactly if that rule handles it and lists the workload.
+func TestReaching(t *testing.T) {
+	g, v2 := routedSpecs{Rand: rand.New(rand.NewPCG(trial.Seed(t), 0))}, spec.Ref{Namespace: "shop", Name: "v2"}
+	for reached, round := 0, 0; round < 10 || reached == 0; round++ {
+		docs := g.pair(t)[0]
+		ix := policy.New("td.example", docs)
+		route := docs[slices.IndexFunc(docs, func(d *spec.Document) bool { return d.GetEdgeRoute() != nil })]
+		for range 100 {
+			r := g.request(nil)
+			r.Path, r.Method = strings.ReplaceAll(r.Path, "%2F", "/"), strings.Replace(r.Method, "OPTIONS", "PUT", 1) // no preflights
+			var want, got []int
+			if routed, err := ix.Route(r.gateway, r.Request); err == nil && routed.Route == route.Ref() {
+				for _, b := range route.GetEdgeRoute().GetRules()[routed.Index].GetTo() {
+					if slices.Contains(ix.Resolve(spec.Ref{Namespace: "shop", Name: b.GetService()}), v2) {
+						want, reached = []int{routed.Index}, reached+1
+					}
+				}
+			}
+			all, err := ix.Reaching(r.gateway, v2, "http")
+			for _, reach := range all {
+				if host, _, _ := strings.Cut(r.Authority, ":"); slices.Contains(reach.Hosts, host) && reach.Has(r.Request) {
+					got = append(got, reach.Rule)
+				}
+			}
+			if err != nil || !slices.Equal(got, want) {
+				t.Fatalf("%+v is in the sets of the rules %v (error %v), want %v\n%s", r, got, err, want, specText(docs))
+			}
+		}
+	}
 }

@@ -29,11 +29,13 @@ func parsedOf[T any](clauses []Clause) []T {
 	return out
 }
 
+var commonMethods = []string{"GET", "POST", "PUT", "DELETE"}
+
 // sampleMethods returns sample HTTP methods for evaluating clauses. The samples are the common methods, the
 // methods named in the clauses, variants in different letter case, and one method that appears in no clause.
 func sampleMethods(byField map[Field][]Clause) []string {
 	named, anyCase := valuesOf(byField[FieldMethod]), valuesOf(byField[FieldMethodAnyCase])
-	out := slices.Concat([]string{"GET", "POST", "PUT", "DELETE"}, named, anyCase)
+	out := slices.Concat(commonMethods, named, anyCase)
 	if byField[FieldPreflight] != nil {
 		out = append(out, "OPTIONS")
 	}

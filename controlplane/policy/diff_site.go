@@ -56,11 +56,16 @@ type outcome struct {
 	changes   HeaderChanges
 	each      []*access // the distinct access sets of the workloads
 	key       string    // equal for outcomes that allow the same requests
+	unrouted  string    // see Public.Unrouted
 	every     *access   // the cache of the all method
 }
 
 // nothing is the outcome of the requests that reach no backend.
-func nothing() *outcome { return &outcome{every: &access{}} }
+func nothing(reason string) *outcome { return &outcome{unrouted: reason, every: &access{}} }
+
+func (g *gatewaySide) listensFor(host string) bool {
+	return g.gateway != nil && g.gateway.listeners.For(host) != nil
+}
 
 // site returns a route as the gateway serves it. The route may be nil.
 func (g *gatewaySide) site(r *route) *routeSide {
@@ -110,7 +115,7 @@ func preflightOutcome(c *CORS) *outcome {
 
 func (g *gatewaySide) outcome(rule *RouteRule) *outcome {
 	if rule.Redirect != nil {
-		return nothing()
+		return nothing(ReasonRedirect)
 	}
 	o := &outcome{changes: rule.RequestHeaders}
 	var ids []int

@@ -23,9 +23,16 @@ func DiffWithin(before, after *Index, changed []spec.Key, now time.Time, first, 
 	return d.diff(changed)
 }
 
-// DiffWithRoutesBriefly is like DiffWithRoutes, but skips the first attempt at each port and host.
-func DiffWithRoutesBriefly(before, after *Index, changed []spec.Key, now time.Time, ended func() error) ([]Change, error) {
-	d := newDiffer(before, after, changed, now, ended)
-	d.followsRoutes, d.limits.minimalSteps = true, 0
+// DiffWithRoutesAsIfMany is like DiffWithRoutes, but skips the first attempt at each port and host, and treats any number of
+// grants as many. Its sets overlap only if the last parameter is true.
+func DiffWithRoutesAsIfMany(before, after *Index, changed []spec.Key, now time.Time, overlap bool) ([]Change, error) {
+	d := newDiffer(before, after, changed, now, func() error { return nil })
+	d.followsRoutes, d.limits.minimalSteps, d.limits.manyGrants, d.limits.overlapsPerGrant = true, 0, 0, 1000
+	if overlap {
+		d.limits.overlapsPerGrant = 0
+	}
 	return d.diffWithRoutes(changed)
 }
+
+// Has reports whether a request with a canonical path is in the set.
+func (r Reach) Has(request Request) bool { return r.holds(&probe{request, request.Path, request.Path}) }
