@@ -32,11 +32,20 @@ func TestCanURLWithHeaders(t *testing.T) {
 		path, name, values string
 		allowed            bool
 	}{
-		{"/set/gold", "", "", true}, {"/set/gold", "X-TIER", "tin lead", true}, {"/set/joined", "x-tier", "tin", false}, {"/set/absent", "", "", false},
-		{"/add/gold", "", "", true}, {"/add/gold", "x-tier", "gold", false}, {"/add/joined", "X-Tier", "tin", true}, {"/add/joined", "x-tier", "tin tin", false},
-		{"/remove/gold", "X-TIER", "gold", false}, {"/remove/absent", "X-Tier", "tin gold", true},
-		{"/match/gold", "X-TIER", "gold", true}, {"/match/gold", "x-tier", "gold gold", false},
-		{"/match/joined", "x-tier", "tin gold", true}, {"/match/joined", "x-tier", "tin,gold", false},
+		{"/set/gold", "", "", true},
+		{"/set/gold", "X-TIER", "tin lead", true},
+		{"/set/joined", "x-tier", "tin", false},
+		{"/set/absent", "", "", false},
+		{"/add/gold", "", "", true},
+		{"/add/gold", "x-tier", "gold", false},
+		{"/add/joined", "X-Tier", "tin", true},
+		{"/add/joined", "x-tier", "tin tin", false},
+		{"/remove/gold", "X-TIER", "gold", false},
+		{"/remove/absent", "X-Tier", "tin gold", true},
+		{"/match/gold", "X-TIER", "gold", true},
+		{"/match/gold", "x-tier", "gold gold", false},
+		{"/match/joined", "x-tier", "tin gold", true},
+		{"/match/joined", "x-tier", "tin,gold", false},
 	} {
 		address, flags, code := edgetest.WikiURL+tt.path, "", exitDenied
 		for _, value := range strings.Fields(tt.values) {

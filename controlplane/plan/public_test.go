@@ -105,7 +105,9 @@ func TestPublicSets(t *testing.T) {
 			"+ orders any at shop; GET shop/",
 		}},
 		"an example for an expression": {
-			list{cel(`request.headers["x-tier"] == "gold" && request.method == "PUT"`)}, nil, list{route},
+			list{cel(`request.headers["x-tier"] == "gold" && request.method == "PUT"`)},
+			nil,
+			list{route},
 			list{`+ orders any at shop; (request.headers["x-tier"] == "gold" && request.method == "PUT") is true; may; route; PUT shop/; --header x-tier=gold`},
 		},
 		"an undecided expression": {list{cel(`request.headers["x-tier"] == request.query`)}, nil, list{setGold}, list{

@@ -221,8 +221,14 @@ func (g routedSpecs) request(near []policy.Change) clientRequest {
 		header("x-tier", "gold", "tin", "tin,gold", "lead"), header("x-team", "red", "blue"), header("access-control-request-method", "GET", "POST"),
 		header("origin", "https://app.example", "https://one.corp.example", "https://two.corp.example", "https://evil.example"),
 		func() {
-			r.Token = []policy.Token{{}, {}, {}, user("corp", "ada", "dev"), user("corp", "bob", "ops"), user("corp", "eve", "dev"), user("partner", "ada", ""),
-				user("partner", "eve", ""), {State: policy.TokenInvalid}}[g.IntN(9)]
+			r.Token = []policy.Token{
+				{},
+				{},
+				{},
+				user("corp", "ada", "dev"), user("corp", "bob", "ops"), user("corp", "eve", "dev"), user("partner", "ada", ""),
+				user("partner", "eve", ""),
+				{State: policy.TokenInvalid},
+			}[g.IntN(9)]
 		},
 		func() { r.Time = routedNow.AddDate(g.IntN(5)/4, 0, 0) },
 	} {

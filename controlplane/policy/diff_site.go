@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
 	"github.com/ztmesh/ztmesh/internal/mdd"
 )
 
@@ -234,11 +233,11 @@ func distinct(first, second []Match) []Match {
 }
 
 // portalRoot is the parent of the paths that a gateway serves itself. It is an ordinary path, but a confusing example.
-var portalRoot = strings.TrimSuffix(logintoken.Prefix, "/")
+var portalRoot = strings.TrimSuffix(spec.PortalPrefix, "/")
 
 // portalPaths matches the paths that a gateway serves itself.
 var portalPaths = Match{
-	pathClause([]Path{newPath(logintoken.Prefix + anyRest)}, nil),
+	pathClause([]Path{newPath(spec.PortalPrefix + anyRest)}, nil),
 	pathClause([]Path{newPath(portalRoot)}, nil).negated(),
 }
 

@@ -59,13 +59,6 @@ func (ix *Index) Reaching(gateway, workload spec.Ref, port string) ([]Reach, err
 	return out, nil
 }
 
-// Arriving returns the requests of r that the callee receives as requests of the given set. It returns false if there
-// are obviously none.
-func (r Reach) Arriving(received Requests) (Requests, bool) {
-	sent, ok := r.Changes.undo(received)
-	return r.and(sent), ok && r.Where.mayOverlap(sent.Where)
-}
-
 // listedRule is the match of one rule of a route.
 type listedRule struct {
 	match      Match

@@ -41,6 +41,9 @@ func RedirectTarget(r *ztv1.RouteRedirect) (host string, port uint32, ok bool) {
 	return host, uint32(n), isExternalHost(host) && (!hasPort || err == nil && n > 0 && text[0] != '0')
 }
 
+// PortalPrefix starts the paths that a gateway's agent serves.
+const PortalPrefix = logintoken.Prefix
+
 // IsPortalPath reports whether a gateway's agent serves a path, regardless of any route.
 func IsPortalPath(path string) bool { return strings.HasPrefix(path, logintoken.Prefix) }
 
