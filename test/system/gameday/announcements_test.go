@@ -96,11 +96,15 @@ func (d *day) askPlan(c change) verdicts {
 }
 
 // contains reports whether a set of a plan contains a probe. It reads the set as a user would, without the evaluator.
+// Only the sets of public URLs apply to a gateway's clients, because routes lie between them and a port.
 func (d *day) contains(set plan.Requests, p *probe) bool {
+	if p.public() && set.Public == nil {
+		return slices.ContainsFunc(set.Published, func(public plan.Requests) bool { return d.contains(public, p) })
+	}
 	all := func(m policy.Match) bool {
 		return !slices.ContainsFunc(m, func(c policy.Clause) bool { return d.matches(c, p) == c.Not })
 	}
-	return set.Service == p.service && set.Port == p.port && slices.Contains(set.Callers, p.caller.Workload) &&
+	return (set.Public != nil || set.Service == p.service && set.Port == p.port) && slices.Contains(set.Callers, p.caller.Workload) &&
 		all(set.Where) && !slices.ContainsFunc(set.Except, all)
 }
 
@@ -108,7 +112,7 @@ func (d *day) matches(c policy.Clause, p *probe) bool {
 	switch c.Field {
 	case "method":
 		return slices.Contains(c.Values, p.method)
-	case "path":
+	case "path", "routePath":
 		return slices.ContainsFunc(c.Values, func(pattern string) bool {
 			prefix, below := strings.CutSuffix(pattern, "**")
 			return pattern == p.target || below && strings.HasPrefix(p.target, prefix)
@@ -119,9 +123,11 @@ func (d *day) matches(c policy.Clause, p *probe) bool {
 		return p.user != nil
 	case "claim":
 		return p.user != nil && slices.Contains(c.Values, map[string]string{"sub": p.user.Subject, "groups": p.user.group}[c.Name])
+	case "headerIfSent": // no probe sends a header that a Grant tests
+		return true
 	case "before": // only the Exceptions expire, and not soon
 		return true
-	case "upgrade", "badToken", "oddPath", "encodedSlash", "preflight":
+	case "upgrade", "badToken", "oddPath", "encodedSlash", "preflight", "header", "otherOrigin":
 		return false // no probe is such a request
 	}
 	d.failf("the plan has the clause %q, which the test cannot evaluate; extend the method matches", c)

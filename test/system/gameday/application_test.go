@@ -4,7 +4,6 @@ package gameday
 
 import (
 	"encoding/json"
-	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -21,16 +20,26 @@ type application struct {
 }
 
 // An echo is an application's description of an ordinary request.
-type echo struct{ Service, Authorization, Subject, Release string }
+type echo struct{ Port, Authorization, Subject, Release string }
 
-// serve runs the application for a service until the test ends, and returns its address.
-func (a *application) serve(t *testing.T, service string) string {
+// serve runs the application for a port until the test ends, and returns its address.
+func (a *application) serve(t *testing.T, port string) string {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		json.NewEncoder(w).Encode(echo{service, r.Header.Get("Authorization"), r.Header.Get("X-Ztmesh-Subject"), r.Header.Get("X-Release")})
+		switch r.URL.Query().Get("long") {
+		case "lines":
+			drip(w, "Content-Type", "application/x-ndjson", "{}\n")
+			return
+		case "download":
+			drip(w, "Content-Length", endless, "data")
+			return
+		}
+		json.NewEncoder(w).Encode(echo{port, r.Header.Get("Authorization"), r.Header.Get("X-Ztmesh-Subject"), r.Header.Get("X-Release")})
 	})
 	mux.Handle("/home/socket", websocket.Server{Handler: func(c *websocket.Conn) { io.Copy(c, c) }})
-	mux.HandleFunc("/home/events", serveEvents)
+	mux.HandleFunc("/home/events", func(w http.ResponseWriter, _ *http.Request) {
+		drip(w, "Content-Type", "text/event-stream", "data: tick\n\n")
+	})
 	mux.HandleFunc("/home/download", a.serveDownload)
 	server := httptest.NewServer(mux)
 	t.Cleanup(func() {
@@ -40,10 +49,14 @@ func (a *application) serve(t *testing.T, service string) string {
 	return server.Listener.Addr().String()
 }
 
-func serveEvents(w http.ResponseWriter, _ *http.Request) {
-	w.Header().Set("Content-Type", "text/event-stream")
+// endless is the length of a download that never finishes.
+const endless = "1099511627776"
+
+// drip sets a header, and then repeats a text until the response is terminated.
+func drip(w http.ResponseWriter, header, value, text string) {
+	w.Header().Set(header, value)
 	for {
-		if io.WriteString(w, "data: tick\n\n"); http.NewResponseController(w).Flush() != nil {
+		if io.WriteString(w, text); http.NewResponseController(w).Flush() != nil {
 			return
 		}
 		time.Sleep(50 * time.Millisecond)
@@ -53,7 +66,7 @@ func serveEvents(w http.ResponseWriter, _ *http.Request) {
 // serveDownload sends a file that is too large to ever finish. It records why the transfer ended, because a slow client
 // notices that only after it has read all buffered data.
 func (a *application) serveDownload(w http.ResponseWriter, r *http.Request) {
-	w.Header().Set("Content-Length", fmt.Sprint(int64(1)<<40))
+	w.Header().Set("Content-Length", endless)
 	for chunk := make([]byte, 64<<10); ; {
 		if _, err := w.Write(chunk); err != nil {
 			a.interrupted.Store(r.URL.RawQuery, err)

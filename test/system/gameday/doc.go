@@ -6,7 +6,7 @@
 // invariants after every command:
 //
 //  1. Every probe whose verdict changed was announced by the plan or the dry run, and "ztctl can" agrees with the
-//     proxies.
+//     proxies. Long responses that lose their access at the gateway end.
 //  2. Exit code 0 means that the change is in effect on every required proxy, and lagging optional proxies are listed.
 //  3. No bystander failed, apart from those of a proxy that the step stopped.
 //  4. Undoing a step restores the earlier verdicts, apart from announced erasures, ended logins and tombstones.

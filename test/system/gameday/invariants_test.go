@@ -52,6 +52,7 @@ func (d *day) commit(c change) uint64 {
 	d.journal.note("ztctl %s", strings.Join(c.args, " "))
 	announced, dry := d.preview(c)
 	d.journal.note("  announced: %d verdicts, documents %q, erasures %q", len(announced), dry.documents(), dry.erasures())
+	checkEnded := d.openLongResponses(announced.has)
 	d.documents, d.blocks = c.documents, c.blocks
 	maps.Copy(d.promised, announced)
 	for _, name := range dry.erasures() {
@@ -63,6 +64,7 @@ func (d *day) commit(c change) uint64 {
 		}
 	}
 	d.rollOut(c, announced, dry.Resumed)
+	checkEnded()
 	d.checkCan(announced)
 	d.checkBystanders()
 	return d.checkStored()

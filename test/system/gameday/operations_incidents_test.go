@@ -84,8 +84,10 @@ func (d *day) endLogins() {
 		d.failf("the dry run ends the logins of %v, want one login of %s", dry.Sessions, p.Subject)
 	}
 	d.checkVerdicts(nil)
+	checkEnded := d.openLongResponses(func(call *probe) bool { return call.login && call.user == p })
 	d.ztctl(0, nil, args...)
 	d.loggedOut[p] = true
+	checkEnded()
 	d.awaitVerdicts()
 	d.checkQuiet()
 }

@@ -24,10 +24,11 @@ type operation struct {
 }
 
 var operations = []operation{
-	{"change a Grant", 3, nil, func(d *day) { d.do(d.applying(d.otherGrant(pick(d, grants...)))) }},
+	{"change a Grant", 2, nil, func(d *day) { d.do(d.applying(d.otherGrant(pick(d, grants...)))) }},
 	{"narrow a Grant", 1, func(d *day) bool { return d.wideGrants() != nil }, (*day).narrowGrant},
 	{"remove a Grant", 1, func(d *day) bool { return d.wideGrants() != nil }, (*day).removeGrant},
-	{"change a route's headers", 1, nil, func(d *day) { d.do(d.applying(zttest.Documents{ledgerRoute: ledgerRouteSpec(d.unique("release"))})) }},
+	{"change a route's headers and weights", 1, nil, func(d *day) { d.do(d.applying(d.otherRelease())) }},
+	{"change a route's rules", 2, nil, func(d *day) { d.do(d.applying(d.otherRules())) }},
 
 	{"block a workload", 1, func(d *day) bool { return d.freeWorkloads() != nil }, func(d *day) { d.blockWorkload(pick(d, d.freeWorkloads()...), nil) }},
 	{"block a person by subject", 1, hasFreePeople, blockBy(func(p *person) string { return "corp:" + p.Subject })},
@@ -35,10 +36,10 @@ var operations = []operation{
 	{"block a person by email address", 1, hasFreePeople, blockBy(func(p *person) string { return "corp:" + p.Email })},
 	{"end a person's logins", 1, func(d *day) bool { return d.loggedIn() != nil }, (*day).endLogins},
 
-	{"roll back", 2, nil, (*day).rollBack},
+	{"roll back", 1, nil, (*day).rollBack},
 	{"roll back one namespace", 2, nil, (*day).rollBackNamespace},
 
-	{"set a secret", 2, nil, (*day).replaceSecret},
+	{"set a secret", 1, nil, (*day).replaceSecret},
 	{"unset a secret", 1, hasSecrets, func(d *day) { d.undoable(nil); d.setSecret(pick(d, payKey, storeCertificate), "") }},
 	{"remove an API key's Credential", 1, hasSecrets, (*day).removePayKey},
 	{"remove a certificate's Credential", 1, hasSecrets, (*day).removeStoreCertificate},
@@ -51,6 +52,7 @@ var operations = []operation{
 	{"restart the gateway's agent", 1, nil, func(d *day) { d.restartAgent(d.gateway) }},
 	{"restart a sidecar's agent", 1, nil, func(d *day) { d.restartAgent(pick(d, d.instances()[1:]...)) }},
 	{"pause a required proxy's agent", 1, hasFreePeople, (*day).pauseRequired},
+	{"pause the gateway's agent and change a route", 1, nil, func(d *day) { d.do(d.applying(d.otherRules()).pausing(d.gateway)) }},
 	{"pause an optional proxy's agent", 1, (*day).webCallsLedger, func(d *day) { d.blockWorkload(d.web, d.ledger) }},
 	{"pause an agent that needs a new secret", 1, hasSecrets, (*day).pauseHolder},
 	{"pause an agent that holds an erased secret", 1, (*day).webHoldsPayKey, func(d *day) { d.do(d.wideningPayKey().pausing(d.web)) }},

@@ -3,6 +3,7 @@
 package gameday
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"encoding/pem"
@@ -34,6 +35,7 @@ type path struct {
 	caller, callee *edgefleet.Instance // an external service has no callee
 	service, port  string
 	host           string
+	number         string // the port number in the URL; may be empty
 	credential     string // the Credential that the calls need, if any
 }
 
@@ -54,6 +56,9 @@ func (w *world) viaGateway(host string, callee *edgefleet.Instance, certificate 
 	return path{caller: w.gateway, callee: callee, service: callee.Workload, port: "http", host: host, credential: certificate}
 }
 
+// goldRequest is allowed only while the route sets the header that the Grant bank/gold tests.
+const goldRequest = "GET /gold/1"
+
 func (w *world) newProbes() (probes []*probe) {
 	add := func(via path, user *person, login bool, requests ...string) {
 		for _, r := range requests {
@@ -67,6 +72,15 @@ func (w *world) newProbes() (probes []*probe) {
 	for _, via := range []path{w.viaSidecar(w.web, w.orders), w.viaSidecar(w.web, w.ledger), w.viaSidecar(w.ledger, w.orders), pay, api} {
 		add(via, nil, false, all...)
 	}
+	byNumber := func(caller *edgefleet.Instance, port, number string) path {
+		via := w.viaSidecar(caller, w.orders)
+		via.port, via.number = port, number
+		return via
+	}
+	add(byNumber(w.web, "metrics", "9090"), nil, false, all[0], all[2])
+	add(byNumber(w.web, "http", "8080"), nil, false, all[0])
+	add(byNumber(w.ledger, "metrics", "9090"), nil, false, all[0]) // never allowed
+	add(api, nil, false, goldRequest)
 	add(w.viaSidecar(w.clerk, w.orders), nil, false, all[0]) // never allowed
 	add(site, nil, false, all[0])                            // never allowed
 	add(w.viaGateway(storeHost, w.ledger, storeCertificate), nil, false, all[0], "GET /home/1")
@@ -98,7 +112,7 @@ func (p path) newRequest(ctx context.Context, method, target string, headers ...
 	if err != nil {
 		panic(err)
 	}
-	req.Host = p.host
+	req.Host = strings.TrimSuffix(p.host+":"+p.number, ":")
 	for i := 0; i < len(headers); i += 2 {
 		req.Header.Set(headers[i], headers[i+1])
 	}
@@ -107,7 +121,7 @@ func (p path) newRequest(ctx context.Context, method, target string, headers ...
 
 // question returns the arguments of "ztctl can".
 func (p *probe) question() []string {
-	args := []string{p.caller.Workload, fmt.Sprintf("%s %s:%s %s", p.method, p.service, p.port, p.target)}
+	args := []string{p.caller.Workload, fmt.Sprintf("%s %s:%s %s", p.method, p.service, cmp.Or(p.number, p.port), p.target)}
 	if p.method == "" {
 		args[1] = fmt.Sprintf("TCP %s:%s", p.service, p.port)
 	} else if p.public() {
@@ -144,18 +158,22 @@ func (d *day) send(ctx context.Context, p *probe) (result, error) {
 		if err != nil {
 			return result{}, err
 		}
-		return result{echo: echo{Service: p.service}}, exchange(conn, "ping", "ping")
+		return result{echo: echo{Port: p.service + ":" + p.port}}, exchange(conn, "ping", "ping")
 	}
-	req, transport := p.newRequest(ctx, p.method, p.target), d.sidecars
+	if p.public() {
+		return fetch(d.Network.Client().Transport, p.request(ctx))
+	}
+	return fetch(d.sidecars, p.request(ctx))
+}
+
+func (p *probe) request(ctx context.Context) *http.Request {
+	req := p.newRequest(ctx, p.method, p.target)
 	if p.login {
 		req.Header.Set("Cookie", p.user.cookie)
 	} else if p.user != nil {
 		req.Header.Set("Authorization", "Bearer "+p.user.token)
 	}
-	if p.public() {
-		transport = d.Network.Client().Transport
-	}
-	return fetch(transport, req)
+	return req
 }
 
 func fetch(transport http.RoundTripper, req *http.Request) (r result, err error) {
@@ -233,8 +251,8 @@ func (d *day) checkArrival(p *probe, r result) error {
 		secret = d.secrets[mainCertificate]
 	}
 	switch {
-	case r.Service != p.service:
-		return fmt.Errorf("reached %s, want %s", r.Service, p.service)
+	case r.Port != p.service+":"+p.port:
+		return fmt.Errorf("reached %s, want %s:%s", r.Port, p.service, p.port)
 	case p.login && r.Subject != p.user.Subject:
 		return fmt.Errorf("arrived with the subject %q, want %q", r.Subject, p.user.Subject)
 	case p.user != nil && p.callee == d.ledger && r.Authorization != "Bearer "+p.user.token:
@@ -243,7 +261,7 @@ func (d *day) checkArrival(p *probe, r result) error {
 		return fmt.Errorf("arrived with the key %q, want %q", r.Authorization, secret)
 	case p.public() && !strings.HasPrefix(secret, r.certificate):
 		return errors.New("got another certificate than the one that was set last")
-	case p.public() && p.callee == d.ledger && d.documents[ledgerRoute] != ledgerRouteSpec(r.Release):
+	case p.public() && p.callee == d.ledger && releases.FindString(d.documents[ledgerRoute]) != "x-release: "+r.Release:
 		return fmt.Errorf("arrived with the release %q, want the one in %s", r.Release, d.documents[ledgerRoute])
 	}
 	return nil

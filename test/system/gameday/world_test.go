@@ -63,6 +63,9 @@ func startWorld(t *testing.T) *world {
 	for _, g := range grants {
 		w.Documents[g.key] = g.variants[0]
 	}
+	for _, r := range routes {
+		w.Documents[r.key] = r.spec(r.variants[0])
+	}
 	w.Start(w.instances()[1:]...)
 	return w
 }
@@ -83,17 +86,19 @@ func (w *world) startApplications() zttest.Documents {
 	db, err := zttest.NewTCPApp("127.0.0.1:0")
 	w.Check(err)
 	w.T.Cleanup(db.Close)
-	_, payPort, err := net.SplitHostPort(w.app.serve(w.T, "shop/pay"))
+	_, payPort, err := net.SplitHostPort(w.app.serve(w.T, "shop/pay:external"))
 	w.Check(err)
 	const (
 		port    = "{name: http, port: 8080, protocol: http, upgrades: [websocket], target: %q}"
+		others  = "{name: metrics, port: 9090, protocol: http, target: %q}, {name: db, port: 5432, protocol: tcp, target: %q}"
 		callsDB = `tcpCalls: [{service: "shop/orders:db", localPort: ` + dbPort + "}]"
 	)
 	return zttest.Documents{
 		"Workload shop/web":    "{" + callsDB + "}",
-		"Workload shop/orders": fmt.Sprintf("{serves: ["+port+", {name: db, port: 5432, protocol: tcp, target: %q}]}", w.app.serve(w.T, "shop/orders"), db.Address()),
-		"Workload bank/ledger": fmt.Sprintf("{serves: ["+port+"], %s}", w.app.serve(w.T, "bank/ledger"), callsDB),
+		"Workload shop/orders": fmt.Sprintf("{serves: ["+port+", "+others+"]}", w.app.serve(w.T, "shop/orders:http"), w.app.serve(w.T, "shop/orders:metrics"), db.Address()),
+		"Workload bank/ledger": fmt.Sprintf("{serves: ["+port+"], %s}", w.app.serve(w.T, "bank/ledger:http"), callsDB),
 		"Workload bank/clerk":  "{" + callsDB + "}",
+		"Service bank/next":    "{workloads: [ledger]}",
 
 		"Credential " + payKey:     "{hosts: [localhost], header: {name: authorization}}",
 		"Service shop/pay":         "{external: {hosts: [localhost], port: " + payPort + ", tls: {disabled: true}, credential: pay}}",
@@ -102,8 +107,6 @@ func (w *world) startApplications() zttest.Documents {
 
 		"EdgeGateway " + edgefleet.Gateway: strings.Replace(w.GatewaySpec(""), "listeners: [", "listeners: ["+storeListener, 1),
 		"Credential " + storeCertificate:   "{hosts: [" + storeHost + "], certificate: {}}",
-		"EdgeRoute shop/orders":            "{gateways: [edge/public], hosts: [" + ordersHost + "], rules: [{to: [{service: orders, port: http}]}]}",
-		ledgerRoute:                        ledgerRouteSpec("first"),
 
 		// This Grant also keeps the groups in the login tokens, which have only the values that a Grant names.
 		"Grant shop/home":    grant(members("staff, dev"), toOrders, "paths: [/home/**]"),
@@ -112,25 +115,20 @@ func (w *world) startApplications() zttest.Documents {
 		"Grant shop/clerk":   grant("workloads: [bank/clerk]", toDB, ""),
 		"Grant bank/clerk":   grant("workloads: [clerk]", toLedger, "paths: [/home/**]"),
 		"Grant bank/sockets": grant("workloads: [clerk]", toLedger, "paths: [/home/**], upgrades: [websocket]"),
-		"Grant bank/home":    grant(anonymous, toLedger, "paths: [/home/**]"),
+		"Grant bank/home":    grant(anonymous, "services: [ledger, next]", "paths: [/home/**]"),
+		"Grant bank/gold":    "{from: {" + anonymous + "}, to: {" + toLedger + ", paths: [/gold/**]}, when: {headers: {x-tier: [gold]}}}",
 	}
 }
 
 const (
 	// Without this listener, the wildcard listener serves the host.
 	storeListener = "{host: " + storeHost + ", certificate: store, port: " + edgefleet.Port + ", publicPort: 443, namespaces: [bank]}, "
-	ledgerRoute   = "EdgeRoute bank/ledger"
 
 	anonymous = "gateways: [edge/public], anonymous: true"
 	toOrders  = "services: [orders], ports: [http]"
 	toDB      = "services: [orders], ports: [db]"
 	toLedger  = "services: [ledger]"
 )
-
-// ledgerRouteSpec returns a route that sends the name of a release to the application.
-func ledgerRouteSpec(release string) string {
-	return fmt.Sprintf("{gateways: [edge/public], hosts: [%s, %s], rules: [{to: [{service: ledger}], requestHeaders: {set: {x-release: %s}}}]}", apiHost, storeHost, release)
-}
 
 func members(groups string) string {
 	return "gateways: [edge/public], users: {provider: corp, claims: {groups: [" + groups + "]}}"
@@ -150,6 +148,7 @@ type changingGrant struct {
 var grants = []changingGrant{
 	httpGrant("Grant shop/web", "workloads: [web]", toOrders),
 	httpGrant("Grant shop/ledger", "workloads: [bank/ledger]", toOrders),
+	httpGrant("Grant shop/metrics", "workloads: [web]", "services: [orders], ports: [metrics]"),
 	httpGrant("Grant shop/staff", members("staff"), toOrders),
 	httpGrant("Grant shop/dev", members("dev"), toOrders),
 	httpGrant("Grant shop/pay", "workloads: [web]", "services: [pay]"),

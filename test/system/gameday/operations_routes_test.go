@@ -1,0 +1,65 @@
+//go:build system
+
+package gameday
+
+import (
+	"fmt"
+	"regexp"
+
+	"github.com/ztmesh/ztmesh/internal/zttest"
+)
+
+const (
+	ledgerRoute = "EdgeRoute bank/ledger"
+	ordersRoute = "EdgeRoute shop/orders"
+)
+
+// A changingRoute is an EdgeRoute that the steps change. Each variant of its last rules gives some probe another verdict.
+// No variant affects the paths below /home, which the bystanders use.
+type changingRoute struct {
+	key, start string
+	variants   []string
+}
+
+var routes = []changingRoute{{
+	key: ledgerRoute,
+	// The Service bank/next leads to the same workload.
+	start: "hosts: [" + apiHost + ", " + storeHost + "], rules: [{paths: [/home/**], to: [{service: ledger, weight: 5}, {service: next}], " + release + "}, ",
+	variants: []string{
+		"{to: [{service: ledger}], " + release + "}",
+		"{paths: [/reports/**], to: [{service: ledger}], " + release + "}",
+		"{paths: [/items/**], redirect: {path: /home/moved}}, {to: [{service: ledger}], " + release + "}",
+		"{to: [{service: ledger}], requestHeaders: {set: {x-tier: gold, x-release: first}}}", // for the Grant bank/gold
+	},
+}, {
+	key:   ordersRoute,
+	start: "hosts: [" + ordersHost + "], rules: [",
+	variants: []string{
+		"{to: [{service: orders, port: http}]}",
+		"{paths: [/home/**, /items/**], to: [{service: orders, port: http}]}",
+		"{paths: [/items/**], methods: [POST], redirect: {path: /home/moved}}, {to: [{service: orders, port: http}]}",
+	},
+}}
+
+// release sends the name of a release to the application.
+const release = "requestHeaders: {set: {x-release: first}}"
+
+var releases, weights = regexp.MustCompile(`x-release: \w+`), regexp.MustCompile(`weight: \d+`)
+
+func (r changingRoute) spec(variant string) string {
+	return "{gateways: [edge/public], " + r.start + variant + "]}"
+}
+
+// otherRules returns an edit that narrows or widens a route, adds or removes a redirect, or changes a header that a Grant
+// tests.
+func (d *day) otherRules() zttest.Documents {
+	r := pick(d, routes[0], routes[0], routes[1])
+	current := weights.ReplaceAllString(releases.ReplaceAllString(d.documents[r.key], "x-release: first"), "weight: 5")
+	return zttest.Documents{r.key: r.spec(pick(d, filter(r.variants, func(v string) bool { return r.spec(v) != current })...))}
+}
+
+// otherRelease returns an edit that changes a route's header and weights, but no verdict.
+func (d *day) otherRelease() zttest.Documents {
+	spec := releases.ReplaceAllString(d.documents[ledgerRoute], "x-release: "+d.unique("release"))
+	return zttest.Documents{ledgerRoute: weights.ReplaceAllString(spec, fmt.Sprint("weight: ", pick(d, 1, 2, 9)))}
+}
