@@ -109,7 +109,7 @@ func (in *Inbound) gatewayRules(rules []Rule) []Rule {
 func (in *Inbound) entranceHosts() []string {
 	var hosts []string
 	for _, e := range in.Entrances {
-		hosts = append(hosts, e.Hosts...)
+		hosts = slices.Concat(hosts, e.Hosts, e.IdleHosts)
 	}
 	return hosts
 }
@@ -118,7 +118,7 @@ func (in *Inbound) entranceHosts() []string {
 func canonicalEntrances(entrances []Entrance) []Entrance {
 	out := slices.SortedFunc(slices.Values(entrances), func(a, b Entrance) int { return strings.Compare(a.Gateway, b.Gateway) })
 	for i := range out {
-		out[i].IDs, out[i].Hosts = sortedSet(out[i].IDs), sortedSet(out[i].Hosts)
+		out[i].IDs, out[i].Hosts, out[i].IdleHosts = sortedSet(out[i].IDs), sortedSet(out[i].Hosts), sortedSet(out[i].IdleHosts)
 	}
 	return out
 }

@@ -259,6 +259,26 @@ func TestAnyWorkloadExcludesGateways(t *testing.T) {
 }
 
 // TestEntranceValidation checks that invalid gateways and tunnel rules are rejected.
+// TestIdleHosts checks that a backend with the weight 0 accepts the route's host from a workload.
+func TestIdleHosts(t *testing.T) {
+	t.Parallel()
+	keys := newSigner(t, "one").jwks()
+	conf := tokenConfig(newEcho(t), provider("one", keys), provider("two", keys))
+	conf.LoginKeys = newSigner(t, "login").jwks()
+	in := &conf.Inbound[0]
+	addEntrance(in, publicEntrance)
+	in.Entrances[0].IdleHosts = []string{ordersSite}
+	in.Rules = []xds.Rule{{Grant: "shop/all", Callers: callersNamed(publicEntrance, "shop/web")}}
+	p := newPKI(t)
+	orders := newProxy(t, p, newControl(t, p), conf)
+	orders.until(func() bool { return orders.callAs("shop/web", false, ordersHost, "/").status == 200 })
+	for host, want := range map[string]int{ordersSite: 200, secondSite: 404} {
+		if got := orders.callAs("shop/web", false, host, "/").status; got != want {
+			t.Errorf("a request for %s got the status %d, want %d", host, got, want)
+		}
+	}
+}
+
 func TestEntranceValidation(t *testing.T) {
 	rule := xds.Rule{Grant: "shop/dba", Callers: callersNamed(publicEntrance)}
 	for want, change := range map[string]func(web, tcp *xds.Inbound){

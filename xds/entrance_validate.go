@@ -1,6 +1,10 @@
 package xds
 
-import "github.com/ztmesh/ztmesh/identity/names"
+import (
+	"slices"
+
+	"github.com/ztmesh/ztmesh/identity/names"
+)
 
 // entrances checks a port's gateways, and the rules and Blocks of its tunnels.
 func (v *validation) entrances(in *Inbound) {
@@ -11,7 +15,7 @@ func (v *validation) entrances(in *Inbound) {
 		for _, id := range e.IDs {
 			v.checkText(v.isKnownID(id), "gateway %s: %q is not in a known trust domain", e.Gateway, id)
 		}
-		for _, h := range e.Hosts {
+		for _, h := range slices.Concat(e.Hosts, e.IdleHosts) {
 			v.checkText(names.Host(h), "gateway %s: host %q is not a valid DNS name", e.Gateway, h)
 		}
 		v.checkText(e.LoginProvider == "" || v.providerNames[e.LoginProvider], "gateway %s: provider %q is not configured", e.Gateway, e.LoginProvider)

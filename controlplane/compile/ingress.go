@@ -56,7 +56,9 @@ func site(s *policy.Site) xds.Site {
 func (c *compiler) entrances(list []policy.Entrance) []xds.Entrance {
 	var out []xds.Entrance
 	for _, e := range list {
-		out = append(out, xds.Entrance{Gateway: e.Gateway.String(), IDs: c.gatewayIDs(e.Gateway), Hosts: e.Hosts, LoginProvider: e.LoginProvider})
+		out = append(out, xds.Entrance{
+			Gateway: e.Gateway.String(), IDs: c.gatewayIDs(e.Gateway), Hosts: e.Hosts, IdleHosts: e.IdleHosts, LoginProvider: e.LoginProvider,
+		})
 	}
 	return out
 }

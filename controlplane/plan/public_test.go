@@ -65,6 +65,7 @@ func TestPublicSets(t *testing.T) {
 		gold    = openGrant("g", "services: [orders]", "when: {headers: {x-tier: [gold]}}")
 		cel     = func(text string) string { return openGrant("g", "services: [orders]", "when: {cel: '"+text+"'}") }
 		setGold = routeWith("requestHeaders: {set: {x-tier: gold}}, TO")
+		inside  = "Grant shop/inside {from: {workloads: [orders, canary]}, to: {services: [orders, canary]}}"
 		split   = func(weight int) string {
 			return routeWith(fmt.Sprintf("to: [{service: orders, weight: %d}, {service: canary, weight: %d}]", 100-weight, weight))
 		}
@@ -124,8 +125,8 @@ func TestPublicSets(t *testing.T) {
 			"+ orders GET /pub/**; GET orders /pub",
 			"  as orders GET /pub/** at shop; route; GET shop/pub",
 		}},
-		"a canary starts":     {list{both}, list{split(0)}, list{split(10)}, nil},
-		"a canary takes over": {list{both}, list{split(50)}, list{split(100)}, nil},
+		"a canary starts":     {list{both, inside}, list{split(0)}, list{split(10)}, nil},
+		"a canary takes over": {list{both, inside}, list{split(50)}, list{split(100)}, nil},
 		"a canary without grants": {list{all}, list{split(0)}, list{split(10)}, list{
 			"- orders any at shop; GET shop/",
 		}},

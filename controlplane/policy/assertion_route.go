@@ -87,12 +87,9 @@ func (ix *Index) withIdleBackends(r *route) *Index {
 		return ix
 	}
 	all := *r
-	all.rules, all.services = slices.Clone(r.rules), nil
+	all.rules = slices.Clone(r.rules)
 	for i := range all.rules {
 		all.rules[i].Backends = r.listedBackends(i)
-		for _, b := range all.rules[i].Backends {
-			all.services = append(all.services, b.Service)
-		}
 	}
 	c, next := ix.change(), *ix
 	c.insertRoute(&all)

@@ -16,7 +16,10 @@ type Entrance struct {
 	Connects bool
 	// Hosts lists the hosts whose login tokens the port accepts from the gateway, sorted. They are the hosts of the
 	// routes that lead to an HTTP port, and the mesh names of a TCP port.
-	Hosts         []string
+	Hosts []string
+	// IdleHosts lists the hosts of the routes that name the port with the weight 0, sorted. The port accepts them as Host
+	// headers, so that a change of weights changes no verdict for the workloads that call it.
+	IdleHosts     []string
 	LoginProvider string // empty if the gateway has no login
 }
 
@@ -54,6 +57,7 @@ func (ix *Index) entrances(c *callee, p *Port, rules []Rule) []Entrance {
 		e := Entrance{Gateway: ref, Connects: connects[ref]}
 		if e.Connects {
 			e.Hosts, e.LoginProvider = ix.entranceHosts(ref, c, p), ix.loginProvider(ref)
+			e.IdleHosts = ix.hostsOfRoutes(ref, c, p, ix.idlePorts)
 		}
 		out = append(out, e)
 	}
@@ -64,11 +68,16 @@ func (ix *Index) entranceHosts(gateway spec.Ref, c *callee, p *Port) []string {
 	if p.Protocol == TCP {
 		return c.hosts(p.Name)
 	}
+	return ix.hostsOfRoutes(gateway, c, p, ix.backendPorts)
+}
+
+// hostsOfRoutes returns the hosts of the gateway's routes for which the ports function lists a port of a callee.
+func (ix *Index) hostsOfRoutes(gateway spec.Ref, c *callee, p *Port, ports func(*route) []servicePort) []string {
 	g, _ := ix.Gateway(gateway)
 	var out []string
 	for _, name := range c.names {
 		walk(ix.routesByService, key(name), func(r *route) bool {
-			if slices.Contains(r.gateways, gateway) && slices.Contains(ix.backendPorts(r), servicePort{name, p.Name}) {
+			if slices.Contains(r.gateways, gateway) && slices.Contains(ports(r), servicePort{name, p.Name}) {
 				out = append(out, ix.servedHosts(g, r)...)
 			}
 			return true
@@ -77,7 +86,7 @@ func (ix *Index) entranceHosts(gateway spec.Ref, c *callee, p *Port) []string {
 	return sortedSet(out)
 }
 
-// routedHosts returns the public hosts that an HTTP port serves.
+// routedHosts returns the public hosts that an HTTP port accepts.
 func (ix *Index) routedHosts(c *callee, port string) []string {
 	p := c.workload.port(port)
 	if p == nil || p.Protocol == TCP || ix.routes.Len() == 0 {
@@ -85,7 +94,7 @@ func (ix *Index) routedHosts(c *callee, port string) []string {
 	}
 	var out []string
 	for _, e := range ix.entrances(c, p, ix.gatewayRules(c, p)) {
-		out = append(out, e.Hosts...)
+		out = slices.Concat(out, e.Hosts, e.IdleHosts)
 	}
 	return sortedSet(out)
 }

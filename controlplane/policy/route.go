@@ -77,7 +77,7 @@ type route struct {
 	ref               spec.Ref
 	gateways          []spec.Ref       // sorted
 	hosts             []string         // sorted
-	services          []spec.Ref       // the backends of all rules; sorted
+	services          []spec.Ref       // the backends of all rules, even with the weight 0; sorted
 	rules             []RouteRule      // with the ports as they were written
 	idle              [][]RouteBackend // the backends with the weight 0, for each rule
 	requestsPerMinute uint32
@@ -104,7 +104,7 @@ func newRoute(ref spec.Ref, d *ztv1.EdgeRoute) *route {
 		}
 		rule.MaxBodyBytes = cmp.Or(rule.MaxBodyBytes, d.GetMaxBodyBytes())
 		r.rules, r.idle = append(r.rules, rule), append(r.idle, newBackends(ref.Namespace, written, true))
-		for _, b := range rule.Backends {
+		for _, b := range r.listedBackends(len(r.rules) - 1) {
 			r.services = append(r.services, b.Service)
 		}
 	}
@@ -295,6 +295,16 @@ func (ix *Index) backendPorts(r *route) []servicePort {
 					out = append(out, servicePort{b.Service, name})
 				}
 			}
+		}
+	}
+	return out
+}
+
+// idlePorts returns the ports that a route names with the weight 0.
+func (ix *Index) idlePorts(r *route) (out []servicePort) {
+	for _, b := range slices.Concat(r.idle...) {
+		if name, ok := ix.backendPort(b); ok {
+			out = append(out, servicePort{b.Service, name})
 		}
 	}
 	return out
