@@ -267,9 +267,9 @@ func (b *builder) connectRoutes(h *namedHost) (routes []*routev3.Route) {
 	return append(routes, tunnel(loopCluster, granted))
 }
 
-// addNumberedLoop adds numberedLoop if a route may need it, which is the case if a host name includes a port name.
+// addNumberedLoop adds numberedLoop if a route may need it, which is the case if an HTTP port is not a default port.
 func (b *builder) addNumberedLoop() {
-	if slices.ContainsFunc(b.c.Destinations, func(d Destination) bool { return strings.Count(d.Host, ".") > 2 }) {
+	if slices.ContainsFunc(b.c.Destinations, func(d Destination) bool { return d.Protocol.IsHTTP() && !d.HasName(TunnelHost(d.Service)) }) {
 		b.add(numberedLoop, b.internalCluster(numberedLoop, loopListener))
 	}
 }
