@@ -166,8 +166,8 @@ func requestsMarkdown(r plan.Requests, can, may, by, blockedBy string) string {
 	}
 	lines = append(lines, restrictionsMarkdown(r)...)
 	lines = append(lines, fmt.Sprintf("%s %s; for example %s", by, inlineCode(someOf(r.By)), inlineCode(witnessText(r.Witness))))
-	if r.Unpublished() {
-		lines = append(lines, "this changes the verdict of no public URL")
+	if note := r.PublishedNote(); note != "" {
+		lines = append(lines, note)
 	}
 	return strings.Join(append(lines, publishedMarkdown(r.Published)...), "\n  - ")
 }

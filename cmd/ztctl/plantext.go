@@ -91,8 +91,8 @@ func (a *app) printRequests(title, color, sign string, sets []plan.Requests) {
 			detail("was allowed by %s", someOf(r.By))
 		}
 		fmt.Fprintln(a.out, "    example: "+printable(witnessText(r.Witness))) // a command must stay on one line
-		if r.Unpublished() {
-			detail("this changes the verdict of no public URL")
+		if note := r.PublishedNote(); note != "" {
+			detail("%s", note)
 		}
 		for _, public := range r.Published {
 			detail("published as %s", labeled(public))

@@ -81,8 +81,16 @@ func (r Requests) Destination() string {
 	return phrase.List(r.Public.Backends, maxInLine)
 }
 
-// Unpublished reports whether a port's verdict for a gateway changes, but the verdict of no public URL changes with it.
-func (r Requests) Unpublished() bool { return r.Published != nil && len(r.Published) == 0 }
+// PublishedNote returns a remark if the Published field is empty or incomplete, and otherwise "".
+func (r Requests) PublishedNote() string {
+	switch {
+	case r.PublishedIncomplete:
+		return "the public URLs that change with this are not all listed, because a route is too large to compare"
+	case r.Published != nil && len(r.Published) == 0:
+		return "this changes the verdict of no public URL"
+	}
+	return ""
+}
 
 // RouteWarning reports a rule that changes a header that a Grant tests, or whose backends have different Grants.
 type RouteWarning struct {

@@ -121,6 +121,12 @@ func TestPublicSets(t *testing.T) {
 		"an unpublished grant": {list{routeWith("paths: [/b], TO")}, list{onlyPub}, nil, list{
 			"- orders GET /pub/**; GET orders /pub",
 		}},
+		"rules that make no difference": {
+			list{routeWith("paths: [/pub/a], TO", "paths: [/pub/b/**], methods: [GET], TO", "headers: {x-beta: ['1']}, TO", "TO")}, nil, list{onlyPub}, list{
+				"+ orders GET /pub/**; GET orders /pub",
+				"  as orders GET /pub/** at shop; GET shop/pub",
+			},
+		},
 		"a grant with its route": {nil, nil, list{onlyPub, route}, list{
 			"+ orders GET /pub/**; GET orders /pub",
 			"  as orders GET /pub/** at shop; route; GET shop/pub",
@@ -240,6 +246,16 @@ func TestLargestRoutes(t *testing.T) {
 				t.Errorf("the plan has %d allowed and %d denied sets, want %d and %d", len(p.Allowed), len(p.Denied), tt.allowed, tt.denied)
 			}
 		})
+	}
+}
+
+// TestGrantBehindLargeRoute checks that an unchanged route cannot make the plan for a Grant fail.
+func TestGrantBehindLargeRoute(t *testing.T) {
+	rules := manyRules("headers: {x-%d: [a]}, requestHeaders: {set: {x-rule: r%[1]d}}, TO")
+	docs := withGateway(routeWith(rules...))
+	p := makePlan(t, docs, append(slices.Clip(docs), openGrant("g", "services: [orders]", "")))
+	if len(p.Allowed) != 1 || !strings.Contains(p.Allowed[0].PublishedNote(), "not all listed") {
+		t.Errorf("the plan has the sets %.500q, want one set that says that its public URLs are not all listed", strings.Join(publicLines(p), "\n"))
 	}
 }
 

@@ -34,6 +34,8 @@ type Requests struct {
 	// Published lists the requests to public URLs whose verdict changes with this set's. It is nil unless the set describes
 	// what an HTTP port allows from gateways.
 	Published []Requests `json:"published,omitzero"`
+	// PublishedIncomplete is true if Published omits the URLs of an unchanged route that was too large to compare.
+	PublishedIncomplete bool `json:"publishedIncomplete,omitempty"`
 
 	webSockets bool // the port accepts WebSocket upgrades
 	repeats    bool // the set has the same long list of exceptions as the previous set
@@ -100,7 +102,7 @@ func newRequests(c policy.Change, of *census, now time.Time) Requests {
 	r := Requests{
 		Callers: make([]string, 0, len(c.Callers)), Plaintext: c.Callers == nil, Service: c.Service.String(), Port: c.Port, Protocol: c.Protocol,
 		Requests: c.Requests, By: c.By, May: c.May, Overlaps: c.Overlaps, Witness: newWitness(c, of.Index, now), Public: newPublic(c),
-		Gateway: c.Gateway, Anonymous: c.Anonymous(), OnRequest: c.NeedsApproval(),
+		Gateway: c.Gateway, Anonymous: c.Anonymous(), OnRequest: c.NeedsApproval(), PublishedIncomplete: c.PublishedIncomplete,
 	}
 	for _, id := range c.Callers {
 		r.Callers = append(r.Callers, of.caller(id).name)

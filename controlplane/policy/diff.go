@@ -39,6 +39,8 @@ type Change struct {
 	Public *Public
 	// Published lists the requests to public URLs whose verdict changes together with this set's. See DiffWithRoutes.
 	Published []Change
+	// PublishedIncomplete is true if Published omits the URLs of an unchanged route that was too large to compare.
+	PublishedIncomplete bool
 
 	from      time.Time
 	external  bool

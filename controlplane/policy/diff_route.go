@@ -2,6 +2,7 @@ package policy
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -55,7 +56,8 @@ func (e *RouteError) Unwrap() error { return e.Err }
 // The sets omit the gateway's own pages, and its answers to preflights whose path has an encoded slash. They also omit the
 // requests with a login that the allowing spec denies as cross-site requests, without mentioning that.
 //
-// The work for the hosts of a route is limited like that for a port. If they need more, the error is a RouteError.
+// The work for the hosts of a route is limited like that for a port. If they need more, the error is a RouteError,
+// unless the Changes of the backends already cover them (see Change.PublishedIncomplete).
 func DiffWithRoutes(before, after *Index, changed []spec.Key, now time.Time, ended func() error) ([]Change, error) {
 	d := newDiffer(before, after, changed, now.Truncate(time.Second), ended)
 	d.followsRoutes = true
@@ -220,10 +222,32 @@ func (h *hostGroup) compareWithinBudget() error {
 		h.budget.Spend(-stepsPerClass * len(h.a.route.rules))
 		err = h.compare()
 	}
+	if isTooLarge(err) && h.onlyBackendsChange() {
+		h.markIncomplete()
+		return nil
+	}
 	for cause, changes := range h.pending {
 		h.found[cause] = append(h.found[cause], changes...)
 	}
 	return err
+}
+
+// onlyBackendsChange reports whether both sides forward the same requests to the same workloads. The verdict for a URL then
+// changes only if that of a workload does.
+func (h *hostGroup) onlyBackendsChange() bool {
+	sameWorkloads := func(a, b *outcome) bool { return slices.Equal(a.workloads, b.workloads) }
+	return h.a.route == h.b.route && h.a.login == h.b.login && maps.EqualFunc(h.a.outcomes, h.b.outcomes, sameWorkloads)
+}
+
+// markIncomplete marks the causes whose public requests may belong to the group.
+func (h *hostGroup) markIncomplete() {
+	for _, o := range h.a.outcomes {
+		for _, at := range o.workloads {
+			for _, cause := range h.causes[at] {
+				cause.PublishedIncomplete = cause.PublishedIncomplete || cause.Allowed == h.allowed
+			}
+		}
+	}
 }
 
 // unchanged reports whether both sides obviously allow the same requests.
@@ -465,10 +489,21 @@ func (g *gatewayDiff) joinPublic(changes []Change) (out []Change) {
 	return out
 }
 
+// withoutRepeats returns the same set without repeated clauses, and without the exceptions that a negated clause rules out.
+func (r Requests) withoutRepeats() Requests {
+	same := func(a, b Clause) bool { return a.Field == b.Field && a.key() == b.key() }
+	where := r.Where.and(nil)
+	return Requests{where, slices.DeleteFunc(slices.Clone(r.Except), func(x Match) bool {
+		return slices.ContainsFunc(x, func(c Clause) bool {
+			return slices.ContainsFunc(where, func(w Clause) bool { return same(w, c.negated()) })
+		})
+	})}
+}
+
 // confirm completes the example of a public change, and evaluates it against both specs.
 func (g *gatewayDiff) confirm(c *Change) {
 	p, r := c.Public, c.Witness
-	c.By, p.Hosts = sortedSet(c.By), valuesOf(c.Where.of(FieldHost))
+	c.By, p.Hosts, c.Requests = sortedSet(c.By), valuesOf(c.Where.of(FieldHost)), c.withoutRepeats()
 	if r.CallerID, r.Service, r.Port = c.Callers[0], c.Service, c.Port; r.Path == HealthPath {
 		r.Path += "?"
 	}

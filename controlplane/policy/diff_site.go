@@ -62,6 +62,11 @@ type outcome struct {
 // nothing is the outcome of the requests that reach no backend.
 func nothing(reason string) *outcome { return &outcome{unrouted: reason, every: &access{}} }
 
+// isLike reports whether two outcomes of a route forward the same requests to the same backends, with the same changes.
+func (o *outcome) isLike(other *outcome) bool {
+	return o.key == other.key && slices.Equal(o.backends, other.backends) && o.changes.equal(other.changes)
+}
+
 func (g *gatewaySide) listensFor(host string) bool {
 	return g.gateway != nil && g.gateway.listeners.For(host) != nil
 }
@@ -94,7 +99,7 @@ func (g *gatewaySide) site(r *route) *routeSide {
 
 func (s *routeSide) rules() *ruleList {
 	if s.list == nil {
-		s.list = newRuleList(s.route)
+		s.list = newRuleList(s.route).pruned(func(a, b *listedRule) bool { return s.outcomes[a.index].isLike(s.outcomes[b.index]) })
 	}
 	return s.list
 }

@@ -107,13 +107,46 @@ func (l *ruleList) add(index int, paths []Path, conditions Match) {
 	if paths != nil {
 		rule.match = conditions.with(pathClause(paths, nil))
 	}
-	if rule.key = rule.match.key(); l.byKey[rule.key] == nil {
+	rule.key = rule.match.key()
+	l.insert(rule)
+}
+
+func (l *ruleList) insert(rule *listedRule) {
+	if l.byKey[rule.key] == nil {
 		l.byKey[rule.key] = rule
 	}
 	for _, p := range rule.paths {
 		l.byPath.add(p.segments(), len(l.all))
 	}
 	l.all = append(l.all, rule)
+}
+
+// covers reports whether a rule obviously matches every request that another one matches.
+func (rule *listedRule) covers(other *listedRule) bool {
+	lacks := func(c Clause) bool {
+		return !slices.ContainsFunc(other.conditions, func(o Clause) bool { return o.Field == c.Field && o.key() == c.key() })
+	}
+	outside := func(o Path) bool {
+		return !slices.ContainsFunc(rule.paths, func(p Path) bool {
+			return p == o || p.Kind == Rest && (p.Pattern == "/" || strings.HasPrefix(o.Pattern, p.Pattern+"/"))
+		})
+	}
+	return !slices.ContainsFunc(rule.conditions, lacks) && !slices.ContainsFunc(other.paths, outside)
+}
+
+// pruned returns the list without the rules that make no difference, because a later rule would handle all of their requests
+// and every rule that could take some of them on the way is alike.
+func (l *ruleList) pruned(alike func(a, b *listedRule) bool) *ruleList {
+	out, budget := newRuleList(nil), new(mdd.Budget(maxPortSteps))
+	for _, rule := range l.all {
+		near := l.overlapping(rule, budget)
+		later := near[len(before(near, rule)):]
+		i := slices.IndexFunc(later, func(o *listedRule) bool { return o != rule && (!alike(rule, o) || o.covers(rule)) })
+		if i < 0 || !alike(rule, later[i]) || budget.Err() != nil {
+			out.insert(rule)
+		}
+	}
+	return out
 }
 
 // overlapping returns the rules of l that may share a request with the given rule, in order. The result must not be modified.
@@ -289,6 +322,10 @@ func (c HeaderChanges) only(names []string) (out HeaderChanges) {
 	maps.DeleteFunc(out.Set, other)
 	maps.DeleteFunc(out.Add, other)
 	return out
+}
+
+func (c HeaderChanges) equal(o HeaderChanges) bool {
+	return maps.Equal(c.Set, o.Set) && maps.Equal(c.Add, o.Add) && slices.Equal(c.Remove, o.Remove)
 }
 
 func (c HeaderChanges) empty() bool { return len(c.Set)+len(c.Add)+len(c.Remove) == 0 }
