@@ -190,6 +190,7 @@ func TestRouteWarnings(t *testing.T) {
 		},
 		"an idle canary":    {nil, []string{gold, routeWith(weights)}, []string{"ZT3016 spec.rules[0].to"}},
 		"equal grants":      {nil, []string{gold, strings.NewReplacer("shop/g", "shop/h", "orders", "canary").Replace(gold), routeWith(weights)}, nil},
+		"an earlier rule":   {nil, []string{openGrant("g", "services: [orders], paths: [/b]", ""), routeWith("paths: [/b], TO", weights)}, nil},
 		"outside the match": {nil, []string{openGrant("g", "services: [orders], paths: [/b]", ""), routeWith("paths: [/a], " + weights)}, nil},
 	} {
 		var got []string

@@ -61,6 +61,7 @@ type routeLinter struct {
 	*linter
 	ref      spec.Ref
 	rules    []RouteRule
+	listed   *ruleList
 	gateway  spec.Ref
 	ports    map[servicePort]*grantedPort
 	reported map[string]bool
@@ -77,7 +78,10 @@ type grantedPort struct {
 // routeGrants warns about the rules that change a header that a grant tests, or whose backends have different grants.
 // Backends with the weight 0 count, so that the warning comes before a canary receives requests.
 func (l *linter) routeGrants(r *route, gateway spec.Ref) {
-	rl := &routeLinter{linter: l, ref: r.ref, rules: r.rules, gateway: gateway, ports: map[servicePort]*grantedPort{}, reported: map[string]bool{}}
+	rl := &routeLinter{
+		linter: l, ref: r.ref, rules: r.rules, listed: newRuleList(r), gateway: gateway,
+		ports: map[servicePort]*grantedPort{}, reported: map[string]bool{},
+	}
 	for i := range r.rules {
 		var workloads []servicePort
 		for _, b := range r.listedBackends(i) {
@@ -147,7 +151,7 @@ func (l *routeLinter) split(rule int, workloads []servicePort) {
 	relevant := func(at servicePort) string {
 		return allowancesKey(slices.DeleteFunc(slices.Clone(l.granted(at).allowances), func(al *allowance) bool {
 			sent, ok := l.rules[rule].RequestHeaders.undo(al.Requests)
-			return !ok || !sent.Where.mayOverlap(match)
+			return !ok || !sent.Where.mayOverlap(match) || l.takenEarlier(rule, sent.Where)
 		}))
 	}
 	for i := 1; i < len(workloads) && l.compared < maxCounted; i++ {
@@ -162,6 +166,17 @@ func (l *routeLinter) split(rule int, workloads []servicePort) {
 				"Give the workloads the same Grants for the gateway, for example by listing all of them in to.services.")
 		}
 	}
+}
+
+// takenEarlier reports whether one of the rules that precede a rule obviously receives all requests of a match.
+func (l *routeLinter) takenEarlier(rule int, m Match) bool {
+	requests := &listedRule{conditions: m}
+	for _, p := range parsedOf[userPath](slices.DeleteFunc(m.of(FieldPath), func(c Clause) bool { return c.Not })) {
+		requests.paths = append(requests.paths, p.Path)
+	}
+	requests.paths = anyPath(requests.paths)
+	l.compared += rule
+	return slices.ContainsFunc(before(l.listed.all, &listedRule{index: rule}), func(earlier *listedRule) bool { return earlier.covers(requests) })
 }
 
 func (ix *Index) whyNotServed(g *Gateway, r *route, host string) (why, hint string) {
