@@ -175,6 +175,11 @@ func TestListenerPort(t *testing.T) {
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("the plan for another port (-want +got):\n%s", diff)
 	}
+	got = publicLines(makePlan(t, []string{corp, docs[2], gateway}, append(slices.Clip(docs), strings.Replace(gateway, "acme: true", "acme: true, port: 8443", 1))))
+	want = []string{"+ orders /a at shop; route; GET shop/a", "+ orders /a at shop on port 8443; listener; GET shop:8443/a"}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("the plan for another port and a new route (-want +got):\n%s", diff)
+	}
 }
 
 func TestRouteWarnings(t *testing.T) {

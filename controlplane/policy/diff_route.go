@@ -140,7 +140,7 @@ type hostGroup struct {
 	allowed bool // a is the spec after the change
 	hosts   []string
 	ports   []uint32 // see Public.listening; the listener's public port comes first
-	byPort  bool     // b serves the hosts, but not at these ports
+	byPort  bool     // b listens for the hosts, but not at these ports
 
 	stricter []Match // see routeSide.stricterThan
 	pending  map[*Change][]Change
@@ -183,13 +183,13 @@ func (g *gatewayDiff) leadsToCause(s *gatewaySide, r *route) bool {
 	return false
 }
 
-// groupsOf returns a group without hosts for the ports at which both sides serve a host, and one for the other ports of a.
+// groupsOf returns a group without hosts for the ports at which both sides listen for a host, and one for the other ports of a.
 func (g *gatewayDiff) groupsOf(host string, a *routeSide, b *gatewaySide) []*hostGroup {
 	ports := func(s *gatewaySide) []uint32 {
 		h := s.gateway.publicHost(host)
 		return slices.Compact([]uint32{h.PublicPort, h.Port})
 	}
-	if b.gateway == nil || b.routeOf(b.gateway, host) == nil {
+	if !b.listensFor(host) {
 		return []*hostGroup{{gatewayDiff: g, a: a, b: b.site(nil), ports: ports(a.gatewaySide)}}
 	}
 	shared, own := &hostGroup{gatewayDiff: g, a: a, b: b.site(b.routeOf(b.gateway, host))}, &hostGroup{gatewayDiff: g, a: a, b: b.site(nil), byPort: true}
