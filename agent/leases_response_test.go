@@ -140,6 +140,30 @@ func TestSlowResponseIsChecked(t *testing.T) {
 	}
 }
 
+// TestPolicyChangesBeforeResponse replaces a port's policy while requests wait for their responses. Their leases then
+// start from a configuration that Envoy has discarded.
+func TestPolicyChangesBeforeResponse(t *testing.T) {
+	t.Parallel()
+	w := newResponseWorld(t)
+	token := w.token("ben", time.Hour)
+	bystanders := w.openEach("/lines", token)
+	for round := range 4 {
+		body, out := io.Pipe()
+		status := make(chan int)
+		go func() { status <- w.fetch(w.web, verifiedURL+"/mute", token, body).StatusCode }()
+		w.awaitWhole(token) // gives the waiting request a head start
+		for change := range 2 {
+			w.change("Grant wiki/web", fmt.Sprintf(webGrant, fmt.Sprintf("/lines, /mute, /whole, /%d/%d", round, change)))
+		}
+		fmt.Fprintln(out, "line")
+		out.Close()
+		if got := <-status; got != http.StatusOK {
+			t.Fatalf("a long poll across an unrelated change: got status %d, want 200", got)
+		}
+	}
+	stream.WantOpen(t, bystanders...)
+}
+
 // fetch sends a request and reads the response. The status is 0 after an error.
 func (w responseWorld) fetch(client *http.Client, url, token string, body io.Reader) *http.Response {
 	req := must(http.NewRequestWithContext(w.t.Context(), http.MethodPost, url, body))(w.t)

@@ -120,7 +120,7 @@ func (b *builder) leaseAtGateway(hcm *hcmv3.HttpConnectionManager) {
 // addGatewayLeases builds leasesFilter. It is an ECDS resource, so that it can change without draining connections.
 func (b *builder) addGatewayLeases() {
 	if b.leasesResponses() {
-		b.addExtension(leasesFilter, filterChain(b.filterConfig("hide", hideProgress()), b.filterConfig("lease", b.gatewayResponseLease())))
+		b.addExtension(leasesFilter, filterChain(b.filterConfig("hide", hideProgress()), b.filterConfig("lease", b.ownedByRequest(b.gatewayResponseLease()))))
 	}
 }
 
@@ -155,7 +155,8 @@ func (b *builder) withLease(in *Inbound, policy proto.Message) proto.Message {
 		add("hide", b.skipIf(b.markedByGateway(), "hide", hideProgress()))
 	}
 	if in.Continuous && b.holdsLeases() {
-		add("lease", b.leaseFilter(slices.Insert(b.responseMatches(in.Name, portAttributes), 0, b.grpcMatch(in.Name, portAttributes))...))
+		matches := slices.Insert(b.responseMatches(in.Name, portAttributes), 0, b.grpcMatch(in.Name, portAttributes))
+		add("lease", b.ownedByRequest(b.leaseFilter(matches...)))
 	}
 	if measures {
 		chain.Filters = append(chain.Filters, b.progressFilters()...)
@@ -188,6 +189,17 @@ func (b *builder) leaseFilter(matches ...*fieldMatch) proto.Message {
 	return &matchingv3.ExtensionWithMatcher{
 		ExtensionConfig: b.filterConfig("lease", &compositev3.Composite{}),
 		XdsMatcher:      matcherList(nil, matches...),
+	}
+}
+
+// ownedByRequest wraps a result of leaseFilter that matches responses and is part of an ECDS resource.
+//
+// Envoy 1.40 frees a composite filter's counters when it replaces the resource, and crashes if that filter matches
+// afterward. The wrapper matches when the request starts. The request keeps the wrapper's actions, which own the counters.
+func (b *builder) ownedByRequest(filter proto.Message) proto.Message {
+	return &matchingv3.ExtensionWithMatcher{
+		ExtensionConfig: b.filterConfig("owner", &compositev3.Composite{}),
+		XdsMatcher:      matcherList(b.runFilter("lease", filter)),
 	}
 }
 
