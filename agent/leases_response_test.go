@@ -72,7 +72,7 @@ func (w responseWorld) openEveryForm(path, token string) (streams []*stream.Echo
 	} {
 		streams = append(streams, w.openEach(path, token, headers...)...)
 	}
-	return streams
+	return append(streams, w.request(w.clients[0], publicURL+"/h2"+path+"?name=José", token)) // HTTP/1.1 would reject the query
 }
 
 // targets returns the clients for the HTTP/1.1 application, by URL.

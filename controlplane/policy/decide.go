@@ -147,7 +147,7 @@ func (e *evaluation) checkForm() *Decision {
 		return nil
 	}
 	var ok bool
-	if e.path, e.decoded, ok = readPath(e.request.Path); !ok {
+	if e.path, e.decoded, ok = e.request.readPath(); !ok {
 		return deny(ReasonForm, fmt.Sprintf("the path %q is rejected because an application could interpret it as a different path", e.request.Path))
 	}
 	if e.decoded != e.path && !e.port.EncodedSlashes {

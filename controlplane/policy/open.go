@@ -1,9 +1,11 @@
 package policy
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 )
@@ -45,6 +47,23 @@ func (ix *Index) activeUntil(grants []spec.Ref, now time.Time) (last time.Time) 
 
 func (r *Request) isOpen() bool { return !r.Started.IsZero() }
 
+// readPath is like the function of that name. For an open stream, it also accepts bytes that are not ASCII, because Envoy
+// lets them through over HTTP/2.
+func (r *Request) readPath() (path, decoded string, ok bool) {
+	if !r.isOpen() {
+		return readPath(r.Path)
+	}
+	var ascii []byte
+	for _, c := range []byte(r.Path) {
+		if c < utf8.RuneSelf {
+			ascii = append(ascii, c)
+		} else {
+			ascii = fmt.Appendf(ascii, "%%%02X", c)
+		}
+	}
+	return readPath(string(ascii))
+}
+
 // start returns when the request started.
 func (r *Request) start() time.Time {
 	if !r.isOpen() {
@@ -71,7 +90,7 @@ func (ix *Index) Forwards(gateway spec.Ref, r Request) bool {
 	if !ok {
 		return false
 	}
-	path, _, valid := readPath(r.Path)
+	path, _, valid := r.readPath()
 	served := ix.routeOf(g, host)
 	if !valid || served == nil {
 		return false
