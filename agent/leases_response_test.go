@@ -112,6 +112,23 @@ func TestLongResponsesEnd(t *testing.T) {
 	stream.WantOpen(t, bystanders...)
 }
 
+// TestOwnCredentialsOnContinuousPort checks responses to requests with an Authorization header that only the application
+// understands. They last until their grant is lost.
+func TestOwnCredentialsOnContinuousPort(t *testing.T) {
+	t.Parallel()
+	const grant = "{from: {workloads: [web]}, to: {services: [wiki], ports: [verified], paths: [%s]}}"
+	w := newResponseWorld(t)
+	w.change("Grant wiki/web", fmt.Sprintf(grant, "/lines"))
+	var streams []*stream.Echo
+	for _, credentials := range []string{"Digest username=\"Jos\xe9\"", "Negotiate " + strings.Repeat("a", 48_000)} {
+		streams = append(streams, w.request(w.web, verifiedURL+"/lines", "", "Authorization", credentials))
+	}
+	w.app.waitMetrics(t, "", `zt_agent_leases{kind="events"} 2`, "zt_agent_leases_unverified 0")
+	stream.WantOpen(t, streams...)
+	w.change("Grant wiki/web", fmt.Sprintf(grant, "/other"))
+	stream.WantEnded(t, streams...)
+}
+
 // TestSlowResponseIsChecked blocks a user whose long polls are waiting. Their short responses must not be delivered.
 func TestSlowResponseIsChecked(t *testing.T) {
 	t.Parallel()

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ztmesh/ztmesh/agent"
 	"github.com/ztmesh/ztmesh/internal/demoidp"
 	"github.com/ztmesh/ztmesh/internal/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/browser"
@@ -135,11 +136,15 @@ func newLeaseWorld(t *testing.T, documents map[string]string) *leaseWorld {
 	}
 	w.tls.RootCAs.AppendCertsFromPEM([]byte(w.CA.PEM()))
 	// The test starts the agents itself, because it reads their metrics.
-	w.app = start(t, withEnvoy(t, cluster{w.Mesh}.config(t, edgetest.Workload)))
+	withMetrics := func(workload string) agent.Config {
+		cfg := withEnvoy(t, cluster{w.Mesh}.config(t, workload))
+		cfg.MetricsListen = net.JoinHostPort(cfg.Address, "19464")
+		return cfg
+	}
+	w.app = start(t, withMetrics(edgetest.Workload))
 	w.Callee = &edgetest.Agent{Config: w.app.cfg}
 	for i := range w.gateways {
-		cfg := withEnvoy(t, cluster{w.Mesh}.config(t, edgetest.Gateway))
-		cfg.MetricsListen = net.JoinHostPort(cfg.Address, "19464")
+		cfg := withMetrics(edgetest.Gateway)
 		w.gateways[i], w.Gateways = start(t, cfg), append(w.Gateways, &edgetest.Agent{Config: cfg})
 		w.clients[i] = w.http2Client(cfg.Address+":"+edgetest.Port, w.tls.Clone())
 	}

@@ -6,15 +6,28 @@
 
 local essential = {authorization = true, upgrade = true, ["x-ztmesh-user"] = true}
 
+-- A continuous port saves these headers in the filter state, because verification removes them from the request.
+local saved = {authorization = "zt.lease.authorization", ["x-ztmesh-user"] = "zt.lease.login"}
+
 local function escape(c) return ("%%%02X"):format(c:byte()) end
 
+local function encode(value) return (value:gsub("[%%%c\128-\255]", escape)) end
+
 function envoy_on_response(handle)
-  local kept, budget = {}, 40000
+  local metadata, state = handle:streamInfo():dynamicMetadata(), handle:streamInfo():filterState()
+  local kept, copied, budget = {}, {}, 40000
+  for name, key in pairs(saved) do
+    local value = state:get(key)
+    if value then
+      metadata:set("zt.lease", key, encode(value))
+      copied[name], budget = true, budget - #value
+    end
+  end
   for name, value in pairs(handle:requestHeaders()) do
-    local line = name .. " " .. value:gsub("[%%%c\128-\255]", escape)
-    if #line < budget or essential[name] or name:sub(1, 1) == ":" then
+    local line = name .. " " .. encode(value)
+    if not copied[name] and (#line < budget or essential[name] or name:sub(1, 1) == ":") then
       kept[#kept + 1], budget = line, budget - #line
     end
   end
-  handle:streamInfo():dynamicMetadata():set("zt.lease", "headers", table.concat(kept, "\n"))
+  metadata:set("zt.lease", "headers", table.concat(kept, "\n"))
 end

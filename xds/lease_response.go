@@ -1,6 +1,7 @@
 package xds
 
 import (
+	"slices"
 	"time"
 
 	xcorev3 "github.com/cncf/xds/go/xds/core/v3"
@@ -71,6 +72,8 @@ func (b *builder) responseMatches(port string, attributes []string) []*fieldMatc
 		stream := anyOf(b.responseHeader(":status", equals("101")), b.responseHeader("content-type", fullMatch(`(?i:text/event-stream|application/grpc)\C*`)))
 		return []*fieldMatch{{Predicate: stream, OnMatch: b.callWithResponse(leaseCall(port, attributes...))}}
 	}
+	// lease.lua sends the saved headers instead, because an attribute must be UTF-8.
+	attributes = slices.DeleteFunc(slices.Clone(attributes), func(a string) bool { return a == leasecall.SavedLogin || a == leasecall.SavedAuthorization })
 	call := func() *extprocv3.ExternalProcessor {
 		c := leaseCall(port, attributes...)
 		c.GrpcService.InitialMetadata = append(c.GrpcService.InitialMetadata, &corev3.HeaderValue{Key: leasecall.AnyResponseHeader, Value: "true"})

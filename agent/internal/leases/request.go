@@ -63,11 +63,11 @@ func readRequest(m *extprocv3.ProcessingRequest, call metadata.MD) (*request, er
 		r.Kind = responseKind(m)
 	}
 	if port != "" {
-		login, authorization := attribute(m, leasecall.SavedLogin), attribute(m, leasecall.SavedAuthorization)
+		login := savedHeader(m, leasecall.LoginKey, leasecall.SavedLogin)
 		if login == "" { // the port became continuous while Envoy was authorizing this request
 			return nil, errNoLease
 		}
-		r.setTokens(login, authorization)
+		r.setTokens(login, savedHeader(m, leasecall.AuthorizationKey, leasecall.SavedAuthorization))
 		r.Peer = attribute(m, leasecall.Caller)
 		if source, err := netip.ParseAddrPort(attribute(m, leasecall.Source)); err == nil {
 			r.Source = source.Addr().String()
@@ -90,7 +90,7 @@ func (r *request) readHeaders(m *extprocv3.ProcessingRequest) error {
 	headers := m.GetRequestHeaders().GetHeaders().GetHeaders()
 	if r.Kind = leasecall.GRPC; headers == nil {
 		r.Kind = leasecall.Events
-		headers = parseHeaders(m.GetMetadataContext().GetFilterMetadata()[leasecall.RequestMetadata].GetFields()["headers"].GetStringValue())
+		headers = parseHeaders(requestMetadata(m, "headers"))
 	}
 	var login, authorization string
 	for _, h := range headers {
@@ -202,6 +202,17 @@ func (r *request) readUser(m *extprocv3.ProcessingRequest) {
 			r.expires = r.expires.Add(maxSkew)
 		}
 	}
+}
+
+// savedHeader returns a header that a continuous port has saved, from the metadata or else from an attribute.
+func savedHeader(m *extprocv3.ProcessingRequest, key, attributeName string) string {
+	value, _ := url.PathUnescape(requestMetadata(m, key)) // the proxy has encoded it
+	return cmp.Or(value, attribute(m, attributeName))
+}
+
+// requestMetadata returns a value of leasecall.RequestMetadata, or "" if the message lacks it.
+func requestMetadata(m *extprocv3.ProcessingRequest, key string) string {
+	return m.GetMetadataContext().GetFilterMetadata()[leasecall.RequestMetadata].GetFields()[key].GetStringValue()
 }
 
 // attribute returns the value of an attribute, or "" if the message lacks it.
