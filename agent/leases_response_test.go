@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/stream"
 	"github.com/ztmesh/ztmesh/xds"
@@ -19,6 +20,8 @@ import (
 const (
 	responseRoute = "{gateways: [edge/public], hosts: [wiki.corp.example], rules: [{paths: [/h2/*], to: [{service: wiki, port: h2}]}, " +
 		"{to: [{service: wiki, port: http, weight: %d}, {service: wiki, port: h2, weight: %d}]}]}"
+	responsePorts = "{serves: [{name: http, port: 8080, protocol: http, target: $APP}, {name: h2, port: 8081, protocol: http2, target: $APP}, " +
+		"{name: verified, port: 8082, protocol: http, target: $APP, continuous: %t}]}"
 	visitorsGrant = "{" + leaseUsers + ", to: {services: [wiki], ports: [http, h2], paths: [%s]}}"
 	webGrant      = "{from: {workloads: [web], users: {provider: corp}}, to: {services: [wiki], ports: [verified], paths: [%s]}}"
 	publicURL     = "https://wiki.corp.example"
@@ -34,11 +37,10 @@ type responseWorld struct {
 func newResponseWorld(t *testing.T) responseWorld {
 	w := newLeaseWorld(t, map[string]string{
 		"EdgeRoute wiki/wiki": fmt.Sprintf(responseRoute, 1, 0),
-		"Workload wiki/wiki": "{serves: [{name: http, port: 8080, protocol: http, target: $APP}, {name: h2, port: 8081, protocol: http2, target: $APP}, " +
-			"{name: verified, port: 8082, protocol: http, target: $APP, continuous: true}]}",
-		"Workload wiki/web": "{}",
-		"Grant wiki/staff":  fmt.Sprintf(visitorsGrant, "'/**'"),
-		"Grant wiki/web":    fmt.Sprintf(webGrant, "'/**'"),
+		"Workload wiki/wiki":  fmt.Sprintf(responsePorts, true),
+		"Workload wiki/web":   "{}",
+		"Grant wiki/staff":    fmt.Sprintf(visitorsGrant, "'/**'"),
+		"Grant wiki/web":      fmt.Sprintf(webGrant, "'/**'"),
 	})
 	return responseWorld{w, w.workloadClient("8082")}
 }
@@ -179,6 +181,32 @@ func TestPolicyChangesBeforeResponse(t *testing.T) {
 		}
 	}
 	stream.WantOpen(t, bystanders...)
+}
+
+// TestPolicyChangesBeforeDenial replaces a port's policy while a request waits for a provider's keys, which never arrive.
+func TestPolicyChangesBeforeDenial(t *testing.T) {
+	t.Parallel()
+	w := newResponseWorld(t)
+	token, failed, status := w.token("ben", time.Hour), make(chan struct{}), make(chan int)
+	w.awaitWhole(token)
+	w.Provider.Fail(demoidp.JWKS, func(rw http.ResponseWriter, r *http.Request) {
+		select {
+		case <-failed:
+		case <-r.Context().Done():
+		}
+		rw.WriteHeader(http.StatusServiceUnavailable)
+	})
+	for _, continuous := range []bool{false, true} { // makes the port forget the keys
+		w.change("Workload wiki/wiki", fmt.Sprintf(responsePorts, continuous))
+	}
+	go func() { status <- w.fetch(w.web, verifiedURL+"/whole", token, nil).StatusCode }()
+	for change := range 4 {
+		w.change("Grant wiki/web", fmt.Sprintf(webGrant, fmt.Sprint("/whole, /", change)))
+	}
+	close(failed)
+	if got := <-status; got != http.StatusUnauthorized {
+		t.Errorf("a request whose token cannot be verified: got status %d, want 401", got)
+	}
 }
 
 // fetch sends a request and reads the response. The status is 0 after an error.

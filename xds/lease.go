@@ -161,7 +161,7 @@ func (b *builder) withLease(in *Inbound, policy proto.Message) proto.Message {
 	if measures {
 		chain.Filters = append(chain.Filters, b.progressFilters()...)
 	} else if len(in.Entrances) > 0 {
-		add("progress", b.leaseFilter(&fieldMatch{Predicate: b.markedByGateway(), OnMatch: b.executeAll(b.progressFilters())}))
+		add("progress", b.leaseFilter(&fieldMatch{Predicate: allOf(b.requestArrived(), b.markedByGateway()), OnMatch: b.executeAll(b.progressFilters())}))
 	}
 	return policy
 }
@@ -197,10 +197,13 @@ func (b *builder) leaseFilter(matches ...*fieldMatch) proto.Message {
 // Envoy 1.40 frees a composite filter's counters when it replaces the resource, and crashes if that filter matches
 // afterward. The wrapper matches when the request starts. The request keeps the wrapper's actions, which own the counters.
 func (b *builder) ownedByRequest(filter proto.Message) proto.Message {
-	return &matchingv3.ExtensionWithMatcher{
-		ExtensionConfig: b.filterConfig("owner", &compositev3.Composite{}),
-		XdsMatcher:      matcherList(b.runFilter("lease", filter)),
-	}
+	return b.leaseFilter(&fieldMatch{Predicate: b.requestArrived(), OnMatch: b.runFilter("lease", filter)})
+}
+
+// requestArrived matches once a request reaches the filter. It keeps a composite filter from matching late, on the
+// response with which an earlier filter denies the request.
+func (b *builder) requestArrived() *predicate {
+	return b.matches(b.headerInput(":method"), fullMatch(".+"))
 }
 
 func (b *builder) isGRPC() *predicate {
