@@ -36,7 +36,8 @@ import (
 //
 // A gRPC call gets its lease when the request starts, because it may stream for hours before the response starts. Other
 // requests get one when the response starts, unless the response is already complete (see lease_response.go). Most of
-// these streams are short, so their calls reach the agent only after a delay (see lease_delay.go).
+// these streams are short, so their calls reach the agent only after a delay (see lease_delay.go). WebSockets and tunnels
+// wait for the agent instead.
 //
 // Without Features.LeasesResponses, no call is delayed, and only WebSockets and event streams get a lease when the
 // response starts.

@@ -66,10 +66,12 @@ func mutateResponse(m *mutationv3.HeaderMutation) proto.Message {
 }
 
 // responseMatches returns the matches that give a lease to each response that may be long. A slow response is also
-// checked before it starts, because it may be complete before its lease reaches the agent.
+// checked before it starts, because it may be complete before its lease reaches the agent. A WebSocket is never short,
+// so it starts only once the agent holds its lease.
 func (b *builder) responseMatches(port string, attributes []string) []*fieldMatch {
+	upgraded := b.responseHeader(":status", equals("101"))
 	if !b.leasesResponses() {
-		stream := anyOf(b.responseHeader(":status", equals("101")), b.responseHeader("content-type", fullMatch(`(?i:text/event-stream|application/grpc)\C*`)))
+		stream := anyOf(upgraded, b.responseHeader("content-type", fullMatch(`(?i:text/event-stream|application/grpc)\C*`)))
 		return []*fieldMatch{{Predicate: stream, OnMatch: b.callWithResponse(leaseCall(port, attributes...))}}
 	}
 	// lease.lua sends the saved headers instead, because an attribute must be UTF-8.
@@ -84,6 +86,7 @@ func (b *builder) responseMatches(port string, attributes []string) []*fieldMatc
 	check, lease := call(), b.delayLease(call())
 	check.FailureModeAllow, check.MessageTimeout = true, durationpb.New(slowCheckTimeout)
 	return []*fieldMatch{
+		{Predicate: upgraded, OnMatch: b.callWithResponse(leaseCall(port, attributes...))},
 		{Predicate: b.responseHeader(progressHeader, fullMatch(slowProgress)), OnMatch: b.callWithResponse(lease, check)},
 		{Predicate: not(b.responseHeader(progressHeader, containing(" "))), OnMatch: b.callWithResponse(lease)},
 	}
