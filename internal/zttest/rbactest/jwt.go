@@ -9,6 +9,7 @@ import (
 
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	jwtv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/jwt_authn/v3"
+	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 )
 
 // jwtFilter is the dynamic metadata namespace that holds JWT payloads.
@@ -47,6 +48,9 @@ func (s *stream) routeMatches(m *routev3.RouteMatch) (bool, error) {
 	if ok, err := allOf(m.GetHeaders(), s.matchHeader); !ok || err != nil {
 		return false, err
 	}
+	if ok, err := allOf(m.GetFilterState(), s.matchState); !ok || err != nil {
+		return false, err
+	}
 	path, _ := s.header(":path")
 	switch t := m.GetPathSpecifier().(type) {
 	case *routev3.RouteMatch_Prefix:
@@ -57,6 +61,14 @@ func (s *stream) routeMatches(m *routev3.RouteMatch) (bool, error) {
 	default:
 		return false, fmt.Errorf("unsupported route match %T", t)
 	}
+}
+
+func (s *stream) matchState(m *typematcherv3.FilterStateMatcher) (bool, error) {
+	value, ok := s.state[m.GetKey()]
+	if !ok {
+		return false, nil
+	}
+	return s.proxy.matchEnvoyString(m.GetStringMatch(), value)
 }
 
 // The requirement method evaluates one requirement of Envoy's JWT filter. The allow_missing and

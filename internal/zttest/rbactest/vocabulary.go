@@ -50,7 +50,7 @@ var vocabulary = map[protoreflect.FullName]string{
 	"envoy.config.core.v3.HeaderValue":                                                                "key value",
 	"envoy.config.common.mutation_rules.v3.HeaderMutation.RemoveOnMatch":                              "key_matcher",
 	"envoy.extensions.filters.http.composite.v3.Composite":                                            "",
-	"envoy.extensions.filters.http.composite.v3.ExecuteFilterAction":                                  "typed_config",
+	"envoy.extensions.filters.http.composite.v3.ExecuteFilterAction":                                  "typed_config filter_chain~", // such a chain handles only responses
 	"envoy.extensions.common.matching.v3.ExtensionWithMatcher":                                        "extension_config xds_matcher",
 	"envoy.extensions.filters.common.matcher.action.v3.SkipFilter":                                    "",
 	"envoy.extensions.filters.http.filter_chain.v3.FilterChainConfig":                                 "default_filter_chain",
@@ -84,8 +84,9 @@ var vocabulary = map[protoreflect.FullName]string{
 	"envoy.config.route.v3.RouteConfiguration":        "name virtual_hosts ignore_port_in_host_matching request_headers_to_remove~ response_headers_to_remove~",
 	"envoy.config.route.v3.VirtualHost":               "name domains routes request_headers_to_remove~ response_headers_to_add~ response_headers_to_remove~ typed_per_filter_config~",
 	"envoy.config.route.v3.Route":                     "name match route direct_response request_body_buffer_limit~ request_headers_to_add~ response_headers_to_add~ response_headers_to_remove~ typed_per_filter_config~",
-	"envoy.config.route.v3.RouteMatch":                "prefix path headers",
-	"envoy.config.route.v3.RouteAction":               "cluster retry_policy~ timeout~ idle_timeout~ max_stream_duration~ host_rewrite~ host_rewrite_literal~ upgrade_configs",
+	"envoy.config.route.v3.RouteMatch":                "prefix path headers filter_state",
+	"envoy.type.matcher.v3.FilterStateMatcher":        "key string_match",
+	"envoy.config.route.v3.RouteAction":               "cluster retry_policy~ timeout~ idle_timeout~ max_stream_duration~ host_rewrite~ host_rewrite_literal~ append_x_forwarded_host~ upgrade_configs",
 	"envoy.config.route.v3.RouteAction.UpgradeConfig": "upgrade_type connect_config~",
 	"envoy.config.route.v3.DirectResponseAction":      "status body~",
 
