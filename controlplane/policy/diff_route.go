@@ -29,7 +29,7 @@ type Public struct {
 	listening []uint32 // the ports that a URL in the set can name
 }
 
-// hasPortOf reports whether the set has URLs with the port of an authority.
+// hasPortOf reports whether the set includes URLs that use the given authority's port.
 func (p *Public) hasPortOf(authority string) bool {
 	_, port := hostAndPort(authority)
 	return port == 0 && p.Ports == nil || slices.Contains(p.listening, port)
@@ -489,7 +489,7 @@ func (g *gatewayDiff) joinPublic(changes []Change) (out []Change) {
 	return out
 }
 
-// withoutRepeats returns the same set without repeated clauses, and without the exceptions that a negated clause rules out.
+// withoutRepeats simplifies a set. It drops duplicate clauses, and exceptions that a negated clause makes redundant.
 func (r Requests) withoutRepeats() Requests {
 	same := func(a, b Clause) bool { return a.Field == b.Field && a.key() == b.key() }
 	where := r.Where.and(nil)
