@@ -171,8 +171,11 @@ func TestOnlyAdminsChangeTrust(t *testing.T) {
 
 	edit := func(from, to string) string {
 		t.Helper()
-		if !strings.Contains(current, from) {
-			t.Fatalf("the spec does not contain %q", from)
+		if !strings.ContainsAny(from, ":/[") {
+			t.Fatalf("%q can also occur in the provider's random key; include the field's name", from)
+		}
+		if n := strings.Count(current, from); n != 1 {
+			t.Fatalf("the spec contains %q %d times, want once", from, n)
 		}
 		return strings.Replace(current, from, to, 1)
 	}
@@ -189,7 +192,7 @@ func TestOnlyAdminsChangeTrust(t *testing.T) {
 	keys := func(p *provider) string { return strings.Split(p.spec(), "'")[1] }
 	for what, spec := range map[string]string{
 		"a login":              edit("[sre]", "[sre, dev]"),
-		"a login's lifetime":   edit("1h", "24h"),
+		"a login's lifetime":   edit("lifetime: 1h", "lifetime: 24h"),
 		"the provider's keys":  edit(keys(p), keys(newProvider(t))),
 		"a claim's source":     edit("kind: list", "kind: list, path: [nickname]"),
 		"the login client":     edit("loginClient: ztmesh", "loginClient: shop"),
@@ -203,7 +206,7 @@ func TestOnlyAdminsChangeTrust(t *testing.T) {
 		"the collector":        withField("tracing: {collector: https://otel.example}"),
 		"expired instances":    withField("returnWithin: 24h"),
 		"the routing mode":     withField("routing: name"),
-		"a shorter Block":      edit("2099", "2098"),
+		"a shorter Block":      edit(`until: "2099`, `until: "2098`),
 		"a narrower Block":     edit("[mal]", "[someone]"),
 	} {
 		for _, req := range []*ztv1.ApplyRequest{{}, {Merge: true}, {Shadow: true}, {DryRun: true}} {
