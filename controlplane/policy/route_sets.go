@@ -134,8 +134,8 @@ func (rule *listedRule) covers(other *listedRule) bool {
 	return !slices.ContainsFunc(rule.conditions, lacks) && !slices.ContainsFunc(other.paths, outside)
 }
 
-// pruned returns the list without the rules that make no difference, because a later rule would handle all of their requests
-// and every rule that could take some of them on the way is alike.
+// pruned returns the list without its redundant rules. A rule is redundant if a later rule matches all of its requests, and
+// alike holds for that rule and for every rule in between that could match some of them.
 func (l *ruleList) pruned(alike func(a, b *listedRule) bool) *ruleList {
 	out, budget := newRuleList(nil), new(mdd.Budget(maxPortSteps))
 	for _, rule := range l.all {

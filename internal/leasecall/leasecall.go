@@ -22,8 +22,8 @@ const (
 )
 
 // The keys of the filter state in which a continuous port saves the headers that carry tokens. The value of a missing
-// header is "-". A call with AnyResponseHeader has the percent-encoded values under the same keys in RequestMetadata, and
-// lacks the attributes SavedLogin and SavedAuthorization.
+// header is "-". If a call has AnyResponseHeader, it carries these values in RequestMetadata, percent-encoded and under
+// the same keys, instead of in the attributes SavedLogin and SavedAuthorization.
 const (
 	LoginKey         = "zt.lease.login"
 	AuthorizationKey = "zt.lease.authorization"

@@ -167,7 +167,7 @@ func (m *Manager) overdueChecks(st *state.State, limits uncheckedLimits) (overdu
 	now := m.cfg.Now()
 	for _, e := range m.checks.where(func(e entry) bool { return limits[e.GetGateway()].duration == 0 || limits.overdue(e.Session, now) }) {
 		// A token that has just expired because of the limit also needs an end, because a download outlasts its token.
-		// Its expiration counts from the login and is rounded down to a second, whereas the deadline can count from later.
+		// Its expiration is the login time plus the limit, rounded down to a second, which can be well before the deadline.
 		validAt := later(e.GetChecked().AsTime().Add(limits[e.GetGateway()].duration-time.Second), now.Add(-time.Minute))
 		if limits.overdue(e.Session, now) && !e.isObsolete(st, validAt) {
 			overdue = append(overdue, e.Session)

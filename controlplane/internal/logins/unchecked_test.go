@@ -28,7 +28,7 @@ func TestOverdueChecks(t *testing.T) {
 	}
 	loggedIn := time.Unix(2e9, 950e6)
 	for name, test := range map[string]struct {
-		noticed, lifetime time.Duration // both count from the login
+		noticed, lifetime time.Duration // both are relative to the time of the login
 		ends              bool
 	}{
 		"an old limit":                  {-time.Minute, limit, true},
