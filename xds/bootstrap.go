@@ -210,6 +210,8 @@ func (b *builder) bootstrap(c *BootstrapConfig) *bootstrapv3.Bootstrap {
 				// runtime layer that they send (see Runtime). Servers of earlier releases do not, so the
 				// bootstrap configuration must raise it too.
 				expressionLimit: structpb.NewNumberValue(maxExpression),
+				// Current servers send values that need no such protection (see literal), but earlier releases do not.
+				legacyFormats: structpb.NewBoolValue(true),
 			}}},
 		}, {
 			Name: GatesName,

@@ -193,5 +193,19 @@ func inlineText(s string) *corev3.DataSource {
 	return &corev3.DataSource{Specifier: &corev3.DataSource_InlineString{InlineString: s}}
 }
 
-// literal returns the format string whose result is s.
-func literal(s string) string { return strings.ReplaceAll(s, "%", "%%") }
+// legacyFormats is the runtime key that stops Envoy from translating three old commands in the values of headers.
+const legacyFormats = "envoy.reloadable_features.remove_legacy_route_formatter"
+
+// literalEscapes doubles each percent sign. Without legacyFormats, Envoy translates the old commands before it looks at
+// doubled percent signs, and even decodes JSON escapes in their arguments. A command with an empty result therefore
+// separates the name of each old command from its parenthesis.
+var literalEscapes = func() *strings.Replacer {
+	var pairs []string
+	for _, command := range []string{"DYNAMIC_METADATA", "UPSTREAM_METADATA", "PER_REQUEST_STATE"} {
+		pairs = append(pairs, "%"+command+"(", "%%"+command+"%FILTER_STATE(zt.unset)%(")
+	}
+	return strings.NewReplacer(append(pairs, "%", "%%")...)
+}()
+
+// literal returns the format string for a header whose value is s.
+func literal(s string) string { return literalEscapes.Replace(s) }

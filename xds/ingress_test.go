@@ -35,6 +35,7 @@ func TestIngress(t *testing.T) {
 	m.acceptLogins()
 
 	t.Run("routes", m.testRoutes)
+	t.Run("header values", m.testHeaderValues)
 	t.Run("forwarded headers", m.testForwardedHeaders)
 	t.Run("plain HTTP", m.testPlainHTTP)
 	t.Run("cookies", m.testCookies)
@@ -93,6 +94,22 @@ func (m *publicMesh) testRoutes(t *testing.T) {
 	if a := m.call("wiki.wiki.mesh", "GET", "/", false); a.reason != xds.ReasonNoGrant {
 		t.Errorf("a local call got %d %q", a.status, a.reason)
 	}
+}
+
+// testHeaderValues checks that a route's values arrive unchanged, even if they look like Envoy's commands.
+func (m *publicMesh) testHeaderValues(t *testing.T) {
+	rule, values, want := &m.conf.Gateway.Ingress.Sites[1].Rules[3], map[string]string{}, []string{}
+	for i, v := range []string{
+		`%DYNAMIC_METADATA(["\u0025ENVIRONMENT(PATH)\u0025"])%`, `%UPSTREAM_METADATA( ["a", "\u0025UNKNOWN\u0025"] )%`, "%PER_REQUEST_STATE(a)%",
+		"%%PER_REQUEST_STATE(a)%PER_REQUEST_STATE(b)%%", strings.Repeat("%DYNAMIC_METADATA(", 4096/18), strings.Repeat("%", 4096),
+	} {
+		name := fmt.Sprint("X-Text-", i)
+		values[strings.ToLower(name)], want = v, append(want, name, v, ">"+name, v)
+	}
+	rule.RequestHeaders.Add, rule.ResponseHeaders.Set = values, values
+	m.update()
+	m.until(func() bool { return m.send("GET", blogHost, "/", "X-Beta", "yes").header.Get("X-Text-0") != "" })
+	m.send("GET", blogHost, "/", "X-Beta", "yes").expect(t, 200, want...)
 }
 
 func (m *publicMesh) testForwardedHeaders(t *testing.T) {
