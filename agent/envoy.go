@@ -3,10 +3,12 @@ package agent
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"regexp"
 	"runtime"
 	"slices"
 	"strconv"
@@ -105,8 +107,7 @@ func (s *supervisor) runOnce(ctx context.Context, bootstrap []string) error {
 
 // start starts cmd without the agent's privileges. The returned channel delivers the result of cmd.Wait.
 func (s *supervisor) start(cmd *exec.Cmd) (<-chan error, error) {
-	// Only the agent may send status notifications to systemd.
-	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "NOTIFY_SOCKET=") })
+	cmd.Env = envoyEnvironment(cmd.Path)
 	cmd.SysProcAttr = processAttributes()
 	started, exited := make(chan error, 1), make(chan error, 1)
 	// A process inherits its privileges from the thread that starts it. With Pdeathsig, the kernel also kills
@@ -123,6 +124,33 @@ func (s *supervisor) start(cmd *exec.Cmd) (<-chan error, error) {
 		}
 	})
 	return exited, <-started
+}
+
+// envoyVariables matches the environment variables that Envoy or its libraries may need. Credentials, forward proxies and
+// tracing need none, because Envoy receives those settings in its configuration.
+var envoyVariables = regexp.MustCompile(`^(PATH|HOME|TMPDIR|LANG|LC_\w+|TZ|TZDIR|SSL_CERT_(FILE|DIR)|` +
+	`LOCALDOMAIN|RES_OPTIONS|HOSTALIASES|LD_\w+|GLIBC_TUNABLES|TCMALLOC_\w+|ENVOY_\w+)=`)
+
+// envoyEnvironment returns the environment for an Envoy executable. Envoy handles untrusted input and can copy any
+// variable into a header, so it must not inherit the agent's secrets. A wrapper script is the operator's own code, and
+// may need any variable. The result is never nil, which would select the agent's whole environment.
+func envoyEnvironment(executable string) []string {
+	wrapper := isScript(executable)
+	return slices.DeleteFunc(append([]string{}, os.Environ()...), func(v string) bool {
+		// Only the agent may send status notifications to systemd.
+		return strings.HasPrefix(v, "NOTIFY_SOCKET=") || !wrapper && !envoyVariables.MatchString(v)
+	})
+}
+
+func isScript(path string) bool {
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	var start [2]byte
+	_, err = io.ReadFull(f, start[:])
+	return err == nil && string(start[:]) == "#!"
 }
 
 // runToEnd is like cmd.Run, but runs cmd without the agent's privileges.

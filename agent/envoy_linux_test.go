@@ -49,3 +49,22 @@ func TestEnvoyPrivileges(t *testing.T) {
 		t.Errorf("the agent's capabilities changed from %x to %x", before, after)
 	}
 }
+
+func TestEnvoyEnvironment(t *testing.T) {
+	want := map[string]bool{"TZ": true, "ENVOY_CGROUP_CPU_DETECTION": true, "AWS_SECRET_ACCESS_KEY": false, "HTTPS_PROXY": false, "TZ_TOKEN": false, "NOTIFY_SOCKET": false}
+	for name := range want {
+		t.Setenv(name, "value")
+	}
+	s := &supervisor{cfg: Config{DataDir: t.TempDir()}, binary: "/usr/bin/env", log: slog.New(slog.DiscardHandler)}
+	out := &strings.Builder{}
+	cmd := exec.Command(s.binary)
+	cmd.Stdout = out
+	if err := s.runToEnd(cmd); err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range want {
+		if got := strings.Contains("\n"+out.String(), "\n"+name+"=value\n"); got != want {
+			t.Errorf("the child process inherited %s: %t, want %t", name, got, want)
+		}
+	}
+}
