@@ -122,6 +122,7 @@ func TestEnvoyVersion(t *testing.T) {
 	for name, prefix := range map[string]string{
 		"tools/envoy.sh":                  `\nversion=`,
 		"docs/getting-started/install.md": `Envoy |envoy-|envoy/releases/\w+/v`,
+		extensionsPage:                    `Envoy `,
 		"docs/reference/support.md":       `\| Envoy \| `,
 	} {
 		found := regexp.MustCompile(`(?:`+prefix+`)(\d+\.\d+\.\d+)`).FindAllStringSubmatch(readText(t, name), -1)
