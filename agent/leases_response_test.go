@@ -183,29 +183,45 @@ func TestPolicyChangesBeforeResponse(t *testing.T) {
 	stream.WantOpen(t, bystanders...)
 }
 
-// TestPolicyChangesBeforeDenial replaces a port's policy while a request waits for a provider's keys, which never arrive.
-func TestPolicyChangesBeforeDenial(t *testing.T) {
+// TestPolicyChangesBeforeKeys replaces a port's policy while requests wait for a provider's keys.
+func TestPolicyChangesBeforeKeys(t *testing.T) {
 	t.Parallel()
 	w := newResponseWorld(t)
-	token, failed, status := w.token("ben", time.Hour), make(chan struct{}), make(chan int)
-	w.awaitWhole(token)
-	w.Provider.Fail(demoidp.JWKS, func(rw http.ResponseWriter, r *http.Request) {
-		select {
-		case <-failed:
-		case <-r.Context().Done():
+	token := w.token("ben", time.Hour)
+	for _, tt := range []struct {
+		keysArrive, continuous bool
+		want                   int
+	}{{false, true, http.StatusUnauthorized}, {true, true, http.StatusOK}, {true, false, http.StatusOK}} {
+		w.Provider.Heal()
+		w.awaitWhole(token)
+		released := make(chan struct{})
+		w.Provider.Fail(demoidp.JWKS, func(rw http.ResponseWriter, r *http.Request) {
+			select {
+			case <-released:
+			case <-r.Context().Done():
+			}
+			if !tt.keysArrive {
+				rw.WriteHeader(http.StatusServiceUnavailable)
+				return
+			}
+			io.WriteString(rw, w.Provider.Keys())
+		})
+		for _, continuous := range []bool{tt.continuous, !tt.continuous, tt.continuous} { // makes the port forget the keys
+			w.change("Workload wiki/wiki", fmt.Sprintf(responsePorts, continuous))
 		}
-		rw.WriteHeader(http.StatusServiceUnavailable)
-	})
-	for _, continuous := range []bool{false, true} { // makes the port forget the keys
-		w.change("Workload wiki/wiki", fmt.Sprintf(responsePorts, continuous))
-	}
-	go func() { status <- w.fetch(w.web, verifiedURL+"/whole", token, nil).StatusCode }()
-	for change := range 4 {
-		w.change("Grant wiki/web", fmt.Sprintf(webGrant, fmt.Sprint("/whole, /", change)))
-	}
-	close(failed)
-	if got := <-status; got != http.StatusUnauthorized {
-		t.Errorf("a request whose token cannot be verified: got status %d, want 401", got)
+		paths, status := []string{"/whole", "/%77hole"}, make(chan int)
+		for _, path := range paths {
+			go func() { status <- w.fetch(w.web, verifiedURL+path, token, nil).StatusCode }()
+		}
+		for change := range 4 {
+			w.change("Grant wiki/web", fmt.Sprintf(webGrant, fmt.Sprint("/whole, /", change)))
+		}
+		close(released)
+		for range paths {
+			if got := <-status; got != tt.want {
+				t.Errorf("a waiting request with %+v: got status %d", tt, got)
+			}
+		}
 	}
 }
 

@@ -15,7 +15,6 @@ import (
 	matchingv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/common/matching/v3"
 	skipv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/matcher/action/v3"
 	setstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/set_filter_state/v3"
-	compositev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/composite/v3"
 	headermutationv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/header_mutation/v3"
 	luav3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/lua/v3"
 	httpsetstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/set_filter_state/v3"
@@ -59,22 +58,12 @@ func (b *builder) pathFilters(n inputs) []*corev3.TypedExtensionConfig {
 	if n.segments > 0 || n.attributes || n.pathClaims != nil {
 		return []*corev3.TypedExtensionConfig{b.filterConfig("form", n.formFilter())}
 	}
-	var ordinary *onMatch
-	if !n.formOnly {
-		ordinary = b.runFilter("path", setFilterState(pathStateKey, "%PATH(NQ:PATH)%"))
+	// A composite filter would match the path only once, but must not be part of a policy (see ownedByRequest).
+	script := b.filterConfig("form", b.skipIf(b.hasNormalPath(), "form", n.formFilter()))
+	if n.formOnly {
+		return []*corev3.TypedExtensionConfig{script}
 	}
-	// A composite filter matches the path once, and creates only the filter that it selects.
-	return []*corev3.TypedExtensionConfig{b.filterConfig("path", &matchingv3.ExtensionWithMatcher{
-		ExtensionConfig: b.filterConfig("path", &compositev3.Composite{}),
-		XdsMatcher:      matcherList(ordinary, &fieldMatch{Predicate: not(b.hasNormalPath()), OnMatch: b.runFilter("form", n.formFilter())}),
-	})}
-}
-
-// runFilter returns the action with which a composite filter runs another filter.
-func (b *builder) runFilter(name string, filter proto.Message) *onMatch {
-	return &onMatch{OnMatch: &matcherv3.Matcher_OnMatch_Action{Action: &xcorev3.TypedExtensionConfig{
-		Name: name, TypedConfig: b.any(&compositev3.ExecuteFilterAction{TypedConfig: b.filterConfig(name, filter)}),
-	}}}
+	return []*corev3.TypedExtensionConfig{b.filterConfig("path", b.skipIf(not(b.hasNormalPath()), "path", setFilterState(pathStateKey, "%PATH(NQ:PATH)%"))), script}
 }
 
 // skipIf wraps filter so that Envoy skips it for requests that match p.

@@ -85,7 +85,7 @@ func newListener(name string) *listenerv3.Listener {
 //  4. User Blocks.
 //  5. Shadow rules, which never deny a request.
 //  6. The policy.
-//  7. The external authorizer, for requests that the policy allows.
+//  7. Leases and the external authorizer, for requests that the policy allows.
 //  8. The router.
 //
 // No filter changes the path, so the application receives the path that was authorized.

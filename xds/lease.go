@@ -121,7 +121,7 @@ func (b *builder) leaseAtGateway(hcm *hcmv3.HttpConnectionManager) {
 // addGatewayLeases builds leasesFilter. It is an ECDS resource, so that it can change without draining connections.
 func (b *builder) addGatewayLeases() {
 	if b.leasesResponses() {
-		b.addExtension(leasesFilter, filterChain(b.filterConfig("hide", hideProgress()), b.filterConfig("lease", b.ownedByRequest(b.gatewayResponseLease()))))
+		b.addExtension(leasesFilter, filterChain(b.filterConfig("hide", hideProgress()), b.filterConfig("lease", b.ownedByRequest(b.requestArrived(), b.gatewayResponseLease()))))
 	}
 }
 
@@ -143,28 +143,29 @@ func (b *builder) tunnelLease() *hcmv3.HttpFilter {
 	return f
 }
 
-// withLease appends the filters that give a lease to the streams of a continuous port to a result of policyChain, and
-// those that report progress to gateways. They are part of the policy's ECDS resource, so that they do not affect the
-// listener.
-func (b *builder) withLease(in *Inbound, policy proto.Message) proto.Message {
-	chain := policy.(*filterchainv3.FilterChainConfig).DefaultFilterChain
-	add := func(name string, filter proto.Message) {
-		chain.Filters = append(chain.Filters, b.filterConfig(name, filter))
-	}
+// withLease prepends the filters that give a lease to the streams of a continuous port to a result of authorizerChain, and
+// those that report progress to gateways. That resource follows the policy, but does not change with it.
+func (b *builder) withLease(in *Inbound, authorizer proto.Message) proto.Message {
+	var filters []*corev3.TypedExtensionConfig
+	add := func(name string, filter proto.Message) { filters = append(filters, b.filterConfig(name, filter)) }
 	measures := in.Continuous && b.leasesResponses()
 	if measures { // a response passes the last filter first
 		add("hide", b.skipIf(b.markedByGateway(), "hide", hideProgress()))
 	}
 	if in.Continuous && b.holdsLeases() {
 		matches := slices.Insert(b.responseMatches(in.Name, portAttributes), 0, b.grpcMatch(in.Name, portAttributes))
-		add("lease", b.ownedByRequest(b.leaseFilter(matches...)))
+		saved := b.matches(b.filterStateInput(leasecall.LoginKey), fullMatch(`\C*`)) // false for callers outside the mesh
+		add("lease", b.ownedByRequest(allOf(b.requestArrived(), saved), b.leaseFilter(matches...)))
 	}
 	if measures {
-		chain.Filters = append(chain.Filters, b.progressFilters()...)
+		filters = append(filters, b.progressFilters()...)
 	} else if len(in.Entrances) > 0 {
 		add("progress", b.leaseFilter(&fieldMatch{Predicate: allOf(b.requestArrived(), b.markedByGateway()), OnMatch: b.executeAll(b.progressFilters())}))
 	}
-	return policy
+	if filters == nil {
+		return authorizer
+	}
+	return filterChain(append(filters, authorizer.(*filterchainv3.FilterChainConfig).GetDefaultFilterChain().GetFilters()...)...)
 }
 
 // withSavedTokens prepends a filter to a result of tokenChain that saves the tokens for a continuous port's leases,
@@ -196,9 +197,10 @@ func (b *builder) leaseFilter(matches ...*fieldMatch) proto.Message {
 // ownedByRequest wraps a result of leaseFilter that matches responses and is part of an ECDS resource.
 //
 // Envoy 1.40 frees a composite filter's counters when it replaces the resource, and crashes if that filter matches
-// afterward. The wrapper matches when the request starts. The request keeps the wrapper's actions, which own the counters.
-func (b *builder) ownedByRequest(filter proto.Message) proto.Message {
-	return b.leaseFilter(&fieldMatch{Predicate: b.requestArrived(), OnMatch: b.runFilter("lease", filter)})
+// afterward. The wrapper matches when the request arrives. The request keeps the wrapper's actions, which own the counters.
+// The wrapper itself matches late if the request has waited for a provider's keys, so its resource must rarely change.
+func (b *builder) ownedByRequest(arrived *predicate, filter proto.Message) proto.Message {
+	return b.leaseFilter(&fieldMatch{Predicate: arrived, OnMatch: b.execute(&compositev3.ExecuteFilterAction{TypedConfig: b.filterConfig("lease", filter)})})
 }
 
 // requestArrived matches once a request reaches the filter. It keeps a composite filter from matching late, on the

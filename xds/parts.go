@@ -71,7 +71,7 @@ func portParts(c *Config) []portPart {
 			continue
 		}
 		add("policy", port.with(false, true, false), func(b *builder, in *Inbound) {
-			b.addExtension(PolicyName(b.c.Workload, in.Name), b.withLease(in, b.policy(in)))
+			b.addExtension(PolicyName(b.c.Workload, in.Name), b.policy(in))
 		})
 		blocks := port.with(false, false, true)
 		blocks.Shadow = port.Shadow
@@ -128,7 +128,7 @@ func (b *builder) requestFilters(in *Inbound) {
 	b.addExtension(TokensName(w, in.Name), b.withSavedTokens(in, b.tokenChain(in)))
 	b.addExtension(UserBlockName(w, in.Name), b.userBlocks(in))
 	b.addExtension(ShadowName(w, in.Name), b.shadow(in))
-	b.addExtension(AuthorizerName(w, in.Name), b.authorizerChain())
+	b.addExtension(AuthorizerName(w, in.Name), b.withLease(in, b.authorizerChain()))
 }
 
 // policyClusters builds the clusters that authorization depends on: the providers' key sets and the external
