@@ -54,7 +54,8 @@ func TunnelHost(service string) string {
 }
 
 // tunnelHosts returns the virtual hosts for a gateway's CONNECT requests. It calls protect for each route that forwards
-// a tunnel, so that the caller can add the settings that verify the user.
+// a tunnel, so that the caller can add the settings that verify the user. Only a user learns which services and ports exist,
+// unless all ports of the service are open to anyone.
 func (b *builder) tunnelHosts(tunnels []Tunnel, protect func(r *routev3.Route, anonymous bool)) []*routev3.VirtualHost {
 	anonymous := make(map[string]bool, len(tunnels)) // by cluster
 	for _, t := range tunnels {
@@ -69,17 +70,28 @@ func (b *builder) tunnelHosts(tunnels []Tunnel, protect func(r *routev3.Route, a
 	}
 	var hosts []*routev3.VirtualHost
 	for _, service := range slices.Sorted(maps.Keys(ports)) {
-		hosts = append(hosts, &routev3.VirtualHost{
-			Name:    "tunnel/" + service,
-			Domains: hostDomains(TunnelHost(service)),
-			Routes:  tunnelRoutes(ports[service], func(r *routev3.Route) { protect(r, anonymous[r.GetRoute().GetCluster()]) }),
-		})
+		routes := tunnelRoutes(ports[service], func(r *routev3.Route) { protect(r, anonymous[r.GetRoute().GetCluster()]) })
+		if slices.ContainsFunc(ports[service], func(d *Destination) bool { return !anonymous[d.Cluster()] }) {
+			b.rejectOnlyUsers(routes...)
+		}
+		hosts = append(hosts, &routev3.VirtualHost{Name: "tunnel/" + service, Domains: hostDomains(TunnelHost(service)), Routes: routes})
 	}
 	return append(hosts, &routev3.VirtualHost{
 		Name:    "tunnel/unknown",
 		Domains: hostDomains("*" + meshSuffix),
-		Routes:  []*routev3.Route{rejectTunnel(TunnelUnknownService, "", connectMatch())},
+		Routes:  b.rejectOnlyUsers(rejectTunnel(TunnelUnknownService, "", connectMatch())),
 	})
+}
+
+// rejectOnlyUsers makes the results of rejectTunnel among the routes answer a request without a user with 401, as an existing
+// tunnel does. Released agents keep the public list of ports, because their logins cannot select a port by name without it.
+func (b *builder) rejectOnlyUsers(routes ...*routev3.Route) []*routev3.Route {
+	for _, r := range routes {
+		if r.GetDirectResponse() != nil && b.leasesResponses() {
+			b.enable(r, usersFilter)
+		}
+	}
+	return routes
 }
 
 // tunnelRoutes returns the routes that select one of a service's ports by number, by name, or because it is the only one.

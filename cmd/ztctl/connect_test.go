@@ -2,16 +2,21 @@ package main
 
 import (
 	"crypto/rand"
+	"crypto/tls"
+	"errors"
 	"io"
 	"io/fs"
 	"net"
+	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/ztmesh/ztmesh/internal/tunnelconn"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // TestConnect runs ztctl against a real gateway and callee. The application echoes its input.
@@ -55,6 +60,22 @@ func TestConnect(t *testing.T) {
 	machine := w.laptop("nobody")
 	machine.start(strings.NewReader("from a machine"), strings.Fields("connect --stdio wiki.wiki.mesh --token-file "+w.tokenFile+w.firstFlags())...).expect(exitOK, "from a machine")
 	machine.run("connect wiki.wiki.mesh:1 --token-file "+w.tokenFile, exitError, "db is 5432")
+
+	anna.run("connect wiki.wiki.mesh:other", exitDenied, "Check the name")
+
+	// Without a user, the gateway does not reveal which services and ports exist.
+	config := w.ClientTLS()
+	config.ServerName, config.NextProtos = "login.corp.example", []string{"h2"}
+	for _, target := range []string{"wiki.wiki.mesh:5432", "wiki.wiki.mesh:1", "wiki.wiki.mesh:0", "nothing.wiki.mesh:5432"} {
+		conn, err := tls.Dial("tcp", w.Gateways[0].Config.Address+":"+edgetest.Port, config)
+		if err == nil {
+			_, err = tunnelconn.Open(t.Context(), conn, target, http.Header{xds.TunnelPortHeader: {"?"}})
+		}
+		got, ok := errors.AsType[*tunnelconn.RejectedError](err)
+		if !ok || got.Status != http.StatusUnauthorized || got.Header.Get(xds.TunnelErrorHeader)+got.Header.Get(xds.TunnelPortsHeader) != "" {
+			t.Errorf("CONNECT %s without a user: got %v %+v, want only the status 401", target, err, got)
+		}
+	}
 
 	// An open port logs in again when a grant demands more.
 	listening := anna.start(nil, "connect", "wiki.wiki.mesh", "-o", "json")

@@ -58,6 +58,9 @@ func (c *Client) Open(ctx context.Context, t Target) (*Tunnel, error) {
 		if req.Port, err = c.portNumber(ctx, t); err != nil {
 			return nil, err
 		}
+		if req.Port == 0 {
+			req.PortName = t.PortName
+		}
 	}
 	login, err := c.call(ctx, logintoken.CLIExchangePath, req, &token)
 	if err != nil {
@@ -71,7 +74,15 @@ func (c *Client) Open(ctx context.Context, t Target) (*Tunnel, error) {
 }
 
 func (c *Client) connectAs(ctx context.Context, t Target, token Login) (*Tunnel, error) {
-	return c.connect(ctx, Target{Host: t.Host, Port: uint16(token.Port)}, token, http.Header{logintoken.Header: {token.Token}})
+	numbered := Target{Host: t.Host, Port: uint16(token.Port)}
+	if t.PortName == "" { // otherwise, the gateway resolves the name, which a released server may have ignored
+		t = numbered
+	}
+	tunnel, err := c.connect(ctx, t, token, http.Header{logintoken.Header: {token.Token}})
+	if err == nil {
+		tunnel.Target = numbered
+	}
+	return tunnel, err
 }
 
 func (c *Client) connect(ctx context.Context, t Target, token Login, header http.Header) (*Tunnel, error) {
@@ -101,7 +112,8 @@ func (c *Client) request(ctx context.Context, t Target, header http.Header) (tun
 	return tunnel, err
 }
 
-// portNumber finds the number of a named port. The gateway lists the ports when it rejects an unknown name.
+// portNumber finds the number of a named port. A released gateway lists the ports when it rejects an unknown name. The
+// result is 0 if the gateway demands a user for that, in which case it can resolve the name when it issues the token.
 func (c *Client) portNumber(ctx context.Context, t Target) (uint32, error) {
 	conn, err := c.request(ctx, Target{Host: t.Host, PortName: "?"}, http.Header{})
 	rejected, ok := errors.AsType[*tunnelconn.RejectedError](err)
@@ -111,6 +123,9 @@ func (c *Client) portNumber(ctx context.Context, t Target) (uint32, error) {
 			err = problemf(logintoken.ProblemInvalid, "the gateway does not list the ports of %s; use the port's number", t.Host)
 		}
 		return 0, err
+	}
+	if rejected.Status == http.StatusUnauthorized {
+		return 0, nil
 	}
 	for port := range strings.SplitSeq(rejected.Header.Get(xds.TunnelPortsHeader), ",") {
 		if number, found := strings.CutPrefix(port, t.PortName+"="); found {

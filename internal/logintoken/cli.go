@@ -52,8 +52,9 @@ type TokenRequest struct {
 
 // ExchangeRequest asks for the login token of a tunnel.
 type ExchangeRequest struct {
-	Host string `json:"host"`           // the service's mesh name, such as "db.shop.mesh"
-	Port uint32 `json:"port,omitempty"` // may be omitted if the gateway has only one tunnel to the service
+	Host     string `json:"host"`               // the service's mesh name, such as "db.shop.mesh"
+	Port     uint32 `json:"port,omitempty"`     // may be omitted if the gateway has only one tunnel to the service
+	PortName string `json:"portName,omitempty"` // selects the port instead; released gateways do not know this field
 }
 
 // TokenResponse holds a CLI token or a login token.

@@ -82,7 +82,7 @@ func (p *Portal) cliExchange(r *request) {
 		return
 	}
 	resp, err := p.logins.ExchangeToken(r.Context(), &edgev1.ExchangeTokenRequest{
-		Visit: r.visit(r.Header.Get(logintoken.Header)), Host: printable(body.Host, maxHost), Port: body.Port,
+		Visit: r.visit(r.Header.Get(logintoken.Header)), Host: printable(body.Host, maxHost), Port: body.Port, PortName: printable(body.PortName, maxHost),
 	})
 	r.respondWithToken(p.problemOf(resp, err), resp.GetToken(), resp.GetUser(), resp.GetPort())
 }

@@ -28,7 +28,7 @@ func (m *Manager) Exchange(_ context.Context, caller spec.Ref, req *edgev1.Excha
 	if problem != nil {
 		return &edgev1.ExchangeTokenResponse{Problem: problem}
 	}
-	tunnel, problem := v.chooseTunnel(cli, strings.TrimSuffix(strings.ToLower(req.GetHost()), "."), req.GetPort())
+	tunnel, problem := v.chooseTunnel(cli, strings.TrimSuffix(strings.ToLower(req.GetHost()), "."), req.GetPort(), req.GetPortName())
 	if problem != nil {
 		return &edgev1.ExchangeTokenResponse{Problem: problem}
 	}
@@ -47,14 +47,14 @@ func (m *Manager) Exchange(_ context.Context, caller spec.Ref, req *edgev1.Excha
 
 // chooseTunnel returns the tunnel that a user asks for. If the user may not open it, the problem says what would help.
 // If nothing would, it returns the tunnel anyway, so that the service's proxy denies it and records a decision.
-func (v *visit) chooseTunnel(cli *Token, host string, port uint32) (xds.Destination, *edgev1.Problem) {
+func (v *visit) chooseTunnel(cli *Token, host string, port uint32, portName string) (xds.Destination, *edgev1.Problem) {
 	t := *cli
 	t.Host = host
 	var allowed, known []xds.Destination
 	var requests []policy.Request
 	var ports []string
 	for _, d := range v.tunnels {
-		if d.Host != host || port != 0 && d.PortNumber != port {
+		if d.Host != host || port != 0 && d.PortNumber != port || portName != "" && d.Port != portName {
 			continue
 		}
 		known = append(known, d)

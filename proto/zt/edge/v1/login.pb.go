@@ -1269,8 +1269,10 @@ type ExchangeTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Visit *Visit                 `protobuf:"bytes,1,opt,name=visit,proto3" json:"visit,omitempty"`
 	// The tunnel's mesh name and port. The port may be 0 if there is only one.
-	Host          string `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
-	Port          uint32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
+	Host string `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	Port uint32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
+	// Selects the port by its name instead.
+	PortName      string `protobuf:"bytes,4,opt,name=port_name,json=portName,proto3" json:"port_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1324,6 +1326,13 @@ func (x *ExchangeTokenRequest) GetPort() uint32 {
 		return x.Port
 	}
 	return 0
+}
+
+func (x *ExchangeTokenRequest) GetPortName() string {
+	if x != nil {
+		return x.PortName
+	}
+	return ""
 }
 
 type ExchangeTokenResponse struct {
@@ -1837,11 +1846,12 @@ const file_zt_edge_v1_login_proto_rawDesc = "" +
 	"\aproblem\x18\x01 \x01(\v2\x13.zt.edge.v1.ProblemR\aproblem\x12$\n" +
 	"\x04user\x18\x02 \x01(\v2\x10.zt.edge.v1.UserR\x04user\x12*\n" +
 	"\x06demand\x18\x03 \x01(\v2\x12.zt.edge.v1.DemandR\x06demand\x12\x17\n" +
-	"\astep_up\x18\x04 \x01(\bR\x06stepUp\"g\n" +
+	"\astep_up\x18\x04 \x01(\bR\x06stepUp\"\x84\x01\n" +
 	"\x14ExchangeTokenRequest\x12'\n" +
 	"\x05visit\x18\x01 \x01(\v2\x11.zt.edge.v1.VisitR\x05visit\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x12\n" +
-	"\x04port\x18\x03 \x01(\rR\x04port\"\x9b\x01\n" +
+	"\x04port\x18\x03 \x01(\rR\x04port\x12\x1b\n" +
+	"\tport_name\x18\x04 \x01(\tR\bportName\"\x9b\x01\n" +
 	"\x15ExchangeTokenResponse\x12-\n" +
 	"\aproblem\x18\x01 \x01(\v2\x13.zt.edge.v1.ProblemR\aproblem\x12\x19\n" +
 	"\x05token\x18\x02 \x01(\tB\x03\x80\x01\x01R\x05token\x12$\n" +
