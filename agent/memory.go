@@ -22,8 +22,9 @@ func (a *Agent) newMemoryGuard() *memory.Guard {
 	client := newAdminClient(a.runtime, terminateSocket).http
 	return &memory.Guard{
 		Limit: a.cfg.Envoy.MaxHeap, PID: func() int { return int(a.supervisor.pid.Load()) }, Admin: a.envoy.get, Logger: a.log,
-		ResetStalled: func(ctx context.Context, share float64) (int, error) {
-			lines, err := postLines(ctx, client, xds.TerminateStalled(share))
+		MaxConnections: xds.DefaultMaxConnections,
+		Reset: func(ctx context.Context, selection string) (int, error) {
+			lines, err := postLines(ctx, client, selection)
 			return len(slices.Collect(strings.Lines(lines))), err
 		},
 	}

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"testing"
 
+	"golang.org/x/net/http2"
+
 	"github.com/ztmesh/ztmesh/agent"
 	"github.com/ztmesh/ztmesh/internal/heaplimit"
 	"github.com/ztmesh/ztmesh/internal/tunnelconn"
@@ -63,13 +65,13 @@ type slowPath struct {
 }
 
 func (w *slowWorld) paths() []slowPath {
-	over := func(http2 bool, dial func(context.Context) (net.Conn, error)) *http.Client {
+	over := func(h2 bool, dial func(context.Context) (net.Conn, error)) *http.Client {
 		transport := &http.Transport{
 			Protocols:   &http.Protocols{},
 			DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
 		}
-		transport.Protocols.SetHTTP1(!http2)
-		transport.Protocols.SetUnencryptedHTTP2(http2)
+		transport.Protocols.SetHTTP1(!h2)
+		transport.Protocols.SetUnencryptedHTTP2(h2)
 		return &http.Client{Transport: transport}
 	}
 	sidecar := func(port string) func(context.Context) (net.Conn, error) {
@@ -189,6 +191,36 @@ func TestMemoryLimitResetsFew(t *testing.T) {
 	p.checkOthers(t, "stalled downloads")
 	if reset := shedBy(t, w.caller); reset < 1 || reset > fit {
 		t.Errorf("the proxy has reset %v downloads, want 1 to %d", reset, fit)
+	}
+}
+
+// TestCrowdedGateway fills a gateway's heap with idle connections from one address. Other clients must keep their
+// connections, and must be able to open new ones.
+func TestCrowdedGateway(t *testing.T) {
+	t.Parallel()
+	w := newSlowWorld(t, 64<<20, edgetest.Gateway)
+	gateway, config := w.Gateways[0], w.ClientTLS()
+	config.ServerName, config.NextProtos = "wiki.corp.example", []string{"h2"}
+	w.paths()[3].await(t)
+	bystander, err := w.dialTunnel(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer bystander.Close()
+	flood := &tls.Dialer{Config: config, NetDialer: &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(w.caller.Config.Address)}}}
+	w.Until("the agent resets connections", func() bool {
+		for range 100 {
+			if conn, err := flood.DialContext(t.Context(), "tcp", gateway.Config.Address+":"+edgetest.Port); err == nil {
+				t.Cleanup(func() { conn.Close() })
+				io.WriteString(conn, http2.ClientPreface)
+			}
+		}
+		return strings.Contains(gateway.Log.String(), "connections of the busiest addresses were reset")
+	})
+	w.paths()[3].await(t) // uses a new connection
+	old := &http.Client{Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return bystander, nil }}}
+	if err := loadgen.Echo(t.Context(), old, "http://db"); err != nil {
+		t.Errorf("an idle tunnel of another address failed: %v", err)
 	}
 }
 

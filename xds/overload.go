@@ -23,6 +23,9 @@ const (
 	connectionMonitor = "envoy.resource_monitors.global_downstream_max_connections"
 	heapMonitor       = "envoy.resource_monitors.fixed_heap"
 
+	// ConnectionPressure is the Envoy gauge with the percentage of BootstrapConfig.MaxConnections that is in use.
+	ConnectionPressure = "overload." + connectionMonitor + ".pressure"
+
 	// smallestTracked is the binary logarithm of the fewest buffered bytes for which Envoy may reset a stream. Envoy sorts
 	// streams into eight classes, so the first streams to be reset are those that hold at least 4 MiB.
 	smallestTracked = 15

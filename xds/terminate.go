@@ -36,6 +36,12 @@ func TerminateLine(local, remote netip.AddrPort) string {
 // The response has a line for each.
 func TerminateStalled(share float64) string { return fmt.Sprint("stalled ", share) }
 
+// TerminateCrowded is like TerminateStalled, but resets a share of all accepted connections. It takes them from the peers that
+// have the most, and starts with those that have carried the least data. Every peer can keep the given number.
+func TerminateCrowded(share float64, keep uint64) string {
+	return fmt.Sprint("crowded ", share, " ", keep)
+}
+
 // terminateListeners returns the listener that runs terminateScript, or nil if the socket path is empty. The
 // listener is static, so it works with the servers of every release.
 func (b *builder) terminateListeners(socket string) []*listenerv3.Listener {

@@ -1,6 +1,6 @@
 -- Resets TCP connections of this Envoy process. Each line of the request body identifies a connection by its local
 -- and remote ends. An end is a 16-byte IP address and a port, in hexadecimal. The response repeats the lines of
--- the connections that were reset. A body such as "stalled 0.25" instead selects that share of the stalled
+-- the connections that were reset. A body such as "stalled 0.25" or "crowded 0.25 100" instead selects a share of the
 -- connections. The constants are those of Linux.
 local ffi = require("ffi")
 ffi.cdef[[
@@ -15,7 +15,8 @@ local C = ffi.C
 local AF_INET, AF_INET6, SOL_IP, SOL_IPV6, SO_ORIGINAL_DST = 2, 10, 0, 41, 80
 local SOCKADDR_SIZE = 28
 local SOL_TCP, TCP_INFO, TCP_INFO_SIZE, TCP_NOTSENT_LOWAT = 6, 11, 148, 25
-local UNACKED, LAST_DATA_SENT, NOTSENT_BYTES = 6, 11, 36 -- indexes of 32-bit fields in struct tcp_info
+local UNACKED, LAST_DATA_SENT, SEGMENTS_IN, NOTSENT_BYTES = 6, 11, 35, 36 -- indexes of 32-bit fields in struct tcp_info
+local TCP_LISTEN = 10
 
 local address, size = ffi.new("uint16_t[?]", SOCKADDR_SIZE / 2), ffi.new("uint32_t[1]")
 local bytes = ffi.cast("uint8_t *", address)
@@ -113,11 +114,55 @@ local function longest_stalled(share)
   return table.concat(lines, "\n")
 end
 
+-- Returns the accepted connections, grouped by the peer's IPv4 address or IPv6 /64 network, and their number.
+local function accepted_by_peer()
+  local listening, open = {}, {}
+  for fd = 0, descriptor_limit() - 1 do
+    size[0] = TCP_INFO_SIZE
+    if C.getsockopt(fd, SOL_TCP, TCP_INFO, info, size) == 0 then
+      local here = read_end(C.getsockname, fd)
+      if ffi.cast("uint8_t *", info)[0] == TCP_LISTEN then
+        listening[here:sub(-4)] = true
+      else
+        open[#open + 1] = {here = here, peer = read_end(C.getpeername, fd), segments = info[SEGMENTS_IN]}
+      end
+    end
+  end
+  local groups, total = {}, 0
+  for _, c in ipairs(open) do
+    if listening[c.here:sub(-4)] and c.peer ~= "" then
+      local key = c.peer:match("^00000000000000000000ffff........") or c.peer:sub(1, 16)
+      groups[key], total = groups[key] or {}, total + 1
+      table.insert(groups[key], c)
+    end
+  end
+  return groups, total
+end
+
+-- Returns the lines of a share of the accepted connections, chosen so that the largest groups end up equally large.
+local function most_crowded(share, keep)
+  local groups, total = accepted_by_peer()
+  local found, lines = {}, {}
+  for _, group in pairs(groups) do
+    table.sort(group, function(a, b) return a.segments > b.segments end)
+    for rank = keep + 1, #group do
+      found[#found + 1] = {rank = rank, line = group[rank].here .. " " .. group[rank].peer}
+    end
+  end
+  table.sort(found, function(a, b) return a.rank > b.rank end)
+  for i = 1, math.min(math.ceil(share * total), #found) do
+    lines[i] = found[i].line
+  end
+  return table.concat(lines, "\n")
+end
+
+local selections = {stalled = longest_stalled, crowded = most_crowded}
+
 function envoy_on_request(request)
   local body, wanted, done = request:body(), {}, {}
   local lines = body:getBytes(0, body:length())
-  local share = tonumber(lines:match("^stalled (.*)") or "")
-  for line in (share and longest_stalled(share) or lines):gmatch("[^\n]+") do
+  local selection, share, keep = lines:match("^(%a+) (%S+) ?(.*)")
+  for line in (selections[selection] and selections[selection](tonumber(share), tonumber(keep)) or lines):gmatch("[^\n]+") do
     wanted[line] = line
   end
   for fd = 0, descriptor_limit() - 1 do

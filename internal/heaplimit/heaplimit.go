@@ -4,13 +4,16 @@ package heaplimit
 
 import "time"
 
-// A proxy sheds load in three stages. Each starts when the heap exceeds a share of its limit.
+// A proxy sheds load in four stages. Each starts when the heap exceeds a share of its limit.
 const (
 	// ResetConnections makes the agent reset just enough of the connections that wait for a slow reader.
 	ResetConnections = 0.7
 	// ResetStreams makes Envoy reset the streams that buffer the most data, and smaller ones as the heap grows. This stage
 	// is faster, but resets up to 50 streams where one would suffice, and only those that use HTTP/2 on at least one side.
 	ResetStreams = 0.8
+	// ThinCrowds makes the agent reset connections of the peers that have the most, if no connection waits for a slow reader.
+	// The same share of the connection limit has the same effect.
+	ThinCrowds = 0.9
 	// RejectWork makes Envoy reject new connections and requests.
 	RejectWork = 0.95
 )

@@ -10,19 +10,23 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/internal/heaplimit"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
-// A Guard resets the connections that have waited the longest for a slow reader when Envoy's heap nears its limit.
+// A Guard resets the connections that have waited the longest for a slow reader when Envoy's heap nears its limit. It also
+// keeps one peer from using up the heap or the connection limit with idle connections.
 type Guard struct {
 	Limit uint64     // of the heap, in bytes
 	PID   func() int // of Envoy
 	// Admin sends a GET request to Envoy's admin interface.
 	Admin func(ctx context.Context, path string) ([]byte, error)
-	// ResetStalled resets a share of the stalled connections, and returns how many it has reset.
-	ResetStalled func(ctx context.Context, share float64) (int, error)
-	Logger       *slog.Logger
+	// Reset sends a result of xds.TerminateStalled or xds.TerminateCrowded to Envoy, and returns how many connections it has reset.
+	Reset          func(ctx context.Context, selection string) (int, error)
+	MaxConnections uint64 // Envoy's limit
+	Logger         *slog.Logger
 
-	resets atomic.Uint64
+	resets       atomic.Uint64
+	crowdChecked time.Time
 }
 
 // Resets returns the number of connections that the guard has reset.
@@ -33,8 +37,9 @@ func (g *Guard) Run(ctx context.Context) error {
 	threshold := uint64(float64(g.Limit) * heaplimit.ResetConnections)
 	for {
 		used := g.used(ctx, threshold)
-		if used > threshold {
-			g.shed(ctx, used, float64(used-threshold)/float64(used)) // as if stalled connections held the whole heap
+		// The share assumes that stalled connections hold the whole heap.
+		if used <= threshold || !g.shed(ctx, used, xds.TerminateStalled(float64(used-threshold)/float64(used)), "stalled connections") {
+			g.thinCrowds(ctx, used)
 		}
 		select {
 		case <-ctx.Done():
@@ -59,16 +64,18 @@ func (g *Guard) used(ctx context.Context, threshold uint64) uint64 {
 	return memory.Allocated
 }
 
-func (g *Guard) shed(ctx context.Context, used uint64, share float64) {
-	n, err := g.ResetStalled(ctx, share)
+// shed resets a selection of connections, and reports whether there were any.
+func (g *Guard) shed(ctx context.Context, used uint64, selection, description string) bool {
+	n, err := g.Reset(ctx, selection)
 	if err != nil && ctx.Err() == nil {
-		g.Logger.Error("Envoy is near its memory limit, and its stalled connections cannot be reset", "error", err)
+		g.Logger.Error("Envoy is near a limit, and its "+description+" cannot be reset", "error", err)
 	}
 	if n > 0 {
 		g.resets.Add(uint64(n))
-		g.Logger.Warn("Envoy is near its memory limit, so stalled connections were reset", "connections", n, "heap_bytes", used, "limit_bytes", g.Limit,
+		g.Logger.Warn("Envoy is near its memory or connection limit, so "+description+" were reset", "connections", n, "heap_bytes", used, "limit_bytes", g.Limit,
 			"fix", "raise the proxy's memory limit, or add instances")
 	}
+	return n > 0
 }
 
 // anonymousMemory returns the resident memory of a process that no file backs.

@@ -45,7 +45,7 @@ type Proxy struct {
 	Leases       leases.Status
 
 	MaxHeap         uint64 // the limit of Envoy's heap in bytes, or 0
-	ShedConnections uint64 // stalled connections that the agent has reset to free memory
+	ShedConnections uint64 // connections that the agent has reset to make room
 }
 
 // Interception is the state of an instance's interception rules.
@@ -116,7 +116,7 @@ func (p *Proxy) write(out output) {
 	out.flag("instance_conflict", "Whether the servers reject the agent because another machine runs the instance.", p.Config.Conflict != "")
 	if p.Supervised {
 		out.counter("envoy_restarts_total", "Times that Envoy exited or failed to start, and was started again.", p.Restarts)
-		out.counter("envoy_shed_connections_total", "Stalled connections that were reset because Envoy was near its memory limit.", p.ShedConnections)
+		out.counter("envoy_shed_connections_total", "Connections that were reset because Envoy was near its memory or connection limit.", p.ShedConnections)
 	}
 	if p.MaxHeap > 0 {
 		out.gauge("envoy_memory_limit_bytes", "The limit of Envoy's heap.", float64(p.MaxHeap))
