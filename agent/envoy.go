@@ -188,6 +188,10 @@ func (s *supervisor) args() []string {
 		"--disable-hot-restart", "--log-level", s.cfg.Envoy.LogLevel,
 		"--file-flush-interval-msec", "1000",
 	}
+	if slices.Contains([]string{"info", "warning", "error"}, s.cfg.Envoy.LogLevel) {
+		// Envoy 1.40 logs an error with the path and query of each request that exceeds maxBodyBytes.
+		args = append(args, "--component-log-level", "http:critical")
+	}
 	if s.cfg.Envoy.Concurrency > 0 {
 		args = append(args, "--concurrency", strconv.Itoa(s.cfg.Envoy.Concurrency))
 	}

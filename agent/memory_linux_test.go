@@ -224,6 +224,21 @@ func TestCrowdedGateway(t *testing.T) {
 	}
 }
 
+// TestOversizedRequestIsNotLogged checks that a request beyond maxBodyBytes leaves its query out of Envoy's log.
+func TestOversizedRequestIsNotLogged(t *testing.T) {
+	t.Parallel()
+	w := newSlowWorld(t, 0)
+	w.Change(map[string]string{"EdgeRoute wiki/wiki": "{gateways: [edge/public], hosts: [wiki.corp.example], rules: [{maxBodyBytes: 10, to: [{service: wiki, port: http}]}]}"})
+	w.Until("the gateway rejects the request", func() bool {
+		return w.Send(http.MethodPost, edgetest.WikiURL+"/upload?key=private", strings.Repeat("x", 11)).Status == http.StatusRequestEntityTooLarge
+	})
+	log := w.Gateways[0].Log
+	w.Until("the access log has the request", func() bool { return strings.Contains(log.String(), "request_payload_too_large") })
+	if strings.Contains(log.String(), "key=private") {
+		t.Errorf("the gateway logged the query:\n%s", log)
+	}
+}
+
 func shedBy(t *testing.T, proxies ...*edgetest.Agent) (resets float64) {
 	t.Helper()
 	for _, a := range proxies {
