@@ -502,6 +502,7 @@ var edits = map[protoreflect.FullName]edit{
 	"Port.continuous":          {"encodedSlashes: refuse", "encodedSlashes: refuse\n    continuous: true", false},
 	"Port.affinity":            {"{name: pg, port: 5432, protocol: tcp}", "{name: pg, port: 5432, protocol: tcp, affinity: {caller: true}}", false},
 	"Affinity.cookie":          {"encodedSlashes: refuse", "encodedSlashes: refuse\n    affinity: {cookie: SESSION}", false},
+	"Affinity.opaque":          {"encodedSlashes: refuse", "encodedSlashes: refuse\n    affinity: {cookie: SESSION, opaque: true}", false},
 	"Affinity.header":          {"encodedSlashes: refuse", "encodedSlashes: refuse\n    affinity: {header: X-Session}", false},
 	"Affinity.caller":          {"encodedSlashes: refuse", "encodedSlashes: refuse\n    affinity: {caller: true}", false},
 	"Port.encoded_slashes":     {"encodedSlashes: refuse", "encodedSlashes: allow", true},

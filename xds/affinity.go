@@ -15,7 +15,7 @@ import (
 // Each kind of Affinity has its own mechanism:
 //
 //   - Cookie: the proxy stores the instance in a cookie of its own. A request that has only the cookie named in the
-//     spec is routed by the hash of that cookie.
+//     spec is routed by the hash of that cookie. With Opaque, the proxy routes by the hash of its own cookie too.
 //   - Header: the request is routed by the hash of the header.
 //   - Caller: each proxy receives the instances in its own order of priority (see Arrangement).
 
@@ -43,6 +43,11 @@ func (b *builder) sessionFilters() []*hcmv3.HttpFilter {
 	return []*hcmv3.HttpFilter{filter}
 }
 
+// storesAddress reports whether the proxy's cookie for a destination holds an instance's address.
+func (b *builder) storesAddress(d *Destination) bool {
+	return d.Affinity.Cookie != "" && !d.Affinity.Opaque && b.host.Transparent
+}
+
 // useAffinity configures the load balancing of a destination's cluster.
 func (b *builder) useAffinity(c *clusterv3.Cluster, d *Destination) {
 	switch a := d.Affinity; {
@@ -51,7 +56,7 @@ func (b *builder) useAffinity(c *clusterv3.Cluster, d *Destination) {
 	case a.Header != "":
 		c.Metadata = arrangement(withoutZones)
 		b.balanceByHash(c, hashHeader(a.Header))
-	case a.Cookie != "" && b.host.Transparent:
+	case b.storesAddress(d):
 		b.balanceByHash(c, hashCookie(&routev3.RouteAction_HashPolicy_Cookie{Name: a.Cookie}))
 	case a.Cookie != "":
 		c.Metadata = arrangement(withoutZones)
@@ -89,7 +94,7 @@ func (b *builder) destinationRoutes(d *Destination, action *routev3.RouteAction)
 			r.RequestHeadersToAdd = append(r.RequestHeadersToAdd, setHeader(connectionHeader, "%CONNECTION_ID%"))
 		}
 		// A cookie must not divert a call that is addressed to one instance.
-		if d.Affinity.Cookie != "" && b.host.Transparent && action.GetCluster() != d.peerCluster() {
+		if b.storesAddress(d) && action.GetCluster() != d.peerCluster() {
 			r.TypedPerFilterConfig = map[string]*anypb.Any{sessionFilter: b.any(b.sessionByCookie(d))}
 		}
 	}

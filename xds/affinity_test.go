@@ -42,6 +42,7 @@ func newInstance(t *testing.T, p *pki, zone string) (xds.Endpoint, *http.Server)
 type browser struct {
 	web     *proxy
 	cookies map[string]string
+	host    string
 }
 
 // visit returns the instance that serves the next request.
@@ -51,7 +52,7 @@ func (b *browser) visit() string {
 	for name, value := range b.cookies {
 		pairs = append(pairs, name+"="+value)
 	}
-	a := b.web.call("cookie.mesh", "GET", "/", false, "Cookie: "+strings.Join(pairs, "; "))
+	a := b.web.call(b.host, "GET", "/", false, "Cookie: "+strings.Join(pairs, "; "))
 	for _, line := range a.header.Values("Set-Cookie") {
 		pair, _, _ := strings.Cut(line, ";")
 		name, value, _ := strings.Cut(pair, "=")
@@ -84,6 +85,7 @@ func TestAffinity(t *testing.T) {
 	conf.Destinations, conf.TCPCalls = nil, []xds.TCPCall{{LocalPort: 15432, Service: "shop/orders", Port: "tcp"}}
 	for name, d := range map[string]xds.Destination{
 		"cookie":     {Protocol: xds.HTTP, Affinity: xds.Affinity{Cookie: "JSESSIONID"}},
+		"opaque":     {Protocol: xds.HTTP, Affinity: xds.Affinity{Cookie: "JSESSIONID", Opaque: true}},
 		"header":     {Protocol: xds.HTTP, Affinity: xds.Affinity{Header: "x-session"}},
 		"caller":     {Protocol: xds.HTTP, Affinity: xds.Affinity{Caller: true}},
 		"tcp":        {Protocol: xds.TCP, Affinity: xds.Affinity{Caller: true}},
@@ -122,7 +124,7 @@ func TestAffinity(t *testing.T) {
 	}
 	byCaller := func() string { return web.call("caller.mesh", "GET", "/", false).body }
 	byTCP := func() string { return exchange(dial(15432), withHost("a")).body }
-	newBrowser := func(int) func() string { return (&browser{web, map[string]string{}}).visit }
+	newBrowser := func(int) func() string { return (&browser{web, map[string]string{}, "cookie.mesh"}).visit }
 
 	assign(eps[:3]...)
 	web.until(func() bool { // the test's endpoints need no health checks, so they are usable at once
@@ -147,7 +149,7 @@ func TestAffinity(t *testing.T) {
 	var b *browser
 	var name string
 	web.until(func() bool { // the new listener stores the address in the cookie
-		b = &browser{web, map[string]string{}}
+		b = &browser{web, map[string]string{}, "cookie.mesh"}
 		at := b.visit()
 		for name = range b.cookies {
 			if raw, _ := base64.StdEncoding.DecodeString(strings.Trim(b.cookies[name], `"`)); strings.Contains(string(raw), at) {
@@ -157,7 +159,15 @@ func TestAffinity(t *testing.T) {
 		return false
 	})
 	web.apply(web.build(conf).All()...)
-	outsider := &browser{web, map[string]string{name: base64.StdEncoding.EncodeToString([]byte(eps[3].Address + ":8080"))}}
+	opaque := &browser{web, map[string]string{}, "opaque.mesh"}
+	at := stays(t, opaque.visit)
+	for name, value := range opaque.cookies {
+		if raw, _ := base64.StdEncoding.DecodeString(strings.Trim(value, `"`)); strings.Contains(value+string(raw), at) {
+			t.Errorf("the cookie %s reveals the address %s", name, at)
+		}
+	}
+	spread(3, func(int) func() string { return (&browser{web, map[string]string{}, "opaque.mesh"}).visit })
+	outsider := &browser{web, map[string]string{name: base64.StdEncoding.EncodeToString([]byte(eps[3].Address + ":8080"))}, "cookie.mesh"}
 	if got := outsider.visit(); got == eps[3].Address {
 		t.Error("a cookie steered a call to an address that is not an endpoint")
 	}

@@ -372,11 +372,12 @@ type Destination struct {
 	Limits `yaml:",inline"`
 }
 
-// Affinity defines which calls go to the same instance of a destination. At most one field may be set.
+// Affinity defines which calls go to the same instance of a destination. Set at most one of Cookie, Header and Caller.
 type Affinity struct {
 	Cookie string `yaml:"cookie,omitempty"` // the name of the cookie that identifies a session; HTTP only
 	Header string `yaml:"header,omitempty"` // the lowercase name of the header that identifies a session; HTTP only
 	Caller bool   `yaml:"caller,omitempty"` // all calls from one proxy belong to the same session
+	Opaque bool   `yaml:"opaque,omitempty"` // the proxy routes by the hash of its cookie, which then holds no address
 }
 
 // Cluster returns the name of the destination's cluster (CDS) and endpoints (EDS).

@@ -42,7 +42,7 @@ type hostShape struct {
 
 func (d *Destination) hostShape(kind string) hostShape {
 	s := hostShape{kind: kind, protocol: d.Protocol, upgrades: strings.Join(d.Upgrades, " "), limits: d.Limits, perConnection: d.PerConnection}
-	if d.Affinity.Cookie != "" {
+	if d.Affinity.Cookie != "" && !d.Affinity.Opaque {
 		s.cookie = d.sessionCookie()
 	}
 	return s

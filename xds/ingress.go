@@ -51,7 +51,7 @@ func ingressParts(c *Config, common Config) []part {
 	routes.Destinations = c.Destinations
 	all := []part{
 		{"public listeners", with(common, GatewayIngress{
-			Ports: in.Ports, HTTPPort: in.HTTPPort, AllAddresses: in.AllAddresses, Certificates: in.Certificates,
+			Ports: in.Ports, HTTPPort: in.HTTPPort, AllAddresses: in.AllAddresses, Certificates: in.Certificates, LoadBalancers: in.LoadBalancers,
 		}), (*builder).publicListeners},
 		{"public filters", filters, (*builder).ingressFilterResources},
 		{"public routes", routes, (*builder).publicRouteResources},

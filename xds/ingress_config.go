@@ -17,6 +17,8 @@ type GatewayIngress struct {
 	Login        *GatewayLogin       `yaml:"login,omitempty"`
 	// ACMEThumbprint identifies the gateway's ACME account. It is empty while the gateway has no account.
 	ACMEThumbprint string `yaml:"acmeThumbprint,omitempty"`
+	// LoadBalancers has the sorted CIDR ranges of each port that accepts connections only from its load balancers.
+	LoadBalancers map[uint32][]string `yaml:"loadBalancers,omitempty"`
 }
 
 // PublicPort is a port on which a gateway accepts HTTPS connections.

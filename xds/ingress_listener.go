@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	matcherv3 "github.com/cncf/xds/go/xds/type/matcher/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
 	proxyprotocolv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/proxy_protocol/v3"
@@ -59,8 +60,31 @@ func (b *builder) publicListeners() {
 		p := PublicPort{Port: in.HTTPPort, ProxyProtocol: !direct}
 		l := newListener(publicHTTP)
 		l.FilterChains = []*listenerv3.FilterChain{b.httpChain(publicHTTP, b.publicManager(p, publicHTTP, b.publicHealthFilter()))}
+		if ranges := in.allLoadBalancers(); ranges != nil && p.ProxyProtocol {
+			l.FilterChainMatcher = b.onlyFrom(ranges, b.useChain(publicHTTP))
+		}
 		b.addPublicListener(l, p)
 	}
+}
+
+// allLoadBalancers returns the load balancers of all ports, or nil if any port accepts connections from everywhere.
+func (in *GatewayIngress) allLoadBalancers() (all []string) {
+	for _, p := range in.Ports {
+		if len(in.LoadBalancers[p.Port]) == 0 {
+			return nil
+		}
+		all = append(all, in.LoadBalancers[p.Port]...)
+	}
+	return sortedSet(all)
+}
+
+// onlyFrom returns a listener's matcher that selects no filter chain, and so closes the connection, unless the TCP peer is
+// in one of the ranges. An empty list admits every peer. Unlike a filter, the matcher can change without draining connections.
+func (b *builder) onlyFrom(ranges []string, chain *onMatch) *matcherv3.Matcher {
+	if len(ranges) == 0 {
+		return asMatcher(chain)
+	}
+	return matcherList(nil, &fieldMatch{Predicate: b.sourcePredicate(ranges), OnMatch: chain})
 }
 
 // addPublicListener completes and adds a listener. Unlike addListener, it stores no hash in the listener, so that
@@ -120,7 +144,7 @@ func (b *builder) httpsListener(p PublicPort) *listenerv3.Listener {
 	} else if p.TrustedHops > 0 { // many HTTP load balancers send no SNI, or their own name for the gateway
 		others = b.useChain(l.FilterChains[0].Name)
 	}
-	l.FilterChainMatcher = asMatcher(b.byExact(sni, exact, asOnMatch(matcherList(others, wildcards...))))
+	l.FilterChainMatcher = b.onlyFrom(b.c.Ingress().LoadBalancers[p.Port], b.byExact(sni, exact, asOnMatch(matcherList(others, wildcards...))))
 	return l
 }
 

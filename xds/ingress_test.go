@@ -53,6 +53,7 @@ func TestIngress(t *testing.T) {
 	t.Run("sizes", m.testSizes)
 	t.Run("ended logins", m.testEndedLogins)
 	t.Run("certificates", m.testCertificates)
+	t.Run("load balancers", m.testLoadBalancers)
 	t.Run("rates", m.testRates)
 	t.Run("many rules", m.testManyRules)
 	t.Run("counts", m.testCounts)
@@ -138,6 +139,29 @@ func (m *publicMesh) testForwardedHeaders(t *testing.T) {
 	if _, err := m.connect(proxiedPort, "proxied.corp.example", ""); err == nil {
 		t.Error("a connection without a PROXY header was accepted")
 	}
+}
+
+// testLoadBalancers checks that the ranges apply to the TCP peer, whatever it states, and that changing them closes nothing.
+func (m *publicMesh) testLoadBalancers(t *testing.T) {
+	const proxied, balanced = "proxied.corp.example", "balanced.corp.example"
+	const preamble = "PROXY TCP4 192.0.2.9 192.0.2.1 1000 443\r\n"
+	use := func(ranges []string, status int) {
+		m.conf.Ingress().LoadBalancers = map[uint32][]string{proxiedPort: ranges, balancedPort: ranges}
+		m.update()
+		m.until(func() bool {
+			return m.sendTo(proxiedPort, proxied, preamble, publicRequest("GET", proxied, "/")).status == status &&
+				m.sendTo(balancedPort, "", "", publicRequest("GET", balanced, "/", "X-Forwarded-For", "192.0.2.9")).status == status
+		})
+	}
+	open, err := m.connect(proxiedPort, proxied, preamble)
+	check(t, err)
+	use([]string{"192.0.2.0/24", "fd00::/8"}, 0)
+	m.send("GET", blogHost, "/").expect(t, 200)
+	use([]string{"127.0.0.0/8", "192.0.2.0/24"}, 200)
+	if a := exchange(open, publicRequest("GET", proxied, "/")).expect(t, 200); a.header.Get("Connection") == "close" {
+		t.Error("a change of the ranges drained an open connection")
+	}
+	use(nil, 200)
 }
 
 func (m *publicMesh) testPlainHTTP(t *testing.T) {

@@ -2,6 +2,7 @@ package xds
 
 import (
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -23,6 +24,10 @@ func (v *validation) ingress(c *Config) {
 		v.check(p.Port > 0 && p.Port < 65536, "port %d is out of range", p.Port)
 		v.check(!ports[p.Port] && p.Port != in.HTTPPort, "port %d appears twice", p.Port)
 		ports[p.Port] = true
+		for _, s := range in.LoadBalancers[p.Port] {
+			_, err := netip.ParsePrefix(s)
+			v.checkText(err == nil, "load balancer range %q is not a CIDR range", s)
+		}
 	}
 	certified := map[string]bool{}
 	v.distinct(len(in.Certificates), func(i int) string { return in.Certificates[i].chain() })

@@ -14,7 +14,7 @@ func ingress(in *policy.Ingress) *xds.GatewayIngress {
 	if in == nil {
 		return nil
 	}
-	out := &xds.GatewayIngress{HTTPPort: in.HTTPPort, AllAddresses: in.AllAddresses}
+	out := &xds.GatewayIngress{HTTPPort: in.HTTPPort, AllAddresses: in.AllAddresses, LoadBalancers: in.LoadBalancers}
 	for _, p := range in.Ports {
 		out.Ports = append(out.Ports, xds.PublicPort(p))
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -33,6 +34,7 @@ func (a *auditor) edge() {
 		a.routeWithoutGrant(d, served)
 		a.unlimitedRoute(d, served)
 		a.corsCredentials(d)
+		a.addressCookies(d, served)
 	}
 }
 
@@ -143,6 +145,31 @@ func (a *auditor) unlimitedRoute(d *spec.Document, served []servedSite) {
 	}
 }
 
+// addressCookies reports a route that leads to a port whose affinity cookie holds an instance's address.
+func (a *auditor) addressCookies(d *spec.Document, served []servedSite) {
+	var ports []string
+	for _, s := range served {
+		for _, r := range s.Rules {
+			for _, b := range r.Backends {
+				for _, member := range a.Index.Resolve(b.Service) {
+					if w, ok := a.Index.Workload(member); ok && slices.ContainsFunc(w.Ports, func(p policy.Port) bool {
+						return p.Name == b.Port && p.Affinity.Cookie != "" && !p.Affinity.Opaque
+					}) {
+						ports = append(ports, member.String()+":"+b.Port)
+					}
+				}
+			}
+		}
+	}
+	if ports = sortedSet(ports); ports != nil {
+		a.addAt(addressCookie, d, "spec.rules", Finding{
+			Message:  "the visitors of " + list(d.GetEdgeRoute().GetHosts()) + " receive a cookie with an instance's address",
+			Evidence: []string{"affinity by cookie applies to " + list(ports)},
+			Fix:      Fix{Action: "set affinity.opaque on these ports, if their sessions may move when an instance is added"},
+		}, ports...)
+	}
+}
+
 func (a *auditor) corsCredentials(d *spec.Document) {
 	if r := d.GetEdgeRoute(); r.GetCors().GetCredentials() {
 		a.addAt(corsCredentials, d, "spec.cors.credentials", Finding{
@@ -153,11 +180,14 @@ func (a *auditor) corsCredentials(d *spec.Document) {
 	}
 }
 
-// clientAddresses reports a gateway that believes what its peers say about the client's address.
+// clientAddresses reports a gateway that believes what any peer says about the client's address.
 func (a *auditor) clientAddresses(d *spec.Document) {
 	var settings []string
 	path := ""
 	for i, l := range d.GetEdgeGateway().GetListeners() {
+		if len(l.LoadBalancerCidrs) > 0 && !slices.ContainsFunc(l.LoadBalancerCidrs, func(r string) bool { return strings.HasSuffix(r, "/0") }) {
+			continue
+		}
 		if l.TrustedHops > 0 {
 			settings = append(settings, fmt.Sprintf("port %d sets trustedHops: %d", spec.ListenerPort(l), l.TrustedHops))
 		}
@@ -171,7 +201,7 @@ func (a *auditor) clientAddresses(d *spec.Document) {
 	if settings != nil {
 		a.addAt(trustedHops, d, path, Finding{
 			Message: "anyone who connects directly to the gateway can choose their client address", Evidence: sortedSet(settings),
-			Fix: a.edit(d, "let only the load balancer reach these ports, and then add the finding to the baseline"),
+			Fix: a.edit(d, "set loadBalancerCIDRs on the listeners of these ports to the ranges from which the load balancer connects"),
 		}, settings...)
 	}
 }

@@ -28,6 +28,9 @@ func TestEdgeRules(t *testing.T) {
 	const reads = "orders], methods: [GET], paths: [/a]"
 	ada, anonymous := grant("users: {provider: corp, subjects: [ada]}", reads), grant("anonymous: true", reads)
 	with := func(field string) string { return strings.Replace(ordersRoute, "rules", field+", rules", 1) }
+	sticky := func(affinity string) string {
+		return strings.ReplaceAll(ordersRoute+ada, "orders", "cart") + "Workload shop/cart {serves: [{name: http, port: 8080, protocol: http, affinity: {" + affinity + "}}]}\n"
+	}
 	for _, tt := range []struct{ docs, want string }{
 		{ordersRoute + ada, ""},
 		{ordersRoute + anonymous, "anonymous-grant Grant shop/g; unlimited-route EdgeRoute shop/r"},
@@ -35,6 +38,8 @@ func TestEdgeRules(t *testing.T) {
 		{ordersRoute + grant("users: {provider: corp}", reads), "any-user Grant shop/g"},
 		{ordersRoute + grant("users: {provider: corp}", `orders], userPaths: ["/u/{sub}"]`), ""},
 		{ordersRoute, "route-without-grant EdgeRoute shop/r"},
+		{sticky("cookie: S"), "address-cookie EdgeRoute shop/r"},
+		{sticky("cookie: S, opaque: true"), ""},
 		{ada, "grant-without-route Grant shop/g"},
 		{grant("users: {provider: corp, subjects: [ada]}", "db]"), ""},
 		{adaOnRequest, ""},
@@ -53,6 +58,12 @@ func TestEdgeRules(t *testing.T) {
 	for _, field := range []string{"trustedHops: 1", "proxyProtocol: true"} {
 		if got := names(of(findings.Audit(input(t, strings.Replace(publicGateway, "acme: true", "acme: true, "+field, 1))))); got != "trusted-hops EdgeGateway edge/public" {
 			t.Errorf("%s: got %q", field, got)
+		}
+		for ranges, want := range map[string]int{"10.1.0.0/16": 0, "10.1.0.0/16, 0.0.0.0/0": 1} {
+			docs := strings.Replace(publicGateway, "acme: true", "acme: true, "+field+", loadBalancerCIDRs: ["+ranges+"]", 1)
+			if got := of(findings.Audit(input(t, docs))); len(got) != want {
+				t.Errorf("%s with the ranges %s: got %q, want %d findings", field, ranges, names(got), want)
+			}
 		}
 	}
 	untested := of(findings.Audit(input(t, publicGateway+ordersRoute+anonymous)), "untested-grant")

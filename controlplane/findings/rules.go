@@ -216,6 +216,12 @@ var (
 		[]string{},
 		sourceSpec,
 	}
+	addressCookie = &Rule{
+		"address-cookie", APIs, Low, "A route's affinity cookie reveals an instance's address",
+		"Clients outside the mesh learn internal addresses, and can direct their requests to a chosen instance.",
+		[]string{tenet2},
+		sourceSpec,
+	}
 	corsCredentials = &Rule{
 		"cors-credentials", APIs, Medium, "A route lets other origins use its users' logins",
 		"Whoever controls a page of those origins can read and change data as any user who visits that page.",
@@ -229,7 +235,7 @@ var (
 		sourceCertificates,
 	}
 	trustedHops = &Rule{
-		"trusted-hops", APIs, Low, "A gateway takes the client's address from its peer",
+		"trusted-hops", APIs, Low, "A gateway takes the client's address from any peer",
 		"A client that bypasses the load balancer can forge its address, which evades rate limits and misleads logs and applications.",
 		[]string{tenet2},
 		sourceSpec,
@@ -349,7 +355,7 @@ func Rules() []*Rule {
 		plaintext, noSidecar, plaintextEgress, plaintextJWKS, anyCaller, wildcardTarget, wildcardCaller, wholeService, l4Grant, httpAsTCP, unacceptedExternal,
 		plaintextTracing, unverifiedEncryption, temporaryAccess,
 		proxyBypass, anonymousGrant, unservedPort, noUser, anyUser, unlimitedRoute, corsCredentials, missingCertificate,
-		localCaller, trustedHops, routeWithoutGrant, grantWithoutRoute,
+		localCaller, trustedHops, addressCookie, routeWithoutGrant, grantWithoutRoute,
 		adminFile, expiringRoot, longJoinToken, longCertificate, longJWT, longLogin, uncheckedLogin, oldCredential, unusedCredential, viewerFile, endlessGrant,
 		breakGlass, manualApply, oldShadow, untestedGrant,
 	}

@@ -145,6 +145,9 @@ func describeListener(g *ztv1.EdgeGateway, l *ztv1.GatewayListener) []string {
 	add(!l.GetAcme(), "certificate ", l.GetCertificate())
 	add(l.GetProxyProtocol(), "PROXY protocol")
 	add(l.GetTrustedHops() > 0, "trustedHops ", l.GetTrustedHops())
+	for _, r := range spec.LoadBalancers(l) {
+		add(true, "connections from ", r)
+	}
 	for _, ns := range slices.Sorted(slices.Values(l.GetNamespaces())) {
 		add(true, "namespace ", ns)
 	}

@@ -50,6 +50,8 @@ type Ingress struct {
 	// LoginProvider and LoginHost are zero if the gateway has no login.
 	LoginProvider string
 	LoginHost     PublicHost
+	// LoadBalancers has the sorted CIDR ranges of each port that accepts connections only from its load balancers.
+	LoadBalancers map[uint32][]string
 }
 
 // PublicPort is a port on which a gateway accepts HTTPS connections.
@@ -281,6 +283,12 @@ func (ix *Index) ingress(ref spec.Ref) (*Ingress, []Provider) {
 	in := &Ingress{HTTPPort: spec.HTTPPort(g.document), AllAddresses: g.document.GetAllAddresses(), Certificates: ix.Certificates(ref)}
 	for _, l := range g.document.GetListeners() {
 		in.Ports = append(in.Ports, PublicPort{spec.ListenerPort(l), l.GetProxyProtocol(), l.GetTrustedHops()})
+		if ranges := spec.LoadBalancers(l); ranges != nil {
+			if in.LoadBalancers == nil {
+				in.LoadBalancers = map[uint32][]string{}
+			}
+			in.LoadBalancers[spec.ListenerPort(l)] = ranges
+		}
 	}
 	slices.SortStableFunc(in.Ports, func(a, b PublicPort) int { return cmp.Compare(a.Port, b.Port) })
 	in.Ports = slices.CompactFunc(in.Ports, func(a, b PublicPort) bool { return a.Port == b.Port })

@@ -68,11 +68,12 @@ type Port struct {
 	Limits
 }
 
-// Affinity defines which calls go to the same instance. At most one field is set.
+// Affinity defines which calls go to the same instance. At most one of Cookie, Header and Caller is set.
 type Affinity struct {
 	Cookie string
 	Header string // lowercase
 	Caller bool
+	Opaque bool // the proxy's cookie does not hold the instance's address
 }
 
 // forPeers returns p without the fields that are not sent to calling proxies.
@@ -123,7 +124,7 @@ func newWorkload(trustDomain string, ref spec.Ref, w *ztv1.Workload) *Workload {
 			FixedTarget:    p.GetTarget() != "",
 			PerConnection:  p.GetProtocol() != TCP && p.GetPerConnection(),
 			Continuous:     p.GetProtocol() != TCP && p.GetContinuous(),
-			Affinity:       Affinity{Cookie: p.GetAffinity().GetCookie(), Header: strings.ToLower(p.GetAffinity().GetHeader()), Caller: p.GetAffinity().GetCaller()},
+			Affinity:       Affinity{Cookie: p.GetAffinity().GetCookie(), Header: strings.ToLower(p.GetAffinity().GetHeader()), Caller: p.GetAffinity().GetCaller(), Opaque: p.GetAffinity().GetOpaque()},
 			Limits:         limitsOf(p),
 		})
 		if len(p.GetHosts()) > 0 {

@@ -544,7 +544,7 @@ var codeGroups = []codeGroup{
 		{codePublicHost, "The value is not a valid host for a listener, a route, a login or a certificate", "Use a lowercase DNS name without a port, such as wiki.corp.example. A listener or a certificate can also have a wildcard, such as \"*.corp.example\"."},
 		{codeListenerTwice, "Two listeners of a gateway have the same host", "Keep one listener for the host, and list all of its namespaces there."},
 		{codeListenerPort, "A gateway uses one port for two purposes", "Use different ports for the listeners, httpPort and egress.port."},
-		{codeListenerSettings, "Listeners that share a port have different proxyProtocol or trustedHops settings", "Use the same settings for both listeners, or move one listener to another port."},
+		{codeListenerSettings, "Listeners that share a port have different proxyProtocol, trustedHops or loadBalancerCIDRs settings", "Use the same settings for both listeners, or move one listener to another port."},
 		{codeListenerCertificate, "A listener must set exactly one of certificate and acme", "Set certificate to the name of a certificate Credential, or set \"acme: true\"."},
 		{codeACME, "A listener uses ACME, but the gateway has no ACME server or no HTTP port", "Add \"acme: {directory: URL}\" to the gateway's spec."},
 		{codeNoListener, "The gateway has no listener for the host", "Use a host that a listener matches, or ask the gateway's owners to add a listener. A wildcard matches only one label."},

@@ -24,6 +24,11 @@ const listenersPath = "spec.listeners"
 // ListenerPort returns the port on which a listener accepts connections.
 func ListenerPort(l *ztv1.GatewayListener) uint32 { return cmp.Or(l.GetPort(), DefaultListenerPort) }
 
+// LoadBalancers returns the sorted ranges from which a listener accepts connections, or nil if it accepts all.
+func LoadBalancers(l *ztv1.GatewayListener) []string {
+	return slices.Compact(slices.Sorted(slices.Values(l.GetLoadBalancerCidrs())))
+}
+
 // HTTPPort returns the port on which a gateway accepts plain HTTP requests, or 0 if there is none.
 func HTTPPort(g *ztv1.EdgeGateway) uint32 {
 	switch {
@@ -158,6 +163,11 @@ func (r *documentChecker) checkIngress(g *ztv1.EdgeGateway) {
 		}
 		r.checkAdmittedNamespaces(path+".namespaces", l.GetNamespaces())
 		r.checkListenerCertificate(path, g, l)
+		r.checkCIDRs(path+".loadBalancerCIDRs", l.GetLoadBalancerCidrs())
+		if len(l.GetLoadBalancerCidrs()) > 0 && !l.GetProxyProtocol() && l.GetTrustedHops() == 0 {
+			r.report(codeNoUse, path+".loadBalancerCIDRs", "Set proxyProtocol or trustedHops, or remove loadBalancerCIDRs.",
+				"loadBalancerCIDRs has no effect, because the listener does not take the client's address from a load balancer")
+		}
 	}
 	r.checkListenerPorts(g)
 	if a := g.GetAcme(); a != nil {
@@ -218,7 +228,11 @@ func (r *documentChecker) checkListenerPorts(g *ztv1.EdgeGateway) {
 			continue
 		}
 		other := g.GetListeners()[first]
-		for _, f := range []field{{"proxyProtocol", l.GetProxyProtocol() != other.GetProxyProtocol()}, {"trustedHops", l.GetTrustedHops() != other.GetTrustedHops()}} {
+		for _, f := range []field{
+			{"proxyProtocol", l.GetProxyProtocol() != other.GetProxyProtocol()},
+			{"trustedHops", l.GetTrustedHops() != other.GetTrustedHops()},
+			{"loadBalancerCIDRs", !slices.Equal(LoadBalancers(l), LoadBalancers(other))},
+		} {
 			if f.set {
 				r.report(codeListenerSettings, path+"."+f.name, "", "%s differs from entry %d of \"listeners\", which also uses port %d", f.name, first+1, port)
 			}

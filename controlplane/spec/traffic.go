@@ -58,6 +58,9 @@ func (r *documentChecker) checkAffinity(path string, p *ztv1.Port) {
 	}
 	cookie, header := a.GetCookie(), strings.ToLower(a.GetHeader())
 	r.requireOne(codeAffinity, path, false, field{"cookie", cookie != ""}, field{"header", header != ""}, field{"caller", a.GetCaller()})
+	if a.GetOpaque() && cookie == "" {
+		r.report(codeAffinity, path+".opaque", "Remove opaque. Only affinity by cookie reveals an address.", "opaque requires cookie")
+	}
 	const useCaller = `Use "affinity: {caller: true}" instead.`
 	switch {
 	case cookie == "" && header == "":
@@ -97,7 +100,7 @@ func sessionConflict(p, o *ztv1.Port) string {
 	switch {
 	case p.GetPerConnection() != o.GetPerConnection():
 		return "perConnection"
-	case a.GetCookie() != b.GetCookie() || !strings.EqualFold(a.GetHeader(), b.GetHeader()) || a.GetCaller() != b.GetCaller():
+	case a.GetCookie() != b.GetCookie() || !strings.EqualFold(a.GetHeader(), b.GetHeader()) || a.GetCaller() != b.GetCaller() || a.GetOpaque() != b.GetOpaque():
 		return "affinity"
 	}
 	return ""

@@ -48,6 +48,32 @@ func sampleURLTests(t testing.TB) *cluster {
 	return c
 }
 
+// sampleExposure returns a cluster with the fields of format 6 that limit what a gateway trusts and reveals.
+func sampleExposure(t testing.TB) *cluster {
+	c := newCluster(t)
+	for _, d := range []*ztv1.Document{{
+		Kind: "EdgeGateway", Metadata: &ztv1.Metadata{Namespace: "edge", Name: "public"},
+		Spec: &ztv1.Document_EdgeGateway{EdgeGateway: &ztv1.EdgeGateway{Listeners: []*ztv1.GatewayListener{
+			{Host: "shop.example", Certificate: "shop", ProxyProtocol: true, LoadBalancerCidrs: []string{"10.1.0.0/16"}},
+		}}},
+	}, {
+		Kind: "Workload", Metadata: &ztv1.Metadata{Namespace: "shop", Name: "cart"},
+		Spec: &ztv1.Document_Workload{Workload: &ztv1.Workload{Serves: []*ztv1.Port{
+			{Name: "http", Port: 8080, Protocol: "http", Affinity: &ztv1.Affinity{Cookie: "SESSION", Opaque: true}},
+		}}},
+	}} {
+		d.ApiVersion = "ztmesh.dev/v1alpha1"
+		b, err := proto.MarshalOptions{Deterministic: true}.Marshal(d)
+		if err != nil {
+			t.Fatal(err)
+		}
+		e := c.put(doc(d.Kind, d.Metadata.Namespace, d.Metadata.Name, string(b)))
+		e.GetApply().DocumentsFormat = 6
+		c.must(e)
+	}
+	return c
+}
+
 func addRefreshClient(id string) *logv1.Entry {
 	return &logv1.Entry{Op: &logv1.Entry_AddRefreshClient{AddRefreshClient: &logv1.RefreshClient{Id: id}}}
 }

@@ -93,6 +93,7 @@ func TestGoldenSnapshots(t *testing.T) {
 		"format-5-edge.snapshot":          func(t testing.TB) *state.State { return sampleEdge(t).s },
 		"format-5-reinstalled.snapshot":   func(t testing.TB) *state.State { return sampleReinstalled(t).s },
 		"format-6.snapshot":               func(t testing.TB) *state.State { return sampleCluster6(t).s },
+		"format-6-exposure.snapshot":      func(t testing.TB) *state.State { return sampleExposure(t).s },
 		"format-6-urls.snapshot":          func(t testing.TB) *state.State { return sampleURLTests(t).s },
 		"format-6-refresh.snapshot":       func(t testing.TB) *state.State { return sampleRefreshClients(t).s },
 	}

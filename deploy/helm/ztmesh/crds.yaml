@@ -1354,6 +1354,13 @@ spec:
                         minLength: 1
                         nullable: true
                         type: string
+                      loadBalancerCIDRs:
+                        description: The CIDR ranges of the load balancers that `proxyProtocol` or `trustedHops` trusts. The gateway closes new connections from any other address. Listeners that share a port must have the same ranges. By default, anyone who can connect to the port can state a client's address.
+                        items:
+                          type: string
+                        maxItems: 256
+                        nullable: true
+                        type: array
                       namespaces:
                         description: The namespaces whose EdgeRoutes may use the host, or "*" for all namespaces. The gateway's own namespace may always use it.
                         items:
@@ -4013,6 +4020,10 @@ spec:
                             maxLength: 128
                             nullable: true
                             type: string
+                          opaque:
+                            description: If true, the proxy's cookie holds an opaque value instead of the instance's address. A new instance then takes over its share of the existing sessions. The field requires `cookie`.
+                            nullable: true
+                            type: boolean
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                       allowEncodedPaths:

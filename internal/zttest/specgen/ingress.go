@@ -97,6 +97,9 @@ func (m *maker) listener(host string, port uint32) *ztv1.GatewayListener {
 	}
 	if port != 0 && m.oneIn(2) { // no other listener has this port
 		l.ProxyProtocol, l.TrustedHops, l.PublicPort = m.oneIn(2), uint32(rapid.IntRange(0, 1).Draw(m.t, "hops")), 443
+		if l.ProxyProtocol && l.TrustedHops > 0 {
+			l.LoadBalancerCidrs = []string{"127.0.0.0/8", "::1/128"}
+		}
 	}
 	return l
 }

@@ -278,7 +278,7 @@ func (m *maker) sessions(p *ztv1.Port) {
 		p.Affinity = &ztv1.Affinity{Caller: true}
 	case p.Protocol == "tcp":
 	case n == 14:
-		p.Affinity = &ztv1.Affinity{Cookie: "SESSION"}
+		p.Affinity = &ztv1.Affinity{Cookie: "SESSION", Opaque: m.oneIn(2)}
 	case n == 13:
 		p.Affinity = &ztv1.Affinity{Header: "x-team"}
 	case n == 12:

@@ -2428,7 +2428,7 @@ func (x *Port) GetContinuous() bool {
 	return false
 }
 
-// Affinity defines which calls belong to the same session. Set exactly one field.
+// Affinity defines which calls belong to the same session. Set exactly one of `cookie`, `header` and `caller`.
 type Affinity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of a cookie that identifies the session, such as the application's own session cookie. The
@@ -2439,7 +2439,10 @@ type Affinity struct {
 	Header string `protobuf:"bytes,2,opt,name=header,proto3" json:"header,omitempty"`
 	// If true, all calls from one instance of a caller belong to the same session. TCP ports support only this
 	// kind of affinity.
-	Caller        bool `protobuf:"varint,3,opt,name=caller,proto3" json:"caller,omitempty"`
+	Caller bool `protobuf:"varint,3,opt,name=caller,proto3" json:"caller,omitempty"`
+	// If true, the proxy's cookie holds an opaque value instead of the instance's address. A new instance then takes
+	// over its share of the existing sessions. The field requires `cookie`.
+	Opaque        bool `protobuf:"varint,4,opt,name=opaque,proto3" json:"opaque,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2491,6 +2494,13 @@ func (x *Affinity) GetHeader() string {
 func (x *Affinity) GetCaller() bool {
 	if x != nil {
 		return x.Caller
+	}
+	return false
+}
+
+func (x *Affinity) GetOpaque() bool {
+	if x != nil {
+		return x.Opaque
 	}
 	return false
 }
@@ -3498,9 +3508,13 @@ type GatewayListener struct {
 	TrustedHops uint32 `protobuf:"varint,7,opt,name=trusted_hops,json=trustedHops,proto3" json:"trusted_hops,omitempty"`
 	// The port that clients dial, if a load balancer maps it to `port`. The gateway uses it in redirects. Default: the
 	// value of `port`.
-	PublicPort    uint32 `protobuf:"varint,8,opt,name=public_port,json=publicPort,proto3" json:"public_port,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	PublicPort uint32 `protobuf:"varint,8,opt,name=public_port,json=publicPort,proto3" json:"public_port,omitempty"`
+	// The CIDR ranges of the load balancers that `proxyProtocol` or `trustedHops` trusts. The gateway closes new
+	// connections from any other address. Listeners that share a port must have the same ranges. By default, anyone who
+	// can connect to the port can state a client's address.
+	LoadBalancerCidrs []string `protobuf:"bytes,9,rep,name=load_balancer_cidrs,json=loadBalancerCIDRs,proto3" json:"load_balancer_cidrs,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *GatewayListener) Reset() {
@@ -3587,6 +3601,13 @@ func (x *GatewayListener) GetPublicPort() uint32 {
 		return x.PublicPort
 	}
 	return 0
+}
+
+func (x *GatewayListener) GetLoadBalancerCidrs() []string {
+	if x != nil {
+		return x.LoadBalancerCidrs
+	}
+	return nil
 }
 
 // ACME selects a certificate authority that implements RFC 8555. Setting it accepts the authority's terms of
@@ -6547,11 +6568,12 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x0eper_connection\x18\x0f \x01(\bB\x04\xa8\xa0&\x05R\rperConnection\x12$\n" +
 	"\n" +
 	"continuous\x18\x10 \x01(\bB\x04\xa8\xa0&\x05R\n" +
-	"continuous\"t\n" +
+	"continuous\"\x92\x01\n" +
 	"\bAffinity\x12$\n" +
 	"\x06cookie\x18\x01 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x01\xa8\xa0&\x05R\x06cookie\x12$\n" +
 	"\x06header\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x01\xa8\xa0&\x05R\x06header\x12\x1c\n" +
-	"\x06caller\x18\x03 \x01(\bB\x04\xa8\xa0&\x05R\x06caller\"\x8c\x01\n" +
+	"\x06caller\x18\x03 \x01(\bB\x04\xa8\xa0&\x05R\x06caller\x12\x1c\n" +
+	"\x06opaque\x18\x04 \x01(\bB\x04\xa8\xa0&\x06R\x06opaque\"\x8c\x01\n" +
 	"\aService\x12&\n" +
 	"\tworkloads\x18\x01 \x03(\tB\b\xbaH\x05\x92\x01\x02\x10@R\tworkloads\x121\n" +
 	"\bexternal\x18\x02 \x01(\v2\x15.zt.v1alpha1.ExternalR\bexternal\x12&\n" +
@@ -6629,7 +6651,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\thttp_port\x18\a \x01(\rB\r\xbaH\x06*\x04\x18\xff\xff\x03\xa8\xa0&\x05H\x00R\bhttpPort\x88\x01\x01\x12)\n" +
 	"\rall_addresses\x18\b \x01(\bB\x04\xa8\xa0&\x05R\fallAddressesB\f\n" +
 	"\n" +
-	"_http_port\"\xdd\x02\n" +
+	"_http_port\"\x9c\x03\n" +
 	"\x0fGatewayListener\x12\"\n" +
 	"\x04host\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\xfd\x01\xa8\xa0&\x05R\x04host\x12!\n" +
 	"\x04port\x18\x02 \x01(\rB\r\xbaH\x06*\x04\x18\xff\xff\x03\xa8\xa0&\x05R\x04port\x12-\n" +
@@ -6641,7 +6663,8 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x0eproxy_protocol\x18\x06 \x01(\bB\x04\xa8\xa0&\x05R\rproxyProtocol\x12.\n" +
 	"\ftrusted_hops\x18\a \x01(\rB\v\xbaH\x04*\x02\x18\b\xa8\xa0&\x05R\vtrustedHops\x12.\n" +
 	"\vpublic_port\x18\b \x01(\rB\r\xbaH\x06*\x04\x18\xff\xff\x03\xa8\xa0&\x05R\n" +
-	"publicPort\"w\n" +
+	"publicPort\x12=\n" +
+	"\x13load_balancer_cidrs\x18\t \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\x06R\x11loadBalancerCIDRs\"w\n" +
 	"\x04ACME\x12,\n" +
 	"\tdirectory\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x10\xa8\xa0&\x05R\tdirectory\x12\"\n" +
 	"\x05email\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\xfe\x01\xa8\xa0&\x05R\x05email\x12\x1d\n" +
