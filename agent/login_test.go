@@ -10,6 +10,10 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/go-jose/go-jose/v4"
+	"github.com/go-jose/go-jose/v4/jwt"
+
+	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/demoidp"
 	"github.com/ztmesh/ztmesh/internal/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/browser"
@@ -55,7 +59,7 @@ func TestLogin(t *testing.T) {
 	}).Start(2), t}
 	for _, step := range []func(){
 		w.checkFirstLogin, w.checkTabs, w.checkPages, w.checkStolenCodes, w.checkStepUp, w.checkNewGrant, w.checkCLI, w.checkLogout, w.checkSessions,
-		w.checkBlock, w.checkRecheck, w.checkSubjectClaim, w.checkNewClient, w.checkBlockedGateway,
+		w.checkBlock, w.checkRecheck, w.checkSubjectClaim, w.checkNewClient, w.checkIDTokens, w.checkBlockedGateway,
 	} {
 		if step(); t.Failed() {
 			return
@@ -354,6 +358,35 @@ func (w loginWorld) checkRecheck() {
 	w.ends(wikiURL, removed)
 	w.Until("the warning disappears", func() bool { return !warned() })
 	w.lasts(other)
+}
+
+// logoutQuery logs in and out, and returns the parameters that the browser sends to the provider.
+func (w loginWorld) logoutQuery() url.Values {
+	w.t.Helper()
+	b, _ := w.loggedIn("anna")
+	page := must(b.Submit(must(b.Open(wikiURL+logintoken.LogoutPath))(w.t), nil))(w.t)
+	if !strings.HasPrefix(page.URL.String(), w.Provider.URL(demoidp.EndSession)) {
+		w.t.Fatalf("the logout ended at %s, want the provider's page", page)
+	}
+	return page.URL.Query()
+}
+
+// checkIDTokens checks that the ID token from a logout is no credential, even if the client becomes an audience.
+func (w loginWorld) checkIDTokens() {
+	const provider = "{issuer: $ISSUER, audiences: [%s], jwks: {uri: $JWKS, ca: $CA}, claims: [{name: groups, kind: list}]}"
+	hint := w.logoutQuery().Get("id_token_hint")
+	var claims struct {
+		Nonce string `json:"nonce"`
+	}
+	check(w.t, must(jwt.ParseSigned(hint, []jose.SignatureAlgorithm{jose.RS256, jose.ES256}))(w.t).UnsafeClaimsWithoutVerification(&claims))
+	if identity.NonceAllows(claims.Nonce, make([]byte, 32)) {
+		w.t.Errorf("the ID token has the nonce %q, want one that allows no admin's key", claims.Nonce)
+	}
+	w.Change(map[string]string{"IdentityProvider mesh/corp": fmt.Sprintf(provider, "api, new")})
+	if query := w.logoutQuery(); query.Has("id_token_hint") || query.Get("client_id") != "new" {
+		w.t.Errorf("with the client among the audiences, the logout sent %v, want only the client_id", query)
+	}
+	w.Change(map[string]string{"IdentityProvider mesh/corp": fmt.Sprintf(provider, "api")})
 }
 
 func (w loginWorld) checkNewClient() {

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/controlplane/internal/logins"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/tokens"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
@@ -104,7 +105,15 @@ func (s *Server) validateLogin(ctx context.Context, st *state.State, token strin
 	if subject == "" {
 		return nil, 0, errEvidence("the JWT from provider %s has no sub claim", t.Provider)
 	}
-	if nonce, _ := t.Claims["nonce"].(string); !s.cfg.Issuer.NonceAllows(nonce, key) {
+	nonce, _ := t.Claims["nonce"].(string)
+	allowed := s.cfg.Issuer.NonceAllows(nonce, key)
+	// A gateway never accepts a token that is bound to an admin's key, so such a token works even with a gateway's client.
+	if bound := allowed && !s.cfg.Issuer.NonceAllows(nonce, nil); !bound {
+		if gateway := logins.GatewayOf(st, v, t.Token); gateway != "" {
+			return nil, 0, errEvidence("the JWT for %s was issued to the client of %s; use separate clients for gateways and admins", login, gateway)
+		}
+	}
+	if !allowed {
 		return nil, 0, errEvidence("the JWT for %s was issued for a different key", login)
 	}
 	rights, why := v.Index.LoginRights(t.Token, s.cfg.Now())

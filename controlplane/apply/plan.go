@@ -172,7 +172,7 @@ func (p *plan) resumedByWorkload() map[spec.Ref][]*ztv1.InstanceRef {
 // the plan affects. It reports only on the namespaces that appear in the files.
 func (p *plan) lint(stop policy.Stop, v *view.View, f parsedFiles) (out spec.Problems) {
 	written := f.byKey()
-	for _, w := range v.Index.LintUnless(p.affectedKeys(v, f.namespaces), stop) {
+	for _, w := range v.Index.LintUnless(append(p.affectedKeys(v, f.namespaces), f.loginKeys()...), stop) {
 		d, ok := written[w.Key]
 		if !ok {
 			d, ok = v.Document(w.Key)

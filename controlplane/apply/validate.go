@@ -38,7 +38,7 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 	if f.restored { // do not reject a rollback because of references to documents that others have since removed
 		problems, warnings = nil, spec.Join(problems, warnings)
 	}
-	if problems = spec.Join(f.problems, problems, unavailableNames(st, old, f.docs, now), f.ofOtherOwners(old, next)); len(problems) > 0 {
+	if problems = spec.Join(f.problems, problems, unavailableNames(st, old, f.docs, now), f.ofOtherOwners(old, next), f.takenAudiences(old, next)); len(problems) > 0 {
 		return nil, apierr.Invalid(problems)
 	}
 	broken, stale, undecided := checkAssertions(old, next, c, f, now)

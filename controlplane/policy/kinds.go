@@ -41,6 +41,7 @@ var kinds = map[string]kindFuncs{
 	},
 	spec.KindIdentityProvider: {
 		add: (*change).addProvider, remove: (*change).removeProvider, affected: (*delta).providerDocument,
+		lint: (*linter).provider,
 	},
 	spec.KindSegment: {
 		add: (*change).addSegment, remove: (*change).removeSegment, affected: (*delta).segments,
@@ -51,6 +52,7 @@ var kinds = map[string]kindFuncs{
 	},
 	spec.KindEdgeGateway: {
 		add: (*change).addGateway, remove: (*change).removeGateway, affected: (*delta).gateway,
+		lint: func(l *linter, ref spec.Ref) { walk(l.ix.gateways, key(ref), l.gateway) },
 	},
 	spec.KindEdgeRoute: {
 		add: (*change).addRoute, remove: (*change).removeRoute, affected: (*delta).route,

@@ -38,6 +38,11 @@ func (ix *Index) Lint() []Warning {
 	walk(ix.grants, nil, l.grant)
 	walk(ix.exceptionByRef, nil, l.exception)
 	walk(ix.routes, nil, l.route)
+	ix.Gateways(l.gateway)
+	walk(ix.providers, nil, func(p *Provider) bool {
+		l.provider(spec.Ref{Namespace: spec.MeshNamespace, Name: p.Name})
+		return true
+	})
 	l.mesh()
 	return l.sorted()
 }

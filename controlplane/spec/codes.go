@@ -299,6 +299,8 @@ const (
 	WarnGatewayGrant = "ZT3014"
 	WarnRouteHeader  = "ZT3015"
 	WarnRouteSplit   = "ZT3016"
+
+	WarnLoginAudience = "ZT3017"
 )
 
 // Codes for conflicts with the cluster's stored state. Only the server reports them (packages apply and
@@ -315,6 +317,7 @@ const (
 
 	CodeNamespaceTaken = "ZT4009"
 	CodeBlockedAddress = "ZT4010"
+	CodeLoginAudience  = "ZT4011"
 )
 
 // codeGroups lists every ztmesh problem code. docs/reference/problems.md is generated from this table.
@@ -578,6 +581,7 @@ var codeGroups = []codeGroup{
 		{WarnGatewayGrant, "A grant cannot work as written through one of its gateways", "Restore the gateway's settings, or change the grant."},
 		{WarnRouteHeader, "A route sets, adds or removes a header that a Grant of its backend tests", "If the Grant is meant to test what the client sent, remove the header from requestHeaders or test another header."},
 		{WarnRouteSplit, "The workloads that share a rule's requests have different Grants", "Give the workloads the same Grants for the gateway, for example by listing all of them in to.services."},
+		{WarnLoginAudience, "A gateway's login client is one of its provider's audiences", "Register a separate client for the gateway, or remove the client from the provider's audiences."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{
 		{CodeNameReserved, "The name belonged to a deleted workload whose certificates may still be valid", "Choose another name, or apply the workload after the old certificates expire."},
@@ -591,6 +595,7 @@ var codeGroups = []codeGroup{
 		{CodeValueErased, "The change erases a Credential's value, because it deletes the Credential or would send the value elsewhere, or it erases a gateway's ACME keys (a warning that does not reject the change)", "No rollback restores an erased secret. For a Credential, run `ztctl credential set` after the change. Until then, calls that need the value fail with status 503."},
 		{CodeNamespaceTaken, "The change takes namespaces from a Kubernetes cluster (a warning that does not reject the change)", "To leave the namespaces with the cluster, keep the cluster's \"owns\" list in the Mesh. Run `ztctl get mesh -o yaml` before the change to see the list."},
 		{CodeBlockedAddress, "A Block lists an email address as a subject, so it may stop nobody (a warning that does not reject the change)", "Unless the provider uses addresses as subjects, list the subject that `ztctl session list` shows."},
+		{CodeLoginAudience, "A new or changed login client is already one of its provider's audiences", "Register a separate client for the gateway, or remove the client from the provider's audiences."},
 	}},
 }
 

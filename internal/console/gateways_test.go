@@ -12,7 +12,7 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-var gatewaySpec = doc("IdentityProvider", "mesh/corp", "issuer: 'https://id.corp.example', audiences: [edge], jwks: {uri: 'https://id.corp.example/keys'}") +
+var gatewaySpec = doc("IdentityProvider", "mesh/corp", "issuer: 'https://id.corp.example', audiences: [api], jwks: {uri: 'https://id.corp.example/keys'}") +
 	doc("Credential", "edge/wild", "hosts: ['*.corp.example'], certificate: {}") +
 	doc("EdgeGateway", "edge/public", "listeners: [{host: '*.corp.example', namespaces: [shop], certificate: wild}]") +
 	doc("EdgeGateway", "edge/out", "egress: {namespaces: [shop]}") +

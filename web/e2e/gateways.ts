@@ -17,7 +17,7 @@ const documents = [
     "IdentityProvider",
     "mesh",
     "lobby",
-    `issuer: "https://id.lobby.example", audiences: [lobby], jwks: {inline: '${JSON.stringify({ keys: [key] })}'}`,
+    `issuer: "https://id.lobby.example", audiences: [api], jwks: {inline: '${JSON.stringify({ keys: [key] })}'}`,
   ],
   ["Credential", "lobby", "site", 'hosts: ["*.lobby.example"], certificate: {}'],
   [

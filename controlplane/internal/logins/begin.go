@@ -48,7 +48,7 @@ func (m *Manager) authorizationURL(ctx context.Context, v *visit, a *edgev1.Atte
 	if v.state.LoginKeys() == nil {
 		return "", m.broken(v.name, errNoKey)
 	}
-	a.Nonce = rand.Text()
+	a.Nonce = noncePrefix + rand.Text()
 	sealed, err := m.seal(v, a)
 	if err != nil {
 		return "", m.broken(v.name, err)

@@ -99,7 +99,9 @@ func (m *Manager) peerHoldsRefreshToken(ctx context.Context, v *visit, id string
 }
 
 // clientID identifies a gateway's OAuth client in the log. Gateways that share a client share the ID.
-func (g *gateway) clientID() string { return digest(22, g.provider.Issuer, g.login.GetClient()) }
+func (g *gateway) clientID() string { return clientID(g.provider.Issuer, g.login.GetClient()) }
+
+func clientID(issuer, client string) string { return digest(22, issuer, client) }
 
 // receivesRefreshTokens reports whether a gateway's client has ever received a refresh token.
 func (m *Manager) receivesRefreshTokens(g *gateway) bool {

@@ -71,7 +71,7 @@ func (m *Manager) SignOut(ctx context.Context, caller spec.Ref, req *edgev1.Sign
 	}
 	hint := ""
 	if len(found) > 0 {
-		hint = found[0].GetIdToken()
+		hint = logoutHint(v.provider, found[0].GetIdToken())
 	}
 	// There is no return address, because the provider would reject one that is not registered. If the provider cannot
 	// sign the browser out, LoggedOut still prevents a silent login.

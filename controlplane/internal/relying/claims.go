@@ -35,6 +35,15 @@ func decode(token string) (claimSet, error) {
 	return claims, nil
 }
 
+// UnverifiedClaims returns the claims of a JWT that was validated earlier, or nil if it is malformed.
+func UnverifiedClaims(token string) map[string]any {
+	claims, _ := decode(token)
+	return claims
+}
+
+// Values returns the strings in a claim that is a string or a list.
+func Values(claims map[string]any, name string) []string { return claimSet(claims).list(name) }
+
 func (s claimSet) has(name string) bool {
 	_, ok := s[name]
 	return ok

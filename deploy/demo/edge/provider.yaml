@@ -4,7 +4,7 @@ kind: IdentityProvider
 metadata: {namespace: mesh, name: demo}
 spec:
   issuer: http://127.0.0.41:8080
-  audiences: [gateway]
+  audiences: [shop-api]
   jwks: {uri: "http://127.0.0.41:8080/jwks"}
   claims: [{name: groups, kind: list}]
 ---
