@@ -41,6 +41,7 @@ var table = map[string]row{
 	"internal/bearer":      {imports: []string{"internal/textfile"}},
 	"internal/benchport":   {},
 	"internal/broadcast":   {},
+	"internal/fair":        {},
 	"internal/certcheck":   {pure: true},
 	"internal/failpoint":   {},
 	"internal/files":       {},
@@ -146,7 +147,7 @@ var table = map[string]row{
 	"controlplane/internal/relying": {imports: []string{"internal/phrase", "internal/secret", "internal/wait"}},
 	"controlplane/internal/logins": {imports: []string{
 		"controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/relying", "controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view",
-		"internal/broadcast", "internal/logintoken", "internal/people", "internal/phrase", "internal/privatefile", "internal/secret", "store/state", "xds",
+		"internal/broadcast", "internal/fair", "internal/logintoken", "internal/people", "internal/phrase", "internal/privatefile", "internal/secret", "store/state", "xds",
 	}},
 	"controlplane/internal/leases": {imports: []string{
 		"controlplane/internal/logins", "controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view", "internal/leasecall", "internal/logintoken", "store/state",
@@ -203,7 +204,7 @@ var table = map[string]row{
 	"agent/relay":       {imports: []string{"agent/nodeclient", "internal/broadcast", "internal/files", "internal/reach", "internal/xdswire", "xds"}},
 	"agent/workloadapi": {imports: []string{"identity", "internal/broadcast"}},
 	"agent": {imports: []string{
-		"internal/heaplimit", "internal/jwtscan", "internal/leasecall", "internal/logintoken",
+		"internal/fair", "internal/heaplimit", "internal/jwtscan", "internal/leasecall", "internal/logintoken",
 		"agent/intercept", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi", "identity", "internal/bearer", "internal/broadcast", "internal/failpoint", "internal/files", "internal/logintoken", "internal/nodeheader", "internal/outside", "internal/phrase", "internal/preflight", "internal/privatefile", "internal/reach", "internal/textfile", "internal/trafficstats", "internal/version", "internal/wait", "internal/webclient", "xds", "xds/serve",
 	}},
 	"cmd/cli":         {imports: []string{"internal/settings", "internal/typo", "internal/wait"}},

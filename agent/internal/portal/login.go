@@ -20,7 +20,10 @@ const (
 	seedCookie = logintoken.Cookie + "-seed"
 	// loggedOutCookie marks a browser that must not be logged in again from the provider's old session.
 	loggedOutCookie = logintoken.Cookie + "-out"
-	targetCookie    = logintoken.Cookie + "-to"
+	// unendedCookie marks a browser that has discarded its token although no server has ended the login. Repeating that
+	// logout must not report a success.
+	unendedCookie = logintoken.Cookie + "-unended"
+	targetCookie  = logintoken.Cookie + "-to"
 	// cliCookie identifies the last login for ztctl that the user opened in this browser.
 	cliCookie = logintoken.Cookie + "-cli"
 )
@@ -199,6 +202,7 @@ func (p *Portal) finish(r *request) {
 		return
 	}
 	r.setCookie(logintoken.Cookie, resp.GetToken(), max(1, int(resp.GetUser().GetExpires().AsTime().Sub(p.cfg.Now()).Seconds())))
+	r.clearCookie(unendedCookie)
 	if r.cookie(loggedOutCookie) == promptNextTime {
 		r.clearCookie(loggedOutCookie)
 	}

@@ -15,6 +15,8 @@ const (
 	promptNextTime = "prompt"
 	// loggedOutSeconds outlasts the sessions of most providers.
 	loggedOutSeconds = 30 * 24 * 3600
+	// unendedSeconds is how long a browser keeps unendedCookie.
+	unendedSeconds = 3600
 )
 
 // confirmLogout shows the button that logs out. Any site can cause a GET request, so the request itself does nothing.
@@ -33,10 +35,13 @@ func (p *Portal) logout(r *request) {
 		})
 		return
 	}
-	token := r.cookie(logintoken.Cookie)
-	r.clearCookie(logintoken.Cookie)
-	resp, err := p.logins.EndLogin(r.Context(), &edgev1.EndLoginRequest{Visit: r.visit(token)})
+	resp, err := p.logins.EndLogin(r.Context(), &edgev1.EndLoginRequest{Visit: r.visit(r.cookie(logintoken.Cookie))})
 	problem := p.problemOf(resp, err)
+	if problem.GetCode() == logintoken.ProblemBusy {
+		r.showRefusedLogout()
+		return
+	}
+	r.clearCookie(logintoken.Cookie)
 	if !resp.GetSignsOut() && problem.GetCode() != logintoken.ProblemNotFound {
 		r.setCookie(loggedOutCookie, promptNextTime, loggedOutSeconds)
 	}
@@ -45,7 +50,8 @@ func (p *Portal) logout(r *request) {
 		r.redirect(resp.GetOrigin() + signOutPath + "?" + url.Values{"ticket": {resp.GetTicket()}}.Encode())
 	case problem.GetCode() == logintoken.ProblemNotFound:
 		r.fail(problem)
-	case problem != nil:
+	case problem != nil || r.cookie(unendedCookie) != "":
+		r.setCookie(unendedCookie, "1", unendedSeconds)
 		r.showIncompleteLogout("")
 	default:
 		r.show(http.StatusOK, page{
@@ -75,6 +81,16 @@ func (p *Portal) signOut(r *request) {
 	default:
 		r.show(http.StatusOK, page{Title: "You are logged out", Text: []string{"Your login has ended on all sites that use it."}})
 	}
+}
+
+// showRefusedLogout explains a logout that has exceeded a limit. The browser keeps its cookie, because only that cookie
+// can end the login on the other hosts.
+func (r *request) showRefusedLogout() {
+	r.w.Header().Set("Retry-After", "10")
+	r.show(http.StatusTooManyRequests, page{
+		Title: "You are not logged out", Text: []string{"This site is handling too many requests, so your login is still valid. Try again in a few seconds."},
+		Button: &link{Text: "Log out", URL: logintoken.LogoutPath},
+	})
 }
 
 // showIncompleteLogout explains a logout that the servers have not recorded. The provider's address may be empty.

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 
+	"github.com/ztmesh/ztmesh/internal/fair"
 	"github.com/ztmesh/ztmesh/internal/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
@@ -47,7 +48,8 @@ type Portal struct {
 	logins   edgev1.LoginServiceClient
 	access   edgev1.AccessServiceClient
 	mux      *http.ServeMux
-	admitted *admission
+	rates    *fair.Limit
+	admitted *fair.Queue
 	returns  returnCounter
 	logLimit *rate.Limiter
 }
@@ -55,7 +57,8 @@ type Portal struct {
 // New returns a Portal.
 func New(cfg Config) *Portal {
 	p := &Portal{
-		cfg: cfg, logins: edgev1.NewLoginServiceClient(cfg.Servers), mux: http.NewServeMux(), admitted: newAdmission(),
+		cfg: cfg, logins: edgev1.NewLoginServiceClient(cfg.Servers), mux: http.NewServeMux(),
+		rates: fair.NewLimit(requestsPerMinute), admitted: &fair.Queue{MaxActive: maxActive, MaxWaiting: maxWaiting, MaxFromClient: maxFromClient},
 		access: edgev1.NewAccessServiceClient(cfg.Servers), logLimit: rate.NewLimiter(rate.Every(time.Minute), 3),
 	}
 	for pattern, handle := range map[string]func(*request){
@@ -101,13 +104,17 @@ func (p *Portal) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (p *Portal) handle(r *request, handle func(*request)) {
-	leave, ok := p.admitted.enter(r.Context(), r.address)
-	if !ok {
+	switch client, now := fair.Client(r.address), p.cfg.Now(); {
+	case p.rates.Allow(client, now) && p.admitted.Enter(r.Context(), client, now):
+		defer p.admitted.Leave(client)
+		handle(r)
+	case r.URL.Path == logintoken.LogoutPath:
+		r.showRefusedLogout()
+	case r.URL.Path == signOutPath:
+		r.showIncompleteLogout("")
+	default:
 		r.fail(&edgev1.Problem{Code: logintoken.ProblemBusy, Message: "This site is handling too many logins. Try again in a minute."})
-		return
 	}
-	defer leave()
-	handle(r)
 }
 
 // Serve serves HTTP/1.1 until ctx is canceled.

@@ -26,6 +26,7 @@ type fakeServers struct {
 	t       testing.TB
 	err     error
 	attempt *edgev1.Attempt // the attempt that every state parameter stands for
+	logout  *edgev1.Problem // the problem of every logout
 }
 
 func (f fakeServers) Invoke(_ context.Context, _ string, req, resp any, _ ...grpc.CallOption) error {
@@ -37,6 +38,9 @@ func (f fakeServers) Invoke(_ context.Context, _ string, req, resp any, _ ...grp
 	}
 	if relay, ok := resp.(*edgev1.RelayCodeResponse); ok && f.attempt != nil {
 		relay.Attempt, relay.Ticket = f.attempt, "ticket"
+	}
+	if end, ok := resp.(*edgev1.EndLoginResponse); ok {
+		end.Problem = f.logout
 	}
 	return f.err
 }
@@ -139,21 +143,47 @@ func TestFailover(t *testing.T) {
 	}
 }
 
-func TestOneClientCannotTakeEveryTurn(t *testing.T) {
-	a, address := newAdmission(), netip.MustParseAddr("2001:db8::1")
-	var leave func()
-	for range maxFromClient {
+func logOut(p *Portal, address string, cookies ...string) *httptest.ResponseRecorder {
+	r, w := httptest.NewRequest(http.MethodPost, "https://wiki.example"+logintoken.LogoutPath, nil), httptest.NewRecorder()
+	r.Header.Set(logintoken.ClientHeader, address)
+	r.Header.Set("Cookie", strings.Join(cookies, "; "))
+	p.ServeHTTP(w, r)
+	return w
+}
+
+func TestRateOfOneClient(t *testing.T) {
+	p, address := newPortal(t, nil), netip.MustParseAddr("2001:db8::1")
+	for i := range requestsPerMinute + 1 {
 		address = address.Next()
-		leave, _ = a.enter(t.Context(), address)
+		if w := serve(p, logintoken.LogoutPath, logintoken.ClientHeader, address.String()); (w.Code == http.StatusOK) != (i < requestsPerMinute) {
+			t.Fatalf("request %d from one network got status %d, want 200 only for the first %d", i, w.Code, requestsPerMinute)
+		}
 	}
-	if _, ok := a.enter(t.Context(), address); ok {
-		t.Error("one network exceeded its share")
+	if w := logOut(p, "2001:db8:0:1::1"); w.Code != http.StatusOK {
+		t.Errorf("a logout from another network got status %d, want 200", w.Code)
 	}
-	if _, ok := a.enter(t.Context(), netip.MustParseAddr("192.0.2.1")); !ok {
-		t.Error("another client got no turn")
+	wantRefusedLogout(t, logOut(p, address.String(), logintoken.Cookie+"=token"))
+}
+
+func wantRefusedLogout(t *testing.T, w *httptest.ResponseRecorder) {
+	t.Helper()
+	if w.Code != http.StatusTooManyRequests || !strings.Contains(w.Body.String(), "You are not logged out") || len(w.Result().Cookies()) > 0 {
+		t.Errorf("a refused logout got %d %v %s, want status 429, a warning and unchanged cookies", w.Code, w.Header(), w.Body)
 	}
-	if leave(); !a.count(netip.MustParsePrefix("2001:db8::/64"), 1) {
-		t.Error("a finished request still counts")
+}
+
+func TestFailedLogoutIsNoSuccess(t *testing.T) {
+	busy := New(Config{Servers: fakeServers{t: t, logout: &edgev1.Problem{Code: logintoken.ProblemBusy}}, Logger: slog.New(slog.DiscardHandler), Now: time.Now})
+	wantRefusedLogout(t, logOut(busy, "192.0.2.1", logintoken.Cookie+"=token"))
+
+	var kept []string
+	for _, c := range logOut(newPortal(t, status.Error(codes.Unavailable, "")), "192.0.2.1", logintoken.Cookie+"=token").Result().Cookies() {
+		if c.MaxAge > 0 {
+			kept = append(kept, c.Name+"="+c.Value)
+		}
+	}
+	if w := logOut(newPortal(t, nil), "192.0.2.1", kept...); !strings.Contains(w.Body.String(), "The logout is incomplete") {
+		t.Errorf("repeating a logout that reached no server got %d %s, want the page for an incomplete logout", w.Code, w.Body)
 	}
 }
 
