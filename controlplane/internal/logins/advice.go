@@ -16,7 +16,7 @@ func (m *Manager) Describe(_ context.Context, caller spec.Ref, req *edgev1.Descr
 	if problem != nil {
 		return &edgev1.DescribeLoginResponse{Problem: problem}
 	}
-	t, problem := v.verify(false)
+	t, problem := m.verify(v, false)
 	if problem != nil {
 		return &edgev1.DescribeLoginResponse{Problem: problem}
 	}

@@ -21,7 +21,7 @@ func (m *Manager) Exchange(_ context.Context, caller spec.Ref, req *edgev1.Excha
 	if problem != nil {
 		return &edgev1.ExchangeTokenResponse{Problem: problem}
 	}
-	cli, problem := v.verify(true)
+	cli, problem := m.verify(v, true)
 	if problem == nil {
 		problem = m.checkBlocks(v, cli)
 	}

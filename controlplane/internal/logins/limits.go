@@ -4,9 +4,8 @@ import (
 	"context"
 	"time"
 
-	"golang.org/x/time/rate"
-
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/fair"
 	"github.com/ztmesh/ztmesh/internal/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
@@ -15,11 +14,17 @@ import (
 const (
 	callsPerSecond = 500
 	callBurst      = 2000
-	providerCalls  = 32 // concurrent redemptions
-	providerWait   = 10 * time.Second
+	// checksPerSecond limits the signatures that the server verifies before it knows the caller.
+	checksPerSecond = 5000
+
+	providerCalls   = 32 // concurrent redemptions
+	providerWaiters = 1024
+	providerWait    = 10 * time.Second
 )
 
-// A callClass has its own rate limit, so that a flood of login attempts does not prevent logouts.
+// A callClass has its own budget, which refuses its heaviest clients first. The calls that start a login are charged to
+// their address. The others are charged to their user, and only after their token has been verified, so anonymous
+// requests cannot use them up.
 type callClass int
 
 const (
@@ -30,9 +35,12 @@ const (
 	callClasses
 )
 
+func (c callClass) isAnonymous() bool { return c == startCalls || c == redeemCalls }
+
 type gatewayLimits struct {
-	calls     [callClasses]*rate.Limiter
-	redeeming chan struct{}
+	calls     [callClasses]*fair.Budget
+	checks    *fair.Budget // by address
+	redeeming fair.Queue   // by address
 }
 
 func (c *gatewayCache) limitsOf(ref spec.Ref) *gatewayLimits {
@@ -40,9 +48,12 @@ func (c *gatewayCache) limitsOf(ref spec.Ref) *gatewayLimits {
 	defer c.mu.Unlock()
 	l := c.limits[ref]
 	if l == nil {
-		l = &gatewayLimits{redeeming: make(chan struct{}, providerCalls)}
+		l = &gatewayLimits{
+			checks:    fair.NewBudget(checksPerSecond, checksPerSecond),
+			redeeming: fair.Queue{MaxActive: providerCalls, MaxWaiting: providerWaiters, MaxFromClient: providerWaiters},
+		}
 		for class := range l.calls {
-			l.calls[class] = rate.NewLimiter(callsPerSecond, callBurst)
+			l.calls[class] = fair.NewBudget(callsPerSecond, callBurst)
 		}
 		if c.limits == nil {
 			c.limits = map[spec.Ref]*gatewayLimits{}
@@ -52,20 +63,31 @@ func (c *gatewayCache) limitsOf(ref spec.Ref) *gatewayLimits {
 	return l
 }
 
-// enter waits for a turn to call the provider. If it returns true, the caller must call leave.
-func (l *gatewayLimits) enter(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, providerWait)
-	defer cancel()
-	select {
-	case l.redeeming <- struct{}{}:
-		return true
-	case <-ctx.Done():
-		return false
+// admit charges a call to its address, and reports whether the call may proceed.
+func (v *visit) admit() bool {
+	if v.class.isAnonymous() {
+		return v.limits.calls[v.class].Allow(v.client, v.now)
 	}
+	return v.limits.checks.Allow(v.client, v.now)
 }
 
-func (l *gatewayLimits) leave() { <-l.redeeming }
+// charge charges a call to a user whom a signature identifies. It returns nil if the call may proceed.
+func (m *Manager) charge(v *visit, user string) *edgev1.Problem {
+	if v.limits.calls[v.class].Allow(user, v.now) {
+		return nil
+	}
+	return m.busy()
+}
+
+// awaitProvider waits for a turn to call the provider. If it returns true, the caller must call leaveProvider.
+func (v *visit) awaitProvider(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, providerWait)
+	defer cancel()
+	return v.limits.redeeming.Enter(ctx, v.client, v.now)
+}
+
+func (v *visit) leaveProvider() { v.limits.redeeming.Leave(v.client) }
 
 func (m *Manager) busy() *edgev1.Problem {
-	return m.fail(failedLimit, logintoken.ProblemBusy, "Too many people are logging in at the moment. Try again in a minute.")
+	return m.fail(failedLimit, logintoken.ProblemBusy, "Too many people are logging in or out at the moment. Try again in a minute.")
 }

@@ -33,9 +33,11 @@ func (m *Manager) Logout(ctx context.Context, caller spec.Ref, req *edgev1.EndLo
 		return &edgev1.EndLoginResponse{Problem: problem}
 	}
 	resp := &edgev1.EndLoginResponse{Origin: v.origins[v.login.GetHost()]}
-	t, problem := v.verify(req.GetCli())
-	if problem != nil {
+	t, problem := m.verify(v, req.GetCli())
+	if problem.GetCode() == logintoken.ProblemLogin { // there is nothing to end
 		return resp
+	} else if problem != nil {
+		return &edgev1.EndLoginResponse{Problem: problem}
 	}
 	end := m.newEnd(v.name, t.SessionKey, t.Person(), t.Sequence, t.Expires)
 	if err := m.end(ctx, "", logv1.EndCause_END_CAUSE_LOGOUT, end); err != nil {
@@ -60,6 +62,9 @@ func (m *Manager) SignOut(ctx context.Context, caller spec.Ref, req *edgev1.Sign
 	ticket := &edgev1.LogoutTicket{}
 	if !m.open(v, req.GetTicket(), ticket) || !v.now.Before(ticket.GetExpires().AsTime()) {
 		return &edgev1.SignOutResponse{Problem: &edgev1.Problem{Code: logintoken.ProblemInvalid, Message: "This link to log out is no longer valid."}}
+	}
+	if problem := m.charge(v, ticket.GetUserKey()); problem != nil {
+		return &edgev1.SignOutResponse{Problem: problem}
 	}
 	resp := &edgev1.SignOutResponse{
 		LoggedOut: &edgev1.LoggedOut{SessionKey: ticket.GetSessionKey(), UnixSeconds: v.now.Unix()}, Incomplete: ticket.GetIncomplete(),
@@ -92,8 +97,10 @@ func (m *Manager) ReceiveLogout(ctx context.Context, caller spec.Ref, req *edgev
 		return &edgev1.ReceiveLogoutResponse{Problem: m.fail(failedRequest, logintoken.ProblemInvalid, "The logout token is invalid.")}
 	case err != nil:
 		return &edgev1.ReceiveLogoutResponse{Problem: m.broken(v.name, err)}
-	case m.isReplay(v, logout):
-		return &edgev1.ReceiveLogoutResponse{}
+	}
+	// A refused token must not count as seen, because the provider may send it again.
+	if problem := m.charge(v, digest(22, logout.Subject, logout.SessionID)); problem != nil || m.isReplay(v, logout) {
+		return &edgev1.ReceiveLogoutResponse{Problem: problem}
 	}
 	var user *logv1.Person
 	key := sessionKey(v.gateway, logout.SessionID, logout.Subject)

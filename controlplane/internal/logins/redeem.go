@@ -53,14 +53,13 @@ func (m *Manager) startOver(resp *edgev1.RedeemTicketResponse, message string) {
 }
 
 func (m *Manager) redeem(ctx context.Context, v *visit, ticket *edgev1.Ticket, verifier string, resp *edgev1.RedeemTicketResponse) {
-	limits := m.gateways.limitsOf(v.ref)
-	if !limits.enter(ctx) {
+	if !v.awaitProvider(ctx) {
 		resp.Problem = m.busy()
 		return
 	}
 	a := ticket.GetAttempt()
 	login, err := m.askProvider(ctx, v, ticket, verifier)
-	limits.leave()
+	v.leaveProvider()
 	switch {
 	case errors.Is(err, relying.ErrRejected):
 		m.startOver(resp, "The identity provider rejected the login. Log in again.")

@@ -9,6 +9,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/relying"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/fair"
 	"github.com/ztmesh/ztmesh/internal/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -22,11 +23,15 @@ type visit struct {
 	host    string
 	address string // empty if unknown
 	token   string
+
+	limits *gatewayLimits
+	class  callClass
+	client string // stands for the address in the limits
 }
 
 // visit checks the parts that all calls share. The caller has authenticated an instance of the given workload.
 func (m *Manager) visit(caller spec.Ref, class callClass, from *edgev1.Visit) (*visit, *edgev1.Problem) {
-	v := &visit{state: m.cfg.State(), now: m.cfg.Now(), host: from.GetHost(), token: from.GetToken()}
+	v := &visit{state: m.cfg.State(), now: m.cfg.Now(), host: from.GetHost(), token: from.GetToken(), class: class}
 	documents, err := m.cfg.Views.At(v.state)
 	if err == nil {
 		v.gateway, err = m.gateways.get(documents, caller)
@@ -36,15 +41,17 @@ func (m *Manager) visit(caller spec.Ref, class callClass, from *edgev1.Visit) (*
 		return nil, m.broken(caller.String(), err)
 	case v.gateway == nil || v.origins[v.host] == "":
 		return nil, &edgev1.Problem{Code: logintoken.ProblemNotFound, Message: "This site has no login."}
-	case !m.gateways.limitsOf(caller).calls[class].Allow():
+	}
+	address, err := netip.ParseAddr(from.GetAddress())
+	if err == nil {
+		v.address = address.WithZone("").String()
+	}
+	if v.limits, v.client = m.gateways.limitsOf(caller), fair.Client(address); !v.admit() {
 		return nil, m.busy()
 	}
 	// A blocked gateway may be in an attacker's hands, together with its visitors' tokens. Logouts remain possible.
 	if _, blocked := documents.Index.BlockOf(caller, v.now); blocked && class != logoutCalls {
 		return nil, m.fail(failedBlocked, logintoken.ProblemDenied, "This site's gateway is blocked. Contact the operators of this site.")
-	}
-	if a, err := netip.ParseAddr(from.GetAddress()); err == nil {
-		v.address = a.WithZone("").String()
 	}
 	return v, nil
 }
@@ -64,8 +71,9 @@ func (v *visit) wrongHost() *edgev1.Problem {
 	return &edgev1.Problem{Code: logintoken.ProblemNotFound, Message: "This address exists only on the login host, " + v.origins[v.login.GetHost()] + "."}
 }
 
-// verify returns the visitor's token if it is valid for the visited host. If cli is true, it must be a CLI token.
-func (v *visit) verify(cli bool) (*Token, *edgev1.Problem) {
+// verify returns the visitor's token if it is valid for the visited host, and charges the call to its user. If cli is
+// true, it must be a CLI token.
+func (m *Manager) verify(v *visit, cli bool) (*Token, *edgev1.Problem) {
 	host := v.host
 	if cli {
 		host = cliHost
@@ -74,7 +82,7 @@ func (v *visit) verify(cli bool) (*Token, *edgev1.Problem) {
 	if err != nil || t.Gateway != v.name || t.Host != host || t.Provider != v.provider.Name {
 		return nil, &edgev1.Problem{Code: logintoken.ProblemLogin, Message: "You are not logged in, or your login has ended."}
 	}
-	return t, nil
+	return t, m.charge(v, t.UserKey)
 }
 
 // fail counts a failure and returns its description.

@@ -28,7 +28,7 @@ func (m *Manager) Authenticate(caller spec.Ref, from *edgev1.Visit, cli bool) (*
 	if problem != nil {
 		return nil, problem
 	}
-	t, problem := v.verify(cli)
+	t, problem := m.verify(v, cli)
 	if problem != nil {
 		return nil, problem
 	}
