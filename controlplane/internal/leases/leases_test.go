@@ -475,16 +475,8 @@ func TestOnlyAffectedLeases(t *testing.T) {
 		b.endLogin("edge/public", "anna", 5)
 		step("logout", 5000, 0, 5000)
 		b.apply(map[string]string{"Grant wiki/events": ""})
-		if step("removed grant", 5000, 1, 0); table.bytes != 0 || len(table.tokens) != 0 {
-			t.Errorf("the empty table has %d bytes and %d tokens", table.bytes, len(table.tokens))
-		}
-
-		table.bytes = maxBytes / 2
-		large, small := events("/"+strings.Repeat("a", largeLease), "v1", "", ""), events("/", "v1", "", "")
-		large.Id = 1
-		table.update(&edgev1.HoldLeasesRequest{Opened: []*edgev1.Lease{large, small}})
-		if v, _ := table.evaluate(nil, true); len(v) != 1 || v[0].GetId() != 1 || v[0].GetCause() != leasecall.Limit {
-			t.Errorf("the verdicts of a half-full table are %v, want only a denial of the large lease", v)
+		if step("removed grant", 5000, 1, 0); table.shares.bytes != 0 || len(table.tokens) != 0 {
+			t.Errorf("the empty table has %d bytes and %d tokens", table.shares.bytes, len(table.tokens))
 		}
 	})
 }

@@ -13,10 +13,8 @@ import (
 )
 
 const (
-	// maxBytes limits the memory for the leases of one instance. Large leases may use only half of it, so that a client
-	// cannot crowd out everybody else with a few thousand streams that have large headers.
-	maxBytes   = 256 << 20
-	largeLease = 16 << 10
+	// maxBytes limits the memory for the leases of one instance. See share for the leases that end beyond it.
+	maxBytes = 256 << 20
 	// leaseOverhead estimates the memory that a lease takes in addition to its message.
 	leaseOverhead = 1 << 10
 )
@@ -33,7 +31,8 @@ type table struct {
 	stale     map[*lease]bool // the leases that need an evaluation
 	rejected  []uint64        // the leases that did not fit, until the agent has been told
 	tokens    map[tokenKey]*token
-	bytes     int
+	limit     int // see maxBytes
+	shares    share
 	ports     map[portKey]portInputs  // valid for index
 	decisions map[decisionKey]outcome // valid for index, until the next tick
 }
@@ -49,13 +48,14 @@ type lease struct {
 	login, bearer *token
 	payloads      string // see edgev1.Lease.JwtPayloads
 	size          int
+	share         *share
 	sent          *edgev1.LeaseVerdict // nil before the first verdict
 	allowed       bool                 // an evaluation on this server has allowed the stream
 }
 
 func newTable(cfg Config, own spec.Ref) *table {
 	return &table{
-		cfg: cfg, own: own, leases: map[uint64]*lease{}, stale: map[*lease]bool{}, tokens: map[tokenKey]*token{},
+		cfg: cfg, own: own, limit: maxBytes, leases: map[uint64]*lease{}, stale: map[*lease]bool{}, tokens: map[tokenKey]*token{},
 		ports: map[portKey]portInputs{}, decisions: map[decisionKey]outcome{},
 	}
 }
@@ -67,14 +67,23 @@ func (t *table) update(r *edgev1.HoldLeasesRequest) {
 	}
 	for _, m := range r.GetOpened() {
 		t.remove(m.GetId())
-		size := proto.Size(m) + leaseOverhead + 64*len(m.GetHeaders())
-		if total := t.bytes + size; total > maxBytes || size > largeLease && total > maxBytes/2 {
-			t.rejected = append(t.rejected, m.GetId())
-			continue
-		}
 		l := newLease(m)
-		l.size, l.login, l.bearer = size, t.share(tokenKey{m.GetLoginToken(), true}, l), t.share(tokenKey{m.GetBearerToken(), false}, l)
-		t.leases[l.id], t.stale[l], t.bytes = l, true, t.bytes+size
+		l.size = proto.Size(m) + leaseOverhead + 64*len(m.GetHeaders())
+		l.login, l.bearer = t.share(tokenKey{m.GetLoginToken(), true}, l), t.share(tokenKey{m.GetBearerToken(), false}, l)
+		t.leases[l.id], t.stale[l], l.share = l, true, t.shares.add(l)
+		for t.shares.bytes > t.limit {
+			id := t.shares.largest().id
+			t.rejected = append(t.rejected, id)
+			t.remove(id)
+		}
+	}
+}
+
+// regroup moves a lease to the share of its user, whom the verification of its token may have just revealed.
+func (t *table) regroup(l *lease) {
+	if l.share.parent.name != l.user() {
+		l.share.grow(-l.size)
+		l.share = t.shares.add(l)
 	}
 }
 
@@ -102,7 +111,7 @@ func (t *table) remove(id uint64) {
 		t.release(l.bearer, l)
 		delete(t.leases, id)
 		delete(t.stale, l)
-		t.bytes -= l.size
+		l.share.grow(-l.size)
 	}
 }
 
@@ -180,12 +189,13 @@ func (t *table) tick() {
 // due to an outdated state, and returns their leases instead.
 func (t *table) evaluate(leases []*lease, final bool) (verdicts []*edgev1.LeaseVerdict, doubtful []*lease) {
 	for _, id := range t.rejected {
-		verdicts = append(verdicts, &edgev1.LeaseVerdict{Id: id, Cause: leasecall.Limit, Reason: "the instance has too many open streams"})
+		verdicts = append(verdicts, &edgev1.LeaseVerdict{Id: id, Cause: leasecall.Limit, Reason: "the instance has too many open streams, and this one belongs to the largest share"})
 	}
 	t.rejected = nil
 	now := t.cfg.Now()
 	for _, l := range leases {
 		o := t.decide(l, now)
+		t.regroup(l)
 		if (o.denied() || o.released) && !l.allowed && !final && o.cause != leasecall.Logout {
 			doubtful = append(doubtful, l)
 			continue
