@@ -229,6 +229,17 @@ func (ix *Index) Certificates(gateway spec.Ref) []PublicCertificate {
 	return out
 }
 
+// CertificateOwner returns the namespace that makes a gateway need the ACME certificate of a host. That is the namespace of
+// the host's route for a wildcard listener, and otherwise the gateway's.
+func (ix *Index) CertificateOwner(gateway spec.Ref, host string) string {
+	if g, ok := ix.Gateway(gateway); ok && spec.IsWildcard(g.listeners.For(host).GetHost()) {
+		if r := ix.routeOf(g, host); r != nil {
+			return r.ref.Namespace
+		}
+	}
+	return gateway.Namespace
+}
+
 // Tunnel returns the TCP port that a CONNECT request to a gateway selects with an authority such as
 // "db.shop.mesh:5432". The port number may be omitted if the gateway can reach only one TCP port of the service.
 func (ix *Index) Tunnel(gateway spec.Ref, authority string) (Tunnel, bool) {

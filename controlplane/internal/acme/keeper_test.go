@@ -94,16 +94,8 @@ func (c *cluster) must(e *logv1.Entry) {
 // declare stores a gateway in the namespace edge, and lets the Keeper work for ten seconds.
 func (c *cluster) declare(name, ca string, hosts ...string) {
 	c.t.Helper()
-	text := fmt.Sprintf("{apiVersion: ztmesh.dev/v1alpha1, kind: EdgeGateway, metadata: {namespace: edge, name: %s}, spec: {acme: {directory: 'https://%s/dir'}, "+
-		"listeners: [{acme: true, host: %s}]}}", name, ca, strings.Join(hosts, "}, {acme: true, host: "))
-	docs, problems := spec.Parse([]spec.File{{Content: []byte(text)}})
-	if err := problems.Err(); err != nil {
-		c.t.Fatal(err)
-	}
-	c.must(&logv1.Entry{Op: &logv1.Entry_Apply{Apply: &logv1.Apply{ValidatedAt: c.state().Revision(), Puts: []*logv1.Put{
-		{Key: &logv1.Key{Kind: spec.KindEdgeGateway, Namespace: "edge", Name: name}, Document: spec.Canonical(docs[0])},
-	}}}})
-	time.Sleep(10 * time.Second)
+	c.put(spec.KindEdgeGateway, "edge", name,
+		fmt.Sprintf("{acme: {directory: 'https://%s/dir'}, listeners: [{acme: true, host: %s}]}", ca, strings.Join(hosts, "}, {acme: true, host: ")))
 }
 
 func (c *cluster) record(host string) *logv1.ACMECertificate {

@@ -182,7 +182,7 @@ func (w *worker) prune(ctx context.Context, st *state.State, directory string) e
 	}
 	var unused []*logv1.ACMECertificate
 	for r := range st.ACMECertificates(w.gateway.String()) {
-		if _, busy := w.busy[r.Host]; !busy && !w.hosts[r.Host] {
+		if _, busy := w.busy[r.Host]; !busy && w.hosts[r.Host] == "" {
 			unused = append(unused, r)
 			delete(w.nextQuery, r.Host)
 		}

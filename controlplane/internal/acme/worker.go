@@ -32,24 +32,29 @@ type lane int
 const (
 	firstOrder lane = iota
 	repeatedOrder
+	renewal // an order for a host that has a certificate from this CA
 	renewalQuery
 )
 
-var slots = [...]int{firstOrder: 8, repeatedOrder: 4, renewalQuery: 2}
+var slots = [...]int{firstOrder: 8, repeatedOrder: 4, renewal: 8, renewalQuery: 2}
 
 // worker keeps the certificates of one gateway. Only its own goroutine uses the fields that change.
 type worker struct {
 	cfg     Config
 	gateway spec.Ref
 	log     *slog.Logger
-	orders  *rate.Limiter
-	tasks   sync.WaitGroup
-	done    chan finished
+	// Renewals have their own rate, so that new hosts cannot delay them.
+	orders, renewals *rate.Limiter
+	tasks            sync.WaitGroup
+	done             chan finished
 
-	revision uint64          // the revision from which hosts was computed
-	hosts    map[string]bool // the hosts that need a certificate
-	settings string          // identifies everything in the spec that can make an order fail
-	changed  time.Time       // when this worker last saw the settings change
+	revision uint64            // the revision from which hosts was computed
+	hosts    map[string]string // the hosts that need a certificate, and the namespace that has asked for each
+	settings string            // identifies everything in the spec that can make an order fail
+	changed  time.Time         // when this worker last saw the settings change
+
+	tenants map[string]*tenant // by namespace
+	turns   uint64             // counts the orders
 
 	session   *session
 	busy      map[string]task      // by host
@@ -71,6 +76,7 @@ type finished struct {
 func newWorker(cfg Config, gateway spec.Ref) *worker {
 	return &worker{
 		cfg: cfg, gateway: gateway, log: cfg.Logger.With("gateway", gateway.String()), orders: rate.NewLimiter(ordersPerSecond, orderBurst),
+		renewals: rate.NewLimiter(ordersPerSecond, orderBurst), tenants: map[string]*tenant{},
 		done: make(chan finished), busy: map[string]task{}, nextQuery: map[string]time.Time{},
 	}
 }
@@ -125,10 +131,10 @@ func (w *worker) follow(st *state.State, ix *policy.Index, ca policy.ACME) {
 	if w.hosts != nil && w.revision == st.Revision() {
 		return
 	}
-	w.revision, w.hosts = st.Revision(), map[string]bool{}
+	w.revision, w.hosts = st.Revision(), map[string]string{}
 	for _, c := range ix.Certificates(w.gateway) {
 		if c.Credential == (spec.Ref{}) {
-			w.hosts[c.Hosts[0]] = true
+			w.hosts[c.Hosts[0]] = ix.CertificateOwner(w.gateway, c.Hosts[0])
 		}
 	}
 	d, _ := st.Document(state.Key{Kind: spec.KindEdgeGateway, Namespace: w.gateway.Namespace, Name: w.gateway.Name})
@@ -155,43 +161,69 @@ func (w *worker) client(directory string) (*http.Client, error) {
 }
 
 // dueAt returns when to order a certificate for the host of a record, which may be nil.
-func (w *worker) dueAt(r *logv1.ACMECertificate) (time.Time, lane) {
+func (w *worker) dueAt(r *logv1.ACMECertificate) time.Time {
 	switch f := r.GetFailure(); {
 	case f.GetDirectory() != w.session.url && r.GetDirectory() != w.session.url:
-		return time.Time{}, firstOrder
+		return time.Time{}
 	case f.GetDirectory() != w.session.url:
-		return r.GetRenewAt().AsTime(), firstOrder
+		return r.GetRenewAt().AsTime()
 	case f.GetHint() != hintWait && f.GetWhen().AsTime().Before(w.changed): // the change may have removed the cause
-		return w.changed, repeatedOrder
+		return w.changed
 	default:
-		return f.GetNextAttempt().AsTime(), repeatedOrder
+		return f.GetNextAttempt().AsTime()
 	}
 }
 
-// startOrders starts the orders that have been due for the longest time.
-func (w *worker) startOrders(ctx context.Context, st *state.State) {
-	type order struct {
-		host string
-		at   time.Time
-		lane lane
-	}
-	var due []order
-	now := w.cfg.Now()
+// A dueOrder is a host whose certificate is due.
+type dueOrder struct {
+	host   string
+	at     time.Time
+	lane   lane
+	rate   *rate.Limiter
+	tenant *tenant
+	isNew  bool // the host has no certificate from any CA
+}
+
+// dueOrders returns the orders that are due and have a free slot and rate.
+func (w *worker) dueOrders(st *state.State, now time.Time) (due []dueOrder) {
 	for host := range w.hosts {
-		if at, l := w.dueAt(st.ACMECertificate(w.gateway.String(), host)); !now.Before(at) && w.mayStart(host, l) {
-			due = append(due, order{host, at, l})
+		r := st.ACMECertificate(w.gateway.String(), host)
+		o := dueOrder{host: host, at: w.dueAt(r), lane: firstOrder, rate: w.orders, tenant: w.tenantOf(host), isNew: len(r.GetChain()) == 0}
+		if r.GetDirectory() == w.session.url {
+			o.lane, o.rate = renewal, w.renewals
+		} else if r.GetFailure().GetDirectory() == w.session.url {
+			o.lane = repeatedOrder
+		}
+		if !now.Before(o.at) {
+			due = append(due, o)
 		}
 	}
-	if len(due) == 0 || w.orders.Tokens() < 1 || !w.answersChallenges(ctx) {
+	return slices.DeleteFunc(due, w.mustWait)
+}
+
+func (w *worker) mustWait(o dueOrder) bool { return o.rate.Tokens() < 1 || !w.mayStart(o.host, o.lane) }
+
+// startOrders lets the namespaces take turns. Each starts with the order that has been due for the longest time.
+func (w *worker) startOrders(ctx context.Context, st *state.State) {
+	now := w.cfg.Now()
+	due := w.dueOrders(st, now)
+	if len(due) == 0 || !w.answersChallenges(ctx) {
 		return
 	}
-	slices.SortFunc(due, func(a, b order) int {
-		return cmp.Or(cmp.Compare(a.lane, b.lane), a.at.Compare(b.at), cmp.Compare(a.host, b.host))
-	})
-	for _, o := range due {
-		if w.mayStart(o.host, o.lane) && w.orders.Allow() {
-			w.start(ctx, o.host, o.lane, w.order)
+	for ; len(due) > 0; due = slices.DeleteFunc(due, w.mustWait) {
+		o := slices.MinFunc(due, func(a, b dueOrder) int {
+			return cmp.Or(cmp.Compare(a.tenant.turn, b.tenant.turn), cmp.Compare(a.lane, b.lane), a.at.Compare(b.at), cmp.Compare(a.host, b.host))
+		})
+		run := w.order
+		if o.isNew {
+			if until := w.takeShare(o.host, now); !until.IsZero() {
+				run = w.postpone(w.hosts[o.host], until)
+			}
 		}
+		w.turns++
+		o.tenant.turn = w.turns
+		o.rate.Allow()
+		w.start(ctx, o.host, o.lane, run)
 	}
 }
 
@@ -212,7 +244,7 @@ func (w *worker) answersChallenges(ctx context.Context) bool {
 func (w *worker) startQueries(ctx context.Context, st *state.State) {
 	now := w.cfg.Now()
 	for r := range st.ACMECertificates(w.gateway.String()) {
-		current := w.hosts[r.Host] && r.Directory == w.session.url && r.AriId != "" && now.Before(r.RenewAt.AsTime())
+		current := w.hosts[r.Host] != "" && r.Directory == w.session.url && r.AriId != "" && now.Before(r.RenewAt.AsTime())
 		if current && !now.Before(w.nextQuery[r.Host]) && w.mayStart(r.Host, renewalQuery) {
 			w.start(ctx, r.Host, renewalQuery, w.query)
 		}
