@@ -53,8 +53,8 @@ func (g requestable) targets() (out []string) {
 // personOf authenticates the visitor of the gateway whose instance is calling.
 func (s *Server) personOf(ctx context.Context, visit *edgev1.Visit, cli bool) (*person, error) {
 	var problem *edgev1.Problem
-	visitor, err := forGateway(ctx, s, func(_ context.Context, gateway spec.Ref, visit *edgev1.Visit) (v *logins.Visitor) {
-		v, problem = s.cfg.Logins.Authenticate(gateway, visit, cli)
+	visitor, err := forGateway(ctx, s, func(ctx context.Context, gateway spec.Ref, visit *edgev1.Visit) (v *logins.Visitor) {
+		v, problem = s.cfg.Logins.Authenticate(ctx, gateway, visit, cli)
 		return v
 	}, visit)
 	if err != nil {

@@ -49,6 +49,16 @@ type loginGrant struct {
 // LoginNeeds returns the needs of the login tokens for a host of a gateway, or nil if the gateway has no login. The host
 // is as in LoginClaims, or empty for the token of ztctl, which is exchanged for the token of any tunnel.
 func (ix *Index) LoginNeeds(gateway spec.Ref, host string) *LoginNeeds {
+	return ix.loginNeeds(gateway, host, true)
+}
+
+// ServiceNeeds is like LoginNeeds, but omits the claims for access requests, which the grants of any namespace can add to
+// the tokens of the login host and of ztctl.
+func (ix *Index) ServiceNeeds(gateway spec.Ref, host string) *LoginNeeds {
+	return ix.loginNeeds(gateway, host, false)
+}
+
+func (ix *Index) loginNeeds(gateway spec.Ref, host string, forRequests bool) *LoginNeeds {
 	login, ok := ix.Login(gateway)
 	if !ok {
 		return nil
@@ -59,7 +69,7 @@ func (ix *Index) LoginNeeds(gateway spec.Ref, host string) *LoginNeeds {
 	grants := ix.grantsAtHost(gateway, host)
 	var approvers []string
 	walk(ix.byCaller, []byte(gatewayTerm(gateway)), func(g *grant) bool {
-		if g.onRequest != nil && (host == "" || host == login.Host) {
+		if forRequests && g.onRequest != nil && (host == "" || host == login.Host) {
 			grants = append(grants, g)
 			if needed.addUsers(ix.usersOf(g.onRequest.approvers), nil); g.onRequest.approvers.Provider == login.Provider {
 				approvers = append(approvers, describeClaims(g.document.GetOnRequest().GetApprovers()))

@@ -11,7 +11,7 @@ import (
 )
 
 // Describe implements LoginService.DescribeLogin.
-func (m *Manager) Describe(_ context.Context, caller spec.Ref, req *edgev1.DescribeLoginRequest) *edgev1.DescribeLoginResponse {
+func (m *Manager) Describe(ctx context.Context, caller spec.Ref, req *edgev1.DescribeLoginRequest) *edgev1.DescribeLoginResponse {
 	v, problem := m.visit(caller, tokenCalls, req.GetVisit())
 	if problem != nil {
 		return &edgev1.DescribeLoginResponse{Problem: problem}
@@ -25,10 +25,28 @@ func (m *Manager) Describe(_ context.Context, caller spec.Ref, req *edgev1.Descr
 		return resp
 	}
 	resp.Demand = v.stepUpForPage(t, req.GetDenied())
-	if resp.StepUp = resp.Demand != nil; !resp.StepUp && v.isOutdated(t) {
+	if resp.StepUp = resp.Demand != nil; !resp.StepUp && m.mayLackValue(ctx, v, t) {
 		resp.Demand = &edgev1.Demand{}
 	}
 	return resp
+}
+
+// mayLackValue reports whether a new login could give a token a claim value that the services of its host need.
+func (m *Manager) mayLackValue(ctx context.Context, v *visit, t *Token) bool {
+	if outdated := v.isOutdated(t); !outdated || !v.atLoginHost() {
+		return outdated
+	}
+	current := m.renewed(ctx, v, t)
+	if current == nil {
+		return true
+	}
+	held := valuesOf(v.provider, t.Claims)
+	for value := range valuesOf(v.provider, v.serviceNeedsOf(t.Host).Claims.Select(current.Claims)) {
+		if !held[value] {
+			return true
+		}
+	}
+	return false
 }
 
 // request returns a request that the gateway sends now for the user of a token.

@@ -16,7 +16,7 @@ import (
 )
 
 // Exchange implements LoginService.ExchangeToken.
-func (m *Manager) Exchange(_ context.Context, caller spec.Ref, req *edgev1.ExchangeTokenRequest) *edgev1.ExchangeTokenResponse {
+func (m *Manager) Exchange(ctx context.Context, caller spec.Ref, req *edgev1.ExchangeTokenRequest) *edgev1.ExchangeTokenResponse {
 	v, problem := m.loginVisit(caller, tokenCalls, req.GetVisit())
 	if problem != nil {
 		return &edgev1.ExchangeTokenResponse{Problem: problem}
@@ -28,7 +28,7 @@ func (m *Manager) Exchange(_ context.Context, caller spec.Ref, req *edgev1.Excha
 	if problem != nil {
 		return &edgev1.ExchangeTokenResponse{Problem: problem}
 	}
-	tunnel, problem := v.chooseTunnel(cli, strings.TrimSuffix(strings.ToLower(req.GetHost()), "."), req.GetPort(), req.GetPortName())
+	tunnel, problem := m.chooseTunnel(ctx, v, cli, strings.TrimSuffix(strings.ToLower(req.GetHost()), "."), req.GetPort(), req.GetPortName())
 	if problem != nil {
 		return &edgev1.ExchangeTokenResponse{Problem: problem}
 	}
@@ -47,7 +47,7 @@ func (m *Manager) Exchange(_ context.Context, caller spec.Ref, req *edgev1.Excha
 
 // chooseTunnel returns the tunnel that a user asks for. If the user may not open it, the problem says what would help.
 // If nothing would, it returns the tunnel anyway, so that the service's proxy denies it and records a decision.
-func (v *visit) chooseTunnel(cli *Token, host string, port uint32, portName string) (xds.Destination, *edgev1.Problem) {
+func (m *Manager) chooseTunnel(ctx context.Context, v *visit, cli *Token, host string, port uint32, portName string) (xds.Destination, *edgev1.Problem) {
 	t := *cli
 	t.Host = host
 	var allowed, known []xds.Destination
@@ -71,7 +71,7 @@ func (v *visit) chooseTunnel(cli *Token, host string, port uint32, portName stri
 	}
 	switch len(allowed) {
 	case 0:
-		if problem := v.explainTunnel(cli, &t, requests); problem.GetCode() != logintoken.ProblemDenied || known == nil {
+		if problem := m.explainTunnel(ctx, v, cli, host, requests); problem.GetCode() != logintoken.ProblemDenied || known == nil {
 			return xds.Destination{}, problem
 		}
 		return known[0], nil
@@ -83,9 +83,19 @@ func (v *visit) chooseTunnel(cli *Token, host string, port uint32, portName stri
 	}
 }
 
-func (v *visit) explainTunnel(cli, t *Token, requests []policy.Request) *edgev1.Problem {
+// explainTunnel returns the problem for requests that the claims in a CLI token do not allow.
+func (m *Manager) explainTunnel(ctx context.Context, v *visit, cli *Token, host string, requests []policy.Request) *edgev1.Problem {
+	t, needsLogin := *cli, v.isOutdated(cli)
+	if needsLogin {
+		if current := m.renewed(ctx, v, cli); current != nil {
+			t, needsLogin = *current, false
+		}
+	}
+	t.Host = host
 	var grants []string
 	for _, r := range requests {
+		r.Token = t.Policy()
+		needsLogin = needsLogin || v.view.Index.Decide(r).Allowed
 		if s, ok := v.view.Index.StepUp(r); ok {
 			return stepUpProblem(demandOf(s.Demand), t.Host+" requires a stronger or more recent login.")
 		}
@@ -95,7 +105,7 @@ func (v *visit) explainTunnel(cli, t *Token, requests []policy.Request) *edgev1.
 	}
 	grants = slices.Compact(slices.Sorted(slices.Values(grants)))
 	switch {
-	case v.isOutdated(cli):
+	case needsLogin:
 		return stepUpProblem(nil, "The grants have changed since you logged in. Log in again.")
 	case grants != nil:
 		return &edgev1.Problem{

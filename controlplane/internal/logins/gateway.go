@@ -26,7 +26,7 @@ type gateway struct {
 
 	origins map[string]string // by host, such as "https://wiki.corp.example"
 	tunnels []xds.Destination
-	needs   sync.Map // *policy.LoginNeeds by host; see needsOf
+	needs   sync.Map // *policy.LoginNeeds by needsKey
 }
 
 // loginOf returns the login of a gateway and its provider, or nil if there is no usable login.
@@ -98,11 +98,25 @@ func newGateway(v *view.View, ref spec.Ref) (*gateway, error) {
 	return g, nil
 }
 
+type needsKey struct {
+	host         string
+	servicesOnly bool
+}
+
 // needsOf returns the needs of a public host, of a tunnel's mesh name, or of cliHost.
 func (g *gateway) needsOf(host string) *policy.LoginNeeds {
-	n, ok := g.needs.Load(host)
+	return g.cachedNeeds(needsKey{host, false}, g.view.Index.LoginNeeds)
+}
+
+// serviceNeedsOf is like needsOf, but omits the claims for access requests.
+func (g *gateway) serviceNeedsOf(host string) *policy.LoginNeeds {
+	return g.cachedNeeds(needsKey{host, true}, g.view.Index.ServiceNeeds)
+}
+
+func (g *gateway) cachedNeeds(key needsKey, compute func(spec.Ref, string) *policy.LoginNeeds) *policy.LoginNeeds {
+	n, ok := g.needs.Load(key)
 	if !ok {
-		n, _ = g.needs.LoadOrStore(host, g.view.Index.LoginNeeds(g.ref, host))
+		n, _ = g.needs.LoadOrStore(key, compute(g.ref, key.host))
 	}
 	return n.(*policy.LoginNeeds)
 }

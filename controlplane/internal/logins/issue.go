@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/internal/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -18,9 +19,17 @@ const (
 
 var errTooLarge = errors.New("the token is too large")
 
-// issue adds the claim values that its host needs to a token, and signs it.
-func (s signer) issue(g *gateway, base Token, claims map[string]any) (t *Token, signed string, err error) {
-	n := g.needsOf(base.Host)
+// issue adds the claim values that its host needs to a token, and signs it. If the values for access requests do not fit,
+// it leaves them in the session, so that one namespace's approvers cannot prevent a login.
+func (s signer) issue(g *gateway, base Token, claims map[string]any) (*Token, string, error) {
+	t, signed, err := s.issueFor(g, g.needsOf(base.Host), base, claims)
+	if errors.Is(err, errTooLarge) {
+		return s.issueFor(g, g.serviceNeedsOf(base.Host), base, claims)
+	}
+	return t, signed, err
+}
+
+func (s signer) issueFor(g *gateway, n *policy.LoginNeeds, base Token, claims map[string]any) (t *Token, signed string, err error) {
 	t = &base
 	t.Claims, t.policyHash = n.Select(t.Subject, claims), n.Fingerprint
 	if signed, err = s.sign(t); err != nil || len(signed) <= smallToken {

@@ -49,8 +49,46 @@ func claimsOf(s *edgev1.Session) (claims map[string]any) {
 }
 
 func (g *gateway) encodeClaims(claims map[string]any) []byte {
-	raw, _ := json.Marshal(declaredClaims(g.provider, claims)) // the values were decoded from JSON
+	stored := declaredClaims(g.provider, claims)
+	stored[declarationsClaim] = g.declarations()
+	raw, _ := json.Marshal(stored) // the values were decoded from JSON
 	return raw
+}
+
+// declarationsClaim holds the result of declarations among a session's claims.
+const declarationsClaim = "zt_declared"
+
+// declarations identifies the claims that the provider declares, which are those that a session stores.
+func (g *gateway) declarations() string { return digest(8, fmt.Sprintf("%q", g.provider.Claims)) }
+
+// findSession returns a session with its details from this server or else from another one, or nil.
+func (m *Manager) findSession(ctx context.Context, gateway, sessionKey, userKey string) *edgev1.Session {
+	query := &edgev1.FindSessionsRequest{Gateways: []string{gateway}, Id: sessionID(sessionKey, userKey), Details: true}
+	found := m.Find(query).GetSessions()
+	if len(found) == 0 {
+		found, _ = m.findAtPeers(ctx, query)
+	}
+	if len(found) == 0 {
+		return nil
+	}
+	return slices.MaxFunc(found, func(a, b *edgev1.Session) int { return a.GetChecked().AsTime().Compare(b.GetChecked().AsTime()) })
+}
+
+// renewed returns a token with the claim values that a new login would have, or nil if no reachable server knows them.
+// The tokens of the login host and of ztctl become outdated whenever any namespace changes certain Grants, so that alone
+// must not cause a login. Never sign the result, because a recheck watches only the values that a login has put in a token.
+func (m *Manager) renewed(ctx context.Context, v *visit, t *Token) *Token {
+	s := m.findSession(ctx, v.name, t.SessionKey, t.UserKey)
+	claims := claimsOf(s)
+	if s.GetBinding() != v.binding || claims[declarationsClaim] != v.declarations() || hasEnded(v.state, s) {
+		return nil
+	}
+	for _, name := range authenticationClaims { // another login of the session may have been stronger
+		claims[name] = t.Claims[name]
+	}
+	current := *t
+	current.Claims = v.needsOf(t.Host).Select(t.Subject, claims)
+	return &current
 }
 
 // hasEnded reports whether all tokens of a session have ended.

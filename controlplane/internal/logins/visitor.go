@@ -1,6 +1,7 @@
 package logins
 
 import (
+	"context"
 	"encoding/base64"
 
 	"google.golang.org/protobuf/proto"
@@ -17,13 +18,14 @@ type Visitor struct {
 	*Token
 	User    *edgev1.User
 	Address string // empty if unknown
-	// Outdated is true if the spec has changed since the login, so that the token may lack a claim value that it needs.
+	// Outdated is true if the token may lack a claim value that the spec has named since the login, and the session is
+	// not available either.
 	Outdated bool
 }
 
 // Authenticate verifies the token in a call from an instance of the given gateway. The token must be a CLI token if cli
 // is true, and otherwise a login token for the login host.
-func (m *Manager) Authenticate(caller spec.Ref, from *edgev1.Visit, cli bool) (*Visitor, *edgev1.Problem) {
+func (m *Manager) Authenticate(ctx context.Context, caller spec.Ref, from *edgev1.Visit, cli bool) (*Visitor, *edgev1.Problem) {
 	v, problem := m.loginVisit(caller, tokenCalls, from)
 	if problem != nil {
 		return nil, problem
@@ -32,7 +34,13 @@ func (m *Manager) Authenticate(caller spec.Ref, from *edgev1.Visit, cli bool) (*
 	if problem != nil {
 		return nil, problem
 	}
-	return &Visitor{Token: t, User: t.user(), Address: v.address, Outdated: v.isOutdated(t)}, nil
+	visitor := &Visitor{Token: t, User: t.user(), Address: v.address, Outdated: v.isOutdated(t)}
+	if visitor.Outdated {
+		if current := m.renewed(ctx, v, t); current != nil {
+			visitor.Token, visitor.Outdated = current, false
+		}
+	}
+	return visitor, nil
 }
 
 // StepUp returns a problem that asks for a login with the acr, amr and maxAge that the users require.
