@@ -95,7 +95,8 @@ type uncheckedLimit struct {
 	duration time.Duration
 	// since is when the running server saw the value change. Sessions get the whole duration from then on, because
 	// the same change may have shortened the recheck interval.
-	since time.Time
+	since    time.Time
+	lifetime time.Duration // of the gateway's logins
 }
 
 // uncheckedLimits holds the limits of the gateways that have one.
@@ -103,7 +104,19 @@ type uncheckedLimits map[string]uncheckedLimit
 
 func (l uncheckedLimits) deadline(check *edgev1.Session) time.Time {
 	limit := l[check.GetGateway()]
-	return later(check.GetChecked().AsTime(), limit.since).Add(limit.duration)
+	deadline := later(check.GetChecked().AsTime(), limit.since).Add(limit.duration)
+	if expires := check.GetExpires().AsTime(); l.isShortened(check) && expires.Before(deadline) {
+		return expires
+	}
+	return deadline
+}
+
+// isShortened reports whether limitUnchecked has made a token expire early, and no recheck has followed its login. The limit
+// may have changed since then.
+func (l uncheckedLimits) isShortened(check *edgev1.Session) bool {
+	checked := check.GetChecked().AsTime()
+	return uint64(checked.UnixMilli()) <= check.GetSequence() &&
+		check.GetExpires().AsTime().Before(checked.Add(l[check.GetGateway()].lifetime).Truncate(time.Second))
 }
 
 func (l uncheckedLimits) overdue(check *edgev1.Session, now time.Time) bool {
@@ -129,7 +142,7 @@ func (m *Manager) runDeadlines(ctx context.Context) error {
 				limit.since = m.cfg.Now()
 			}
 			if duration > 0 {
-				limits[ref.String()] = uncheckedLimit{duration, limit.since}
+				limits[ref.String()] = uncheckedLimit{duration, limit.since, lifetimeOf(login)}
 			}
 		}
 		m.sessions.load(st)
@@ -167,8 +180,10 @@ func (m *Manager) overdueChecks(st *state.State, limits uncheckedLimits) (overdu
 	now := m.cfg.Now()
 	for _, e := range m.checks.where(func(e entry) bool { return limits[e.GetGateway()].duration == 0 || limits.overdue(e.Session, now) }) {
 		// A token that has just expired because of the limit also needs an end, because a download outlasts its token.
-		// Its expiration is the login time plus the limit, rounded down to a second, which can be well before the deadline.
-		validAt := later(e.GetChecked().AsTime().Add(limits[e.GetGateway()].duration-time.Second), now.Add(-time.Minute))
+		validAt := now.Add(-time.Minute)
+		if !limits.isShortened(e.Session) {
+			validAt = later(validAt, e.GetChecked().AsTime().Add(limits[e.GetGateway()].duration-time.Second))
+		}
 		if limits.overdue(e.Session, now) && !e.isObsolete(st, validAt) {
 			overdue = append(overdue, e.Session)
 			continue

@@ -28,20 +28,25 @@ func TestOverdueChecks(t *testing.T) {
 	}
 	loggedIn := time.Unix(2e9, 950e6)
 	for name, test := range map[string]struct {
-		noticed, lifetime time.Duration // both are relative to the time of the login
-		ends              bool
+		noticed, expires, lifetime time.Duration // relative to the time of the login
+		ends                       bool
 	}{
-		"an old limit":                  {-time.Minute, limit, true},
-		"a limit noticed one tick late": {scheduleTick, limit, true},
-		"a limit noticed much later":    {30 * time.Second, limit, true},
-		"a token that is still valid":   {time.Minute, 2 * limit, true},
-		"a token that expired earlier":  {scheduleTick, limit - 10*time.Second, false},
+		"an old limit":                  {-time.Minute, limit, 8 * limit, true},
+		"a limit noticed one tick late": {scheduleTick, limit, 8 * limit, true},
+		"a limit noticed much later":    {30 * time.Second, limit, 8 * limit, true},
+		"a token that is still valid":   {time.Minute, 2 * limit, 2 * limit, true},
+		"a token that expired earlier":  {scheduleTick, limit - 10*time.Second, limit - 10*time.Second, false},
+		"a limit that was raised":       {time.Minute, limit / 2, 8 * limit, true},
+		"a limit that was lowered late": {limit, 3 * limit / 2, 8 * limit, true},
 	} {
 		check := &edgev1.Session{
-			Gateway: "edge/public", SessionKey: "s", Sequence: 1, KeyId: "k",
-			Checked: timestamppb.New(loggedIn), Expires: timestamppb.New(loggedIn.Add(test.lifetime).Truncate(time.Second)),
+			Gateway: "edge/public", SessionKey: "s", Sequence: uint64(loggedIn.UnixMilli()), KeyId: "k",
+			Checked: timestamppb.New(loggedIn), Expires: timestamppb.New(loggedIn.Add(test.expires).Truncate(time.Second)),
 		}
-		limits := uncheckedLimits{"edge/public": {duration: limit, since: loggedIn.Add(test.noticed)}}
+		limits := uncheckedLimits{"edge/public": {duration: limit, since: loggedIn.Add(test.noticed), lifetime: test.lifetime}}
+		if late := limits.deadline(check).Sub(check.GetExpires().AsTime()); test.ends && late > 0 {
+			t.Errorf("%s: the deadline is %v after the token's expiration, want no later than it", name, late)
+		}
 		cfg := Config{Dir: t.TempDir(), Now: func() time.Time { return limits.deadline(check).Add(scheduleTick) }}
 		m := &Manager{cfg: cfg, checks: newSessionStore(cfg, "checks")}
 		m.checks.put(entry{Session: check, id: idOf(check)})
