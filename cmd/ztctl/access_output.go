@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -15,7 +14,7 @@ func accessFromProto(r *ztv1.AccessRequest) logintoken.AccessRequest {
 	out := logintoken.AccessRequest{
 		ID: r.GetId(), Grant: r.GetGrant(), Gateway: r.GetGateway(), Provider: r.GetProvider(), Subject: r.GetSubject(), Name: r.GetName(),
 		Reason: r.GetReason(), Seconds: uint32(r.GetDuration().GetSeconds()), State: r.GetState(),
-		Requested: r.GetRequested().AsTime(), Until: r.GetUntil().AsTime(), DecidedBy: r.GetDecidedBy(),
+		Requested: r.GetRequested().AsTime(), Until: r.GetUntil().AsTime(), DecidedBy: r.GetDecidedBy(), NameVerified: r.GetNameVerified(),
 	}
 	if r.GetDecided() != nil {
 		out.Decided = r.GetDecided().AsTime()
@@ -27,7 +26,7 @@ func secondsText(seconds uint32) string { return periodText(time.Duration(second
 
 // requestText describes a request with the facts that an approver needs.
 func requestText(r logintoken.AccessRequest) string {
-	return fmt.Sprintf("request %s of %s for %s (%s, reason %q)", r.ID, cmp.Or(r.Name, r.Subject), r.Grant, secondsText(r.Seconds), r.Reason)
+	return fmt.Sprintf("request %s of %s for %s (subject %s/%s, %s, reason %q)", r.ID, r.Requester(), r.Grant, r.Provider, r.Subject, secondsText(r.Seconds), r.Reason)
 }
 
 // printAccess prints a request as JSON or YAML, or else one line of text.
@@ -80,12 +79,12 @@ func (a *app) printAccessList(list logintoken.AccessList) error {
 				left = shortDuration(r.Until.Sub(a.now()))
 			}
 			requests = append(requests, []string{
-				r.ID, r.Grant, cmp.Or(r.Name, r.Subject), secondsText(r.Seconds), r.State, shortDuration(a.now().Sub(r.Requested)), left, r.DecidedBy, r.Reason,
+				r.ID, r.Grant, r.Requester(), secondsText(r.Seconds), r.State, shortDuration(a.now().Sub(r.Requested)), left, r.DecidedBy, r.Subject, r.Reason,
 			})
 		}
 		if len(requests) == 0 {
 			a.note("there are no access requests")
-		} else if err := a.printTable("ID GRANT USER FOR STATE AGE EXPIRES DECIDED-BY REASON", requests); err != nil {
+		} else if err := a.printTable("ID GRANT USER FOR STATE AGE EXPIRES DECIDED-BY SUBJECT REASON", requests); err != nil {
 			return err
 		}
 		for _, g := range list.Grants {

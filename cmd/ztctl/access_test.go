@@ -50,6 +50,7 @@ func TestAccessOnRequest(t *testing.T) {
 	w.checkApproval()
 	w.checkChanges()
 	w.checkPage()
+	w.checkChosenName()
 }
 
 func (w accessWorld) request(l *laptop, flags string) string {
@@ -192,4 +193,24 @@ func (w accessWorld) checkPage() {
 		w.t.Fatalf("after the step-up: %v, %v", page, err)
 	}
 	w.wantCopies(1, "after an approval on the page")
+}
+
+// checkChosenName checks that an approver can tell a verified address from a user name that looks like one.
+func (w accessWorld) checkChosenName() {
+	const name = "chief@corp.example"
+	eve := edgetest.User(name, "staff")
+	eve.Subject, eve.Email = "id-eve", ""
+	w.Provider.SetUser(eve)
+	l := w.laptop(name)
+	l.run("login"+w.firstFlags(), exitOK)
+	id, shown := w.request(l, "--reason urgent"), []string{name + "(unverified)", "id-eve"}
+	w.sam.run("access approve --dry-run "+id, exitOK, shown...)
+	for _, list := range []string{
+		w.sam.run("access list", exitOK, shown...), w.bob.run("access list"+w.admin, exitOK, shown...),
+		w.Visit(w.sam.browser, "sam", edgetest.LoginURL+logintoken.AccessPagePath).Body,
+	} {
+		if !strings.Contains(list, shown[0]) || !strings.Contains(list, shown[1]) || strings.Contains(list, "anna@corp.example(") {
+			w.t.Errorf("the approver sees %s, want %q and no mark on a verified address", list, shown)
+		}
+	}
 }

@@ -141,6 +141,7 @@ func (s *Server) requestAccess(ctx context.Context, req *edgev1.RequestAccessReq
 	r := &logv1.AccessRequest{
 		Grant: g.Grant.String(), GrantHash: p.state.GrantHash(g.Grant.String()), Gateway: p.Gateway, Requester: p.Person(),
 		Reason: reason, Duration: durationpb.New(duration), Until: timestamppb.New(until),
+		NameVerified: p.Email != "" && p.state.Readable(state.VerifiedNames.Format(), nil) == nil,
 	}
 	if req.GetDryRun() {
 		r.State, r.Requested = accessPending, timestamppb.New(p.now)
@@ -202,7 +203,7 @@ func newestRequestFirst(a, b *logv1.AccessRequest) int {
 func (p *person) describe(r *logv1.AccessRequest) *edgev1.Access {
 	out := &edgev1.Access{
 		Id: r.GetId(), Grant: r.GetGrant(), Gateway: r.GetGateway(), Reason: r.GetReason(), Seconds: uint32(r.GetDuration().GetSeconds()),
-		Provider: r.GetRequester().GetProvider(), Subject: r.GetRequester().GetSubject(), Name: r.GetRequester().GetName(),
+		Provider: r.GetRequester().GetProvider(), Subject: r.GetRequester().GetSubject(), Name: r.GetRequester().GetName(), NameVerified: r.GetNameVerified(),
 		State: state.AccessStateName(state.AccessStateAt(r, p.now)), Requested: r.GetRequested(), Until: r.GetUntil(),
 		DecidedBy: r.GetDecidedBy(), Decided: r.GetDecided(), Comment: r.GetComment(), Own: p.made(r),
 	}

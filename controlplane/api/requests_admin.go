@@ -63,7 +63,7 @@ func (s *Server) RevokeAccess(ctx context.Context, req *ztv1.RevokeAccessRequest
 func accessRequestOf(r *logv1.AccessRequest, now time.Time) *ztv1.AccessRequest {
 	return &ztv1.AccessRequest{
 		Id: r.GetId(), Grant: r.GetGrant(), Gateway: r.GetGateway(), Reason: r.GetReason(), Duration: r.GetDuration(),
-		Provider: r.GetRequester().GetProvider(), Subject: r.GetRequester().GetSubject(), Name: r.GetRequester().GetName(),
+		Provider: r.GetRequester().GetProvider(), Subject: r.GetRequester().GetSubject(), Name: r.GetRequester().GetName(), NameVerified: r.GetNameVerified(),
 		State: state.AccessStateName(state.AccessStateAt(r, now)), Requested: r.GetRequested(), Until: r.GetUntil(),
 		DecidedBy: r.GetDecidedBy(), Decided: r.GetDecided(),
 	}

@@ -75,6 +75,20 @@ type AccessRequest struct {
 	// Unconfirmed is true if a proxy has not confirmed the approval or revocation in time. It is set only in the
 	// response to a decision or to a query with an ID.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
+	// NameVerified is true if Name is an email address that the provider has verified. Older servers and agents never set it.
+	NameVerified bool `json:"nameVerified"`
+}
+
+// Requester returns the name by which an approver knows the requester, with a mark if the requester may have chosen it.
+// The mark adds no space, which would shift the columns of a table.
+func (r AccessRequest) Requester() string {
+	switch {
+	case r.Name == "":
+		return r.Subject
+	case r.NameVerified:
+		return r.Name
+	}
+	return r.Name + "(unverified)"
 }
 
 // RequestableGrant describes a Grant that has onRequest.

@@ -107,7 +107,7 @@ func (s *State) applyRequestAccess(r *logv1.AccessRequest) Result {
 		return Result{Err: err}
 	}
 	s.putRequest(&logv1.AccessRequest{
-		Id: r.GetId(), Grant: r.GetGrant(), GrantHash: r.GetGrantHash(), Gateway: r.GetGateway(), Requester: r.GetRequester(),
+		Id: r.GetId(), Grant: r.GetGrant(), GrantHash: r.GetGrantHash(), Gateway: r.GetGateway(), Requester: r.GetRequester(), NameVerified: r.GetNameVerified(),
 		Reason: r.GetReason(), Duration: r.GetDuration(), Until: r.GetUntil(), Requested: timestamppb.New(s.when), State: accessPending,
 	})
 	return Result{Changed: Changes{AccessRequests: sortedSet(append(changed, r.GetId()))}}

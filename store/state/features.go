@@ -56,6 +56,7 @@ const (
 
 	Format6Fields  Feature = "documents with fields that were added in format 6"
 	RefreshClients Feature = "recording which OAuth clients have received refresh tokens"
+	VerifiedNames  Feature = "recording whether the name in an access request is verified"
 )
 
 // Format returns the oldest format that supports the feature.
@@ -71,7 +72,7 @@ func (f Feature) Format() uint32 {
 	case NewerFields, ReleasedAddresses, AdminOrigins, ProvenAddresses, ScopedEvidence, ScopedKeys, EgressAddresses, DefaultRouting, ServiceEndpoints,
 		CredentialValues, EdgeState, ReplacedEvidence:
 		return 5
-	case Format6Fields, RefreshClients:
+	case Format6Fields, RefreshClients, VerifiedNames:
 		return 6
 	}
 	return Format + 1 // No server supports an unknown feature.

@@ -52,6 +52,13 @@ func FormatOf(e *logv1.Entry) uint32 {
 	return needs
 }
 
+func formatOfRequest(r *logv1.AccessRequest) uint32 {
+	if r.GetNameVerified() {
+		return 6
+	}
+	return 5
+}
+
 func formatOfOperation(e *logv1.Entry) uint32 {
 	switch op := e.GetOp().(type) {
 	case *logv1.Entry_SetInstanceState, *logv1.Entry_RenewKey, *logv1.Entry_ChangeRoots, *logv1.Entry_PutBundle, *logv1.Entry_PutJwtKeys:
@@ -63,6 +70,8 @@ func formatOfOperation(e *logv1.Entry) uint32 {
 			return 5
 		}
 		return max(4, formatOfInstance(op.Attest.GetInstance()))
+	case *logv1.Entry_RequestAccess:
+		return formatOfRequest(op.RequestAccess.GetRequest())
 	case *logv1.Entry_AddRefreshClient:
 		return 6
 	case *logv1.Entry_PutCredential:
@@ -216,8 +225,10 @@ func formatOfRecord(r *logv1.Record) uint32 {
 		return 4
 	case *logv1.Record_KubernetesService:
 		return formatOfServices(r.KubernetesService)
-	case *logv1.Record_CredentialValue, *logv1.Record_EndedLogin, *logv1.Record_AcmeAccount, *logv1.Record_AcmeCertificate, *logv1.Record_AccessRequest:
+	case *logv1.Record_CredentialValue, *logv1.Record_EndedLogin, *logv1.Record_AcmeAccount, *logv1.Record_AcmeCertificate:
 		return 5
+	case *logv1.Record_AccessRequest:
+		return formatOfRequest(r.AccessRequest)
 	case *logv1.Record_RefreshClient:
 		return 6
 	case *logv1.Record_Server:

@@ -89,6 +89,21 @@ func sampleRefreshClients(t testing.TB) *cluster {
 	return c
 }
 
+func sampleVerifiedName(t testing.TB) *cluster {
+	c := withGateways(t)
+	e := c.request("a", "shop/dba", anna)
+	e.GetRequestAccess().Request.NameVerified = true
+	c.must(e)
+	return c
+}
+
+func TestVerifiedName(t *testing.T) {
+	c := sampleVerifiedName(t)
+	if r, format := c.s.AccessRequest("a"), c.s.SnapshotFormat(); !r.GetNameVerified() || format != 6 {
+		t.Errorf("the state has the request %v and the format %d, want a verified name and 6", r, format)
+	}
+}
+
 func TestRefreshClients(t *testing.T) {
 	c := sampleRefreshClients(t)
 	older := addRefreshClient("third")

@@ -25,6 +25,7 @@ func TestGoldenEntries(t *testing.T) {
 		"format-5-edge": sampleEdge(t), "format-5-reinstalled": sampleReinstalled(t), "format-6": sampleCluster6(t),
 		"format-6-urls": sampleURLTests(t), "format-6-refresh": sampleRefreshClients(t),
 		"format-6-exposure": sampleExposure(t),
+		"format-6-names":    sampleVerifiedName(t),
 	} {
 		file := filepath.Join("testdata", name+".entries")
 		if _, err := os.Stat(file); *update && errors.Is(err, os.ErrNotExist) {

@@ -90,7 +90,7 @@ func accessOf(a *edgev1.Access) logintoken.AccessRequest {
 		ID: a.GetId(), Grant: a.GetGrant(), Services: a.GetServices(), Gateway: a.GetGateway(),
 		Provider: a.GetProvider(), Subject: a.GetSubject(), Name: a.GetName(), Reason: a.GetReason(), Seconds: a.GetSeconds(), State: a.GetState(),
 		Requested: a.GetRequested().AsTime(), Until: a.GetUntil().AsTime(), DecidedBy: a.GetDecidedBy(), Comment: a.GetComment(),
-		Own: a.GetOwn(), Unconfirmed: a.GetUnconfirmed(),
+		NameVerified: a.GetNameVerified(), Own: a.GetOwn(), Unconfirmed: a.GetUnconfirmed(),
 	}
 	if a.GetDecided() != nil {
 		out.Decided = a.GetDecided().AsTime()

@@ -120,7 +120,7 @@ func renderAccess(list *edgev1.ListAccessResponse, token string) string {
 		m.add("<p>There are no requests that you made or may approve.</p>\n")
 	}
 	for _, a := range list.GetRequests() {
-		m.add("<section><h3><bdi>%s</bdi> for %s: %s</h3>\n<dl>\n", cmp.Or(a.GetName(), a.GetSubject()), a.GetGrant(), a.GetState())
+		m.add("<section><h3><bdi>%s</bdi> for %s: %s</h3>\n<dl>\n", accessOf(a).Requester(), a.GetGrant(), a.GetState())
 		for _, f := range accessFacts(a) {
 			if f.Value != "" {
 				m.add("<dt>%s</dt><dd><bdi>%s</bdi></dd>\n", f.Name, f.Value)
@@ -148,10 +148,10 @@ func renderAccess(list *edgev1.ListAccessResponse, token string) string {
 
 func accessFacts(a *edgev1.Access) []fact {
 	facts := []fact{
+		{"Subject", a.GetProvider() + "/" + a.GetSubject()},
 		{"Reason", a.GetReason()},
 		{"Services", strings.Join(a.GetServices(), ", ")},
 		{"Duration", durationText(a.GetSeconds())},
-		{"Subject", a.GetProvider() + "/" + a.GetSubject()},
 		{"Request ID", a.GetId()},
 		{"Decided by", a.GetDecidedBy()},
 		{"Comment", a.GetComment()},

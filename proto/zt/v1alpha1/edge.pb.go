@@ -632,7 +632,9 @@ type AccessRequest struct {
 	// When a pending request or the approved access expires.
 	Until *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=until,proto3" json:"until,omitempty"`
 	// The EdgeGateway at which the user made the request, as namespace/name.
-	Gateway       string `protobuf:"bytes,13,opt,name=gateway,proto3" json:"gateway,omitempty"`
+	Gateway string `protobuf:"bytes,13,opt,name=gateway,proto3" json:"gateway,omitempty"`
+	// True if `name` is an email address that the provider has verified. Otherwise, the requester may have chosen the name.
+	NameVerified  bool `protobuf:"varint,14,opt,name=name_verified,json=nameVerified,proto3" json:"name_verified,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -756,6 +758,13 @@ func (x *AccessRequest) GetGateway() string {
 		return x.Gateway
 	}
 	return ""
+}
+
+func (x *AccessRequest) GetNameVerified() bool {
+	if x != nil {
+		return x.NameVerified
+	}
+	return false
 }
 
 type ListAccessRequestsRequest struct {
@@ -1007,7 +1016,7 @@ const file_zt_v1alpha1_edge_proto_rawDesc = "" +
 	"\x05exact\x18\x06 \x01(\bR\x05exact\"i\n" +
 	"\x13EndSessionsResponse\x120\n" +
 	"\bsessions\x18\x01 \x03(\v2\x14.zt.v1alpha1.SessionR\bsessions\x12 \n" +
-	"\vunreachable\x18\x02 \x03(\tR\vunreachable\"\xbf\x03\n" +
+	"\vunreachable\x18\x02 \x03(\tR\vunreachable\"\xe4\x03\n" +
 	"\rAccessRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05grant\x18\x02 \x01(\tR\x05grant\x12\x1a\n" +
@@ -1023,7 +1032,8 @@ const file_zt_v1alpha1_edge_proto_rawDesc = "" +
 	" \x01(\tR\tdecidedBy\x124\n" +
 	"\adecided\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\adecided\x120\n" +
 	"\x05until\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x18\n" +
-	"\agateway\x18\r \x01(\tR\agateway\"X\n" +
+	"\agateway\x18\r \x01(\tR\agateway\x12#\n" +
+	"\rname_verified\x18\x0e \x01(\bR\fnameVerified\"X\n" +
 	"\x19ListAccessRequestsRequest\x12%\n" +
 	"\tnamespace\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18?R\tnamespace\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"T\n" +

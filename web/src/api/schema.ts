@@ -1666,6 +1666,7 @@ export interface components {
             decided?: string;
             until?: string;
             gateway?: string;
+            nameVerified?: boolean;
         };
         v1alpha1AddAdminRequest: {
             name?: string;

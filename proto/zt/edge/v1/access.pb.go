@@ -42,6 +42,7 @@ type Access struct {
 	Comment       string                 `protobuf:"bytes,15,opt,name=comment,proto3" json:"comment,omitempty"`
 	Own           bool                   `protobuf:"varint,16,opt,name=own,proto3" json:"own,omitempty"`
 	Unconfirmed   bool                   `protobuf:"varint,17,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	NameVerified  bool                   `protobuf:"varint,18,opt,name=name_verified,json=nameVerified,proto3" json:"name_verified,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -191,6 +192,13 @@ func (x *Access) GetOwn() bool {
 func (x *Access) GetUnconfirmed() bool {
 	if x != nil {
 		return x.Unconfirmed
+	}
+	return false
+}
+
+func (x *Access) GetNameVerified() bool {
+	if x != nil {
+		return x.NameVerified
 	}
 	return false
 }
@@ -686,7 +694,7 @@ var File_zt_edge_v1_access_proto protoreflect.FileDescriptor
 const file_zt_edge_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"\x17zt/edge/v1/access.proto\x12\n" +
-	"zt.edge.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x16zt/edge/v1/login.proto\"\x85\x04\n" +
+	"zt.edge.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x16zt/edge/v1/login.proto\"\xaa\x04\n" +
 	"\x06Access\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05grant\x18\x02 \x01(\tR\x05grant\x12\x1a\n" +
@@ -706,7 +714,8 @@ const file_zt_edge_v1_access_proto_rawDesc = "" +
 	"\adecided\x18\x0e \x01(\v2\x1a.google.protobuf.TimestampR\adecided\x12\x18\n" +
 	"\acomment\x18\x0f \x01(\tR\acomment\x12\x10\n" +
 	"\x03own\x18\x10 \x01(\bR\x03own\x12 \n" +
-	"\vunconfirmed\x18\x11 \x01(\bR\vunconfirmed\"e\n" +
+	"\vunconfirmed\x18\x11 \x01(\bR\vunconfirmed\x12#\n" +
+	"\rname_verified\x18\x12 \x01(\bR\fnameVerified\"e\n" +
 	"\x10RequestableGrant\x12\x14\n" +
 	"\x05grant\x18\x01 \x01(\tR\x05grant\x12\x1a\n" +
 	"\bservices\x18\x02 \x03(\tR\bservices\x12\x1f\n" +

@@ -1069,6 +1069,8 @@ type AccessRequest struct {
 	Duration *durationpb.Duration `protobuf:"bytes,7,opt,name=duration,proto3" json:"duration,omitempty"`
 	// When the pending request or the approved access expires.
 	Until *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=until,proto3" json:"until,omitempty"`
+	// Since format 6. True if the requester's name is an email address that the provider has verified.
+	NameVerified bool `protobuf:"varint,17,opt,name=name_verified,json=nameVerified,proto3" json:"name_verified,omitempty"`
 	// The state machine sets the remaining fields.
 	Requested *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=requested,proto3" json:"requested,omitempty"`
 	State     AccessState            `protobuf:"varint,10,opt,name=state,proto3,enum=zt.log.v1.AccessState" json:"state,omitempty"`
@@ -1170,6 +1172,13 @@ func (x *AccessRequest) GetUntil() *timestamppb.Timestamp {
 		return x.Until
 	}
 	return nil
+}
+
+func (x *AccessRequest) GetNameVerified() bool {
+	if x != nil {
+		return x.NameVerified
+	}
+	return false
 }
 
 func (x *AccessRequest) GetRequested() *timestamppb.Timestamp {
@@ -1445,7 +1454,7 @@ const file_zt_log_v1_edge_proto_rawDesc = "" +
 	"\x12PutACMECertificate\x12<\n" +
 	"\vcertificate\x18\x01 \x01(\v2\x1a.zt.log.v1.ACMECertificateR\vcertificate\x12\x1a\n" +
 	"\breplaces\x18\x02 \x01(\x04R\breplaces\x12\x16\n" +
-	"\x06delete\x18\x03 \x01(\bR\x06delete\"\xf2\x04\n" +
+	"\x06delete\x18\x03 \x01(\bR\x06delete\"\x97\x05\n" +
 	"\rAccessRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05grant\x18\x02 \x01(\tR\x05grant\x12\x1d\n" +
@@ -1455,7 +1464,8 @@ const file_zt_log_v1_edge_proto_rawDesc = "" +
 	"\trequester\x18\x05 \x01(\v2\x11.zt.log.v1.PersonR\trequester\x12\x16\n" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x125\n" +
 	"\bduration\x18\a \x01(\v2\x19.google.protobuf.DurationR\bduration\x120\n" +
-	"\x05until\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x128\n" +
+	"\x05until\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12#\n" +
+	"\rname_verified\x18\x11 \x01(\bR\fnameVerified\x128\n" +
 	"\trequested\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\trequested\x12,\n" +
 	"\x05state\x18\n" +
 	" \x01(\x0e2\x16.zt.log.v1.AccessStateR\x05state\x12-\n" +
