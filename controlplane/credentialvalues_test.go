@@ -270,6 +270,13 @@ func TestEditErasesValue(t *testing.T) {
 	c.Submit(workload("shop", "web"))
 	rollback()
 	expect("after the Credential was restored", false)
+	c.setValue("shop/pay", "four")
+	if !erases(c.Submit(payShop(443) + strings.Replace(payCredential, "authorization", "idempotency-key", 1) + payGrant)) {
+		t.Error("renaming the header does not warn")
+	}
+	expect("after the header was renamed", false)
+	rollback()
+	expect("after a rollback to the first header", false)
 
 	// Whichever of two concurrent changes commits first, a value is kept only if it was set for the new port.
 	for port := 1000; port < 1010; port++ {
@@ -389,7 +396,12 @@ func TestCredentialsOverADS(t *testing.T) {
 	c.setValue("shop/pay", "two")
 	await("Bearer two")
 	c.Submit(strings.Replace(all, "Bearer ", "Token ", 1))
-	await("Token two")
+	await("")
+	c.setValue("shop/pay", "three")
+	await("Token three")
+	c.Submit(all)
+	c.setValue("shop/pay", "four")
+	await("Bearer four")
 	c.Submit(all + document("Block", "shop", "b", "{services: [pay], reason: r}"))
 	await("")
 }

@@ -206,14 +206,19 @@ func (s *Server) StoreOwnCredential(ctx context.Context, req *ztv1.StoreCredenti
 		_, err = ztv1.NewPeerServiceClient(conn).StoreCredential(ctx, req)
 		return err
 	}
-	ctx = context.WithValue(ctx, callKey{}, call{
-		principal: Principal{Role: RoleServer, Name: s.cfg.ServerID}, method: ztv1.PeerService_StoreCredential_FullMethodName,
-	})
+	ctx = s.asOwnCall(ctx)
 	for {
 		if _, err := s.StoreCredential(ctx, req); !errors.Is(err, state.ErrRevalidate) {
 			return err
 		}
 	}
+}
+
+// asOwnCall returns a context for a change that this server makes to a value in its own name.
+func (s *Server) asOwnCall(ctx context.Context) context.Context {
+	return context.WithValue(ctx, callKey{}, call{
+		principal: Principal{Role: RoleServer, Name: s.cfg.ServerID}, method: ztv1.PeerService_StoreCredential_FullMethodName,
+	})
 }
 
 // WatchCredentials implements NodeService.WatchCredentials.

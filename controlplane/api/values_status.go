@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -55,7 +56,8 @@ func (s *Server) ListCredentials(ctx context.Context, req *ztv1.ListCredentialsR
 	for _, c := range selected {
 		status := s.credentialStatus(st, ix, c)
 		if p := reports.sources[status.Credential]; p != nil && c.Source.Kind != spec.SourceSet {
-			status.Problem, status.Hint = p.Problem, p.Hint
+			status.Problem, status.Hint = cmp.Or(p.Problem, status.Problem), cmp.Or(p.Hint, status.Hint)
+			status.UnrestrictedSecret = p.UnrestrictedSecret
 		}
 		status.Holders, status.Disconnected = s.credentialHolders(st, ix, c, reports)
 		resp.Credentials = append(resp.Credentials, status)

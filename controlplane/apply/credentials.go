@@ -62,7 +62,7 @@ func (p *plan) afterErasure(ref spec.Ref) string {
 	case c.Source.Kind == spec.SourceSet:
 		return fmt.Sprintf("%s Run \"ztctl credential set %s\" after the change. Until then, %s.", final, ref, cmp.Or(withoutValue[c.Type], "calls that need the value fail with status 503"))
 	default:
-		return fmt.Sprintf("%s The servers read a value from %s if that source authorizes the new destinations.", final, c.Source)
+		return fmt.Sprintf("%s The servers read a value from %s if that source authorizes the new settings.", final, c.Source)
 	}
 }
 

@@ -2,10 +2,12 @@ package findings
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // unverifiedEncryption reports a finding if the proxy forwards connections to an external service without checking
@@ -44,6 +46,41 @@ func (a *auditor) unusedCredentials() {
 			Message: "no workload can use the credential", Evidence: []string{evidence},
 			Fix: a.edit(d, "revoke the secret at its issuer, and remove the Credential"),
 		})
+	}
+}
+
+// unrestrictedSecrets reports the Credentials whose sources name no header, OAuth client or AWS service. Only the
+// servers know the annotations of a Kubernetes Secret.
+func (a *auditor) unrestrictedSecrets() {
+	var paths []*ztv1.VaultPath
+	for _, d := range a.Docs {
+		paths = append(paths, d.GetMesh().GetVaultPaths()...)
+	}
+	secrets := map[string]bool{}
+	if a.Cluster != nil {
+		for _, status := range a.Cluster.Credentials {
+			secrets[status.Credential] = status.UnrestrictedSecret
+		}
+	}
+	for _, d := range a.Docs {
+		c, ok := a.Index.Credential(d.Ref())
+		if d.GetCredential() == nil || !ok || spec.IsGatewayCredential(c.Type) {
+			continue
+		}
+		f := Finding{Message: c.Source.String() + " may be used with any header, OAuth client or AWS service"}
+		switch i := slices.IndexFunc(paths, func(p *ztv1.VaultPath) bool {
+			return spec.VaultPathCovers(p, c.Ref.Namespace, c.Source.Name) && p.Header == nil && p.Oauth == nil && p.Aws == nil
+		}); {
+		case c.Source.Kind == spec.SourceVault && i >= 0:
+			f.Evidence = []string{"the entry for " + paths[i].Path + " in the Mesh's vaultPaths sets none of header, oauth and aws"}
+			f.Fix = Fix{"as an admin, copy the Credential's " + c.Type + " field to that entry", "ztctl get mesh -o yaml"}
+		case c.Source.Kind == spec.SourceKubernetes && secrets[c.Ref.String()]:
+			f.Evidence = []string{"the Secret has none of the annotations ztmesh.dev/header, ztmesh.dev/oauth and ztmesh.dev/aws"}
+			f.Fix = Fix{"copy the Credential's " + c.Type + " field, as JSON, to the Secret's annotation ztmesh.dev/" + c.Type, "ztctl credential list -n " + c.Ref.Namespace}
+		default:
+			continue
+		}
+		a.addAt(unrestrictedSecret, d, "spec.source", f, c.Source.String())
 	}
 }
 

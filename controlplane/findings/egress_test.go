@@ -42,3 +42,19 @@ Grant shop/g {from: {workloads: [app]}, to: {services: [pay], methods: [GET]}}`)
 		}
 	}
 }
+
+func TestUnrestrictedSecrets(t *testing.T) {
+	const header = "hosts: [a.example], header: {name: x-key}"
+	in := input(t, `
+Mesh mesh/mesh {trustDomain: shop.example, vaultPaths: [{path: kv/open/*, namespace: shop, hosts: [a.example]}, {path: kv/*, namespace: shop, `+header+`}]}
+Credential shop/open {`+header+`, source: {vault: {path: kv/open/a}}}
+Credential shop/bound {`+header+`, source: {vault: {path: kv/a}}}
+Credential shop/tls {hosts: [a.example], certificate: {}, source: {vault: {path: kv/open/tls}}}
+Credential shop/secret {`+header+`, source: {kubernetes: {cluster: main, secret: a}}}
+Credential shop/annotated {`+header+`, source: {kubernetes: {cluster: main, secret: b}}}`)
+	in.Cluster = &findings.Cluster{Credentials: []*ztv1.CredentialStatus{{Credential: "shop/secret", UnrestrictedSecret: true}, {Credential: "shop/annotated"}}}
+	got := of(findings.Audit(in), "unrestricted-secret")
+	if len(got) != 2 || got[0].Subject != "Credential shop/open" || got[1].Subject != "Credential shop/secret" {
+		t.Errorf("auditing the sources: got %q, want findings for shop/open and shop/secret", names(got))
+	}
+}

@@ -118,6 +118,7 @@ func Audit(in Input) *Report {
 	a.edge()
 	a.lifetimes()
 	a.unusedCredentials()
+	a.unrestrictedSecrets()
 	a.endlessGrants()
 	a.untestedGrants()
 	if in.Cluster == nil {

@@ -302,6 +302,12 @@ var (
 		[]string{tenet6},
 		sourceCredentials,
 	}
+	unrestrictedSecret = &Rule{
+		"unrestricted-secret", Credentials, Medium, "A secret's source lets editors choose how the value is sent",
+		"An editor can move the value to a header that the API repeats in its responses, or request wider rights with it.",
+		[]string{tenet3, tenet6},
+		sourceSpec,
+	}
 	unusedCredential = &Rule{
 		"unused-credential", Credentials, Low, "No workload can use a Credential",
 		"The secret stays valid at its issuer, although nobody needs it or would notice its misuse.",
@@ -356,7 +362,7 @@ func Rules() []*Rule {
 		plaintextTracing, unverifiedEncryption, temporaryAccess,
 		proxyBypass, anonymousGrant, unservedPort, noUser, anyUser, unlimitedRoute, corsCredentials, missingCertificate,
 		localCaller, trustedHops, addressCookie, routeWithoutGrant, grantWithoutRoute,
-		adminFile, expiringRoot, longJoinToken, longCertificate, longJWT, longLogin, uncheckedLogin, oldCredential, unusedCredential, viewerFile, endlessGrant,
+		adminFile, expiringRoot, longJoinToken, longCertificate, longJWT, longLogin, uncheckedLogin, oldCredential, unrestrictedSecret, unusedCredential, viewerFile, endlessGrant,
 		breakGlass, manualApply, oldShadow, untestedGrant,
 	}
 }

@@ -1,16 +1,19 @@
 package policy
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// Binding describes everywhere that a spec sends a Credential's value. The servers store each value together with
+// Binding describes where and how a spec sends a Credential's value. The servers store each value together with
 // the Binding of the spec for which the value was set, and erase the value if a later spec exceeds that Binding.
 //
 // The Raft log contains the JSON encoding of this type, so fields can only be added.
@@ -27,6 +30,67 @@ type Binding struct {
 	Issuers []string `json:"issuers,omitempty"`
 	// ExpectedIssuer is set if no gateway uses a loginClient Credential yet, and only one provider fits its hosts.
 	ExpectedIssuer string `json:"expectedIssuer,omitempty"`
+	// Use is zero for the Credentials of gateways, and in a Binding that a server of release 624cc9fd stored. Such a
+	// server ignores the field.
+	Use BoundUse `json:"use,omitzero"`
+}
+
+// BoundUse describes how a value is sent to its hosts. An API may repeat another header, or a value with another
+// prefix, in its response. Other token parameters and another AWS service may give the callers more rights.
+type BoundUse struct {
+	Header     string            `json:"header,omitempty"`
+	Prefix     string            `json:"prefix,omitempty"`
+	ClientID   string            `json:"clientID,omitempty"`
+	Scopes     []string          `json:"scopes,omitempty"`
+	Parameters map[string]string `json:"parameters,omitempty"`
+	AWSService string            `json:"awsService,omitempty"`
+	AWSRegion  string            `json:"awsRegion,omitempty"`
+}
+
+// Use returns the settings with which the Credential's value is sent.
+func (c *Credential) Use() BoundUse {
+	return BoundUse{c.Header, c.Prefix, c.OAuth.ClientID, c.OAuth.Scopes, c.OAuth.Parameters, c.AWSService, c.AWSRegion}
+}
+
+// IsZero reports whether u describes no use. Every valid header, OAuth and AWS Credential has one.
+func (u BoundUse) IsZero() bool { return u.Header == "" && u.ClientID == "" && u.AWSService == "" }
+
+// ExceededBy is like Binding.ExceededBy. Only the removal of some scopes keeps a value valid. A token request without
+// scopes, or with fewer parameters, gets the provider's defaults, which may be wider.
+func (u BoundUse) ExceededBy(next BoundUse) string {
+	switch {
+	case u.Header != next.Header:
+		return "the header's name changes"
+	case u.Prefix != next.Prefix:
+		return "the header's prefix changes"
+	case u.ClientID != next.ClientID:
+		return "the OAuth client ID changes"
+	case !trustsNoMore(next.Scopes, u.Scopes):
+		return "other OAuth scopes are requested"
+	case !maps.Equal(u.Parameters, next.Parameters):
+		return "the OAuth parameters change"
+	case u.AWSService != next.AWSService:
+		return "the AWS service changes"
+	case u.AWSRegion != next.AWSRegion:
+		return "the AWS region changes"
+	}
+	return ""
+}
+
+// UseExceeded is like Binding.ExceededBy, but compares b only with the header, oauth or aws field of a Credential.
+func UseExceeded(permitted *ztv1.Credential, b Binding) string {
+	c := newCredential(spec.Ref{}, permitted)
+	if c == nil {
+		return "the type changes"
+	}
+	own := c.binding()
+	own.Source, b.Hosts, b.Routes = b.Source, nil, nil
+	return cmp.Or(own.ExceededBy(b), own.Use.ExceededBy(b.Use)) // ExceededBy ignores an incomplete Use
+}
+
+// binding returns the part of a Binding that depends only on the Credential document.
+func (c *Credential) binding() Binding {
+	return Binding{Type: c.Type, Source: c.Source.String(), Hosts: c.Hosts, TokenURL: c.OAuth.TokenURL, TokenCAs: certificateHashes(c.OAuth.CA), Use: c.Use()}
 }
 
 // BoundRoute describes how one service sends a value to its hosts.
@@ -44,7 +108,7 @@ func (ix *Index) Binding(credential spec.Ref) (Binding, bool) {
 	if !ok {
 		return Binding{}, false
 	}
-	b := Binding{Type: c.Type, Source: c.Source.String(), Hosts: c.Hosts, TokenURL: c.OAuth.TokenURL, TokenCAs: certificateHashes(c.OAuth.CA)}
+	b := c.binding()
 	for _, service := range ix.CredentialServices(credential) {
 		s, _ := ix.externalService(service)
 		b.Routes = append(b.Routes, routeOf(s.external))
@@ -108,6 +172,8 @@ func (b Binding) ExceededBy(next Binding) string {
 		return "the token URL changes"
 	case !trustsNoMore(next.TokenCAs, b.TokenCAs):
 		return "other CAs verify the token endpoint"
+	case !b.Use.IsZero() && b.Use.ExceededBy(next.Use) != "":
+		return b.Use.ExceededBy(next.Use)
 	case b.Type == spec.CredentialCertificate && b.Source == spec.SourceSet:
 		return "" // only the gateways of the Credential's namespace receive the key, whatever their hosts are
 	}
@@ -170,7 +236,8 @@ func (b Binding) exceededAt(host string, port uint32, r BoundRoute) string {
 // heldNoWiderThan reports whether r gives the value to no proxy that could not have obtained it under o.
 func (r BoundRoute) heldNoWiderThan(o BoundRoute) bool { return o.Via == "" || o.Via == r.Via }
 
-// trustsNoMore reports whether every CA in one list is also in another. An empty list means the public root CAs.
-func trustsNoMore(cas, than []string) bool {
-	return (len(cas) == 0) == (len(than) == 0) && !slices.ContainsFunc(cas, func(ca string) bool { return !slices.Contains(than, ca) })
+// trustsNoMore reports whether every CA or scope in one list is also in another. An empty list means the public root
+// CAs or the default scopes.
+func trustsNoMore(list, than []string) bool {
+	return (len(list) == 0) == (len(than) == 0) && !slices.ContainsFunc(list, func(item string) bool { return !slices.Contains(than, item) })
 }

@@ -117,3 +117,34 @@ func TestSourcedValueNeedsItsRoutes(t *testing.T) {
 		t.Error("the value stays valid for a service that its source has not authorized")
 	}
 }
+
+func TestBoundUse(t *testing.T) {
+	header := BoundUse{Header: "authorization", Prefix: "Bearer "}
+	oauth := BoundUse{ClientID: "shop", Scopes: []string{"read", "write"}, Parameters: map[string]string{"audience": "crm"}}
+	aws := BoundUse{AWSService: "s3", AWSRegion: "eu-central-1"}
+	for name, c := range map[string]struct {
+		bound BoundUse
+		edit  func(*BoundUse)
+		want  string
+	}{
+		"the same header":         {header, func(*BoundUse) {}, ""},
+		"another header":          {header, func(u *BoundUse) { u.Header = "idempotency-key" }, "header's name"},
+		"another prefix":          {header, func(u *BoundUse) { u.Prefix = "" }, "header's prefix"},
+		"another client":          {oauth, func(u *BoundUse) { u.ClientID = "bank" }, "client ID"},
+		"fewer scopes":            {oauth, func(u *BoundUse) { u.Scopes = []string{"read"} }, ""},
+		"another scope":           {oauth, func(u *BoundUse) { u.Scopes = []string{"admin"} }, "scopes"},
+		"the default scopes":      {oauth, func(u *BoundUse) { u.Scopes = nil }, "scopes"},
+		"a first scope":           {BoundUse{ClientID: "shop"}, func(u *BoundUse) { u.Scopes = []string{"admin"} }, "scopes"},
+		"another audience":        {oauth, func(u *BoundUse) { u.Parameters = map[string]string{"audience": "erp"} }, "parameters"},
+		"no audience":             {oauth, func(u *BoundUse) { u.Parameters = nil }, "parameters"},
+		"another service":         {aws, func(u *BoundUse) { u.AWSService = "iam" }, "AWS service"},
+		"another region":          {aws, func(u *BoundUse) { u.AWSRegion = "us-east-1" }, "AWS region"},
+		"stored by an old server": {BoundUse{}, func(u *BoundUse) { *u = header }, ""},
+	} {
+		bound, next := Binding{Use: c.bound}, Binding{Use: c.bound}
+		c.edit(&next.Use)
+		if got := bound.ExceededBy(next); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}

@@ -81,10 +81,10 @@ func (r *documentChecker) checkCredential(c *ztv1.Credential) {
 			"a Credential in namespace \"mesh\" authenticates to the forward proxy, so it must set the header %s", proxyAuthorization)
 	}
 	if h := c.GetHeader(); h != nil {
-		r.checkCredentialHeader(h)
+		r.checkCredentialHeader("spec.header", r.namespace, h)
 	}
 	if o := c.GetOauth(); o != nil {
-		r.checkOAuth(o)
+		r.checkOAuth("spec.oauth", o)
 	}
 	if s := c.GetSource(); s != nil {
 		r.requireOne(codeCredentialSource, "spec.source", false, field{"vault", s.GetVault() != nil}, field{"kubernetes", s.GetKubernetes() != nil})
@@ -97,11 +97,12 @@ func (r *documentChecker) checkCredential(c *ztv1.Credential) {
 // tracingHeaders lists the name prefixes of headers that tracing systems record or forward.
 var tracingHeaders = []string{"b3", "baggage", "x-amzn-trace-id", "x-b3-", "x-client-trace-id", "x-cloud-trace-context", "x-ot-span-context"}
 
-func (r *documentChecker) checkCredentialHeader(h *ztv1.HeaderCredential) {
-	const path = "spec.header.name"
+// checkCredentialHeader validates the header of a Credential in the given namespace.
+func (r *documentChecker) checkCredentialHeader(at, namespace string, h *ztv1.HeaderCredential) {
+	path := at + ".name"
 	// Many servers treat an underscore in a header name as a hyphen.
 	name := strings.ReplaceAll(strings.ToLower(h.GetName()), "_", "-")
-	switch inMesh := r.namespace == MeshNamespace; {
+	switch inMesh := namespace == MeshNamespace; {
 	case !names.Header(name):
 		r.report(codeCredentialHeader, path, "", "%s is not a valid header name", quote(h.GetName()))
 	case inMesh && !strings.EqualFold(h.GetName(), proxyAuthorization):
@@ -116,7 +117,7 @@ func (r *documentChecker) checkCredentialHeader(h *ztv1.HeaderCredential) {
 	}
 	if p := h.GetPrefix(); p != "" && !isHeaderValue(p+"x") {
 		// The prefix is not quoted, because it may contain a secret by mistake.
-		r.report(codeHeaderValue, "spec.header.prefix", "Use printable ASCII characters, as in \"Bearer \".", "the prefix starts with a space or contains a character that is not allowed in a header")
+		r.report(codeHeaderValue, at+".prefix", "Use printable ASCII characters, as in \"Bearer \".", "the prefix starts with a space or contains a character that is not allowed in a header")
 	}
 }
 
@@ -130,8 +131,7 @@ var ownTokenParameters = map[string]string{
 	"password":         valueHint,
 }
 
-func (r *documentChecker) checkOAuth(o *ztv1.OAuthCredential) {
-	const path = "spec.oauth"
+func (r *documentChecker) checkOAuth(path string, o *ztv1.OAuthCredential) {
 	switch _, err := parseURL(o.GetTokenUrl()); {
 	case err != nil && strings.Contains(o.GetTokenUrl(), "@"): // the error would quote the password
 		r.report(codeURL, path+".tokenURL", valueHint, "the token URL must not contain credentials")

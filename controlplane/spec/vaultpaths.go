@@ -29,7 +29,25 @@ func (r *documentChecker) checkVaultPaths(list []*ztv1.VaultPath) {
 		if _, err := ParseRef(v.GetVia(), ""); v.GetVia() != "" && err != nil {
 			r.report(codeReference, at+".via", "Write the gateway as namespace/name.", "%v", err)
 		}
+		r.checkPermittedUse(at, v)
 	}
+}
+
+// checkPermittedUse validates the fields of a Vault path that a Credential must match.
+func (r *documentChecker) checkPermittedUse(at string, v *ztv1.VaultPath) {
+	r.requireOne(codeCredentialOne, at, true, field{"header", v.GetHeader() != nil}, field{"oauth", v.GetOauth() != nil}, field{"aws", v.GetAws() != nil})
+	if h := v.GetHeader(); h != nil {
+		r.checkCredentialHeader(at+".header", v.GetNamespace(), h)
+	}
+	if o := v.GetOauth(); o != nil {
+		r.checkOAuth(at+".oauth", o)
+	}
+}
+
+// VaultPathCovers reports whether an entry of the Mesh's vaultPaths applies to a namespace and the path of a secret.
+func VaultPathCovers(v *ztv1.VaultPath, namespace, path string) bool {
+	prefix, wild := strings.CutSuffix(v.GetPath(), "/*")
+	return v.GetNamespace() == namespace && (v.GetPath() == path || wild && strings.HasPrefix(path, prefix+"/"))
 }
 
 // isCleanVaultPath reports whether a path has only segments that Vault and URLs leave unchanged, so that comparing

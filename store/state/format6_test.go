@@ -74,6 +74,31 @@ func sampleExposure(t testing.TB) *cluster {
 	return c
 }
 
+// sampleCredentialLimits returns a cluster whose Mesh restricts the use of secrets with fields of format 6.
+func sampleCredentialLimits(t testing.TB) *cluster {
+	hosts := []string{"api.example"}
+	return sampleMesh6(t, &ztv1.Mesh{TrustDomain: "shop.example", VaultPaths: []*ztv1.VaultPath{
+		{Path: "kv/a", Namespace: "shop", Hosts: hosts, Header: &ztv1.HeaderCredential{Name: "authorization", Prefix: "Bearer "}},
+		{Path: "kv/b", Namespace: "shop", Hosts: hosts, Oauth: &ztv1.OAuthCredential{TokenUrl: "https://api.example/token", ClientId: "shop"}},
+		{Path: "kv/c", Namespace: "shop", Hosts: hosts, Aws: &ztv1.AWSCredential{Service: "s3", Region: "us-east-1"}},
+	}})
+}
+
+// sampleMesh6 returns a cluster with a Mesh that needs format 6.
+func sampleMesh6(t testing.TB, m *ztv1.Mesh) *cluster {
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&ztv1.Document{
+		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "Mesh", Metadata: &ztv1.Metadata{Namespace: "mesh", Name: "mesh"}, Spec: &ztv1.Document_Mesh{Mesh: m},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := newCluster(t)
+	e := c.put(doc("Mesh", "mesh", "mesh", string(b)))
+	e.GetApply().DocumentsFormat = 6
+	c.must(e)
+	return c
+}
+
 func addRefreshClient(id string) *logv1.Entry {
 	return &logv1.Entry{Op: &logv1.Entry_AddRefreshClient{AddRefreshClient: &logv1.RefreshClient{Id: id}}}
 }

@@ -24,6 +24,11 @@ func EncodeBinding(b policy.Binding) []byte {
 
 // exceeded returns the reason why a stored value must not be used under a spec, or "" if it may be used.
 func exceeded(v *logv1.CredentialValue, ix *policy.Index, credential spec.Ref) string {
+	return exceededAfter(v, policy.BoundUse{}, ix, credential)
+}
+
+// exceededAfter is like exceeded. If an older server stored the value, it counts as bound to the given use.
+func exceededAfter(v *logv1.CredentialValue, before policy.BoundUse, ix *policy.Index, credential spec.Ref) string {
 	next, exists := ix.Binding(credential)
 	var bound policy.Binding
 	switch {
@@ -31,8 +36,25 @@ func exceeded(v *logv1.CredentialValue, ix *policy.Index, credential spec.Ref) s
 		return "the Credential is deleted"
 	case json.Unmarshal(v.GetBinding(), &bound) != nil:
 		return "the stored destinations are unreadable"
+	case bound.Use.IsZero():
+		bound.Use = before
 	}
 	return bound.ExceededBy(next)
+}
+
+// Repair returns what a stored value needs because an older server has been the leader. If that server stored the
+// value, the first result is its binding with the Credential's current use. If that server accepted a change that
+// exceeds the value's use, the second result is the reason to erase the value. The record may be nil.
+func Repair(v *logv1.CredentialValue, c *policy.Credential) (binding []byte, erase string) {
+	var bound policy.Binding
+	switch {
+	case v.GetVersion() == 0 || c.Use().IsZero() || json.Unmarshal(v.GetBinding(), &bound) != nil:
+		return nil, ""
+	case !bound.Use.IsZero():
+		return nil, bound.Use.ExceededBy(c.Use())
+	}
+	bound.Use = c.Use()
+	return EncodeBinding(bound), ""
 }
 
 // Usable returns the stored value of a Credential, or nil if the spec has no value that it may use. A change that
@@ -58,7 +80,7 @@ func Checks(st *state.State, old, next *policy.Index, namespaces map[string]bool
 			v := st.CredentialValue(ref.String())
 			check := &logv1.CredentialCheck{Credential: ref.String(), BindingHash: state.BindingHash(v)}
 			if v.GetVersion() > 0 {
-				check.Erase = exceeded(v, next, ref)
+				check.Erase = exceededAfter(v, before.Use, next, ref)
 			}
 			out = append(out, check)
 		}
@@ -76,14 +98,14 @@ func Missing(st *state.State, ix *policy.Index, c *policy.Credential) (problem, 
 	case v.GetErased() != "":
 		problem = fmt.Sprintf("a change by %s at %s erased the value (%s)", v.GetSetBy(), v.GetSetAt().AsTime().UTC().Format(time.RFC3339), v.GetErased())
 	case v != nil:
-		problem = "the value was set for other destinations (" + exceeded(v, ix, c.Ref) + ")"
+		problem = "the value was set for other settings (" + exceeded(v, ix, c.Ref) + ")"
 	case c.Source.Kind == spec.SourceSet:
 		problem = "no value is set"
 	default:
 		problem = "no value has been read from " + c.Source.String()
 	}
 	if c.Source.Kind != spec.SourceSet {
-		return problem, "check that " + c.Source.String() + " exists and authorizes the Credential's hosts"
+		return problem, "check that " + c.Source.String() + " exists and authorizes the Credential's hosts and settings"
 	}
 	if c.Type == spec.CredentialCertificate {
 		return problem, fmt.Sprintf("run \"ztctl credential set %s --cert FILE --key FILE\"", c.Ref)

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 
+	"google.golang.org/protobuf/proto"
+
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -12,22 +14,33 @@ import (
 // ready to use, and is safe for concurrent use.
 type Sources struct {
 	mu       sync.Mutex
-	problems map[string]*ztv1.CredentialStatus
+	problems map[string]*ztv1.CredentialStatus // the elements are replaced, never modified
 }
 
 // Report records why this server cannot read the value of a Credential ("namespace/name"). An empty problem removes
 // the record. Editors of the Credential's namespace can read both texts, which must not contain the value.
 func (s *Sources) Report(credential, problem, hint string) {
+	s.update(credential, func(status *ztv1.CredentialStatus) { status.Problem, status.Hint = problem, hint })
+}
+
+// Unrestricted sets CredentialStatus.UnrestrictedSecret for a Credential.
+func (s *Sources) Unrestricted(credential string, unrestricted bool) {
+	s.update(credential, func(status *ztv1.CredentialStatus) { status.UnrestrictedSecret = unrestricted })
+}
+
+func (s *Sources) update(credential string, edit func(*ztv1.CredentialStatus)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if problem == "" {
+	status := &ztv1.CredentialStatus{Credential: credential}
+	proto.Merge(status, s.problems[credential])
+	if edit(status); status.Problem == "" && !status.UnrestrictedSecret {
 		delete(s.problems, credential)
 		return
 	}
 	if s.problems == nil {
 		s.problems = map[string]*ztv1.CredentialStatus{}
 	}
-	s.problems[credential] = &ztv1.CredentialStatus{Credential: credential, Problem: problem, Hint: hint}
+	s.problems[credential] = status
 }
 
 // Problems returns the current problems in no particular order. The caller must not modify them.

@@ -105,6 +105,30 @@ func TestServer(t *testing.T) {
 	}
 }
 
+// TestValuesBecomeBound checks that the released values stay usable, and are bound to their settings at the upgrade.
+func TestValuesBecomeBound(t *testing.T) {
+	t.Parallel()
+	c, ctx := unpack(t), t.Context()
+	_, st := c.open(t, "d")
+	api := c.serve(t, "d")
+	for name, edit := range map[string][2]string{"pay": {"authorization", "idempotency-key"}, "crm": {"clientID: shop", "clientID: bank"}, "bucket": {"service: s3", "service: iam"}} {
+		status := func() *ztv1.CredentialStatus {
+			return must(api.ListCredentials(ctx, &ztv1.ListCredentialsRequest{Namespace: "shop", Name: name}))(t).Credentials[0]
+		}
+		released := st.CredentialValue("shop/" + name)
+		poll.Wait(t, patience, "the server binds the value of "+name, poll.Equal(true, func() bool { return status().Version > released.Version }))
+		equal(t, "who set the value of "+name, status().SetBy, released.SetBy)
+		equal(t, "when the value of "+name+" was set", status().SetAt.AsTime(), released.SetAt.AsTime())
+
+		stored := must(api.GetDocument(ctx, &ztv1.GetDocumentRequest{Kind: spec.KindCredential, Namespace: "shop", Name: name}))(t)
+		text := strings.Replace(spec.YAML(&spec.Document{Document: stored.Document.Document}), edit[0], edit[1], 1)
+		resp := must(api.Apply(ctx, &ztv1.ApplyRequest{Merge: true, Files: []*ztv1.File{{Name: "a.yaml", Content: []byte(text)}}}))(t)
+		equal(t, "whether the edit of "+name+" announces an erasure",
+			slices.ContainsFunc(resp.Warnings, func(p *ztv1.Problem) bool { return p.Code == spec.CodeValueErased }), true)
+		equal(t, "the version of "+name+" after the edit", status().Version, 0)
+	}
+}
+
 // TestBackup restores a backup that was taken just before the server stopped, and compares the result with that
 // server's data directory.
 func TestBackup(t *testing.T) {

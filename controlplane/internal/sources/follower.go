@@ -48,7 +48,9 @@ type Config struct {
 	Store func(context.Context, *ztv1.StoreCredentialRequest) error
 	// Report records why a Credential's source cannot be used. An empty problem removes the record.
 	Report func(credential, problem, hint string)
-	Logger *slog.Logger
+	// Unrestricted records whether a Credential's Secret allows every header, OAuth client and AWS service.
+	Unrestricted func(credential string, unrestricted bool)
+	Logger       *slog.Logger
 }
 
 // Follower reads the sources of Credentials.
@@ -95,6 +97,9 @@ func (f *Follower) follow(ctx context.Context, kind string, read readFunc) {
 		for credential := range reported {
 			if problems[credential] == nil {
 				f.cfg.Report(credential, "", "")
+			}
+			if _, read := problems[credential]; !read {
+				f.cfg.Unrestricted(credential, false)
 			}
 		}
 		for credential, p := range problems {
@@ -154,6 +159,7 @@ func (f *Follower) sync(ctx context.Context, st *state.State, v *view.View, c *p
 	if err != nil && !definite {
 		return &withdrawal{"cannot read " + c.Source.String() + ": " + err.Error(), "any stored value stays in use; see " + Manual}
 	}
+	f.cfg.Unrestricted(c.Ref.String(), got.unrestricted)
 	req := &ztv1.StoreCredentialRequest{
 		Credential: c.Ref.String(), Value: got.value, Binding: binding.Token(), Replaces: st.CredentialValue(c.Ref.String()).GetVersion(),
 	}

@@ -8,19 +8,22 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// permit describes where the owner of a secret allows its value to go.
+// permit describes where and how the owner of a secret allows its value to go.
 type permit struct {
 	hosts     []string // each is host or host:port
 	via       string   // if set, the only gateway that may hold the value
 	customTLS bool
+	use       *ztv1.Credential // only its header, oauth and aws fields count; if none is set, every use is allowed
 
 	names settingNames
 }
 
 // settingNames has the names under which a source spells the fields of a permit.
-type settingNames struct{ hosts, via, customTLS string }
+// The field use is the prefix of the names header, oauth and aws.
+type settingNames struct{ hosts, via, customTLS, use string }
 
 // check returns a withdrawal unless the permit covers every place to which a binding sends a value.
 func (p permit) check(b policy.Binding) error {
@@ -53,7 +56,7 @@ func (p permit) check(b policy.Binding) error {
 			}
 		}
 	}
-	return nil
+	return p.checkUse(b)
 }
 
 func (p permit) checkServer(host, port string, customTLS bool) error {

@@ -30,6 +30,8 @@ type SecretReader func(ctx context.Context, cluster, namespace, name string) (da
 type reading struct {
 	value   []byte
 	changed time.Time // zero if unknown
+	// unrestricted is true if the value comes from a Secret that allows every header, OAuth client and AWS service.
+	unrestricted bool
 }
 
 func (f *Follower) readVault(ctx context.Context, mesh *ztv1.Mesh, c *policy.Credential, b policy.Binding) (reading, error) {
@@ -47,7 +49,7 @@ func (f *Follower) readVault(ctx context.Context, mesh *ztv1.Mesh, c *policy.Cre
 		return reading{}, err
 	}
 	value, err := selectValue(c, secret.Data)
-	return reading{value, secret.Created}, err
+	return reading{value: value, changed: secret.Created}, err
 }
 
 // checkVaultPaths returns a withdrawal unless one entry of the Mesh's vaultPaths authorizes the whole binding.
@@ -55,12 +57,12 @@ func checkVaultPaths(mesh *ztv1.Mesh, c *policy.Credential, b policy.Binding) er
 	err := withdrawf("ask an administrator to add the path, the namespace and the hosts to the Mesh's vaultPaths",
 		"the Mesh does not let the namespace %s use the Vault path %s", c.Ref.Namespace, c.Source.Name)
 	for i, p := range mesh.GetVaultPaths() {
-		prefix, wild := strings.CutSuffix(p.Path, "/*")
-		if p.Namespace != c.Ref.Namespace || p.Path != c.Source.Name && !(wild && strings.HasPrefix(c.Source.Name, prefix+"/")) {
+		if !spec.VaultPathCovers(p, c.Ref.Namespace, c.Source.Name) {
 			continue
 		}
 		entry := fmt.Sprintf("the Mesh's vaultPaths[%d].", i)
-		if err = (permit{p.Hosts, p.Via, p.CustomTls, settingNames{entry + "hosts", entry + "via", entry + "customTLS"}}).check(b); err == nil {
+		use := &ztv1.Credential{Header: p.Header, Oauth: p.Oauth, Aws: p.Aws}
+		if err = (permit{p.Hosts, p.Via, p.CustomTls, use, settingNames{entry + "hosts", entry + "via", entry + "customTLS", entry}}).check(b); err == nil {
 			return nil
 		}
 	}
@@ -83,13 +85,18 @@ func (f *Follower) readKubernetes(ctx context.Context, mesh *ztv1.Mesh, c *polic
 				fmt.Sprintf("kubectl annotate secret -n %s %s %s=%s", namespace, c.Source.Name, hostsAnnotation, strings.Join(c.Hosts, ",")),
 			"the servers find no Secret %s/%s with the annotation %s", namespace, c.Source.Name, hostsAnnotation)
 	}
+	use, err := annotatedUse(annotations)
+	if err != nil {
+		return reading{}, err
+	}
 	const the = "the Secret's annotation "
-	p := permit{hosts, annotations[viaAnnotation], annotations[customTLSAnnotation] == "true", settingNames{the + hostsAnnotation, the + viaAnnotation, the + customTLSAnnotation}}
+	names := settingNames{the + hostsAnnotation, the + viaAnnotation, the + customTLSAnnotation, the + useAnnotation}
+	p := permit{hosts, annotations[viaAnnotation], annotations[customTLSAnnotation] == "true", use, names}
 	if err := p.check(b); err != nil {
 		return reading{}, err
 	}
 	value, err := selectValue(c, data)
-	return reading{value: value}, err
+	return reading{value: value, unrestricted: !p.restrictsUse()}, err
 }
 
 // awsKeys maps the usual names of the parts of an AWS access key, in lowercase, to their environment variables.

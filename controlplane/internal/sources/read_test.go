@@ -2,9 +2,12 @@ package sources
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"strings"
 	"testing"
+
+	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -75,6 +78,74 @@ func TestKubernetesSecret(t *testing.T) {
 		if checkWithdrawal(t, name, err, test.problem); string(got.value) != test.value {
 			t.Errorf("%s: got the value %q, want %q", name, got.value, test.value)
 		}
+	}
+}
+
+// TestPermittedUse checks that a Vault path and the annotations of a Secret authorize the same settings.
+func TestPermittedUse(t *testing.T) {
+	const (
+		bearer = `"header": {"name": "Authorization", "prefix": "Bearer "}`
+		client = `"oauth": {"tokenURL": "https://a.example/token", "clientID": "shop", "scopes": ["write", "read"], "parameters": {"audience": "crm"}}`
+		bucket = `"aws": {"service": "s3", "region": "us-east-1"}`
+	)
+	for name, test := range map[string]struct{ permitted, old, replacement, want string }{
+		"the same header":   {bearer, "Authorization", "authorization", ""},
+		"another header":    {bearer, "Authorization", "idempotency-key", "header's name"},
+		"another prefix":    {bearer, "Bearer ", "", "header's prefix"},
+		"an OAuth client":   {bearer, bearer, client, "the type"},
+		"a login client":    {bearer, bearer, `"loginClient": {}`, "the type"},
+		"fewer scopes":      {client, `"write", `, "", ""},
+		"another scope":     {client, "write", "admin", "scopes"},
+		"another audience":  {client, "crm", "erp", "parameters"},
+		"another token URL": {client, "/token", "/echo", "token URL"},
+		"the same service":  {bucket, "s3", "s3", ""},
+		"another service":   {bucket, "s3", "iam", "AWS service"},
+		"an empty header":   {`"header": {}`, `"header": {}`, bearer, "header's name"},
+		"two types":         {bearer + ", " + bucket, ", " + bucket, "", "several types"},
+	} {
+		d := &ztv1.Document{Kind: spec.KindCredential, Metadata: &ztv1.Metadata{Namespace: "shop", Name: "key"}}
+		used, path := &ztv1.Credential{}, &ztv1.VaultPath{}
+		var fields map[string]json.RawMessage
+		if err := errors.Join(
+			protojson.Unmarshal([]byte("{"+strings.Replace(test.permitted, test.old, test.replacement, 1)+"}"), used),
+			protojson.Unmarshal([]byte("{"+test.permitted+"}"), path), json.Unmarshal([]byte("{"+test.permitted+"}"), &fields),
+		); err != nil {
+			t.Fatal(err)
+		}
+		used.Hosts, used.Source = []string{"a.example"}, &ztv1.CredentialSource{Vault: &ztv1.VaultSecret{Path: "kv/a"}}
+		path.Hosts, path.Namespace, path.Path, d.Spec = used.Hosts, "shop", "kv/a", &ztv1.Document_Credential{Credential: used}
+		ix, ref := policy.New("shop.example", []*spec.Document{{Document: d}}), spec.Ref{Namespace: "shop", Name: "key"}
+		c, _ := ix.Credential(ref)
+		b, _ := ix.Binding(ref)
+		checkWithdrawal(t, name+" in Vault", checkVaultPaths(&ztv1.Mesh{VaultPaths: []*ztv1.VaultPath{path}}, c, b), test.want)
+
+		annotations := map[string]string{}
+		for kind, text := range fields {
+			annotations[useAnnotation+kind] = string(text)
+		}
+		got, err := readAnnotated(t, annotations, c, b)
+		if checkWithdrawal(t, name+" in a Secret", err, test.want); got.unrestricted {
+			t.Errorf("%s: the Secret counts as unrestricted, want restricted", name)
+		}
+	}
+}
+
+func readAnnotated(t *testing.T, annotations map[string]string, c *policy.Credential, b policy.Binding) (reading, error) {
+	annotations[hostsAnnotation] = "a.example"
+	return New(Config{Secrets: func(context.Context, string, string, string) (map[string][]byte, map[string]string, error) {
+		return map[string][]byte{"key": []byte("value")}, annotations, nil
+	}}).readKubernetes(t.Context(), nil, c, b)
+}
+
+func TestUseAnnotations(t *testing.T) {
+	c := &policy.Credential{Ref: spec.Ref{Namespace: "shop", Name: "key"}, Type: spec.CredentialHeader, Header: "x-key"}
+	b := policy.Binding{Type: c.Type, Use: c.Use()}
+	if got, err := readAnnotated(t, map[string]string{}, c, b); err != nil || !got.unrestricted {
+		t.Errorf("reading a Secret that names no header: got %+v, %v; want an unrestricted value", got, err)
+	}
+	for _, text := range []string{"", "null", "x-key", `{"nmae": "x-key"}`} {
+		_, err := readAnnotated(t, map[string]string{useAnnotation + "header": text}, c, b)
+		checkWithdrawal(t, "the annotation "+text, err, "is not valid")
 	}
 }
 

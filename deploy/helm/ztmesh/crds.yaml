@@ -3204,10 +3204,52 @@ spec:
                   description: The Vault secrets that Credentials may use, and the hosts to which their values may be sent.
                   items:
                     properties:
+                      aws:
+                        description: If set, only a Credential that signs for this AWS service and region may use the secret.
+                        nullable: true
+                        properties:
+                          region:
+                            description: The AWS region, such as "eu-central-1".
+                            maxLength: 64
+                            minLength: 1
+                            nullable: true
+                            pattern: ^[a-z0-9][-a-z0-9]*$
+                            type: string
+                          service:
+                            description: The signing name of the AWS service, such as "s3" or "sqs".
+                            maxLength: 64
+                            minLength: 1
+                            nullable: true
+                            pattern: ^[a-z0-9][-a-z0-9]*$
+                            type: string
+                        required:
+                          - service
+                          - region
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
                       customTLS:
                         description: If true, the value may be sent to servers that a private CA verifies, or without TLS. By default, the servers must have publicly trusted certificates.
                         nullable: true
                         type: boolean
+                      header:
+                        description: If set, only a Credential with this header name and prefix may use the secret. An entry can set one of `header`, `oauth` and `aws`. By default, the namespace's editors choose how the value is sent.
+                        nullable: true
+                        properties:
+                          name:
+                            description: The header's name, such as "authorization" or "x-api-key".
+                            maxLength: 128
+                            minLength: 1
+                            nullable: true
+                            type: string
+                          prefix:
+                            description: The text that precedes the value, such as "Bearer ".
+                            maxLength: 128
+                            nullable: true
+                            type: string
+                        required:
+                          - name
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
                       hosts:
                         description: The hosts to which the value may be sent, each written as host or host:port. For an OAuth Credential, the list must include the host of the token URL.
                         items:
@@ -3223,6 +3265,47 @@ spec:
                         nullable: true
                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                         type: string
+                      oauth:
+                        description: If set, only a Credential with these OAuth settings may use the secret. It may request fewer scopes.
+                        nullable: true
+                        properties:
+                          ca:
+                            description: 'The PEM-encoded CA certificates that verify the token endpoint. Default: the public roots.'
+                            maxLength: 65536
+                            nullable: true
+                            type: string
+                          clientID:
+                            description: The client's ID.
+                            maxLength: 512
+                            minLength: 1
+                            nullable: true
+                            type: string
+                          parameters:
+                            additionalProperties:
+                              nullable: true
+                              type: string
+                            description: Additional parameters of the token request, such as `audience` or `resource`.
+                            maxProperties: 16
+                            nullable: true
+                            type: object
+                          scopes:
+                            description: The scopes to request.
+                            items:
+                              type: string
+                            maxItems: 64
+                            nullable: true
+                            type: array
+                          tokenURL:
+                            description: The URL of the token endpoint. It must use https.
+                            maxLength: 2048
+                            minLength: 1
+                            nullable: true
+                            type: string
+                        required:
+                          - tokenURL
+                          - clientID
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
                       path:
                         description: The path of a secret as `vault kv get` accepts it, such as "secret/shop/pay". A path that ends in "/*" matches every secret under that prefix.
                         maxLength: 512

@@ -1,6 +1,7 @@
 package specgen
 
 import (
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -24,8 +25,17 @@ func (m *maker) vaultPaths() []*ztv1.VaultPath {
 	if !m.oneIn(5) {
 		return nil
 	}
-	return []*ztv1.VaultPath{{
+	v := &ztv1.VaultPath{
 		Path: m.pick([]string{"secret/pay", "secret/*"}), Namespace: m.pick(namespaces), Hosts: []string{m.pick([]string{"api.example", "api.example:8443"})},
 		Via: m.pick([]string{"", "edge/out"}), CustomTls: m.oneIn(2),
-	}}
+	}
+	switch m.pick([]string{"", spec.CredentialHeader, spec.CredentialOAuth, spec.CredentialAWS}) {
+	case spec.CredentialHeader:
+		v.Header = &ztv1.HeaderCredential{Name: "authorization", Prefix: m.pick([]string{"", "Bearer "})}
+	case spec.CredentialOAuth:
+		v.Oauth = m.oauthClient()
+	case spec.CredentialAWS:
+		v.Aws = &ztv1.AWSCredential{Service: "s3", Region: "us-east-1"}
+	}
+	return []*ztv1.VaultPath{v}
 }

@@ -381,9 +381,11 @@ type CredentialStatus struct {
 	// The connected proxies that need the value.
 	Holders []*CredentialHolder `protobuf:"bytes,12,rep,name=holders,proto3" json:"holders,omitempty"`
 	// The other registered instances that need the value. They may still use an earlier version.
-	Disconnected  []*CredentialHolder `protobuf:"bytes,13,rep,name=disconnected,proto3" json:"disconnected,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Disconnected []*CredentialHolder `protobuf:"bytes,13,rep,name=disconnected,proto3" json:"disconnected,omitempty"`
+	// Whether the value comes from a Kubernetes Secret that authorizes any header, OAuth client or AWS service.
+	UnrestrictedSecret bool `protobuf:"varint,14,opt,name=unrestricted_secret,json=unrestrictedSecret,proto3" json:"unrestricted_secret,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *CredentialStatus) Reset() {
@@ -505,6 +507,13 @@ func (x *CredentialStatus) GetDisconnected() []*CredentialHolder {
 		return x.Disconnected
 	}
 	return nil
+}
+
+func (x *CredentialStatus) GetUnrestrictedSecret() bool {
+	if x != nil {
+		return x.UnrestrictedSecret
+	}
+	return false
 }
 
 // CredentialHolder describes a proxy that needs a credential's value.
@@ -1036,7 +1045,7 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\x05stale\x18\x03 \x01(\bR\x05stale\"|\n" +
 	"\x17ListCredentialsResponse\x12?\n" +
 	"\vcredentials\x18\x01 \x03(\v2\x1d.zt.v1alpha1.CredentialStatusR\vcredentials\x12 \n" +
-	"\vunreachable\x18\x02 \x03(\tR\vunreachable\"\xb4\x03\n" +
+	"\vunreachable\x18\x02 \x03(\tR\vunreachable\"\xe5\x03\n" +
 	"\x10CredentialStatus\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tR\n" +
@@ -1053,7 +1062,8 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	" \x03(\tR\bservices\x12\x14\n" +
 	"\x05users\x18\v \x03(\tR\x05users\x127\n" +
 	"\aholders\x18\f \x03(\v2\x1d.zt.v1alpha1.CredentialHolderR\aholders\x12A\n" +
-	"\fdisconnected\x18\r \x03(\v2\x1d.zt.v1alpha1.CredentialHolderR\fdisconnected\"\xca\x01\n" +
+	"\fdisconnected\x18\r \x03(\v2\x1d.zt.v1alpha1.CredentialHolderR\fdisconnected\x12/\n" +
+	"\x13unrestricted_secret\x18\x0e \x01(\bR\x12unrestrictedSecret\"\xca\x01\n" +
 	"\x10CredentialHolder\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tR\n" +

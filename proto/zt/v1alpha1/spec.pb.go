@@ -806,7 +806,14 @@ type VaultPath struct {
 	Via string `protobuf:"bytes,4,opt,name=via,proto3" json:"via,omitempty"`
 	// If true, the value may be sent to servers that a private CA verifies, or without TLS. By default, the
 	// servers must have publicly trusted certificates.
-	CustomTls     bool `protobuf:"varint,5,opt,name=custom_tls,json=customTLS,proto3" json:"custom_tls,omitempty"`
+	CustomTls bool `protobuf:"varint,5,opt,name=custom_tls,json=customTLS,proto3" json:"custom_tls,omitempty"`
+	// If set, only a Credential with this header name and prefix may use the secret. An entry can set one of
+	// `header`, `oauth` and `aws`. By default, the namespace's editors choose how the value is sent.
+	Header *HeaderCredential `protobuf:"bytes,6,opt,name=header,proto3" json:"header,omitempty"`
+	// If set, only a Credential with these OAuth settings may use the secret. It may request fewer scopes.
+	Oauth *OAuthCredential `protobuf:"bytes,7,opt,name=oauth,proto3" json:"oauth,omitempty"`
+	// If set, only a Credential that signs for this AWS service and region may use the secret.
+	Aws           *AWSCredential `protobuf:"bytes,8,opt,name=aws,proto3" json:"aws,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -874,6 +881,27 @@ func (x *VaultPath) GetCustomTls() bool {
 		return x.CustomTls
 	}
 	return false
+}
+
+func (x *VaultPath) GetHeader() *HeaderCredential {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *VaultPath) GetOauth() *OAuthCredential {
+	if x != nil {
+		return x.Oauth
+	}
+	return nil
+}
+
+func (x *VaultPath) GetAws() *AWSCredential {
+	if x != nil {
+		return x.Aws
+	}
+	return nil
 }
 
 // Tracing configures where proxies send spans, and for how many requests.
@@ -6433,14 +6461,17 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x02ca\x18\x03 \x01(\tB\r\xbaH\x06r\x04\x18\x80\x80\x04\xa8\xa0&\x05R\x02ca\x12+\n" +
 	"\n" +
 	"credential\x18\x04 \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x05R\n" +
-	"credential\"\xe8\x01\n" +
+	"credential\"\x93\x03\n" +
 	"\tVaultPath\x12\"\n" +
 	"\x04path\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x04\xa8\xa0&\x05R\x04path\x12L\n" +
 	"\tnamespace\x18\x02 \x01(\tB.\xbaH'r%\x10\x01\x18?2\x1f^[a-z0-9]([-a-z0-9]*[a-z0-9])?$\xa8\xa0&\x05R\tnamespace\x12%\n" +
 	"\x05hosts\x18\x03 \x03(\tB\x0f\xbaH\b\x92\x01\x05\b\x01\x10\x80\x02\xa8\xa0&\x05R\x05hosts\x12\x1d\n" +
 	"\x03via\x18\x04 \x01(\tB\v\xbaH\x04r\x02\x18\x7f\xa8\xa0&\x05R\x03via\x12#\n" +
 	"\n" +
-	"custom_tls\x18\x05 \x01(\bB\x04\xa8\xa0&\x05R\tcustomTLS\"\xe7\x01\n" +
+	"custom_tls\x18\x05 \x01(\bB\x04\xa8\xa0&\x05R\tcustomTLS\x12;\n" +
+	"\x06header\x18\x06 \x01(\v2\x1d.zt.v1alpha1.HeaderCredentialB\x04\xa8\xa0&\x06R\x06header\x128\n" +
+	"\x05oauth\x18\a \x01(\v2\x1c.zt.v1alpha1.OAuthCredentialB\x04\xa8\xa0&\x06R\x05oauth\x122\n" +
+	"\x03aws\x18\b \x01(\v2\x1a.zt.v1alpha1.AWSCredentialB\x04\xa8\xa0&\x06R\x03aws\"\xe7\x01\n" +
 	"\aTracing\x12,\n" +
 	"\tcollector\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x04\xa8\xa0&\x05R\tcollector\x12G\n" +
 	"\x0esample_percent\x18\x02 \x01(\x01B\x1b\xbaH\x14\x12\x12\x19\x00\x00\x00\x00\x00\x00Y@)\x00\x00\x00\x00\x00\x00\x00\x00\xa8\xa0&\x05H\x00R\rsamplePercent\x88\x01\x01\x123\n" +
@@ -7051,102 +7082,105 @@ var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	6,   // 27: zt.v1alpha1.Mesh.tracing:type_name -> zt.v1alpha1.Tracing
 	4,   // 28: zt.v1alpha1.Mesh.forward_proxy:type_name -> zt.v1alpha1.ForwardProxy
 	5,   // 29: zt.v1alpha1.Mesh.vault_paths:type_name -> zt.v1alpha1.VaultPath
-	74,  // 30: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	11,  // 31: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
-	54,  // 32: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
-	84,  // 33: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
-	15,  // 34: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
-	24,  // 35: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
-	49,  // 36: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
-	23,  // 37: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
-	17,  // 38: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
-	19,  // 39: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
-	20,  // 40: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
-	21,  // 41: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
-	22,  // 42: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
-	18,  // 43: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
-	54,  // 44: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
-	84,  // 45: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
-	84,  // 46: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
-	84,  // 47: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
-	25,  // 48: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
-	27,  // 49: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
-	28,  // 50: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
-	84,  // 51: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
-	84,  // 52: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
-	32,  // 53: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
-	33,  // 54: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	34,  // 55: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
-	35,  // 56: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
-	84,  // 57: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
-	30,  // 58: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
-	31,  // 59: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
-	75,  // 60: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
-	36,  // 61: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
-	37,  // 62: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
-	48,  // 63: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
-	17,  // 64: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
-	39,  // 65: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
-	40,  // 66: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
-	41,  // 67: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
-	84,  // 68: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
-	84,  // 69: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
-	84,  // 70: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
-	43,  // 71: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
-	47,  // 72: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
-	76,  // 73: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
-	44,  // 74: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
-	45,  // 75: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
-	46,  // 76: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
-	46,  // 77: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
-	77,  // 78: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
-	78,  // 79: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
-	84,  // 80: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
-	53,  // 81: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
-	57,  // 82: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
-	55,  // 83: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
-	85,  // 84: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
-	51,  // 85: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
-	52,  // 86: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
-	54,  // 87: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
-	84,  // 88: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
-	54,  // 89: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
-	79,  // 90: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
-	84,  // 91: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
-	80,  // 92: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
-	56,  // 93: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
-	58,  // 94: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
-	60,  // 95: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
-	85,  // 96: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
-	62,  // 97: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
-	84,  // 98: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
-	63,  // 99: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
-	64,  // 100: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
-	81,  // 101: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
-	84,  // 102: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
-	84,  // 103: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
-	85,  // 104: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
-	69,  // 105: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
-	68,  // 106: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
-	68,  // 107: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
-	53,  // 108: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
-	57,  // 109: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
-	70,  // 110: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
-	85,  // 111: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
-	82,  // 112: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
-	71,  // 113: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
-	83,  // 114: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
-	85,  // 115: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
-	1,   // 116: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 117: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 118: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 119: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	86,  // 120: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
-	121, // [121:121] is the sub-list for method output_type
-	121, // [121:121] is the sub-list for method input_type
-	121, // [121:121] is the sub-list for extension type_name
-	120, // [120:121] is the sub-list for extension extendee
-	0,   // [0:120] is the sub-list for field type_name
+	32,  // 30: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
+	33,  // 31: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	34,  // 32: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
+	74,  // 33: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	11,  // 34: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
+	54,  // 35: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
+	84,  // 36: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
+	15,  // 37: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
+	24,  // 38: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
+	49,  // 39: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
+	23,  // 40: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
+	17,  // 41: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
+	19,  // 42: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
+	20,  // 43: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
+	21,  // 44: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
+	22,  // 45: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
+	18,  // 46: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
+	54,  // 47: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
+	84,  // 48: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
+	84,  // 49: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
+	84,  // 50: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
+	25,  // 51: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
+	27,  // 52: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
+	28,  // 53: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
+	84,  // 54: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
+	84,  // 55: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
+	32,  // 56: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
+	33,  // 57: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	34,  // 58: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
+	35,  // 59: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
+	84,  // 60: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
+	30,  // 61: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
+	31,  // 62: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
+	75,  // 63: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
+	36,  // 64: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
+	37,  // 65: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
+	48,  // 66: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
+	17,  // 67: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
+	39,  // 68: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
+	40,  // 69: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
+	41,  // 70: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
+	84,  // 71: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
+	84,  // 72: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
+	84,  // 73: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
+	43,  // 74: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
+	47,  // 75: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
+	76,  // 76: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
+	44,  // 77: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
+	45,  // 78: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
+	46,  // 79: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
+	46,  // 80: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
+	77,  // 81: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
+	78,  // 82: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
+	84,  // 83: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
+	53,  // 84: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
+	57,  // 85: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
+	55,  // 86: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
+	85,  // 87: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
+	51,  // 88: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
+	52,  // 89: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
+	54,  // 90: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
+	84,  // 91: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
+	54,  // 92: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
+	79,  // 93: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
+	84,  // 94: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
+	80,  // 95: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
+	56,  // 96: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
+	58,  // 97: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
+	60,  // 98: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
+	85,  // 99: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
+	62,  // 100: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
+	84,  // 101: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
+	63,  // 102: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
+	64,  // 103: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
+	81,  // 104: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
+	84,  // 105: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
+	84,  // 106: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
+	85,  // 107: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
+	69,  // 108: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
+	68,  // 109: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
+	68,  // 110: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
+	53,  // 111: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
+	57,  // 112: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
+	70,  // 113: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
+	85,  // 114: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
+	82,  // 115: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
+	71,  // 116: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
+	83,  // 117: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
+	85,  // 118: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
+	1,   // 119: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 120: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 121: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 122: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	86,  // 123: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
+	124, // [124:124] is the sub-list for method output_type
+	124, // [124:124] is the sub-list for method input_type
+	124, // [124:124] is the sub-list for extension type_name
+	123, // [123:124] is the sub-list for extension extendee
+	0,   // [0:123] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_spec_proto_init() }

@@ -1362,6 +1362,7 @@ export interface components {
             users?: string[];
             holders?: components["schemas"]["v1alpha1CredentialHolder"][];
             disconnected?: components["schemas"]["v1alpha1CredentialHolder"][];
+            unrestrictedSecret?: boolean;
         };
         v1alpha1DecisionRecord: {
             ids?: string[];
@@ -2744,6 +2745,9 @@ export interface components {
             hosts?: string[];
             via?: string;
             customTLS?: boolean;
+            header?: components["schemas"]["v1alpha1HeaderCredential"];
+            oauth?: components["schemas"]["v1alpha1OAuthCredential"];
+            aws?: components["schemas"]["v1alpha1AWSCredential"];
         };
         v1alpha1VaultSecret: {
             path?: string;
