@@ -11,12 +11,15 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent"
+	specs "github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/zttest"
+	"github.com/ztmesh/ztmesh/internal/zttest/connectproxy"
 	"github.com/ztmesh/ztmesh/internal/zttest/credmesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -142,5 +145,47 @@ func TestCredentials(t *testing.T) {
 				t.Errorf("%s contains a value: %s", place, text[max(0, i-500):i+len(canary)])
 			}
 		}
+	}
+}
+
+// TestForwardProxyHolders calls a service behind a forward proxy while the Mesh changes the holders of its Credential.
+func TestForwardProxyHolders(t *testing.T) {
+	t.Parallel()
+	api := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	t.Cleanup(api.Close)
+	at := api.Listener.Addr().(*net.TCPAddr)
+	proxy := httptest.NewServer(&connectproxy.Proxy{Targets: map[string]string{fmt.Sprint("api.example:", at.Port): at.String()}, Authorization: "Basic key"})
+	t.Cleanup(proxy.Close)
+	shop := credmesh.Workload + credmesh.Service("api", "[api.example]", at, "")
+	m := credmesh.New(t, "127.0.0.1", shop)
+	inMesh := func(kind, name, content string) string {
+		return strings.Replace(credmesh.Document(kind, name, content), "namespace: shop", "namespace: mesh", 1)
+	}
+	list := func(holders string) (warned bool) {
+		resp := m.Apply(shop + inMesh("Credential", "proxy", `{hosts: [127.0.0.1], header: {name: proxy-authorization, prefix: "Basic "}}`) +
+			inMesh("Mesh", "mesh", fmt.Sprintf("{trustDomain: shop.example, forwardProxy: {url: %q, credential: proxy, holders: %s}}", proxy.URL, holders)))
+		return slices.ContainsFunc(resp.Warnings, func(p *ztv1.Problem) bool { return p.Code == specs.WarnNotHolder })
+	}
+	list("{namespaces: [shop]}")
+	mesh.Retry(m.Mesh, "set the proxy's credential", func() (*ztv1.SetCredentialResponse, error) {
+		return m.Admin().SetCredential(t.Context(), &ztv1.SetCredentialRequest{Credential: "mesh/proxy", Value: []byte("key")})
+	})
+	m.StartAgent()
+	for _, step := range []struct {
+		holders string
+		status  int
+	}{{"{namespaces: [shop]}", 200}, {"{workloads: [edge/out]}", 403}, {"{workloads: [shop/web]}", 200}, {"{}", 403}} {
+		isHolder := step.status == 200
+		if warned := list(step.holders); warned == isHolder {
+			t.Errorf("applying the holders %s: got a warning: %v, want %v", step.holders, warned, !isHolder)
+		}
+		if got := m.Call("GET", "http://api.example/"); !isHolder && got.Status != step.status {
+			t.Errorf("calling after the receipt for the holders %s: got %+v, want status %d", step.holders, got, step.status)
+		}
+		m.Until("the call has its status with the holders "+step.holders, func() bool { return m.Call("GET", "http://api.example/").Status == step.status })
+		m.Until("only a listed workload holds the value", func() bool {
+			resp, err := m.Admin().ListCredentials(t.Context(), &ztv1.ListCredentialsRequest{Namespace: "mesh", Name: "proxy"})
+			return err == nil && len(resp.Credentials[0].Holders) > 0 == isHolder
+		})
 	}
 }

@@ -308,7 +308,7 @@ func checkSeeded(t *testing.T, r findings.Report) map[string]string {
 		if rule.ID == "local-caller" { // needs interception; see TestCallerAddress in test/system/hosts
 			continue
 		}
-		if rule.ID == "unrestricted-secret" { // needs a source; see TestUnrestrictedSecrets in package findings
+		if rule.ID == "unrestricted-secret" || rule.ID == "shared-proxy-credential" { // need Vault and a forward proxy; see package findings
 			continue
 		}
 		if rule.ID == "no-sidecar" { // needs pods; see TestChart in test/kubernetes

@@ -10,7 +10,9 @@ import (
 
 // addOutside adds the settings with which proxies reach hosts outside the mesh. It requires out.Egress and out.Gateway.
 func (c *compiler) addOutside(out *xds.Config) {
-	out.ForwardProxy = ForwardProxy(c.ix)
+	if out.ForwardProxy = ForwardProxy(c.ix); !c.ix.ForwardProxy().MayHold(c.w.Ref) {
+		out.ForwardProxy.Credential = nil
+	}
 	if out.HasDynamicHosts() {
 		out.ForbiddenAddresses = ForbiddenAddresses(c.ix, nil)
 	}

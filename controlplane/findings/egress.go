@@ -84,6 +84,19 @@ func (a *auditor) unrestrictedSecrets() {
 	}
 }
 
+// sharedProxyCredential reports a forward proxy whose Credential has no list of holders.
+func (a *auditor) sharedProxyCredential() {
+	for _, d := range a.Docs {
+		if p := d.GetMesh().GetForwardProxy(); p.GetCredential() != "" && p.GetHolders() == nil {
+			a.addAt(sharedProxyCredential, d, "spec.forwardProxy.credential", Finding{
+				Message:  "any workload with a destination behind the forward proxy receives the credential mesh/" + p.GetCredential(),
+				Evidence: []string{"forwardProxy.holders is not set"},
+				Fix:      a.edit(d, "list your egress gateways in forwardProxy.holders, and set the via field of the external services"),
+			})
+		}
+	}
+}
+
 // oldCredentials reports the values that are older than their Credentials' rotateAfter.
 func (a *auditor) oldCredentials() {
 	for _, status := range a.Cluster.Credentials {

@@ -58,3 +58,14 @@ Credential shop/annotated {`+header+`, source: {kubernetes: {cluster: main, secr
 		t.Errorf("auditing the sources: got %q, want findings for shop/open and shop/secret", names(got))
 	}
 }
+
+func TestSharedProxyCredential(t *testing.T) {
+	for holders, want := range map[string]int{"": 1, ", holders: {}": 0, ", holders: {namespaces: [edge]}": 0} {
+		in := input(t, `
+Mesh mesh/mesh {trustDomain: shop.example, forwardProxy: {url: "http://proxy.example:3128", credential: proxy`+holders+`}}
+Credential mesh/proxy {hosts: [proxy.example], header: {name: proxy-authorization}}`)
+		if got := of(findings.Audit(in), "shared-proxy-credential"); len(got) != want {
+			t.Errorf("auditing a forward proxy with %q: got %q, want %d findings", holders, names(got), want)
+		}
+	}
+}

@@ -119,6 +119,7 @@ func Audit(in Input) *Report {
 	a.lifetimes()
 	a.unusedCredentials()
 	a.unrestrictedSecrets()
+	a.sharedProxyCredential()
 	a.endlessGrants()
 	a.untestedGrants()
 	if in.Cluster == nil {

@@ -308,6 +308,12 @@ var (
 		[]string{tenet3, tenet6},
 		sourceSpec,
 	}
+	sharedProxyCredential = &Rule{
+		"shared-proxy-credential", Credentials, Medium, "Every namespace can obtain the forward proxy's Credential",
+		"An editor who declares an external service receives the value, and can then use the forward proxy without the mesh.",
+		[]string{tenet3, tenet6},
+		sourceSpec,
+	}
 	unusedCredential = &Rule{
 		"unused-credential", Credentials, Low, "No workload can use a Credential",
 		"The secret stays valid at its issuer, although nobody needs it or would notice its misuse.",
@@ -362,7 +368,8 @@ func Rules() []*Rule {
 		plaintextTracing, unverifiedEncryption, temporaryAccess,
 		proxyBypass, anonymousGrant, unservedPort, noUser, anyUser, unlimitedRoute, corsCredentials, missingCertificate,
 		localCaller, trustedHops, addressCookie, routeWithoutGrant, grantWithoutRoute,
-		adminFile, expiringRoot, longJoinToken, longCertificate, longJWT, longLogin, uncheckedLogin, oldCredential, unrestrictedSecret, unusedCredential, viewerFile, endlessGrant,
+		adminFile, expiringRoot, longJoinToken, longCertificate, longJWT, longLogin, uncheckedLogin, oldCredential, unrestrictedSecret, sharedProxyCredential,
+		unusedCredential, viewerFile, endlessGrant,
 		breakGlass, manualApply, oldShadow, untestedGrant,
 	}
 }

@@ -30,6 +30,8 @@ func (ix *Index) decideExternal(r Request, s *service) Decision {
 		return *deny(ReasonDefault, noTLS(s))
 	case ix.withoutGateway(s) != "":
 		return *deny(ReasonDefault, ix.withoutGateway(s))
+	case s.external.Via == spec.Ref{} && ix.lacksProxyCredential(e.caller.workload, s.external):
+		return *deny(ReasonDefault, notHolder(e.caller.String(), s.ref)+"; "+notHolderHint)
 	}
 	var why string
 	if e.acceptedHosts, why = ix.externalHosts(e.caller, s); e.acceptedHosts == nil {

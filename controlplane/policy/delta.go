@@ -91,7 +91,9 @@ func (d *delta) all(edges bool) {
 
 // mesh adds the workloads that depend on a changed Mesh.
 func (d *delta) mesh(spec.Ref) {
-	if !sameTrust(d.old, d.now) || !equal(d.old.mesh.naming, d.now.mesh.naming) {
+	before, after := d.old.ForwardProxy(), d.now.ForwardProxy()
+	otherHolders := (before.limitsHolders() || after.limitsHolders()) && !before.Equal(after)
+	if !sameTrust(d.old, d.now) || !equal(d.old.mesh.naming, d.now.mesh.naming) || otherHolders {
 		d.all(true)
 	} else if d.old.Mesh() != d.now.Mesh() || d.old.mesh.identity != d.now.mesh.identity || !proto.Equal(d.old.mesh.spire, d.now.mesh.spire) ||
 		!equal(d.old.mesh.learn, d.now.mesh.learn) {

@@ -18,6 +18,7 @@ type ForwardProxy struct {
 	CA         string   // PEM; empty means the public root CAs
 	NoProxy    []string // DNS names and CIDR ranges; sorted
 	Credential spec.Ref // zero if connections to the proxy are anonymous
+	Holders    *Callers // the workloads and gateways that may receive the Credential's value; nil if all may
 }
 
 func newForwardProxy(d *ztv1.ForwardProxy) *ForwardProxy {
@@ -35,6 +36,9 @@ func newForwardProxy(d *ztv1.ForwardProxy) *ForwardProxy {
 	}
 	if name := d.GetCredential(); name != "" {
 		p.Credential = spec.Ref{Namespace: spec.MeshNamespace, Name: name}
+		if h := d.GetHolders(); h != nil {
+			p.Holders = &Callers{Namespaces: sortedSet(h.GetNamespaces()), Workloads: references(h.GetWorkloads(), spec.MeshNamespace)}
+		}
 	}
 	return p
 }

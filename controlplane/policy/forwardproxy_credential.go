@@ -54,7 +54,7 @@ func sameForwardProxy(old, now *Index) bool {
 // forward proxy at the given time.
 func (ix *Index) usesForwardProxy(holder spec.Ref, now time.Time) (uses bool) {
 	p := ix.ForwardProxy()
-	if _, blocked := ix.BlockOf(holder, now); p == nil || blocked {
+	if _, blocked := ix.BlockOf(holder, now); p == nil || blocked || !p.MayHold(holder) {
 		return false
 	}
 	behind := func(e *External) bool {
@@ -65,13 +65,22 @@ func (ix *Index) usesForwardProxy(holder spec.Ref, now time.Time) (uses bool) {
 		uses = ok && behind(s.external) && ix.forwards(holder, service, now)
 		return !uses
 	})
-	collector, external := ix.CollectorHost()
-	return uses || external && p.Covers(collector.Host) ||
-		slices.ContainsFunc(ix.calledAt(holder, now), func(e External) bool { return e.Via == (spec.Ref{}) && behind(&e) }) ||
-		slices.ContainsFunc(ix.Providers(holder), func(provider Provider) bool {
-			host, _, fetched := provider.jwksHost()
-			return fetched && p.Covers(host)
-		})
+	return uses || ix.ownProxiedHosts(holder) != nil ||
+		slices.ContainsFunc(ix.calledAt(holder, now), func(e External) bool { return e.Via == (spec.Ref{}) && behind(&e) })
+}
+
+// ownProxiedHosts returns the hosts behind the forward proxy that the proxies of a workload or gateway call for their
+// own purposes: the collector, and the servers of key sets.
+func (ix *Index) ownProxiedHosts(ref spec.Ref) (hosts []string) {
+	if collector, external := ix.CollectorHost(); external && ix.ForwardProxy().Covers(collector.Host) {
+		hosts = append(hosts, collector.Host)
+	}
+	for _, provider := range ix.Providers(ref) {
+		if host, _, fetched := provider.jwksHost(); fetched && ix.ForwardProxy().Covers(host) {
+			hosts = append(hosts, host)
+		}
+	}
+	return hosts
 }
 
 // forwardProxyUsers returns the workloads and gateways that need a Credential in order to use the forward proxy.

@@ -57,7 +57,7 @@ func (ix *Index) GatewayOf(service spec.Ref) (*Gateway, bool) {
 		return nil, false
 	}
 	g, ok := ix.Gateway(s.external.Via)
-	if !ok || !spec.GatewayAdmits(g.Ref, g.egress, service.Namespace) {
+	if !ok || !spec.GatewayAdmits(g.Ref, g.egress, service.Namespace) || ix.lacksProxyCredential(g.Ref, s.external) {
 		return nil, false
 	}
 	return g, true
@@ -75,6 +75,8 @@ func (ix *Index) ViaProblem(service spec.Ref) (problem, hint string) {
 	switch _, usable := ix.GatewayOf(service); {
 	case usable:
 		return "", ""
+	case ix.IsGateway(via) && ix.lacksProxyCredential(via, s.external):
+		return notHolder("its gateway "+via.String(), service), fmt.Sprintf("ask an admin to list %s there, or change the via field of Service %s", via, service)
 	case ix.IsGateway(via):
 		return fmt.Sprintf("EdgeGateway %s does not admit the services of namespace %s", via, service.Namespace),
 			fmt.Sprintf("ask its owners to add %s to egress.namespaces, or change the via field of Service %s", service.Namespace, service)

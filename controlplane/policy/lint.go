@@ -84,9 +84,11 @@ func (l *linter) sorted() []Warning {
 	return slices.Compact(l.out) // a Segment is linted twice if LintOf receives both the Segment and the Mesh
 }
 
-// mesh warns about each svidTTL that is too short for outageTarget, and about a collector that spans cannot reach.
+// mesh warns about each svidTTL that is too short for outageTarget, about a collector that spans cannot reach,
+// and about the calls that the holders of the forward proxy's Credential exclude.
 func (l *linter) mesh() {
 	l.collector()
+	l.holders()
 	l.outage(spec.KindMesh, l.ix.mesh.ref, l.ix.Mesh().SVIDTTL)
 	walk(l.ix.segmentsByRef, nil, l.segment)
 }
@@ -108,6 +110,7 @@ func (l *linter) outage(kind string, ref spec.Ref, ttl time.Duration) {
 }
 
 func (l *linter) workload(w *Workload) bool {
+	l.ownFetches(w.Ref)
 	for _, p := range w.Ports {
 		if p.Protocol == TCP {
 			continue
@@ -126,6 +129,7 @@ func (l *linter) service(s *service) bool {
 		if problem, hint := l.ix.ViaProblem(s.ref); problem != "" {
 			l.add(spec.WarnVia, spec.KindService, s.ref, "spec.external.via", "all calls are denied, because "+problem, "To allow them again, "+hint+".")
 		}
+		l.nonHolders(e)
 		if rules := l.ix.externalRules(e, false); len(rules) > 0 {
 			if e.external.Via == (spec.Ref{}) {
 				l.add(spec.WarnEgress, spec.KindService, s.ref, "spec.external",

@@ -216,6 +216,11 @@ func (ix *Index) grantsFrom(p principal, f func(*grant)) {
 // rules, so a grant is omitted if that proxy cannot evaluate its conditions. Conditions on users or source
 // addresses are never supported. If the external service uses TCP, no conditions are supported.
 func (ix *Index) externalRules(s *service, shadow bool) []Rule {
+	return ix.onlyHolders(s.external, ix.grantedExternalRules(s, shadow))
+}
+
+// grantedExternalRules is like externalRules, but includes the callers that cannot use the forward proxy.
+func (ix *Index) grantedExternalRules(s *service, shadow bool) []Rule {
 	var out []Rule
 	p := externalPort(s.external)
 	walk(ix.byService, key(s.ref), func(g *grant) bool {

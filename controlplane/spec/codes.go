@@ -301,6 +301,7 @@ const (
 	WarnRouteSplit   = "ZT3016"
 
 	WarnLoginAudience = "ZT3017"
+	WarnNotHolder     = "ZT3024"
 )
 
 // Codes for conflicts with the cluster's stored state. Only the server reports them (packages apply and
@@ -576,12 +577,13 @@ var codeGroups = []codeGroup{
 		{WarnPlaceholder, "A placeholder such as {sub} in \"paths\" or \"except\" looks like a claim, but matches any path segment", "Use userPaths to limit users to their own resources, or use * to match any segment."},
 		{WarnNotAccepted, "Callers in another namespace have not accepted an external service, so they can call it only through the explicit proxy port", "Ask the owners of the callers to add the service to acceptExternal in their Workloads, or ask an administrator to add it to acceptExternal in the Mesh."},
 		{WarnCollector, "Spans cannot reach the mesh service that tracing.collector names", "Declare the collector's port, and add a Grant that allows every traced workload to call it."},
-		{WarnVia, "Calls to an external service are denied, because its gateway was deleted or no longer admits the service's namespace", "Restore the gateway's settings, or change the Service's via field."},
+		{WarnVia, "Calls to an external service are denied, because its gateway was deleted, no longer admits the service's namespace, or cannot use the forward proxy", "Restore the gateway's settings, or change the Service's via field."},
 		{WarnRoute, "A gateway does not serve a host of a route, or denies the requests for one of its backends", "Restore the gateway's listener, change the route, or add a Grant that lists the gateway in from.gateways."},
 		{WarnGatewayGrant, "A grant cannot work as written through one of its gateways", "Restore the gateway's settings, or change the grant."},
 		{WarnRouteHeader, "A route sets, adds or removes a header that a Grant of its backend tests", "If the Grant is meant to test what the client sent, remove the header from requestHeaders or test another header."},
 		{WarnRouteSplit, "The workloads that share a rule's requests have different Grants", "Give the workloads the same Grants for the gateway, for example by listing all of them in to.services."},
 		{WarnLoginAudience, "A gateway's login client is one of its provider's audiences", "Register a separate client for the gateway, or remove the client from the provider's audiences."},
+		{WarnNotHolder, "A workload or gateway has a destination behind the forward proxy, but may not hold its Credential", "Send the calls through a listed gateway, or add the caller to the Mesh's forwardProxy.holders."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{
 		{CodeNameReserved, "The name belonged to a deleted workload whose certificates may still be valid", "Choose another name, or apply the workload after the old certificates expire."},

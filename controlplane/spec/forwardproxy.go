@@ -37,6 +37,23 @@ func (r *documentChecker) checkForwardProxy(p *ztv1.ForwardProxy) {
 	if p.GetCredential() != "" {
 		r.checkLabel(at+".credential", p.GetCredential())
 	}
+	if h := p.GetHolders(); h != nil {
+		r.checkHolders(at+".holders", h, p.GetCredential())
+	}
+}
+
+// checkHolders validates the holders of the forward proxy's Credential. They need not exist, so that the Mesh never
+// prevents a namespace from deleting a workload.
+func (r *documentChecker) checkHolders(at string, h *ztv1.ForwardProxyHolders, credential string) {
+	if credential == "" {
+		r.report(codeNoUse, at, "Set forwardProxy.credential, or remove the holders.", "the holders field has no effect, because connections to the forward proxy are anonymous")
+	}
+	r.checkLabels(at+".namespaces", h.GetNamespaces())
+	for i, name := range h.GetWorkloads() {
+		if _, err := ParseRef(name, ""); err != nil {
+			r.report(codeReference, itemPath(at+".workloads", i), "Write the workload or gateway as namespace/name.", "%v", err)
+		}
+	}
 }
 
 // checkNoProxy validates an entry of noProxy. It suggests the equivalent of the forms that NO_PROXY variables use.

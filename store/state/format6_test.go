@@ -84,6 +84,13 @@ func sampleCredentialLimits(t testing.TB) *cluster {
 	}})
 }
 
+// sampleProxyHolders returns a cluster whose Mesh lists the holders of the forward proxy's Credential.
+func sampleProxyHolders(t testing.TB) *cluster {
+	return sampleMesh6(t, &ztv1.Mesh{TrustDomain: "shop.example", ForwardProxy: &ztv1.ForwardProxy{
+		Url: "http://proxy.example:3128", Credential: "proxy", Holders: &ztv1.ForwardProxyHolders{Namespaces: []string{"edge"}, Workloads: []string{"shop/web"}},
+	}})
+}
+
 // sampleMesh6 returns a cluster with a Mesh that needs format 6.
 func sampleMesh6(t testing.TB, m *ztv1.Mesh) *cluster {
 	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&ztv1.Document{

@@ -23,8 +23,8 @@ func TestGoldenEntries(t *testing.T) {
 		"format-4-identity": sampleIdentity(t), "format-4-kubernetes": sampleKubernetes(t), "format-5": sampleCluster5(t),
 		"format-5-routing": sampleRouting(t), "format-5-observability": sampleObservability(t), "format-5-credentials": sampleCredentials(t),
 		"format-5-edge": sampleEdge(t), "format-5-reinstalled": sampleReinstalled(t), "format-6": sampleCluster6(t),
-		"format-6-vault": sampleCredentialLimits(t),
-		"format-6-urls":  sampleURLTests(t), "format-6-refresh": sampleRefreshClients(t),
+		"format-6-vault": sampleCredentialLimits(t), "format-6-holders": sampleProxyHolders(t),
+		"format-6-urls": sampleURLTests(t), "format-6-refresh": sampleRefreshClients(t),
 		"format-6-exposure": sampleExposure(t),
 		"format-6-names":    sampleVerifiedName(t),
 	} {

@@ -2940,6 +2940,26 @@ spec:
                       maxLength: 63
                       nullable: true
                       type: string
+                    holders:
+                      description: The only workloads and gateways that receive the value of `credential`. All others must call the external services behind the proxy through a listed gateway. By default, every workload and gateway that has a destination behind the proxy receives the value.
+                      nullable: true
+                      properties:
+                        namespaces:
+                          description: Namespaces whose workloads and gateways may all hold the value.
+                          items:
+                            type: string
+                          maxItems: 1024
+                          nullable: true
+                          type: array
+                        workloads:
+                          description: Workloads and EdgeGateways that may hold the value, each written as namespace/name.
+                          items:
+                            type: string
+                          maxItems: 1024
+                          nullable: true
+                          type: array
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
                     noProxy:
                       description: The destinations that are reached directly. An entry is a DNS name, which also matches all of its subdomains, or a CIDR range, which matches destinations that the spec lists by address.
                       items:

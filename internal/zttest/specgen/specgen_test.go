@@ -27,7 +27,7 @@ var never = []string{
 	"Attest.x509", "Attest.tokens", "Attest.no_join_tokens", "AWSEvidence.regions", "AWSEvidence.certificates",
 	"IdentityProvider.login_client", "IdentityProvider.login_client_secret", "IdentityProvider.login_redirect",
 	"Mesh.kubernetes", "Attest.kubernetes", "Mesh.decisions",
-	"Mesh.quotas", "Mesh.root_rotation", "ForwardProxy.credential",
+	"Mesh.quotas", "Mesh.root_rotation", "ForwardProxy.credential", "ForwardProxy.holders",
 	"Grant.approval", // only Approved sets this field
 }
 

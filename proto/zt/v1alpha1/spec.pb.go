@@ -727,7 +727,11 @@ type ForwardProxy struct {
 	Ca string `protobuf:"bytes,3,opt,name=ca,proto3" json:"ca,omitempty"`
 	// The name of a header Credential in namespace "mesh" that authenticates to the proxy. Its header must be
 	// proxy-authorization. By default, connections to the proxy are anonymous.
-	Credential    string `protobuf:"bytes,4,opt,name=credential,proto3" json:"credential,omitempty"`
+	Credential string `protobuf:"bytes,4,opt,name=credential,proto3" json:"credential,omitempty"`
+	// The only workloads and gateways that receive the value of `credential`. All others must call the external
+	// services behind the proxy through a listed gateway. By default, every workload and gateway that has a
+	// destination behind the proxy receives the value.
+	Holders       *ForwardProxyHolders `protobuf:"bytes,5,opt,name=holders,proto3" json:"holders,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -790,6 +794,68 @@ func (x *ForwardProxy) GetCredential() string {
 	return ""
 }
 
+func (x *ForwardProxy) GetHolders() *ForwardProxyHolders {
+	if x != nil {
+		return x.Holders
+	}
+	return nil
+}
+
+// ForwardProxyHolders lists who may authenticate to the forward proxy. If it is empty, only the servers may.
+type ForwardProxyHolders struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Namespaces whose workloads and gateways may all hold the value.
+	Namespaces []string `protobuf:"bytes,1,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	// Workloads and EdgeGateways that may hold the value, each written as namespace/name.
+	Workloads     []string `protobuf:"bytes,2,rep,name=workloads,proto3" json:"workloads,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForwardProxyHolders) Reset() {
+	*x = ForwardProxyHolders{}
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForwardProxyHolders) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForwardProxyHolders) ProtoMessage() {}
+
+func (x *ForwardProxyHolders) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForwardProxyHolders.ProtoReflect.Descriptor instead.
+func (*ForwardProxyHolders) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ForwardProxyHolders) GetNamespaces() []string {
+	if x != nil {
+		return x.Namespaces
+	}
+	return nil
+}
+
+func (x *ForwardProxyHolders) GetWorkloads() []string {
+	if x != nil {
+		return x.Workloads
+	}
+	return nil
+}
+
 // VaultPath lets the Credentials of one namespace use secrets in Vault's KV engine.
 type VaultPath struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -820,7 +886,7 @@ type VaultPath struct {
 
 func (x *VaultPath) Reset() {
 	*x = VaultPath{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -832,7 +898,7 @@ func (x *VaultPath) String() string {
 func (*VaultPath) ProtoMessage() {}
 
 func (x *VaultPath) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -845,7 +911,7 @@ func (x *VaultPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VaultPath.ProtoReflect.Descriptor instead.
 func (*VaultPath) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{5}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *VaultPath) GetPath() string {
@@ -925,7 +991,7 @@ type Tracing struct {
 
 func (x *Tracing) Reset() {
 	*x = Tracing{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -937,7 +1003,7 @@ func (x *Tracing) String() string {
 func (*Tracing) ProtoMessage() {}
 
 func (x *Tracing) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -950,7 +1016,7 @@ func (x *Tracing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tracing.ProtoReflect.Descriptor instead.
 func (*Tracing) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{6}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Tracing) GetCollector() string {
@@ -1008,7 +1074,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1020,7 +1086,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1033,7 +1099,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{7}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Quota) GetNamespaces() []string {
@@ -1093,7 +1159,7 @@ type Decisions struct {
 
 func (x *Decisions) Reset() {
 	*x = Decisions{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1105,7 +1171,7 @@ func (x *Decisions) String() string {
 func (*Decisions) ProtoMessage() {}
 
 func (x *Decisions) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1118,7 +1184,7 @@ func (x *Decisions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decisions.ProtoReflect.Descriptor instead.
 func (*Decisions) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{8}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Decisions) GetSamplePercent() uint32 {
@@ -1161,7 +1227,7 @@ type KubernetesCluster struct {
 
 func (x *KubernetesCluster) Reset() {
 	*x = KubernetesCluster{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1173,7 +1239,7 @@ func (x *KubernetesCluster) String() string {
 func (*KubernetesCluster) ProtoMessage() {}
 
 func (x *KubernetesCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1186,7 +1252,7 @@ func (x *KubernetesCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesCluster.ProtoReflect.Descriptor instead.
 func (*KubernetesCluster) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{9}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KubernetesCluster) GetName() string {
@@ -1238,7 +1304,7 @@ type SPIRE struct {
 
 func (x *SPIRE) Reset() {
 	*x = SPIRE{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1250,7 +1316,7 @@ func (x *SPIRE) String() string {
 func (*SPIRE) ProtoMessage() {}
 
 func (x *SPIRE) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1263,7 +1329,7 @@ func (x *SPIRE) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIRE.ProtoReflect.Descriptor instead.
 func (*SPIRE) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{10}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SPIRE) GetServer() string {
@@ -1295,7 +1361,7 @@ type SPIREParents struct {
 
 func (x *SPIREParents) Reset() {
 	*x = SPIREParents{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1307,7 +1373,7 @@ func (x *SPIREParents) String() string {
 func (*SPIREParents) ProtoMessage() {}
 
 func (x *SPIREParents) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1320,7 +1386,7 @@ func (x *SPIREParents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIREParents.ProtoReflect.Descriptor instead.
 func (*SPIREParents) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{11}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SPIREParents) GetNamespace() string {
@@ -1354,7 +1420,7 @@ type AdminLogin struct {
 
 func (x *AdminLogin) Reset() {
 	*x = AdminLogin{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1366,7 +1432,7 @@ func (x *AdminLogin) String() string {
 func (*AdminLogin) ProtoMessage() {}
 
 func (x *AdminLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1379,7 +1445,7 @@ func (x *AdminLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminLogin.ProtoReflect.Descriptor instead.
 func (*AdminLogin) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{12}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AdminLogin) GetUsers() *Users {
@@ -1424,7 +1490,7 @@ type DNSSuffix struct {
 
 func (x *DNSSuffix) Reset() {
 	*x = DNSSuffix{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1436,7 +1502,7 @@ func (x *DNSSuffix) String() string {
 func (*DNSSuffix) ProtoMessage() {}
 
 func (x *DNSSuffix) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1449,7 +1515,7 @@ func (x *DNSSuffix) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DNSSuffix.ProtoReflect.Descriptor instead.
 func (*DNSSuffix) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{13}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DNSSuffix) GetSuffix() string {
@@ -1484,7 +1550,7 @@ type FederatedTrustDomain struct {
 
 func (x *FederatedTrustDomain) Reset() {
 	*x = FederatedTrustDomain{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1496,7 +1562,7 @@ func (x *FederatedTrustDomain) String() string {
 func (*FederatedTrustDomain) ProtoMessage() {}
 
 func (x *FederatedTrustDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1509,7 +1575,7 @@ func (x *FederatedTrustDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FederatedTrustDomain.ProtoReflect.Descriptor instead.
 func (*FederatedTrustDomain) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{14}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FederatedTrustDomain) GetTrustDomain() string {
@@ -1549,7 +1615,7 @@ type BundleEndpoint struct {
 
 func (x *BundleEndpoint) Reset() {
 	*x = BundleEndpoint{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1561,7 +1627,7 @@ func (x *BundleEndpoint) String() string {
 func (*BundleEndpoint) ProtoMessage() {}
 
 func (x *BundleEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1574,7 +1640,7 @@ func (x *BundleEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BundleEndpoint.ProtoReflect.Descriptor instead.
 func (*BundleEndpoint) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{15}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *BundleEndpoint) GetUrl() string {
@@ -1650,7 +1716,7 @@ type Workload struct {
 
 func (x *Workload) Reset() {
 	*x = Workload{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1662,7 +1728,7 @@ func (x *Workload) String() string {
 func (*Workload) ProtoMessage() {}
 
 func (x *Workload) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1675,7 +1741,7 @@ func (x *Workload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workload.ProtoReflect.Descriptor instead.
 func (*Workload) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{16}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Workload) GetServes() []*Port {
@@ -1802,7 +1868,7 @@ type Attest struct {
 
 func (x *Attest) Reset() {
 	*x = Attest{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1814,7 +1880,7 @@ func (x *Attest) String() string {
 func (*Attest) ProtoMessage() {}
 
 func (x *Attest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1827,7 +1893,7 @@ func (x *Attest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attest.ProtoReflect.Descriptor instead.
 func (*Attest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{17}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Attest) GetUser() string {
@@ -1895,7 +1961,7 @@ type KubernetesEvidence struct {
 
 func (x *KubernetesEvidence) Reset() {
 	*x = KubernetesEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1907,7 +1973,7 @@ func (x *KubernetesEvidence) String() string {
 func (*KubernetesEvidence) ProtoMessage() {}
 
 func (x *KubernetesEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1920,7 +1986,7 @@ func (x *KubernetesEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesEvidence.ProtoReflect.Descriptor instead.
 func (*KubernetesEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{18}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KubernetesEvidence) GetCluster() string {
@@ -1959,7 +2025,7 @@ type CertificateEvidence struct {
 
 func (x *CertificateEvidence) Reset() {
 	*x = CertificateEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2037,7 @@ func (x *CertificateEvidence) String() string {
 func (*CertificateEvidence) ProtoMessage() {}
 
 func (x *CertificateEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2050,7 @@ func (x *CertificateEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateEvidence.ProtoReflect.Descriptor instead.
 func (*CertificateEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{19}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CertificateEvidence) GetCa() string {
@@ -2016,7 +2082,7 @@ type TokenEvidence struct {
 
 func (x *TokenEvidence) Reset() {
 	*x = TokenEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2028,7 +2094,7 @@ func (x *TokenEvidence) String() string {
 func (*TokenEvidence) ProtoMessage() {}
 
 func (x *TokenEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2041,7 +2107,7 @@ func (x *TokenEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenEvidence.ProtoReflect.Descriptor instead.
 func (*TokenEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{20}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TokenEvidence) GetUsers() *Users {
@@ -2074,7 +2140,7 @@ type AWSEvidence struct {
 
 func (x *AWSEvidence) Reset() {
 	*x = AWSEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2086,7 +2152,7 @@ func (x *AWSEvidence) String() string {
 func (*AWSEvidence) ProtoMessage() {}
 
 func (x *AWSEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2099,7 +2165,7 @@ func (x *AWSEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSEvidence.ProtoReflect.Descriptor instead.
 func (*AWSEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{21}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AWSEvidence) GetAccounts() []string {
@@ -2136,7 +2202,7 @@ type SPIREEvidence struct {
 
 func (x *SPIREEvidence) Reset() {
 	*x = SPIREEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2148,7 +2214,7 @@ func (x *SPIREEvidence) String() string {
 func (*SPIREEvidence) ProtoMessage() {}
 
 func (x *SPIREEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2161,7 +2227,7 @@ func (x *SPIREEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIREEvidence.ProtoReflect.Descriptor instead.
 func (*SPIREEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{22}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SPIREEvidence) GetParent() string {
@@ -2199,7 +2265,7 @@ type ExternalAuthorizer struct {
 
 func (x *ExternalAuthorizer) Reset() {
 	*x = ExternalAuthorizer{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2211,7 +2277,7 @@ func (x *ExternalAuthorizer) String() string {
 func (*ExternalAuthorizer) ProtoMessage() {}
 
 func (x *ExternalAuthorizer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2224,7 +2290,7 @@ func (x *ExternalAuthorizer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalAuthorizer.ProtoReflect.Descriptor instead.
 func (*ExternalAuthorizer) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{23}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ExternalAuthorizer) GetTarget() string {
@@ -2316,7 +2382,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2328,7 +2394,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2341,7 +2407,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{24}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Port) GetName() string {
@@ -2477,7 +2543,7 @@ type Affinity struct {
 
 func (x *Affinity) Reset() {
 	*x = Affinity{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2489,7 +2555,7 @@ func (x *Affinity) String() string {
 func (*Affinity) ProtoMessage() {}
 
 func (x *Affinity) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2502,7 +2568,7 @@ func (x *Affinity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Affinity.ProtoReflect.Descriptor instead.
 func (*Affinity) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{25}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Affinity) GetCookie() string {
@@ -2553,7 +2619,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2565,7 +2631,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2578,7 +2644,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{26}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Service) GetWorkloads() []string {
@@ -2651,7 +2717,7 @@ type External struct {
 
 func (x *External) Reset() {
 	*x = External{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2663,7 +2729,7 @@ func (x *External) String() string {
 func (*External) ProtoMessage() {}
 
 func (x *External) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2676,7 +2742,7 @@ func (x *External) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use External.ProtoReflect.Descriptor instead.
 func (*External) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{27}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *External) GetHosts() []string {
@@ -2788,7 +2854,7 @@ type ExternalTLS struct {
 
 func (x *ExternalTLS) Reset() {
 	*x = ExternalTLS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2800,7 +2866,7 @@ func (x *ExternalTLS) String() string {
 func (*ExternalTLS) ProtoMessage() {}
 
 func (x *ExternalTLS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2813,7 +2879,7 @@ func (x *ExternalTLS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalTLS.ProtoReflect.Descriptor instead.
 func (*ExternalTLS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{28}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ExternalTLS) GetCa() string {
@@ -2866,7 +2932,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2878,7 +2944,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2891,7 +2957,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{29}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Credential) GetHosts() []string {
@@ -2959,7 +3025,7 @@ type CertificateCredential struct {
 
 func (x *CertificateCredential) Reset() {
 	*x = CertificateCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2971,7 +3037,7 @@ func (x *CertificateCredential) String() string {
 func (*CertificateCredential) ProtoMessage() {}
 
 func (x *CertificateCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2984,7 +3050,7 @@ func (x *CertificateCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateCredential.ProtoReflect.Descriptor instead.
 func (*CertificateCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{30}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{31}
 }
 
 // LoginClientCredential has no settings. Write it as `loginClient: {}`.
@@ -2996,7 +3062,7 @@ type LoginClientCredential struct {
 
 func (x *LoginClientCredential) Reset() {
 	*x = LoginClientCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3008,7 +3074,7 @@ func (x *LoginClientCredential) String() string {
 func (*LoginClientCredential) ProtoMessage() {}
 
 func (x *LoginClientCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3021,7 +3087,7 @@ func (x *LoginClientCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginClientCredential.ProtoReflect.Descriptor instead.
 func (*LoginClientCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{31}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{32}
 }
 
 // HeaderCredential sends a value in a request header. It replaces any header of that name that the application
@@ -3038,7 +3104,7 @@ type HeaderCredential struct {
 
 func (x *HeaderCredential) Reset() {
 	*x = HeaderCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3050,7 +3116,7 @@ func (x *HeaderCredential) String() string {
 func (*HeaderCredential) ProtoMessage() {}
 
 func (x *HeaderCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3129,7 @@ func (x *HeaderCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderCredential.ProtoReflect.Descriptor instead.
 func (*HeaderCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{32}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *HeaderCredential) GetName() string {
@@ -3100,7 +3166,7 @@ type OAuthCredential struct {
 
 func (x *OAuthCredential) Reset() {
 	*x = OAuthCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3112,7 +3178,7 @@ func (x *OAuthCredential) String() string {
 func (*OAuthCredential) ProtoMessage() {}
 
 func (x *OAuthCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3125,7 +3191,7 @@ func (x *OAuthCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OAuthCredential.ProtoReflect.Descriptor instead.
 func (*OAuthCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{33}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *OAuthCredential) GetTokenUrl() string {
@@ -3176,7 +3242,7 @@ type AWSCredential struct {
 
 func (x *AWSCredential) Reset() {
 	*x = AWSCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3188,7 +3254,7 @@ func (x *AWSCredential) String() string {
 func (*AWSCredential) ProtoMessage() {}
 
 func (x *AWSCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3201,7 +3267,7 @@ func (x *AWSCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSCredential.ProtoReflect.Descriptor instead.
 func (*AWSCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{34}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *AWSCredential) GetService() string {
@@ -3233,7 +3299,7 @@ type CredentialSource struct {
 
 func (x *CredentialSource) Reset() {
 	*x = CredentialSource{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3245,7 +3311,7 @@ func (x *CredentialSource) String() string {
 func (*CredentialSource) ProtoMessage() {}
 
 func (x *CredentialSource) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3258,7 +3324,7 @@ func (x *CredentialSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialSource.ProtoReflect.Descriptor instead.
 func (*CredentialSource) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{35}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CredentialSource) GetVault() *VaultSecret {
@@ -3289,7 +3355,7 @@ type VaultSecret struct {
 
 func (x *VaultSecret) Reset() {
 	*x = VaultSecret{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3301,7 +3367,7 @@ func (x *VaultSecret) String() string {
 func (*VaultSecret) ProtoMessage() {}
 
 func (x *VaultSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3314,7 +3380,7 @@ func (x *VaultSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VaultSecret.ProtoReflect.Descriptor instead.
 func (*VaultSecret) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *VaultSecret) GetPath() string {
@@ -3347,7 +3413,7 @@ type KubernetesSecret struct {
 
 func (x *KubernetesSecret) Reset() {
 	*x = KubernetesSecret{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3359,7 +3425,7 @@ func (x *KubernetesSecret) String() string {
 func (*KubernetesSecret) ProtoMessage() {}
 
 func (x *KubernetesSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3372,7 +3438,7 @@ func (x *KubernetesSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesSecret.ProtoReflect.Descriptor instead.
 func (*KubernetesSecret) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KubernetesSecret) GetCluster() string {
@@ -3428,7 +3494,7 @@ type EdgeGateway struct {
 
 func (x *EdgeGateway) Reset() {
 	*x = EdgeGateway{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3440,7 +3506,7 @@ func (x *EdgeGateway) String() string {
 func (*EdgeGateway) ProtoMessage() {}
 
 func (x *EdgeGateway) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3453,7 +3519,7 @@ func (x *EdgeGateway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EdgeGateway.ProtoReflect.Descriptor instead.
 func (*EdgeGateway) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *EdgeGateway) GetEgress() *GatewayEgress {
@@ -3547,7 +3613,7 @@ type GatewayListener struct {
 
 func (x *GatewayListener) Reset() {
 	*x = GatewayListener{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3559,7 +3625,7 @@ func (x *GatewayListener) String() string {
 func (*GatewayListener) ProtoMessage() {}
 
 func (x *GatewayListener) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3572,7 +3638,7 @@ func (x *GatewayListener) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayListener.ProtoReflect.Descriptor instead.
 func (*GatewayListener) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GatewayListener) GetHost() string {
@@ -3654,7 +3720,7 @@ type ACME struct {
 
 func (x *ACME) Reset() {
 	*x = ACME{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3666,7 +3732,7 @@ func (x *ACME) String() string {
 func (*ACME) ProtoMessage() {}
 
 func (x *ACME) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3679,7 +3745,7 @@ func (x *ACME) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ACME.ProtoReflect.Descriptor instead.
 func (*ACME) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ACME) GetDirectory() string {
@@ -3734,7 +3800,7 @@ type GatewayLogin struct {
 
 func (x *GatewayLogin) Reset() {
 	*x = GatewayLogin{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3746,7 +3812,7 @@ func (x *GatewayLogin) String() string {
 func (*GatewayLogin) ProtoMessage() {}
 
 func (x *GatewayLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3759,7 +3825,7 @@ func (x *GatewayLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayLogin.ProtoReflect.Descriptor instead.
 func (*GatewayLogin) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{41}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GatewayLogin) GetProvider() string {
@@ -3850,7 +3916,7 @@ type EdgeRoute struct {
 
 func (x *EdgeRoute) Reset() {
 	*x = EdgeRoute{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3862,7 +3928,7 @@ func (x *EdgeRoute) String() string {
 func (*EdgeRoute) ProtoMessage() {}
 
 func (x *EdgeRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3875,7 +3941,7 @@ func (x *EdgeRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EdgeRoute.ProtoReflect.Descriptor instead.
 func (*EdgeRoute) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{42}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *EdgeRoute) GetGateways() []string {
@@ -3950,7 +4016,7 @@ type RouteRule struct {
 
 func (x *RouteRule) Reset() {
 	*x = RouteRule{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3962,7 +4028,7 @@ func (x *RouteRule) String() string {
 func (*RouteRule) ProtoMessage() {}
 
 func (x *RouteRule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3975,7 +4041,7 @@ func (x *RouteRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRule.ProtoReflect.Descriptor instead.
 func (*RouteRule) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{43}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RouteRule) GetPaths() []string {
@@ -4057,7 +4123,7 @@ type RouteBackend struct {
 
 func (x *RouteBackend) Reset() {
 	*x = RouteBackend{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4069,7 +4135,7 @@ func (x *RouteBackend) String() string {
 func (*RouteBackend) ProtoMessage() {}
 
 func (x *RouteBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4082,7 +4148,7 @@ func (x *RouteBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteBackend.ProtoReflect.Descriptor instead.
 func (*RouteBackend) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{44}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RouteBackend) GetService() string {
@@ -4121,7 +4187,7 @@ type RouteRedirect struct {
 
 func (x *RouteRedirect) Reset() {
 	*x = RouteRedirect{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4133,7 +4199,7 @@ func (x *RouteRedirect) String() string {
 func (*RouteRedirect) ProtoMessage() {}
 
 func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4146,7 +4212,7 @@ func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRedirect.ProtoReflect.Descriptor instead.
 func (*RouteRedirect) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{45}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RouteRedirect) GetHost() string {
@@ -4185,7 +4251,7 @@ type HeaderChanges struct {
 
 func (x *HeaderChanges) Reset() {
 	*x = HeaderChanges{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4197,7 +4263,7 @@ func (x *HeaderChanges) String() string {
 func (*HeaderChanges) ProtoMessage() {}
 
 func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4210,7 +4276,7 @@ func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderChanges.ProtoReflect.Descriptor instead.
 func (*HeaderChanges) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{46}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *HeaderChanges) GetSet() map[string]string {
@@ -4257,7 +4323,7 @@ type CORS struct {
 
 func (x *CORS) Reset() {
 	*x = CORS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4269,7 +4335,7 @@ func (x *CORS) String() string {
 func (*CORS) ProtoMessage() {}
 
 func (x *CORS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4282,7 +4348,7 @@ func (x *CORS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CORS.ProtoReflect.Descriptor instead.
 func (*CORS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{47}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *CORS) GetOrigins() []string {
@@ -4341,7 +4407,7 @@ type GatewayEgress struct {
 
 func (x *GatewayEgress) Reset() {
 	*x = GatewayEgress{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4353,7 +4419,7 @@ func (x *GatewayEgress) String() string {
 func (*GatewayEgress) ProtoMessage() {}
 
 func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4366,7 +4432,7 @@ func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayEgress.ProtoReflect.Descriptor instead.
 func (*GatewayEgress) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{48}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GatewayEgress) GetNamespaces() []string {
@@ -4397,7 +4463,7 @@ type TCPCall struct {
 
 func (x *TCPCall) Reset() {
 	*x = TCPCall{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4409,7 +4475,7 @@ func (x *TCPCall) String() string {
 func (*TCPCall) ProtoMessage() {}
 
 func (x *TCPCall) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4422,7 +4488,7 @@ func (x *TCPCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPCall.ProtoReflect.Descriptor instead.
 func (*TCPCall) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{49}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *TCPCall) GetService() string {
@@ -4474,7 +4540,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4486,7 +4552,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4499,7 +4565,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Grant) GetFrom() *Caller {
@@ -4585,7 +4651,7 @@ type OnRequest struct {
 
 func (x *OnRequest) Reset() {
 	*x = OnRequest{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4597,7 +4663,7 @@ func (x *OnRequest) String() string {
 func (*OnRequest) ProtoMessage() {}
 
 func (x *OnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4610,7 +4676,7 @@ func (x *OnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OnRequest.ProtoReflect.Descriptor instead.
 func (*OnRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *OnRequest) GetApprovers() *Users {
@@ -4642,7 +4708,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4654,7 +4720,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4667,7 +4733,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Approval) GetGrant() string {
@@ -4722,7 +4788,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4734,7 +4800,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4747,7 +4813,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Caller) GetWorkloads() []string {
@@ -4832,7 +4898,7 @@ type Users struct {
 
 func (x *Users) Reset() {
 	*x = Users{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4844,7 +4910,7 @@ func (x *Users) String() string {
 func (*Users) ProtoMessage() {}
 
 func (x *Users) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4857,7 +4923,7 @@ func (x *Users) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Users.ProtoReflect.Descriptor instead.
 func (*Users) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Users) GetProvider() string {
@@ -4925,7 +4991,7 @@ type When struct {
 
 func (x *When) Reset() {
 	*x = When{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4937,7 +5003,7 @@ func (x *When) String() string {
 func (*When) ProtoMessage() {}
 
 func (x *When) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4950,7 +5016,7 @@ func (x *When) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use When.ProtoReflect.Descriptor instead.
 func (*When) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *When) GetHeaders() map[string]*Strings {
@@ -4999,7 +5065,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5011,7 +5077,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5024,7 +5090,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Window) GetZone() string {
@@ -5093,7 +5159,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5105,7 +5171,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5118,7 +5184,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Target) GetServices() []string {
@@ -5202,7 +5268,7 @@ type Except struct {
 
 func (x *Except) Reset() {
 	*x = Except{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5214,7 +5280,7 @@ func (x *Except) String() string {
 func (*Except) ProtoMessage() {}
 
 func (x *Except) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5227,7 +5293,7 @@ func (x *Except) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Except.ProtoReflect.Descriptor instead.
 func (*Except) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Except) GetMethods() []string {
@@ -5274,7 +5340,7 @@ type Block struct {
 
 func (x *Block) Reset() {
 	*x = Block{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5286,7 +5352,7 @@ func (x *Block) String() string {
 func (*Block) ProtoMessage() {}
 
 func (x *Block) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5299,7 +5365,7 @@ func (x *Block) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Block.ProtoReflect.Descriptor instead.
 func (*Block) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Block) GetWorkloads() []string {
@@ -5371,7 +5437,7 @@ type BlockedUsers struct {
 
 func (x *BlockedUsers) Reset() {
 	*x = BlockedUsers{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5383,7 +5449,7 @@ func (x *BlockedUsers) String() string {
 func (*BlockedUsers) ProtoMessage() {}
 
 func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5396,7 +5462,7 @@ func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedUsers.ProtoReflect.Descriptor instead.
 func (*BlockedUsers) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *BlockedUsers) GetProvider() string {
@@ -5454,7 +5520,7 @@ type IdentityProvider struct {
 
 func (x *IdentityProvider) Reset() {
 	*x = IdentityProvider{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5466,7 +5532,7 @@ func (x *IdentityProvider) String() string {
 func (*IdentityProvider) ProtoMessage() {}
 
 func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5479,7 +5545,7 @@ func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityProvider.ProtoReflect.Descriptor instead.
 func (*IdentityProvider) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *IdentityProvider) GetIssuer() string {
@@ -5576,7 +5642,7 @@ type JWKS struct {
 
 func (x *JWKS) Reset() {
 	*x = JWKS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5588,7 +5654,7 @@ func (x *JWKS) String() string {
 func (*JWKS) ProtoMessage() {}
 
 func (x *JWKS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5601,7 +5667,7 @@ func (x *JWKS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JWKS.ProtoReflect.Descriptor instead.
 func (*JWKS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *JWKS) GetUri() string {
@@ -5644,7 +5710,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5656,7 +5722,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5669,7 +5735,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Claim) GetName() string {
@@ -5709,7 +5775,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5721,7 +5787,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5734,7 +5800,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Forward) GetToken() bool {
@@ -5781,7 +5847,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5793,7 +5859,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5806,7 +5872,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Segment) GetNamespaces() []string {
@@ -5890,7 +5956,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5902,7 +5968,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5915,7 +5981,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Exception) GetFinding() string {
@@ -5980,7 +6046,7 @@ type Assertion struct {
 
 func (x *Assertion) Reset() {
 	*x = Assertion{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5992,7 +6058,7 @@ func (x *Assertion) String() string {
 func (*Assertion) ProtoMessage() {}
 
 func (x *Assertion) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6005,7 +6071,7 @@ func (x *Assertion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assertion.ProtoReflect.Descriptor instead.
 func (*Assertion) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Assertion) GetTests() []*Test {
@@ -6044,7 +6110,7 @@ type Statement struct {
 
 func (x *Statement) Reset() {
 	*x = Statement{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6056,7 +6122,7 @@ func (x *Statement) String() string {
 func (*Statement) ProtoMessage() {}
 
 func (x *Statement) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6069,7 +6135,7 @@ func (x *Statement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Statement.ProtoReflect.Descriptor instead.
 func (*Statement) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Statement) GetFrom() *Caller {
@@ -6114,7 +6180,7 @@ type Test struct {
 
 func (x *Test) Reset() {
 	*x = Test{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6126,7 +6192,7 @@ func (x *Test) String() string {
 func (*Test) ProtoMessage() {}
 
 func (x *Test) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6139,7 +6205,7 @@ func (x *Test) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Test.ProtoReflect.Descriptor instead.
 func (*Test) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Test) GetAs() *Subject {
@@ -6208,7 +6274,7 @@ type Subject struct {
 
 func (x *Subject) Reset() {
 	*x = Subject{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6220,7 +6286,7 @@ func (x *Subject) String() string {
 func (*Subject) ProtoMessage() {}
 
 func (x *Subject) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6233,7 +6299,7 @@ func (x *Subject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subject.ProtoReflect.Descriptor instead.
 func (*Subject) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Subject) GetWorkload() string {
@@ -6285,7 +6351,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6297,7 +6363,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6310,7 +6376,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *User) GetProvider() string {
@@ -6454,14 +6520,20 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\vvault_paths\x18\x18 \x03(\v2\x16.zt.v1alpha1.VaultPathB\r\xbaH\x06\x92\x01\x03\x10\x80\b\xa8\xa0&\x05R\n" +
 	"vaultPaths\x129\n" +
 	"\venvoy_stats\x18\x19 \x01(\tB\x18\xbaH\x11r\x0fR\x00R\x05basicR\x04full\xa8\xa0&\x05R\n" +
-	"envoyStats\"\xa6\x01\n" +
+	"envoyStats\"\xe8\x01\n" +
 	"\fForwardProxy\x12 \n" +
 	"\x03url\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x04\xa8\xa0&\x05R\x03url\x12(\n" +
 	"\bno_proxy\x18\x02 \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\x05R\anoProxy\x12\x1d\n" +
 	"\x02ca\x18\x03 \x01(\tB\r\xbaH\x06r\x04\x18\x80\x80\x04\xa8\xa0&\x05R\x02ca\x12+\n" +
 	"\n" +
 	"credential\x18\x04 \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x05R\n" +
-	"credential\"\x93\x03\n" +
+	"credential\x12@\n" +
+	"\aholders\x18\x05 \x01(\v2 .zt.v1alpha1.ForwardProxyHoldersB\x04\xa8\xa0&\x06R\aholders\"q\n" +
+	"\x13ForwardProxyHolders\x12-\n" +
+	"\n" +
+	"namespaces\x18\x01 \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80\b\xa8\xa0&\x06R\n" +
+	"namespaces\x12+\n" +
+	"\tworkloads\x18\x02 \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80\b\xa8\xa0&\x06R\tworkloads\"\x93\x03\n" +
 	"\tVaultPath\x12\"\n" +
 	"\x04path\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x04\xa8\xa0&\x05R\x04path\x12L\n" +
 	"\tnamespace\x18\x02 \x01(\tB.\xbaH'r%\x10\x01\x18?2\x1f^[a-z0-9]([-a-z0-9]*[a-z0-9])?$\xa8\xa0&\x05R\tnamespace\x12%\n" +
@@ -6961,226 +7033,228 @@ func file_zt_v1alpha1_spec_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_spec_proto_rawDescData
 }
 
-var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
+var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
 var file_zt_v1alpha1_spec_proto_goTypes = []any{
 	(*Document)(nil),                  // 0: zt.v1alpha1.Document
 	(*Strings)(nil),                   // 1: zt.v1alpha1.Strings
 	(*Metadata)(nil),                  // 2: zt.v1alpha1.Metadata
 	(*Mesh)(nil),                      // 3: zt.v1alpha1.Mesh
 	(*ForwardProxy)(nil),              // 4: zt.v1alpha1.ForwardProxy
-	(*VaultPath)(nil),                 // 5: zt.v1alpha1.VaultPath
-	(*Tracing)(nil),                   // 6: zt.v1alpha1.Tracing
-	(*Quota)(nil),                     // 7: zt.v1alpha1.Quota
-	(*Decisions)(nil),                 // 8: zt.v1alpha1.Decisions
-	(*KubernetesCluster)(nil),         // 9: zt.v1alpha1.KubernetesCluster
-	(*SPIRE)(nil),                     // 10: zt.v1alpha1.SPIRE
-	(*SPIREParents)(nil),              // 11: zt.v1alpha1.SPIREParents
-	(*AdminLogin)(nil),                // 12: zt.v1alpha1.AdminLogin
-	(*DNSSuffix)(nil),                 // 13: zt.v1alpha1.DNSSuffix
-	(*FederatedTrustDomain)(nil),      // 14: zt.v1alpha1.FederatedTrustDomain
-	(*BundleEndpoint)(nil),            // 15: zt.v1alpha1.BundleEndpoint
-	(*Workload)(nil),                  // 16: zt.v1alpha1.Workload
-	(*Attest)(nil),                    // 17: zt.v1alpha1.Attest
-	(*KubernetesEvidence)(nil),        // 18: zt.v1alpha1.KubernetesEvidence
-	(*CertificateEvidence)(nil),       // 19: zt.v1alpha1.CertificateEvidence
-	(*TokenEvidence)(nil),             // 20: zt.v1alpha1.TokenEvidence
-	(*AWSEvidence)(nil),               // 21: zt.v1alpha1.AWSEvidence
-	(*SPIREEvidence)(nil),             // 22: zt.v1alpha1.SPIREEvidence
-	(*ExternalAuthorizer)(nil),        // 23: zt.v1alpha1.ExternalAuthorizer
-	(*Port)(nil),                      // 24: zt.v1alpha1.Port
-	(*Affinity)(nil),                  // 25: zt.v1alpha1.Affinity
-	(*Service)(nil),                   // 26: zt.v1alpha1.Service
-	(*External)(nil),                  // 27: zt.v1alpha1.External
-	(*ExternalTLS)(nil),               // 28: zt.v1alpha1.ExternalTLS
-	(*Credential)(nil),                // 29: zt.v1alpha1.Credential
-	(*CertificateCredential)(nil),     // 30: zt.v1alpha1.CertificateCredential
-	(*LoginClientCredential)(nil),     // 31: zt.v1alpha1.LoginClientCredential
-	(*HeaderCredential)(nil),          // 32: zt.v1alpha1.HeaderCredential
-	(*OAuthCredential)(nil),           // 33: zt.v1alpha1.OAuthCredential
-	(*AWSCredential)(nil),             // 34: zt.v1alpha1.AWSCredential
-	(*CredentialSource)(nil),          // 35: zt.v1alpha1.CredentialSource
-	(*VaultSecret)(nil),               // 36: zt.v1alpha1.VaultSecret
-	(*KubernetesSecret)(nil),          // 37: zt.v1alpha1.KubernetesSecret
-	(*EdgeGateway)(nil),               // 38: zt.v1alpha1.EdgeGateway
-	(*GatewayListener)(nil),           // 39: zt.v1alpha1.GatewayListener
-	(*ACME)(nil),                      // 40: zt.v1alpha1.ACME
-	(*GatewayLogin)(nil),              // 41: zt.v1alpha1.GatewayLogin
-	(*EdgeRoute)(nil),                 // 42: zt.v1alpha1.EdgeRoute
-	(*RouteRule)(nil),                 // 43: zt.v1alpha1.RouteRule
-	(*RouteBackend)(nil),              // 44: zt.v1alpha1.RouteBackend
-	(*RouteRedirect)(nil),             // 45: zt.v1alpha1.RouteRedirect
-	(*HeaderChanges)(nil),             // 46: zt.v1alpha1.HeaderChanges
-	(*CORS)(nil),                      // 47: zt.v1alpha1.CORS
-	(*GatewayEgress)(nil),             // 48: zt.v1alpha1.GatewayEgress
-	(*TCPCall)(nil),                   // 49: zt.v1alpha1.TCPCall
-	(*Grant)(nil),                     // 50: zt.v1alpha1.Grant
-	(*OnRequest)(nil),                 // 51: zt.v1alpha1.OnRequest
-	(*Approval)(nil),                  // 52: zt.v1alpha1.Approval
-	(*Caller)(nil),                    // 53: zt.v1alpha1.Caller
-	(*Users)(nil),                     // 54: zt.v1alpha1.Users
-	(*When)(nil),                      // 55: zt.v1alpha1.When
-	(*Window)(nil),                    // 56: zt.v1alpha1.Window
-	(*Target)(nil),                    // 57: zt.v1alpha1.Target
-	(*Except)(nil),                    // 58: zt.v1alpha1.Except
-	(*Block)(nil),                     // 59: zt.v1alpha1.Block
-	(*BlockedUsers)(nil),              // 60: zt.v1alpha1.BlockedUsers
-	(*IdentityProvider)(nil),          // 61: zt.v1alpha1.IdentityProvider
-	(*JWKS)(nil),                      // 62: zt.v1alpha1.JWKS
-	(*Claim)(nil),                     // 63: zt.v1alpha1.Claim
-	(*Forward)(nil),                   // 64: zt.v1alpha1.Forward
-	(*Segment)(nil),                   // 65: zt.v1alpha1.Segment
-	(*Exception)(nil),                 // 66: zt.v1alpha1.Exception
-	(*Assertion)(nil),                 // 67: zt.v1alpha1.Assertion
-	(*Statement)(nil),                 // 68: zt.v1alpha1.Statement
-	(*Test)(nil),                      // 69: zt.v1alpha1.Test
-	(*Subject)(nil),                   // 70: zt.v1alpha1.Subject
-	(*User)(nil),                      // 71: zt.v1alpha1.User
-	nil,                               // 72: zt.v1alpha1.Metadata.LabelsEntry
-	nil,                               // 73: zt.v1alpha1.Metadata.AnnotationsEntry
-	nil,                               // 74: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	nil,                               // 75: zt.v1alpha1.OAuthCredential.ParametersEntry
-	nil,                               // 76: zt.v1alpha1.RouteRule.HeadersEntry
-	nil,                               // 77: zt.v1alpha1.HeaderChanges.SetEntry
-	nil,                               // 78: zt.v1alpha1.HeaderChanges.AddEntry
-	nil,                               // 79: zt.v1alpha1.Users.ClaimsEntry
-	nil,                               // 80: zt.v1alpha1.When.HeadersEntry
-	nil,                               // 81: zt.v1alpha1.Forward.HeadersEntry
-	nil,                               // 82: zt.v1alpha1.Test.HeadersEntry
-	nil,                               // 83: zt.v1alpha1.User.ClaimsEntry
-	(*durationpb.Duration)(nil),       // 84: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),     // 85: google.protobuf.Timestamp
-	(*descriptorpb.FieldOptions)(nil), // 86: google.protobuf.FieldOptions
+	(*ForwardProxyHolders)(nil),       // 5: zt.v1alpha1.ForwardProxyHolders
+	(*VaultPath)(nil),                 // 6: zt.v1alpha1.VaultPath
+	(*Tracing)(nil),                   // 7: zt.v1alpha1.Tracing
+	(*Quota)(nil),                     // 8: zt.v1alpha1.Quota
+	(*Decisions)(nil),                 // 9: zt.v1alpha1.Decisions
+	(*KubernetesCluster)(nil),         // 10: zt.v1alpha1.KubernetesCluster
+	(*SPIRE)(nil),                     // 11: zt.v1alpha1.SPIRE
+	(*SPIREParents)(nil),              // 12: zt.v1alpha1.SPIREParents
+	(*AdminLogin)(nil),                // 13: zt.v1alpha1.AdminLogin
+	(*DNSSuffix)(nil),                 // 14: zt.v1alpha1.DNSSuffix
+	(*FederatedTrustDomain)(nil),      // 15: zt.v1alpha1.FederatedTrustDomain
+	(*BundleEndpoint)(nil),            // 16: zt.v1alpha1.BundleEndpoint
+	(*Workload)(nil),                  // 17: zt.v1alpha1.Workload
+	(*Attest)(nil),                    // 18: zt.v1alpha1.Attest
+	(*KubernetesEvidence)(nil),        // 19: zt.v1alpha1.KubernetesEvidence
+	(*CertificateEvidence)(nil),       // 20: zt.v1alpha1.CertificateEvidence
+	(*TokenEvidence)(nil),             // 21: zt.v1alpha1.TokenEvidence
+	(*AWSEvidence)(nil),               // 22: zt.v1alpha1.AWSEvidence
+	(*SPIREEvidence)(nil),             // 23: zt.v1alpha1.SPIREEvidence
+	(*ExternalAuthorizer)(nil),        // 24: zt.v1alpha1.ExternalAuthorizer
+	(*Port)(nil),                      // 25: zt.v1alpha1.Port
+	(*Affinity)(nil),                  // 26: zt.v1alpha1.Affinity
+	(*Service)(nil),                   // 27: zt.v1alpha1.Service
+	(*External)(nil),                  // 28: zt.v1alpha1.External
+	(*ExternalTLS)(nil),               // 29: zt.v1alpha1.ExternalTLS
+	(*Credential)(nil),                // 30: zt.v1alpha1.Credential
+	(*CertificateCredential)(nil),     // 31: zt.v1alpha1.CertificateCredential
+	(*LoginClientCredential)(nil),     // 32: zt.v1alpha1.LoginClientCredential
+	(*HeaderCredential)(nil),          // 33: zt.v1alpha1.HeaderCredential
+	(*OAuthCredential)(nil),           // 34: zt.v1alpha1.OAuthCredential
+	(*AWSCredential)(nil),             // 35: zt.v1alpha1.AWSCredential
+	(*CredentialSource)(nil),          // 36: zt.v1alpha1.CredentialSource
+	(*VaultSecret)(nil),               // 37: zt.v1alpha1.VaultSecret
+	(*KubernetesSecret)(nil),          // 38: zt.v1alpha1.KubernetesSecret
+	(*EdgeGateway)(nil),               // 39: zt.v1alpha1.EdgeGateway
+	(*GatewayListener)(nil),           // 40: zt.v1alpha1.GatewayListener
+	(*ACME)(nil),                      // 41: zt.v1alpha1.ACME
+	(*GatewayLogin)(nil),              // 42: zt.v1alpha1.GatewayLogin
+	(*EdgeRoute)(nil),                 // 43: zt.v1alpha1.EdgeRoute
+	(*RouteRule)(nil),                 // 44: zt.v1alpha1.RouteRule
+	(*RouteBackend)(nil),              // 45: zt.v1alpha1.RouteBackend
+	(*RouteRedirect)(nil),             // 46: zt.v1alpha1.RouteRedirect
+	(*HeaderChanges)(nil),             // 47: zt.v1alpha1.HeaderChanges
+	(*CORS)(nil),                      // 48: zt.v1alpha1.CORS
+	(*GatewayEgress)(nil),             // 49: zt.v1alpha1.GatewayEgress
+	(*TCPCall)(nil),                   // 50: zt.v1alpha1.TCPCall
+	(*Grant)(nil),                     // 51: zt.v1alpha1.Grant
+	(*OnRequest)(nil),                 // 52: zt.v1alpha1.OnRequest
+	(*Approval)(nil),                  // 53: zt.v1alpha1.Approval
+	(*Caller)(nil),                    // 54: zt.v1alpha1.Caller
+	(*Users)(nil),                     // 55: zt.v1alpha1.Users
+	(*When)(nil),                      // 56: zt.v1alpha1.When
+	(*Window)(nil),                    // 57: zt.v1alpha1.Window
+	(*Target)(nil),                    // 58: zt.v1alpha1.Target
+	(*Except)(nil),                    // 59: zt.v1alpha1.Except
+	(*Block)(nil),                     // 60: zt.v1alpha1.Block
+	(*BlockedUsers)(nil),              // 61: zt.v1alpha1.BlockedUsers
+	(*IdentityProvider)(nil),          // 62: zt.v1alpha1.IdentityProvider
+	(*JWKS)(nil),                      // 63: zt.v1alpha1.JWKS
+	(*Claim)(nil),                     // 64: zt.v1alpha1.Claim
+	(*Forward)(nil),                   // 65: zt.v1alpha1.Forward
+	(*Segment)(nil),                   // 66: zt.v1alpha1.Segment
+	(*Exception)(nil),                 // 67: zt.v1alpha1.Exception
+	(*Assertion)(nil),                 // 68: zt.v1alpha1.Assertion
+	(*Statement)(nil),                 // 69: zt.v1alpha1.Statement
+	(*Test)(nil),                      // 70: zt.v1alpha1.Test
+	(*Subject)(nil),                   // 71: zt.v1alpha1.Subject
+	(*User)(nil),                      // 72: zt.v1alpha1.User
+	nil,                               // 73: zt.v1alpha1.Metadata.LabelsEntry
+	nil,                               // 74: zt.v1alpha1.Metadata.AnnotationsEntry
+	nil,                               // 75: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	nil,                               // 76: zt.v1alpha1.OAuthCredential.ParametersEntry
+	nil,                               // 77: zt.v1alpha1.RouteRule.HeadersEntry
+	nil,                               // 78: zt.v1alpha1.HeaderChanges.SetEntry
+	nil,                               // 79: zt.v1alpha1.HeaderChanges.AddEntry
+	nil,                               // 80: zt.v1alpha1.Users.ClaimsEntry
+	nil,                               // 81: zt.v1alpha1.When.HeadersEntry
+	nil,                               // 82: zt.v1alpha1.Forward.HeadersEntry
+	nil,                               // 83: zt.v1alpha1.Test.HeadersEntry
+	nil,                               // 84: zt.v1alpha1.User.ClaimsEntry
+	(*durationpb.Duration)(nil),       // 85: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),     // 86: google.protobuf.Timestamp
+	(*descriptorpb.FieldOptions)(nil), // 87: google.protobuf.FieldOptions
 }
 var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	2,   // 0: zt.v1alpha1.Document.metadata:type_name -> zt.v1alpha1.Metadata
 	3,   // 1: zt.v1alpha1.Document.mesh:type_name -> zt.v1alpha1.Mesh
-	16,  // 2: zt.v1alpha1.Document.workload:type_name -> zt.v1alpha1.Workload
-	50,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
-	67,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
-	26,  // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
-	59,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
-	61,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
-	65,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
-	66,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
-	29,  // 10: zt.v1alpha1.Document.credential:type_name -> zt.v1alpha1.Credential
-	38,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
-	42,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
-	72,  // 13: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
-	73,  // 14: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
-	84,  // 15: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
-	84,  // 16: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
-	14,  // 17: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
-	13,  // 18: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
-	10,  // 19: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
-	12,  // 20: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
-	84,  // 21: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
-	84,  // 22: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
-	84,  // 23: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
-	9,   // 24: zt.v1alpha1.Mesh.kubernetes:type_name -> zt.v1alpha1.KubernetesCluster
-	8,   // 25: zt.v1alpha1.Mesh.decisions:type_name -> zt.v1alpha1.Decisions
-	7,   // 26: zt.v1alpha1.Mesh.quotas:type_name -> zt.v1alpha1.Quota
-	6,   // 27: zt.v1alpha1.Mesh.tracing:type_name -> zt.v1alpha1.Tracing
+	17,  // 2: zt.v1alpha1.Document.workload:type_name -> zt.v1alpha1.Workload
+	51,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
+	68,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
+	27,  // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
+	60,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
+	62,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
+	66,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
+	67,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
+	30,  // 10: zt.v1alpha1.Document.credential:type_name -> zt.v1alpha1.Credential
+	39,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
+	43,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
+	73,  // 13: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
+	74,  // 14: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
+	85,  // 15: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
+	85,  // 16: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
+	15,  // 17: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
+	14,  // 18: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
+	11,  // 19: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
+	13,  // 20: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
+	85,  // 21: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
+	85,  // 22: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
+	85,  // 23: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
+	10,  // 24: zt.v1alpha1.Mesh.kubernetes:type_name -> zt.v1alpha1.KubernetesCluster
+	9,   // 25: zt.v1alpha1.Mesh.decisions:type_name -> zt.v1alpha1.Decisions
+	8,   // 26: zt.v1alpha1.Mesh.quotas:type_name -> zt.v1alpha1.Quota
+	7,   // 27: zt.v1alpha1.Mesh.tracing:type_name -> zt.v1alpha1.Tracing
 	4,   // 28: zt.v1alpha1.Mesh.forward_proxy:type_name -> zt.v1alpha1.ForwardProxy
-	5,   // 29: zt.v1alpha1.Mesh.vault_paths:type_name -> zt.v1alpha1.VaultPath
-	32,  // 30: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
-	33,  // 31: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	34,  // 32: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
-	74,  // 33: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	11,  // 34: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
-	54,  // 35: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
-	84,  // 36: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
-	15,  // 37: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
-	24,  // 38: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
-	49,  // 39: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
-	23,  // 40: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
-	17,  // 41: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
-	19,  // 42: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
-	20,  // 43: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
-	21,  // 44: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
-	22,  // 45: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
-	18,  // 46: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
-	54,  // 47: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
-	84,  // 48: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
-	84,  // 49: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
-	84,  // 50: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
-	25,  // 51: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
-	27,  // 52: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
-	28,  // 53: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
-	84,  // 54: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
-	84,  // 55: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
-	32,  // 56: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
-	33,  // 57: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	34,  // 58: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
-	35,  // 59: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
-	84,  // 60: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
-	30,  // 61: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
-	31,  // 62: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
-	75,  // 63: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
-	36,  // 64: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
-	37,  // 65: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
-	48,  // 66: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
-	17,  // 67: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
-	39,  // 68: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
-	40,  // 69: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
-	41,  // 70: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
-	84,  // 71: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
-	84,  // 72: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
-	84,  // 73: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
-	43,  // 74: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
-	47,  // 75: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
-	76,  // 76: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
-	44,  // 77: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
-	45,  // 78: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
-	46,  // 79: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
-	46,  // 80: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
-	77,  // 81: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
-	78,  // 82: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
-	84,  // 83: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
-	53,  // 84: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
-	57,  // 85: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
-	55,  // 86: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
-	85,  // 87: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
-	51,  // 88: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
-	52,  // 89: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
-	54,  // 90: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
-	84,  // 91: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
-	54,  // 92: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
-	79,  // 93: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
-	84,  // 94: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
-	80,  // 95: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
-	56,  // 96: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
-	58,  // 97: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
-	60,  // 98: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
-	85,  // 99: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
-	62,  // 100: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
-	84,  // 101: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
-	63,  // 102: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
-	64,  // 103: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
-	81,  // 104: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
-	84,  // 105: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
-	84,  // 106: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
-	85,  // 107: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
-	69,  // 108: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
-	68,  // 109: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
-	68,  // 110: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
-	53,  // 111: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
-	57,  // 112: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
-	70,  // 113: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
-	85,  // 114: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
-	82,  // 115: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
-	71,  // 116: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
-	83,  // 117: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
-	85,  // 118: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
-	1,   // 119: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 120: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 121: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 122: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	86,  // 123: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
-	124, // [124:124] is the sub-list for method output_type
-	124, // [124:124] is the sub-list for method input_type
-	124, // [124:124] is the sub-list for extension type_name
-	123, // [123:124] is the sub-list for extension extendee
-	0,   // [0:123] is the sub-list for field type_name
+	6,   // 29: zt.v1alpha1.Mesh.vault_paths:type_name -> zt.v1alpha1.VaultPath
+	5,   // 30: zt.v1alpha1.ForwardProxy.holders:type_name -> zt.v1alpha1.ForwardProxyHolders
+	33,  // 31: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
+	34,  // 32: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	35,  // 33: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
+	75,  // 34: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	12,  // 35: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
+	55,  // 36: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
+	85,  // 37: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
+	16,  // 38: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
+	25,  // 39: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
+	50,  // 40: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
+	24,  // 41: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
+	18,  // 42: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
+	20,  // 43: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
+	21,  // 44: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
+	22,  // 45: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
+	23,  // 46: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
+	19,  // 47: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
+	55,  // 48: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
+	85,  // 49: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
+	85,  // 50: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
+	85,  // 51: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
+	26,  // 52: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
+	28,  // 53: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
+	29,  // 54: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
+	85,  // 55: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
+	85,  // 56: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
+	33,  // 57: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
+	34,  // 58: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	35,  // 59: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
+	36,  // 60: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
+	85,  // 61: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
+	31,  // 62: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
+	32,  // 63: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
+	76,  // 64: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
+	37,  // 65: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
+	38,  // 66: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
+	49,  // 67: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
+	18,  // 68: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
+	40,  // 69: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
+	41,  // 70: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
+	42,  // 71: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
+	85,  // 72: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
+	85,  // 73: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
+	85,  // 74: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
+	44,  // 75: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
+	48,  // 76: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
+	77,  // 77: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
+	45,  // 78: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
+	46,  // 79: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
+	47,  // 80: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
+	47,  // 81: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
+	78,  // 82: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
+	79,  // 83: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
+	85,  // 84: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
+	54,  // 85: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
+	58,  // 86: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
+	56,  // 87: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
+	86,  // 88: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
+	52,  // 89: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
+	53,  // 90: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
+	55,  // 91: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
+	85,  // 92: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
+	55,  // 93: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
+	80,  // 94: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
+	85,  // 95: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
+	81,  // 96: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
+	57,  // 97: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
+	59,  // 98: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
+	61,  // 99: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
+	86,  // 100: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
+	63,  // 101: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
+	85,  // 102: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
+	64,  // 103: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
+	65,  // 104: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
+	82,  // 105: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
+	85,  // 106: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
+	85,  // 107: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
+	86,  // 108: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
+	70,  // 109: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
+	69,  // 110: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
+	69,  // 111: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
+	54,  // 112: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
+	58,  // 113: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
+	71,  // 114: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
+	86,  // 115: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
+	83,  // 116: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
+	72,  // 117: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
+	84,  // 118: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
+	86,  // 119: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
+	1,   // 120: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 121: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 122: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 123: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	87,  // 124: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
+	125, // [125:125] is the sub-list for method output_type
+	125, // [125:125] is the sub-list for method input_type
+	125, // [125:125] is the sub-list for extension type_name
+	124, // [124:125] is the sub-list for extension extendee
+	0,   // [0:124] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_spec_proto_init() }
@@ -7202,16 +7276,16 @@ func file_zt_v1alpha1_spec_proto_init() {
 		(*Document_EdgeGateway)(nil),
 		(*Document_EdgeRoute)(nil),
 	}
-	file_zt_v1alpha1_spec_proto_msgTypes[6].OneofWrappers = []any{}
-	file_zt_v1alpha1_spec_proto_msgTypes[38].OneofWrappers = []any{}
-	file_zt_v1alpha1_spec_proto_msgTypes[44].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[7].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[39].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[45].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_spec_proto_rawDesc), len(file_zt_v1alpha1_spec_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   84,
+			NumMessages:   85,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

@@ -2011,6 +2011,11 @@ export interface components {
             noProxy?: string[];
             ca?: string;
             credential?: string;
+            holders?: components["schemas"]["v1alpha1ForwardProxyHolders"];
+        };
+        v1alpha1ForwardProxyHolders: {
+            namespaces?: string[];
+            workloads?: string[];
         };
         v1alpha1GatewayEgress: {
             namespaces?: string[];
