@@ -69,6 +69,8 @@ type Agent struct {
 	failures connectFailures
 	// podEgress is nil unless the agent runs in a pod.
 	podEgress *podEgress
+	// podResolvers is the result of readPodResolvers.
+	podResolvers []netip.Addr
 	// passthrough forwards a pod's outbound connections while no Workload selects the pod.
 	passthrough passthrough
 	// socketLoadBalancing is true if the pod's network plugin replaces ClusterIPs before Envoy sees them.

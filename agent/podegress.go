@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/names"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -22,10 +24,12 @@ type podEgress struct {
 	accepted accepted
 	external *externalCalls
 	ipv6     bool // the pod has IPv6, and its rules can redirect IPv6 connections
-	log      *slog.Logger
-	announce func(next, previous intercept.PodEgress) error
-	onRefuse func()      // if set, called when the Workload refuses other destinations
-	applied  atomic.Bool // set once a configuration has taken effect
+	// resolvers lists the pod's DNS servers. It is nil if their queries cannot be told from those to other servers.
+	resolvers []netip.Addr
+	log       *slog.Logger
+	announce  func(next, previous intercept.PodEgress) error
+	onRefuse  func()      // if set, called when the Workload refuses other destinations
+	applied   atomic.Bool // set once a configuration has taken effect
 
 	mu        sync.Mutex            // guards the following fields
 	routes    *discoveryv3.Resource // the route configuration that Envoy last accepted
@@ -36,8 +40,17 @@ type podEgress struct {
 func (a *Agent) newPodEgress(source accepted) *podEgress {
 	return &podEgress{
 		accepted: source, external: a.external, ipv6: hasIPv6Loopback() && intercept.CheckPodEgress() == nil, log: a.log,
-		announce: intercept.PodEgress.Announce, onRefuse: a.passthrough.stop,
+		announce: intercept.PodEgress.Announce, onRefuse: a.passthrough.stop, resolvers: a.podResolvers,
 	}
+}
+
+// readPodResolvers returns the servers in the pod's resolv.conf, which reflects its dnsPolicy and dnsConfig. Call it only
+// once, when the sidecar starts, because the pod's other containers may be able to edit that file.
+func (a *Agent) readPodResolvers() []netip.Addr {
+	if a.socketLoadBalancing { // the rules see the addresses of the DNS service's pods, which the sidecar does not know
+		return nil
+	}
+	return names.HostResolvers()
 }
 
 // run keeps the pod's rules in sync with Envoy's configuration until ctx is canceled.
@@ -48,7 +61,7 @@ func (p *podEgress) run(ctx context.Context) error {
 			logged = ""
 		} else if err.Error() != logged {
 			logged = err.Error()
-			p.log.Error("IPv6 and UDP traffic may leave the pod although the Workload sets otherDestinations: refuse", "error", err)
+			p.log.Error("DNS queries, other UDP packets or IPv6 connections may leave the pod although the Workload sets otherDestinations: refuse", "error", err)
 		}
 		select {
 		case <-changed:
@@ -81,6 +94,9 @@ func (p *podEgress) update() error {
 	var next intercept.PodEgress
 	if p.to != nil {
 		next = intercept.PodEgress{IPv6: p.to.Sorts && (p.ipv6 || p.to.Refuse), Datagrams: datagrams(p.to)}
+		if p.to.Refuse && p.resolvers != nil {
+			next.DNS = &intercept.PodDNS{Resolvers: p.resolvers, Servers: p.to.DNSServers}
+		}
 	}
 	err := p.announce(next, p.announced)
 	if p.announced = next; errors.Is(err, intercept.ErrOldPodRules) && (p.to == nil || !p.to.Refuse) {

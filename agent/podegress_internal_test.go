@@ -45,7 +45,7 @@ func TestPodEgress(t *testing.T) {
 
 	built, err := xds.Build(&xds.Config{
 		TrustDomain: "shop.example", Workload: "shop/web", ID: "spiffe://shop.example/ns/shop/sa/web", MaxConnectionAge: time.Hour,
-		Interception: xds.Interception{Mode: xds.InterceptAll, RefuseOthers: true, RefuseUDP: true, Virtual: "240.77.0.0/16"},
+		Interception: xds.Interception{Mode: xds.InterceptAll, RefuseOthers: true, RefuseUDP: true, Virtual: "240.77.0.0/16", DNSServers: []string{"10.0.0.54"}},
 		Egress: []xds.Egress{
 			{Service: "shop/db", Hosts: []string{"db.example"}, Port: 5432, Protocol: xds.TCP},
 			{Service: "shop/pay", Hosts: []string{"pay.example"}, Port: 443, Protocol: xds.HTTP},
@@ -60,6 +60,14 @@ func TestPodEgress(t *testing.T) {
 	source.routes = &discoveryv3.Resource{Resource: built.Get(xds.RouteType, xds.OutboundHTTP).Any()}
 	if err := p.update(); !errors.Is(err, intercept.ErrOldPodRules) {
 		t.Errorf("got %v, want %v", err, intercept.ErrOldPodRules)
+	}
+	if p.announced.DNS != nil {
+		t.Errorf("without known resolvers, the sidecar announced the DNS servers %v, want no restriction", p.announced.DNS)
+	}
+	p.resolvers = []netip.Addr{netip.MustParseAddr("10.96.0.10")}
+	p.update()
+	if got, want := fmt.Sprint(p.announced.DNS), "&{[10.96.0.10] [10.0.0.54]}"; got != want {
+		t.Errorf("the sidecar announced the DNS servers %s, want %s", got, want)
 	}
 	a.external.lookUpAll(t.Context())
 	if !p.sync(t.Context()) {

@@ -40,6 +40,7 @@ func (a *Agent) startSidecar() (stop func(), err error) {
 		return nil, err
 	}
 	a.socketLoadBalancing = detectSocketLoadBalancing(a.log)
+	a.podResolvers = a.readPodResolvers()
 	a.trackPodApps()
 	// If a pod's network was recreated with a new address, the pod must enroll as a new instance, so delete
 	// its registration. Also delete the stored Envoy configuration, because the pod's new address may

@@ -17,8 +17,8 @@ var (
 	isReply = part{"ct direction reply", join(conntrack(unix.NFT_CT_DIRECTION), compare(unix.NFT_CMP_EQ, []byte{1}))}
 
 	// alwaysPermitted accepts the packets that Datagrams never restricts. The rules check the destination instead of the
-	// outgoing interface, which is stale after a redirect. The DNS section restricts the servers of DNS queries.
-	alwaysPermitted = []rule{{anyTCP, accept}, {toThisHost, accept}, {isReply, accept}, {dnsUDP, accept}}
+	// outgoing interface, which is stale after a redirect.
+	alwaysPermitted = []rule{{anyTCP, accept}, {toThisHost, accept}, {isReply, accept}}
 )
 
 // datagramSection implements Rules.Datagrams. Each rule that rejects a packet names the sender, because the kernel's
@@ -29,7 +29,7 @@ func (r Rules) datagramSection() section {
 	}
 	s := section{sets: endpoints(refusedSet, nil)}
 	s.sets[0].timeout, s.sets[1].timeout = RefusedTime, RefusedTime
-	permitted := slices.Clone(alwaysPermitted)
+	permitted := append(slices.Clone(alwaysPermitted), rule{dnsUDP, accept}) // the DNS section restricts the servers of queries
 	for _, allowed := range r.Datagrams.Allowed {
 		permitted = append(permitted, rule{toRange(allowed.Addresses), toUDPPort(allowed.Port), accept})
 	}

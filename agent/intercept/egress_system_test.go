@@ -4,6 +4,7 @@ package intercept
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"os"
@@ -251,4 +252,99 @@ func TestPodEgress(t *testing.T) {
 	}
 	pod.expectUDP(t, web, true, both(":443")...)
 	pod.expect(t, web, "["+near6+"]:9000", "outside")
+}
+
+// newPod returns a pod with the current rules, and a host on the pod's network.
+func newPod(t *testing.T) (pod, outside *host) {
+	pod, outside = newHost(true), newHost(true)
+	if err := errors.Join(pod.up("lo"), outside.up("lo"), pod.link(outside, "eth0", address+"/24", address6+"/64", near+"/24", near6+"/64")); err != nil {
+		t.Fatal(err)
+	}
+	pod.must(t, 0, func() error {
+		return Pod{Sidecar: envoys, Outbound: 15006, Inbound: 15008, Open: 15020, CallerSource: callerSource}.load("")
+	})
+	return pod, outside
+}
+
+// must calls f as a user of the host, and fails the test if f fails.
+func (h *host) must(t *testing.T, user int, f func() error) {
+	t.Helper()
+	var err error
+	if h.as(user, func() { err = f() }); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestPodDNS checks which DNS servers a pod can query, whether or not it may send other UDP packets.
+func TestPodDNS(t *testing.T) {
+	const nodeLocal = "169.254.20.10" // the address of NodeLocal DNSCache
+	for name, datagrams := range map[string]*Datagrams{"otherUDP pass": nil, "otherUDP refuse": {}} {
+		t.Run(name, func(t *testing.T) {
+			pod, outside := newPod(t)
+			outside.must(t, 0, func() error { return run("", "ip", "address", "add", nodeLocal+"/32", "dev", "lo") })
+			pod.must(t, 0, func() error { return run("", "ip", "route", "add", nodeLocal, "via", near) })
+			for _, server := range []string{near + ":53", "[" + near6 + "]:53", nodeLocal + ":53", ":123"} {
+				outside.echoUDP(t, 0, server)
+			}
+			pod.echoUDP(t, web, ":53")
+			var previous PodEgress
+			announce := func(dns *PodDNS) {
+				next := PodEgress{Datagrams: datagrams, DNS: dns}
+				pod.must(t, envoys, func() error { return next.Announce(previous) })
+				previous = next
+			}
+			addresses := func(texts ...string) (all []netip.Addr) {
+				for _, text := range texts {
+					all = append(all, netip.MustParseAddr(text))
+				}
+				return all
+			}
+			resolvers, others := addresses(nodeLocal, "fd99::53", "fe80::53"), []string{near + ":53", "[" + near6 + "]:53"}
+
+			announce(nil)
+			pod.expectUDP(t, web, true, others...)
+
+			announce(&PodDNS{Resolvers: resolvers})
+			pod.expectUDP(t, web, true, nodeLocal+":53", "127.0.0.1:53")
+			pod.expectUDP(t, web, false, others...)
+			pod.expectUDP(t, web, datagrams == nil, near+":123")
+			pod.expectUDP(t, envoys, true, others...)
+			outside.expectUDP(t, 0, true, address+":53")
+
+			pod.as(web, func() {
+				passDNS.send(noArgument)
+				allowResolver.send(netip.MustParseAddrPort(others[0]))
+			})
+			pod.expectUDP(t, web, false, others...)
+
+			announce(&PodDNS{Resolvers: resolvers, Servers: addresses(near, near6)})
+			pod.expectUDP(t, web, true, others...)
+			pod.expectUDP(t, web, datagrams == nil, near+":123")
+
+			announce(&PodDNS{Resolvers: addresses(near6)})
+			pod.expectUDP(t, web, false, others[0])
+			pod.expectUDP(t, web, true, others[1])
+
+			announce(nil)
+			pod.expectUDP(t, web, true, others...)
+		})
+	}
+}
+
+// TestPodDNSWithOlderRules checks a sidecar whose pod has rules that predate the commands for DNS.
+func TestPodDNSWithOlderRules(t *testing.T) {
+	pod, outside := newPod(t)
+	outside.echoUDP(t, 0, ":53")
+	outside.echoUDP(t, 0, ":123")
+	pod.must(t, 0, func() error {
+		return run(fmt.Sprintf("insert rule inet ztmesh/pod commands udp length > %d accept", udpHeader+int(withdrawRange)), "nft", "-f", "-")
+	})
+	pod.must(t, envoys, func() error { return PodEgress{Datagrams: &Datagrams{}}.Announce(PodEgress{}) })
+	pod.as(envoys, func() {
+		if err := (PodEgress{Datagrams: &Datagrams{}, DNS: &PodDNS{}}).Announce(PodEgress{}); !errors.Is(err, ErrOldPodRules) {
+			t.Errorf("restricting DNS: got %v, want %v", err, ErrOldPodRules)
+		}
+	})
+	pod.expectUDP(t, web, true, near+":53")
+	pod.expectUDP(t, web, false, near+":123")
 }

@@ -14,6 +14,13 @@ import (
 type PodEgress struct {
 	IPv6      bool       // redirect outbound IPv6 TCP connections to the port Pod.Outbound on ::1
 	Datagrams *Datagrams // nil permits all packets
+	DNS       *PodDNS    // nil permits UDP packets to port 53 of any address
+}
+
+// PodDNS lists the servers to which a pod may send DNS queries over UDP.
+type PodDNS struct {
+	Resolvers []netip.Addr // the pod's own resolvers, which stay permitted for the life of the pod
+	Servers   []netip.Addr // further servers, which expire like the destinations of Datagrams
 }
 
 // PodAllowanceTime is how long a pod's rules allow a UDP destination after its last announcement. The sidecar cannot
@@ -38,6 +45,9 @@ const (
 	withdrawAddress
 	allowRange // the argument is the result of rangeKey
 	withdrawRange
+	allowResolver
+	restrictDNS
+	passDNS
 )
 
 // noArgument is the destination of the commands that have no argument. Its port is that of the discard service.
@@ -79,7 +89,7 @@ func (e PodEgress) Announce(previous PodEgress) error {
 	if e.Datagrams != nil {
 		others = refuseOthers
 	}
-	errs = append(errs, ipv6.send(noArgument), others.send(noArgument))
+	errs = append(errs, ipv6.send(noArgument), others.send(noArgument), e.DNS.announce())
 	for _, r := range previous.allowed() {
 		if !slices.Contains(e.allowed(), r) {
 			errs = append(errs, r.send(withdrawAddress, withdrawRange))
@@ -88,12 +98,39 @@ func (e PodEgress) Announce(previous PodEgress) error {
 	return errors.Join(errs...)
 }
 
-func (e PodEgress) allowed() []Range {
-	if e.Datagrams == nil {
+func (e PodEgress) allowed() (all []Range) {
+	if e.Datagrams != nil {
+		all = slices.Clone(e.Datagrams.Allowed)
+	}
+	if e.DNS != nil {
+		for _, server := range e.DNS.Servers {
+			all = append(all, dnsPortOf(server))
+		}
+	}
+	return all
+}
+
+// announce restricts DNS queries, or lifts the restriction if d is nil.
+func (d *PodDNS) announce() error {
+	if d == nil {
+		if err := passDNS.send(noArgument); !errors.Is(err, ErrOldPodRules) { // older rules never restrict queries
+			return err
+		}
 		return nil
 	}
-	return e.Datagrams.Allowed
+	if err := allowResolver.send(noArgument); err != nil { // older rules would let the next commands leave the pod
+		return err
+	}
+	var errs []error
+	for _, resolver := range d.Resolvers {
+		if err := dnsPortOf(resolver).send(allowResolver, allowResolver); !errors.Is(err, syscall.EINVAL) { // a link-local IPv6 address
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(append(errs, restrictDNS.send(noArgument))...)
 }
+
+func dnsPortOf(server netip.Addr) Range { return Range{netip.PrefixFrom(server, server.BitLen()), 53} }
 
 // send sends the command that fits the size of r. It ignores a destination that the pod cannot reach anyway, such as
 // an IPv6 address in a pod without IPv6.

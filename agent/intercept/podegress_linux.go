@@ -9,16 +9,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The sets that hold a pod's PodEgress settings. The first two are switches, which have one element while they are on.
+// The sets that hold a pod's PodEgress settings. The first three are switches, which have one element while they are on.
 const (
 	ipv6Switch   = "redirect_ipv6"
 	refuseSwitch = "refuse_datagrams"
+	dnsSwitch    = "restrict_dns"
+	podResolvers = "resolvers"
 	udpAddresses = "udp_addresses"
 	udpRanges    = "udp_ranges" // keyed by rangeKey
 )
 
 // switchKey is the key of a switch; see packetType.
 var switchKey = part{"meta pkttype", meta(unix.NFT_META_PKTTYPE)}
+
+func newSwitch(name string) set { return set{name: name, key: packetType, dynamic: true} }
+
+// switchedOff matches every packet while a switch is off.
+func switchedOff(name string) part {
+	return part{switchKey.text + " != @" + name, join(switchKey.code, lookup(name, inverted))}
+}
 
 // egressSection implements PodEgress.
 func (p Pod) egressSection() section {
@@ -27,16 +36,21 @@ func (p Pod) egressSection() section {
 	for i := range s.sets {
 		s.sets[i].timeout = PodAllowanceTime
 	}
-	s.sets = append(s.sets, set{name: ipv6Switch, key: packetType, dynamic: true}, set{name: refuseSwitch, key: packetType, dynamic: true})
+	for _, resolvers := range endpoints(podResolvers, nil) {
+		resolvers.dynamic = true
+		s.sets = append(s.sets, resolvers)
+	}
+	s.sets = append(s.sets, newSwitch(ipv6Switch), newSwitch(refuseSwitch), newSwitch(dnsSwitch))
 	s.calls = []rule{{application, inSet(switchKey, ipv6Switch), notToLinkLocal6, toOutside, syn, dnat(listener)}}
 
 	guard := []rule{
 		{toListener(listener), syn, notDNAT, reset}, // a direct connection has no original destination, so Envoy would connect to itself
-		{part{switchKey.text + " != @" + refuseSwitch, join(switchKey.code, lookup(refuseSwitch, inverted))}, accept},
+		{switchedOff(dnsSwitch), dnsUDP, accept},
+		{switchedOff(refuseSwitch), notUDP, accept},
+		{switchedOff(refuseSwitch), notDNS, accept},
 		{application, ipv6, notToThisHost, syn, reset}, // link-local addresses cannot be redirected
 	}
-	guard = append(guard, alwaysPermitted...)
-	guard = slices.Concat(guard, family4.acceptAnnounced(""), family6.acceptAnnounced("6"), []rule{{application, rejected}})
+	guard = slices.Concat(guard, alwaysPermitted, family4.acceptAnnounced(""), family6.acceptAnnounced("6"), []rule{{application, rejected}})
 	s.chains = []chain{
 		{"Record the settings that the sidecar announces.", "commands", "filter", output, beforeCalls, commandRules()},
 		{"Reject packets of protocols other than TCP if the sidecar has asked for that.", "guard_egress", "filter", output, 0, guard},
@@ -47,11 +61,16 @@ func (p Pod) egressSection() section {
 // commandRules returns the rules that carry out the sidecar's commands.
 func commandRules() []rule {
 	rules := []rule{{byUser("sidecar"), doNothing.match(), drop}}
-	edit := func(add, remove command, set string, key part) {
-		rules = append(rules,
-			rule{byUser("sidecar"), add.match(), editSet("update", unix.NFT_DYNSET_OP_UPDATE, set, key), drop},
-			rule{byUser("sidecar"), remove.match(), editSet("delete", dynsetDelete, set, key), drop})
+	insert := func(add command, set string, key part) {
+		rules = append(rules, rule{byUser("sidecar"), add.match(), editSet("update", unix.NFT_DYNSET_OP_UPDATE, set, key), drop})
 	}
+	edit := func(add, remove command, set string, key part) {
+		insert(add, set, key)
+		rules = append(rules, rule{byUser("sidecar"), remove.match(), editSet("delete", dynsetDelete, set, key), drop})
+	}
+	insert(allowResolver, podResolvers, family4.udpDestination())
+	insert(allowResolver, podResolvers+"6", family6.udpDestination())
+	edit(restrictDNS, passDNS, dnsSwitch, switchKey)
 	edit(redirectIPv6, passIPv6, ipv6Switch, switchKey)
 	edit(refuseOthers, passOthers, refuseSwitch, switchKey)
 	edit(allowAddress, withdrawAddress, udpAddresses, family4.udpDestination())
@@ -72,7 +91,7 @@ func inSet(key part, set string) part {
 // acceptAnnounced returns the rules that accept the UDP packets to allowed destinations. Each possible size of a range
 // takes one rule, which computes the rangeKey of the packet's destination. The suffix selects the family's sets.
 func (f ipFamily) acceptAnnounced(suffix string) []rule {
-	rules := []rule{{inSet(f.udpDestination(), udpAddresses+suffix), accept}}
+	rules := []rule{{inSet(f.udpDestination(), podResolvers+suffix), accept}, {inSet(f.udpDestination(), udpAddresses+suffix), accept}}
 	zero, _ := netip.AddrFromSlice(make([]byte, f.address.size))
 	for bits := range zero.BitLen() {
 		network, _ := netip.AddrFromSlice(net.CIDRMask(bits, zero.BitLen()))
