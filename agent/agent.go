@@ -69,6 +69,8 @@ type Agent struct {
 	failures connectFailures
 	// podEgress is nil unless the agent runs in a pod.
 	podEgress *podEgress
+	// confinement is nil unless the agent runs in a pod.
+	confinement *confinement
 	// podResolvers is the result of readPodResolvers.
 	podResolvers []netip.Addr
 	// passthrough forwards a pod's outbound connections while no Workload selects the pod.

@@ -413,6 +413,7 @@ var edits = map[protoreflect.FullName]edit{
 	"VaultPath.header":               {"svidTTL: 3h", "svidTTL: 3h\n  vaultPaths: [{path: kv/pay, namespace: shop, hosts: [a.example], header: {name: x-key}}]", true},
 	"VaultPath.oauth":                {"svidTTL: 3h", "svidTTL: 3h\n  vaultPaths: [{path: kv/pay, namespace: shop, hosts: [a.example], oauth: {tokenURL: 'https://a.example/t', clientID: a}}]", true},
 	"VaultPath.aws":                  {"svidTTL: 3h", "svidTTL: 3h\n  vaultPaths: [{path: kv/pay, namespace: shop, hosts: [a.example], aws: {service: s3, region: us-east-1}}]", true},
+	"Mesh.refuse_without_workload":   {"svidTTL: 3h", "svidTTL: 3h\n  refuseWithoutWorkload: [shop]", true},
 	"Mesh.root_rotation":             {"svidTTL: 3h", "svidTTL: 3h\n  rootRotation: manual", true},
 	"Mesh.quotas":                    {"svidTTL: 3h", "svidTTL: 3h\n  quotas: [{namespaces: [shop], documents: 900}]", true},
 	"Quota.namespaces":               {"svidTTL: 3h", "svidTTL: 3h\n  quotas: [{namespaces: [shop, ops], documents: 900}]", true},

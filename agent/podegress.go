@@ -21,9 +21,10 @@ import (
 // podEgress applies the settings for traffic that leaves the mesh to a pod. It is the sidecar's counterpart of the
 // interceptor.
 type podEgress struct {
-	accepted accepted
-	external *externalCalls
-	ipv6     bool // the pod has IPv6, and its rules can redirect IPv6 connections
+	accepted    accepted
+	external    *externalCalls
+	confinement *confinement
+	ipv6        bool // the pod has IPv6, and its rules can redirect IPv6 connections
 	// resolvers lists the pod's DNS servers. It is nil if their queries cannot be told from those to other servers.
 	resolvers []netip.Addr
 	log       *slog.Logger
@@ -35,12 +36,13 @@ type podEgress struct {
 	routes    *discoveryv3.Resource // the route configuration that Envoy last accepted
 	to        *xds.Intercepted      // parsed from routes; nil if the servers are too old to send the settings
 	announced intercept.PodEgress
+	release   bool // the next update ends the confinement
 }
 
 func (a *Agent) newPodEgress(source accepted) *podEgress {
 	return &podEgress{
 		accepted: source, external: a.external, ipv6: hasIPv6Loopback() && intercept.CheckPodEgress() == nil, log: a.log,
-		announce: intercept.PodEgress.Announce, onRefuse: a.passthrough.stop, resolvers: a.podResolvers,
+		announce: intercept.PodEgress.Announce, onRefuse: a.passthrough.stop, resolvers: a.podResolvers, confinement: a.confinement,
 	}
 }
 
@@ -99,6 +101,10 @@ func (p *podEgress) update() error {
 		}
 	}
 	err := p.announce(next, p.announced)
+	if p.release {
+		p.release = false
+		p.confinement.set(false)
+	}
 	if p.announced = next; errors.Is(err, intercept.ErrOldPodRules) && (p.to == nil || !p.to.Refuse) {
 		return nil // the traffic passes, as the spec permits
 	}

@@ -31,20 +31,21 @@ func (c Config) awaitsWorkload() bool {
 
 // workloadWait enrolls a pod as soon as a Workload selects it.
 type workloadWait struct {
-	find   func(context.Context) (*ztv1.FindWorkloadResponse, error)
-	enroll func(ctx context.Context, workload string) error
-	start  func() error // lets the application start without an identity
-	warn   func(error)
+	find    func(context.Context) (*ztv1.FindWorkloadResponse, error)
+	enroll  func(ctx context.Context, workload string) error
+	start   func() error // lets the application start without an identity
+	confine func(bool)   // applies the Mesh's refuseWithoutWorkload
+	warn    func(error)
 }
 
 func (a *Agent) newWorkloadWait() workloadWait {
 	return workloadWait{
-		find: a.findWorkload, enroll: a.enrollNew,
+		find: a.findWorkload, enroll: a.enrollNew, confine: a.confinement.set,
 		warn: func(err error) { a.log.Warn("this pod cannot join the mesh yet", "error", err) },
 		start: func() error {
 			a.log.Warn("no Workload selects this pod, so the pod starts without access to the mesh",
 				"hint", "run \"kubectl describe pod\" to see what to add; the pod then joins the mesh without a restart")
-			return a.passthrough.start(fmt.Sprint("127.0.0.1:", xds.PodOutboundPort), originalDestination)
+			return a.passthrough.start(fmt.Sprint("127.0.0.1:", xds.PodOutboundPort), a.confinement.destination)
 		},
 	}
 }
@@ -58,6 +59,9 @@ func (w workloadWait) run(ctx context.Context) error {
 		if err == nil && answered.IsZero() {
 			answered = time.Now()
 		}
+		if err == nil && started {
+			w.confine(found.Refuse)
+		}
 		if found.GetWorkload() != "" {
 			err = w.enroll(ctx, found.Workload)
 		}
@@ -69,6 +73,7 @@ func (w workloadWait) run(ctx context.Context) error {
 			logged = err.Error()
 			w.warn(err)
 		case err == nil && !started && (!found.Pending || time.Since(answered) >= maxPending):
+			w.confine(found.Refuse)
 			if started, err = true, w.start(); err != nil {
 				return err
 			}

@@ -39,14 +39,16 @@ func TestWorkloadWait(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began, started, queries, warnings, enrolled := time.Now(), never, 0, 0, ""
+				confined := false
 				err := workloadWait{
+					confine: func(refuse bool) { confined = refuse },
 					find: func(context.Context) (*ztv1.FindWorkloadResponse, error) {
 						if queries++; time.Since(began) >= c.appears {
 							return &ztv1.FindWorkloadResponse{Workload: "shop/web"}, nil
 						} else if c.err != nil {
 							return nil, c.err
 						}
-						return &ztv1.FindWorkloadResponse{Pending: time.Since(began) < c.pending}, nil
+						return &ztv1.FindWorkloadResponse{Pending: time.Since(began) < c.pending, Refuse: true}, nil
 					},
 					enroll: func(_ context.Context, workload string) error {
 						if c.rejectedEnrollments--; c.rejectedEnrollments >= 0 {
@@ -58,6 +60,9 @@ func TestWorkloadWait(t *testing.T) {
 					start: func() error {
 						if started != never {
 							t.Error("the application was started twice")
+						}
+						if !confined {
+							t.Error("the application was started before the pod was confined")
 						}
 						started = time.Since(began)
 						return nil

@@ -93,6 +93,7 @@ func (a *Agent) renewSVID(ctx context.Context) (*identity.KeyPair, error) {
 	if err == nil && all {
 		a.replaceAll.Store(false)
 	}
+	a.followRenewal(ctx, err)
 	return pair, err
 }
 

@@ -41,6 +41,7 @@ func (a *Agent) startSidecar() (stop func(), err error) {
 	}
 	a.socketLoadBalancing = detectSocketLoadBalancing(a.log)
 	a.podResolvers = a.readPodResolvers()
+	a.confinement = &confinement{announce: intercept.ConfinePod, log: a.log}
 	a.trackPodApps()
 	// If a pod's network was recreated with a new address, the pod must enroll as a new instance, so delete
 	// its registration. Also delete the stored Envoy configuration, because the pod's new address may

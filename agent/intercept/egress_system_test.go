@@ -348,3 +348,44 @@ func TestPodDNSWithOlderRules(t *testing.T) {
 	pod.expectUDP(t, web, true, near+":53")
 	pod.expectUDP(t, web, false, near+":123")
 }
+
+// TestConfinePod checks that a confined pod can start no traffic, whatever its other settings permit.
+func TestConfinePod(t *testing.T) {
+	for _, redirect6 := range []bool{false, true} {
+		pod, outside := newPod(t)
+		outside.serve(t, ":9000", "outside")
+		outside.echoUDP(t, 0, ":53")
+		pod.serve(t, ":15006", "proxy")
+		pod.serve(t, ":7000", "neighbor")
+		pod.echoUDP(t, web, ":7000")
+		pod.must(t, envoys, func() error { return PodEgress{IPv6: redirect6}.Announce(PodEgress{}) })
+		v4, v6, dns := near+":9000", "["+near6+"]:9000", []string{near + ":53", "[" + near6 + "]:53"}
+		open := func() []conn {
+			pod.expectUDP(t, web, true, dns...)
+			return []conn{pod.expect(t, web, v4, "proxy"), pod.expect(t, web, v6, map[bool]string{false: "outside", true: "proxy"}[redirect6])}
+		}
+		established := open()
+
+		pod.must(t, envoys, func() error { return ConfinePod(true) })
+		pod.as(web, func() { ConfinePod(false) })
+		pod.expect(t, web, v4, "refused")
+		pod.expect(t, web, v6, "refused")
+		pod.expectUDP(t, web, false, dns...)
+		for _, c := range established {
+			c.SetDeadline(time.Now().Add(time.Minute))
+			_, err := c.Write([]byte("x"))
+			if err == nil {
+				_, err = c.Read(make([]byte, 1))
+			}
+			if !errors.Is(err, unix.ECONNRESET) {
+				t.Errorf("using the established connection to %s: got %v, want a reset", c.RemoteAddr(), err)
+			}
+		}
+		pod.expect(t, web, "127.0.0.1:7000", "neighbor")
+		pod.expect(t, envoys, v4, "outside")
+		outside.expectUDP(t, 0, true, address+":7000")
+
+		pod.must(t, envoys, func() error { return ConfinePod(false) })
+		open()
+	}
+}

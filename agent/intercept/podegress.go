@@ -48,6 +48,8 @@ const (
 	allowResolver
 	restrictDNS
 	passDNS
+	confine
+	release
 )
 
 // noArgument is the destination of the commands that have no argument. Its port is that of the discard service.
@@ -71,6 +73,23 @@ func (c command) send(argument netip.AddrPort) error {
 
 // CheckPodEgress returns an error unless the pod's rules support PodEgress.
 func CheckPodEgress() error { return doNothing.send(noArgument) }
+
+// ConfinePod makes the pod's rules refuse all traffic that the application starts and that would leave the pod, or
+// lifts that restriction. It takes precedence over PodEgress, and must be called as the sidecar's user.
+func ConfinePod(confined bool) error {
+	if confined {
+		return confine.send(noArgument)
+	}
+	return release.lift()
+}
+
+// lift sends a command that lifts a restriction. Rules that do not know the command never had the restriction.
+func (c command) lift() error {
+	if err := c.send(noArgument); !errors.Is(err, ErrOldPodRules) {
+		return err
+	}
+	return nil
+}
 
 // Announce passes the settings to the pod's rules, which have the given previous settings. It must be called as the
 // sidecar's user, needs no capability, and must be repeated well within PodAllowanceTime.
@@ -113,10 +132,7 @@ func (e PodEgress) allowed() (all []Range) {
 // announce restricts DNS queries, or lifts the restriction if d is nil.
 func (d *PodDNS) announce() error {
 	if d == nil {
-		if err := passDNS.send(noArgument); !errors.Is(err, ErrOldPodRules) { // older rules never restrict queries
-			return err
-		}
-		return nil
+		return passDNS.lift()
 	}
 	if err := allowResolver.send(noArgument); err != nil { // older rules would let the next commands leave the pod
 		return err

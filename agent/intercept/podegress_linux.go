@@ -9,14 +9,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The sets that hold a pod's PodEgress settings. The first three are switches, which have one element while they are on.
+// The sets that hold the settings of PodEgress and ConfinePod. The first four are switches, which have one element while they are on.
 const (
-	ipv6Switch   = "redirect_ipv6"
-	refuseSwitch = "refuse_datagrams"
-	dnsSwitch    = "restrict_dns"
-	podResolvers = "resolvers"
-	udpAddresses = "udp_addresses"
-	udpRanges    = "udp_ranges" // keyed by rangeKey
+	ipv6Switch    = "redirect_ipv6"
+	refuseSwitch  = "refuse_datagrams"
+	dnsSwitch     = "restrict_dns"
+	confineSwitch = "confined"
+	podResolvers  = "resolvers"
+	udpAddresses  = "udp_addresses"
+	udpRanges     = "udp_ranges" // keyed by rangeKey
 )
 
 // switchKey is the key of a switch; see packetType.
@@ -40,7 +41,7 @@ func (p Pod) egressSection() section {
 		resolvers.dynamic = true
 		s.sets = append(s.sets, resolvers)
 	}
-	s.sets = append(s.sets, newSwitch(ipv6Switch), newSwitch(refuseSwitch), newSwitch(dnsSwitch))
+	s.sets = append(s.sets, newSwitch(ipv6Switch), newSwitch(refuseSwitch), newSwitch(dnsSwitch), newSwitch(confineSwitch))
 	s.calls = []rule{{application, inSet(switchKey, ipv6Switch), notToLinkLocal6, toOutside, syn, dnat(listener)}}
 
 	guard := []rule{
@@ -54,8 +55,23 @@ func (p Pod) egressSection() section {
 	s.chains = []chain{
 		{"Record the settings that the sidecar announces.", "commands", "filter", output, beforeCalls, commandRules()},
 		{"Reject packets of protocols other than TCP if the sidecar has asked for that.", "guard_egress", "filter", output, 0, guard},
+		{"Reject all outbound traffic if the sidecar has asked for that.", "guard_confined", "filter", output, 0, p.confinedRules()},
 	}
 	return s
+}
+
+// confinedRules implements ConfinePod. The rules match every packet, so they also end established connections.
+func (p Pod) confinedRules() []rule {
+	application := notByUser("sidecar")
+	return []rule{
+		{switchedOff(confineSwitch), accept},
+		{application, toListener(netip.AddrPortFrom(loopback4, p.Outbound)), reset},
+		{application, toListener(onLoopback6(p.Outbound)), reset},
+		{toThisHost, accept},
+		{isReply, accept},
+		{application, anyTCP, reset},
+		{application, rejected},
+	}
 }
 
 // commandRules returns the rules that carry out the sidecar's commands.
@@ -70,6 +86,7 @@ func commandRules() []rule {
 	}
 	insert(allowResolver, podResolvers, family4.udpDestination())
 	insert(allowResolver, podResolvers+"6", family6.udpDestination())
+	edit(confine, release, confineSwitch, switchKey)
 	edit(restrictDNS, passDNS, dnsSwitch, switchKey)
 	edit(redirectIPv6, passIPv6, ipv6Switch, switchKey)
 	edit(refuseOthers, passOthers, refuseSwitch, switchKey)

@@ -311,7 +311,7 @@ func checkSeeded(t *testing.T, r findings.Report) map[string]string {
 		if rule.ID == "unrestricted-secret" || rule.ID == "shared-proxy-credential" { // need Vault and a forward proxy; see package findings
 			continue
 		}
-		if rule.ID == "no-sidecar" { // needs pods; see TestChart in test/kubernetes
+		if rule.ID == "no-sidecar" || rule.ID == "open-without-workload" { // need pods; see TestChart and TestOpenWithoutWorkload
 			continue
 		}
 		if slices.Contains([]string{

@@ -44,6 +44,10 @@ func planMarkdown(p *planOutput) string {
 		b.WriteString("### Removes tests\n\nA removed test no longer stops this change or later changes.\n\n")
 		writeList(&b, lines, maxListSection, asIs)
 	}
+	if lines := p.LiftedLines(inlineCode); lines != nil {
+		b.WriteString("### Lifts egress restrictions\n\n")
+		writeList(&b, lines, maxListSection, asIs)
+	}
 	if len(p.Allowed) > 0 {
 		b.WriteString("### Becomes allowed\n\nThese requests are denied today.\n\n")
 		writeList(&b, p.Allowed, maxRequestsSection, func(r plan.Requests) string {
@@ -246,6 +250,9 @@ func (p *planOutput) otherEffects() (out []string) {
 		out = append(out, "publishes a host")
 	} else if len(p.Edge) > 0 {
 		out = append(out, "changes routes or listeners")
+	}
+	if len(p.Lifted) > 0 {
+		out = append(out, "lifts an egress restriction")
 	}
 	if len(p.Rerouted) > 0 {
 		out = append(out, "sends calls to another destination")

@@ -24,6 +24,7 @@ func (a *app) printPlanText(p *planOutput) {
 		fmt.Fprintf(a.out, "%s %s: %s\n    %s\n\n", a.paint(red, "Warning:"), w.Code, printable(w.Message), printable(w.Hint))
 	}
 	a.printLines("Removes tests:", p.RemovedAssertionLines(printable))
+	a.printLines("Lifts egress restrictions:", p.LiftedLines(printable))
 	a.printRequests("Becomes allowed:", green, "+", p.Allowed)
 	a.printRequests("Becomes denied:", red, "-", p.Denied)
 	a.printLines("Goes to another destination:", p.RerouteLines(printable))

@@ -32,10 +32,12 @@ func (s *Server) FindWorkload(ctx context.Context, req *ztv1.FindWorkloadRequest
 	case err != nil:
 		return nil, errEvidence("a pod without a workload: %w", err)
 	}
-	if d := spec.WorkloadOf(v.Mesh(), view.AccountOf(pod), v.OfNamespace); d != nil {
-		return &ztv1.FindWorkloadResponse{Workload: d.Ref().String()}, nil
+	account := view.AccountOf(pod)
+	refuse := spec.RefusesWithoutWorkload(v.Mesh(), account)
+	if d := spec.WorkloadOf(v.Mesh(), account, v.OfNamespace); d != nil {
+		return &ztv1.FindWorkloadResponse{Workload: d.Ref().String(), Refuse: refuse}, nil
 	}
-	return &ztv1.FindWorkloadResponse{Pending: pending}, nil
+	return &ztv1.FindWorkloadResponse{Pending: pending, Refuse: refuse}, nil
 }
 
 func (s *Server) waitingPod(ctx context.Context, v *view.View, token *ztv1.PodToken) (pod *logv1.Pod, pending bool, err error) {

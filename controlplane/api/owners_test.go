@@ -82,6 +82,25 @@ func (tokenCluster) WaitingPod(_ context.Context, cluster, token string) (*logv1
 	return &logv1.Pod{Cluster: cluster, Namespace: "shop", ServiceAccount: token}, token == "soon", nil
 }
 
+func TestFindWorkloadRefuses(t *testing.T) {
+	s := newQuotaServer(t)
+	s.cfg.Kubernetes = tokenCluster{}
+	for fields, want := range map[string]bool{
+		"accessLog: all":                false,
+		"refuseWithoutWorkload: [bank]": false,
+		"refuseWithoutWorkload: [shop]": true,
+		"refuseWithoutWorkload: ['s*']": true,
+		"refuseWithoutWorkload: [bank], kubernetes: [{name: main, podsBelongTo: {shop: bank}}]": true,
+		"refuseWithoutWorkload: [shop], kubernetes: [{name: main, podsBelongTo: {shop: bank}}]": false,
+	} {
+		s.apply(documentYAML("Mesh", "mesh", "mesh", "{trustDomain: "+s.log.State().TrustDomain()+", "+fields+"}"))
+		resp, err := s.FindWorkload(t.Context(), &ztv1.FindWorkloadRequest{Token: &ztv1.PodToken{Cluster: "main", Token: "web"}})
+		if err != nil || resp.Refuse != want {
+			t.Errorf("FindWorkload with %s: got %v, %v, want refuse to be %t", fields, resp, err, want)
+		}
+	}
+}
+
 func TestFindWorkload(t *testing.T) {
 	s := newQuotaServer(t)
 	s.cfg.Kubernetes = tokenCluster{}

@@ -29,6 +29,23 @@ func (a *auditor) unverifiedEncryption(d *spec.Document) {
 	}, trusted...)
 }
 
+// openWithoutWorkload reports the Workloads that refuse other destinations, if their pods would pass everything without them.
+func (a *auditor) openWithoutWorkload() {
+	mesh := spec.MeshOf(a.Docs)
+	for _, d := range a.Docs {
+		if d.GetWorkload().GetOtherDestinations() != "refuse" {
+			continue
+		}
+		if account, hasPods := d.ServiceAccount(); hasPods && !spec.RefusesWithoutWorkload(mesh, account) {
+			a.addAt(openWithoutWorkload, d, "spec.otherDestinations", Finding{
+				Message:  "the workload refuses other destinations, but pods without a Workload in its namespace can call them",
+				Evidence: []string{"refuseWithoutWorkload in the Mesh does not cover namespace " + d.Ref().Namespace},
+				Fix:      Fix{"give every pod in the namespace a Workload, and add " + d.Ref().Namespace + " to refuseWithoutWorkload in the Mesh", "ztctl get mesh -o yaml"},
+			})
+		}
+	}
+}
+
 // unusedCredentials reports the Credentials that no workload may use.
 func (a *auditor) unusedCredentials() {
 	for _, d := range a.Docs {

@@ -40,3 +40,23 @@ Grant other/g {from: {workloads: [shop/app]}, to: {services: [x], methods: [GET]
 		})
 	}
 }
+
+func TestOpenWithoutWorkload(t *testing.T) {
+	const (
+		pods   = "Workload shop/app {attest: {kubernetes: {cluster: main}}, intercept: all, otherDestinations: refuse}"
+		listed = "\nMesh mesh/mesh {trustDomain: shop.example, refuseWithoutWorkload: "
+		found  = "open-without-workload Workload shop/app"
+	)
+	for docs, want := range map[string]string{
+		pods:                      found,
+		pods + listed + "[bank]}": found,
+		pods + listed + "[shop]}": "",
+		pods + listed + "['*']}":  "",
+		"Workload shop/app {intercept: all, otherDestinations: refuse}": "",
+		"Workload shop/app {attest: {kubernetes: {cluster: main}}}":     "",
+	} {
+		if got := names(of(findings.Audit(input(t, docs)), "open-without-workload")); got != want {
+			t.Errorf("audit of %s: got %q, want %q", docs, got, want)
+		}
+	}
+}

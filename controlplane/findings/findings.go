@@ -117,6 +117,7 @@ func Audit(in Input) *Report {
 	a.missingUsers()
 	a.edge()
 	a.lifetimes()
+	a.openWithoutWorkload()
 	a.unusedCredentials()
 	a.unrestrictedSecrets()
 	a.sharedProxyCredential()

@@ -172,6 +172,12 @@ var (
 		[]string{tenet2, idSegRec1},
 		sourceSpec,
 	}
+	openWithoutWorkload = &Rule{
+		"open-without-workload", Services, Low, "Pods can avoid their Workload's egress restrictions by running without it",
+		"A pod that starts after the Workload is removed, or that uses another service account, can call every destination outside the mesh.",
+		[]string{tenet3},
+		sourceSpec,
+	}
 
 	proxyBypass = &Rule{
 		"proxy-bypass", APIs, High, "Callers can bypass an application's proxy",
@@ -365,7 +371,7 @@ var (
 func Rules() []*Rule {
 	return []*Rule{
 		plaintext, noSidecar, plaintextEgress, plaintextJWKS, anyCaller, wildcardTarget, wildcardCaller, wholeService, l4Grant, httpAsTCP, unacceptedExternal,
-		plaintextTracing, unverifiedEncryption, temporaryAccess,
+		plaintextTracing, unverifiedEncryption, temporaryAccess, openWithoutWorkload,
 		proxyBypass, anonymousGrant, unservedPort, noUser, anyUser, unlimitedRoute, corsCredentials, missingCertificate,
 		localCaller, trustedHops, addressCookie, routeWithoutGrant, grantWithoutRoute,
 		adminFile, expiringRoot, longJoinToken, longCertificate, longJWT, longLogin, uncheckedLogin, oldCredential, unrestrictedSecret, sharedProxyCredential,

@@ -156,6 +156,9 @@ func (c *cluster) waitingProblems(v *view.View) (out []string) {
 func advice(v *view.View, account spec.ServiceAccount, object *document, ports []corev1.ContainerPort) string {
 	problem := fmt.Sprintf("No Workload selects the service account %s/%s, so this pod cannot call mesh services and accepts no connections. "+
 		"It joins the mesh without a restart when a Workload is accepted. ", account.Namespace, account.Name)
+	if spec.RefusesWithoutWorkload(v.Mesh(), account) {
+		problem += "Until then, its sidecar refuses all outbound traffic, because of refuseWithoutWorkload in the Mesh. "
+	}
 	if object != nil && object.rejection() != nil {
 		const maxReason = 500
 		return problem + fmt.Sprintf("%s would select it, but was not accepted: %s", object.key(), phrase.Truncate(object.rejection().Message, maxReason, "..."))

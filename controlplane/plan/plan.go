@@ -113,6 +113,7 @@ type Plan struct {
 	Credentials []CredentialChange `json:"credentials"`
 	Edge        []EdgeChange       `json:"edge"`
 	Taken       []Warning          `json:"taken,omitempty"` // namespaces that Kubernetes clusters lose
+	Lifted      []Lifted           `json:"lifted,omitempty"`
 	// RouteWarnings is about the routes that the change edits, and the routes whose backends it affects.
 	RouteWarnings []RouteWarning `json:"routeWarnings,omitempty"`
 }
@@ -179,7 +180,7 @@ func Make(c Change, ended func() error) (*Plan, error) {
 	p.Rerouted, p.Edge = reroutes(was, is, changed, touched), edgeChanges(was, is)
 	p.RouteWarnings = routeWarnings(is, changed, touched, c.Namespaces())
 	p.Credentials = credentialChanges(before, after, c.from())
-	p.Taken = taken(c.Stored, result)
+	p.Taken, p.Lifted = taken(c.Stored, result), lifted(c.Stored, result)
 	return p, nil
 }
 

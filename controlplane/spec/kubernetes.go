@@ -3,6 +3,7 @@ package spec
 import (
 	"cmp"
 	"iter"
+	"path"
 	"slices"
 
 	"github.com/ztmesh/ztmesh/identity/names"
@@ -38,6 +39,17 @@ func PodsBelongTo(m *ztv1.Mesh, cluster, namespace string) string {
 	return cmp.Or(Cluster(m, cluster).GetPodsBelongTo()[namespace], namespace)
 }
 
+// RefusesWithoutWorkload reports whether the sidecars of a service account's pods refuse all outbound traffic while no
+// Workload selects the account.
+func RefusesWithoutWorkload(m *ztv1.Mesh, account ServiceAccount) bool {
+	namespace := PodsBelongTo(m, account.Cluster, account.Namespace)
+	// Unlike a pattern in owns, a pattern also covers a Kubernetes namespace that is named "mesh".
+	return slices.ContainsFunc(m.GetRefuseWithoutWorkload(), func(entry string) bool {
+		matches, _ := path.Match(entry, namespace) // a valid entry is a valid pattern
+		return matches
+	})
+}
+
 // Owner returns the Kubernetes cluster that lists a namespace by name in its owns field, or "" if there is none. It
 // ignores patterns, which depend on the namespace's documents; see OwnerOf.
 func Owner(m *ztv1.Mesh, namespace string) string {
@@ -66,6 +78,9 @@ func (r *documentChecker) checkClusters(m *ztv1.Mesh) {
 			r.report(codeBadName, path, "", "%s is not a valid namespace name", quote(name))
 		}
 	}
+	for i, ns := range m.GetRefuseWithoutWorkload() {
+		r.checkNamespacePattern(itemPath("spec.refuseWithoutWorkload", i), ns)
+	}
 	owners, providers := map[string]string{}, map[string]bool{}
 	for i, c := range m.GetKubernetes() {
 		path := itemPath("spec.kubernetes", i)
@@ -77,10 +92,7 @@ func (r *documentChecker) checkClusters(m *ztv1.Mesh) {
 		}
 		providers[c.GetProvider()] = c.GetProvider() != ""
 		for j, ns := range c.GetOwns() {
-			if !ValidOwnsEntry(ns) {
-				r.report(codeBadName, itemPath(path+".owns", j), "Use a namespace name, in which * matches any characters, as in \"team-*\".",
-					"%s is neither a valid namespace name nor a pattern", quote(ns))
-			}
+			r.checkNamespacePattern(itemPath(path+".owns", j), ns)
 			if owners[ns] = cmp.Or(owners[ns], c.GetName()); owners[ns] != c.GetName() {
 				r.report(codeOwnedTwice, itemPath(path+".owns", j), "", "cluster %s already owns namespace %s", owners[ns], quote(ns))
 			}
@@ -92,6 +104,13 @@ func (r *documentChecker) checkClusters(m *ztv1.Mesh) {
 		if d := c.GetDomain(); d != "" && !names.Host(d) {
 			r.report(codeBadValue, path+".domain", "Use a DNS name, such as cluster.local.", "%s is not a valid DNS domain", quote(d))
 		}
+	}
+}
+
+func (r *documentChecker) checkNamespacePattern(path, text string) {
+	if !ValidOwnsEntry(text) {
+		r.report(codeBadName, path, "Use a namespace name, in which * matches any characters, as in \"team-*\".",
+			"%s is neither a valid namespace name nor a pattern", quote(text))
 	}
 }
 

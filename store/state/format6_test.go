@@ -148,3 +148,19 @@ func TestRefreshClients(t *testing.T) {
 		}
 	}
 }
+
+// samplePodDefault returns a cluster whose Mesh sets refuseWithoutWorkload.
+func samplePodDefault(t testing.TB) *cluster {
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&ztv1.Document{
+		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "Mesh", Metadata: &ztv1.Metadata{Namespace: "mesh", Name: "mesh"},
+		Spec: &ztv1.Document_Mesh{Mesh: &ztv1.Mesh{TrustDomain: "shop.example", RefuseWithoutWorkload: []string{"shop", "team-*"}}},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := newCluster(t)
+	e := c.put(doc("Mesh", "mesh", "mesh", string(b)))
+	e.GetApply().DocumentsFormat = 6
+	c.must(e)
+	return c
+}

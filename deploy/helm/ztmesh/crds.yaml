@@ -3100,6 +3100,13 @@ spec:
                   maxItems: 1024
                   nullable: true
                   type: array
+                refuseWithoutWorkload:
+                  description: 'The mesh namespaces in which a sidecar refuses all outbound traffic of its pod while no Workload selects the pod. An entry can be a pattern in which `*` matches any characters, such as "team-*" or "*". By default, a new pod without a Workload can call every destination outside the mesh, so removing a Workload lifts its `otherDestinations: refuse`.'
+                  items:
+                    type: string
+                  maxItems: 4096
+                  nullable: true
+                  type: array
                 returnWithin:
                   description: The grace period for expired certificates. During this period, an instance may still use its old key to obtain a new certificate. By default, an expired certificate cannot be renewed.
                   maxLength: 32
@@ -4028,7 +4035,7 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 dnsServers:
-                  description: The IP addresses of additional DNS servers that the workload may query when `otherDestinations` is "refuse". The workload may always query its host's resolvers.
+                  description: The IP addresses of additional DNS servers that the workload may query when `otherDestinations` is "refuse". The workload may always query the resolvers of its host or pod.
                   items:
                     type: string
                   maxItems: 32

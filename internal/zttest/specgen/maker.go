@@ -177,6 +177,9 @@ func (m *maker) addMesh() {
 	mesh.ForwardProxy, mesh.VaultPaths = m.forwardProxy(), m.vaultPaths()
 	mesh.Routing = m.pick([]string{spec.RoutingAddress, "", spec.RoutingAddress, spec.RoutingName})
 	mesh.EnvoyStats = m.pick([]string{"", "basic", "full"})
+	if mesh.EnvoyStats == "full" { // without a random choice of its own, so that every seed keeps its other documents
+		mesh.RefuseWithoutWorkload = []string{"shop", "team-*"}
+	}
 	m.add(spec.KindMesh, spec.Ref{Namespace: spec.MeshNamespace, Name: "mesh"}, &ztv1.Document{Spec: &ztv1.Document_Mesh{Mesh: mesh}})
 }
 

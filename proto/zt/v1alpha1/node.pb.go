@@ -423,7 +423,10 @@ type FindWorkloadResponse struct {
 	Workload string `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
 	// Whether a workload may select the pod within seconds, for example because its Kubernetes object has not
 	// been accepted yet.
-	Pending       bool `protobuf:"varint,2,opt,name=pending,proto3" json:"pending,omitempty"`
+	Pending bool `protobuf:"varint,2,opt,name=pending,proto3" json:"pending,omitempty"`
+	// Whether the sidecar must refuse the pod's outbound traffic while the pod is not enrolled. See the Mesh's
+	// `refuseWithoutWorkload` field.
+	Refuse        bool `protobuf:"varint,3,opt,name=refuse,proto3" json:"refuse,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -468,6 +471,13 @@ func (x *FindWorkloadResponse) GetWorkload() string {
 func (x *FindWorkloadResponse) GetPending() bool {
 	if x != nil {
 		return x.Pending
+	}
+	return false
+}
+
+func (x *FindWorkloadResponse) GetRefuse() bool {
+	if x != nil {
+		return x.Refuse
 	}
 	return false
 }
@@ -2627,10 +2637,11 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\acluster\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18?R\acluster\x12\x1f\n" +
 	"\x05token\x18\x02 \x01(\tB\t\xbaH\x06r\x04\x18\x80\x80\x01R\x05token\"J\n" +
 	"\x13FindWorkloadRequest\x123\n" +
-	"\x05token\x18\x01 \x01(\v2\x15.zt.v1alpha1.PodTokenB\x06\xbaH\x03\xc8\x01\x01R\x05token\"L\n" +
+	"\x05token\x18\x01 \x01(\v2\x15.zt.v1alpha1.PodTokenB\x06\xbaH\x03\xc8\x01\x01R\x05token\"d\n" +
 	"\x14FindWorkloadResponse\x12\x1a\n" +
 	"\bworkload\x18\x01 \x01(\tR\bworkload\x12\x18\n" +
-	"\apending\x18\x02 \x01(\bR\apending\"\x8b\x01\n" +
+	"\apending\x18\x02 \x01(\bR\apending\x12\x16\n" +
+	"\x06refuse\x18\x03 \x01(\bR\x06refuse\"\x8b\x01\n" +
 	"\bKeyProof\x12\x1e\n" +
 	"\x05chain\x18\x01 \x03(\fB\b\xbaH\x05\x92\x01\x02\x10\bR\x05chain\x127\n" +
 	"\tsigned_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bsignedAt\x12&\n" +

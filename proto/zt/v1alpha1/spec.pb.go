@@ -505,9 +505,14 @@ type Mesh struct {
 	// the responses of each cluster by status and records their times, which costs CPU time in every request. The
 	// setting does not affect traffic metrics. Default: basic, or full if the cluster was created by a version that
 	// lacked this field.
-	EnvoyStats    string `protobuf:"bytes,25,opt,name=envoy_stats,json=envoyStats,proto3" json:"envoy_stats,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	EnvoyStats string `protobuf:"bytes,25,opt,name=envoy_stats,json=envoyStats,proto3" json:"envoy_stats,omitempty"`
+	// The mesh namespaces in which a sidecar refuses all outbound traffic of its pod while no Workload selects the
+	// pod. An entry can be a pattern in which `*` matches any characters, such as "team-*" or "*". By default, a
+	// new pod without a Workload can call every destination outside the mesh, so removing a Workload lifts its
+	// `otherDestinations: refuse`.
+	RefuseWithoutWorkload []string `protobuf:"bytes,26,rep,name=refuse_without_workload,json=refuseWithoutWorkload,proto3" json:"refuse_without_workload,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *Mesh) Reset() {
@@ -713,6 +718,13 @@ func (x *Mesh) GetEnvoyStats() string {
 		return x.EnvoyStats
 	}
 	return ""
+}
+
+func (x *Mesh) GetRefuseWithoutWorkload() []string {
+	if x != nil {
+		return x.RefuseWithoutWorkload
+	}
+	return nil
 }
 
 // ForwardProxy is an HTTP proxy that opens connections to hosts outside the mesh with the CONNECT method.
@@ -1698,7 +1710,7 @@ type Workload struct {
 	// proxy port. External services in the workload's own namespace and in namespace "mesh" are always accepted.
 	AcceptExternal []string `protobuf:"bytes,10,rep,name=accept_external,json=acceptExternal,proto3" json:"accept_external,omitempty"`
 	// The IP addresses of additional DNS servers that the workload may query when `otherDestinations` is
-	// "refuse". The workload may always query its host's resolvers.
+	// "refuse". The workload may always query the resolvers of its host or pod.
 	DnsServers []string `protobuf:"bytes,11,rep,name=dns_servers,json=dnsServers,proto3" json:"dns_servers,omitempty"`
 	// Selects what the workload's proxies write to their access logs: "all", "errors" or "off". Default: the
 	// Mesh's `accessLog`.
@@ -6481,7 +6493,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8a\r\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd1\r\n" +
 	"\x04Mesh\x12P\n" +
 	"\ftrust_domain\x18\x01 \x01(\tB-\xbaH*r(\x10\x01\x18\xf7\x012!^[a-z0-9]([-a-z0-9._]*[a-z0-9])?$R\vtrustDomain\x12F\n" +
 	"\bsvid_ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationB\x10\xbaH\r\xaa\x01\n" +
@@ -6520,7 +6532,8 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\vvault_paths\x18\x18 \x03(\v2\x16.zt.v1alpha1.VaultPathB\r\xbaH\x06\x92\x01\x03\x10\x80\b\xa8\xa0&\x05R\n" +
 	"vaultPaths\x129\n" +
 	"\venvoy_stats\x18\x19 \x01(\tB\x18\xbaH\x11r\x0fR\x00R\x05basicR\x04full\xa8\xa0&\x05R\n" +
-	"envoyStats\"\xe8\x01\n" +
+	"envoyStats\x12E\n" +
+	"\x17refuse_without_workload\x18\x1a \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80 \xa8\xa0&\x06R\x15refuseWithoutWorkload\"\xe8\x01\n" +
 	"\fForwardProxy\x12 \n" +
 	"\x03url\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x04\xa8\xa0&\x05R\x03url\x12(\n" +
 	"\bno_proxy\x18\x02 \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\x05R\anoProxy\x12\x1d\n" +

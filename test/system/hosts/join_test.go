@@ -28,6 +28,12 @@ func runWithUsers(t *testing.T, file string, packages ...string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	runScript(t, string(script), packages...)
+}
+
+// runScript is like runWithUsers, but takes the script's text.
+func runScript(t *testing.T, script string, packages ...string) {
+	t.Helper()
 	dir, err := os.MkdirTemp("", "join") // other users cannot access t.TempDir
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +49,7 @@ func runWithUsers(t *testing.T, file string, packages ...string) {
 	zttest.ClaimSlot(t)
 	cmd := exec.Command("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
 		"timeout", "-k", "1", "600", "bash", "-s")
-	cmd.Stdin = strings.NewReader(string(script))
+	cmd.Stdin = strings.NewReader(script)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"), "GO_CLIENT="+filepath.Join(bin, "get"))
 	out, err := cmd.CombinedOutput()

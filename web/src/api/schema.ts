@@ -2339,6 +2339,7 @@ export interface components {
             forwardProxy?: components["schemas"]["v1alpha1ForwardProxy"];
             vaultPaths?: components["schemas"]["v1alpha1VaultPath"][];
             envoyStats?: string;
+            refuseWithoutWorkload?: string[];
         };
         v1alpha1Metadata: {
             namespace?: string;
