@@ -19,14 +19,19 @@ import (
 // Calls to namespaces and hosts outside the mesh need no document, because sidecars let them pass by default.
 func (g *generator) addCalls(o *Objects, namespace string, joining []string) error {
 	from := spec.PodsBelongTo(g.mesh, g.cluster, namespace)
-	reachable := map[string][]target{} // by namespace
+	addresses := o.podAddresses(namespace)
+	reachable, unlikely := map[string][]target{}, map[string][]target{} // by namespace
 	for _, d := range g.existing {
 		e, ns := d.GetException(), d.Ref().Namespace
-		if e.GetFinding() != spec.FindingPlaintext || !g.active(d) || ns == from || slices.Contains(joining, ns) || !o.mayUse(e, namespace) {
+		if e.GetFinding() != spec.FindingPlaintext || !g.active(d) || ns == from || slices.Contains(joining, ns) {
 			continue
 		}
-		if t, ok := g.subjectOf(d); ok && !g.openTo(from, t) && !slices.Contains(reachable[ns], t) {
+		switch t, ok := g.subjectOf(d); {
+		case !ok || g.openTo(from, t) || slices.Contains(reachable[ns], t):
+		case g.admitsPods(e, addresses):
 			reachable[ns] = append(reachable[ns], t)
+		case addresses == nil:
+			unlikely[ns] = append(unlikely[ns], t)
 		}
 	}
 	for _, ns := range g.Calls {
@@ -38,21 +43,26 @@ func (g *generator) addCalls(o *Objects, namespace string, joining []string) err
 		return p.Metadata.Namespace == namespace && p.isRunning() && !p.hasSidecar() && g.canJoin(p)
 	})
 	var others []string
+	texts := o.configuration(namespace)
 	for _, ns := range slices.Sorted(maps.Keys(reachable)) {
 		switch {
 		case g.Reopen != ReopenAll && g.owner(ns) == g.owner(from) && g.keepCalls(from, reachable[ns], !joined || slices.Contains(g.Calls, ns)):
 		case !slices.Contains(g.Calls, ns) && joined:
-		case !slices.Contains(g.Calls, ns) && !o.mentions(namespace, ns):
+		case !slices.Contains(g.Calls, ns) && !mentions(texts, anyName, ns):
 			others = append(others, ns)
 		case g.owner(ns) != g.owner(from):
 			g.notes.add(Warning, "ask its owners for Grants before you restart the pods", "namespace %s calls namespace %s, whose documents have another owner", namespace, ns)
 		default:
-			for _, t := range reachable[ns] {
-				if g.Reopen == ReopenAll || g.callGrants(from, t) == nil {
-					g.addGrants(t, from+"-to", &ztv1.Caller{Namespaces: []string{from}})
-				}
-			}
-			g.notes.add(Info, "run \"ztctl suggest -n "+ns+"\" too before they expire", "the output has temporary Grants in namespace %s, because namespace %s calls it", ns, namespace)
+			g.grantCalls(namespace, from, reachable[ns], func(t target) bool {
+				return addresses != nil || slices.Contains(g.Calls, ns) || g.isMentioned(texts, t.workload)
+			})
+		}
+	}
+	for _, ns := range slices.Sorted(maps.Keys(unlikely)) {
+		if slices.Contains(g.Calls, ns) || !joined && mentions(texts, anyName, ns) {
+			g.warnOmitted(slices.DeleteFunc(unlikely[ns], func(t target) bool { return slices.Contains(reachable[ns], t) }),
+				"if the pods do reach them, run the command against the cluster, or list the pod network with --peers",
+				"the Exceptions of these ports do not seem to admit the pods in namespace "+namespace)
 		}
 	}
 	if others != nil {
@@ -60,6 +70,38 @@ func (g *generator) addCalls(o *Objects, namespace string, joining []string) err
 			namespace, phrase.List(others, maxListed))
 	}
 	return nil
+}
+
+// grantCalls adds temporary Grants for the calls from a Kubernetes namespace, which belongs to the mesh namespace from, to
+// the selected ports of one other namespace.
+func (g *generator) grantCalls(namespace, from string, ports []target, selected func(target) bool) {
+	callee := ports[0].workload.Namespace
+	var omitted []target
+	for _, t := range ports {
+		switch {
+		case g.Reopen != ReopenAll && g.callGrants(from, t) != nil:
+		case selected(t):
+			g.addGrants(t, from+"-to", &ztv1.Caller{Namespaces: []string{from}})
+		default:
+			omitted = append(omitted, t)
+		}
+	}
+	if len(omitted) < len(ports) {
+		g.notes.add(Info, "run \"ztctl suggest -n "+callee+"\" too before they expire", "the output has temporary Grants in namespace %s, because namespace %s calls it", callee, namespace)
+	}
+	g.warnOmitted(omitted, "if the pods call them, run the command against the cluster, or add --calls "+callee+" to grant them all",
+		"the input has no pod addresses, and the configuration in namespace "+namespace+" does not name their services")
+}
+
+// warnOmitted lists the ports of another namespace that get no Grant, if there are any.
+func (g *generator) warnOmitted(ports []target, hint, cause string) {
+	var names []string
+	for _, t := range ports {
+		names = append(names, t.String())
+	}
+	if slices.Sort(names); names != nil {
+		g.notes.add(Warning, hint, "the output has no Grants for %s, because %s", strings.Join(slices.Compact(names), ", "), cause)
+	}
 }
 
 // callGrants returns the temporary Grants that an earlier run created for the calls from a namespace to a port.
@@ -89,26 +131,61 @@ func (g *generator) keepCalls(from string, ports []target, explain bool) (learne
 	return learned
 }
 
-// mayUse reports whether an Exception may admit pods of the namespace. Without pod addresses, every Exception may.
-func (o *Objects) mayUse(e *ztv1.Exception, namespace string) bool {
-	known := false
+// podAddresses returns the addresses of a namespace's pods, or nil if the input has none.
+func (o *Objects) podAddresses(namespace string) (addresses []netip.Addr) {
 	for _, p := range o.pods {
 		for _, ip := range p.Status.PodIPs {
 			if a, err := netip.ParseAddr(ip.IP); err == nil && p.Metadata.Namespace == namespace && !p.Spec.HostNetwork {
-				if known = true; covers(e.GetPeers(), a) {
-					return true
-				}
+				addresses = append(addresses, a)
 			}
 		}
 	}
-	return !known
+	return addresses
 }
 
-// mentions reports whether the configuration in one namespace contains a host name in another, such as "db.data" or
-// "db.data.svc.cluster.local". It does not read Secrets.
-func (o *Objects) mentions(namespace, other string) bool {
-	host := regexp.MustCompile(`[a-z0-9]\.` + regexp.QuoteMeta(other) + `(\.svc\b|\.mesh\b|[^a-zA-Z0-9._-]|$)`)
-	var texts []string
+// minPodRangeBits is the number of host bits in the smallest range from which a node assigns pod addresses.
+const minPodRangeBits = 4
+
+// admitsPods reports whether an Exception admits any of the given pod addresses. Without addresses, it reports whether the
+// Exception has a range that could be part of the pod network.
+func (g *generator) admitsPods(e *ztv1.Exception, addresses []netip.Addr) bool {
+	if addresses != nil {
+		return slices.ContainsFunc(addresses, func(a netip.Addr) bool { return covers(e.GetPeers(), a) })
+	}
+	networks := slices.Concat(g.peers, g.Peers, []string{"fc00::/7"})
+	return slices.ContainsFunc(e.GetPeers(), func(text string) bool {
+		peers, err := netip.ParsePrefix(text)
+		return err == nil && peers.Addr().BitLen()-peers.Bits() >= minPodRangeBits && slices.ContainsFunc(networks, func(text string) bool {
+			network, err := netip.ParsePrefix(text)
+			return err == nil && network.Overlaps(peers)
+		})
+	})
+}
+
+// anyName is the expression with which mentions finds any service of a namespace.
+const anyName = `[a-z0-9-]*[a-z0-9]`
+
+// mentions reports whether any text contains a host name in a namespace, such as "db.data" or
+// "db.data.svc.cluster.local". The name is a regular expression for the service's label.
+func mentions(texts []string, name, namespace string) bool {
+	host := regexp.MustCompile(`(^|[^a-z0-9-])` + name + `\.` + regexp.QuoteMeta(namespace) + `(\.svc\b|\.mesh\b|[^a-zA-Z0-9._-]|$)`)
+	return slices.ContainsFunc(texts, host.MatchString)
+}
+
+// isMentioned reports whether any text contains the host name of a workload, or of a Service that includes the workload.
+func (g *generator) isMentioned(texts []string, workload spec.Ref) bool {
+	names := []string{workload.Name}
+	for _, d := range g.existing {
+		members := d.GetService().GetWorkloads()
+		if d.Ref().Namespace == workload.Namespace && (slices.Contains(members, workload.Name) || slices.Contains(members, workload.String())) {
+			names = append(names, d.Ref().Name)
+		}
+	}
+	return slices.ContainsFunc(names, func(name string) bool { return mentions(texts, regexp.QuoteMeta(name), workload.Namespace) })
+}
+
+// configuration returns the texts in a namespace that may contain host names. It does not read Secrets.
+func (o *Objects) configuration(namespace string) (texts []string) {
 	for _, p := range o.pods {
 		if p.Metadata.Namespace == namespace {
 			for _, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
@@ -126,7 +203,7 @@ func (o *Objects) mentions(namespace, other string) bool {
 			texts = append(texts, s.Spec.ExternalName)
 		}
 	}
-	return slices.ContainsFunc(texts, host.MatchString)
+	return texts
 }
 
 // openTo reports whether an existing Grant already lets every workload of a namespace send any request to the port. The

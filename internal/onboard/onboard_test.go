@@ -366,3 +366,39 @@ func TestCallsToOtherNamespaces(t *testing.T) {
 	equal(t, "grants after learning", grants(r), nil)
 	wantNotes(t, r, "left namespace data unchanged")
 }
+
+// TestCallsWithoutPodAddresses checks that manifests open only the services that they name, and only if a pod could
+// have reached them.
+func TestCallsWithoutPodAddresses(t *testing.T) {
+	manifests := deployment("web", "web", `args: ["cache.data:6379", "--db=db-0.sql.data.svc", "my-payroll.data", "backup.data", "agent.data", "partner.data"]`) +
+		document("Service data/sql", "workloads: [db]")
+	for name, peers := range map[string]string{
+		"cache": "10.0.0.0/8", "db": "0.0.0.0/0", "payroll": "10.0.0.0/8", "backup": "203.0.113.9/32", "agent": "10.1.2.3/32", "partner": "198.51.100.0/24",
+	} {
+		manifests += document("Workload data/"+name, "serves: [{name: tcp, port: 5000, protocol: tcp}]") +
+			document("Exception data/"+name, fmt.Sprintf(`finding: plaintext, subject: "%s:tcp", peers: [%s], owner: o, reason: r, until: 2031-01-01T00:00:00Z`, name, peers))
+	}
+	const unreachable = "no Grants for data/agent:tcp, data/backup:tcp, data/partner:tcp, because the Exceptions"
+	for name, test := range map[string]struct {
+		opts          Options
+		granted, note string
+	}{
+		"mentioned services": {Options{}, "cache db", "no Grants for data/payroll:tcp, because the input has no pod addresses"},
+		"unreachable ports":  {Options{}, "cache db", unreachable},
+		"--calls":            {Options{Calls: []string{"data"}}, "cache db payroll", unreachable},
+		"--peers":            {Options{Peers: []string{"198.51.0.0/16"}}, "cache db partner", "no Grants for data/agent:tcp, data/backup:tcp, because"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := run(t, manifests, test.opts)
+			var granted []string
+			for _, d := range r.Documents {
+				if d.Ref().Namespace == "data" {
+					granted = append(granted, d.GetGrant().GetTo().GetServices()...)
+				}
+			}
+			slices.Sort(granted)
+			equal(t, "granted services", strings.Join(granted, " "), test.granted)
+			wantNotes(t, r, test.note)
+		})
+	}
+}
