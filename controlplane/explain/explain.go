@@ -7,6 +7,7 @@
 package explain
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -21,6 +22,8 @@ import (
 // These notes are about the proposed grant. A user interface can use them to present such notes differently.
 const (
 	// NoteInexact means that the grant allows more than the denied request.
+	//
+	// Deprecated: Such a grant is no longer proposed.
 	NoteInexact = "a grant cannot express exactly this method and path, so the proposed grant also allows other requests"
 	// NoteInvalid is followed by one of the grant's Conflicts.
 	NoteInvalid = "the spec would be invalid with the proposed grant: "
@@ -50,6 +53,12 @@ func Denial(trustDomain string, docs []*spec.Document, record *ztv1.DecisionReco
 
 // DenialIn is like Denial, but takes an index of the documents.
 func DenialIn(ix *policy.Index, docs []*spec.Document, record *ztv1.DecisionRecord, at, now time.Time) Explanation {
+	return DenialsIn(ix, docs, record, "", at, now)
+}
+
+// DenialsIn is like DenialIn, but for several requests whose paths differ only in their IDs. The record is that of one
+// request, and ids is the pattern of all paths. The proposed grant has that pattern, unless ids is empty.
+func DenialsIn(ix *policy.Index, docs []*spec.Document, record *ztv1.DecisionRecord, ids string, at, now time.Time) Explanation {
 	ix, _ = ix.WithoutExpired(now)
 	x := Explanation{Notes: []string{}, Nearest: []policy.NearGrant{}}
 	r, known := requestOf(ix, record, now)
@@ -74,7 +83,7 @@ func DenialIn(ix *policy.Index, docs []*spec.Document, record *ztv1.DecisionReco
 		x.note("no grant allows the caller to open a tunnel to %s; the decision records do not "+
 			"show which requests the caller would have sent through the tunnel", record.Host)
 	default:
-		x.evaluate(ix, docs, record, r, at)
+		x.evaluate(ix, docs, record, r, ids, at)
 	}
 	return x
 }
@@ -87,7 +96,7 @@ func (x *Explanation) dial(ix *policy.Index, docs []*spec.Document, record *ztv1
 	service, d := ix.DecideDial(caller, dialed, r)
 	x.AllowedNow = d.Allowed && (d.Reason != policy.ReasonPassed || record.Reason == policy.ReasonRefused)
 	if d.Reason == policy.ReasonDefault && dialed.Protocol != policy.HTTP {
-		x.propose(ix, docs, policy.Request{CallerID: record.Caller, Service: service, Port: spec.ExternalPort, TCP: true, Time: now})
+		x.propose(ix, docs, policy.Request{CallerID: record.Caller, Service: service, Port: spec.ExternalPort, TCP: true, Time: now}, "")
 	}
 }
 
@@ -127,10 +136,12 @@ func requestOf(ix *policy.Index, record *ztv1.DecisionRecord, at time.Time) (r p
 
 // evaluate fills in the explanation for request r. Grants can depend on the time, so it evaluates the request
 // twice: at the current time (r.Time), and at the time of the original request (the "at" parameter).
-func (x *Explanation) evaluate(ix *policy.Index, docs []*spec.Document, record *ztv1.DecisionRecord, r policy.Request, at time.Time) {
+func (x *Explanation) evaluate(ix *policy.Index, docs []*spec.Document, record *ztv1.DecisionRecord, r policy.Request, ids string, at time.Time) {
 	if record.Truncated {
-		x.note("the path or another field was truncated in the decision record, so this explanation covers only the truncated request")
+		x.note("the path or another field was truncated in the decision record, so this explanation covers only the truncated request, and proposes no grant")
 	}
+	proposed := r
+	r.Path = cmp.Or(ids, r.Path)
 	then := r
 	then.Time = at
 	d, evaluated := decide(ix, r)
@@ -153,8 +164,8 @@ func (x *Explanation) evaluate(ix *policy.Index, docs []*spec.Document, record *
 				x.note("no grant targets %s", evaluated.Service)
 			}
 		}
-		if !x.AllowedNow && !x.needsOnlyApproval() {
-			x.propose(ix, docs, r)
+		if !x.AllowedNow && !record.Truncated && !x.needsOnlyApproval() {
+			x.propose(ix, docs, proposed, ids)
 		}
 	}
 }
@@ -186,20 +197,13 @@ func decide(ix *policy.Index, r policy.Request) (policy.Decision, policy.Request
 
 // propose adds the smallest grant that would allow the request, and notes any problems that would prevent
 // that grant from being applied.
-func (x *Explanation) propose(ix *policy.Index, docs []*spec.Document, r policy.Request) {
-	grant, exact, whyNot := ix.SmallestGrant(r)
-	if _, isGateway := ix.GatewayCaller(r.CallerID); isGateway && r.Token.State != policy.TokenValid {
-		x.note("no grant is proposed, because %s", strings.Join(whyNot, "; "))
-		return
-	}
+func (x *Explanation) propose(ix *policy.Index, docs []*spec.Document, r policy.Request, ids string) {
+	grant, whyNot := ix.ProposeGrant(r, ids)
 	if grant == nil {
-		x.note("adding a grant would not be enough to allow the request: %s", strings.Join(whyNot, "; "))
+		x.note("%s", whyNot)
 		return
 	}
 	x.Grant = spec.YAML(grant)
-	if !exact {
-		x.Notes = append(x.Notes, NoteInexact)
-	}
 	for _, conflict := range Conflicts(ix, docs, grant, r.Time) {
 		x.Notes = append(x.Notes, NoteInvalid+conflict)
 	}

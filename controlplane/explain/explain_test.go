@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/explain"
+	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -44,6 +45,8 @@ func TestDenial(t *testing.T) {
 	type record = ztv1.DecisionRecord
 	alice := func(r *record) { r.Provider, r.Subject = "corp", "alice" }
 	path := func(p string) func(*record) { return func(r *record) { r.Path = p } }
+	const bypasses, wildcard = "it would bypass grant shop/web-to-orders", "only a wildcard could match"
+	const mfa = ", users: {provider: corp, acr: [mfa]}"
 	for name, c := range map[string]struct {
 		spec    string
 		change  func(*record)
@@ -53,16 +56,16 @@ func TestDenial(t *testing.T) {
 	}{
 		"method":   {spec: grant("", ", methods: [GET]", ""), fields: "to.methods", propose: "web-to-orders-2"},
 		"both":     {spec: grant("", ", methods: [GET], paths: [/a]", ""), fields: "to.methods to.paths", propose: "/orders/7"},
-		"except":   {spec: grant("", ", except: [{paths: [/orders]}]", ""), fields: "to.except", propose: "DELETE"},
+		"except":   {spec: grant("", ", except: [{paths: [/orders]}]", ""), fields: "to.except", note: bypasses},
 		"caller":   {spec: grant("", "", ""), change: func(r *record) { r.Caller = "spiffe://shop.example/ns/shop/sa/cart" }, fields: "from", propose: "shop/cart"},
 		"shadow":   {spec: grant("", "", ", mode: shadow"), fields: "mode", propose: "DELETE"},
-		"ended":    {spec: grant("", "", `, until: "2026-01-01T00:00:00Z"`), fields: "until", propose: "DELETE"},
-		"source":   {spec: grant("", "", ", when: {sourceCIDRs: [192.0.2.0/24]}"), fields: "when.sourceCIDRs", propose: "DELETE"},
-		"header":   {spec: grant("", "", ", when: {headers: {x-env: [prod]}}"), fields: "when.headers?", propose: "DELETE"},
-		"no user":  {spec: grant(", users: {provider: corp}", "", ""), fields: "from.users", propose: "DELETE"},
+		"ended":    {spec: grant("", "", `, until: "2026-01-01T00:00:00Z"`), fields: "until", note: bypasses},
+		"source":   {spec: grant("", "", ", when: {sourceCIDRs: [192.0.2.0/24]}"), fields: "when.sourceCIDRs", note: bypasses},
+		"header":   {spec: grant("", "", ", when: {headers: {x-env: [prod]}}"), fields: "when.headers?", note: bypasses},
+		"no user":  {spec: grant(", users: {provider: corp}", "", ""), fields: "from.users", note: bypasses},
 		"subject":  {spec: grant(", users: {provider: corp, subjects: [bob]}", "", ""), change: alice, fields: "from.users", propose: "alice"},
 		"claim":    {spec: grant(", users: {provider: corp, claims: {groups: [sre]}}", "", ""), change: alice, fields: "from.users?", propose: "alice"},
-		"own path": {spec: grant(", users: {provider: corp}", `, userPaths: ["/orders/{sub}"]`, ""), change: alice, fields: "to.userPaths", propose: "alice"},
+		"own path": {spec: grant(", users: {provider: corp}", `, userPaths: ["/orders/{sub}"]`, ""), change: alice, fields: "to.userPaths", note: bypasses},
 		"upgrade": {
 			spec: grant("", "", ""), change: func(r *record) { r.Method, r.Upgrade = "GET", "websocket" }, fields: "to.upgrades", propose: "websocket",
 		},
@@ -74,10 +77,30 @@ func TestDenial(t *testing.T) {
 		"external": {
 			change: func(r *record) { r.ByCaller, r.Service, r.Port, r.Host = true, "", "", "api.pay.example" }, note: "no grant targets shop/pay", propose: "web-to-pay",
 		},
-		"encoded path":  {change: path("/a/caf%C3%A9/b"), note: "also allows other requests", propose: "/a/*/b"},
-		"empty segment": {change: path("/a//b"), note: "also allows other requests", propose: "/a/**"},
-		"star":          {change: path("/a/*"), note: "also allows other requests", propose: "/a/*"},
-		"deep path":     {change: path(strings.Repeat("/a", 20)), note: "also allows other requests", propose: "/a/**"},
+		"encoded path":    {change: path("/a/caf%C3%A9/b"), note: wildcard},
+		"empty segment":   {change: path("/a//b"), note: wildcard},
+		"star":            {change: path("/a/*"), note: wildcard},
+		"deep path":       {change: path(strings.Repeat("/a", 20)), note: wildcard},
+		"two stars":       {change: path("/a/**"), note: wildcard},
+		"odd method":      {change: func(r *record) { r.Method = "delete" }, note: wildcard},
+		"any gRPC method": {change: func(r *record) { r.Port, r.Host, r.Method, r.Path = "rpc", "", "POST", "/shop.Orders/*" }, note: wildcard},
+		"placeholder":     {change: path("/a/{sub}"), note: wildcard},
+		"truncated":       {spec: grant("", ", methods: [GET]", ""), change: func(r *record) { r.Truncated = true }, fields: "to.methods", note: "proposes no grant"},
+		"no subject": {
+			spec: grant(", users: {provider: corp, subjects: [bob]}", "", ""), change: func(r *record) { r.Provider = "corp" }, fields: "from.users", note: "every user",
+		},
+		"step-up":                   {spec: grant(mfa, "", ""), change: alice, fields: "from.users?", note: bypasses},
+		"step-up of another method": {spec: grant(mfa, ", methods: [GET]", ""), change: alice, fields: "to.methods from.users?", note: bypasses},
+		"step-up of another path":   {spec: grant(mfa, ", paths: [/admin]", ""), change: alice, fields: "to.paths from.users?", propose: "alice"},
+		"step-up of another user": {
+			spec: grant(", users: {provider: corp, subjects: [bob], acr: [mfa]}", "", ""), change: alice, fields: "from.users", note: bypasses,
+		},
+		"recent login": {spec: grant(", users: {provider: corp, maxAge: 5m}", "", ""), change: alice, fields: "from.users?", note: bypasses},
+		"window":       {spec: grant("", "", `, when: {windows: [{zone: UTC, start: "01:00", end: "02:00"}]}`), fields: "when.windows", note: bypasses},
+		"condition of another caller": {
+			spec: grant("", "", ", when: {sourceCIDRs: [10.0.0.0/8]}"), change: func(r *record) { r.Caller = "spiffe://shop.example/ns/shop/sa/cart" },
+			fields: "from", propose: "shop/cart",
+		},
 		"bad path":      {change: path("/a/../b"), note: "could interpret it as a different path"},
 		"unknown host":  {change: func(r *record) { r.ByCaller, r.Service, r.Host = true, "", "nowhere.example" }, note: "no service has the host"},
 		"removed":       {change: func(r *record) { r.Service = "shop/old" }, note: "workload shop/old is not declared"},
@@ -124,5 +147,28 @@ func TestDenial(t *testing.T) {
 				t.Errorf("the proposed grant allows another method: %+v", x)
 			}
 		})
+	}
+}
+
+// TestDenialsWithIDs checks that the only wildcards in a proposal are those that replace IDs.
+func TestDenialsWithIDs(t *testing.T) {
+	for _, c := range []struct {
+		spec, path, ids string
+		proposes        bool
+	}{
+		{"", "/orders/7", "/orders/*", true},
+		{"", "/orders/7/*", "/orders/*/*", false},
+		{"", "/orders/7/**", "/orders/*/**", false},
+		{"", "/orders/7/a%20b", "/orders/*/a%20b", false},
+		{grant("", ", paths: [/orders/export]", ", when: {headers: {x-env: [prod]}}"), "/orders/7", "/orders/*", false},
+	} {
+		docs := parse(t, base+c.spec)
+		r := &ztv1.DecisionRecord{
+			Service: "shop/orders", Port: "http", Host: "http.orders.shop.mesh", Caller: "spiffe://shop.example/ns/shop/sa/web", Method: "GET", Path: c.path, Reason: "default",
+		}
+		x := explain.DenialsIn(policy.New("shop.example", docs), docs, r, c.ids, now, now)
+		if (x.Grant != "") != c.proposes || c.proposes && !strings.Contains(x.Grant, "paths: ["+c.ids+"]") {
+			t.Errorf("explaining %s as %s: got %+v, want a grant: %t", c.path, c.ids, x, c.proposes)
+		}
 	}
 }

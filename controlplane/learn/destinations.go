@@ -114,6 +114,10 @@ func (x *destinations) needsService(s server, u use) bool {
 	ix, d := x.judge.ix, s.dial(u)
 	service, exists := ix.ExternalDialed(u.caller, d)
 	switch why, owner := ix.WhyNotDeclarable(u.caller, d), x.excluded[netip.AddrPortFrom(d.Address, uint16(d.Port))]; {
+	case u.method != "" && !listsMethod(u.method): // a grant without methods would let the caller choose to get all of them
+		x.skip(d, fmt.Sprintf("a Grant cannot list the method %.32q", u.method))
+	case strings.Contains(d.Host, "*"):
+		x.skip(d, "a Service would read the name as a wildcard")
 	case exists:
 		x.useExisting(service, d, u)
 	case why != "":
@@ -271,12 +275,18 @@ func (x *destinations) service(ref spec.Ref, s server, kind string, ports []uint
 	return c
 }
 
+// listsMethod reports whether the grant for an external service can list a method.
+func listsMethod(method string) bool {
+	_, err := spec.ParseRequest(method+" a/b /", "")
+	return err == nil && method != "WS"
+}
+
 // methodsByCaller returns the sorted HTTP methods that each caller needs, separated by spaces. The value is empty if a
 // caller needs a grant without methods.
 func methodsByCaller(uses []use, tcp bool) map[spec.Ref]string {
 	methods := map[spec.Ref][]string{}
 	for _, u := range uses {
-		if _, err := spec.ParseRequest(u.method+" a/b /", ""); err != nil || tcp || u.method == "WS" {
+		if tcp || !listsMethod(u.method) {
 			u.method = ""
 		}
 		methods[u.caller] = append(methods[u.caller], u.method)

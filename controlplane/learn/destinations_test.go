@@ -125,6 +125,8 @@ func TestSkippedDestinations(t *testing.T) {
 		"app tls orders.shop.svc.cluster.local:443": "inside the mesh",
 		"app tls pay.example:443":                   "accepts only plain HTTP",
 		"app tls files.example:443":                 "shop/reads",
+		"app tls *.cdn.example:443":                 "wildcard",
+		"app http api.example:80 get":               "cannot list the method",
 		"app udp 192.0.2.1:443":                     "HTTP/3",
 		"app tls 1.2.3.0x4:443":                     "invalid",
 	} {

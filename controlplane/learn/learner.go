@@ -373,7 +373,8 @@ func isGrantMethod(method string) bool {
 
 // needsGrant reports whether a new grant should be suggested for request r. It returns false if an existing
 // grant covers r's caller, method, and path but denies r through a condition or an except entry. A new grant
-// is not suggested in that case, because it would bypass that restriction.
+// is not suggested in that case, because it would bypass that restriction. The same is true if such a grant covers the
+// path with other methods.
 func (l *Learner) needsGrant(r traffic.Request, o outcome) bool {
 	asked := l.options.Denied || l.options.Passed && r.Verdict != traffic.Denied
 	if !asked || r.Plaintext || len(o.ways) > 0 || o.reason != policy.ReasonDefault || cmp.Or(l.options.Namespace, r.Service.Namespace) != r.Service.Namespace {
@@ -384,7 +385,8 @@ func (l *Learner) needsGrant(r traffic.Request, o outcome) bool {
 			return false
 		}
 	}
-	return l.judge.ix.Resolve(r.Service) != nil && !l.coveredButForConditions(r) && !l.skipGateway(r)
+	return l.judge.ix.Resolve(r.Service) != nil && !l.coveredButForConditions(r) && !l.skipGateway(r) &&
+		l.judge.ix.BypassedGrant(policy.Request{CallerID: r.Caller, Service: r.Service, Port: r.Port, TCP: r.TCP, Method: r.Method, Path: r.Path, Upgrade: r.Upgrade}) == ""
 }
 
 // coveredButForConditions reports whether any rule matches the caller, method, and path of r. It ignores

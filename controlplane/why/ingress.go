@@ -282,7 +282,7 @@ func (w *trace) checkEnteredPolicy() {
 			"%s requires a user, so the gateway sends a browser to the login, and responds to other clients with status 401", w.service)
 	default:
 		c := w.add("policy", wrong, hint, "no grant allows the call to %s", w.service)
-		if grant, _, _ := w.Index.SmallestGrant(r); grant != nil && !granted {
+		if grant, _ := w.Index.ProposeGrant(r, ""); grant != nil && !granted {
 			c.Grant = spec.YAML(grant)
 		}
 	}

@@ -110,7 +110,7 @@ func requestFlags(req *consolev1.CheckAccessRequest) (flags []string) {
 	return flags
 }
 
-// grantFor returns the smallest grant that would allow a denied request, or nil if no grant would.
+// grantFor returns the smallest grant that would allow a denied request, or nil if there is none to propose.
 func (v *views) grantFor(ctx context.Context, req *consolev1.CheckAccessRequest) (*consolev1.Fix, error) {
 	s, err := v.state(ctx)
 	if err != nil {
@@ -127,6 +127,6 @@ func (v *views) grantFor(ctx context.Context, req *consolev1.CheckAccessRequest)
 	if ports := s.portsOf(r.Service); r.Port == "" && len(ports) == 1 {
 		r.Port = ports[0].Name // SmallestGrant does not select the only port itself
 	}
-	grant, _, _ := s.index.SmallestGrant(r)
+	grant, _ := s.index.ProposeGrant(r, "")
 	return v.proposal(s, grant), nil
 }

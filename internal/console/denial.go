@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/explain"
@@ -131,23 +130,19 @@ func (s *snapshot) recordOf(d *ztv1.Denial) *ztv1.DecisionRecord {
 
 // explainCaller explains the denial of a caller that has an identity.
 func (v *views) explainCaller(s state, d denial, resp *consolev1.ExplainDenialResponse) {
-	r := d.record
-	isPattern := d.listed != nil && d.listed.Path != d.listed.LastPath
-	if isPattern {
+	r, ids := d.record, ""
+	if d.listed != nil && d.listed.Path != d.listed.LastPath {
 		// The entry counts requests for several IDs, so a grant for the last ID would not end the denials.
-		r = proto.CloneOf(r)
-		r.Path = d.listed.Path
-		resp.Notes = append(resp.Notes, "the denied paths differ only in their IDs, so this explanation covers all of "+r.Path)
+		ids = d.listed.Path
+		resp.Notes = append(resp.Notes, "the denied paths differ only in their IDs, so this explanation covers all of "+ids)
 	}
-	x := explain.DenialIn(s.index, s.docs, r, r.Last.AsTime(), time.Now())
+	x := explain.DenialsIn(s.index, s.docs, r, ids, r.Last.AsTime(), time.Now())
 	resp.AllowedNow = x.AllowedNow
 	var conflicts []string
 	for _, note := range x.Notes {
-		switch conflict, ok := strings.CutPrefix(note, explain.NoteInvalid); {
-		case ok:
+		if conflict, ok := strings.CutPrefix(note, explain.NoteInvalid); ok {
 			conflicts = append(conflicts, conflict)
-		case note == explain.NoteInexact && isPattern && allowsExactly(x.Grant, r): // the wildcards are intended
-		default:
+		} else {
 			resp.Notes = append(resp.Notes, note)
 		}
 	}
@@ -161,12 +156,6 @@ func (v *views) explainCaller(s state, d denial, resp *consolev1.ExplainDenialRe
 	if x.Grant != "" {
 		resp.Fix = v.addition(spec.KindGrant, x.Grant, conflicts)
 	}
-}
-
-// allowsExactly reports whether a grant lists only the method and the path of a record.
-func allowsExactly(yaml string, r *ztv1.DecisionRecord) bool {
-	d := parseDocument(yaml)
-	return d != nil && slices.Equal(d.GetGrant().GetTo().GetMethods(), []string{r.Method}) && slices.Equal(d.GetGrant().GetTo().GetPaths(), []string{r.Path})
 }
 
 // explainOutsider explains the denial of a caller that has no identity, which no grant can allow.
