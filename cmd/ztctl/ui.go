@@ -53,7 +53,7 @@ can. To use the console from another machine, forward its port with SSH.`,
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.listen, "listen", "", "loopback `ADDRESS` to listen on, as HOST:PORT (default: "+console.DefaultAddress+", or a free port if that port is in use)")
+	f.StringVar(&o.listen, "listen", "", "loopback `ADDRESS` to listen on, as HOST:PORT (default: a random port on 127.0.0.1)")
 	f.BoolVar(&o.noBrowser, "no-browser", false, "print the address without opening a browser")
 	f.StringVar(&o.assets, "assets", "", "serve the console's files from this `DIR`, for work on the console itself")
 	f.Lookup("assets").Hidden = true
@@ -64,7 +64,7 @@ func (a *app) ui(ctx context.Context, o uiOptions) error {
 	listener, err := console.Listen(o.listen)
 	if errors.Is(err, console.ErrNotLoopback) {
 		return withHint(fmt.Errorf("--listen %w", err), "to use the console from another machine, keep it on a loopback address and "+
-			"forward the port with \"ssh -L 7480:%s HOST\"", console.DefaultAddress)
+			"forward the port with \"ssh -L 7480:127.0.0.1:7480 HOST ztctl ui --listen 127.0.0.1:7480\"")
 	} else if err != nil {
 		return withHint(fmt.Errorf("--listen %w", err), "specify a free port, as in --listen 127.0.0.1:9000, or omit the flag")
 	}

@@ -19,7 +19,6 @@ import (
 	"net/netip"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
@@ -30,9 +29,6 @@ import (
 	"github.com/ztmesh/ztmesh/internal/console/consolev1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
-
-// DefaultAddress is the address that the console prefers. A fixed port keeps bookmarks and shared links valid.
-const DefaultAddress = "127.0.0.1:7480"
 
 // Config configures a Server. All fields except Assets and Flags are required.
 type Config struct {
@@ -116,15 +112,11 @@ func (s *Server) Close() error { return s.cluster.current().Close() }
 // ErrNotLoopback means that an address can be reached from other machines.
 var ErrNotLoopback = errors.New("the console listens only on a loopback address, because it acts with your credential")
 
-// Listen listens on a loopback address. If the address is empty, Listen uses DefaultAddress, or a free port if
-// the default port is in use.
+// Listen listens on a loopback address. If the address is empty, Listen uses a random port. With a predictable
+// port, another local user could leave a page or a service worker in the browser that later reads the token.
 func Listen(address string) (net.Listener, error) {
 	if address == "" {
-		l, err := net.Listen("tcp", DefaultAddress)
-		if errors.Is(err, syscall.EADDRINUSE) {
-			return net.Listen("tcp", "127.0.0.1:0")
-		}
-		return l, err
+		return net.Listen("tcp", "127.0.0.1:0")
 	}
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {

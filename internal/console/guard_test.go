@@ -150,6 +150,21 @@ func TestEmbeddedAssets(t *testing.T) {
 	}
 }
 
+func TestListenOnRandomPort(t *testing.T) {
+	addresses := map[string]bool{}
+	for range 10 {
+		l := must(Listen(""))
+		addresses[l.Addr().String()] = true
+		if !strings.HasPrefix(l.Addr().String(), "127.0.0.1:") {
+			t.Errorf("the console listens on %s, want 127.0.0.1", l.Addr())
+		}
+		l.Close()
+	}
+	if len(addresses) == 1 {
+		t.Errorf("ten consoles in a row listened on %v, want different ports", addresses)
+	}
+}
+
 func TestListen(t *testing.T) {
 	for _, address := range []string{":0", "0.0.0.0:0", "[::]:0", "192.0.2.1:0", "other.example:0", "localhost.other.example:0"} {
 		if _, err := Listen(address); !errors.Is(err, ErrNotLoopback) {
