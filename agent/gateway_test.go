@@ -140,6 +140,7 @@ func (w *gatewayWorld) checkDirectCallers() {
 		{"shop/web", "requests.files.shop", "GET", "files.localhost", "/", "[host]"},
 		{"shop/web", "health.db.shop", "GET", "db.example", "/", "[host]"},
 		{"shop/cart", "requests.pay.shop", "GET", "api.pay.example", "/v1/a", "closed"},
+		{"shop/cart", "health.db.shop", "GET", "db.example", "/", "closed"},
 		{"shop/web", "pay.shop.mesh", "GET", "api.pay.example", "/v1/a", "closed"},
 		{"edge/out", "requests.pay.bank", "GET", "api.pay.example", "/bank", "closed"},
 	} {
@@ -177,7 +178,7 @@ func (w *gatewayWorld) checkDirectCallers() {
 			t.Errorf("%s: the tunnel works: %t, want %t", tt.name, got, tt.want)
 		}
 	}
-	for _, want := range []string{"shop/web shop/pay form", "shop/web shop/files host", "shop/web shop/files sni-mismatch", "shop/cart shop/mail default"} {
+	for _, want := range []string{"shop/web shop/pay form", "shop/web shop/files host", "shop/web shop/files sni-mismatch", "shop/cart shop/mail default", "shop/cart shop/db default"} {
 		mesh.Until(t, "the denials include "+want, poll.Paced(func() bool {
 			resp, err := w.Admin().ListDenied(t.Context(), &ztv1.ListDeniedRequest{})
 			return err == nil && slices.ContainsFunc(resp.Denied, func(d *ztv1.Denial) bool {

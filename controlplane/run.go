@@ -32,6 +32,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/recovery"
 	"github.com/ztmesh/ztmesh/controlplane/refusals"
 	"github.com/ztmesh/ztmesh/controlplane/resolve"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/spire"
 	"github.com/ztmesh/ztmesh/controlplane/tokens"
 	"github.com/ztmesh/ztmesh/controlplane/view"
@@ -263,7 +264,10 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 			return p.reconciler.ServiceAt(workload, dialed, authority)
 		},
 		OnCut: func(reporter decisions.Reporter, c decisions.Cut) { p.proxies.AddCut(reporter.Instance, c) },
-		Keep:  p.keepRecord, Index: func() *policy.Index { return p.reconciler.Index() },
+		AdmittedRecently: func(ix *policy.Index, callee spec.Ref, port, callerID string, now time.Time) bool {
+			return p.meter.AdmittedRecently(ix, callee, port, callerID, now)
+		},
+		Keep: p.keepRecord, Index: func() *policy.Index { return p.reconciler.Index() },
 		Logger: log, Metrics: metrics, Now: now,
 	})
 	p.meter, p.values = s.newMeter(p), s.newCredentials(p, views)

@@ -44,7 +44,7 @@ func (r *Receiver) recordConnection(who Reporter, e *accesslogv3.TCPAccessLogEnt
 		return
 	}
 	if byGate && e.GetConnectionProperties().GetSentBytes() == 0 {
-		if isHealthCheck(common) {
+		if r.omitsHealthCheck(who, common, port) {
 			return
 		}
 		r.addDenial(who, Denial{Service: service, Port: port, Caller: caller, Reason: evaluatorReason(who.Workload, details)}, 1)
@@ -52,12 +52,6 @@ func (r *Receiver) recordConnection(who Reporter, e *accesslogv3.TCPAccessLogEnt
 		return
 	}
 	r.recordCut(who, common, port)
-}
-
-// isHealthCheck reports whether a connection carries the health checks of a caller's proxy. Denying such a connection
-// does not affect the calling application. A caller can claim this for any connection, but gains no access by doing so.
-func isHealthCheck(common *accesslogv3.AccessLogCommon) bool {
-	return xds.IsHealthServerName(common.GetTlsProperties().GetTlsSniHostname())
 }
 
 // recordCut reports a connection to a port that was terminated after it had been in use.

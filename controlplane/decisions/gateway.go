@@ -61,8 +61,7 @@ func (r *Receiver) recordAtGateway(who Reporter, e *accesslogv3.TCPAccessLogEntr
 		r.recordForwardedConnection(who, common, d, true, tunnel.Allowed)
 	case request != nil:
 		r.recordForwardedRequest(who, request, d)
-	case isHealthCheck(common):
-	case strings.HasPrefix(common.GetConnectionTerminationDetails(), xds.CutDetailsPrefix): // denied by the gate
+	case strings.HasPrefix(common.GetConnectionTerminationDetails(), xds.CutDetailsPrefix) && !r.omitsHealthCheck(who, common, port): // denied by the gate
 		d.Reason = evaluatorReason(who.Workload, common.GetConnectionTerminationDetails())
 		r.recordForwardedConnection(who, common, d, overTCP, false)
 	}

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -33,7 +34,7 @@ type Reporter struct {
 	ID       string // the workload's SPIFFE ID
 }
 
-// Config configures a Receiver. All fields except ServiceAt, Index and Keep are required.
+// Config configures a Receiver. All fields except ServiceAt, AdmittedRecently, Index and Keep are required.
 type Config struct {
 	// Identify returns the proxy that opened a stream, based on the peer's certificate. It is called before
 	// each message is processed. Errors are logged but never sent to the proxy.
@@ -47,6 +48,9 @@ type Config struct {
 	// address and the request's authority. The service is empty if the address selects none. If ServiceAt is nil, the
 	// authority alone identifies the service.
 	ServiceAt func(workload string, dialed netip.AddrPort, authority string) (service, port string)
+	// AdmittedRecently reports whether a caller has recently had access to a port. The denied health checks of such a caller
+	// are not recorded. If AdmittedRecently is nil, only the current policy counts.
+	AdmittedRecently func(current *policy.Index, callee spec.Ref, port, callerID string, now time.Time) bool
 	// OnCut is called for each connection that a proxy has terminated.
 	OnCut func(Reporter, Cut)
 	// Keep is called with the record of each decision and must not block. If Keep is nil, no records are
@@ -78,6 +82,7 @@ type Receiver struct {
 
 	plaintextCalls *prometheus.CounterVec
 	destinations   destinations
+	healthChecks   healthChecks
 
 	mu      sync.Mutex     // guards streams
 	streams map[string]int // number of streams of each instance
@@ -104,6 +109,9 @@ func New(cfg Config) *Receiver {
 			Name: "zt_decisions_plaintext_calls_total",
 			Help: "Number of plaintext calls that were allowed by an Exception. An active connection is counted once per minute.",
 		}, []string{"workload", "port"}),
+	}
+	if cfg.AdmittedRecently == nil {
+		r.cfg.AdmittedRecently = (*policy.Index).Admits
 	}
 	if cfg.Keep != nil {
 		r.cfg.Keep = r.unlessForwarded(cfg.Keep)

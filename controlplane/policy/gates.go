@@ -96,24 +96,35 @@ func changedByTime(old, now *Index, was, is time.Time) []spec.Key {
 // Admits reports whether an identity may connect to a workload's port at the given time. The identity needs
 // an active, enforced grant. It is not admitted if an active Block denies all of its requests.
 func (ix *Index) Admits(ref spec.Ref, port string, callerID string, now time.Time) bool {
-	granted, blocked := ix.admission(ref, port, callerID, now)
+	granted, blocked := ix.admission(ref, port, callerID, now, activeAt(now))
 	return granted && !blocked
 }
 
-func (ix *Index) admission(ref spec.Ref, port string, callerID string, now time.Time) (granted, blocked bool) {
+func activeAt(now time.Time) func(Conditions) bool {
+	return func(c Conditions) bool { return c.activeAt(now) }
+}
+
+// HasGrant reports whether an identity has an enforced grant for a workload's port, even if the grant is inactive or a
+// Block overrides it. The proxy of such a caller keeps sending health checks to the port.
+func (ix *Index) HasGrant(ref spec.Ref, port string, callerID string) bool {
+	granted, _ := ix.admission(ref, port, callerID, time.Time{}, func(Conditions) bool { return true })
+	return granted
+}
+
+func (ix *Index) admission(ref spec.Ref, port string, callerID string, now time.Time, active func(Conditions) bool) (granted, blocked bool) {
 	caller, ok := ix.principal(callerID)
 	if !ok || !ix.declared(caller) {
 		return false, false
 	}
 	if ix.IsGateway(ref) {
-		return ix.gatewayAdmission(ref, port, caller, now)
+		return ix.gatewayAdmission(ref, port, caller, now, active)
 	}
 	s, p := ix.port(ref, port)
 	if p == nil {
 		return false, false
 	}
 	ix.grantsTo(s, func(g *grant) bool {
-		granted = ix.letsConnect(g, s, p, caller) && g.conditions.activeAt(now)
+		granted = ix.letsConnect(g, s, p, caller) && active(g.conditions)
 		return !granted
 	})
 	return granted, granted && ix.blocksAll(s.target, caller, now)

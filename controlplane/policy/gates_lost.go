@@ -166,7 +166,9 @@ func (l *lostAccess) candidatesOf(caller principal) []*candidate {
 // It may return nil if the port admits no one.
 func (ix *Index) admissionAt(ref spec.Ref, port string, now time.Time) func(principal) (granted, blocked bool) {
 	if ix.IsGateway(ref) {
-		return func(caller principal) (granted, blocked bool) { return ix.gatewayAdmission(ref, port, caller, now) }
+		return func(caller principal) (granted, blocked bool) {
+			return ix.gatewayAdmission(ref, port, caller, now, activeAt(now))
+		}
 	}
 	s, p := ix.port(ref, port)
 	if p == nil {

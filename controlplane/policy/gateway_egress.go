@@ -151,7 +151,7 @@ func (ix *Index) forwarding(ref spec.Ref) *Forwarding {
 }
 
 // gatewayAdmission is like admission, for a port that GatewayPort has named.
-func (ix *Index) gatewayAdmission(gateway spec.Ref, port string, caller principal, now time.Time) (granted, blocked bool) {
+func (ix *Index) gatewayAdmission(gateway spec.Ref, port string, caller principal, now time.Time, active func(Conditions) bool) (granted, blocked bool) {
 	ref, tunnel, _ := ParseGatewayPort(port)
 	s, ok := ix.forwardedBy(gateway, ref)
 	if !ok || !tunnel && s.external.Protocol == TCP {
@@ -161,7 +161,7 @@ func (ix *Index) gatewayAdmission(gateway spec.Ref, port string, caller principa
 	if tunnel {
 		rules = connectionRules(s.external, rules)
 	}
-	granted = slices.ContainsFunc(rules, func(r Rule) bool { return r.Callers.contains(caller) && r.activeAt(now) })
+	granted = slices.ContainsFunc(rules, func(r Rule) bool { return r.Callers.contains(caller) && active(r.Conditions) })
 	return granted, granted && ix.blocksAll(s.target(), caller, now)
 }
 

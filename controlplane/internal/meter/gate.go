@@ -25,7 +25,7 @@ func (m *Meter) withGateDenials(ix *policy.Index, who Reporter, r report, now ti
 	out := make([]*ztv1.TrafficSample, 0, len(r.samples))
 	for _, s := range r.samples {
 		switch {
-		case !s.Outbound && s.Reason == trafficstats.ReasonLeftToCaller && m.admittedRecently(ix, reporter, s, now), leftToGateway(ix, s):
+		case !s.Outbound && s.Reason == trafficstats.ReasonLeftToCaller && m.AdmittedRecently(ix, reporter, s.Port, s.Peer, now), leftToGateway(ix, s):
 			continue
 		case s.Outbound && s.Failed && !s.Tcp && r.age <= specMemory && isBlocked(ix, reporter, s, now):
 			k := trafficstats.KeyOf(s)
@@ -38,11 +38,11 @@ func (m *Meter) withGateDenials(ix *policy.Index, who Reporter, r report, now ti
 	return out
 }
 
-// admittedRecently reports whether the caller of an inbound sample has recently had access to the port. Any other
-// caller's proxy has no route to the port, so the caller's claim that it counts its own requests must be false.
-func (m *Meter) admittedRecently(current *policy.Index, callee spec.Ref, s *ztv1.TrafficSample, now time.Time) bool {
+// AdmittedRecently reports whether a caller has had access to a port within the last two minutes. Only then is it
+// credible that a denied connection is a health check, or that the caller's proxy counts its requests.
+func (m *Meter) AdmittedRecently(current *policy.Index, callee spec.Ref, port, callerID string, now time.Time) bool {
 	return slices.ContainsFunc(m.specs.update(current, now), func(ix *policy.Index) bool {
-		return ix.Admits(callee, s.Port, s.Peer, now) || ix.Admits(callee, s.Port, s.Peer, now.Add(-specMemory))
+		return ix.Admits(callee, port, callerID, now) || ix.Admits(callee, port, callerID, now.Add(-specMemory))
 	})
 }
 

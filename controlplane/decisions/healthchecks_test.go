@@ -1,0 +1,71 @@
+package decisions_test
+
+import (
+	"log/slog"
+	"testing"
+	"time"
+
+	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/ztmesh/ztmesh/controlplane/decisions"
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+)
+
+// TestDeniedHealthChecks checks how many denied connections are counted and recorded, if a caller opens three in each
+// of two minutes.
+func TestDeniedHealthChecks(t *testing.T) {
+	const (
+		health, ordinary = "zt--counts.zt--health.orders.shop.mesh", "zt--counts.orders.shop.mesh"
+		start            = "---\napiVersion: ztmesh.dev/v1alpha1\nkind: "
+		workloads        = start + "Workload\nmetadata: {namespace: shop, name: web}\nspec: {}\n" +
+			start + "Workload\nmetadata: {namespace: shop, name: orders}\nspec: {serves: [{name: http, port: 8080, protocol: http}]}\n"
+		grant = start + "Grant\nmetadata: {namespace: shop, name: g}\nspec:\n  from: {workloads: [web]}\n  to: {services: [orders]}\n"
+		block = start + "Block\nmetadata: {namespace: shop, name: b}\nspec: {workloads: [web], reason: incident}\n"
+	)
+	for name, test := range map[string]struct {
+		docs, serverName string
+		recently         bool
+		want             uint64
+	}{
+		"a caller without access":          {"", health, false, 6},
+		"a caller that has just lost it":   {"", health, true, 0},
+		"its other connections":            {"", ordinary, true, 6},
+		"a blocked caller":                 {grant + block, health, false, 2},
+		"a blocked caller's connections":   {grant + block, ordinary, false, 6},
+		"a blocked caller without a grant": {block, health, false, 6},
+		"a caller with an expired grant":   {grant + "  until: 2020-01-01T00:00:00Z\n", health, false, 2},
+	} {
+		docs, problems := spec.Parse([]spec.File{{Name: "spec.yaml", Content: []byte(workloads + test.docs)}})
+		if len(problems) > 0 {
+			t.Fatal(problems)
+		}
+		ix, now := policy.New("shop.example", docs), when
+		var counted, recorded uint64
+		r := decisions.New(decisions.Config{
+			ServiceFor: func(workload string, _ uint32, _ string) (string, string, bool) { return workload, "http", true },
+			AdmittedRecently: func(_ *policy.Index, callee spec.Ref, port, caller string, _ time.Time) bool {
+				return test.recently && callee.String() == "shop/orders" && port == "http" && caller == web
+			},
+			Keep: func(*ztv1.DecisionRecord) { recorded++ }, Index: func() *policy.Index { return ix },
+			Logger: slog.New(slog.DiscardHandler), Metrics: prometheus.NewRegistry(), Now: func() time.Time { return now },
+		})
+		for i := range 6 {
+			now = when.Add(time.Duration(i) * 20 * time.Second)
+			common := entry(8080, "", web, "", nil).CommonProperties
+			common.StartTime, common.TlsProperties.TlsSniHostname = timestamppb.New(now), test.serverName
+			common.ConnectionTerminationDetails = "rbac_access_denied_matched_policy[default-deny]"
+			r.RecordConnection("shop/orders", &accesslogv3.TCPAccessLogEntry{CommonProperties: common})
+		}
+		denials, _ := r.Denials(when)
+		for _, d := range denials {
+			counted += d.Count
+		}
+		if counted != test.want || recorded != test.want {
+			t.Errorf("%s: %d denials were counted and %d recorded, want %d", name, counted, recorded, test.want)
+		}
+	}
+}
