@@ -153,7 +153,8 @@ func (w *gatewayWorld) startServers(config *tls.Config) {
 	serve(listen("DOWNLOAD"), func(conn net.Conn) { _, _ = conn.Write(make([]byte, downloadSize)) })
 }
 
-// spec returns gatewayDocuments with some documents replaced. An empty replacement removes the document.
+// spec returns gatewayDocuments with some documents replaced. An empty replacement removes the document. The key
+// "consent" removes the Exceptions with which the gateway's namespace opens its loopback address.
 func (w *gatewayWorld) spec(changes map[string]string) string {
 	var out []string
 	add := func(key, body string) {
@@ -169,7 +170,11 @@ func (w *gatewayWorld) spec(changes map[string]string) string {
 			add(key, body)
 		}
 		if ref, ok := strings.CutPrefix(key, "Service "); ok {
-			add("Exception "+ref, "{finding: reserved-address, subject: "+ref+", peers: [127.0.0.1/32], owner: o, reason: r, until: 2040-01-01T00:00:00Z}")
+			exception := "{finding: reserved-address, subject: " + ref + ", peers: [127.0.0.1/32], owner: o, reason: r, until: 2040-01-01T00:00:00Z}"
+			add("Exception "+ref, exception)
+			if _, withdrawn := changes["consent"]; !withdrawn {
+				add("Exception edge/"+strings.Replace(ref, "/", "-", 1), exception)
+			}
 		}
 	}
 	return w.values.Replace(strings.Join(out, "---\n"))

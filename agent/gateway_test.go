@@ -26,8 +26,8 @@ func TestEgressGateway(t *testing.T) {
 	t.Parallel()
 	w := newGatewayWorld(t)
 	for _, step := range []func(){
-		w.checkRequests, w.checkTunnels, w.checkDirectCallers, w.checkCounts, w.checkRevocation, w.checkFailover, w.checkWithdrawal,
-		w.checkEnrollment,
+		w.checkRequests, w.checkTunnels, w.checkDirectCallers, w.checkCounts, w.checkRevocation, w.checkConsent, w.checkFailover,
+		w.checkWithdrawal, w.checkEnrollment,
 	} {
 		if step(); t.Failed() {
 			return
@@ -266,6 +266,31 @@ func (w *gatewayWorld) checkFailover() {
 		}
 	}
 	w.opensLocal("16000", echoes)
+}
+
+// checkConsent checks that the services' own Exceptions do not open the gateway's loopback address, to which every host
+// resolves, and that the gateway's namespace can withdraw and restore its consent.
+func (w *gatewayWorld) checkConsent() {
+	works := map[string]func() bool{
+		"an address": func() bool { return echoes(w.direct("shop/web", "tunnel.lab.shop.$ECHO.127.0.0.1")) },
+		"a host":     func() bool { return echoes(w.direct("shop/web", "tunnel.db.shop.$ECHO.db.example")) },
+		"a wildcard": func() bool {
+			return w.fetches("c.files.localhost", "WEB")(w.direct("shop/web", "tunnel.files.shop.$WEB.c.files.localhost"))
+		},
+	}
+	for _, changes := range []map[string]string{nil, {"consent": ""}, nil} {
+		w.change(changes)
+		for name, call := range works {
+			w.Until(fmt.Sprintf("%s is reachable only with consent (changes: %v)", name, changes), func() bool { return call() == (changes == nil) })
+		}
+		status := must(w.Admin().GetStatus(w.t.Context(), &ztv1.GetStatusRequest{}))(w.t)
+		warned := slices.ContainsFunc(status.Warnings, func(w *ztv1.Warning) bool {
+			return w.Code == "consent-missing" && strings.Contains(w.Hint, `"subject: shop/lab"`)
+		})
+		if warned != (changes != nil) {
+			w.t.Errorf("after the changes %v, the status has the warnings %v; want consent-missing only without consent", changes, status.Warnings)
+		}
+	}
 }
 
 // checkWithdrawal checks that the gateway's owner can withdraw a namespace, whose calls then fail with an explanation.

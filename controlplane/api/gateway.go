@@ -19,6 +19,7 @@ import (
 const (
 	warnGatewayUnusable = "gateway-unusable"
 	warnGatewayDown     = "gateway-down"
+	warnNoConsent       = "consent-missing"
 )
 
 // checkGatewayInstance returns an error if an instance of an EdgeGateway has no agent or no proxy.
@@ -35,7 +36,7 @@ func (s *Server) checkGatewayInstance(i *logv1.Instance) error {
 }
 
 // gatewayWarnings returns a warning for each external service that cannot use its gateway, and for each gateway that
-// has callers or routes but no instance to serve them.
+// has callers or routes but no instance to serve them. It also warns about documents that lack another namespace's consent.
 func gatewayWarnings(v *view.View, proxies []*ztv1.Proxy) (out []*ztv1.Warning) {
 	v.Index.Services(func(service spec.Ref) bool {
 		if problem, hint := v.Index.ViaProblem(service); problem != "" {
@@ -45,6 +46,9 @@ func gatewayWarnings(v *view.View, proxies []*ztv1.Proxy) (out []*ztv1.Warning) 
 		}
 		return true
 	})
+	for _, w := range v.Index.LintConsent("") {
+		out = append(out, &ztv1.Warning{Code: warnNoConsent, Subject: w.Key.Namespace + "/" + w.Key.Name, Message: w.Key.String() + ": " + w.Message, Hint: w.Hint})
+	}
 	v.Index.Gateways(func(g *policy.Gateway) bool {
 		name := g.Ref.String()
 		if slices.ContainsFunc(proxies, func(p *ztv1.Proxy) bool { return p.Workload == name && p.Connected && !p.Withdrawn }) {

@@ -170,9 +170,18 @@ func (p *plan) resumedByWorkload() map[spec.Ref][]*ztv1.InstanceRef {
 
 // lint returns lint warnings for the documents that the plan writes, and for the workloads and services that
 // the plan affects. It reports only on the namespaces that appear in the files.
-func (p *plan) lint(stop policy.Stop, v *view.View, f parsedFiles) (out spec.Problems) {
+func (p *plan) lint(stop policy.Stop, v *view.View, f parsedFiles) spec.Problems {
+	warnings := v.Index.LintUnless(append(p.affectedKeys(v, f.namespaces), f.loginKeys()...), stop)
+	for namespace := range f.namespaces { // an upgrade or another namespace's change can cause these in unchanged documents
+		warnings = append(warnings, v.Index.LintConsent(namespace)...)
+	}
+	return f.locate(v, warnings)
+}
+
+// locate returns warnings as problems, with the positions of the documents that are in the files.
+func (f parsedFiles) locate(v *view.View, warnings []policy.Warning) (out spec.Problems) {
 	written := f.byKey()
-	for _, w := range v.Index.LintUnless(append(p.affectedKeys(v, f.namespaces), f.loginKeys()...), stop) {
+	for _, w := range warnings {
 		d, ok := written[w.Key]
 		if !ok {
 			d, ok = v.Document(w.Key)

@@ -27,7 +27,7 @@ func ConnectionHint(reason string) string {
 			"correct the application's settings"
 	case "forbidden-address":
 		return "the service's range contains the address, but the address is reserved or belongs to a server of the mesh; " +
-			"if the application needs it, add an Exception with \"finding: reserved-address\""
+			"if the application needs it, add an Exception with \"finding: reserved-address\" to the namespace whose machine connects"
 	}
 	return ""
 }

@@ -153,12 +153,13 @@ func newDiffer(before, after *Index, changed []spec.Key, now time.Time, ended fu
 	return d
 }
 
-// addSharedHosts adds the external hosts and address ranges that may be routed to another service for some callers.
+// addSharedHosts adds the external hosts and address ranges that may not lead to their service for some callers.
 func (ix *Index) addSharedHosts(shared map[string]bool) {
 	walk(ix.services, nil, func(s *service) bool {
 		if s.external != nil {
 			for _, h := range s.external.Destinations() {
-				shared[h] = shared[h] || s.external.Hosts == nil || ix.mayBeReserved(h) || len(ix.externalsMatching(h)) > 1
+				shared[h] = shared[h] || s.external.Hosts == nil || ix.mayBeReserved(h) || len(ix.externalsMatching(h)) > 1 ||
+					ix.AllowedAddresses(s.ref) != nil // see withheld
 			}
 		}
 		return true

@@ -30,7 +30,7 @@ type exception struct {
 func newException(ref spec.Ref, d *ztv1.Exception) *exception {
 	subject, port, err := spec.ParseServicePort(d.GetSubject(), ref.Namespace)
 	e := &exception{ref: ref, finding: d.GetFinding(), subject: subject, port: port}
-	if err != nil || subject.Namespace != ref.Namespace || d.GetUntil() == nil || !d.GetUntil().IsValid() ||
+	if err != nil || subject.Namespace != ref.Namespace && e.finding != spec.FindingReservedAddress || d.GetUntil() == nil || !d.GetUntil().IsValid() ||
 		(e.finding == spec.FindingPlaintext) != (port != "") {
 		return nil
 	}

@@ -147,11 +147,11 @@ func (ix *Index) externalsNamedFor(p principal) []spec.Ref {
 }
 
 // externalFor returns an external service with only the hosts, rules and Blocks that apply to caller p. This
-// is the form that p's proxy receives. It returns false if p may not call the service, or if all of the
-// service's hosts are reserved for other uses.
+// is the form that p's proxy receives. It returns false if p may not call the service, if the service is
+// withheld, or if all of the service's hosts are reserved for other uses.
 func (ix *Index) externalFor(p principal, ref spec.Ref, shadow bool) (External, bool) {
 	e, granted := ix.grantedExternal(p, ref, shadow)
-	if !granted {
+	if !granted || ix.withheld(p.workload, &e) {
 		return External{}, false
 	}
 	e.Foreign = ref.Namespace != p.workload.Namespace
@@ -171,7 +171,7 @@ func (ix *Index) externalFor(p principal, ref spec.Ref, shadow bool) (External, 
 		return External{}, false
 	}
 	if e.HasPatterns() {
-		e.AllowedAddresses = ix.AllowedAddresses(ref)
+		e.AllowedAddresses = ix.serviceAddresses(&e)
 	}
 	return e, true
 }
@@ -236,6 +236,9 @@ func (ix *Index) externalHosts(p principal, s *service) (hosts []string, why str
 	if s.external.Protocol == TCP && !ix.accepts(p.workload, s.ref) {
 		return nil, notAccepted(p.workload, s.ref)
 	}
+	if ix.withheld(p.workload, s.external) {
+		return nil, whyWithheld(p.workload, s.ref)
+	}
 	first := s.external.Destinations()[0]
 	var instead spec.Ref
 	for i := range reached {
@@ -286,15 +289,14 @@ type ExternalHost struct {
 // are literal IP addresses, and is sorted by Subject and Host.
 func (ix *Index) Hosts() []ExternalHost {
 	var out []ExternalHost
-	add := func(subject spec.Key, host string, port uint32) {
-		allowed := ix.AllowedAddresses(spec.Ref{Namespace: subject.Namespace, Name: subject.Name})
+	add := func(subject spec.Key, host string, port uint32, allowed []netip.Prefix) {
 		out = append(out, ExternalHost{Subject: subject, Host: host, Port: port, Allowed: allowed})
 	}
 	walk(ix.providers, nil, func(p *Provider) bool {
 		subject := spec.Key{Kind: spec.KindIdentityProvider, Namespace: spec.MeshNamespace, Name: p.Name}
 		if usable, ok := ix.Provider(p.Name); ok {
 			if host, port, ok := usable.jwksHost(); ok {
-				add(subject, host, port)
+				add(subject, host, port, ix.AllowedAddresses(spec.Ref{Namespace: subject.Namespace, Name: subject.Name}))
 			}
 		}
 		return true
@@ -303,22 +305,11 @@ func (ix *Index) Hosts() []ExternalHost {
 		if e, ok := ix.externalService(s.ref); ok {
 			for _, host := range e.external.Hosts {
 				if !spec.IsWildcard(host) {
-					add(spec.Key{Kind: spec.KindService, Namespace: s.ref.Namespace, Name: s.ref.Name}, host, e.external.Port)
+					add(spec.Key{Kind: spec.KindService, Namespace: s.ref.Namespace, Name: s.ref.Name}, host, e.external.Port, ix.serviceAddresses(e.external))
 				}
 			}
 		}
 		return true
 	})
 	return out
-}
-
-// AllowedAddresses returns a sorted list of the reserved addresses that Exceptions allow for a subject. The
-// subject is either an external service or an identity provider in the "mesh" namespace.
-func (ix *Index) AllowedAddresses(subject spec.Ref) []netip.Prefix {
-	var out []netip.Prefix
-	for _, e := range ix.exceptions(spec.FindingReservedAddress, subject, "", time.Time{}) {
-		out = append(out, e.peers...)
-	}
-	slices.SortFunc(out, comparePrefix)
-	return slices.Compact(out)
 }

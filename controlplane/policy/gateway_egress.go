@@ -104,7 +104,7 @@ func (ix *Index) GatewayServices(gateway spec.Ref) []Forwarded {
 		f := Forwarded{External: *s.external}
 		f.credential, _ = ix.CredentialUse(ref)
 		if f.HasPatterns() {
-			f.AllowedAddresses = ix.AllowedAddresses(ref)
+			f.AllowedAddresses = ix.serviceAddresses(s.external)
 		}
 		rules := ix.externalRules(s, false)
 		if f.Protocol != TCP {

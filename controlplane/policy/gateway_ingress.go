@@ -160,7 +160,7 @@ func (ix *Index) ACME(gateway spec.Ref) (ACME, bool) {
 		return ACME{}, false
 	}
 	a := g.document.GetAcme()
-	return ACME{Directory: a.GetDirectory(), Email: a.GetEmail(), CA: a.GetCa(), Allowed: ix.AllowedAddresses(gateway), Proxy: ix.ForwardProxy()}, true
+	return ACME{Directory: a.GetDirectory(), Email: a.GetEmail(), CA: a.GetCa(), Allowed: ix.consent(gateway, spec.MeshNamespace), Proxy: ix.ForwardProxy()}, true
 }
 
 // PublicHosts returns the exact hosts that a gateway serves, sorted. They are the login host and the hosts of its routes.

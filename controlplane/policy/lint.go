@@ -44,6 +44,7 @@ func (ix *Index) Lint() []Warning {
 		return true
 	})
 	l.mesh()
+	l.out = append(l.out, ix.LintConsent("")...)
 	return l.sorted()
 }
 

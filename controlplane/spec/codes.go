@@ -302,6 +302,7 @@ const (
 
 	WarnLoginAudience = "ZT3017"
 	WarnNotHolder     = "ZT3024"
+	WarnNoConsent     = "ZT3020"
 )
 
 // Codes for conflicts with the cluster's stored state. Only the server reports them (packages apply and
@@ -584,6 +585,7 @@ var codeGroups = []codeGroup{
 		{WarnRouteSplit, "The workloads that share a rule's requests have different Grants", "Give the workloads the same Grants for the gateway, for example by listing all of them in to.services."},
 		{WarnLoginAudience, "A gateway's login client is one of its provider's audiences", "Register a separate client for the gateway, or remove the client from the provider's audiences."},
 		{WarnNotHolder, "A workload or gateway has a destination behind the forward proxy, but may not hold its Credential", "Send the calls through a listed gateway, or add the caller to the Mesh's forwardProxy.holders."},
+		{WarnNoConsent, "An Exception for reserved addresses has no effect on the machines of another namespace, or on the servers", "Ask the namespace whose machine connects to add an Exception for the same subject. For an ACME server, that namespace is \"mesh\"."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{
 		{CodeNameReserved, "The name belonged to a deleted workload whose certificates may still be valid", "Choose another name, or apply the workload after the old certificates expire."},

@@ -160,30 +160,20 @@ func (r *documentChecker) checkExternalTLS(e *ztv1.External) {
 // checkExternal reports disabled TLS and reserved destinations, unless an Exception allows them.
 func (c *setChecker) checkExternal(d *Document, e *ztv1.External) {
 	c.checkVia(d, e)
-	if e.GetTls().GetDisabled() && !c.hasException(FindingPlaintextEgress, d.Ref()) {
+	if e.GetTls().GetDisabled() && !c.hasException(FindingPlaintextEgress, d) {
 		c.report(d, codeExternalTLS, externalPath+".tls.disabled", "", "TLS is disabled for external service %s, but no Exception allows plaintext calls to the service", d.Ref())
 	}
 	for i, h := range e.GetHosts() {
-		if name := strings.TrimPrefix(h, "*."); isExternalHost(name) && isLocalName(name) && !c.hasException(FindingReservedAddress, d.Ref()) {
+		if name := strings.TrimPrefix(h, "*."); isExternalHost(name) && isLocalName(name) && !c.hasException(FindingReservedAddress, d) {
 			c.report(d, codeReservedAddress, itemPath(externalPath+".hosts", i), "", "%s refers to the loopback address, which is reserved", h)
 		}
 	}
 	// A range that merely includes reserved addresses is valid. Proxies leave those addresses unreachable.
 	for i, s := range e.GetAddresses() {
-		if p, err := ParseAddresses(s); err == nil && onlyReserved(p) && !c.rangeExcepted(p, d.Ref()) {
+		if p, err := ParseAddresses(s); err == nil && onlyReserved(p) && !c.rangeExcepted(p, d) {
 			c.report(d, codeReservedAddress, itemPath(externalPath+".addresses", i), "", "%s is reserved, and no Exception allows calls to it", s)
 		}
 	}
-}
-
-// rangeExcepted reports whether an Exception for subject allows at least one reserved address in a range.
-func (c *setChecker) rangeExcepted(addresses netip.Prefix, subject Ref) bool {
-	return slices.ContainsFunc(c.exceptions[exceptionKey{FindingReservedAddress, subject}], func(d *Document) bool {
-		return slices.ContainsFunc(d.GetException().GetPeers(), func(s string) bool {
-			p, err := ParseCIDR(s)
-			return err == nil && p.Overlaps(addresses)
-		})
-	})
 }
 
 // checkLocalPortCall reports a tcpCalls entry for an external TCP service that has more than one destination.

@@ -30,7 +30,12 @@ var valuesSince = map[protoreflect.FullName]map[string]uint32{
 
 // Format returns the oldest log format that supports the document, and the path of the first field that
 // requires that format. The path is empty if the base format is sufficient.
-func (d *Document) Format() (format uint32, path string) { return formatOf(d.ProtoReflect()) }
+func (d *Document) Format() (format uint32, path string) {
+	if format, path = formatOf(d.ProtoReflect()); format < consentFormat && d.isConsent() {
+		return consentFormat, "spec.subject"
+	}
+	return format, path
+}
 
 func formatOf(m protoreflect.Message) (format uint32, path string) {
 	format = baseFormat

@@ -67,7 +67,7 @@ func (r *documentChecker) checkException(e *ztv1.Exception) {
 	case err != nil:
 		r.report(codeSubjectForm, "spec.subject", "", "%v", err)
 		return
-	case ref.Namespace != r.namespace:
+	case ref.Namespace != r.namespace && e.GetFinding() != FindingReservedAddress:
 		r.report(codeSubjectForm, "spec.subject", "", "subject %s must be in the same namespace as the Exception", ref)
 		return
 	}
@@ -93,6 +93,15 @@ func (r *documentChecker) checkException(e *ztv1.Exception) {
 	}
 }
 
+// consentFormat is the log format that introduced Exceptions whose subject is in another namespace.
+const consentFormat = 6
+
+// isConsent reports whether d is an Exception that lets a document of another namespace use reserved addresses.
+func (d *Document) isConsent() bool {
+	key := exceptionKeyOf(d)
+	return key.finding == FindingReservedAddress && key.subject.Namespace != d.Ref().Namespace
+}
+
 // exceptionKey identifies what an Exception allows.
 type exceptionKey struct {
 	finding string
@@ -107,23 +116,35 @@ func exceptionKeyOf(d *Document) exceptionKey {
 	return exceptionKey{d.GetException().GetFinding(), ref}
 }
 
-// hasException reports whether an Exception allows the given finding for the given subject. It ignores the
-// Exception's expiration time and peers.
-func (c *setChecker) hasException(finding string, subject Ref) bool {
-	return len(c.exceptions[exceptionKey{finding, subject}]) > 0
+// exceptionsFor returns the Exceptions that permit a finding in a document. They are in the document's own namespace, in
+// "mesh", or in the namespace of an external service's gateway. Package policy decides on which machines each applies.
+func (c *setChecker) exceptionsFor(finding string, d *Document) []*Document {
+	subject := d.Ref()
+	via, _ := ParseRef(d.GetService().GetExternal().GetVia(), subject.Namespace) // an invalid name is reported elsewhere
+	return slices.DeleteFunc(slices.Clone(c.exceptions[exceptionKey{finding, subject}]), func(e *Document) bool {
+		namespace := e.Ref().Namespace
+		return namespace != subject.Namespace && !(e.isConsent() && (namespace == MeshNamespace || namespace == via.Namespace))
+	})
 }
 
-// addressExcepted reports whether an Exception for subject allows the reserved address.
-func (c *setChecker) addressExcepted(addr netip.Addr, subject Ref) bool {
-	return slices.ContainsFunc(c.exceptions[exceptionKey{FindingReservedAddress, subject}], func(d *Document) bool {
-		return slices.ContainsFunc(d.GetException().GetPeers(), func(s string) bool {
+// hasException reports whether an Exception allows the given finding in a document. It ignores the Exception's
+// expiration time and peers.
+func (c *setChecker) hasException(finding string, d *Document) bool {
+	return len(c.exceptionsFor(finding, d)) > 0
+}
+
+// rangeExcepted reports whether an Exception for a document allows at least one reserved address in a range.
+func (c *setChecker) rangeExcepted(addresses netip.Prefix, d *Document) bool {
+	return slices.ContainsFunc(c.exceptionsFor(FindingReservedAddress, d), func(e *Document) bool {
+		return slices.ContainsFunc(e.GetException().GetPeers(), func(s string) bool {
 			p, err := ParseCIDR(s)
-			return err == nil && p.Contains(addr.Unmap())
+			return err == nil && p.Overlaps(addresses)
 		})
 	})
 }
 
-// checkException reports an Exception whose subject is invalid or that has no effect.
+// checkException reports an Exception whose subject is invalid or that has no effect. It does not check a subject
+// in another namespace, whose owners must be able to add the subject later and to delete it at any time.
 func (c *setChecker) checkException(d *Document, e *ztv1.Exception) {
 	ref, port, err := ParseServicePort(e.GetSubject(), d.Ref().Namespace)
 	if err != nil || ref.Namespace != d.Ref().Namespace {

@@ -156,7 +156,7 @@ func (r *documentChecker) checkLoginClient(p *ztv1.IdentityProvider) {
 // checkProvider reports http URLs and reserved addresses that no Exception allows.
 func (c *setChecker) checkProvider(d *Document, p *ztv1.IdentityProvider) {
 	for _, at := range []struct{ path, url string }{{"spec.issuer", p.GetIssuer()}, {"spec.jwks.uri", p.GetJwks().GetUri()}} {
-		if isPlain(at.url) && !c.hasException(FindingPlaintextJWKS, d.Ref()) {
+		if isPlain(at.url) && !c.hasException(FindingPlaintextJWKS, d) {
 			c.report(d, codePlainURL, at.path, "", "URL %s does not use HTTPS", quote(at.url))
 		}
 	}
@@ -173,9 +173,9 @@ func (c *setChecker) checkAddress(d *Document, path, address string) {
 	host := u.Hostname()
 	addr, err := netip.ParseAddr(host)
 	switch {
-	case isLocalName(host) && !c.hasException(FindingReservedAddress, d.Ref()):
+	case isLocalName(host) && !c.hasException(FindingReservedAddress, d):
 		c.report(d, codeReservedAddress, path, "", "%s refers to the loopback address, which is reserved", host)
-	case err == nil && Reserved(addr) && !c.addressExcepted(addr, d.Ref()):
+	case err == nil && Reserved(addr) && !c.rangeExcepted(netip.PrefixFrom(addr.Unmap(), addr.Unmap().BitLen()), d):
 		c.report(d, codeReservedAddress, path, "", "%s is a reserved address", host)
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -101,6 +102,25 @@ func sampleMesh6(t testing.TB, m *ztv1.Mesh) *cluster {
 	}
 	c := newCluster(t)
 	e := c.put(doc("Mesh", "mesh", "mesh", string(b)))
+	e.GetApply().DocumentsFormat = 6
+	c.must(e)
+	return c
+}
+
+// sampleConsent returns a cluster with an Exception whose subject is in another namespace, which is a value of format 6.
+func sampleConsent(t testing.TB) *cluster {
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&ztv1.Document{
+		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "Exception", Metadata: &ztv1.Metadata{Namespace: "edge", Name: "lab"},
+		Spec: &ztv1.Document_Exception{Exception: &ztv1.Exception{
+			Finding: "reserved-address", Subject: "shop/lab", Peers: []string{"127.0.0.1/32"}, Owner: "edge", Reason: "test",
+			Until: &timestamppb.Timestamp{Seconds: 4e9},
+		}},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := newCluster(t)
+	e := c.put(doc("Exception", "edge", "lab", string(b)))
 	e.GetApply().DocumentsFormat = 6
 	c.must(e)
 	return c

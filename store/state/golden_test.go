@@ -28,6 +28,7 @@ func TestGoldenEntries(t *testing.T) {
 		"format-6-urls": sampleURLTests(t), "format-6-refresh": sampleRefreshClients(t),
 		"format-6-exposure": sampleExposure(t),
 		"format-6-names":    sampleVerifiedName(t),
+		"format-6-consent":  sampleConsent(t),
 	} {
 		file := filepath.Join("testdata", name+".entries")
 		if _, err := os.Stat(file); *update && errors.Is(err, os.ErrNotExist) {

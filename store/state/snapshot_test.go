@@ -98,6 +98,7 @@ func TestGoldenSnapshots(t *testing.T) {
 		"format-6-holders.snapshot":       func(t testing.TB) *state.State { return sampleProxyHolders(t).s },
 		"format-6-pods.snapshot":          func(t testing.TB) *state.State { return samplePodDefault(t).s },
 		"format-6-urls.snapshot":          func(t testing.TB) *state.State { return sampleURLTests(t).s },
+		"format-6-consent.snapshot":       func(t testing.TB) *state.State { return sampleConsent(t).s },
 		"format-6-refresh.snapshot":       func(t testing.TB) *state.State { return sampleRefreshClients(t).s },
 		"format-6-names.snapshot":         func(t testing.TB) *state.State { return sampleVerifiedName(t).s },
 	}

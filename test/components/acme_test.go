@@ -49,7 +49,9 @@ func TestACME(t *testing.T) {
 	}
 	documents := func(ca *pebble.Server, hosts string) string {
 		return credmesh.Gateway([]string{`host: "*.corp.example", acme: true`, "host: shop.example, acme: true"},
-			fmt.Sprintf("acme: {directory: %q, email: ops@corp.example, ca: %q}", ca.Directory, ca.CA), hosts) + credmesh.Exception("reserved-address", "web")
+			fmt.Sprintf("acme: {directory: %q, email: ops@corp.example, ca: %q}", ca.Directory, ca.CA), hosts) +
+			strings.Replace(credmesh.Document("Exception", "acme", "{finding: reserved-address, subject: shop/web, peers: [127.0.0.0/8], owner: o, reason: r, until: 2040-01-01T00:00:00Z}"),
+				"namespace: shop", "namespace: mesh", 1)
 	}
 	const all = "[wiki.corp.example, shop.example, broken.corp.example]"
 

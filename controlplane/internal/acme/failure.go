@@ -83,7 +83,7 @@ func hint(err error) string {
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	switch kind := problemType(err); {
 	case errors.Is(err, fetch.ErrReserved):
-		return "if the CA really has this address, add an Exception with the finding reserved-address whose subject is the gateway"
+		return "if the CA really has this address, add an Exception to the namespace mesh with the finding reserved-address whose subject is the gateway"
 	case errors.Is(err, fetch.ErrProxy):
 		return "check the Mesh's forwardProxy, or add the CA's host to its noProxy list"
 	case untrusted:

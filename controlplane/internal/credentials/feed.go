@@ -148,7 +148,7 @@ func (fs *Feeds) send(ctx context.Context, f *feed, allowed func(*state.State) e
 		if i.GetProxyless() {
 			needs = nil // only a proxy may hold a value, never an application
 		}
-		values, err := fs.values(now, needs)
+		values, err := fs.values(now, f.workload, needs)
 		if err != nil {
 			fs.cfg.Logger.Error("credential values are not delivered", "instance", f.instance, "error", err)
 			return apierr.Errorf(codes.Unavailable, "this server cannot decrypt credential values; try another server")
@@ -170,8 +170,8 @@ func (fs *Feeds) send(ctx context.Context, f *feed, allowed func(*state.State) e
 	}
 }
 
-// values returns the messages for a list of needs.
-func (fs *Feeds) values(now *snapshot, needs []policy.CredentialUse) (out []*ztv1.CredentialValue, err error) {
+// values returns the messages for the needs of a workload or gateway.
+func (fs *Feeds) values(now *snapshot, holder spec.Ref, needs []policy.CredentialUse) (out []*ztv1.CredentialValue, err error) {
 	for _, use := range needs {
 		v := &ztv1.CredentialValue{Credential: use.Credential.String(), Binding: use.Token}
 		out = append(out, v)
@@ -188,7 +188,7 @@ func (fs *Feeds) values(now *snapshot, needs []policy.CredentialUse) (out []*ztv
 		case spec.CredentialHeader:
 			v.Kind = &ztv1.CredentialValue_Header{Header: header(c, value)}
 		case spec.CredentialOAuth:
-			client, err := fs.oauthClient(now, c, value)
+			client, err := fs.oauthClient(now, holder, c, value)
 			if err != nil {
 				return nil, err
 			}
@@ -204,12 +204,12 @@ func (fs *Feeds) values(now *snapshot, needs []policy.CredentialUse) (out []*ztv
 	return out, nil
 }
 
-func (fs *Feeds) oauthClient(now *snapshot, c *policy.Credential, secret []byte) (*ztv1.OAuthClient, error) {
+func (fs *Feeds) oauthClient(now *snapshot, holder spec.Ref, c *policy.Credential, secret []byte) (*ztv1.OAuthClient, error) {
 	client := &ztv1.OAuthClient{
 		TokenUrl: c.OAuth.TokenURL, ClientId: c.OAuth.ClientID, ClientSecret: secret, Scopes: c.OAuth.Scopes, Parameters: c.OAuth.Parameters, Ca: c.OAuth.CA,
 		ForbiddenAddresses: fs.cfg.Forbidden(now.state, now.index),
 	}
-	for _, allowed := range now.index.AllowedAddresses(c.Ref) {
+	for _, allowed := range now.index.TokenAddresses(c.Ref, holder) {
 		client.AllowedAddresses = append(client.AllowedAddresses, allowed.String())
 	}
 	if !now.index.ProxiesTokenRequests(c.Ref) {

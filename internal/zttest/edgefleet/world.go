@@ -131,7 +131,7 @@ func New(t *testing.T, cfg Config) *World {
 		"Credential edge/client":     "{hosts: [127.0.0.1], loginClient: {}}",
 	}
 	if cfg.ACME {
-		w.Documents["Exception edge/acme"] = Loopback(Gateway)
+		w.Documents["Exception mesh/acme"] = Loopback(Gateway)
 	}
 	return w
 }

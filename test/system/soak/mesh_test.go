@@ -116,7 +116,7 @@ func (m *mesh) startApplications() zttest.Documents {
 		"EdgeGateway edge/out":     "{egress: {namespaces: [shop]}}",
 		"Service shop/pay":         fmt.Sprintf("{external: {hosts: [localhost], port: %d, tls: {disabled: true}, via: edge/out}}", app.Listener.Addr().(*net.TCPAddr).Port),
 		"Grant shop/pay":           "{from: {workloads: [web]}, to: {services: [pay], methods: [GET], paths: [/open/**]}}",
-		"Exception shop/pay":       edgefleet.Loopback("pay"),
+		"Exception edge/pay":       edgefleet.Loopback("shop/pay"),
 		"Exception shop/plaintext": "{finding: plaintext-egress, subject: pay, owner: tests, reason: test, until: 2040-01-01T00:00:00Z}",
 	}
 }
