@@ -36,11 +36,17 @@ var gatewayDocuments = map[string]string{
 	"Service shop/pay":   "{external: {hosts: [api.pay.example], port: $WEB, tls: {ca: $CA}, via: edge/out}}",
 	"Service bank/pay":   "{external: {hosts: [api.pay.example], port: $WEB, tls: {ca: $CA}, via: edge/out}}",
 	"Service shop/rpc":   "{external: {hosts: [rpc.example], port: $WEB, protocol: grpc, tls: {ca: $CA}, via: edge/out}}",
-	"Service shop/files": "{external: {hosts: ['*.files.localhost', files.example], ports: [$WEB, $WEB2], tls: {ca: $CA, passthrough: true}, via: edge/out}}",
+	"Service shop/files": "{external: {hosts: ['*.files.localhost', files.example, open.private.files.localhost], ports: [$WEB, $WEB2], tls: {ca: $CA, passthrough: true}, via: edge/out}}",
 	"Service shop/db":    "{external: {hosts: [db.example], ports: [$ECHO, $TLSECHO], protocol: tcp, tls: {passthrough: true}, via: edge/out}}",
 	"Service shop/mail":  "{external: {hosts: [mail.example], port: $GREETER, protocol: tcp, serverFirst: true, tls: {passthrough: true}, via: edge/out}}",
 	"Service shop/queue": "{external: {hosts: [queue.example], port: $TLSECHO, protocol: tcp, tls: {ca: $CA}, via: edge/out}}",
-	"Service shop/lab":   "{external: {addresses: [127.0.0.0/30], ports: [$ECHO, $DOWNLOAD], tls: {passthrough: true}, via: edge/out}}",
+	"Service shop/lab":   "{external: {addresses: [127.0.0.0/30], ports: [$ECHO, $DOWNLOAD, $GREETER], tls: {passthrough: true}, via: edge/out}}",
+	// These services have no grants, and take destinations away from shop/files and shop/lab.
+	"Service shop/admin":  "{external: {hosts: [admin.files.localhost, '*.private.files.localhost'], port: $WEB}}",
+	"Service shop/backup": "{external: {hosts: [backup.files.localhost], port: $WEB2, via: edge/out}}",
+	"Service shop/raw":    "{external: {hosts: [raw.files.localhost], port: $WEB, protocol: tcp}}",
+	"Service bank/admin":  "{external: {hosts: [bank.files.localhost], port: $WEB, via: edge/out}}",
+	"Service shop/box":    "{external: {addresses: [127.0.0.1], port: $GREETER, tls: {passthrough: true}}}",
 
 	"Grant shop/web-pays":   "{from: {workloads: [web]}, to: {services: [pay], methods: [GET], paths: [/v1/**]}}",
 	"Grant shop/web-rpc":    "{from: {workloads: [web]}, to: {services: [rpc]}}",
@@ -81,7 +87,7 @@ func newGatewayWorld(t *testing.T) *gatewayWorld {
 	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))(t)
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
-		DNSNames: []string{"api.pay.example", "rpc.example", "files.example", "*.files.localhost", "db.example", "queue.example"},
+		DNSNames: []string{"api.pay.example", "rpc.example", "files.example", "*.files.localhost", "*.private.files.localhost", "db.example", "queue.example"},
 		IsCA:     true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
 	}
 	template.Subject.CommonName = "test"

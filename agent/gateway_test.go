@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -26,8 +27,8 @@ func TestEgressGateway(t *testing.T) {
 	t.Parallel()
 	w := newGatewayWorld(t)
 	for _, step := range []func(){
-		w.checkRequests, w.checkTunnels, w.checkDirectCallers, w.checkCounts, w.checkRevocation, w.checkConsent, w.checkFailover,
-		w.checkWithdrawal, w.checkEnrollment,
+		w.checkRequests, w.checkTunnels, w.checkDirectCallers, w.checkCounts, w.checkExclusions, w.checkRevocation, w.checkConsent,
+		w.checkFailover, w.checkWithdrawal, w.checkEnrollment,
 	} {
 		if step(); t.Failed() {
 			return
@@ -266,6 +267,47 @@ func (w *gatewayWorld) checkFailover() {
 		}
 	}
 	w.opensLocal("16000", echoes)
+}
+
+// checkExclusions checks that a caller that bypasses its proxy cannot use a wildcard or a range for the hosts, addresses
+// and ports of a more specific service.
+func (w *gatewayWorld) checkExclusions() {
+	check := func(host, server string, wantRequest, wantTunnel bool) {
+		w.t.Helper()
+		name, port := host+".files.localhost", w.ports[server]
+		authorities := []string{name + ":" + port, strings.ToUpper(name) + ":" + port}
+		if must(strconv.Atoi(port))(w.t) == min(must(strconv.Atoi(w.ports["WEB"]))(w.t), must(strconv.Atoi(w.ports["WEB2"]))(w.t)) {
+			authorities = append(authorities, name, name+":443") // the lowest port is the default
+		}
+		h := must(mesh.NewHTTP2(w.direct("shop/web", "requests.files.shop")))(w.t)
+		for _, authority := range authorities {
+			if a := must(h.Exchange("GET", authority, "/"))(w.t); wantRequest && a.Status != 200 || !wantRequest && !strings.HasSuffix(a.Reason, "[host]") {
+				w.t.Errorf("GET %s on %s returned %+v, want it to succeed: %t", authority, server, a, wantRequest)
+			}
+		}
+		for _, dialed := range []string{name, strings.ToUpper(name)} {
+			if got := w.fetches(name, server)(w.direct("shop/web", "tunnel.files.shop."+port+"."+dialed)); got != wantTunnel {
+				w.t.Errorf("a tunnel to %s on %s works: %t, want %t", dialed, server, got, wantTunnel)
+			}
+		}
+	}
+	check("admin", "WEB", false, false)
+	check("admin", "WEB2", true, true)
+	check("backup", "WEB", true, true)
+	check("backup", "WEB2", false, false)
+	check("a.private", "WEB", false, false)
+	check("open.private", "WEB", true, true)
+	check("raw", "WEB", true, false)
+	check("bank", "WEB", true, true)
+	box := func() bool { return greets(w.direct("shop/web", "tunnel.lab.shop.$GREETER.127.0.0.1")) }
+	if box() {
+		w.t.Error("a tunnel to the address of shop/box works, want a denial")
+	}
+	w.change(map[string]string{"Service shop/admin": "{external: {hosts: [other.example], port: 443}}", "Service shop/box": "{external: {hosts: [box.example], port: 443}}"})
+	check("admin", "WEB", true, true)
+	if !box() {
+		w.t.Error("a tunnel to an address that is no longer excluded fails, want a greeting")
+	}
 }
 
 // checkConsent checks that the services' own Exceptions do not open the gateway's loopback address, to which every host

@@ -37,6 +37,9 @@ type ForwardedService struct {
 	TunnelGate  []GateEntry `yaml:"tunnelGate,omitempty"`
 	// TunnelRules name the grants behind TunnelGate. Only their callers are set.
 	TunnelRules []Rule `yaml:"tunnelRules,omitempty"`
+	// Excluded lists the services whose hosts, addresses and ports do not belong to this service, although one of its
+	// wildcards or ranges matches them. The most specific entry wins. A TCP service excludes only connections.
+	Excluded []Egress `yaml:"excluded,omitempty"`
 }
 
 // Each connection to an egress gateway belongs to one service, which the caller names in the SNI:
@@ -125,6 +128,7 @@ func (g *Gateway) canonical() *Gateway {
 	for i := range services {
 		s := &services[i]
 		s.Egress, s.TunnelRules = (&Config{Egress: []Egress{s.Egress}}).canonical().Egress[0], canonicalRules(s.TunnelRules)
+		s.Excluded = canonicalEgress(s.Excluded)
 		s.TunnelGate = sortedSetBy(s.TunnelGate, func(a, b GateEntry) int { return strings.Compare(a.ID, b.ID) })
 	}
 	out.Egress = &GatewayEgress{Port: g.Egress.Port, Services: services}
@@ -178,6 +182,11 @@ func (v *validation) gateway(c *Config) {
 		s := &services[i]
 		v.egress(&Config{Egress: []Egress{s.destination()}}) // separately, because services may share a host
 		v.location = location{"gateway", s.Service, ""}
+		for _, x := range s.Excluded {
+			x.Protocol, x.Passthrough = TCP, true // only the destinations matter
+			v.check(isRef(x.Service), "an excluded service must have the form namespace/name")
+			v.egressDestinations(&x, nil)
+		}
 		v.check(s.Gateway == nil, "a gateway must connect directly")
 		for _, g := range slices.Concat(s.RequestGate, s.TunnelGate) {
 			v.checkText(v.isKnownID(g.ID) && strings.HasPrefix(g.Key, "zt."), "gate: %q with the key %q is invalid", g.ID, g.Key)

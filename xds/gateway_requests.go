@@ -59,7 +59,7 @@ func (b *builder) gatewayRequestResources() {
 		if len(s.RequestGate) == 0 {
 			continue
 		}
-		rc.VirtualHosts = append(rc.VirtualHosts, b.forwardedHost(s.destination()))
+		rc.VirtualHosts = append(rc.VirtualHosts, b.forwardedHost(s.destination(), s.Excluded))
 		route, in := externalRoute(s.Service), s.inbound()
 		rules[route], headers[route] = b.denyBlocked(s.Blocks, asOnMatch(b.requestMatcher(in, s.Rules))), s.ProtectedHeaders
 		allRules = append(allRules, s.Rules...)
@@ -85,12 +85,13 @@ func (b *builder) gatewayRequestResources() {
 
 // forwardedHost returns the virtual host of one service. It combines the virtual hosts that a caller without a gateway
 // would have for the service.
-func (b *builder) forwardedHost(e Egress) *routev3.VirtualHost {
+func (b *builder) forwardedHost(e Egress, excluded []Egress) *routev3.VirtualHost {
 	if e.Plaintext && e.hasPort(defaultHTTPPort) {
 		e.Port = defaultHTTPPort // the caller has chosen the port, and omits only the scheme's default
 	}
 	var hosts []*routev3.VirtualHost
 	b.withOnly(e, func(alone *builder) { hosts = alone.externalHosts() })
+	hosts = append(hosts, b.excludedHosts(&e, excluded)...)
 	// An exact host precedes the wildcards, and a longer wildcard precedes a shorter one.
 	slices.SortStableFunc(hosts, func(x, y *routev3.VirtualHost) int {
 		return cmp.Or(strings.Count(x.Domains[0], "*")-strings.Count(y.Domains[0], "*"), len(y.Domains[0])-len(x.Domains[0]))
@@ -103,6 +104,35 @@ func (b *builder) forwardedHost(e Egress) *routev3.VirtualHost {
 			r.ResponseHeadersToRemove = slices.Concat(r.ResponseHeadersToRemove, b.proxyOnlyHeaders())
 			r.ResponseHeadersToAdd = slices.Concat(r.ResponseHeadersToAdd, host.ResponseHeadersToAdd)
 			out.Routes = append(out.Routes, r)
+		}
+	}
+	return out
+}
+
+// excludedHosts returns virtual hosts that deny the requests for the excluded hosts and ports of a service. They have no
+// route for the service's other ports.
+func (b *builder) excludedHosts(e *Egress, excluded []Egress) (out []*routev3.VirtualHost) {
+	for _, x := range excluded {
+		if x.Protocol == TCP {
+			continue
+		}
+		// A request that names none of the service's ports goes to the default port. If that port is excluded, only the
+		// requests that name a remaining port escape the denial.
+		deniesDefault := x.hasPort(e.Port)
+		var ports []string
+		for _, port := range e.ports() {
+			if x.hasPort(port) != deniesDefault {
+				ports = append(ports, portText(port))
+			}
+		}
+		for _, host := range x.Hosts {
+			routes := []*routev3.Route{b.noGrant()}
+			if ports != nil {
+				named := headerMatches(":authority", ".*:("+strings.Join(ports, "|")+")")
+				named.InvertMatch = deniesDefault
+				onlyIf(routes, named)
+			}
+			out = append(out, &routev3.VirtualHost{Domains: []string{host}, Routes: routes})
 		}
 	}
 	return out

@@ -161,7 +161,7 @@ func (b *builder) gatewayTunnelResources() {
 				}
 			}
 		}
-		values = append(values, onlyWhen(stateIs(gatewayPortKey, port), append(b.admitCallers(&s), b.selectDestination(s.destination())...))...)
+		values = append(values, onlyWhen(stateIs(gatewayPortKey, port), append(b.admitCallers(&s), b.selectDestination(s.destination(), s.Excluded)...))...)
 	}
 	granted := stateText(gatewayActionKey) + ".startsWith('" + actionGrant + "')"
 	deny := func(action, condition string) *setstatev3.FilterStateValue {
@@ -215,8 +215,13 @@ func (b *builder) admitCallers(s *ForwardedService) (values []*setstatev3.Filter
 }
 
 // selectDestination returns the filter state values that set the selection if one service has the destination.
-func (b *builder) selectDestination(e Egress) (values []*setstatev3.FilterStateValue) {
+// An excluded destination gets the selection of a service without a grant.
+func (b *builder) selectDestination(e Egress, excluded []Egress) (values []*setstatev3.FilterStateValue) {
 	b.withOnly(e, func(alone *builder) {
+		alone.c.UngrantedEgress = slices.Clone(excluded)
+		for i := range excluded {
+			alone.c.UngrantedEgress[i].Protocol = TCP // an HTTP service would also exclude defaultHTTPPort
+		}
 		values = append(alone.selectByName(newHostRules(alone.c.serviceRules(false)), dialedNameKey), alone.selectByAddress()...)
 	})
 	return values

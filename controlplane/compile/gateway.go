@@ -42,6 +42,9 @@ func (c *compiler) forwarding(f *policy.Forwarding) *xds.GatewayEgress {
 			TunnelGate:  gate(c.w.Ref, policy.GatewayPort(s.Service, true), s.Connectors),
 		}
 		to.Rules, to.Blocks, to.Credential = c.rules(s.Rules), c.blocks(s.Blocks), c.credential(s.External)
+		for j := range s.Excluded {
+			to.Excluded = append(to.Excluded, egressOf(&s.Excluded[j]))
+		}
 		for _, r := range s.ConnectionRules {
 			to.TunnelRules = append(to.TunnelRules, xds.Rule{Grant: r.Grant.String(), Callers: c.callers(r.Callers)})
 		}

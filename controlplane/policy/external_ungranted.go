@@ -41,7 +41,7 @@ func (ix *Index) UngrantedExternals(caller spec.Ref, reached []External) []Exter
 		e := External{Service: s.Service, Port: s.Port, Ports: s.Ports, Protocol: s.Protocol, Passthrough: s.Passthrough, ServerFirst: s.ServerFirst}
 		for _, h := range s.Hosts {
 			if denied(func(e *External) bool { return slices.Contains(e.Hosts, h) }, func(e *External) bool { return e.coversHost(h) }) &&
-				ix.reservation(caller, s.Service, h) == "" && !(s.Protocol != TCP && ix.isOwnMeshName(caller, h)) {
+				(spec.IsWildcard(h) || ix.reservation(caller, s.Service, h) == "") && !(s.Protocol != TCP && ix.isOwnMeshName(caller, h)) {
 				e.Hosts = append(e.Hosts, h)
 			}
 		}

@@ -2,6 +2,7 @@ package policy
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -23,6 +24,9 @@ type Forwarded struct {
 	Requesters, Connectors []string
 	// ConnectionRules are the rules that allow those connections.
 	ConnectionRules []Rule
+	// Excluded lists the other services of the namespace that take hosts or addresses away from a wildcard or range of
+	// this service, sorted. Only the name, the protocol, those destinations and the shared ports are set.
+	Excluded []External
 
 	credential CredentialUse // makes Touched notice a change
 }
@@ -104,7 +108,7 @@ func (ix *Index) GatewayServices(gateway spec.Ref) []Forwarded {
 		f := Forwarded{External: *s.external}
 		f.credential, _ = ix.CredentialUse(ref)
 		if f.HasPatterns() {
-			f.AllowedAddresses = ix.serviceAddresses(s.external)
+			f.AllowedAddresses, f.Excluded = ix.serviceAddresses(s.external), ix.exclusions(s.external)
 		}
 		rules := ix.externalRules(s, false)
 		if f.Protocol != TCP {
@@ -120,6 +124,22 @@ func (ix *Index) GatewayServices(gateway spec.Ref) []Forwarded {
 		}
 		return true
 	})
+	return out
+}
+
+// exclusions returns the value of Forwarded.Excluded. It ignores the services of other namespaces, because they must not
+// restrict this namespace's calls.
+func (ix *Index) exclusions(e *External) (out []External) {
+	for _, s := range ix.externalsIn(e.Service.Namespace) {
+		x := External{Service: s.Service, Protocol: s.Protocol}
+		x.Ports = slices.DeleteFunc(slices.Clone(s.Ports), func(port uint32) bool { return !slices.Contains(e.Ports, port) })
+		x.Hosts = slices.DeleteFunc(slices.Clone(s.Hosts), func(host string) bool { return !e.coversHost(host) || slices.Contains(e.Hosts, host) })
+		x.Addresses = slices.DeleteFunc(slices.Clone(s.Addresses), func(p netip.Prefix) bool { return !e.coversRange(p) || slices.Contains(e.Addresses, p) })
+		if len(x.Ports) > 0 && !x.unreachable() {
+			x.Port = x.Ports[0]
+			out = append(out, x)
+		}
+	}
 	return out
 }
 
