@@ -180,6 +180,9 @@ func (p *plan) lint(stop policy.Stop, v *view.View, f parsedFiles) spec.Problems
 
 // locate returns warnings as problems, with the positions of the documents that are in the files.
 func (f parsedFiles) locate(v *view.View, warnings []policy.Warning) (out spec.Problems) {
+	if len(warnings) == 0 {
+		return nil
+	}
 	written := f.byKey()
 	for _, w := range warnings {
 		d, ok := written[w.Key]

@@ -38,7 +38,8 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 	if f.restored { // do not reject a rollback because of references to documents that others have since removed
 		problems, warnings = nil, spec.Join(problems, warnings)
 	}
-	if problems = spec.Join(f.problems, problems, unavailableNames(st, old, f.docs, now), f.ofOtherOwners(old, next), f.takenAudiences(old, next)); len(problems) > 0 {
+	opened, stillOpen := newOpenings(old, next, c, f)
+	if problems = spec.Join(f.problems, problems, opened, unavailableNames(st, old, f.docs, now), f.ofOtherOwners(old, next), f.takenAudiences(old, next)); len(problems) > 0 {
 		return nil, apierr.Invalid(problems)
 	}
 	broken, stale, undecided := checkAssertions(old, next, c, f, now)
@@ -50,7 +51,7 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 	if err != nil {
 		return nil, err
 	}
-	p.warnings = apierr.Problems(spec.Join(f.taken(old, next), withOwner(c, warnings), withOwner(c, broken), stale, undecided, withoutAddress(st, p, puts, now), blockedAddresses(next, puts), p.lint(v.stop, withoutExpired(next, now), f)))
+	p.warnings = apierr.Problems(spec.Join(f.taken(old, next), withOwner(c, warnings), withOwner(c, broken), stillOpen, stale, undecided, withoutAddress(st, p, puts, now), blockedAddresses(next, puts), p.lint(v.stop, withoutExpired(next, now), f)))
 	if len(deletes) > 0 || f.restored { // the author of an edit sees its effect in the files, but a rollback has no files
 		p.losses = a.losses(v.stop, st, p)
 	}
@@ -74,6 +75,21 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 		}
 	}
 	return p, nil
+}
+
+// newOpenings returns the problems of a change that lets a gateway into a Segment without the consent of "mesh". They
+// also reject a rollback. They are only warnings if an admin changes a Segment, or if the grant is in a namespace that
+// the change does not target, because a grant must not block the owner of a Segment or a gateway.
+func newOpenings(old, next *view.View, c view.Change, f parsedFiles) (rejected, warned spec.Problems) {
+	changesSegment := slices.ContainsFunc(c.Puts, func(d *spec.Document) bool { return d.GetSegment() != nil })
+	for _, p := range f.locate(next, next.Index.NewOpenings(old.Index)) {
+		if changesSegment || !c.Binds(p.Document.Namespace) {
+			warned = append(warned, p)
+		} else {
+			rejected = append(rejected, p)
+		}
+	}
+	return rejected, warned
 }
 
 // withOwner returns a copy of the problems in which each non-blocking problem has a hint about who must fix
@@ -151,7 +167,7 @@ func checkAssertions(old, next *view.View, c view.Change, f parsedFiles, now tim
 		})
 		return newFailures(failuresAndRouteNotes(policy.RunSomeTests(old.Index, assertions, now, touch.Alters, effort)), found)
 	}
-	undecided = append(policy.TestWarnings(results, spec.CodeUndecided), policy.TestWarnings(slices.Concat(results, theirs), spec.CodeExceptPlaintext)...)
+	undecided = append(policy.TestWarnings(results, spec.CodeUndecided), policy.TestWarnings(slices.Concat(results, theirs), spec.CodeExceptPlaintext, spec.CodeExceptGateway)...)
 	fresh, stale := compare(binding, results, 0)
 	warned, _ := compare(others, theirs, effort)
 	var notes spec.Problems

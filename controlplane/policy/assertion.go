@@ -23,7 +23,7 @@ type TestResult struct {
 	Backends []BackendVisit
 	// Notes holds the caveats of a test or statement that passed. For an "always" statement, a note may name
 	// something that can still deny the requests. For a "never" statement, each note names peers that can still
-	// send the requests without TLS. Other notes say how a gateway's routes give a client another result.
+	// send the requests without TLS or through a gateway. Other notes say how a gateway's routes give a client another result.
 	Notes []string
 	// Warnings holds the Notes with their codes, positions and hints.
 	Warnings spec.Problems
@@ -129,6 +129,9 @@ func (run *testRun) statements() bool {
 		var notes []note
 		for _, text := range caveats {
 			notes = append(notes, note{code: caveatCode, message: text})
+		}
+		if r.List == "never" && failure.code == "" {
+			notes = append(notes, run.gatewayNotes(namespace, st, run.leftForNotes)...)
 		}
 		if r.List == "always" && failure.code == "" && len(st.GetFrom().GetGateways()) > 0 {
 			notes = append(notes, run.routeNotes(func() ([]note, error) { return run.statementNotes(namespace, st, run.leftForNotes) })...)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
 	"slices"
 	"strings"
@@ -478,6 +479,36 @@ func (ix *Index) exceptPlaintext(s *statement, now time.Time) []string {
 			if now.Before(p.Until) {
 				out = append(out, fmt.Sprintf("plaintext calls from %s to %s:%s are still allowed until %s (exception %s)",
 					joinOr(stringsOf(p.CIDRs, netip.Prefix.String)), at.ref, at.port.Name, formatTime(p.Until), p.Exception))
+			}
+		}
+	}
+	return out
+}
+
+// gatewayNotes describes the grants that allow the requests of a "never" statement about workloads through a gateway.
+// If the effort does not suffice to compare a grant with the statement, the grant counts as allowing them.
+func (ix *Index) gatewayNotes(namespace string, st *ztv1.Statement, e *effort) (out []note) {
+	if from := st.GetFrom(); len(from.GetGateways()) > 0 || from.GetAnonymous() || !isListed(ix.byCaller, gatewayTermPrefix) {
+		return nil
+	}
+	s, err := ix.newStatement(namespace, st, &effort{math.MaxInt}) // the statement's own limit has already bounded this work
+	if err != nil {
+		return nil
+	}
+	s.effort = e
+	seen := map[spec.Ref]bool{}
+	for _, at := range s.places {
+		for _, r := range append(ix.RequestableRules(at.ref, at.port.Name), at.rules...) {
+			if len(r.Callers.Gateways) == 0 || seen[r.Grant] || len(out) == maxRouteNotes {
+				continue
+			}
+			if g, _ := ix.grants.Get(key(r.Grant)); g.isApproval() {
+				continue // the original has a note
+			}
+			if _, ok, err := s.commonRequest(at, r); ok || err != nil {
+				seen[r.Grant] = true
+				out = append(out, note{code: spec.CodeExceptGateway, message: fmt.Sprintf("requests from outside the mesh to %s:%s are still allowed through %s (grant %s)",
+					at.ref, at.port.Name, joinOr(stringsOf(r.Callers.Gateways, spec.Ref.String)), r.Grant)})
 			}
 		}
 	}

@@ -280,6 +280,7 @@ const (
 
 	CodeExceptPlaintext = "ZT2005"
 	CodeRouteDiffers    = "ZT2006"
+	CodeExceptGateway   = "ZT2007"
 )
 
 // Codes for warnings, reported by package policy (lint.go).
@@ -300,9 +301,10 @@ const (
 	WarnRouteHeader  = "ZT3015"
 	WarnRouteSplit   = "ZT3016"
 
-	WarnLoginAudience = "ZT3017"
-	WarnNotHolder     = "ZT3024"
-	WarnNoConsent     = "ZT3020"
+	WarnLoginAudience  = "ZT3017"
+	WarnNotHolder      = "ZT3024"
+	WarnNoConsent      = "ZT3020"
+	WarnSegmentGateway = "ZT3021"
 )
 
 // Codes for conflicts with the cluster's stored state. Only the server reports them (packages apply and
@@ -320,6 +322,7 @@ const (
 	CodeNamespaceTaken = "ZT4009"
 	CodeBlockedAddress = "ZT4010"
 	CodeLoginAudience  = "ZT4011"
+	CodeSegmentGateway = "ZT4015"
 )
 
 // codeGroups lists every ztmesh problem code. docs/reference/problems.md is generated from this table.
@@ -526,6 +529,7 @@ var codeGroups = []codeGroup{
 		{CodeUndecided, "The statement cannot be verified, because it is too large or because an external authorizer may deny the requests", "Split the statement into smaller statements."},
 		{CodeExceptPlaintext, "A \"never\" statement passes, but an Exception still allows matching calls without TLS", "No action is needed if the Exception is intended. After the Exception expires, the statement applies to all callers."},
 		{CodeRouteDiffers, "A test or statement passes, but a gateway's routes give a client another result, or do not forward the request", "Correct the EdgeRoute, or test the public URL."},
+		{CodeExceptGateway, "A \"never\" statement about workloads passes, but a Grant allows matching requests through a gateway", "No action is needed if the Grant is intended. To forbid such requests, add a statement with \"gateways: ['*']\"."},
 	}},
 	{"SPIRE", "", []codeInfo{
 		{codeNoSPIRE, "The Mesh does not configure a SPIRE server", "Add \"spire\" to the Mesh, or remove the field that requires SPIRE."},
@@ -586,6 +590,7 @@ var codeGroups = []codeGroup{
 		{WarnLoginAudience, "A gateway's login client is one of its provider's audiences", "Register a separate client for the gateway, or remove the client from the provider's audiences."},
 		{WarnNotHolder, "A workload or gateway has a destination behind the forward proxy, but may not hold its Credential", "Send the calls through a listed gateway, or add the caller to the Mesh's forwardProxy.holders."},
 		{WarnNoConsent, "An Exception for reserved addresses has no effect on the machines of another namespace, or on the servers", "Ask the namespace whose machine connects to add an Exception for the same subject. For an ACME server, that namespace is \"mesh\"."},
+		{WarnSegmentGateway, "A Grant lets a gateway into a Segment that includes or admits the gateway only through its namespace", "Add the gateway to the workloads of its Segment, or delete the Grant. Until then, the Grant stays in effect, but it and its routes cannot be changed."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{
 		{CodeNameReserved, "The name belonged to a deleted workload whose certificates may still be valid", "Choose another name, or apply the workload after the old certificates expire."},
@@ -600,6 +605,7 @@ var codeGroups = []codeGroup{
 		{CodeNamespaceTaken, "The change takes namespaces from a Kubernetes cluster (a warning that does not reject the change)", "To leave the namespaces with the cluster, keep the cluster's \"owns\" list in the Mesh. Run `ztctl get mesh -o yaml` before the change to see the list."},
 		{CodeBlockedAddress, "A Block lists an email address as a subject, so it may stop nobody (a warning that does not reject the change)", "Unless the provider uses addresses as subjects, list the subject that `ztctl session list` shows."},
 		{CodeLoginAudience, "A new or changed login client is already one of its provider's audiences", "Register a separate client for the gateway, or remove the client from the provider's audiences."},
+		{CodeSegmentGateway, "The change lets a gateway into a Segment, or alters its access, although no Segment names the gateway", "Ask an administrator to add the gateway to the workloads of its Segment."},
 	}},
 }
 
