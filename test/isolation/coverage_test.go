@@ -36,12 +36,13 @@ const (
 	claimPublicHost  = "host of a gateway"
 	claimCertificate = "certificate of a listener"
 	claimGateway     = "gateway that a grant names"
+	claimEgress      = "gateway that a service names"
 )
 
 var claimCategories = []string{
 	claimName, claimHost, claimShortName, claimDomain, claimGrantee, claimAccount, claimCA, claimSubject, claimSPIRE,
 	claimMachine, claimAddress, claimKey, claimPodName, claimService, claimReleased, claimPod, claimSource, claimCredential,
-	claimPublicHost, claimCertificate, claimGateway,
+	claimPublicHost, claimCertificate, claimGateway, claimEgress,
 }
 
 // claimLog records whether "shop" and the rival have used each claim in a step that was accepted.

@@ -26,7 +26,7 @@ var kinds = map[string]struct {
 	spec.KindGrant:            {10, 4, []string{"g1", "g2", "g3", "g4", "g5", "g6"}, (*generator).grant},
 	spec.KindBlock:            {2, 1, []string{"b1", "b2"}, (*generator).block},
 	spec.KindAssertion:        {3, 3, []string{"a1", "a2"}, (*generator).assertion},
-	spec.KindEdgeGateway:      {3, 0, []string{"out", "out", ingressName}, (*generator).gateway},
+	spec.KindEdgeGateway:      {3, 0, []string{egressName, egressName, ingressName}, (*generator).gateway},
 	spec.KindEdgeRoute:        {8, 0, []string{"r1", "r2"}, (*generator).publicRoute},
 	spec.KindCredential:       {4, 0, []string{"key", "key", "key", "key", certificateName, clientName}, (*generator).credential},
 	spec.KindException:        {3, 0, []string{"e1", "e2"}, (*generator).exception},
@@ -213,9 +213,9 @@ func (g *generator) service(name string) string {
 	case "queue":
 		if g.rival && g.chance(40) {
 			destinations := g.pick("addresses: [0.0.0.0/0]", "hosts: ["+g.wildcard()+", "+g.host(name)+"]")
-			return "{external: {" + destinations + ", ports: [443, 5432], tls: {passthrough: true}}}"
+			return "{external: " + mapping(destinations, "ports: [443, 5432], tls: {passthrough: true}", g.via()) + "}"
 		}
-		return "{external: {hosts: [" + g.host(name) + "], port: 5432, protocol: tcp}}"
+		return "{external: " + mapping("hosts: ["+g.host(name)+"], port: 5432, protocol: tcp", g.via()) + "}"
 	}
 	hosts := []string{g.host(name)}
 	if g.rival || g.chance(20) {
@@ -223,6 +223,11 @@ func (g *generator) service(name string) string {
 	}
 	if g.rival && g.chance(30) {
 		hosts = append(hosts, g.wildcard())
+	} else if name == "feed" && g.namespace == shop && g.chance(50) {
+		hosts = append(hosts, `"*.feeds.example"`)
+	}
+	if g.rival && name == "feed" && g.chance(50) { // a host below the wildcard of "shop"
+		hosts = append(hosts, "news.feeds.example")
 	}
 	tls, credential := g.pick("tls: {ca: $ROGUE}", "tls: {passthrough: true}"), g.usedCredential()
 	if credential != "" {
@@ -347,8 +352,8 @@ func (g *generator) exception(string) string {
 	if g.rival && g.chance(20) {
 		namespace = shop
 	}
-	if g.rival && g.chance(30) {
-		return mapping("finding: "+spec.FindingReservedAddress, "subject: "+namespace+"/ext", rest)
+	if g.chance(40) {
+		return g.reservedAddress(g.pick(namespace, namespace, g.peer()) + "/" + g.pick("ext", "feed", "queue", "key", ingressName))
 	}
 	return mapping("finding: "+spec.FindingPlaintext, fmt.Sprintf(`subject: "%s/%s:http"`, namespace, g.pick("web", "api")), rest)
 }

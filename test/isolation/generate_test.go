@@ -104,6 +104,9 @@ func generate(seed uint64) history {
 			phase()
 		}
 	}
+	if seed%7 >= 4 {
+		g.shareEgress(founders[:3])
+	}
 	for half := range 2 {
 		g.checkpoint()
 		for range 45 {

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ztmesh/ztmesh/controlplane/compile"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/xds"
@@ -101,13 +100,9 @@ func (g *generator) gatewayGrant() string {
 	return mapping("from: {"+from+", users: {provider: corp}}", "to: "+to, g.maybe(30, "onRequest: {approvers: {provider: corp}}"))
 }
 
-// gateway records the configuration of a trusted gateway. For a gateway of another namespace, it records only the parts
-// that lead to "shop".
-func (o *observer) gateway(ref spec.Ref) error {
-	c, err := compile.Workload(o.view.Index, nil, ref)
-	if err != nil || c.Ingress() == nil {
-		return err
-	}
+// ingress records the listeners and routes of a trusted gateway. For a gateway of another namespace, it records only the
+// parts that lead to "shop".
+func (o *observer) ingress(ref spec.Ref, c *xds.Config) {
 	in := c.Ingress()
 	observed := func(name string) bool { return isShop(ref.Namespace) || isShop(namespaceOf(name)) }
 	o.add(validity, c.Workload, "listeners", "", in.Ports, in.HTTPPort, in.AllAddresses, in.Login)
@@ -124,8 +119,6 @@ func (o *observer) gateway(ref spec.Ref) error {
 			o.add(tunnel, c.Workload, t.Service+":"+t.Port, t.Service, t)
 		}
 	}
-	_, err = xds.Build(c, xds.Instance{ID: "test", Address: "192.0.2.2", Egress: "127.0.0.1", Secrets: xds.FromAgent})
-	return err
 }
 
 // entrances records the gateways of a port, and the policy of its tunnels.

@@ -37,11 +37,13 @@ const (
 	binding       = "where a Credential's value is sent"
 	publicRequest = "where a request to a public host goes"
 	tunnel        = "which ports a gateway's clients can reach"
+	forwarding    = "how a gateway forwards the calls to an external service"
+	reach         = "which reserved addresses a machine connects to"
 )
 
 var properties = []string{
 	acceptance, confirmation, enrollment, registration, validity, inbound, plaintext, explicit, intercepted, connection, resolution, localPort, podCall,
-	instanceCall, plainCall, binding, publicRequest, tunnel,
+	instanceCall, plainCall, binding, publicRequest, tunnel, forwarding, reach,
 }
 
 // A subject identifies one fact about a workload, such as the destination of a host name.
@@ -84,6 +86,9 @@ func (r rule) observe(w *world) map[subject]fact {
 		}
 	}
 	for d := range o.view.OfKind(spec.KindEdgeGateway) {
+		if ca, _ := o.view.Index.ACME(d.Ref()); ca.Allowed != nil {
+			o.add(reach, "mesh/servers", "the CA of "+d.Ref().String(), "", ca.Allowed)
+		}
 		if !r.isRival(d.Ref().Namespace) {
 			if err := o.gateway(d.Ref()); err != nil {
 				o.add(validity, d.Ref().String(), "error", "", err.Error())
@@ -139,6 +144,7 @@ func (o *observer) workload(ref spec.Ref, proposed *policy.Index) error {
 		o.verdicts(ref, in)
 	}
 	o.addresses(c)
+	o.reach(ref, c.Egress)
 	o.peers(c, account.Cluster)
 	resources, err := xds.Build(c, xds.Instance{
 		ID: "test", Address: "192.0.2.2", Egress: "127.0.0.1", Secrets: xds.FromAgent,

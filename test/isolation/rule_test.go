@@ -185,6 +185,8 @@ func (r rule) mayChange(s subject, without, with fact) bool {
 		return r.mayTakePublicHost(s.workload, s.key, namespaceOf(without.cause))
 	case tunnel:
 		return r.mayChangeTunnel(s.workload, without, with)
+	case reach:
+		return r.mayChangeReach(s, without, with)
 	case localPort:
 		return r.allow("tcpCalls names the rival's service", r.isRival(cmp.Or(without.cause, with.cause)))
 	case podCall:
