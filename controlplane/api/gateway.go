@@ -36,7 +36,7 @@ func (s *Server) checkGatewayInstance(i *logv1.Instance) error {
 }
 
 // gatewayWarnings returns a warning for each external service that cannot use its gateway, and for each gateway that
-// has callers or routes but no instance to serve them. It also warns about documents that lack another namespace's consent.
+// has callers or routes but no instance to serve them.
 func gatewayWarnings(v *view.View, proxies []*ztv1.Proxy) (out []*ztv1.Warning) {
 	v.Index.Services(func(service spec.Ref) bool {
 		if problem, hint := v.Index.ViaProblem(service); problem != "" {
@@ -46,9 +46,6 @@ func gatewayWarnings(v *view.View, proxies []*ztv1.Proxy) (out []*ztv1.Warning) 
 		}
 		return true
 	})
-	for _, w := range v.Index.LintConsent("") {
-		out = append(out, &ztv1.Warning{Code: warnNoConsent, Subject: w.Key.Namespace + "/" + w.Key.Name, Message: w.Key.String() + ": " + w.Message, Hint: w.Hint})
-	}
 	v.Index.Gateways(func(g *policy.Gateway) bool {
 		name := g.Ref.String()
 		if slices.ContainsFunc(proxies, func(p *ztv1.Proxy) bool { return p.Workload == name && p.Connected && !p.Withdrawn }) {
@@ -67,5 +64,13 @@ func gatewayWarnings(v *view.View, proxies []*ztv1.Proxy) (out []*ztv1.Warning) 
 		}
 		return true
 	})
+	return out
+}
+
+// consentWarnings returns a warning for each document that depends on another namespace's consent and lacks it.
+func (s *Server) consentWarnings(v *view.View) (out []*ztv1.Warning) {
+	for _, w := range v.ConsentWarnings(s.cfg.Now()) {
+		out = append(out, &ztv1.Warning{Code: warnNoConsent, Subject: w.Key.Namespace + "/" + w.Key.Name, Message: w.Key.String() + ": " + w.Message, Hint: w.Hint})
+	}
 	return out
 }

@@ -84,6 +84,7 @@ func newOpenings(old, next *view.View, c view.Change, f parsedFiles) (rejected, 
 	changesSegment := slices.ContainsFunc(c.Puts, func(d *spec.Document) bool { return d.GetSegment() != nil })
 	for _, p := range f.locate(next, next.Index.NewOpenings(old.Index)) {
 		if changesSegment || !c.Binds(p.Document.Namespace) {
+			p.Code, p.Message = spec.WarnSegmentGateway, p.Message+"; the access stays in effect"
 			warned = append(warned, p)
 		} else {
 			rejected = append(rejected, p)

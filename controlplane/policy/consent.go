@@ -90,7 +90,7 @@ func (ix *Index) LintConsent(namespace string) []Warning {
 	l := &linter{ix: ix}
 	walk(ix.exceptionByRef, prefix, l.reservedAddresses)
 	ix.openings(namespace, func(o opening) bool {
-		l.out = append(l.out, o.warning(ix, spec.WarnSegmentGateway, "this grant allows requests"))
+		l.out = append(l.out, o.warning(ix, spec.WarnSegmentGateway))
 		return false
 	})
 	return l.sorted()

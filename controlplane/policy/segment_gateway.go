@@ -71,14 +71,14 @@ func (ix *Index) openingsOf(gateway *Gateway, g *grant, f func(opening) bool) {
 	}
 }
 
-// warning describes an opening. The effect parameter is the start of the message.
-func (o opening) warning(ix *Index, code, effect string) Warning {
+// warning describes an opening.
+func (o opening) warning(ix *Index, code string) Warning {
 	segment, _ := ix.segmentName(o.callee.ref)
 	own, _ := ix.segmentName(o.gateway.Ref)
 	return Warning{
 		Code: code, Key: spec.Key{Kind: spec.KindGrant, Namespace: o.grant.ref.Namespace, Name: o.grant.ref.Name}, Path: "spec.from.gateways",
-		Message: fmt.Sprintf("%s from outside the mesh to %s:%s in segment %s, but no Segment names EdgeGateway %s", effect, o.callee.ref, o.port.Name, segment, o.gateway.Ref),
-		Hint:    fmt.Sprintf("Ask an administrator to add %s to the workloads of Segment %s, or delete the Grant.", o.gateway.Ref, own),
+		Message: fmt.Sprintf("the grant opens %s:%s in segment %s to requests from outside the mesh, but no Segment names EdgeGateway %s", o.callee.ref, o.port.Name, segment, o.gateway.Ref),
+		Hint:    fmt.Sprintf("Ask an administrator to add %s to the workloads of Segment %s, or delete the Grant. Until then, the access cannot be added or altered.", o.gateway.Ref, own),
 	}
 }
 
@@ -89,7 +89,7 @@ func (ix *Index) NewOpenings(old *Index) (out []Warning) {
 	ix.openings("", func(o opening) bool {
 		existed := old.hasOpening(ix, o)
 		if !existed {
-			out = append(out, o.warning(ix, spec.CodeSegmentGateway, "the change adds or alters access"))
+			out = append(out, o.warning(ix, spec.CodeSegmentGateway))
 		}
 		return existed
 	})

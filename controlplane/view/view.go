@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"iter"
 	"sync/atomic"
+	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/compile"
 	"github.com/ztmesh/ztmesh/controlplane/internal/quota"
@@ -29,6 +30,24 @@ type View struct {
 	tallies *radix.Tree[quota.Tally] // by namespace
 	// The mentions field indexes the references between the view's documents. It is nil until first use.
 	mentions atomic.Pointer[mentions]
+	consent  atomic.Pointer[consentWarnings] // the last result of ConsentWarnings
+}
+
+type consentWarnings struct {
+	expired int // the number of documents that had expired
+	list    []policy.Warning
+}
+
+// ConsentWarnings returns the result of LintConsent for all namespaces at the given time. The result is cached, because
+// any editor can make it expensive. The caller must not change it.
+func (v *View) ConsentWarnings(now time.Time) []policy.Warning {
+	ix, expired := v.Index.WithoutExpired(now)
+	known := v.consent.Load()
+	if known == nil || known.expired != len(expired) {
+		known = &consentWarnings{len(expired), ix.LintConsent("")}
+		v.consent.Store(known)
+	}
+	return known.list
 }
 
 // New returns an empty View.

@@ -88,8 +88,14 @@ func TestACME(t *testing.T) {
 	one.AwaitVisit(wiki, restarted.Root, nil)
 	one.AwaitVisit(broken, restarted.Root, nil)
 
-	// Another CA replaces certificates that are not due.
+	// The gateway's own namespace cannot open the servers' loopback address.
 	other := start(14010, time.Hour)
+	one.Apply(strings.Replace(documents(other, all), "subject: shop/web", "subject: shop/other", 1) + credmesh.Exception("reserved-address", "web"))
+	if _, codes := one.AwaitCertificate(wiki, "reserved address"); !slices.Contains(codes, "consent-missing") {
+		t.Errorf("without an Exception in mesh, the warnings are %v, want consent-missing", codes)
+	}
+
+	// Another CA replaces certificates that are not due.
 	one.Apply(documents(other, all))
 	kept := two.AwaitVisit(wiki, other.Root, nil).Leaf()
 

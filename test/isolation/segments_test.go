@@ -102,7 +102,7 @@ func TestGatewaysEnterSegments(t *testing.T) {
 				}
 			}
 			apply(shop, true, stored, "accepted")
-			apply(mesh, true, []string{closed}, "accepted "+spec.CodeSegmentGateway)
+			apply(mesh, true, []string{closed}, "accepted "+spec.WarnSegmentGateway)
 			if c.admin != nil {
 				apply(mesh, true, c.admin, "accepted")
 			}
