@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -19,9 +20,11 @@ import (
 	"github.com/ztmesh/ztmesh/internal/heaplimit"
 	"github.com/ztmesh/ztmesh/internal/tunnelconn"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
+	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/loadgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/poll"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // slowWorld has one application behind an HTTP/1.1, an HTTP/2 and a TCP port. A gateway and the workload wiki/web may call
@@ -218,6 +221,9 @@ func TestCrowdedGateway(t *testing.T) {
 		return strings.Contains(gateway.Log.String(), "connections of the busiest addresses were reset")
 	})
 	w.paths()[3].await(t) // uses a new connection
+	if _, err := envoy.NewAdmin(filepath.Join(gateway.Config.DataDir, "envoy-admin.sock")).Stat(t.Context(), xds.ConnectionPressure); err != nil {
+		t.Errorf("reading the gauge for the connection limit: %v", err)
+	}
 	old := &http.Client{Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return bystander, nil }}}
 	if err := loadgen.Echo(t.Context(), old, "http://db"); err != nil {
 		t.Errorf("an idle tunnel of another address failed: %v", err)

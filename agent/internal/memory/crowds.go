@@ -32,19 +32,29 @@ func (g *Guard) thinCrowds(ctx context.Context, used uint64) {
 	}
 }
 
-// connectionShare returns the share of the connection limit that is in use. It returns 0 without disturbing Envoy if the
-// process has never had that many descriptors.
+// connectionShare returns the share of the possible connections that is in use, which the limit on open files can reduce. It
+// returns 0 without disturbing Envoy if the process has never had nearly that many files.
 func (g *Guard) connectionShare(ctx context.Context) float64 {
-	var slots, percent float64
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", g.PID())) // empty while Envoy is not running
-	_, rest, _ := strings.Cut(string(status), "FDSize:")
-	if _, err := fmt.Sscan(rest, &slots); err != nil || slots < heaplimit.ThinCrowds*float64(g.MaxConnections) {
+	possible := min(float64(g.MaxConnections), g.processNumber("limits", "Max open files"))
+	if possible == 0 || g.processNumber("status", "FDSize:") < heaplimit.ThinCrowds*possible {
 		return 0
 	}
 	line, err := g.Admin(ctx, "/stats?type=Gauges&filter="+url.QueryEscape("^"+regexp.QuoteMeta(xds.ConnectionPressure)+"$"))
 	if err != nil {
 		return 0
 	}
-	_, _ = fmt.Sscanf(string(line), xds.ConnectionPressure+": %f", &percent) // an Envoy that is starting has no such gauge
-	return percent / 100
+	return numberAfter(line, xds.ConnectionPressure+":") / 100 * float64(g.MaxConnections) / possible
+}
+
+// processNumber returns a number from one of Envoy's files in /proc, or 0 while Envoy is not running.
+func (g *Guard) processNumber(file, label string) float64 {
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/%s", g.PID(), file))
+	return numberAfter(text, label)
+}
+
+// numberAfter returns the number that follows a label, or 0 if there is none.
+func numberAfter(text []byte, label string) (n float64) {
+	_, rest, _ := strings.Cut(string(text), label)
+	_, _ = fmt.Sscan(rest, &n)
+	return n
 }
