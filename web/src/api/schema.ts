@@ -1440,6 +1440,7 @@ export interface components {
             proxyProtocol?: boolean;
             trustedHops?: number;
             publicPort?: number;
+            loadBalancerCIDRs?: string[];
         };
         v1alpha1Nack: {
             typeUrl?: string;
@@ -1709,6 +1710,7 @@ export interface components {
             cookie?: string;
             header?: string;
             caller?: boolean;
+            opaque?: boolean;
         };
         v1alpha1ApplyRequest: {
             files?: components["schemas"]["v1alpha1File"][];
