@@ -163,12 +163,12 @@ func (g *generator) admitsPods(e *ztv1.Exception, addresses []netip.Addr) bool {
 }
 
 // anyName is the expression with which mentions finds any service of a namespace.
-const anyName = `[a-z0-9-]*[a-z0-9]`
+const anyName = `[\w-]*[a-z0-9]`
 
 // mentions reports whether any text contains a host name in a namespace, such as "db.data" or
 // "db.data.svc.cluster.local". The name is a regular expression for the service's label.
 func mentions(texts []string, name, namespace string) bool {
-	host := regexp.MustCompile(`(^|[^a-z0-9-])` + name + `\.` + regexp.QuoteMeta(namespace) + `(\.svc\b|\.mesh\b|[^a-zA-Z0-9._-]|$)`)
+	host := regexp.MustCompile(`(^|[^\w-])` + name + `\.` + regexp.QuoteMeta(namespace) + `(\.svc\b|\.mesh\b|[^a-zA-Z0-9._-]|$)`)
 	return slices.ContainsFunc(texts, host.MatchString)
 }
 

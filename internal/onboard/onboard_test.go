@@ -370,7 +370,7 @@ func TestCallsToOtherNamespaces(t *testing.T) {
 // TestCallsWithoutPodAddresses checks that manifests open only the services that they name, and only if a pod could
 // have reached them.
 func TestCallsWithoutPodAddresses(t *testing.T) {
-	manifests := deployment("web", "web", `args: ["cache.data:6379", "--db=db-0.sql.data.svc", "my-payroll.data", "backup.data", "agent.data", "partner.data"]`) +
+	manifests := deployment("web", "web", `args: ["cache.data:6379", "--db=db-0.sql.data.svc", "my-payroll.data", "old_payroll.data", "backup.data", "agent.data", "partner.data"]`) +
 		document("Service data/sql", "workloads: [db]")
 	for name, peers := range map[string]string{
 		"cache": "10.0.0.0/8", "db": "0.0.0.0/0", "payroll": "10.0.0.0/8", "backup": "203.0.113.9/32", "agent": "10.1.2.3/32", "partner": "198.51.100.0/24",
