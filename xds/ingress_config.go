@@ -90,6 +90,8 @@ type Redirect struct {
 	Port   uint32 `yaml:"port,omitempty"`
 	Path   string `yaml:"path,omitempty"` // empty keeps the path
 	Status uint32 `yaml:"status"`
+	// MatchesCleanPath makes the rule ignore repeated slashes and ";" parameters in a request's path.
+	MatchesCleanPath bool `yaml:"matchesCleanPath,omitempty"`
 }
 
 // HeaderChanges lists changes to headers. The names are lowercase, and the values are literal text.

@@ -67,5 +67,5 @@ func (b *builder) allowOrigins(host *routev3.VirtualHost, c *CORS, groups []rout
 	preflight.Match.Headers = []*routev3.HeaderMatcher{
 		headerEquals(":method", "OPTIONS"), headerPresent("origin", true), headerPresent("access-control-request-method", true),
 	}
-	return slices.Insert(groups, 0, routeGroup{[]string{"/"}, []*routev3.Route{preflight}})
+	return slices.Insert(groups, 0, everywhere(preflight))
 }

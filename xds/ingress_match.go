@@ -11,6 +11,8 @@ import (
 	luamatcherv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/string_matcher/lua/v3"
 	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/ztmesh/ztmesh/internal/logintoken"
 )
 
 const (
@@ -23,38 +25,46 @@ const (
 )
 
 // matchRule returns copies of the routes that match only the requests for a rule.
-func (b *builder) matchRule(r *SiteRule, routes []*routev3.Route) (out []routeGroup) {
-	var headers []*routev3.HeaderMatcher
-	if len(r.Methods) > 0 {
-		headers = append(headers, b.headerIn(":method", r.Methods))
-	}
-	for _, h := range r.Headers {
-		headers = append(headers, b.headerIn(h.Name, h.Values))
-	}
-	paths := r.Paths
+func (b *builder) matchRule(r *SiteRule, routes []*routev3.Route) []routeGroup {
+	paths, spelling := r.Paths, exactSpelling
 	if len(paths) == 0 {
 		paths = []Path{{Value: "/", Kind: Rest}}
+	} else if r.Redirect != nil && r.Redirect.MatchesCleanPath {
+		spelling = cleanSpelling
 	}
-	var exprs []string // one for each group
-	for _, p := range paths {
-		expr, last := pathExpr(p), len(out)-1
-		if last < 0 || len(exprs[last])+len(expr) >= maxJoinedExpr {
-			exprs, out = append(exprs, expr), append(out, routeGroup{prefixes: []string{literalPrefix(p)}})
-		} else {
-			exprs[last], out[last].prefixes = exprs[last]+"|"+expr, append(out[last].prefixes, literalPrefix(p))
-		}
-	}
+	headers := b.ruleConditions(r)
+	exprs, out := spelling.join(paths)
 	for i, expr := range exprs {
 		for _, route := range routes {
 			route = proto.CloneOf(route)
 			route.Match.Headers = append(route.Match.Headers, headers...)
 			if expr != restExpr { // the routes already match every path
-				route.Match.PathSpecifier = &routev3.RouteMatch_SafeRegex{SafeRegex: &typematcherv3.RegexMatcher{Regex: expr}}
+				route.Match.PathSpecifier = pathMatches(expr).PathSpecifier
 			}
 			out[i].routes = append(out[i].routes, route)
 		}
 	}
 	return out
+}
+
+// ruleConditions returns the matchers for a rule's methods and headers.
+func (b *builder) ruleConditions(r *SiteRule) (out []*routev3.HeaderMatcher) {
+	if len(r.Methods) > 0 {
+		out = append(out, b.headerIn(":method", r.Methods))
+	}
+	for _, h := range r.Headers {
+		out = append(out, b.headerIn(h.Name, h.Values))
+	}
+	return out
+}
+
+func pathMatches(expr string) *routev3.RouteMatch {
+	return &routev3.RouteMatch{PathSpecifier: &routev3.RouteMatch_SafeRegex{SafeRegex: &typematcherv3.RegexMatcher{Regex: expr}}}
+}
+
+// portalMatch matches the paths that the gateway's agent serves.
+func portalMatch() *routev3.RouteMatch {
+	return pathMatches(exactSpelling.expr(Path{Value: logintoken.Prefix, Kind: Exact}) + `\C*`)
 }
 
 // restExpr matches nothing, or a slash followed by any bytes.
@@ -79,26 +89,70 @@ func (p Path) segments() (segments []string, rest bool) {
 	return segments, rest
 }
 
-// pathExpr returns a regular expression for a path without its query. Each character also matches its
-// percent-encoding, because the callee decodes it (see form.lua). Otherwise, /%61dmin would escape the limits of the
-// rule for /admin and still be authorized as /admin.
-func pathExpr(p Path) string {
+// A spelling defines which request paths count as a rule's path. In every spelling, each character also matches its
+// percent-encoding, because the callee decodes it (see form.lua). Otherwise, /%61dmin would escape the rule for /admin
+// and still be authorized as /admin.
+type spelling struct {
+	before, after string // the expressions around each segment
+	wildcard      string // the expression for "*"
+	end           string // follows the last segment
+	rest          string // replaces end if the path ends in "**"
+	anyCase       bool
+	// irregular matches the characters that can hide a path's prefix from the index, apart from the percent sign.
+	irregular string
+}
+
+const (
+	// parametersExpr matches a segment's optional parameters, such as ";v=1".
+	parametersExpr = `(?:(?:;|%3[bB])[^/?]*)?`
+	// wildcardExpr matches a segment that neither is empty nor starts with a semicolon, as the wildcard of a grant does.
+	wildcardExpr = `(?:[^/;%]|%[^/3]|%3[^/bB])[^/]*`
+)
+
+var (
+	exactSpelling = spelling{before: "/", wildcard: wildcardExpr, rest: restExpr}
+	// cleanSpelling ignores repeated slashes and parameters. See Redirect.MatchesCleanPath.
+	cleanSpelling = spelling{before: "(?:/" + parametersExpr + ")*/", after: parametersExpr, wildcard: wildcardExpr, rest: restExpr, irregular: `;|//`}
+)
+
+// expr returns a regular expression for a path without its query.
+func (sp spelling) expr(p Path) string {
 	var expr strings.Builder
 	segments, rest := p.segments()
 	for _, s := range segments {
-		if s == "/" {
-			expr.WriteString("/[^/]+")
+		if expr.WriteString(sp.before); s == "/" {
+			expr.WriteString(sp.wildcard)
 			continue
 		}
-		expr.WriteByte('/')
 		for i := range len(s) {
-			fmt.Fprintf(&expr, "(?:%s|%%(?i:%x))", regexp.QuoteMeta(s[i:i+1]), s[i])
+			if lower := s[i] | 0x20; sp.anyCase && lower >= 'a' && lower <= 'z' {
+				fmt.Fprintf(&expr, "(?i:%c|%%[%x%x]%x)", lower, lower>>4-2, lower>>4, lower&0xf)
+			} else {
+				fmt.Fprintf(&expr, "(?:%s|%%(?i:%x))", regexp.QuoteMeta(s[i:i+1]), s[i])
+			}
 		}
+		expr.WriteString(sp.after)
 	}
 	if rest {
-		expr.WriteString(restExpr)
+		return expr.String() + sp.rest
 	}
-	return expr.String()
+	return expr.String() + sp.end
+}
+
+// join returns as few expressions for the paths as their size allows, and a group without routes for each expression.
+func (sp spelling) join(paths []Path) (exprs []string, groups []routeGroup) {
+	for _, p := range paths {
+		expr, prefix, last := sp.expr(p), literalPrefix(p), len(exprs)-1
+		if sp.anyCase {
+			prefix = strings.ToLower(prefix)
+		}
+		if last < 0 || len(exprs[last])+len(expr) >= maxJoinedExpr {
+			exprs, groups = append(exprs, expr), append(groups, routeGroup{prefixes: []string{prefix}, irregular: sp.irregular})
+		} else {
+			exprs[last], groups[last].prefixes = exprs[last]+"|"+expr, append(groups[last].prefixes, prefix)
+		}
+	}
+	return exprs, groups
 }
 
 // literalPrefix returns the start of a path up to its first wildcard.
@@ -138,8 +192,14 @@ func (b *builder) headerIn(name string, values []string) *routev3.HeaderMatcher 
 
 // A routeGroup holds routes that match only paths that start with one of the prefixes after decoding.
 type routeGroup struct {
-	prefixes []string
-	routes   []*routev3.Route
+	prefixes  []string
+	routes    []*routev3.Route
+	irregular string // if set, the routes can also match the paths in which this expression occurs
+}
+
+// everywhere returns a group that may match any path.
+func everywhere(routes ...*routev3.Route) routeGroup {
+	return routeGroup{prefixes: []string{"/"}, routes: routes}
 }
 
 // matchesAll reports whether the group leaves no request to later groups.
@@ -148,13 +208,17 @@ func (g routeGroup) matchesAll() bool {
 }
 
 // setRoutes gives a virtual host the routes of the groups, in order. Envoy tries routes one by one, so a host with
-// many rules gets an index from each prefix to the routes that can match. Paths with percent-encoding bypass the index.
+// many rules gets an index from each prefix to the routes that can match. Paths with percent-encoding bypass the index,
+// and so do those that a group marks as irregular.
 func (b *builder) setRoutes(host *routev3.VirtualHost, groups []routeGroup) {
 	if last := slices.IndexFunc(groups, routeGroup.matchesAll); last >= 0 {
 		groups = groups[:last+1] // the index would repeat the unreachable routes for each prefix
 	}
-	byPrefix := map[string][]int{}
+	byPrefix, irregular := map[string][]int{}, []string{"%"}
 	for i, g := range groups {
+		if g.irregular != "" && !slices.Contains(irregular, g.irregular) {
+			irregular = append(irregular, g.irregular)
+		}
 		host.Routes = append(host.Routes, g.routes...)
 		for _, prefix := range g.prefixes {
 			byPrefix[prefix] = append(byPrefix[prefix], i)
@@ -188,8 +252,8 @@ func (b *builder) setRoutes(host *routev3.VirtualHost, groups []routeGroup) {
 	for prefix, routes := range lists {
 		index[prefix] = action(&routev3.RouteList{Routes: routes})
 	}
-	path := b.headerInput(":path")
+	path, bypass := b.headerInput(":path"), `[^?]*(?:`+strings.Join(irregular, "|")+`)\C*`
 	host.Matcher = matcherList(b.byPrefix(path, index, nil),
-		&fieldMatch{Predicate: b.matches(path, fullMatch(`[^?]*%\C*`)), OnMatch: action(&routev3.RouteList{Routes: host.Routes})})
+		&fieldMatch{Predicate: b.matches(path, fullMatch(bypass)), OnMatch: action(&routev3.RouteList{Routes: host.Routes})})
 	host.Routes = nil
 }

@@ -1,7 +1,6 @@
 package xds
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -69,7 +68,7 @@ func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 			}
 		}
 	}
-	portal := routeGroup{[]string{logintoken.Prefix}, []*routev3.Route{b.portalRoute()}}
+	portal := routeGroup{prefixes: []string{logintoken.Prefix}, routes: []*routev3.Route{b.portalRoute()}}
 	loginOnly := in.Login != nil && in.Login.Port == p.Port
 	for i := range in.Sites {
 		s := &in.Sites[i]
@@ -83,14 +82,11 @@ func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 		if host.Domains == nil {
 			continue
 		}
-		groups := []routeGroup{{[]string{"/"}, b.misdirected(p, s, certificates)}}
+		groups := []routeGroup{everywhere(b.misdirected(p, s, certificates)...)}
 		if in.Login != nil && slices.Contains(host.Domains, in.Login.Host) {
 			groups[0].routes = append(groups[0].routes, denyServiceWorkers(in.Login.Host))
 		}
-		for j := range s.Rules {
-			groups = append(groups, b.ruleRoutes(s, &s.Rules[j])...)
-		}
-		groups = b.allowOrigins(host, s.CORS, append(groups, routeGroup{[]string{"/"}, []*routev3.Route{notFound()}}))
+		groups = b.allowOrigins(host, s.CORS, append(append(groups, b.siteRoutes(s)...), everywhere(notFound())))
 		b.setRoutes(host, slices.Insert(groups, 0, portal))
 		rc.VirtualHosts = append(rc.VirtualHosts, host)
 	}
@@ -138,7 +134,7 @@ func certificateOf(certificates map[string]string, host string) string {
 // portalRoute returns the route to the agent's pages. The agent reads and sets the login cookies itself, and no
 // site's CORS policy applies.
 func (b *builder) portalRoute() *routev3.Route {
-	r := respond("portal", &routev3.RouteMatch{PathSpecifier: &routev3.RouteMatch_Prefix{Prefix: logintoken.Prefix}},
+	r := respond("portal", portalMatch(),
 		503, "the agent of this gateway cannot serve logins; upgrade ztagent\n")
 	if b.host.ServesEdge {
 		action := &routev3.RouteAction{ClusterSpecifier: &routev3.RouteAction_Cluster{Cluster: PortalCluster}, UpgradeConfigs: noWebSockets()}
@@ -178,19 +174,15 @@ func respond(name string, match *routev3.RouteMatch, status uint32, body string)
 	}}
 }
 
-// ruleRoutes returns the routes of one rule.
-func (b *builder) ruleRoutes(s *Site, rule *SiteRule) []routeGroup {
-	bucket, perMinute := s.Route, s.RequestsPerMinute
-	if rule.RequestsPerMinute > 0 { // unlike its position, the rule's match survives changes to other rules
-		bucket, perMinute = s.Route+"/"+version(fmt.Appendf(nil, "%q %q %q", rule.Paths, rule.Methods, rule.Headers)), rule.RequestsPerMinute
-	}
-	actions := b.ruleActions(rule)
+// ruleRoutes returns the routes of one rule, with the given limits.
+func (b *builder) ruleRoutes(s *Site, rule *SiteRule, limits ruleLimits) []routeGroup {
+	actions := b.ruleActions(rule, limits.bodyBytes)
 	for _, r := range actions {
 		r.Name = s.Route
 		r.RequestHeadersToAdd, r.RequestHeadersToRemove = append(r.RequestHeadersToAdd, rule.RequestHeaders.options()...), rule.RequestHeaders.Remove
 		r.ResponseHeadersToAdd, r.ResponseHeadersToRemove = rule.ResponseHeaders.options(), rule.ResponseHeaders.Remove
-		if perMinute > 0 {
-			b.limitRate(r, bucket, perMinute)
+		if limits.perMinute > 0 {
+			b.limitRate(r, limits.bucket, limits.perMinute)
 		}
 	}
 	return b.matchRule(rule, actions)
@@ -200,11 +192,11 @@ func (b *builder) ruleRoutes(s *Site, rule *SiteRule) []routeGroup {
 //
 // Each backend has its own route instead of a weighted cluster, because backends differ in their timeouts and grants.
 // Envoy compares the same random number with the fraction of every route, so the fractions are cumulative.
-func (b *builder) ruleActions(rule *SiteRule) (out []*routev3.Route) {
+func (b *builder) ruleActions(rule *SiteRule, maxBodyBytes uint32) (out []*routev3.Route) {
 	if to := rule.Redirect; to != nil {
 		return []*routev3.Route{{Match: everyPath(), Action: &routev3.Route_Redirect{Redirect: to.action()}}}
 	}
-	filters := b.limitSize(rule.MaxBodyBytes)
+	filters := b.limitSize(maxBodyBytes)
 	if changed := rule.RequestHeaders.names(); lookalikeHeaders(changed) != "" {
 		filters = append(filters, b.filterConfig("headers", removeLookalikeHeaders(changed)))
 	}

@@ -78,6 +78,7 @@ func (m *publicMesh) testRoutes(t *testing.T) {
 	m.send("GET", "192.0.2.1", xds.HealthPath).expect(t, 200)
 	m.send("GET", blogHost+":444", "/old/page?a=b").expect(t, 301, "location", "https://"+blogHost+":444/new?a=b")
 	m.send("GET", blogHost, "/%6Fl%64").expect(t, 301)
+	m.send("DELETE", blogHost, "/%2eztmesh/whoami").expect(t, 200) // only the portal accepts this method
 	m.send("GET", blogHost+":444", "/moved?a=b").expect(t, 307, "location", "https://other.example/moved?a=b")
 	m.send("GET", blogHost, "/", "X-Beta", "yes", "X-Tier", "1", "X_Tier", "2").
 		expect(t, 200, ">X-Tier", "100% %PROTOCOL%", ">X_Tier", "", ">X-Beta", "", "x-served", "beta")

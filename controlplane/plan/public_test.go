@@ -86,7 +86,7 @@ func TestPublicSets(t *testing.T) {
 			"+ orders GET /pub/** at shop; route; GET shop/pub",
 		}},
 		"redirected": {list{all}, list{route}, list{routeWith("paths: [/old/**], redirect: {path: /new}", "TO")}, list{
-			"- orders /old/** at shop; redirect; GET shop/old",
+			"- orders /old/** (also with // or ; parameters) at shop; redirect; GET shop/old",
 		}},
 		"a header match": {list{all}, list{route}, list{routeWith("methods: [GET], headers: {x-beta: ['1']}, TO")}, list{
 			"- orders any at shop; except GET if header x-beta is 1; route; GET shop/",

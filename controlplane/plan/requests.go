@@ -193,7 +193,7 @@ func describe(m policy.Match, protocol string) (request string, conditions []str
 	webSocket, calls := false, false
 	for _, c := range m {
 		isMethod := c.Field == policy.FieldMethod || c.Field == policy.FieldMethodAnyCase
-		isPath := c.Field == policy.FieldPath || c.Field == policy.FieldRoutePath || c.Field == policy.FieldPathAnyCase
+		isPath := c.Field == policy.FieldPath || c.Field == policy.FieldRoutePath || c.Field == policy.FieldCleanPath || c.Field == policy.FieldPathAnyCase
 		switch {
 		case !c.Not && c.Field == policy.FieldUpgrade:
 			webSocket = true
@@ -210,6 +210,8 @@ func describe(m policy.Match, protocol string) (request string, conditions []str
 		}
 		if c.Field == policy.FieldMethodAnyCase || c.Field == policy.FieldPathAnyCase {
 			anyCase = " (in any letter case)"
+		} else if c.Field == policy.FieldCleanPath {
+			anyCase = " (also with // or ; parameters)"
 		}
 	}
 	switch {

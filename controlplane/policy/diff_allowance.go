@@ -218,7 +218,7 @@ func instanceClause(f Field, text string, has func(Instance) bool) Clause {
 func (m Match) mayOverlap(o Match) bool {
 	for i := range m {
 		for j := range o {
-			if a, b := &m[i], &o[j]; a.Field == b.Field && a.Name == b.Name && a.excludes(*b) {
+			if a, b := &m[i], &o[j]; (a.Field == b.Field || a.hasPatterns() && b.hasPatterns()) && a.Name == b.Name && a.excludes(*b) {
 				return false
 			}
 		}
@@ -226,13 +226,16 @@ func (m Match) mayOverlap(o Match) bool {
 	return true
 }
 
+// hasPatterns reports whether the clause holds only if one of its patterns matches the result of cleanPath.
+func (c *Clause) hasPatterns() bool { return c.Field == FieldPath || c.Field == FieldCleanPath }
+
 // excludes reports whether clauses c and o are obviously mutually exclusive. Both clauses must have the same
-// field and name.
+// field and name, or both must have patterns.
 func (c Clause) excludes(o Clause) bool {
 	switch {
 	case c.Not || o.Not:
 		return c.Field == FieldUpgrade && c.Not != o.Not
-	case c.Field == FieldPath:
+	case c.hasPatterns():
 		return !some(c, func(a userPath) bool {
 			return some(o, func(b userPath) bool { return !a.clashesWith(b.Path) && a.Intersects(b.Path) })
 		})
@@ -266,7 +269,7 @@ func (m Match) breadth() float64 {
 	out := 1.0
 	for _, c := range m {
 		part := float64(len(c.Values)+1) / 64
-		if c.Field == FieldPath {
+		if c.hasPatterns() {
 			part = 0
 			for _, p := range parsedOf[userPath]([]Clause{c}) {
 				part += p.breadth()

@@ -40,6 +40,7 @@ const (
 	FieldMethodAnyCase Field = "methodInAnyCase" //
 	FieldPath          Field = "path"            // matched like a grant's paths and userPaths
 	FieldRoutePath     Field = "routePath"       // like FieldPath, but an encoded slash is not also read as a slash
+	FieldCleanPath     Field = "cleanPath"       // like FieldRoutePath, but repeated slashes and ";" parameters are ignored
 	FieldPathAnyCase   Field = "pathInAnyCase"   // matched like the paths in a grant's except list
 	FieldOddPath       Field = "oddPath"         // the canonical path contains "%", ";", or "//"
 	FieldEncodedSlash  Field = "encodedSlash"    //
@@ -64,8 +65,8 @@ const (
 )
 
 var fieldOrder = []Field{
-	FieldUpgrade, FieldMethod, FieldMethodAnyCase, FieldPath, FieldRoutePath, FieldPathAnyCase, FieldOddPath, FieldEncodedSlash, FieldHost,
-	FieldPreflight, FieldUser, FieldBadToken, FieldIssuer, FieldClaim, FieldLoginWithin, FieldHeader, FieldHeaderIfSent, FieldOtherOrigin,
+	FieldUpgrade, FieldMethod, FieldMethodAnyCase, FieldPath, FieldRoutePath, FieldCleanPath, FieldPathAnyCase, FieldOddPath, FieldEncodedSlash,
+	FieldHost, FieldPreflight, FieldUser, FieldBadToken, FieldIssuer, FieldClaim, FieldLoginWithin, FieldHeader, FieldHeaderIfSent, FieldOtherOrigin,
 	FieldSource, FieldWindow, FieldBefore, FieldInstance, FieldIntercepting, FieldCEL, FieldAuthorizer, FieldApproval,
 }
 
@@ -119,7 +120,9 @@ func (c Clause) negated() Clause {
 // isList reports whether c is a list of alternatives. Such a clause is satisfied if any one of its values
 // matches.
 func (c Clause) isList() bool {
-	return slices.Contains([]Field{FieldMethod, FieldMethodAnyCase, FieldPath, FieldRoutePath, FieldPathAnyCase, FieldHost, FieldClaim, FieldHeader, FieldSource, FieldWindow}, c.Field)
+	return slices.Contains([]Field{
+		FieldMethod, FieldMethodAnyCase, FieldPath, FieldRoutePath, FieldCleanPath, FieldPathAnyCase, FieldHost, FieldClaim, FieldHeader, FieldSource, FieldWindow,
+	}, c.Field)
 }
 
 // subject returns a key for the property that c tests, ignoring the values.
@@ -193,6 +196,9 @@ func (c Clause) matches(p *probe) bool {
 		return has(p.path) && (p.decoded == p.path || has(p.decoded))
 	case FieldRoutePath:
 		return some(c, func(v userPath) bool { return v.Matches(p.path) })
+	case FieldCleanPath:
+		clean := cleanPath(p.path)
+		return some(c, func(v userPath) bool { return v.Matches(clean) })
 	case FieldPathAnyCase:
 		return some(c, func(v Path) bool { return Except{Paths: []Path{v}}.path(p.path) })
 	case FieldOddPath:
@@ -283,6 +289,7 @@ var phrases = map[Field][2]string{
 	FieldMethodAnyCase: {"the method is %[2]s in any letter case", "the method is not %[2]s in any letter case"},
 	FieldPath:          {"the path is %[2]s", "the path is not %[2]s"},
 	FieldRoutePath:     {"the path without decoding slashes is %[2]s", "the path without decoding slashes is not %[2]s"},
+	FieldCleanPath:     {"the path is %[2]s, ignoring // and ; parameters", "the path is not %[2]s, ignoring // and ; parameters"},
 	FieldPathAnyCase:   {"the path is %[2]s in any letter case", "the path is not %[2]s in any letter case"},
 	FieldOddPath:       {"the path contains " + oddParts, "the path does not contain " + oddParts},
 	FieldEncodedSlash:  {"the path has an encoded slash", "the path has no encoded slash"},

@@ -38,7 +38,7 @@ func (g routedSpecs) paths() string {
 func (g routedSpecs) rule(services ...string) string {
 	text := g.paths() + g.sometimes(4, "methods: [GET], ", "methods: [GET, POST], ", "methods: [DELETE, OPTIONS], ") +
 		g.sometimes(4, "headers: {x-tier: [gold]}, ", "headers: {x-tier: [gold, tin]}, ", "headers: {x-team: [red]}, ")
-	if g.IntN(7) == 0 {
+	if g.IntN(5) == 0 {
 		return "{" + text + "redirect: {host: elsewhere.example}}"
 	}
 	text += g.sometimes(3, "requestHeaders: {set: {x-tier: gold}}, ", "requestHeaders: {add: {x-tier: gold}}, ", "requestHeaders: {remove: [x-tier]}, ",
@@ -216,7 +216,8 @@ func (g routedSpecs) request(near []policy.Change) clientRequest {
 			}
 		},
 		func() {
-			r.Path = g.pick("/", "/a", "/a/", "/a/b", "/A/b", "/a/b/c", "/a/z", "/c", "/c/b", "/c/z", "/z", "/z/b", "/a%2Fb", "/c/a%2Fb", "/a/z%2Fz", "/a//b", "/.ztmesh")
+			r.Path = g.pick("/", "/a", "/a/", "/a/b", "/A/b", "/a/b/c", "/a/z", "/c", "/c/b", "/c/z", "/z", "/z/b", "/a%2Fb", "/c/a%2Fb", "/a/z%2Fz", "/a//b", "/.ztmesh",
+				"//", "/;x", "//a", "/a;x", "/a/;x", "/a//", "/a;x/b", "/a/b;x", "/;x/c/z", "/z;x//b", "/a;x%2Fb", "/a/b%3B")
 		},
 		header("x-tier", "gold", "tin", "tin,gold", "lead"), header("x-team", "red", "blue"), header("access-control-request-method", "GET", "POST"),
 		header("origin", "https://app.example", "https://one.corp.example", "https://two.corp.example", "https://evil.example"),

@@ -25,6 +25,7 @@ type pathSampler struct {
 	joiner   string   // an encoded slash that no pattern contains; empty if paths cannot contain encoded slashes
 	fresh    string   // a segment that no pattern or clause contains
 	ownable  []string // segments to try where a pattern has a claim
+	cleans   bool     // some pattern ignores repeated slashes and parameters
 	seen     map[string]bool
 	focus    []sampledPattern // see scope
 	// candidates holds the patterns that can match an extension of the path that is being extended.
@@ -37,6 +38,7 @@ type pathSampler struct {
 type sampledPattern struct {
 	segments []string
 	anyCase  bool
+	clean    bool // see FieldCleanPath
 	claims   []ClaimSegment
 }
 
@@ -116,6 +118,9 @@ func newPathSampler(byField map[Field][]Clause, slashes bool) *pathSampler {
 	for _, p := range parsedOf[Path](byField[FieldPathAnyCase]) {
 		patterns[" "+p.String()] = sampledPattern{segments: p.segments(), anyCase: true}
 	}
+	for _, p := range parsedOf[userPath](byField[FieldCleanPath]) {
+		patterns[";"+p.String()], s.cleans = sampledPattern{segments: p.segments(), clean: true}, true
+	}
 	named := valuesOf(byField[FieldClaim])
 	for _, text := range slices.Sorted(maps.Keys(patterns)) {
 		s.patterns, named = append(s.patterns, patterns[text]), append(named, patterns[text].segments...)
@@ -181,17 +186,27 @@ func (s *pathSampler) everyPattern() []int {
 // the segments of the prefix.
 func (s *pathSampler) alive(path string) (patterns []int, segments []string) {
 	segments = strings.Split(path, "/")[1:]
-	inLower := lower(segments)
+	inLower, clean := lower(segments), s.clean(segments)
 	for _, i := range s.candidates {
 		p, got := &s.patterns[i], segments
 		if p.anyCase {
 			got = inLower
+		} else if p.clean {
+			got = clean
 		}
 		if p.begins(got) {
 			patterns = append(patterns, i)
 		}
 	}
 	return patterns, segments
+}
+
+// clean returns the segments as the patterns of FieldCleanPath see them, or nil if there is no such pattern.
+func (s *pathSampler) clean(segments []string) []string {
+	if !s.cleans {
+		return nil
+	}
+	return cleanSegments(segments)
 }
 
 // begins reports whether p can match a path that starts with the given segments.
@@ -213,9 +228,11 @@ func (p sampledPattern) begins(segments []string) bool {
 // case-insensitive pattern, the result also includes the same text in a different letter case, such as
 // "Admin" for "admin".
 func (s *pathSampler) literals(patterns []int, place int) []string {
-	var exact, anyCase []string
+	var exact, anyCase, taken []string
 	for _, i := range patterns {
 		switch p := s.patterns[i]; {
+		case p.clean: // see cleanChoices
+			taken = append(taken, p.segments...)
 		case place >= len(p.segments) || p.segments[place] == anySegment || p.segments[place] == anyRest:
 		case p.anyCase:
 			anyCase = append(anyCase, p.segments[place])
@@ -225,7 +242,7 @@ func (s *pathSampler) literals(patterns []int, place int) []string {
 	}
 	out := slices.Concat(exact, anyCase)
 	for _, word := range anyCase {
-		out = append(out, respelled(word, out)...)
+		out = append(out, respelled(word, slices.Concat(out, taken))...)
 	}
 	return sortedSet(out)
 }
@@ -234,12 +251,27 @@ func (s *pathSampler) literals(patterns []int, place int) []string {
 func (s *pathSampler) choices(path string) []string {
 	patterns, segments := s.alive(path)
 	out := append(s.literals(patterns, len(segments)), s.fresh, "", s.fresh+"%20")
+	if s.cleans {
+		out = append(out, s.cleanChoices(patterns, len(cleanSegments(segments)))...)
+	}
 	for _, i := range patterns {
 		if slices.ContainsFunc(s.patterns[i].claims, func(c ClaimSegment) bool { return c.Index == len(segments) }) {
 			return append(out, s.ownable...)
 		}
 	}
 	return out
+}
+
+// cleanChoices returns the literal segments that the patterns of FieldCleanPath have at a position, with and without a
+// parameter. A parameter hides a segment from the literals of the other patterns.
+func (s *pathSampler) cleanChoices(patterns []int, place int) []string {
+	out := []string{";"}
+	for _, i := range patterns {
+		if p := s.patterns[i]; p.clean && place < len(p.segments) && p.segments[place] != anySegment && p.segments[place] != anyRest {
+			out = append(out, p.segments[place], p.segments[place]+";")
+		}
+	}
+	return sortedSet(out)
 }
 
 // continuations returns the longer paths to try after the given path. An encoded slash starts a new segment
@@ -268,6 +300,9 @@ func (s *pathSampler) continuations(path string) []string {
 // suffix is appended.
 func (s *pathSampler) state(path, decoded string) string {
 	key := strconv.AppendBool(strconv.AppendBool(nil, isOdd(path)), strings.HasSuffix(path, "/"))
+	if s.cleans {
+		key = strconv.AppendBool(key, strings.HasSuffix(cleanPath(path), "/"))
+	}
 	key = s.appendState(key, path)
 	if s.joiner != "" {
 		key = s.appendState(s.appendState(strconv.AppendBool(key, path == decoded), decoded), path+s.joiner)
@@ -281,12 +316,16 @@ func (s *pathSampler) state(path, decoded string) string {
 func (s *pathSampler) appendState(key []byte, path string) []byte {
 	patterns, segments := s.alive(path)
 	key = append(key, '|')
+	clean := s.clean(segments)
 	for _, i := range patterns {
 		p := s.patterns[i]
 		if slices.ContainsFunc(p.claims, func(c ClaimSegment) bool { return c.Index < len(segments) && !canBeClaim(segments[c.Index]) }) {
 			continue // no user can match, and encoded slashes would generate infinitely many such segments
 		}
 		read := min(len(segments), len(p.segments))
+		if p.clean {
+			read = min(len(clean), len(p.segments))
+		}
 		key = strconv.AppendInt(append(strconv.AppendInt(append(key, ' '), int64(i), 10), ':'), int64(read), 10)
 		for _, c := range p.claims {
 			if c.Index < len(segments) {

@@ -336,7 +336,7 @@ func (c Clause) reads() []string {
 	switch c.Field {
 	case FieldMethod, FieldMethodAnyCase:
 		return []string{"method"}
-	case FieldPath, FieldRoutePath, FieldPathAnyCase, FieldOddPath, FieldEncodedSlash:
+	case FieldPath, FieldRoutePath, FieldCleanPath, FieldPathAnyCase, FieldOddPath, FieldEncodedSlash:
 		return []string{"path"}
 	case FieldClaim:
 		return []string{claimKey(c.claim)}

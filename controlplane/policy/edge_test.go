@@ -200,6 +200,10 @@ func TestRoute(t *testing.T) {
 	for _, tt := range []struct{ more, request, want, warning string }{
 		{"", "GET SHOP.corp.example:443 /a?b", "shop/web 1 [{shop/web http 1 true}]", ""},
 		{"", "GET www.corp.example /%6Fld", "shop/web 0 []", ""},
+		{"", "GET www.corp.example //old;x", "shop/web 0 []", ""},
+		{"", "GET www.corp.example /Old/", "shop/web 1", ""},
+		{oneDocument("EdgeRoute", "shop/web", `gateways: [edge/public], hosts: [shop.corp.example], rules: [{paths: [/a], redirect: {path: "/a;v=2"}}]`),
+			"GET shop.corp.example /a;v=2", "no rule", ""},
 		{"", "PUT shop.corp.example /a", "no rule", ""},
 		{"", "GET shop.corp.example /.ztmesh/login", "the gateway serves", ""},
 		{"", "GET shop.corp.example /a/../b", "is rejected", ""},

@@ -101,6 +101,30 @@ func plainPath(raw string) (path string, ok bool) {
 	return path, ok && path == decoded && !strings.Contains(path, "//") && !strings.Contains(path, ";")
 }
 
+// cleanPath returns a canonical path without its ";" parameters and repeated slashes. It keeps a final slash. Every
+// pattern that matches a path also matches the result.
+func cleanPath(path string) string {
+	if !strings.Contains(path, ";") && !strings.Contains(path, "//") {
+		return path
+	}
+	segments := strings.Split(path, "/")[1:]
+	clean := "/" + strings.Join(cleanSegments(segments), "/")
+	if clean != "/" && cleanSegments(segments[len(segments)-1:]) == nil {
+		clean += "/"
+	}
+	return clean
+}
+
+// cleanSegments returns the segments without their parameters, and omits those that are then empty.
+func cleanSegments(segments []string) (out []string) {
+	for _, s := range segments {
+		if s, _, _ = strings.Cut(s, ";"); s != "" {
+			out = append(out, s)
+		}
+	}
+	return out
+}
+
 // next returns the first character of s, decoding a %xx escape if present, and the number of bytes consumed.
 func next(s string) (c byte, width int, encoded bool) {
 	if s[0] == '%' && len(s) >= 3 {

@@ -54,6 +54,9 @@ type Redirect struct {
 	Port   uint32 // 0 means the default port
 	Path   string // empty keeps the path
 	Status uint32
+	// MatchesCleanPath makes the rule ignore repeated slashes and ";" parameters in a request's path. Letter case and a
+	// final slash still count, because many redirects exist only to correct them.
+	MatchesCleanPath bool
 }
 
 // HeaderChanges lists changes to headers, by lowercase name.
@@ -109,7 +112,26 @@ func newRoute(ref spec.Ref, d *ztv1.EdgeRoute) *route {
 		}
 	}
 	r.services = sortedRefs(r.services)
+	r.widenRedirects()
 	return r
+}
+
+// widenRedirects sets MatchesCleanPath, except where a rule would then capture the target of a redirect such as /a;v=2,
+// which could make a loop.
+func (r *route) widenRedirects() {
+	var targets []string
+	for _, rule := range r.rules {
+		if rule.Redirect != nil {
+			if path, _, _ := readPath(rule.Redirect.Path); cleanPath(path) != path {
+				targets = append(targets, cleanPath(path))
+			}
+		}
+	}
+	for _, rule := range r.rules {
+		if rule.Redirect != nil && rule.Paths != nil {
+			rule.Redirect.MatchesCleanPath = !slices.ContainsFunc(targets, rule.matchesPath)
+		}
+	}
 }
 
 func newRouteRule(namespace string, d *ztv1.RouteRule) RouteRule {
@@ -387,9 +409,19 @@ func (ix *Index) Route(gateway spec.Ref, r Request) (Routed, error) {
 }
 
 func (rule *RouteRule) matches(r *Request, path string) bool {
-	return (rule.Methods == nil || slices.Contains(rule.Methods, r.Method)) &&
-		slices.ContainsFunc(anyPath(rule.Paths), func(p Path) bool { return p.Matches(path) }) &&
+	if rule.matchesCleanPath() {
+		path = cleanPath(path)
+	}
+	return (rule.Methods == nil || slices.Contains(rule.Methods, r.Method)) && rule.matchesPath(path) &&
 		!slices.ContainsFunc(rule.Headers, func(want HeaderValues) bool { return !r.hasHeaderLine(want) })
+}
+
+func (rule *RouteRule) matchesCleanPath() bool {
+	return rule.Redirect != nil && rule.Redirect.MatchesCleanPath
+}
+
+func (rule *RouteRule) matchesPath(path string) bool {
+	return slices.ContainsFunc(anyPath(rule.Paths), func(p Path) bool { return p.Matches(path) })
 }
 
 // hasHeaderLine reports whether any occurrence of a header equals one of the listed values. Envoy's router matches

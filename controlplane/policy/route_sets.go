@@ -83,10 +83,14 @@ func newRuleList(r *route) *ruleList {
 		return l
 	}
 	if r.cors != nil {
-		l.add(-1, nil, Match{stringClause(FieldMethod, "OPTIONS"), {Field: FieldPreflight}})
+		l.add(-1, nil, FieldPath, Match{stringClause(FieldMethod, "OPTIONS"), {Field: FieldPreflight}})
 	}
 	for i, rule := range r.rules {
-		l.add(i, rule.Paths, rule.conditions())
+		field := FieldPath
+		if rule.matchesCleanPath() {
+			field = FieldCleanPath
+		}
+		l.add(i, rule.Paths, field, rule.conditions())
 	}
 	return l
 }
@@ -102,10 +106,12 @@ func (rule *RouteRule) conditions() (m Match) {
 	return m
 }
 
-func (l *ruleList) add(index int, paths []Path, conditions Match) {
+func (l *ruleList) add(index int, paths []Path, field Field, conditions Match) {
 	rule := &listedRule{match: conditions, paths: anyPath(paths), conditions: conditions, index: index}
 	if paths != nil {
-		rule.match = conditions.with(pathClause(paths, nil))
+		clause := pathClause(paths, nil)
+		clause.Field = field
+		rule.match = conditions.with(clause)
 	}
 	rule.key = rule.match.key()
 	l.insert(rule)
@@ -126,9 +132,10 @@ func (rule *listedRule) covers(other *listedRule) bool {
 	lacks := func(c Clause) bool {
 		return !slices.ContainsFunc(other.conditions, func(o Clause) bool { return o.Field == c.Field && o.key() == c.key() })
 	}
+	narrower := rule.match.of(FieldCleanPath) == nil && other.match.of(FieldCleanPath) != nil
 	outside := func(o Path) bool {
 		return !slices.ContainsFunc(rule.paths, func(p Path) bool {
-			return p == o || p.Kind == Rest && (p.Pattern == "/" || strings.HasPrefix(o.Pattern, p.Pattern+"/"))
+			return p == Path{"/", Rest} || !narrower && (p == o || p.Kind == Rest && strings.HasPrefix(o.Pattern, p.Pattern+"/"))
 		})
 	}
 	return !slices.ContainsFunc(rule.conditions, lacks) && !slices.ContainsFunc(other.paths, outside)

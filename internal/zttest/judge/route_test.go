@@ -18,6 +18,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/reqgen"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
@@ -48,13 +49,59 @@ func TestRoutes(t *testing.T) {
 	t.Logf("%d requests matched a rule, and %d matched none", routed, unrouted)
 }
 
-// compareRoutes sends random requests to a gateway, and returns how many of them matched a rule and how many did not.
-func compareRoutes(t *testing.T, p *Proxy, s *Spec, gateway spec.Ref, random *rand.Rand) (routed, unrouted int) {
+// TestRouteSpellings compares the gateway with Index.Route for every short path that consists of unusual segments. The
+// second route has enough rules for an index.
+func TestRouteSpellings(t *testing.T) {
+	const redirect, forward = "redirect: {host: elsewhere.test}}, ", "to: [{service: web}]}, "
+	rules := "{paths: [/a, /b/, /], " + redirect + "{paths: [/a/*], " + forward + "{paths: [/*/b], " + redirect + "{paths: [/b/a/**], " + redirect
+	var many string
+	for i := range 20 {
+		many += fmt.Sprintf("{paths: [/p%d], %s", i, forward)
+	}
+	route := func(name, rules string) string {
+		return "{gateways: [public], hosts: [" + name + ".pub.test], rules: [" + rules + "{to: [{service: web}]}]}"
+	}
+	docs, problems := spec.Parse([]spec.File{{Name: "spec.yaml", Content: []byte(zttest.Documents{
+		"EdgeGateway shop/public": `{listeners: [{host: "*.pub.test", acme: true}], acme: {directory: "https://ca.test/"}}`,
+		"Workload shop/web":       "{serves: [{name: http, port: 8080, protocol: http}]}",
+		"EdgeRoute shop/few":      route("few", rules), "EdgeRoute shop/many": route("many", many+rules),
+	}.YAML())}})
+	if problems != nil {
+		t.Fatal(problems)
+	}
+	p, s, gateway := New(t, specgen.TrustDomain).Proxy(), NewSpec(specgen.TrustDomain, docs), spec.Ref{Namespace: "shop", Name: "public"}
+	runGateway(p, s, gateway)
+	var c client
+	defer c.close()
+	for paths := []string{""}; strings.Count(paths[0], "/") < 3; paths = paths[1:] {
+		for _, segment := range []string{"", "a", "b", "A", "%61;x", "b%3Bx", ";x", "%3b", "a%2Fb", "%2eztmesh"} {
+			paths = append(paths, paths[0]+"/"+segment)
+			for _, host := range []string{"few.pub.test", "many.pub.test"} {
+				r, want := policy.Request{Method: "GET", Authority: host, Path: paths[len(paths)-1] + "?q=//;"}, "503" // no agent serves the portal
+				if rule, err := s.Index.Route(gateway, r); err == nil {
+					want = fmt.Sprintf("/%s/%d", rule.Route, rule.Index)
+				}
+				if got := selectedRule(p, &c, r); got != want {
+					t.Errorf("GET %s%s: got %s, want %s", host, r.Path, got, want)
+				}
+			}
+		}
+	}
+}
+
+// runGateway makes a proxy the given gateway, with the changes of revealRules.
+func runGateway(p *Proxy, s *Spec, gateway spec.Ref) *xds.Config {
 	conf, err := s.config(p.harness, gateway)
 	p.harness.check(err)
 	conf.Gateway.Egress = nil // that role needs an agent
 	revealRules(conf.Ingress())
 	p.harness.check(p.configure(conf, p.harness.pki.trust(s.Index.Trust())))
+	return conf
+}
+
+// compareRoutes sends random requests to a gateway, and returns how many of them matched a rule and how many did not.
+func compareRoutes(t *testing.T, p *Proxy, s *Spec, gateway spec.Ref, random *rand.Rand) (routed, unrouted int) {
+	conf := runGateway(p, s, gateway)
 	g, hosts := reqgen.New(specgen.TrustDomain, s.Docs), append(s.Index.PublicHosts(gateway), "other.pub.test")
 	var c client
 	defer c.close()
@@ -100,9 +147,8 @@ func revealRules(in *xds.GatewayIngress) {
 			s.Hosts[j].Port = publicPort
 		}
 		for j, r := range s.Rules {
-			s.Rules[j] = xds.SiteRule{
-				Paths: r.Paths, Methods: r.Methods, Headers: r.Headers, Redirect: &xds.Redirect{Path: fmt.Sprintf("/%s/%d", s.Route, j), Status: 302},
-			}
+			to := &xds.Redirect{Path: fmt.Sprintf("/%s/%d", s.Route, j), Status: 302, MatchesCleanPath: r.Redirect != nil && r.Redirect.MatchesCleanPath}
+			s.Rules[j] = xds.SiteRule{Paths: r.Paths, Methods: r.Methods, Headers: r.Headers, Redirect: to}
 		}
 	}
 }

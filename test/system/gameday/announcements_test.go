@@ -112,7 +112,7 @@ func (d *day) matches(c policy.Clause, p *probe) bool {
 	switch c.Field {
 	case "method":
 		return slices.Contains(c.Values, p.method)
-	case "path", "routePath":
+	case "path", "routePath", "cleanPath":
 		return slices.ContainsFunc(c.Values, func(pattern string) bool {
 			prefix, below := strings.CutSuffix(pattern, "**")
 			return pattern == p.target || below && strings.HasPrefix(p.target, prefix)
