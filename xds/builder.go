@@ -9,6 +9,7 @@ import (
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
+	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/structpb"
@@ -118,6 +119,9 @@ func listenersVersion(listeners []*unboundListener) string {
 func (b *builder) any(m proto.Message) *anypb.Any {
 	if packed, ok := m.(packedMessage); ok {
 		return packed.Any
+	}
+	if filter, ok := m.(*httprbacv3.RBAC); ok {
+		m = b.withinDepth(filter)
 	}
 	a, err := pack(m)
 	if err != nil {

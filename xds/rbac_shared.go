@@ -40,7 +40,9 @@ func (l *lowering) pathsOf(rules []*Rule) *onMatch {
 	for _, r := range rules {
 		paths.add(r)
 	}
-	return l.paths(&paths)
+	m := l.paths(&paths)
+	l.b.flattenBelow(m, maxCallerDepth) // withinDepth cannot look into an encoded matcher
+	return m
 }
 
 // maxCachedMatcher is the size in bytes of the largest matcher in a Cache, which otherwise limits only the number of

@@ -149,9 +149,14 @@ type pathTree struct {
 	prefix     map[string]*methodSet // Rest paths, which also match all subpaths
 	oneSegment map[string]*methodSet // OneSegment paths, which match exactly one more segment
 	segments   segmentNode           // Pattern paths, and rules that match any path
+	oversized  []*Rule               // rules that are too large for the other fields
 }
 
 func (t *pathTree) add(rule *Rule) {
+	if rule.oversized() {
+		t.oversized = append(t.oversized, rule)
+		return
+	}
 	if rule.Paths == nil {
 		t.segments.rest.add(candidate{Rule: rule})
 	}
@@ -194,7 +199,7 @@ func (l *lowering) paths(t *pathTree) *onMatch {
 		prefix[p] = asOnMatch(matcherList(prefix[p], one)) // fall back to the other rules with the same prefix
 	}
 	next := l.b.byPrefix(l.b.filterStateInput(l.pathKey), prefix, l.segments(&t.segments, 0))
-	return l.b.byExact(l.b.filterStateInput(l.pathKey), l.methodMap(t.exact), next)
+	return l.oversizedRules(t.oversized, l.b.byExact(l.b.filterStateInput(l.pathKey), l.methodMap(t.exact), next))
 }
 
 // oneSegmentExpr returns a regular expression that matches paths with exactly one more segment than the given
