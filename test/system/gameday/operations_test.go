@@ -29,6 +29,7 @@ var operations = []operation{
 	{"remove a Grant", 1, func(d *day) bool { return d.wideGrants() != nil }, (*day).removeGrant},
 	{"change a route's headers and weights", 1, nil, func(d *day) { d.do(d.applying(d.otherRelease())) }},
 	{"change a route's rules", 2, nil, func(d *day) { d.do(d.applying(d.otherRules())) }},
+	{"set a header that looks like a command of Envoy", 1, (*day).lacksCommandLikeHeader, (*day).setCommandLikeHeader},
 
 	{"block a workload", 1, func(d *day) bool { return d.freeWorkloads() != nil }, func(d *day) { d.blockWorkload(pick(d, d.freeWorkloads()...), nil) }},
 	{"block a person by subject", 1, hasFreePeople, blockBy(func(p *person) string { return "corp:" + p.Subject })},
