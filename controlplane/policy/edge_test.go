@@ -202,8 +202,10 @@ func TestRoute(t *testing.T) {
 		{"", "GET www.corp.example /%6Fld", "shop/web 0 []", ""},
 		{"", "GET www.corp.example //old;x", "shop/web 0 []", ""},
 		{"", "GET www.corp.example /Old/", "shop/web 1", ""},
-		{oneDocument("EdgeRoute", "shop/web", `gateways: [edge/public], hosts: [shop.corp.example], rules: [{paths: [/a], redirect: {path: "/a;v=2"}}]`),
-			"GET shop.corp.example /a;v=2", "no rule", ""},
+		{
+			oneDocument("EdgeRoute", "shop/web", `gateways: [edge/public], hosts: [shop.corp.example], rules: [{paths: [/a], redirect: {path: "/a;v=2"}}]`),
+			"GET shop.corp.example /a;v=2", "no rule", "",
+		},
 		{"", "PUT shop.corp.example /a", "no rule", ""},
 		{"", "GET shop.corp.example /.ztmesh/login", "the gateway serves", ""},
 		{"", "GET shop.corp.example /a/../b", "is rejected", ""},
