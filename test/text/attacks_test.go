@@ -51,6 +51,9 @@ func attacks() map[string]attack {
 // insert returns an attack that adds every fragment that keeps the value valid.
 func insert(fragments []string) attack {
 	return func(s slot, try func(...string) bool) {
+		if try(with(s.value, strings.Join(fragments, ""))) {
+			return
+		}
 		text := ""
 		for _, f := range fragments {
 			if try(with(s.value, text+f)) {
@@ -75,12 +78,16 @@ func longest(units ...string) attack {
 	return func(s slot, try func(...string) bool) {
 		for _, unit := range units {
 			valid := func(n int) bool { return try(with(s.value, strings.Repeat(unit, n))) }
-			if limit := maxLength / len(unit); valid(1) {
-				if !valid(limit) {
-					sort.Search(limit, func(n int) bool { return !valid(n + 1) }) // the last valid value is the longest
-				}
-				return
+			if !valid(1) {
+				continue
 			}
+			for _, size := range []int{300, 5000, maxLength} { // most limits are low, and long values are slow
+				if limit := size / len(unit); !valid(limit) {
+					sort.Search(limit, func(n int) bool { return !valid(n + 1) }) // the last valid value is the longest
+					break
+				}
+			}
+			return
 		}
 	}
 }

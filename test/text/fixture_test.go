@@ -107,7 +107,7 @@ var fixture = zttest.Documents{
 	"Grant wiki/sockets":    "{from: {namespaces: [wiki]}, to: {services: [wiki], ports: [http], upgrades: [websocket]}}",
 	"Grant wiki/ports":      "{from: {workloads: [web]}, to: {services: [checked, addresses]}}",
 	"Grant wiki/db":         "{from: {workloads: [web]}, to: {services: [wiki], ports: [db, $LONG]}}",
-	"Grant wiki/external":   "{from: {workloads: [web]}, to: {services: [api, aws, direct, through], methods: [GET], paths: [/e]}, when: {headers: {x-n: [v]}}}",
+	"Grant wiki/external":   "{from: {workloads: [web]}, to: {services: [api, aws, direct, through], methods: [POST], paths: [/e]}, when: {headers: {x-n: [w]}}}",
 	"Grant wiki/visitors":   "{from: {gateways: [edge/public], users: {provider: $LONG, subjects: [s]}}, to: {services: [wiki], ports: [http]}}",
 	"Grant mesh/wide":       "{from: {segments: [$LONG]}, to: {namespaces: [wiki], ports: [http]}}",
 	"Grant wiki/ally":       `{from: {spiffeIDs: ["spiffe://ally.example/zz"]}, to: {services: [wiki], ports: [http, db]}}`,

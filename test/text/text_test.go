@@ -110,13 +110,19 @@ func TestEveryString(t *testing.T) {
 	}
 }
 
-// attacked returns copies of the documents with the valid changes of an attack, and the number of changed strings.
+// attacked returns copies of the documents with the valid changes of an attack, and the number of changed strings. It
+// skips a string if the same field has had the same value before.
 func attacked(t *testing.T, base []*spec.Document, a attack) (docs []*spec.Document, changed int) {
 	t.Helper()
 	docs = slices.Clone(base)
+	seen := map[[2]string]bool{}
 	for i := range docs {
 		draft := &spec.Document{Document: proto.CloneOf(docs[i].Document)}
 		eachSlot("", draft.ProtoReflect(), func(s slot) {
+			if seen[[2]string{s.field, s.value}] {
+				return
+			}
+			seen[[2]string{s.field, s.value}] = true
 			kept := []string{s.value}
 			a(s, func(values ...string) bool {
 				s.put(values...)
