@@ -45,6 +45,7 @@ var operations = []operation{
 	{"remove an API key's Credential", 1, hasSecrets, (*day).removePayKey},
 	{"remove a certificate's Credential", 1, hasSecrets, (*day).removeStoreCertificate},
 	{"add a host to a Credential", 1, hasSecrets, func(d *day) { d.do(d.wideningPayKey()) }},
+	{"rename a Credential's header", 1, hasSecrets, (*day).renamePayHeader},
 
 	{"retire a workload", 1, nil, (*day).retireWorkload},
 
@@ -207,6 +208,18 @@ func (d *day) removeStoreCertificate() {
 func (d *day) wideningPayKey() change {
 	const key = "Credential " + payKey
 	return d.applying(zttest.Documents{key: strings.Replace(d.documents[key], "hosts: [", "hosts: ["+d.unique("pay")+".corp.example, ", 1)})
+}
+
+// renamePayHeader must erase the value, which restoring the header's name must not bring back.
+func (d *day) renamePayHeader() {
+	const key = "Credential " + payKey
+	original := d.documents[key]
+	d.undoable(nil)
+	for _, document := range []string{strings.Replace(original, "name: authorization", "name: idempotency-key", 1), original} {
+		if d.commit(d.applying(zttest.Documents{key: document})); d.secrets[payKey] != "" {
+			d.failf("renaming the header of %s announced no erasure", payKey)
+		}
+	}
 }
 
 func (d *day) webHoldsPayKey() bool {
