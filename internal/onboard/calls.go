@@ -54,7 +54,7 @@ func (g *generator) addCalls(o *Objects, namespace string, joining []string) err
 			g.notes.add(Warning, "ask its owners for Grants before you restart the pods", "namespace %s calls namespace %s, whose documents have another owner", namespace, ns)
 		default:
 			g.grantCalls(namespace, from, reachable[ns], func(t target) bool {
-				return addresses != nil || slices.Contains(g.Calls, ns) || g.isMentioned(texts, t.workload)
+				return addresses != nil || slices.Contains(g.Calls, ns) || g.isMentioned(texts, t.workload) || g.isSelected(o, texts, t.workload)
 			})
 		}
 	}
@@ -182,6 +182,22 @@ func (g *generator) isMentioned(texts []string, workload spec.Ref) bool {
 		}
 	}
 	return slices.ContainsFunc(names, func(name string) bool { return mentions(texts, regexp.QuoteMeta(name), workload.Namespace) })
+}
+
+// isSelected reports whether any text contains the host name of a Kubernetes Service that selects a workload's pods. The
+// input must have both the Service and the pods.
+func (g *generator) isSelected(o *Objects, texts []string, workload spec.Ref) bool {
+	d := g.byKey[spec.Key{Kind: spec.KindWorkload, Namespace: workload.Namespace, Name: workload.Name}]
+	if d == nil {
+		return false
+	}
+	account, inPods := d.ServiceAccount()
+	return inPods && slices.ContainsFunc(o.pods, func(p *pod) bool {
+		return account == spec.ServiceAccount{Cluster: g.cluster, Namespace: p.Metadata.Namespace, Name: p.account()} &&
+			slices.ContainsFunc(o.services, func(s *service) bool {
+				return s.selects(p) && mentions(texts, regexp.QuoteMeta(s.Metadata.Name), s.Metadata.Namespace)
+			})
+	})
 }
 
 // configuration returns the texts in a namespace that may contain host names. It does not read Secrets.

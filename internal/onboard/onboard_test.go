@@ -402,3 +402,23 @@ func TestCallsWithoutPodAddresses(t *testing.T) {
 		})
 	}
 }
+
+// TestCallsToKubernetesServices checks that a Service's selector leads to a Workload of another name.
+func TestCallsToKubernetesServices(t *testing.T) {
+	manifests := deployment("web", "web", `args: ["redis-master.data:6379"]`)
+	for service, account := range map[string]string{"redis-master": "cache", "salaries": "payroll"} {
+		manifests += strings.ReplaceAll(deployment(service, account, "image: app")+serviceFor(service, "ports: [{port: 5000}]"),
+			"metadata: {name: ", "metadata: {namespace: data, name: ") +
+			document("Workload data/"+account, "attest: {kubernetes: {cluster: main}}, serves: [{name: tcp, port: 5000, protocol: tcp}]") +
+			document("Exception data/"+account, fmt.Sprintf(`finding: plaintext, subject: "%s:tcp", peers: [10.0.0.0/8], owner: o, reason: r, until: 2031-01-01T00:00:00Z`, account))
+	}
+	r := run(t, manifests, Options{Namespaces: []string{"shop"}, Cluster: "main"})
+	var granted []string
+	for _, d := range r.Documents {
+		if d.Ref().Namespace == "data" {
+			granted = append(granted, d.GetGrant().GetTo().GetServices()...)
+		}
+	}
+	equal(t, "granted services", granted, []string{"cache"})
+	wantNotes(t, r, "no Grants for data/payroll:tcp")
+}
