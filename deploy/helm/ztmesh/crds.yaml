@@ -1914,7 +1914,7 @@ spec:
                   nullable: true
                   type: string
                 subject:
-                  description: The resource that the Exception applies to. If `finding` is "plaintext", write "service:port" for a service in the Exception's namespace. For other findings, write the name of an external service. If the unsafe setting is in an IdentityProvider or the Mesh, write that document's name, and put the Exception in namespace "mesh".
+                  description: The resource that the Exception applies to. For "plaintext", write "service:port" for a service in the Exception's namespace. For other findings, write the name of an external service, or that of an IdentityProvider or the Mesh if the Exception is in "mesh". For "reserved-address", you can also name a Credential or an EdgeGateway. Write "namespace/name" to let this namespace's machines connect to the addresses for another namespace's document.
                   maxLength: 255
                   minLength: 1
                   nullable: true

@@ -5947,10 +5947,10 @@ type Exception struct {
 	//	reserved-address  An external service, a provider's key URL or a bundle endpoint uses a
 	//	                  loopback, link-local, cloud metadata or control plane address.
 	Finding string `protobuf:"bytes,1,opt,name=finding,proto3" json:"finding,omitempty"`
-	// The resource that the Exception applies to. If `finding` is "plaintext", write "service:port" for a
-	// service in the Exception's namespace. For other findings, write the name of an external service. If the
-	// unsafe setting is in an IdentityProvider or the Mesh, write that document's name, and put the Exception
-	// in namespace "mesh".
+	// The resource that the Exception applies to. For "plaintext", write "service:port" for a service in the Exception's
+	// namespace. For other findings, write the name of an external service, or that of an IdentityProvider or the Mesh if
+	// the Exception is in "mesh". For "reserved-address", you can also name a Credential or an EdgeGateway. Write
+	// "namespace/name" to let this namespace's machines connect to the addresses for another namespace's document.
 	Subject string `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"`
 	// The CIDR ranges that the Exception is limited to. For the finding "plaintext", they contain the clients
 	// that may connect without TLS. For the finding "reserved-address", they contain the reserved destination
