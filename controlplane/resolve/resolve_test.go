@@ -311,7 +311,7 @@ func TestUnresolved(t *testing.T) {
 		want := []*ztv1.UnresolvedHost{
 			{
 				Host: "here.example", NamedBy: []string{"Service shop/here"}, Reason: "the host resolves only to reserved addresses: 127.0.0.1, ::1",
-				Hint: "if these addresses are intended, allow them with an Exception (finding: reserved-address)",
+				Hint: "if these addresses are intended, allow them with an Exception (finding: reserved-address) in the namespace whose machine connects",
 			},
 			{
 				Host: "moved.example", NamedBy: []string{"Service shop/moved"}, Reason: "no such host; calls still use the last known addresses: 192.0.2.2",

@@ -60,7 +60,7 @@ func (h *Hosts) problem(host Host) *ztv1.UnresolvedHost {
 	if refused := h.reserved[host.Cluster]; len(refused) == len(l.addresses) {
 		return &ztv1.UnresolvedHost{
 			Reason: "the host resolves only to reserved addresses: " + join(refused),
-			Hint:   "if these addresses are intended, allow them with an Exception (finding: reserved-address)",
+			Hint:   "if these addresses are intended, allow them with an Exception (finding: reserved-address) in the namespace whose machine connects",
 		}
 	}
 	if host.Proxied {

@@ -72,7 +72,8 @@ func (w *trace) causeOf(from *Instance, detail string, d policy.Dial) (cause, hi
 	case has("no route to host", "unreachable"):
 		return "the network has no route to the server", firewall
 	case strings.Contains(flags, "DF"), strings.Contains(flags, "UH"):
-		return "the name has no address that the proxy may use", "check the name's DNS records; a reserved address needs an Exception with \"finding: reserved-address\""
+		return "the name has no address that the proxy may use", "check the name's DNS records; a reserved address needs an Exception with \"finding: reserved-address\" " +
+			"in the namespace whose machine connects"
 	case has("timeout", "timed out") && addsTLS:
 		return "the connection or its TLS handshake timed out", firewall + "; " + w.noTLSHint()
 	case has("timeout", "timed out"):
