@@ -10,18 +10,21 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
 // This file divides a CA's limits among the namespaces that route hosts of a gateway's wildcard listeners. The counts exist
-// only in the leader's memory. Renewals and the gateway's own namespace are never limited.
+// only in the leader's memory. Renewals, the gateway's own namespace and its only other namespace are never limited.
 
 const (
 	// hostsPerPeriod is the share of one namespace. Let's Encrypt issues 50 new certificates a week for a registered domain.
 	hostsPerPeriod = 20
-	sharePeriod    = 7 * 24 * time.Hour
-	letsEncrypt    = "acme-v02.api.letsencrypt.org"
+	// spareHosts is how many new hosts a gateway gets from Let's Encrypt before the hosts that are still in use count.
+	spareHosts  = 40
+	sharePeriod = 7 * 24 * time.Hour
+	letsEncrypt = "acme-v02.api.letsencrypt.org"
 )
 
 const hintShare = "reuse the namespace's former hosts, or ask the gateway's owners for a listener with this host or with a wildcard certificate"
@@ -40,31 +43,55 @@ func (w *worker) tenantOf(host string) *tenant {
 	return w.tenants[namespace]
 }
 
-// takeShare counts the order for a host without a certificate against its namespace's share. If the share is used up, it
-// returns the time at which there is room again, and otherwise the zero time.
-//
-// The limits of most CAs are unknown, and a private CA may have none. There, only the hosts that the namespace has already
-// given up count.
+// onlyTenant returns the only namespace besides its own that a gateway admits, or "" if there is none or there are several.
+func onlyTenant(gateway *spec.Document) string {
+	var admitted []string
+	for _, l := range gateway.GetEdgeGateway().GetListeners() {
+		admitted = append(admitted, l.GetNamespaces()...)
+	}
+	admitted = slices.DeleteFunc(admitted, func(namespace string) bool { return namespace == gateway.Ref().Namespace })
+	if admitted = slices.Compact(admitted); len(admitted) != 1 {
+		return ""
+	}
+	return admitted[0] // a wildcard equals no namespace
+}
+
+// takeShare counts the order for a host without a certificate, unless the result of shareAt is not zero. It returns that result.
 func (w *worker) takeShare(host string, now time.Time) time.Time {
-	t, namespace := w.tenantOf(host), w.hosts[host]
-	maps.DeleteFunc(t.newHosts, func(_ string, at time.Time) bool { return now.Sub(at) >= sharePeriod })
-	if _, counted := t.newHosts[host]; counted || namespace == w.gateway.Namespace {
+	until, t := w.shareAt(host, now), w.tenantOf(host)
+	if _, counted := t.newHosts[host]; !counted && until.IsZero() {
+		t.newHosts[host] = now
+	}
+	return until
+}
+
+// shareAt returns the zero time if the share of a host's namespace has room for the host, and otherwise the time at which
+// it has room again at the latest.
+//
+// The limits of most CAs are unknown, and a private CA may have none. The hosts that a namespace still uses therefore count
+// only when the limit of Let's Encrypt is near.
+func (w *worker) shareAt(host string, now time.Time) time.Time {
+	t, namespace, total := w.tenantOf(host), w.hosts[host], 0
+	for _, each := range w.tenants {
+		maps.DeleteFunc(each.newHosts, func(_ string, at time.Time) bool { return now.Sub(at) >= sharePeriod })
+		total += len(each.newHosts)
+	}
+	if _, counted := t.newHosts[host]; counted || namespace == w.gateway.Namespace || namespace == w.onlyTenant {
 		return time.Time{}
 	}
 	u, err := url.Parse(w.session.url)
-	countAll := err == nil && u.Hostname() == letsEncrypt
+	countAll := err == nil && u.Hostname() == letsEncrypt && total >= spareHosts
 	var used []time.Time
 	for other, at := range t.newHosts {
 		if countAll || w.hosts[other] != namespace {
 			used = append(used, at)
 		}
 	}
-	if len(used) >= hostsPerPeriod {
-		slices.SortFunc(used, time.Time.Compare)
-		return used[len(used)-hostsPerPeriod].Add(sharePeriod)
+	if len(used) < hostsPerPeriod {
+		return time.Time{}
 	}
-	t.newHosts[host] = now
-	return time.Time{}
+	slices.SortFunc(used, time.Time.Compare)
+	return used[len(used)-hostsPerPeriod].Add(sharePeriod)
 }
 
 // postpone returns a task that records why a host has to wait, so that the status shows the reason.

@@ -73,8 +73,29 @@ func TestReplacedHostsUseOnlyTheirShare(t *testing.T) {
 func TestShareAtLetsEncrypt(t *testing.T) {
 	test(t, func(c *cluster) {
 		c.declareShared(letsEncrypt)
-		c.wantIssued("shop", "a", hostsPerPeriod+2, hostsPerPeriod)
+		c.wantIssued("shop", "a", spareHosts+2, spareHosts)
+		c.wantIssued("wiki", "w", hostsPerPeriod+2, hostsPerPeriod)
 		c.wantIssued("edge", "e", hostsPerPeriod+2, hostsPerPeriod+2)
+	})
+}
+
+func TestOnlyTenantNeedsNoShare(t *testing.T) {
+	test(t, func(c *cluster) {
+		c.put(spec.KindEdgeGateway, "edge", "public", "{acme: {directory: 'https://ca.example/dir'}, listeners: [{acme: true, host: '*.corp.example', namespaces: [edge, shop]}]}")
+		c.wantIssued("shop", "a", hostsPerPeriod, hostsPerPeriod)
+		c.wantIssued("shop", "b", 2, 2)
+		c.declareShared("ca.example")
+		c.wantIssued("shop", "c", 2, 0)
+	})
+}
+
+func TestWaitingHostChangesNamespace(t *testing.T) {
+	test(t, func(c *cluster) {
+		c.declareShared("ca.example")
+		c.wantIssued("shop", "a", hostsPerPeriod, hostsPerPeriod)
+		c.wantIssued("shop", "b", 1, 0)
+		c.wantIssued("shop", "a", 1, 1)
+		c.wantIssued("edge", "b", 1, 1)
 	})
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/view"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -53,8 +54,9 @@ type worker struct {
 	settings string            // identifies everything in the spec that can make an order fail
 	changed  time.Time         // when this worker last saw the settings change
 
-	tenants map[string]*tenant // by namespace
-	turns   uint64             // counts the orders
+	tenants    map[string]*tenant // by namespace
+	onlyTenant string             // has nobody to share with; see onlyTenant
+	turns      uint64             // counts the orders
 
 	session   *session
 	busy      map[string]task      // by host
@@ -115,7 +117,7 @@ func (w *worker) step(ctx context.Context) error {
 		return err
 	}
 	ca, hasCA := v.Index.ACME(w.gateway)
-	w.follow(st, v.Index, ca)
+	w.follow(st, v, ca)
 	if hasCA && len(w.hosts) > 0 {
 		if err := w.useAccount(ctx, st, ca); err != nil {
 			return err
@@ -127,15 +129,18 @@ func (w *worker) step(ctx context.Context) error {
 }
 
 // follow reads the gateway's hosts and settings after a change to the spec.
-func (w *worker) follow(st *state.State, ix *policy.Index, ca policy.ACME) {
+func (w *worker) follow(st *state.State, v *view.View, ca policy.ACME) {
 	if w.hosts != nil && w.revision == st.Revision() {
 		return
 	}
 	w.revision, w.hosts = st.Revision(), map[string]string{}
-	for _, c := range ix.Certificates(w.gateway) {
+	for _, c := range v.Index.Certificates(w.gateway) {
 		if c.Credential == (spec.Ref{}) {
-			w.hosts[c.Hosts[0]] = ix.CertificateOwner(w.gateway, c.Hosts[0])
+			w.hosts[c.Hosts[0]] = v.Index.CertificateOwner(w.gateway, c.Hosts[0])
 		}
+	}
+	if d, ok := v.Document(spec.Key{Kind: spec.KindEdgeGateway, Namespace: w.gateway.Namespace, Name: w.gateway.Name}); ok {
+		w.onlyTenant = onlyTenant(d)
 	}
 	d, _ := st.Document(state.Key{Kind: spec.KindEdgeGateway, Namespace: w.gateway.Namespace, Name: w.gateway.Name})
 	settings := fmt.Sprint(d.Revision, ca.Allowed, ca.Proxy)
@@ -167,6 +172,8 @@ func (w *worker) dueAt(r *logv1.ACMECertificate) time.Time {
 		return time.Time{}
 	case f.GetDirectory() != w.session.url:
 		return r.GetRenewAt().AsTime()
+	case f.GetHint() == hintShare && w.shareAt(r.GetHost(), w.cfg.Now()).IsZero(): // for example, another namespace has taken over the host
+		return time.Time{}
 	case f.GetHint() != hintWait && f.GetWhen().AsTime().Before(w.changed): // the change may have removed the cause
 		return w.changed
 	default:
