@@ -27,15 +27,18 @@ func (g *Guard) thinCrowds(ctx context.Context, used uint64) {
 		return
 	}
 	g.crowdChecked = time.Now()
-	if float64(used) > heaplimit.ThinCrowds*float64(g.Limit) || g.connectionShare(ctx) >= heaplimit.ThinCrowds {
-		g.shed(ctx, used, xds.TerminateCrowded(crowdShare, min(g.Limit/heapPerKept, g.MaxConnections/10)), "connections of the busiest addresses")
+	keep := min(g.Limit/heapPerKept, g.MaxConnections/10)
+	if possible := min(float64(g.MaxConnections), g.processNumber("limits", "Max open files")); g.connectionShare(ctx, possible) >= heaplimit.ThinCrowds {
+		keep = min(keep, uint64(possible)/10)
+	} else if float64(used) <= heaplimit.ThinCrowds*float64(g.Limit) {
+		return
 	}
+	g.shed(ctx, used, xds.TerminateCrowded(crowdShare, keep), "connections of the busiest addresses")
 }
 
-// connectionShare returns the share of the possible connections that is in use, which the limit on open files can reduce. It
-// returns 0 without disturbing Envoy if the process has never had nearly that many files.
-func (g *Guard) connectionShare(ctx context.Context) float64 {
-	possible := min(float64(g.MaxConnections), g.processNumber("limits", "Max open files"))
+// connectionShare returns the share of the possible connections that is in use. It returns 0 without disturbing Envoy if the
+// process has never had nearly that many files.
+func (g *Guard) connectionShare(ctx context.Context, possible float64) float64 {
 	if possible == 0 || g.processNumber("status", "FDSize:") < heaplimit.ThinCrowds*possible {
 		return 0
 	}
