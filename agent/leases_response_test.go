@@ -114,6 +114,22 @@ func TestLongResponsesEnd(t *testing.T) {
 	stream.WantOpen(t, bystanders...)
 }
 
+// TestPlaintextOnContinuousPort checks that the streams of an Exception's peer last, although no grant allows them.
+func TestPlaintextOnContinuousPort(t *testing.T) {
+	t.Parallel()
+	w := newResponseWorld(t)
+	w.change("Exception wiki/old", fmt.Sprintf("{finding: plaintext, subject: 'wiki:verified', peers: [127.0.0.1/32], owner: wiki, reason: old client, until: %s}",
+		time.Now().Add(time.Hour).UTC().Format(time.RFC3339)))
+	const url = "http://verified.wiki.wiki.mesh"
+	plain := w.http2Client(w.app.cfg.Address+":8082", nil)
+	streams := []*stream.Echo{w.request(plain, url+"/lines", ""), w.request(plain, url+"/a.B/call", "")}
+	later := w.request(w.web, verifiedURL+"/lines", w.token("anna", time.Hour))
+	w.app.waitMetrics(t, "", `zt_agent_leases{kind="events"} 1`, "zt_agent_leases_unverified 0")
+	w.change("Block mesh/anna", "{users: {provider: corp, subjects: [id-anna]}, reason: left}")
+	stream.WantEnded(t, later) // by now, the earlier streams would have their verdicts too
+	stream.WantOpen(t, streams...)
+}
+
 // TestOwnCredentialsOnContinuousPort checks responses to requests with an Authorization header that only the application
 // understands. They last until their grant is lost.
 func TestOwnCredentialsOnContinuousPort(t *testing.T) {

@@ -154,8 +154,9 @@ func (b *builder) withLease(in *Inbound, authorizer proto.Message) proto.Message
 	}
 	if in.Continuous && b.holdsLeases() {
 		matches := slices.Insert(b.responseMatches(in.Name, portAttributes), 0, b.grpcMatch(in.Name, portAttributes))
-		saved := b.matches(b.filterStateInput(leasecall.LoginKey), fullMatch(`\C*`)) // false for callers outside the mesh
-		add("lease", b.ownedByRequest(allOf(b.requestArrived(), saved), b.leaseFilter(matches...)))
+		// Plaintext callers run this resource too. They must get no lease, because no grant allows their streams.
+		inMesh := b.matches(b.callerInput(), fullMatch(".+"))
+		add("lease", b.ownedByRequest(allOf(b.requestArrived(), inMesh), b.leaseFilter(matches...)))
 	}
 	if measures {
 		filters = append(filters, b.progressFilters()...)
