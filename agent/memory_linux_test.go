@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 
 	"golang.org/x/net/http2"
@@ -212,12 +213,16 @@ func TestCrowdedGateway(t *testing.T) {
 	defer bystander.Close()
 	flood := &tls.Dialer{Config: config, NetDialer: &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(w.caller.Config.Address)}}}
 	w.Until("the agent resets connections", func() bool {
-		for range 100 {
-			if conn, err := flood.DialContext(t.Context(), "tcp", gateway.Config.Address+":"+edgetest.Port); err == nil {
-				t.Cleanup(func() { conn.Close() })
-				io.WriteString(conn, http2.ClientPreface)
-			}
+		var dials sync.WaitGroup // on a busy machine, consecutive handshakes would take too long
+		for range 50 {
+			dials.Go(func() {
+				if conn, err := flood.DialContext(t.Context(), "tcp", gateway.Config.Address+":"+edgetest.Port); err == nil {
+					t.Cleanup(func() { conn.Close() })
+					io.WriteString(conn, http2.ClientPreface)
+				}
+			})
 		}
+		dials.Wait()
 		return strings.Contains(gateway.Log.String(), "connections of the busiest addresses were reset")
 	})
 	w.paths()[3].await(t) // uses a new connection
