@@ -54,6 +54,12 @@ until=$(date -u -d +1day +%FT%TZ)
     document Grant other/x "from: {workloads: [shop/web]}, to: {services: [x]}"
 } >other.yaml
 prints ZT3010 ztctl --config eve.yaml apply -f other.yaml
+await prints consent-missing ztctl status -o json
+gets "403 no-grant" localhost "$explicit/"
+
+step the mesh agrees to the reserved address
+document Exception mesh/local "finding: reserved-address, subject: other/x, peers: [127.0.0.1/32], owner: admin, reason: test, until: \"$until\"" >mesh.yaml
+ztctl apply --merge -f mesh.yaml
 await gets 200 localhost "$explicit/"
 gets "$denied" localhost "http://$nobody/private"
 gets "$denied" localhost "http://$nobody:15001/private"
