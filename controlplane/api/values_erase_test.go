@@ -13,7 +13,6 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
-	"github.com/ztmesh/ztmesh/store/state"
 )
 
 // TestValuesOfOlderLeaders covers the values of shop/key that a leader of release 624cc9fd can leave behind.
@@ -48,25 +47,17 @@ func TestValuesOfOlderLeaders(t *testing.T) {
 		return string(header)
 	}
 
-	t.Run("an unbound value stays usable and becomes bound", func(t *testing.T) {
+	t.Run("a value without a stored use stays usable and unchanged", func(t *testing.T) {
 		f := start(t, policy.BoundUse{})
-		before := value(t, f)
-		if f.bindValues(t.Context(), f.log.State()) || !f.bindValues(t.Context(), f.log.State()) {
-			t.Error("binding the values twice: want a repair only the first time")
+		before := f.log.State().CredentialValue(ref.String())
+		if !f.eraseExceeded(t.Context(), f.log.State()) || !proto.Equal(f.log.State().CredentialValue(ref.String()), before) {
+			t.Error("the leader changed the stored value, want no change")
 		}
-		var b policy.Binding
-		stored := f.log.State().CredentialValue(ref.String())
-		if err := json.Unmarshal(stored.GetBinding(), &b); err != nil || b.Use.Header != "x-api-key" {
-			t.Errorf("got the binding %s, want the header x-api-key", stored.GetBinding())
-		}
-		if after := value(t, f); before != "old" || after != "old" {
-			t.Errorf("got the value %q before the repair and %q after it, want \"old\"", before, after)
-		}
-		if got := state.FormatOf(&logv1.Entry{Op: &logv1.Entry_PutCredential{PutCredential: &logv1.PutCredential{Value: stored}}}); got != 5 {
-			t.Errorf("the repair needs format %d, want 5", got)
+		if got := value(t, f); got != "old" {
+			t.Errorf("got the value %q, want \"old\"", got)
 		}
 	})
-	t.Run("a rename that precedes the repair erases the value", func(t *testing.T) {
+	t.Run("a rename erases a value without a stored use", func(t *testing.T) {
 		f := start(t, policy.BoundUse{})
 		ctx := context.WithValue(t.Context(), callKey{}, call{principal: Principal{Role: RoleAdmin, Name: "root"}, method: "test"})
 		if _, err := f.Apply(ctx, &ztv1.ApplyRequest{Merge: true, Files: files(
@@ -83,7 +74,7 @@ func TestValuesOfOlderLeaders(t *testing.T) {
 		if got := value(t, f); got != "" {
 			t.Errorf("the renamed header gets the value %q, want none", got)
 		}
-		f.bindValues(t.Context(), f.log.State())
+		f.eraseExceeded(t.Context(), f.log.State())
 		if got := f.log.State().CredentialValue(ref.String()); got != nil {
 			t.Errorf("after the repair, got the record %v, want none", got)
 		}

@@ -42,19 +42,17 @@ func exceededAfter(v *logv1.CredentialValue, before policy.BoundUse, ix *policy.
 	return bound.ExceededBy(next)
 }
 
-// Repair returns what a stored value needs because an older server has been the leader. If that server stored the
-// value, the first result is its binding with the Credential's current use. If that server accepted a change that
-// exceeds the value's use, the second result is the reason to erase the value. The record may be nil.
-func Repair(v *logv1.CredentialValue, c *policy.Credential) (binding []byte, erase string) {
+// UseExceeded returns the reason why a stored value must not be sent as the Credential now demands, or "" if there is none.
+// Only an older leader accepts such a change without erasing the value. The record may be nil.
+//
+// A value that an older server stored has no use of its own, and is never rewritten. It is still bound to its Credential's
+// settings, because Checks erases it when they change.
+func UseExceeded(v *logv1.CredentialValue, c *policy.Credential) string {
 	var bound policy.Binding
-	switch {
-	case v.GetVersion() == 0 || c.Use().IsZero() || json.Unmarshal(v.GetBinding(), &bound) != nil:
-		return nil, ""
-	case !bound.Use.IsZero():
-		return nil, bound.Use.ExceededBy(c.Use())
+	if v.GetVersion() == 0 || c.Use().IsZero() || json.Unmarshal(v.GetBinding(), &bound) != nil || bound.Use.IsZero() {
+		return ""
 	}
-	bound.Use = c.Use()
-	return EncodeBinding(bound), ""
+	return bound.Use.ExceededBy(c.Use())
 }
 
 // Usable returns the stored value of a Credential, or nil if the spec has no value that it may use. A change that

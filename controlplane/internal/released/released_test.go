@@ -116,7 +116,7 @@ func TestValuesBecomeBound(t *testing.T) {
 			return must(api.ListCredentials(ctx, &ztv1.ListCredentialsRequest{Namespace: "shop", Name: name}))(t).Credentials[0]
 		}
 		released := st.CredentialValue("shop/" + name)
-		poll.Wait(t, patience, "the server binds the value of "+name, poll.Equal(true, func() bool { return status().Version > released.Version }))
+		equal(t, "the version of "+name, status().Version, released.Version)
 		equal(t, "who set the value of "+name, status().SetBy, released.SetBy)
 		equal(t, "when the value of "+name+" was set", status().SetAt.AsTime(), released.SetAt.AsTime())
 
