@@ -86,10 +86,15 @@ scenario("markup in paths and hosts stays text", async ({ demo, page, visit }) =
   await assertOnlyText(page);
   await visit("/denials?q=alert");
   await shows(region(page, "Explanation"), "Request GET /x", "alert(1)", "injected");
+  await shows(page.getByRole("main"), "only a wildcard could match");
   await assertOnlyText(page);
 
+  // A grant can list this path literally, so the console proposes one.
+  const literal = { ...request, path: "/pasted'$(id)&alert(1)'" };
+  await demo.send(literal, 403);
+  await visit("/denials?q=pasted");
   await paste(demo, (await copyFix(page)).command);
-  await demo.send(request, 200);
+  await demo.send(literal, 200);
   await page.getByRole("link", { name: "Check access" }).click();
   await shows(region(page, "Result"), "Allowed Grant shop/", "alert(1)");
   assert.match(await paste(demo, await copy(region(page, "Result"), "check command")), /^allow/i);
