@@ -17,6 +17,7 @@ var warningCodes = []string{
 	warnRootExpires, warnRootPrepared, warnOldRootExpires, warnBundleExpires, warnUnusableBundle, warnUnusableCA, warnUnusableKeys, warnStreamsUnverified,
 	warnCertificateMissing, warnCertificateExpired, warnCertificateExpiring, warnCertificateRenewal,
 	"quota", "virtual-range", "instance-conflict", warnCredentialMissing, warnRoutingByName, warnOldAgents, warnGatewayUnusable, warnGatewayDown,
+	warnNoConsent,
 	logins.WarnUnchecked, logins.WarnFailing, logins.WarnRefused, warnGrantExpires, warnExceptionExpires, warnSocketLoadBalancing,
 }
 
