@@ -153,6 +153,11 @@ kind: Workload
 metadata: {namespace: reports, name: monthly}
 spec: {}
 ---
+apiVersion: ztmesh.dev/v1alpha1
+kind: Exception
+metadata: {namespace: reports, name: local-partner}
+spec: {finding: reserved-address, subject: legacy/partner, peers: [127.0.0.1/32], owner: ops, reason: no name is looked up, until: "${UNTIL}"}
+---
 # unaccepted-external
 apiVersion: ztmesh.dev/v1alpha1
 kind: Grant
