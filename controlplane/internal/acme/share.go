@@ -19,7 +19,8 @@ import (
 // only in the leader's memory. Renewals, the gateway's own namespace and its only other namespace are never limited.
 
 const (
-	// hostsPerPeriod is the share of one namespace. Let's Encrypt issues 50 new certificates a week for a registered domain.
+	// hostsPerPeriod is how many new hosts one namespace may order in a period.
+	// Let's Encrypt issues 50 new certificates a week for a registered domain.
 	hostsPerPeriod = 20
 	// spareHosts is how many new hosts a gateway gets from Let's Encrypt before the hosts that are still in use count.
 	spareHosts  = 40

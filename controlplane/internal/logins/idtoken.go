@@ -49,8 +49,8 @@ func clientOf(claims map[string]any) string {
 	return client
 }
 
-// GatewayOf describes the gateway to which a verified JWT may have been issued as an ID token, or returns "" if there is
-// none. It does not rely on the nonce, which older servers did not mark, and which the token from a refresh may lack.
+// GatewayOf checks whether a verified JWT could be a gateway's ID token. It returns a description of that gateway, or ""
+// if there is none. It does not rely on the nonce, because older servers did not mark it, and refreshed tokens may lack it.
 func GatewayOf(st *state.State, v *view.View, t policy.Token) string {
 	client := clientOf(t.Claims)
 	p, ok := v.Index.Provider(t.Provider)

@@ -61,7 +61,7 @@ const declarationsClaim = "zt_declared"
 // declarations identifies the claims that the provider declares, which are those that a session stores.
 func (g *gateway) declarations() string { return digest(8, fmt.Sprintf("%q", g.provider.Claims)) }
 
-// findSession returns a session with its details from this server or else from another one, or nil.
+// findSession looks up a session on this server, and then on the other servers. It returns nil if none has the session.
 func (m *Manager) findSession(ctx context.Context, gateway, sessionKey, userKey string) *edgev1.Session {
 	query := &edgev1.FindSessionsRequest{Gateways: []string{gateway}, Id: sessionID(sessionKey, userKey), Details: true}
 	found := m.Find(query).GetSessions()
