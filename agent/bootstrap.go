@@ -3,7 +3,7 @@ package agent
 import (
 	"path/filepath"
 
-	"github.com/ztmesh/ztmesh/internal/privatefile"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/xds"
 )
 

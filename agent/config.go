@@ -16,7 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
 	"github.com/ztmesh/ztmesh/agent/pod"
 	"github.com/ztmesh/ztmesh/identity"
-	"github.com/ztmesh/ztmesh/internal/reach"
+	"github.com/ztmesh/ztmesh/internal/net/reach"
 )
 
 // Config configures an agent. Once the instance is enrolled, only DataDir is required.

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/internal/credentials"
-	"github.com/ztmesh/ztmesh/internal/outside"
-	"github.com/ztmesh/ztmesh/internal/webclient"
+	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
+	"github.com/ztmesh/ztmesh/internal/net/webclient"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -53,7 +53,7 @@ func (a *Agent) tokenClient(c *ztv1.OAuthClient) (*http.Client, error) {
 	}
 	o := webclient.Options{
 		TLS:     &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool()},
-		Allowed: outside.Parse(c.GetAllowedAddresses()), Forbidden: outside.Parse(c.GetForbiddenAddresses()),
+		Allowed: egressaddr.Parse(c.GetAllowedAddresses()), Forbidden: egressaddr.Parse(c.GetForbiddenAddresses()),
 	}
 	if !o.TLS.RootCAs.AppendCertsFromPEM(roots) {
 		return nil, errors.New("there are no CA certificates with which to verify the token endpoint")

@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
-	"github.com/ztmesh/ztmesh/internal/files"
 	"github.com/ztmesh/ztmesh/internal/preflight"
-	"github.com/ztmesh/ztmesh/internal/privatefile"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/trafficstats"
+	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 )
 
 // An Envoy that the agent runs has no flush timer. It sends its traffic counts whenever its statistics are read (see

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/demoidp"
+	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/stream"
 	"github.com/ztmesh/ztmesh/xds"

@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent"
-	"github.com/ztmesh/ztmesh/internal/demoidp"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/browser"
+	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	"github.com/ztmesh/ztmesh/internal/zttest/stream"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"

@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/ztmesh/ztmesh/agent/internal/portal"
-	"github.com/ztmesh/ztmesh/internal/demoidp"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/browser"
+	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"

@@ -4,8 +4,8 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/ztmesh/ztmesh/internal/demoidp"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )

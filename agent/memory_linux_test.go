@@ -18,8 +18,8 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/ztmesh/ztmesh/agent"
-	"github.com/ztmesh/ztmesh/internal/heaplimit"
-	"github.com/ztmesh/ztmesh/internal/tunnelconn"
+	"github.com/ztmesh/ztmesh/internal/net/tunnelconn"
+	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/loadgen"

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
-	"github.com/ztmesh/ztmesh/internal/bearer"
+	"github.com/ztmesh/ztmesh/internal/net/bearer"
 )
 
 // metricsRetry is how often the agent tries to open the metrics port while the host lacks the configured address.

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/ztmesh/ztmesh/agent/internal/reporting"
-	"github.com/ztmesh/ztmesh/internal/privatefile"
-	"github.com/ztmesh/ztmesh/internal/trafficstats"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
+	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 )
 
 // These constants limit how long a stopping agent waits for Envoy to send its last counts, for those counts to arrive,

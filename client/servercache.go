@@ -9,8 +9,8 @@ import (
 	"slices"
 
 	"github.com/ztmesh/ztmesh/identity"
-	"github.com/ztmesh/ztmesh/internal/privatefile"
-	"github.com/ztmesh/ztmesh/internal/reach"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
+	"github.com/ztmesh/ztmesh/internal/net/reach"
 )
 
 // The server addresses that a cluster advertises are cached in a separate file. They are not written to the

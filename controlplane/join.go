@@ -20,7 +20,7 @@ import (
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/identity/atrest"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
-	"github.com/ztmesh/ztmesh/internal/reach"
+	"github.com/ztmesh/ztmesh/internal/net/reach"
 	"github.com/ztmesh/ztmesh/internal/version"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"

@@ -7,7 +7,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/meter"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/reconcile"
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 )
 
 // newMeter returns this server's traffic metrics. p.reconciler must be set before the Meter is used.

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/ztmesh/ztmesh/controlplane/records"
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 	recordsv1 "github.com/ztmesh/ztmesh/proto/zt/records/v1"
 	"github.com/ztmesh/ztmesh/xds"
 )

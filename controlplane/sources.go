@@ -2,8 +2,8 @@ package controlplane
 
 import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/sources"
+	"github.com/ztmesh/ztmesh/controlplane/internal/vault"
 	"github.com/ztmesh/ztmesh/controlplane/view"
-	"github.com/ztmesh/ztmesh/internal/vault"
 )
 
 // vaultClient returns the client for Config.Vault, or the zero value if the field is empty.

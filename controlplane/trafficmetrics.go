@@ -13,7 +13,7 @@ import (
 	"golang.org/x/net/netutil"
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/meter"
-	"github.com/ztmesh/ztmesh/internal/bearer"
+	"github.com/ztmesh/ztmesh/internal/net/bearer"
 )
 
 // TrafficMetrics configures the port on which a server serves traffic metrics to Prometheus. The metrics reveal the

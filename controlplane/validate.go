@@ -13,7 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/upstream"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/identity/atrest"
-	"github.com/ztmesh/ztmesh/internal/reach"
+	"github.com/ztmesh/ztmesh/internal/net/reach"
 )
 
 // Problem describes one invalid field of a Config.

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/disk/journal"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
-	"github.com/ztmesh/ztmesh/internal/journal"
 )
 
 // Journal is a server's issuance journal. It contains one line per Issuance, and each line is durable before

@@ -7,8 +7,8 @@ import (
 	"io"
 	"strings"
 
-	"github.com/ztmesh/ztmesh/internal/textfile"
-	"github.com/ztmesh/ztmesh/internal/wait"
+	"github.com/ztmesh/ztmesh/internal/disk/textfile"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // ReadToken reads a join token from the file at the given path. If the path is "-", it reads from the given

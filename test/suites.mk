@@ -27,7 +27,7 @@ test-race test-components: private race = yes
 ##@ Tests
 .PHONY: test test-race build-race test-times
 # Packages start in this order. The longest ones must not start last, and small ones beside them show progress.
-PACKAGES ?= ./internal/phrase ./agent ./cmd/ztctl ./xds ./internal/... ./controlplane ./test/... ./deploy/... ./cmd/... ./store/... ./...
+PACKAGES ?= ./internal/util/phrase ./agent ./cmd/ztctl ./xds ./internal/... ./controlplane ./test/... ./deploy/... ./cmd/... ./store/... ./...
 # Many tests wait for elections, expirations, and drains, so more tests run at once than there are cores.
 test: envoy ## Run the tests against a real Envoy; TIER=full runs more random rounds, and SEED picks other cases
 	@echo 'building and running the tests ($(TIER) tier, seed $(or $(SEED),1)); each package is listed when it finishes'
@@ -39,8 +39,9 @@ test-times: ## List the 30 slowest tests in the last run of each suite
 
 # RACE_PACKAGES selects the packages that use concurrency. Before a release, run make test-race RACE_PACKAGES=./...
 # SEQUENTIAL excludes the pure packages, in which the import test forbids goroutines, and the suites that check them.
-RACE_PACKAGES ?= $$($(GO) list ./{agent,client,controlplane,identity,internal,store,xds}/... | grep -vE '$(SEQUENTIAL)')
-SEQUENTIAL := /(identity/names|internal/(mdd|phrase|promotion|sockets|trafficlog|typo)|store/state|xds|controlplane/(compile|explain|findings|importer|learn|plan|policy|spec|traffic|why)|internal/zttest/(judge|rapidtest|rbactest|reqgen|script|specgen))$$
+RACE_PACKAGES ?= $$($(GO) list ./{agent,client,cmd/internal,controlplane,identity,internal,store,xds}/... \
+  ./cmd/ztctl/internal/{clusterread,console,gatewayclient,onboard,shell}/... | grep -vE '$(SEQUENTIAL)')
+SEQUENTIAL := /(identity/names|internal/(mdd|sockets|util/phrase|util/typo)|store/state|xds|controlplane/(compile|explain|findings|importer|learn|plan|policy|spec|traffic|why)|internal/zttest/(envoyoracle|rapidtest|rbactest|reqgen|script|specgen))$$
 # By default, every test binary that has the race detector sleeps for one second before it exits.
 test-race: export GORACE ?= atexit_sleep_ms=0
 # ZT_OPS is the number of operations in TestLinearizable.
@@ -111,7 +112,7 @@ mutation-check: ## Check that the tests detect mutations of the policy compiler 
 N ?= 1000000
 .PHONY: fuzz-authz
 fuzz-authz: envoy ## Check that the evaluator and Envoy agree on N random requests; SEED replays a run
-	ZT_PAIRS='$(N)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestRandom$$' ./internal/zttest/judge
+	ZT_PAIRS='$(N)' $(GO) test -count 1 -timeout 0 -v $(TESTFLAGS) -run '^TestRandom$$' ./internal/zttest/envoyoracle
 
 MUTATIONS = $(if $(filter file,$(origin N)),100000,$(N))
 .PHONY: fuzz-certs

@@ -21,7 +21,7 @@ GOWORK=off go run -C tools ./specref -schema <"$new/spec.binpb" >"$new/cmd/ztctl
 
 # listed ROOT prints the repository-relative paths of the generated files under ROOT.
 listed() {
-  (cd "$1" && find proto internal/console docs deploy cmd -path cmd/ztctl/schema.json -o -path deploy/helm/ztmesh/crds.yaml -o -path deploy/helm/ztmesh/templates/_kinds.tpl -o -name '*.pb.go' -o -name '*.pb.gw.go' -o -name '*.swagger.json' -o -path docs/reference/fields.md) | sort
+  (cd "$1" && find proto docs deploy cmd -path cmd/ztctl/schema.json -o -path deploy/helm/ztmesh/crds.yaml -o -path deploy/helm/ztmesh/templates/_kinds.tpl -o -name '*.pb.go' -o -name '*.pb.gw.go' -o -name '*.swagger.json' -o -path docs/reference/fields.md) | sort
 }
 
 stale=0

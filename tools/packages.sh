@@ -36,7 +36,7 @@ copyright() {
     awk 'NF {dirs[$1] = dirs[$1] " " $2 " " $3} END {for (module in dirs) print module dirs[module]}' | sort |
     while read -ra module; do notices "${module[@]}"; done
   printf '%s\n' "$line"
-  cat internal/console/assets/licenses.txt
+  cat cmd/ztctl/internal/console/assets/licenses.txt
 }
 
 # add_console SBOM adds the npm packages that the web console bundles to the SBOM of ztctl.

@@ -22,7 +22,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/ztmesh/ztmesh/identity/names"
-	"github.com/ztmesh/ztmesh/internal/heaplimit"
+	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
 )
 
 // DefaultMaxConnections is the default limit on a proxy's downstream connections.

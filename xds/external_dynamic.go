@@ -21,7 +21,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/ztmesh/ztmesh/internal/outside"
+	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
 )
 
 // The servers cannot know the hosts behind a wildcard or an address range, so the proxy chooses their addresses and
@@ -139,7 +139,7 @@ func (b *builder) reachAddresses(e *Egress, l *listenerv3.Listener, c *clusterv3
 	direct = b.addAuthorityChains(l, l.Name, func(authority string) []*listenerv3.Filter {
 		return []*listenerv3.Filter{b.connectionState(forEnvoy(filterStateValue("envoy.network.transport_socket.original_dst_address", authority))), b.reachProxy(c.Name)}
 	})
-	return b.hostIn(outside.Subtract(outside.Parse(e.Addresses), b.forbiddenFor(e))), b.hostIn(outside.Parse(b.noProxy())), direct
+	return b.hostIn(egressaddr.Subtract(egressaddr.Parse(e.Addresses), b.forbiddenFor(e))), b.hostIn(egressaddr.Parse(b.noProxy())), direct
 }
 
 // reachWildcards is like reachAddresses for a service that has wildcards.
@@ -163,7 +163,7 @@ func (b *builder) reachWildcards(e *Egress, l *listenerv3.Listener, c *clusterv3
 	bypasses = b.hostIn(nil)
 	for _, name := range b.noProxy() {
 		if slices.ContainsFunc(e.Hosts, func(h string) bool {
-			return isWildcard(h) && (strings.HasSuffix(name, h[1:]) || outside.Bypasses([]string{name}, h))
+			return isWildcard(h) && (strings.HasSuffix(name, h[1:]) || egressaddr.Bypasses([]string{name}, h))
 		}) {
 			bypasses = anyOf(bypasses, b.hostMatches(`(.*\.)?`+regexp.QuoteMeta(name)))
 		}
@@ -193,12 +193,12 @@ func (b *builder) hostIn(list []netip.Prefix) *predicate {
 	if len(list) == 0 { // Envoy rejects an empty list
 		return b.hostMatches(`\b\B`)
 	}
-	return b.customMatch(b.filterStateInput(dynamicHostKey), "envoy.matching.matchers.ip", &ipv3.Ip{CidrRanges: ranges(outside.Format(list)), StatPrefix: "zt"})
+	return b.customMatch(b.filterStateInput(dynamicHostKey), "envoy.matching.matchers.ip", &ipv3.Ip{CidrRanges: ranges(egressaddr.Format(list)), StatPrefix: "zt"})
 }
 
 // forbiddenFor returns the addresses that the proxy must not use for a service.
 func (b *builder) forbiddenFor(e *Egress) []netip.Prefix {
-	return outside.Subtract(outside.Parse(b.c.ForbiddenAddresses), outside.Parse(e.AllowedAddresses))
+	return egressaddr.Subtract(egressaddr.Parse(b.c.ForbiddenAddresses), egressaddr.Parse(e.AllowedAddresses))
 }
 
 // resolveHosts makes a cluster resolve the host from destinationState, and connect to the port in dynamicPortKey.
@@ -231,7 +231,7 @@ func (b *builder) dnsCache(e *Egress) *dnscachev3.DnsCacheConfig {
 	}
 	if forbidden := b.forbiddenFor(e); len(forbidden) > 0 {
 		cache.ResolvedAddressFilter = &typematcherv3.AddressMatcher{}
-		for _, r := range ranges(outside.Format(forbidden)) {
+		for _, r := range ranges(egressaddr.Format(forbidden)) {
 			cache.ResolvedAddressFilter.Ranges = append(cache.ResolvedAddressFilter.Ranges, &xcorev3.CidrRange{AddressPrefix: r.AddressPrefix, PrefixLen: r.PrefixLen})
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/outside"
+	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -20,7 +20,7 @@ import (
 // callsOutside returns a workload that has a grant for the given services and for nothing else.
 func callsOutside(services ...xds.Egress) *xds.Config {
 	c := webConfig()
-	c.Destinations, c.TCPCalls, c.Egress, c.ForbiddenAddresses = nil, nil, services, outside.Format(outside.ReservedRanges())
+	c.Destinations, c.TCPCalls, c.Egress, c.ForbiddenAddresses = nil, nil, services, egressaddr.Format(egressaddr.ReservedRanges())
 	for i := range services {
 		if e := &services[i]; e.Protocol.IsHTTP() {
 			e.Rules = []xds.Rule{{Grant: e.Service, Callers: xds.Callers{IDs: []string{c.ID}}}}

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/ztmesh/ztmesh/identity/names"
-	"github.com/ztmesh/ztmesh/internal/outside"
+	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
 )
 
 // ForwardProxy is an HTTP proxy through which connections leave for hosts outside the mesh.
@@ -52,7 +52,7 @@ func (p *ForwardProxy) Cluster() string {
 // covers reports whether connections to a host use the forward proxy. For a wildcard, it reports whether any of them
 // may do so. The receiver may be nil.
 func (p *ForwardProxy) covers(host string) bool {
-	return p != nil && !outside.Bypasses(p.NoProxy, host)
+	return p != nil && !egressaddr.Bypasses(p.NoProxy, host)
 }
 
 // ProxiedClusters returns the names of the clusters that reach an exact host through the forward proxy, sorted.

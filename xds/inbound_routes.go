@@ -3,7 +3,7 @@ package xds
 import (
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
 // inboundRoutes returns the routes that forward a port's requests to the application, provided that the port

@@ -26,8 +26,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/ztmesh/ztmesh/internal/leasecall"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
 // Envoy authorizes a stream only when it starts. To end it later, each stream gets a lease: the gRPC call of an ext_proc

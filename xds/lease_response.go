@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/ztmesh/ztmesh/internal/leasecall"
+	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 )
 
 // An application can keep any response open, whatever its headers say. A response therefore goes without a lease only if

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/ztmesh/ztmesh/internal/heaplimit"
+	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 
-	"github.com/ztmesh/ztmesh/internal/jwtscan"
+	"github.com/ztmesh/ztmesh/internal/net/jwtscan"
 	"github.com/ztmesh/ztmesh/xds"
 )
 

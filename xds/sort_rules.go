@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/ztmesh/ztmesh/internal/wellknown"
+	"github.com/ztmesh/ztmesh/internal/net/wellknown"
 )
 
 // VerdictForbidden is the verdict about a call to a reserved address in the address range of an external service.

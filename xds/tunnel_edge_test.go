@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/logintoken"
-	"github.com/ztmesh/ztmesh/internal/tunnelconn"
+	"github.com/ztmesh/ztmesh/internal/net/tunnelconn"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/xds"
 )
 

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ztmesh/ztmesh/internal/privatefile"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 )
 
 // A file with a single plugin, such as 10-net.conf, cannot hold a chain. The installer leaves such a file to its

@@ -8,7 +8,7 @@ import (
 	"os"
 
 	"github.com/ztmesh/ztmesh/identity"
-	"github.com/ztmesh/ztmesh/internal/privatefile"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 )
 
 // Instance holds the ID and node key of an enrolling instance. Both values stay the same across enrollment

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/wait"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 const (

@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
-	"github.com/ztmesh/ztmesh/internal/broadcast"
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
+	"github.com/ztmesh/ztmesh/internal/util/broadcast"
 )
 
 const (

@@ -17,8 +17,8 @@ import (
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/ztmesh/ztmesh/internal/broadcast"
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
+	"github.com/ztmesh/ztmesh/internal/util/broadcast"
 	"github.com/ztmesh/ztmesh/xds"
 )
 

@@ -20,8 +20,8 @@ import (
 	statusv3 "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/protobuf/types/known/anypb"
 
-	"github.com/ztmesh/ztmesh/internal/broadcast"
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
+	"github.com/ztmesh/ztmesh/internal/util/broadcast"
 	"github.com/ztmesh/ztmesh/internal/zttest/faultydisk"
 	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	"github.com/ztmesh/ztmesh/xds"

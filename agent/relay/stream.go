@@ -12,7 +12,7 @@ import (
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/ztmesh/ztmesh/internal/xdswire"
+	"github.com/ztmesh/ztmesh/internal/wire/xdswire"
 	"github.com/ztmesh/ztmesh/xds"
 )
 

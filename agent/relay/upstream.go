@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
-	"github.com/ztmesh/ztmesh/internal/broadcast"
-	"github.com/ztmesh/ztmesh/internal/reach"
+	"github.com/ztmesh/ztmesh/internal/net/reach"
+	"github.com/ztmesh/ztmesh/internal/util/broadcast"
 	"github.com/ztmesh/ztmesh/xds"
 )
 

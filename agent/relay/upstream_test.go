@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
-	"github.com/ztmesh/ztmesh/internal/broadcast"
+	"github.com/ztmesh/ztmesh/internal/util/broadcast"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 )
 

@@ -15,8 +15,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/ztmesh/ztmesh/internal/settings"
-	"github.com/ztmesh/ztmesh/internal/typo"
+	"github.com/ztmesh/ztmesh/cmd/internal/settings"
+	"github.com/ztmesh/ztmesh/internal/util/typo"
 )
 
 // hintedError is an error with advice for the user.

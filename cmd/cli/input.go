@@ -4,7 +4,7 @@ import (
 	"context"
 	"io"
 
-	"github.com/ztmesh/ztmesh/internal/wait"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // Input wraps a reader so that a blocked Read returns an error as soon as ctx is canceled.

@@ -14,9 +14,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/ztmesh/ztmesh/agent"
-	"github.com/ztmesh/ztmesh/internal/heaplimit"
-	"github.com/ztmesh/ztmesh/internal/settings"
-	"github.com/ztmesh/ztmesh/internal/wait"
+	"github.com/ztmesh/ztmesh/cmd/internal/settings"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
 )
 
 // config is the process configuration. Flags override ZTAGENT_* environment variables, which override the

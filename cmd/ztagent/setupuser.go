@@ -18,7 +18,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/ztmesh/ztmesh/internal/settings"
+	"github.com/ztmesh/ztmesh/cmd/internal/settings"
 )
 
 // packageUser is the Unix user and group that the package creates. The user owns the join tokens and credentials

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane"
-	"github.com/ztmesh/ztmesh/internal/wait"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 

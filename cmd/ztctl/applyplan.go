@@ -10,8 +10,8 @@ import (
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/controlplane/plan"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/parallel"
-	"github.com/ztmesh/ztmesh/internal/textfile"
+	"github.com/ztmesh/ztmesh/internal/disk/textfile"
+	"github.com/ztmesh/ztmesh/internal/util/parallel"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 

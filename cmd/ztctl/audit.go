@@ -14,13 +14,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clusterread"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane/findings"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/clusterread"
-	"github.com/ztmesh/ztmesh/internal/phrase"
-	"github.com/ztmesh/ztmesh/internal/privatefile"
-	"github.com/ztmesh/ztmesh/internal/shell"
-	"github.com/ztmesh/ztmesh/internal/textfile"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
+	"github.com/ztmesh/ztmesh/internal/disk/textfile"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // auditOptions are the flags of `ztctl audit`.

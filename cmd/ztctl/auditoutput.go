@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/findings"
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/version"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/ztmesh/ztmesh/internal/demoidp"
+	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )

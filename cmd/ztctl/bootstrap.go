@@ -18,9 +18,9 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/identity"
-	"github.com/ztmesh/ztmesh/internal/heaplimit"
+	"github.com/ztmesh/ztmesh/internal/net/reach"
 	"github.com/ztmesh/ztmesh/internal/preflight"
-	"github.com/ztmesh/ztmesh/internal/reach"
+	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 

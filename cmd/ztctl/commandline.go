@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ztmesh/ztmesh/internal/shell"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 )
 
 // Hints contain complete commands that the user can paste into a shell. This file builds those commands from

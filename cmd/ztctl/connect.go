@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/ztmesh/ztmesh/internal/gatewayclient"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/gatewayclient"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
 // connectOptions are the flags of ztctl connect.

@@ -16,7 +16,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/browser"
 	"github.com/ztmesh/ztmesh/internal/zttest/connectproxy"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/ztmesh/ztmesh/internal/tunnelconn"
+	"github.com/ztmesh/ztmesh/internal/net/tunnelconn"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	"github.com/ztmesh/ztmesh/xds"
 )

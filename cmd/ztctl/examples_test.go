@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/cmd/cli/clitest"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane"
-	"github.com/ztmesh/ztmesh/internal/shell"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 )
 

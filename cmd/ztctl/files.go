@@ -7,7 +7,7 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/ztmesh/ztmesh/internal/privatefile"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 )
 
 // mustNotExist returns an error if path exists. Call it before asking a server to issue a credential that

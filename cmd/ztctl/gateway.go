@@ -19,9 +19,9 @@ import (
 	"golang.org/x/term"
 
 	"github.com/ztmesh/ztmesh/client"
-	"github.com/ztmesh/ztmesh/internal/gatewayclient"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
-	"github.com/ztmesh/ztmesh/internal/wait"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/gatewayclient"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
 // gatewayOptions are the flags of the commands that call an EdgeGateway instead of the admin port.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/importer"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // skippedInput is a file or directory that an import found but did not read.

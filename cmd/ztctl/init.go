@@ -10,10 +10,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/identity/names"
-	"github.com/ztmesh/ztmesh/internal/shell"
 )
 
 //go:embed starter.yaml

@@ -18,10 +18,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/identity"
-	"github.com/ztmesh/ztmesh/internal/openid"
-	"github.com/ztmesh/ztmesh/internal/shell"
+	"github.com/ztmesh/ztmesh/internal/net/openid"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 

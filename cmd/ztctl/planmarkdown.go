@@ -7,7 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/ztmesh/ztmesh/controlplane/plan"
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // Size limits, in bytes, that keep a plan within GitHub's limit of 65,536 characters per comment.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/learn"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // ownedByCluster reports whether a Kubernetes cluster owns the namespaces of a change. It returns an error if a cluster

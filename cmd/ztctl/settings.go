@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/ztmesh/ztmesh/client"
-	"github.com/ztmesh/ztmesh/internal/settings"
+	"github.com/ztmesh/ztmesh/cmd/internal/settings"
 )
 
 // settingValues holds the settings that all commands share. The settings are read once, before a command

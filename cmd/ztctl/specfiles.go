@@ -17,8 +17,8 @@ import (
 	"golang.org/x/text/transform"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/parallel"
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/parallel"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // maxSpecBytes is the server's limit on the total size of the files in one apply.

@@ -13,11 +13,11 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/trafficlog"
 	"github.com/ztmesh/ztmesh/controlplane/learn"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
-	"github.com/ztmesh/ztmesh/internal/phrase"
-	"github.com/ztmesh/ztmesh/internal/trafficlog"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // suggestOptions are the flags of `ztctl suggest`.

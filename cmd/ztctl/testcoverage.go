@@ -8,7 +8,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // coverage describes which enforced grants are exercised by tests.

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/cmd/cli"
-	"github.com/ztmesh/ztmesh/internal/console"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/console"
 	"github.com/ztmesh/ztmesh/internal/version"
 )
 

@@ -9,11 +9,11 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/trafficlog"
 	"github.com/ztmesh/ztmesh/controlplane/learn"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
-	"github.com/ztmesh/ztmesh/internal/phrase"
-	"github.com/ztmesh/ztmesh/internal/trafficlog"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 func (a *app) newUnused() *cobra.Command {

@@ -18,7 +18,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/identity"
-	"github.com/ztmesh/ztmesh/internal/reach"
+	"github.com/ztmesh/ztmesh/internal/net/reach"
 	"github.com/ztmesh/ztmesh/internal/version"
 )
 

@@ -14,9 +14,9 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/ztmesh/ztmesh/cmd/internal/settings"
 	"github.com/ztmesh/ztmesh/controlplane"
-	"github.com/ztmesh/ztmesh/internal/settings"
-	"github.com/ztmesh/ztmesh/internal/wait"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/store"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane"
-	"github.com/ztmesh/ztmesh/internal/wait"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/store"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/internal/claims"
-	"github.com/ztmesh/ztmesh/internal/nodeheader"
+	"github.com/ztmesh/ztmesh/internal/wire/nodeheader"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/claims"
-	"github.com/ztmesh/ztmesh/internal/nodeheader"
+	"github.com/ztmesh/ztmesh/internal/wire/nodeheader"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"

@@ -7,7 +7,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/refusals"
-	"github.com/ztmesh/ztmesh/internal/journal"
+	"github.com/ztmesh/ztmesh/internal/disk/journal"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )

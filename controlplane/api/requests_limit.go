@@ -4,7 +4,7 @@ import (
 	"iter"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )

@@ -8,7 +8,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/internal/locate"
-	"github.com/ztmesh/ztmesh/internal/reach"
+	"github.com/ztmesh/ztmesh/internal/net/reach"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store"
 )

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
-	"github.com/ztmesh/ztmesh/internal/outside"
+	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -39,6 +39,6 @@ func ForbiddenAddresses(ix *policy.Index, servers []netip.Addr) []string {
 	}
 	// Leave out what is reserved anyway. A server's own name often resolves to a loopback address only on that
 	// server, and the result should be the same on every server.
-	reserved := outside.ReservedRanges()
-	return outside.Format(append(reserved, outside.WithEmbeddings(outside.Subtract(own, reserved)...)...))
+	reserved := egressaddr.ReservedRanges()
+	return egressaddr.Format(append(reserved, egressaddr.WithEmbeddings(egressaddr.Subtract(own, reserved)...)...))
 }

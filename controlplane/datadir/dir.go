@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/identity/atrest"
-	"github.com/ztmesh/ztmesh/internal/files"
-	"github.com/ztmesh/ztmesh/internal/privatefile"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/store"
 )
 

@@ -15,7 +15,7 @@ import (
 	"path/filepath"
 
 	"github.com/ztmesh/ztmesh/identity"
-	"github.com/ztmesh/ztmesh/internal/privatefile"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 )
 
 // Joining returns the path of the file that lets an unfinished join be resumed. See JoinKey.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/identity/atrest"
-	"github.com/ztmesh/ztmesh/internal/privatefile"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 )
 
 // jwtKeysPurpose is the additional authenticated data for the JWT-SVID key file.

@@ -13,7 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/upstream"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/identity/atrest"
-	"github.com/ztmesh/ztmesh/internal/privatefile"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 

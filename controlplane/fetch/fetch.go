@@ -10,7 +10,7 @@ import (
 	"net/netip"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
-	"github.com/ztmesh/ztmesh/internal/webclient"
+	"github.com/ztmesh/ztmesh/internal/net/webclient"
 )
 
 // ErrReserved is returned when a host resolves to a reserved address that no Exception allows.

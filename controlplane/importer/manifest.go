@@ -10,7 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/wellknown"
+	"github.com/ztmesh/ztmesh/internal/net/wellknown"
 )
 
 const (

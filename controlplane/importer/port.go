@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/phrase"
-	"github.com/ztmesh/ztmesh/internal/wellknown"
+	"github.com/ztmesh/ztmesh/internal/net/wellknown"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // The protocols of a Workload's ports.

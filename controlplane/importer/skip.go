@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ztmesh/ztmesh/internal/phrase"
-	"github.com/ztmesh/ztmesh/internal/typo"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/typo"
 )
 
 // policyKinds lists the kinds of objects that can deny requests, in both supported and unsupported products.

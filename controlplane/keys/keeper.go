@@ -13,8 +13,8 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/cluster"
 	"github.com/ztmesh/ztmesh/controlplane/datadir"
 	"github.com/ztmesh/ztmesh/identity/atrest"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
-	"github.com/ztmesh/ztmesh/internal/files"
 	"github.com/ztmesh/ztmesh/store"
 	"github.com/ztmesh/ztmesh/store/state"
 )

@@ -26,8 +26,8 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity/names"
-	"github.com/ztmesh/ztmesh/internal/broadcast"
-	"github.com/ztmesh/ztmesh/internal/wait"
+	"github.com/ztmesh/ztmesh/internal/util/broadcast"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // Source specifies how to connect to a Kubernetes cluster.

@@ -31,8 +31,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/ztmesh/ztmesh/controlplane/view"
-	"github.com/ztmesh/ztmesh/internal/broadcast"
-	"github.com/ztmesh/ztmesh/internal/wait"
+	"github.com/ztmesh/ztmesh/internal/util/broadcast"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"

@@ -12,7 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/client-go/dynamic"
 
-	"github.com/ztmesh/ztmesh/internal/wait"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // A firewall between the API server and the webhooks goes unnoticed until the first pod is rejected. Each server

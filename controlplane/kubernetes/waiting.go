@@ -19,7 +19,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/attest"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 

@@ -3,7 +3,7 @@ package plan
 import (
 	"fmt"
 
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // maxInLine is the maximum number of workloads that a line names.

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/outside"
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // A reserved address, such as a loopback or metadata address, belongs to the machine that connects to it. Only that
@@ -77,7 +77,7 @@ func whyWithheld(caller, service spec.Ref) string {
 
 // exceeds reports whether wanted has an address that allowed lacks.
 func exceeds(wanted, allowed []netip.Prefix) bool {
-	return len(wanted) > 0 && len(outside.Subtract(wanted, allowed)) > 0
+	return len(wanted) > 0 && len(egressaddr.Subtract(wanted, allowed)) > 0
 }
 
 // LintConsent returns the warnings about documents that depend on another namespace's consent and do not have it. It

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/jwtscan"
+	"github.com/ztmesh/ztmesh/internal/net/jwtscan"
 )
 
 // Decision is the result of evaluating one Request.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/mdd"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/mdd"
 )
 
 // Change is a set of requests whose decision changes.

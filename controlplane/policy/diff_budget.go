@@ -3,7 +3,7 @@ package policy
 import (
 	"errors"
 
-	"github.com/ztmesh/ztmesh/internal/mdd"
+	"github.com/ztmesh/ztmesh/controlplane/internal/mdd"
 )
 
 // The work of comparing sets of requests is counted in steps, so that the outcome does not depend on the machine. A step

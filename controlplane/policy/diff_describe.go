@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/ztmesh/ztmesh/internal/mdd"
+	"github.com/ztmesh/ztmesh/controlplane/internal/mdd"
 )
 
 // piece is a set of requests with its description.

@@ -3,8 +3,8 @@ package policy
 import (
 	"slices"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/mdd"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/mdd"
 )
 
 // subtraction finds the requests that one access set (a) allows and another (b) denies. The two sets come from different

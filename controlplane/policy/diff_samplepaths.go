@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/ztmesh/ztmesh/internal/mdd"
+	"github.com/ztmesh/ztmesh/controlplane/internal/mdd"
 )
 
 // pathSample is a canonical path and its decoded form. See readPath.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/mdd"
+	"github.com/ztmesh/ztmesh/controlplane/internal/mdd"
 )
 
 // zonesHorizon is how far ahead to sample when time windows use different time zones. It is long enough to

@@ -3,7 +3,7 @@ package policy
 import (
 	"slices"
 
-	"github.com/ztmesh/ztmesh/internal/mdd"
+	"github.com/ztmesh/ztmesh/controlplane/internal/mdd"
 )
 
 // search looks for a request that is in one set but in none of many others.

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/mdd"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/mdd"
 )
 
 // This file expresses the steps of Index.Visit as access sets. TestDiffWithRoutes verifies that the two agree.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/mdd"
+	"github.com/ztmesh/ztmesh/controlplane/internal/mdd"
 )
 
 // space performs set operations on requests. There are infinitely many requests, but a given list of clauses

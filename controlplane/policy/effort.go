@@ -4,8 +4,8 @@ import (
 	"errors"
 	"math"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/mdd"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/mdd"
 )
 
 // effort limits the work spent on checking the Assertion statements of one namespace. Without a limit, one

@@ -3,8 +3,8 @@ package policy
 import (
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/mdd"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/mdd"
 )
 
 // DiffAsIfMany is like Diff, but treats any number of grants as many. Its sets overlap only if the last parameter is true.

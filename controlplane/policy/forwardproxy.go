@@ -5,7 +5,7 @@ import (
 	"strconv"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/outside"
+	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -48,7 +48,7 @@ func (ix *Index) ForwardProxy() *ForwardProxy { return ix.mesh.forwardProxy }
 
 // Covers reports whether connections to a host use the proxy. The receiver may be nil.
 func (p *ForwardProxy) Covers(host string) bool {
-	return p != nil && !outside.Bypasses(p.NoProxy, host)
+	return p != nil && !egressaddr.Bypasses(p.NoProxy, host)
 }
 
 // Equal reports whether two proxies have the same settings. Either may be nil.
@@ -63,7 +63,7 @@ func (ix *Index) ForwardProxyHost() (ExternalHost, bool) {
 	}
 	return ExternalHost{
 		Subject: spec.Key{Kind: spec.KindMesh, Namespace: ref.Namespace, Name: ref.Name}, Host: p.Host, Port: p.Port,
-		Allowed: outside.Parse([]string{"0.0.0.0/0", "::/0"}),
+		Allowed: egressaddr.Parse([]string{"0.0.0.0/0", "::/0"}),
 	}, true
 }
 

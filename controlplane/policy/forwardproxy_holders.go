@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/outside"
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // The forward proxy would refuse a call from a proxy that lacks its Credential. Such a call is therefore denied by the
@@ -28,7 +28,7 @@ func (p *ForwardProxy) MayHold(ref spec.Ref) bool {
 func (ix *Index) needsHolder(e *External) bool {
 	p := ix.ForwardProxy()
 	return p.limitsHolders() && (slices.ContainsFunc(e.Hosts, p.Covers) || ix.ProxiesTokenRequests(e.Credential) ||
-		len(outside.Subtract(e.Addresses, outside.Parse(p.NoProxy))) > 0)
+		len(egressaddr.Subtract(e.Addresses, egressaddr.Parse(p.NoProxy))) > 0)
 }
 
 // lacksProxyCredential reports whether a workload or gateway cannot connect to an external service, because it is not a holder.

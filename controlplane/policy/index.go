@@ -2,7 +2,7 @@ package policy
 
 import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/radix"
+	"github.com/ztmesh/ztmesh/internal/util/radix"
 )
 
 // Index is an immutable set of documents, indexed for the queries in this package. The With method returns a

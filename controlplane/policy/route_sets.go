@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/mdd"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/mdd"
 )
 
 // This file expresses the rules of a route as sets of requests. Grants judge the request that the callee receives, so a

@@ -10,7 +10,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/cluster"
 	"github.com/ztmesh/ztmesh/controlplane/internal/claims"
-	"github.com/ztmesh/ztmesh/internal/broadcast"
+	"github.com/ztmesh/ztmesh/internal/util/broadcast"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds/serve"
 )

@@ -8,7 +8,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/cluster"
 	"github.com/ztmesh/ztmesh/controlplane/internal/claims"
-	"github.com/ztmesh/ztmesh/internal/wait"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )

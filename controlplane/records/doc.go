@@ -12,7 +12,7 @@
 //   - Memory and disk use are bounded. A workload that reports too many requests loses its own records first.
 //   - Every loss of records appears as a gap in the coverage.
 //
-// The package does not use internal/chain, because a hash chain does not allow records to be lost or
+// The package does not use internal/disk/chain, because a hash chain does not allow records to be lost or
 // rewritten. Package decisions creates the records, and package api filters them. All methods are safe for
 // concurrent use.
 package records

@@ -31,7 +31,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
 
-	"github.com/ztmesh/ztmesh/internal/journal"
+	"github.com/ztmesh/ztmesh/internal/disk/journal"
 )
 
 // These constants limit how much each Flush writes to the log. A Flush writes one line per distinct

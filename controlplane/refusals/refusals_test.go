@@ -17,7 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/ztmesh/ztmesh/controlplane/refusals"
-	"github.com/ztmesh/ztmesh/internal/journal"
+	"github.com/ztmesh/ztmesh/internal/disk/journal"
 )
 
 var start = time.Date(2026, 11, 1, 12, 0, 0, 0, time.UTC)

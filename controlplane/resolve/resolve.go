@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/outside"
+	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -67,7 +67,7 @@ func (h Host) equal(o Host) bool {
 
 // permits reports whether proxies may call the host at an address, given the addresses of the servers.
 func (h Host) permits(a netip.Addr, servers map[netip.Addr]bool) bool {
-	return !outside.Reserved(a) && !servers[a] || outside.Contains(h.Allowed, a)
+	return !egressaddr.Reserved(a) && !servers[a] || egressaddr.Contains(h.Allowed, a)
 }
 
 // Config configures Hosts.

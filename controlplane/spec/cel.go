@@ -15,7 +15,7 @@ import (
 	"cel.dev/cel-go/common/overloads"
 	"cel.dev/cel-go/common/types"
 
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // maxCEL limits the length of an expression, and maxCELDepth limits its nesting depth. These limits also

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/ztmesh/ztmesh/internal/wellknown"
+	"github.com/ztmesh/ztmesh/internal/net/wellknown"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 

@@ -3,7 +3,7 @@ package spec
 import (
 	"net/netip"
 
-	"github.com/ztmesh/ztmesh/internal/outside"
+	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
 )
 
 // Reserved reports whether connecting to addr requires an Exception. An address is reserved if it is local to
@@ -13,11 +13,11 @@ import (
 // Requiring an Exception prevents server-side request forgery, in which an attacker supplies a host name that
 // directs a control plane or its proxies to a reserved address. CVE-2021-32783, CVE-2022-29153 and
 // CVE-2026-41413 are examples of this attack.
-func Reserved(addr netip.Addr) bool { return outside.Reserved(addr) }
+func Reserved(addr netip.Addr) bool { return egressaddr.Reserved(addr) }
 
 // onlyReserved reports whether a range contains only reserved addresses.
 func onlyReserved(p netip.Prefix) bool {
-	return len(outside.Subtract([]netip.Prefix{p}, outside.ReservedRanges())) == 0
+	return len(egressaddr.Subtract([]netip.Prefix{p}, egressaddr.ReservedRanges())) == 0
 }
 
 // classE is the range that is reserved for future use, which large Kubernetes clusters use for pods and Services.

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/identity/names"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 

@@ -21,7 +21,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/certcheck"
-	"github.com/ztmesh/ztmesh/internal/privatefile"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 )
 
 // CA is an upstream CA.

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
+	vaultapi "github.com/ztmesh/ztmesh/controlplane/internal/vault"
 	"github.com/ztmesh/ztmesh/identity"
-	vaultapi "github.com/ztmesh/ztmesh/internal/vault"
 )
 
 // nearRootEnd is the margin for the difference between this server's clock and Vault's clock.

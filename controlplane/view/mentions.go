@@ -4,7 +4,7 @@ import (
 	"iter"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/radix"
+	"github.com/ztmesh/ztmesh/internal/util/radix"
 )
 
 // mentions is a reverse index of the references between documents. Each key consists of the referenced target

@@ -2,7 +2,7 @@ package view
 
 import (
 	"github.com/ztmesh/ztmesh/controlplane/internal/quota"
-	"github.com/ztmesh/ztmesh/internal/radix"
+	"github.com/ztmesh/ztmesh/internal/util/radix"
 )
 
 // Tally returns the totals of a namespace's documents.

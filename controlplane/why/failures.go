@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )

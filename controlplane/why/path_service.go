@@ -8,7 +8,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/typo"
+	"github.com/ztmesh/ztmesh/internal/util/typo"
 	"github.com/ztmesh/ztmesh/xds"
 )
 

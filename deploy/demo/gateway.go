@@ -18,8 +18,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/demoidp"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 )
 
 const (

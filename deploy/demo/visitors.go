@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/browser"
 )
 

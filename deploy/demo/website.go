@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
 const homePage = `<!doctype html>

@@ -14,8 +14,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/internal/disk/textfile"
 	"github.com/ztmesh/ztmesh/internal/secret"
-	"github.com/ztmesh/ztmesh/internal/textfile"
 )
 
 // ErrSealed is returned when data cannot be decrypted. The data is either damaged, or was encrypted with a

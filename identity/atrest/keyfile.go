@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ztmesh/ztmesh/internal/privatefile"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 )
 
 // CreateKeyFile writes keys to a new key file. It never replaces an existing file, because data encrypted

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/privatefile"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/secret"
 )
 

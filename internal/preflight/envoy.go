@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // MinEnvoy is the oldest Envoy release that accepts the configuration that the servers generate. Older releases

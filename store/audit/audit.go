@@ -30,8 +30,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/chain"
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/chain"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 	"github.com/ztmesh/ztmesh/store/state"
 )
 

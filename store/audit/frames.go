@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/chain"
+	"github.com/ztmesh/ztmesh/internal/disk/chain"
 	"github.com/ztmesh/ztmesh/store/state"
 )
 

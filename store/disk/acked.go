@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 )
 
 // The acked type identifies the last log entry and the last snapshot that are known to be durable on this

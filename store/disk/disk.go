@@ -44,7 +44,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 )
 
 // MaxEntry is the maximum size of an entry, in bytes. It is slightly less than 64 MiB to leave room for the

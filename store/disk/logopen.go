@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 )
 
 // OpenLog opens or creates the log in dir. It reads the whole log, typically a few thousand entries, so that

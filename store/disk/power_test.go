@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 	"golang.org/x/sys/unix"
 
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 	"github.com/ztmesh/ztmesh/internal/zttest/faultydisk"
 	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"

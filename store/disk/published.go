@@ -5,8 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
-	"github.com/ztmesh/ztmesh/internal/files"
 )
 
 // publishedFile stores the log index of the last state that was published to watchers. A server that restarts

@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 )
 
 // A segment is a log file that contains consecutive entries. Its layout is:

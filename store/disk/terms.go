@@ -9,7 +9,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 )
 
 // The terms type implements raft.StableStore. It stores this server's term and vote, which must never be

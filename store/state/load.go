@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/ztmesh/ztmesh/internal/radix"
+	"github.com/ztmesh/ztmesh/internal/util/radix"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 

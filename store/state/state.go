@@ -25,7 +25,7 @@ import (
 	"iter"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/radix"
+	"github.com/ztmesh/ztmesh/internal/util/radix"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/ztmesh/ztmesh/internal/radix"
+	"github.com/ztmesh/ztmesh/internal/util/radix"
 )
 
 // A digest is the sum, modulo 2^256, of the SHA-256 hashes of all records in a set. The order of the records

@@ -1,5 +1,5 @@
 // Package e2e_test tests complete meshes with real servers, real Envoy proxies and raw requests.
-// Authorization decisions for individual requests are tested in internal/zttest/judge.
+// Authorization decisions for individual requests are tested in internal/zttest/envoyoracle.
 package e2e_test
 
 import (

@@ -38,201 +38,203 @@ type row struct {
 // packages.
 var table = map[string]row{
 	// General-purpose helpers that do not depend on the product.
-	"internal/bearer":      {imports: []string{"internal/textfile"}},
-	"internal/benchport":   {},
-	"internal/broadcast":   {},
-	"internal/fair":        {},
-	"internal/certcheck":   {pure: true},
-	"internal/failpoint":   {},
-	"internal/files":       {},
-	"internal/chain":       {imports: []string{"internal/files"}},
-	"internal/journal":     {imports: []string{"internal/chain", "internal/files"}},
-	"internal/mdd":         {pure: true},
-	"internal/nodeheader":  {},
-	"internal/openid":      {},
-	"internal/outside":     {pure: true},
-	"internal/parallel":    {},
-	"internal/phrase":      {pure: true},
-	"internal/preflight":   {imports: []string{"internal/phrase"}},
-	"internal/radix":       {pure: true},
-	"internal/reach":       {},
-	"internal/secret":      {},
-	"internal/shell":       {pure: true},
-	"internal/textfile":    {},
-	"internal/heaplimit":   {pure: true},
-	"internal/typo":        {pure: true},
-	"internal/version":     {},
-	"internal/wait":        {},
-	"internal/wellknown":   {pure: true},
-	"internal/privatefile": {imports: []string{"internal/failpoint", "internal/files"}},
-	"internal/webclient":   {imports: []string{"internal/outside"}},
-	"internal/settings":    {imports: []string{"internal/textfile", "internal/typo"}},
+	"internal/net/bearer":       {imports: []string{"internal/disk/textfile"}},
+	"internal/benchport":        {},
+	"internal/util/broadcast":   {},
+	"internal/util/fair":        {},
+	"internal/certcheck":        {pure: true},
+	"internal/failpoint":        {},
+	"internal/disk/files":       {},
+	"internal/disk/chain":       {imports: []string{"internal/disk/files"}},
+	"internal/disk/journal":     {imports: []string{"internal/disk/chain", "internal/disk/files"}},
+	"controlplane/internal/mdd": {pure: true},
+	"internal/wire/nodeheader":  {},
+	"internal/net/openid":       {},
+	"internal/net/egressaddr":   {pure: true},
+	"internal/util/parallel":    {},
+	"internal/util/phrase":      {pure: true},
+	"internal/preflight":        {imports: []string{"internal/util/phrase"}},
+	"internal/util/radix":       {pure: true},
+	"internal/net/reach":        {},
+	"internal/secret":           {},
+	"cmd/ztctl/internal/shell":  {pure: true},
+	"internal/disk/textfile":    {},
+	"internal/wire/heaplimit":   {pure: true},
+	"internal/util/typo":        {pure: true},
+	"internal/version":          {},
+	"internal/util/wait":        {},
+	"internal/net/wellknown":    {pure: true},
+	"internal/disk/privatefile": {imports: []string{"internal/failpoint", "internal/disk/files"}},
+	"internal/net/webclient":    {imports: []string{"internal/net/egressaddr"}},
+	"cmd/internal/settings":     {imports: []string{"internal/disk/textfile", "internal/util/typo"}},
 
 	// Three foundations that do not import each other: identities, replicated state and Envoy configuration.
 	"identity": {imports: []string{
-		"identity/atrest", "identity/names", "internal/certcheck", "internal/failpoint", "internal/files", "internal/journal", "internal/privatefile", "internal/secret", "internal/textfile", "internal/wait",
+		"identity/atrest", "identity/names", "internal/certcheck", "internal/failpoint", "internal/disk/files", "internal/disk/journal", "internal/disk/privatefile", "internal/secret", "internal/disk/textfile", "internal/util/wait",
 	}},
-	"identity/atrest":        {imports: []string{"internal/privatefile", "internal/secret", "internal/textfile"}},
-	"identity/names":         {pure: true},
-	"store":                  {imports: []string{"internal/failpoint", "internal/files", "store/audit", "store/disk", "store/state"}},
-	"store/audit":            {imports: []string{"internal/chain", "internal/files", "store/state"}},
-	"store/disk":             {imports: []string{"internal/failpoint", "internal/files"}},
-	"store/state":            {pure: true, imports: []string{"internal/radix"}},
-	"internal/jwtscan":       {pure: true},
-	"internal/logintoken":    {pure: true},
-	"internal/people":        {},
-	"internal/tunnelconn":    {},
-	"internal/gatewayclient": {imports: []string{"internal/files", "internal/logintoken", "internal/privatefile", "internal/tunnelconn", "internal/wait", "internal/webclient", "xds"}},
-	"xds":                    {pure: true, imports: []string{"identity/names", "internal/heaplimit", "internal/leasecall", "internal/logintoken", "internal/outside", "internal/wellknown"}},
-	"internal/leasecall":     {pure: true, imports: []string{"internal/logintoken"}},
-	"xds/serve":              {imports: []string{"internal/xdswire", "xds"}},
-	"internal/xdswire":       {imports: []string{"xds"}},
+	"identity/atrest":                  {imports: []string{"internal/disk/privatefile", "internal/secret", "internal/disk/textfile"}},
+	"identity/names":                   {pure: true},
+	"store":                            {imports: []string{"internal/failpoint", "internal/disk/files", "store/audit", "store/disk", "store/state"}},
+	"store/audit":                      {imports: []string{"internal/disk/chain", "internal/disk/files", "store/state"}},
+	"store/disk":                       {imports: []string{"internal/failpoint", "internal/disk/files"}},
+	"store/state":                      {pure: true, imports: []string{"internal/util/radix"}},
+	"internal/net/jwtscan":             {pure: true},
+	"internal/wire/logintoken":         {pure: true},
+	"internal/people":                  {},
+	"internal/net/tunnelconn":          {},
+	"cmd/ztctl/internal/gatewayclient": {imports: []string{"internal/disk/files", "internal/wire/logintoken", "internal/disk/privatefile", "internal/net/tunnelconn", "internal/util/wait", "internal/net/webclient", "xds"}},
+	"xds":                              {pure: true, imports: []string{"identity/names", "internal/wire/heaplimit", "internal/wire/leasecall", "internal/wire/logintoken", "internal/net/egressaddr", "internal/net/wellknown"}},
+	"internal/wire/leasecall":          {pure: true, imports: []string{"internal/wire/logintoken"}},
+	"xds/serve":                        {imports: []string{"internal/wire/xdswire", "xds"}},
+	"internal/wire/xdswire":            {imports: []string{"xds"}},
 
 	// The traffic counts that proxies, agents, servers and clients exchange.
-	"internal/trafficstats": {imports: []string{"xds"}},
+	"internal/wire/trafficstats": {imports: []string{"xds"}},
 
 	// The pure core, which turns documents into decisions and proxy configuration.
-	"controlplane/spec":     {pure: true, imports: []string{"identity/names", "internal/certcheck", "internal/logintoken", "internal/outside", "internal/phrase", "internal/typo", "internal/wellknown"}},
-	"controlplane/policy":   {pure: true, imports: []string{"controlplane/spec", "identity/names", "internal/certcheck", "internal/jwtscan", "internal/mdd", "internal/outside", "internal/phrase", "internal/radix", "internal/wellknown"}},
-	"controlplane/plan":     {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/phrase"}},
-	"controlplane/compile":  {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/outside", "xds"}},
+	"controlplane/spec":     {pure: true, imports: []string{"identity/names", "internal/certcheck", "internal/wire/logintoken", "internal/net/egressaddr", "internal/util/phrase", "internal/util/typo", "internal/net/wellknown"}},
+	"controlplane/policy":   {pure: true, imports: []string{"controlplane/spec", "identity/names", "internal/certcheck", "internal/net/jwtscan", "controlplane/internal/mdd", "internal/net/egressaddr", "internal/util/phrase", "internal/util/radix", "internal/net/wellknown"}},
+	"controlplane/plan":     {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/util/phrase"}},
+	"controlplane/compile":  {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/net/egressaddr", "xds"}},
 	"controlplane/budget":   {pure: true, imports: []string{"controlplane/spec"}},
-	"controlplane/importer": {pure: true, imports: []string{"controlplane/spec", "identity/names", "internal/phrase", "internal/typo", "internal/wellknown"}},
+	"controlplane/importer": {pure: true, imports: []string{"controlplane/spec", "identity/names", "internal/util/phrase", "internal/util/typo", "internal/net/wellknown"}},
 	"controlplane/explain":  {pure: true, imports: []string{"controlplane/policy", "controlplane/spec"}},
-	"controlplane/why":      {pure: true, imports: []string{"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/phrase", "internal/typo", "xds"}},
+	"controlplane/why":      {pure: true, imports: []string{"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/util/phrase", "internal/util/typo", "xds"}},
 	"controlplane/traffic":  {pure: true, imports: []string{"controlplane/policy", "controlplane/spec"}},
-	"controlplane/learn":    {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/traffic", "identity/names", "internal/phrase"}},
-	"controlplane/findings": {pure: true, imports: []string{"controlplane/internal/sockets", "controlplane/learn", "controlplane/policy", "controlplane/spec", "internal/phrase"}},
+	"controlplane/learn":    {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/traffic", "identity/names", "internal/util/phrase"}},
+	"controlplane/findings": {pure: true, imports: []string{"controlplane/internal/sockets", "controlplane/learn", "controlplane/policy", "controlplane/spec", "internal/util/phrase"}},
 	"controlplane/view": {imports: []string{
-		"controlplane/compile", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "internal/certcheck", "internal/parallel", "internal/radix", "store/state", "xds",
+		"controlplane/compile", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "internal/certcheck", "internal/util/parallel", "internal/util/radix", "store/state", "xds",
 	}},
 
 	// The server's components, from storage to the network APIs.
-	"internal/vault":                {imports: []string{"internal/privatefile"}},
-	"controlplane/upstream":         {imports: []string{"identity", "internal/certcheck", "internal/privatefile", "internal/vault"}},
-	"controlplane/internal/sources": {imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/view", "internal/vault", "internal/wait", "store/state"}},
+	"controlplane/internal/vault":   {imports: []string{"internal/disk/privatefile"}},
+	"controlplane/upstream":         {imports: []string{"identity", "internal/certcheck", "internal/disk/privatefile", "controlplane/internal/vault"}},
+	"controlplane/internal/sources": {imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/view", "controlplane/internal/vault", "internal/util/wait", "store/state"}},
 	"controlplane/datadir": {imports: []string{
-		"controlplane/upstream", "identity", "identity/atrest", "internal/failpoint", "internal/files", "internal/privatefile", "store", "store/state",
+		"controlplane/upstream", "identity", "identity/atrest", "internal/failpoint", "internal/disk/files", "internal/disk/privatefile", "store", "store/state",
 	}},
 	"controlplane/recovery": {imports: []string{
-		"controlplane/datadir", "controlplane/upstream", "identity", "identity/atrest", "internal/failpoint", "internal/privatefile", "internal/textfile", "internal/wait", "store", "store/state",
+		"controlplane/datadir", "controlplane/upstream", "identity", "identity/atrest", "internal/failpoint", "internal/disk/privatefile", "internal/disk/textfile", "internal/util/wait", "store", "store/state",
 	}},
 	"controlplane/decisions": {imports: []string{"controlplane/policy", "controlplane/spec", "xds"}},
-	"controlplane/records":   {imports: []string{"identity/atrest", "internal/files"}},
-	"controlplane/refusals":  {imports: []string{"internal/journal"}},
+	"controlplane/records":   {imports: []string{"identity/atrest", "internal/disk/files"}},
+	"controlplane/refusals":  {imports: []string{"internal/disk/journal"}},
 	"controlplane/spire":     {imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/view", "internal/certcheck", "store/state"}},
-	"controlplane/resolve":   {imports: []string{"controlplane/spec", "internal/outside", "xds"}},
-	"controlplane/fetch":     {imports: []string{"controlplane/policy", "internal/webclient"}},
+	"controlplane/resolve":   {imports: []string{"controlplane/spec", "internal/net/egressaddr", "xds"}},
+	"controlplane/fetch":     {imports: []string{"controlplane/policy", "internal/net/webclient"}},
 	"controlplane/tokens":    {imports: []string{"controlplane/fetch", "controlplane/policy", "controlplane/spec"}},
 	"controlplane/federation": {imports: []string{
-		"controlplane/fetch", "controlplane/policy", "controlplane/view", "internal/certcheck", "internal/wait", "store/state",
+		"controlplane/fetch", "controlplane/policy", "controlplane/view", "internal/certcheck", "internal/util/wait", "store/state",
 	}},
 	"controlplane/reconcile": {imports: []string{
-		"controlplane/compile", "controlplane/internal/credentials", "controlplane/policy", "controlplane/resolve", "controlplane/spec", "controlplane/view", "identity", "internal/parallel", "store/state", "xds", "xds/serve",
+		"controlplane/compile", "controlplane/internal/credentials", "controlplane/policy", "controlplane/resolve", "controlplane/spec", "controlplane/view", "identity", "internal/util/parallel", "store/state", "xds", "xds/serve",
 	}},
 	"controlplane/apierr":           {imports: []string{"controlplane/spec", "store/state"}},
 	"controlplane/attest":           {imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view", "identity", "store/state"}},
-	"controlplane/cluster":          {imports: []string{"controlplane/apierr", "controlplane/datadir", "controlplane/internal/locate", "internal/broadcast", "internal/reach", "internal/wait", "store", "store/state"}},
+	"controlplane/cluster":          {imports: []string{"controlplane/apierr", "controlplane/datadir", "controlplane/internal/locate", "internal/util/broadcast", "internal/net/reach", "internal/util/wait", "store", "store/state"}},
 	"controlplane/jwtkeys":          {imports: []string{"controlplane/datadir", "identity", "store/state"}},
 	"controlplane/internal/quota":   {pure: true, imports: []string{"controlplane/spec", "store/state"}},
-	"controlplane/internal/locate":  {imports: []string{"controlplane/datadir", "identity", "internal/reach"}},
+	"controlplane/internal/locate":  {imports: []string{"controlplane/datadir", "identity", "internal/net/reach"}},
 	"controlplane/internal/sockets": {pure: true, imports: []string{"controlplane/policy"}},
 	"controlplane/internal/acme": {imports: []string{
-		"controlplane/fetch", "controlplane/internal/credentials", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/certcheck", "internal/phrase", "internal/wait", "store/state",
+		"controlplane/fetch", "controlplane/internal/credentials", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/certcheck", "internal/util/phrase", "internal/util/wait", "store/state",
 	}},
 	"controlplane/internal/credentials": {imports: []string{
 		"internal/certcheck",
-		"controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/view", "identity/atrest", "internal/broadcast", "internal/phrase", "store/state",
+		"controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/view", "identity/atrest", "internal/util/broadcast", "internal/util/phrase", "store/state",
 	}},
-	"controlplane/internal/relying": {imports: []string{"internal/phrase", "internal/secret", "internal/wait"}},
+	"controlplane/internal/oidcclient": {imports: []string{"internal/util/phrase", "internal/secret", "internal/util/wait"}},
 	"controlplane/internal/logins": {imports: []string{
-		"controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/relying", "controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view",
-		"internal/broadcast", "internal/fair", "internal/logintoken", "internal/people", "internal/phrase", "internal/privatefile", "internal/secret", "store/state", "xds",
+		"controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/oidcclient", "controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view",
+		"internal/util/broadcast", "internal/util/fair", "internal/wire/logintoken", "internal/people", "internal/util/phrase", "internal/disk/privatefile", "internal/secret", "store/state", "xds",
 	}},
 	"controlplane/internal/leases": {imports: []string{
-		"controlplane/internal/logins", "controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view", "internal/leasecall", "internal/logintoken", "store/state",
+		"controlplane/internal/logins", "controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view", "internal/wire/leasecall", "internal/wire/logintoken", "store/state",
 	}},
-	"controlplane/internal/claims": {imports: []string{"internal/broadcast", "internal/nodeheader"}},
+	"controlplane/internal/claims": {imports: []string{"internal/util/broadcast", "internal/wire/nodeheader"}},
 	"controlplane/internal/meter": {imports: []string{
-		"controlplane/policy", "controlplane/spec", "identity/atrest", "internal/bearer", "internal/files", "internal/phrase", "internal/trafficstats", "xds",
+		"controlplane/policy", "controlplane/spec", "identity/atrest", "internal/net/bearer", "internal/disk/files", "internal/util/phrase", "internal/wire/trafficstats", "xds",
 	}},
 	"controlplane/internal/ca": {imports: []string{
 		"controlplane/apierr", "controlplane/cluster", "controlplane/datadir", "controlplane/jwtkeys", "controlplane/upstream", "identity", "identity/atrest", "store/state",
 	}},
 	"controlplane/keys": {imports: []string{
-		"controlplane/cluster", "controlplane/datadir", "controlplane/internal/credentials", "identity", "identity/atrest", "internal/failpoint", "internal/files", "store", "store/state",
+		"controlplane/cluster", "controlplane/datadir", "controlplane/internal/credentials", "identity", "identity/atrest", "internal/failpoint", "internal/disk/files", "store", "store/state",
 	}},
 	"controlplane/proxies": {imports: []string{
-		"controlplane/cluster", "controlplane/decisions", "controlplane/internal/claims", "controlplane/records", "internal/broadcast", "internal/wait", "store", "store/state", "xds", "xds/serve",
+		"controlplane/cluster", "controlplane/decisions", "controlplane/internal/claims", "controlplane/records", "internal/util/broadcast", "internal/util/wait", "store", "store/state", "xds", "xds/serve",
 	}},
 	"controlplane/admission": {imports: []string{"controlplane/apierr", "identity", "xds"}},
 	"controlplane/apply": {imports: []string{
-		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/parallel", "internal/people", "internal/phrase", "store/state", "xds",
+		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/util/parallel", "internal/people", "internal/util/phrase", "store/state", "xds",
 	}},
 	"controlplane/api": {imports: []string{
 		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget", "controlplane/federation", "controlplane/fetch", "controlplane/internal/claims", "controlplane/internal/credentials", "controlplane/internal/logins", "controlplane/internal/leases", "controlplane/internal/meter", "controlplane/internal/quota", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals", "controlplane/spec", "controlplane/tokens", "controlplane/view", "controlplane/why",
-		"identity", "internal/auditlog", "internal/certcheck", "internal/failpoint", "internal/journal", "internal/logintoken", "internal/nodeheader", "internal/phrase", "internal/wait", "store/state", "xds",
+		"identity", "internal/auditlog", "internal/certcheck", "internal/failpoint", "internal/disk/journal", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/util/phrase", "internal/util/wait", "store/state", "xds",
 	}},
 	"controlplane/kubernetes": {imports: []string{
-		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/broadcast", "internal/phrase", "internal/wait", "store/state",
+		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/util/broadcast", "internal/util/phrase", "internal/util/wait", "store/state",
 	}},
 	"controlplane": {imports: []string{
-		"controlplane/fetch", "controlplane/internal/logins", "controlplane/internal/acme", "controlplane/internal/sources", "internal/vault",
-		"controlplane/admission", "controlplane/api", "controlplane/apierr", "controlplane/apply", "controlplane/cluster", "controlplane/datadir", "controlplane/decisions", "controlplane/federation", "controlplane/internal/ca", "controlplane/internal/claims", "controlplane/internal/credentials", "controlplane/internal/locate", "controlplane/internal/meter", "controlplane/jwtkeys", "controlplane/keys", "controlplane/kubernetes", "controlplane/policy", "controlplane/proxies", "controlplane/reconcile", "controlplane/records", "controlplane/recovery", "controlplane/refusals", "controlplane/resolve", "controlplane/spec", "controlplane/spire", "controlplane/tokens", "controlplane/upstream", "controlplane/view", "identity", "identity/atrest", "internal/bearer", "internal/benchport", "internal/failpoint", "internal/files", "internal/journal", "internal/privatefile", "internal/reach", "internal/version", "store", "store/state", "xds", "xds/serve",
+		"controlplane/fetch", "controlplane/internal/logins", "controlplane/internal/acme", "controlplane/internal/sources", "controlplane/internal/vault",
+		"controlplane/admission", "controlplane/api", "controlplane/apierr", "controlplane/apply", "controlplane/cluster", "controlplane/datadir", "controlplane/decisions", "controlplane/federation", "controlplane/internal/ca", "controlplane/internal/claims", "controlplane/internal/credentials", "controlplane/internal/locate", "controlplane/internal/meter", "controlplane/jwtkeys", "controlplane/keys", "controlplane/kubernetes", "controlplane/policy", "controlplane/proxies", "controlplane/reconcile", "controlplane/records", "controlplane/recovery", "controlplane/refusals", "controlplane/resolve", "controlplane/spec", "controlplane/spire", "controlplane/tokens", "controlplane/upstream", "controlplane/view", "identity", "identity/atrest", "internal/net/bearer", "internal/benchport", "internal/failpoint", "internal/disk/files", "internal/disk/journal", "internal/disk/privatefile", "internal/net/reach", "internal/version", "store", "store/state", "xds", "xds/serve",
 	}},
 
 	// The admin API client, and the parts of ztctl that neither parse flags nor print.
-	"client":              {imports: []string{"identity", "internal/privatefile", "internal/reach"}},
-	"internal/auditlog":   {imports: []string{"controlplane/refusals", "identity", "internal/journal", "store/state"}},
-	"internal/trafficlog": {pure: true, imports: []string{"controlplane/learn", "controlplane/policy", "controlplane/spec", "controlplane/traffic", "internal/phrase"}},
-	"internal/promotion":  {pure: true, imports: []string{"controlplane/learn", "controlplane/spec"}},
-	"internal/clusterread": {imports: []string{
+	"client":                        {imports: []string{"identity", "internal/disk/privatefile", "internal/net/reach"}},
+	"internal/auditlog":             {imports: []string{"controlplane/refusals", "identity", "internal/disk/journal", "store/state"}},
+	"cmd/ztctl/internal/trafficlog": {pure: true, imports: []string{"controlplane/learn", "controlplane/policy", "controlplane/spec", "controlplane/traffic", "internal/util/phrase"}},
+	"cmd/ztctl/internal/promotion":  {pure: true, imports: []string{"controlplane/learn", "controlplane/spec"}},
+	"cmd/ztctl/internal/clusterread": {imports: []string{
 		"client", "controlplane/findings", "controlplane/learn", "controlplane/policy", "controlplane/spec", "controlplane/traffic",
 	}},
-	"internal/onboard":           {imports: []string{"controlplane/spec", "identity/names", "internal/phrase", "internal/textfile", "internal/wellknown"}},
-	"internal/console/consolev1": {},
-	"internal/console": {imports: []string{
-		"client", "controlplane/explain", "controlplane/findings", "controlplane/plan", "controlplane/policy", "controlplane/spec", "internal/clusterread", "internal/console/consolev1", "internal/phrase", "internal/shell", "internal/trafficstats",
+	"cmd/ztctl/internal/onboard":           {imports: []string{"controlplane/spec", "identity/names", "internal/util/phrase", "internal/disk/textfile", "internal/net/wellknown"}},
+	"cmd/ztctl/internal/console/consolev1": {},
+	"cmd/ztctl/internal/console": {imports: []string{
+		"client", "controlplane/explain", "controlplane/findings", "controlplane/plan", "controlplane/policy", "controlplane/spec", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console/consolev1", "internal/util/phrase", "cmd/ztctl/internal/shell", "internal/wire/trafficstats",
 	}},
 
 	// The programs.
-	"agent/pod":         {imports: []string{"internal/wait"}},
-	"agent/cni":         {imports: []string{"agent/pod", "internal/privatefile"}},
+	"agent/pod":         {imports: []string{"internal/util/wait"}},
+	"agent/cni":         {imports: []string{"agent/pod", "internal/disk/privatefile"}},
 	"agent/intercept":   {},
-	"agent/names":       {imports: []string{"internal/wait"}},
-	"agent/nodeclient":  {imports: []string{"identity", "internal/privatefile", "internal/reach", "xds"}},
-	"agent/relay":       {imports: []string{"agent/nodeclient", "internal/broadcast", "internal/files", "internal/reach", "internal/xdswire", "xds"}},
-	"agent/workloadapi": {imports: []string{"identity", "internal/broadcast"}},
+	"agent/names":       {imports: []string{"internal/util/wait"}},
+	"agent/nodeclient":  {imports: []string{"identity", "internal/disk/privatefile", "internal/net/reach", "xds"}},
+	"agent/relay":       {imports: []string{"agent/nodeclient", "internal/util/broadcast", "internal/disk/files", "internal/net/reach", "internal/wire/xdswire", "xds"}},
+	"agent/workloadapi": {imports: []string{"identity", "internal/util/broadcast"}},
 	"agent": {imports: []string{
-		"internal/fair", "internal/heaplimit", "internal/jwtscan", "internal/leasecall", "internal/logintoken",
-		"agent/intercept", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi", "identity", "internal/bearer", "internal/broadcast", "internal/failpoint", "internal/files", "internal/logintoken", "internal/nodeheader", "internal/outside", "internal/phrase", "internal/preflight", "internal/privatefile", "internal/reach", "internal/textfile", "internal/trafficstats", "internal/version", "internal/wait", "internal/webclient", "xds", "xds/serve",
+		"internal/util/fair", "internal/wire/heaplimit", "internal/net/jwtscan", "internal/wire/leasecall", "internal/wire/logintoken",
+		"agent/intercept", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi", "identity", "internal/net/bearer", "internal/util/broadcast", "internal/failpoint", "internal/disk/files", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/net/egressaddr", "internal/util/phrase", "internal/preflight", "internal/disk/privatefile", "internal/net/reach", "internal/disk/textfile", "internal/wire/trafficstats", "internal/version", "internal/util/wait", "internal/net/webclient", "xds", "xds/serve",
 	}},
-	"cmd/cli":         {imports: []string{"internal/settings", "internal/typo", "internal/wait"}},
+	"cmd/cli":         {imports: []string{"cmd/internal/settings", "internal/util/typo", "internal/util/wait"}},
 	"cmd/cli/clitest": {imports: []string{"cmd/cli"}},
-	"cmd/ztagent":     {imports: []string{"agent", "agent/cni", "agent/relay", "cmd/cli", "internal/heaplimit", "internal/secret", "internal/settings", "internal/version", "internal/wait"}},
+	"cmd/ztagent":     {imports: []string{"agent", "agent/cni", "agent/relay", "cmd/cli", "internal/wire/heaplimit", "internal/secret", "cmd/internal/settings", "internal/version", "internal/util/wait"}},
 	"cmd/ztctl": {imports: []string{
-		"internal/heaplimit", "internal/onboard", "internal/people",
-		"agent/nodeclient", "client", "cmd/cli", "controlplane/compile", "controlplane/explain", "controlplane/findings", "controlplane/importer", "controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/records", "controlplane/refusals", "controlplane/spec", "controlplane/traffic", "identity", "identity/names", "internal/auditlog", "internal/clusterread", "internal/console", "internal/gatewayclient", "internal/logintoken", "internal/openid", "internal/parallel", "internal/phrase", "internal/preflight", "internal/privatefile", "internal/promotion", "internal/reach", "internal/secret", "internal/settings", "internal/shell", "internal/textfile", "internal/trafficlog", "internal/trafficstats", "internal/typo", "internal/version", "internal/wait", "store/state", "xds",
+		"internal/wire/heaplimit", "cmd/ztctl/internal/onboard", "internal/people",
+		"agent/nodeclient", "client", "cmd/cli", "controlplane/compile", "controlplane/explain", "controlplane/findings", "controlplane/importer", "controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/records", "controlplane/refusals", "controlplane/spec", "controlplane/traffic", "identity", "identity/names", "internal/auditlog", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console", "cmd/ztctl/internal/gatewayclient", "internal/wire/logintoken", "internal/net/openid", "internal/util/parallel", "internal/util/phrase", "internal/preflight", "internal/disk/privatefile", "cmd/ztctl/internal/promotion", "internal/net/reach", "internal/secret", "cmd/internal/settings", "cmd/ztctl/internal/shell", "internal/disk/textfile", "cmd/ztctl/internal/trafficlog", "internal/wire/trafficstats", "internal/util/typo", "internal/version", "internal/util/wait", "store/state", "xds",
 	}},
 	"cmd/ztd": {imports: []string{
-		"cmd/cli", "controlplane", "controlplane/kubernetes", "identity", "internal/reach", "internal/secret", "internal/settings", "internal/version", "internal/wait", "store",
+		"cmd/cli", "controlplane", "controlplane/kubernetes", "identity", "internal/net/reach", "internal/secret", "cmd/internal/settings", "internal/version", "internal/util/wait", "store",
 	}},
 
 	// Benchmarks, tests, examples and the demo.
-	"cmd/ztbench":      {harness: true},
-	"deploy/demo":      {harness: true},
-	"deploy/sample":    {harness: true},
-	"docs/examples":    {harness: true},
-	"internal/demoidp": {harness: true},
-	"internal/zttest":  {harness: true},
-	"test":             {harness: true},
+	"cmd/ztbench":     {harness: true},
+	"deploy/demo":     {harness: true},
+	"deploy/sample":   {harness: true},
+	"docs/examples":   {harness: true},
+	"internal/zttest": {harness: true},
+	"test":            {harness: true},
 
 	// The root package contains only documentation.
 	".": {pure: true},
 }
 
 // exact lists the directories in which every subpackage needs its own row.
-var exact = []string{"controlplane", "controlplane/internal", "cmd", "deploy", "internal"}
+var exact = []string{
+	"controlplane", "controlplane/internal", "cmd", "cmd/internal", "cmd/ztctl/internal", "deploy",
+	"internal", "internal/disk", "internal/net", "internal/util", "internal/wire",
+}
 
 // impure lists the packages that a pure package must not import. Each entry includes its subpackages.
 var impure = []string{
@@ -260,8 +262,8 @@ var places = []place{
 	{dependency: "github.com/vishvananda/netlink", rows: []string{"agent", "agent/intercept"}},
 	{dependency: "github.com/anishathalye/porcupine", rows: []string{"store"}},
 	{dependency: "github.com/envoyproxy/go-control-plane/pkg/server", rows: []string{"xds/serve"}},
-	{dependency: "github.com/hashicorp/go-immutable-radix", rows: []string{"internal/radix"}},
-	{dependency: "github.com/spf13/viper", rows: []string{"internal/settings"}},
+	{dependency: "github.com/hashicorp/go-immutable-radix", rows: []string{"internal/util/radix"}},
+	{dependency: "github.com/spf13/viper", rows: []string{"cmd/internal/settings"}},
 }
 
 // TestImports checks every file in the module against the table, including files that build tags exclude. It
@@ -606,7 +608,7 @@ func TestTable(t *testing.T) {
 			if _, ok := table[to]; !ok {
 				t.Errorf("the table allows %s to import %s, which has no row", from, to)
 			}
-			if table[to].harness || strings.HasPrefix(to, "cmd/") && to != "cmd/cli" {
+			if table[to].harness || strings.HasPrefix(to, "cmd/") && to != "cmd/cli" && !strings.Contains(to, "/internal/") {
 				t.Errorf("the table allows %s to import %s, but harness packages and commands must not be imported", from, to)
 			}
 		}

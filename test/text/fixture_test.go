@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest"
+	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 )
 

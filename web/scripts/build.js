@@ -6,7 +6,7 @@ import * as esbuild from "esbuild";
 import { writeGenerated } from "./output.js";
 
 const budgetBytes = 400_000;
-const outdir = process.env.ZT_WEB_OUT ?? "../internal/console/assets";
+const outdir = process.env.ZT_WEB_OUT ?? "../cmd/ztctl/internal/console/assets";
 
 // The start page needs almost all of the code, so a single script loads faster than several.
 const { outputFiles } = await esbuild.build({

@@ -9,7 +9,7 @@ import (
 
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 
-	"github.com/ztmesh/ztmesh/internal/xdswire"
+	"github.com/ztmesh/ztmesh/internal/wire/xdswire"
 	"github.com/ztmesh/ztmesh/xds"
 )
 

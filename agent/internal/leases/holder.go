@@ -24,7 +24,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/ztmesh/ztmesh/internal/leasecall"
+	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
 

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/ztmesh/ztmesh/internal/leasecall"
+	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
 

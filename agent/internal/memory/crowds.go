@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/heaplimit"
+	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
 	"github.com/ztmesh/ztmesh/xds"
 )
 

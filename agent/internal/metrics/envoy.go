@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/heaplimit"
+	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
 )
 
 const (

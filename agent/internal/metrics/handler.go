@@ -14,7 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/ztmesh/ztmesh/internal/bearer"
+	"github.com/ztmesh/ztmesh/internal/net/bearer"
 )
 
 // Path is the HTTP path of the metrics.

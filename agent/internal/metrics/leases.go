@@ -1,6 +1,6 @@
 package metrics
 
-import "github.com/ztmesh/ztmesh/internal/leasecall"
+import "github.com/ztmesh/ztmesh/internal/wire/leasecall"
 
 // writeLeases names no service or user, because these metrics do not require the token.
 func (p *Proxy) writeLeases(out output) {

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/ztmesh/ztmesh/internal/trafficstats"
+	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 	"github.com/ztmesh/ztmesh/xds"
 )
 

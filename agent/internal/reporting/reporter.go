@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/ztmesh/ztmesh/internal/trafficstats"
-	"github.com/ztmesh/ztmesh/internal/wait"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 )
 
 const (

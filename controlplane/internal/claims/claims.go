@@ -22,8 +22,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/ztmesh/ztmesh/internal/broadcast"
-	"github.com/ztmesh/ztmesh/internal/nodeheader"
+	"github.com/ztmesh/ztmesh/internal/util/broadcast"
+	"github.com/ztmesh/ztmesh/internal/wire/nodeheader"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )

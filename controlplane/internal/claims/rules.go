@@ -3,7 +3,7 @@ package claims
 import (
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/nodeheader"
+	"github.com/ztmesh/ztmesh/internal/wire/nodeheader"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )

@@ -10,7 +10,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/leasecall"
+	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/ztmesh/ztmesh/internal/leasecall"
+	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
 

@@ -7,9 +7,9 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/ztmesh/ztmesh/controlplane/internal/relying"
+	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
 
@@ -53,13 +53,13 @@ func (m *Manager) authorizationURL(ctx context.Context, v *visit, a *edgev1.Atte
 	if err != nil {
 		return "", m.broken(v.name, err)
 	}
-	r := relying.Request{State: sealed, Nonce: a.Nonce, Challenge: a.GetChallenge(), ACRValues: a.GetDemand().GetAcr(), Online: a.GetOnline()}
+	r := oidcclient.Request{State: sealed, Nonce: a.Nonce, Challenge: a.GetChallenge(), ACRValues: a.GetDemand().GetAcr(), Online: a.GetOnline()}
 	r.Consent = a.GetConsent() == edgev1.Consent_CONSENT_ASKED
 	if seconds := a.GetDemand().GetMaxAgeSeconds(); seconds > 0 {
 		r.MaxAge = new(time.Duration(seconds) * time.Second)
 	}
 	if a.GetDemand().GetPrompt() {
-		r.Prompt = relying.PromptLogin
+		r.Prompt = oidcclient.PromptLogin
 	}
 	client, err := m.authenticatedClient(ctx, v.state, v.gateway) // fail before the user enters a password
 	if err != nil {

@@ -8,28 +8,28 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
-	"github.com/ztmesh/ztmesh/controlplane/internal/relying"
+	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/tokens"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
 	"github.com/ztmesh/ztmesh/internal/secret"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
 var defaultScopes = []string{"profile", "email"}
 
 // client returns the OpenID Connect client of a gateway, without its secret.
-func (m *Manager) client(g *gateway) relying.Client {
+func (m *Manager) client(g *gateway) oidcclient.Client {
 	now := m.cfg.Now()
 	ix, _ := g.view.Index.WithoutExpired(now) // an expired Exception must not apply
-	c := relying.Client{
+	c := oidcclient.Client{
 		Issuer: g.provider.Issuer, ID: g.login.GetClient(), RedirectURL: g.origins[g.login.GetHost()] + logintoken.CallbackPath,
 		Scopes: g.login.GetScopes(), Cache: &m.discovery, HTTP: m.cfg.Tokens.Client(ix, g.provider),
 		AllowHTTP: ix.AllowsPlainHTTP(g.provider.Name, now), ClockSkew: g.provider.ClockSkew, Now: m.cfg.Now,
 		Verify: func(ctx context.Context, token string) error {
 			err := m.cfg.Tokens.VerifySignature(ctx, ix, g.provider, token)
 			if errors.Is(err, tokens.ErrNoKeys) {
-				return fmt.Errorf("%w: %w", relying.ErrUnavailable, err)
+				return fmt.Errorf("%w: %w", oidcclient.ErrUnavailable, err)
 			}
 			return err
 		},
@@ -41,7 +41,7 @@ func (m *Manager) client(g *gateway) relying.Client {
 }
 
 // authenticatedClient is like client, but includes the client's secret if the gateway has one.
-func (m *Manager) authenticatedClient(ctx context.Context, st *state.State, g *gateway) (relying.Client, error) {
+func (m *Manager) authenticatedClient(ctx context.Context, st *state.State, g *gateway) (oidcclient.Client, error) {
 	c := m.client(g)
 	if g.login.GetCredential() == "" {
 		return c, nil

@@ -10,11 +10,11 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/ztmesh/ztmesh/controlplane/internal/relying"
+	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
 
-// This file tells a removed user from an outage, for a provider that responds to both with relying.ErrAmbiguous.
+// This file tells a removed user from an outage, for a provider that responds to both with oidcclient.ErrAmbiguous.
 //
 // A session gets a strike for each such failure if, since the previous one, the provider has confirmed another login from
 // the same source on any server. In an outage, nothing is confirmed. In a partial outage, some sessions fail and then
@@ -31,7 +31,7 @@ const (
 
 // sourceOf identifies the sessions that an outage would affect together.
 func sourceOf(s *edgev1.Session) string {
-	connector := relying.Connector(cmp.Or(s.GetProviderSubject(), s.GetSubject()))
+	connector := oidcclient.Connector(cmp.Or(s.GetProviderSubject(), s.GetSubject()))
 	return s.GetBinding() + "/" + url.PathEscape(connector)
 }
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
-	"github.com/ztmesh/ztmesh/internal/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ztmesh/ztmesh/controlplane/internal/relying"
+	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
@@ -29,8 +29,8 @@ const changeDelay = time.Minute
 // logoutHint returns an ID token for the address of a logout, or "" if proxies would accept it as a bearer token. The
 // token's own claims decide, because a provider can add audiences to the client's.
 func logoutHint(p *policy.Provider, idToken string) string {
-	claims := relying.UnverifiedClaims(idToken)
-	if claims == nil || slices.ContainsFunc(relying.Values(claims, cmp.Or(p.ClientClaim, "aud")), func(a string) bool { return slices.Contains(p.Audiences, a) }) {
+	claims := oidcclient.UnverifiedClaims(idToken)
+	if claims == nil || slices.ContainsFunc(oidcclient.Values(claims, cmp.Or(p.ClientClaim, "aud")), func(a string) bool { return slices.Contains(p.Audiences, a) }) {
 		return ""
 	}
 	return idToken
@@ -38,7 +38,7 @@ func logoutHint(p *policy.Provider, idToken string) string {
 
 // clientOf returns the client for which a JWT can be an ID token, or "" if there is none.
 func clientOf(claims map[string]any) string {
-	audiences := relying.Values(claims, "aud")
+	audiences := oidcclient.Values(claims, "aud")
 	client := cmp.Or(text(claims, "azp"), text(claims, "client_id"), text(claims, "cid"), text(claims, "appid"))
 	if client == "" && len(audiences) == 1 {
 		return audiences[0]

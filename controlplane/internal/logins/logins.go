@@ -17,10 +17,10 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
-	"github.com/ztmesh/ztmesh/controlplane/internal/relying"
+	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
 	"github.com/ztmesh/ztmesh/controlplane/tokens"
 	"github.com/ztmesh/ztmesh/controlplane/view"
-	"github.com/ztmesh/ztmesh/internal/broadcast"
+	"github.com/ztmesh/ztmesh/internal/util/broadcast"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -58,7 +58,7 @@ type Config struct {
 type Manager struct {
 	cfg       Config
 	metrics   metrics
-	discovery relying.Cache
+	discovery oidcclient.Cache
 	sessions  *sessionStore
 	checks    *sessionStore // see unchecked.go
 	gateways  gatewayCache

@@ -8,9 +8,9 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/ztmesh/ztmesh/controlplane/internal/relying"
+	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
@@ -84,7 +84,7 @@ func (m *Manager) ReceiveLogout(ctx context.Context, caller spec.Ref, req *edgev
 	}
 	logout, err := m.client(v.gateway).ValidateLogoutToken(ctx, req.GetLogoutToken())
 	switch {
-	case errors.Is(err, relying.ErrInvalidToken):
+	case errors.Is(err, oidcclient.ErrInvalidToken):
 		m.warn("a back-channel logout was rejected", "gateway", v.name, "from", v.address, "error", err)
 		return &edgev1.ReceiveLogoutResponse{Problem: m.fail(failedRequest, logintoken.ProblemInvalid, "The logout token is invalid.")}
 	case err != nil:
@@ -123,7 +123,7 @@ func (m *Manager) subjectOf(ctx context.Context, v *visit, sub string) string {
 }
 
 // isReplay reports whether this server has seen a logout token before. A replay would end the user's newer logins.
-func (m *Manager) isReplay(v *visit, logout relying.Logout) bool {
+func (m *Manager) isReplay(v *visit, logout oidcclient.Logout) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(m.logouts)%256 == 255 {

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/ztmesh/ztmesh/controlplane/internal/relying"
+	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 )
@@ -22,7 +22,7 @@ func (m *Manager) Probe(ctx context.Context, v *view.View, ref spec.Ref) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	c := m.client(&gateway{view: v, login: login, provider: p})
-	c.Cache = &relying.Cache{}
+	c.Cache = &oidcclient.Cache{}
 	_, err := c.Metadata(ctx)
 	return err
 }

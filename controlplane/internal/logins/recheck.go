@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/ztmesh/ztmesh/controlplane/internal/relying"
+	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
@@ -106,11 +106,11 @@ func (m *Manager) ask(ctx context.Context, st *state.State, g *gateway, e entry)
 	case result.failure == nil:
 		m.noteRefreshClient(st, g)
 		m.evidence.confirm(sourceOf(e.Session), e.failures > 0, result.checked)
-	case errors.Is(result.failure, relying.ErrAmbiguous):
+	case errors.Is(result.failure, oidcclient.ErrAmbiguous):
 		if result.suspicion = m.evidence.weigh(sourceOf(e.Session), e.suspicion); result.suspicion.strikes >= maxStrikes {
 			return verdict{end: "the provider keeps failing for this user while it confirms others"}
 		}
-	case errors.Is(result.failure, relying.ErrRejected):
+	case errors.Is(result.failure, oidcclient.ErrRejected):
 		result = m.askHolder(ctx, st, e, verdict{end: result.failure.Error()})
 		result.rejected = true
 	case errors.Is(result.failure, errNoRefreshToken):
@@ -149,7 +149,7 @@ func (m *Manager) refresh(ctx context.Context, st *state.State, g *gateway, e en
 		result.claims = login.Identity.Claims
 		// The claim can be missing from a refreshed ID token, but another value would escape the user's Blocks.
 		if now := text(result.claims, g.provider.SubjectClaim); g.provider.SubjectClaim != "" && now != "" && now != e.GetSubject() {
-			return verdict{failure: fmt.Errorf("%w: the user's %s claim has changed", relying.ErrRejected, g.provider.SubjectClaim)}
+			return verdict{failure: fmt.Errorf("%w: the user's %s claim has changed", oidcclient.ErrRejected, g.provider.SubjectClaim)}
 		}
 	}
 	if !lacksClaims(g.provider, result.claims) {

@@ -10,9 +10,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/ztmesh/ztmesh/controlplane/internal/relying"
+	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
 
@@ -36,7 +36,7 @@ func (m *Manager) Redeem(ctx context.Context, caller spec.Ref, req *edgev1.Redee
 	resp := &edgev1.RedeemTicketResponse{Attempt: a}
 	switch {
 	case req.GetId() != a.GetId() || len(req.GetVerifier()) < minVerifier ||
-		subtle.ConstantTimeCompare([]byte(relying.Challenge(req.GetVerifier())), []byte(a.GetChallenge())) != 1:
+		subtle.ConstantTimeCompare([]byte(oidcclient.Challenge(req.GetVerifier())), []byte(a.GetChallenge())) != 1:
 		m.startOver(resp, "The login was started in another browser or program, or this browser blocks the site's cookies. Log in again.")
 	case !v.now.Before(ticket.GetExpires().AsTime()):
 		m.startOver(resp, "The login took too long. Log in again.")
@@ -61,10 +61,10 @@ func (m *Manager) redeem(ctx context.Context, v *visit, ticket *edgev1.Ticket, v
 	login, err := m.askProvider(ctx, v, ticket, verifier)
 	v.leaveProvider()
 	switch {
-	case errors.Is(err, relying.ErrRejected):
+	case errors.Is(err, oidcclient.ErrRejected):
 		m.startOver(resp, "The identity provider rejected the login. Log in again.")
 		return
-	case errors.Is(err, relying.ErrInvalidToken): // a visitor can cause this with the code of another attempt
+	case errors.Is(err, oidcclient.ErrInvalidToken): // a visitor can cause this with the code of another attempt
 		m.warn("the provider's ID token was rejected", "gateway", v.name, "error", err)
 		m.startOver(resp, "The identity provider's response is invalid. If this happens again, ask the operators of this site to read the servers' log.")
 		return
@@ -116,7 +116,7 @@ func (m *Manager) complete(ctx context.Context, v *visit, base Token, login *pro
 
 // A providerLogin is the provider's response to a code.
 type providerLogin struct {
-	relying.Login
+	oidcclient.Login
 	subject       string         // the value of sub, or of the provider's subjectClaim
 	claims        map[string]any // from the ID token and the userinfo endpoint
 	needsUserInfo bool

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/credentials"
-	"github.com/ztmesh/ztmesh/internal/privatefile"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )

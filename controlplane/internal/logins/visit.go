@@ -7,10 +7,10 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/ztmesh/ztmesh/controlplane/internal/relying"
+	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/fair"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/util/fair"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -98,7 +98,7 @@ func (m *Manager) broken(gateway string, err error) *edgev1.Problem {
 		m.warn("a login at a gateway failed", "gateway", gateway, "error", err)
 		m.health.setFailure(gateway, err.Error(), m.cfg.Now())
 	}
-	if errors.Is(err, relying.ErrUnavailable) {
+	if errors.Is(err, oidcclient.ErrUnavailable) {
 		return m.fail(failedProvider, logintoken.ProblemUnavailable, "The identity provider is not responding. Try again in a few minutes.")
 	}
 	return m.fail(failedSettings, logintoken.ProblemUnavailable,

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/files"
-	"github.com/ztmesh/ztmesh/internal/trafficstats"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
+	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 

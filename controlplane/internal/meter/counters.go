@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/trafficstats"
+	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 	meterv1 "github.com/ztmesh/ztmesh/proto/zt/meter/v1"
 )
 

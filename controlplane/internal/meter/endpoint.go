@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/common/expfmt"
 	"golang.org/x/sync/semaphore"
 
-	"github.com/ztmesh/ztmesh/internal/bearer"
+	"github.com/ztmesh/ztmesh/internal/net/bearer"
 )
 
 const (

@@ -23,7 +23,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity/atrest"
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 	"github.com/ztmesh/ztmesh/internal/zttest/faultydisk"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/ztmesh/ztmesh/internal/trafficstats"
+	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 

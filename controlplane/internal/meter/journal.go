@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/identity/atrest"
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 	meterv1 "github.com/ztmesh/ztmesh/proto/zt/meter/v1"
 )
 

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/identity/atrest"
-	"github.com/ztmesh/ztmesh/internal/files"
+	"github.com/ztmesh/ztmesh/internal/disk/files"
 	"github.com/ztmesh/ztmesh/internal/zttest/faultydisk"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )

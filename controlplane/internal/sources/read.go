@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/vault"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/vault"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 

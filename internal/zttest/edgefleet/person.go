@@ -11,10 +11,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/demoidp"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/browser"
+	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 )
 
 // Person is a user with a laptop. The laptop has a browser and ztctl, but no admin credential.

@@ -17,10 +17,10 @@ import (
 	"testing"
 
 	"github.com/ztmesh/ztmesh/agent"
-	"github.com/ztmesh/ztmesh/internal/demoidp"
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/browser"
+	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/idptest"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"

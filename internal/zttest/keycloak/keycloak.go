@@ -16,9 +16,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/browser"
+	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/webca"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ztmesh/ztmesh/internal/demoidp"
+	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 )
 
 // maxAge is the time, in seconds, for which a completed login step counts. It equals the session's maximum lifetime.

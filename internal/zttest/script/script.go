@@ -1,7 +1,7 @@
 // Package script parses decision scripts. A decision script contains a spec and a list of requests with their
 // expected decisions. All implementations of the policy language run the same scripts: the evaluator
 // (policy.Decide), the interpreter of the compiled configuration (package rbactest), and real Envoy proxies
-// (package judge).
+// (package envoyoracle).
 //
 // A script is a txtar archive. Its comment describes what it tests, and its *.yaml files form the spec. The
 // optional file "users" declares the users whose JWTs the requests carry (see User). The optional file

@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/loadgen"
 	"github.com/ztmesh/ztmesh/xds"
 )

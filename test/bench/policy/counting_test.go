@@ -9,7 +9,7 @@ import (
 
 	collectorv1 "go.opentelemetry.io/proto/otlp/collector/metrics/v1"
 
-	"github.com/ztmesh/ztmesh/internal/trafficstats"
+	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 	"github.com/ztmesh/ztmesh/internal/zttest/loadgen"
 )
 

@@ -7,7 +7,7 @@ import (
 	"regexp"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/chromium"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgefleet"
 )

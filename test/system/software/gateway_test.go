@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/ztmesh/ztmesh/internal/logintoken"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgefleet"
 )
 

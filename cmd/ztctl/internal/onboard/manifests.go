@@ -1,0 +1,341 @@
+package onboard
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/disk/textfile"
+)
+
+// Objects holds the Kubernetes objects that onboarding reads.
+type Objects struct {
+	pods       []*pod
+	services   []*service
+	ingresses  []*ingress
+	policies   []*networkPolicy
+	nodes      []*node
+	configMaps []*configMap
+	accounts   []metadata
+	namespaces []metadata
+	documents  []*spec.Document    // ztmesh's custom resources
+	applied    []*spec.Document    // the custom resources in the cluster, if the other objects come from manifests
+	checked    bool                // ReadApplied has succeeded
+	custom     map[string][]string // the kinds of other custom resources, by namespace
+	live       bool                // the objects come from a cluster
+	lenient    bool                // skip invalid objects
+	notes      notes
+
+	// These settings of the Helm chart are empty if the user cannot read the chart's webhook.
+	cluster, serverNamespace string
+}
+
+const renderHint = `pass rendered manifests, such as the output of "helm template" or "kubectl kustomize"`
+
+// ReadManifests parses YAML or JSON manifests. An object without a namespace belongs to the given namespace, which may
+// be empty if every object has one.
+func ReadManifests(files []spec.File, namespace string) (*Objects, error) {
+	o := &Objects{custom: map[string][]string{}}
+	for _, f := range files {
+		if err := o.read(f, namespace); err != nil {
+			return nil, err
+		}
+	}
+	return o, nil
+}
+
+func (o *Objects) read(f spec.File, namespace string) error {
+	text, err := textfile.Decode(f.Content)
+	if err != nil {
+		return errorf(renderHint, "%s: %v", f.Name, err)
+	}
+	roots, err := split(text)
+	if err != nil {
+		return errorf(renderHint, "%s: %s", f.Name, yamlProblem(err))
+	}
+	for _, n := range roots {
+		if err := o.add(n, f.Name, header{}, namespace); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// split returns the top-level values of a YAML stream or of a sequence of JSON values.
+func split(text []byte) ([]*yaml.Node, error) {
+	if roots, err := splitJSON(text); err == nil {
+		return roots, nil
+	}
+	var roots []*yaml.Node
+	for dec := yaml.NewDecoder(bytes.NewReader(text)); ; {
+		var n yaml.Node
+		if err := dec.Decode(&n); errors.Is(err, io.EOF) {
+			return roots, nil
+		} else if err != nil {
+			return nil, err
+		}
+		dropRepeatedKeys(&n)
+		roots = append(roots, n.Content...)
+	}
+}
+
+// splitJSON exists because the YAML parser rejects concatenated JSON values and some of JSON's escape sequences.
+func splitJSON(text []byte) ([]*yaml.Node, error) {
+	var roots []*yaml.Node
+	dec := json.NewDecoder(bytes.NewReader(text))
+	dec.UseNumber()
+	for {
+		var v any
+		if err := dec.Decode(&v); errors.Is(err, io.EOF) {
+			return roots, nil
+		} else if err != nil {
+			return nil, err
+		}
+		roots = append(roots, nodeOf(v))
+	}
+}
+
+// nodeOf converts a decoded JSON value.
+func nodeOf(v any) *yaml.Node {
+	switch v := v.(type) {
+	case map[string]any:
+		n := &yaml.Node{Kind: yaml.MappingNode}
+		for _, key := range slices.Sorted(maps.Keys(v)) {
+			n.Content = append(n.Content, nodeOf(key), nodeOf(v[key]))
+		}
+		return n
+	case []any:
+		n := &yaml.Node{Kind: yaml.SequenceNode}
+		for _, item := range v {
+			n.Content = append(n.Content, nodeOf(item))
+		}
+		return n
+	case string:
+		return &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: v, Style: yaml.DoubleQuotedStyle}
+	case nil:
+		return &yaml.Node{Kind: yaml.ScalarNode, Value: "null"}
+	}
+	return &yaml.Node{Kind: yaml.ScalarNode, Value: fmt.Sprint(v)}
+}
+
+// dropRepeatedKeys keeps the last value of each key, as kubectl does. Helm charts often repeat a label.
+func dropRepeatedKeys(n *yaml.Node) {
+	if n.Kind == yaml.MappingNode {
+		var kept []*yaml.Node
+		at := map[string]int{}
+		for pair := range slices.Chunk(n.Content, 2) {
+			if i, ok := at[pair[0].Value]; ok {
+				kept[i+1] = pair[1]
+			} else {
+				at[pair[0].Value], kept = len(kept), append(kept, pair...)
+			}
+		}
+		n.Content = kept
+	}
+	for _, child := range n.Content {
+		dropRepeatedKeys(child)
+	}
+}
+
+// yamlProblem describes an error of the YAML library without the names of Go types.
+func yamlProblem(err error) string {
+	var wrong *yaml.TypeError
+	if !errors.As(err, &wrong) {
+		return strings.TrimPrefix(err.Error(), "yaml: ")
+	}
+	text, _, _ := strings.Cut(strings.TrimPrefix(wrong.Errors[0], "line 0: "), " into ")
+	return strings.NewReplacer("cannot unmarshal !!", "unexpected ", "`", `"`).Replace(text)
+}
+
+// field returns the node at a path of mapping keys, or nil if there is none.
+func field(n *yaml.Node, path ...string) *yaml.Node {
+	for _, key := range path {
+		var fields map[string]yaml.Node
+		if n.Decode(&fields) != nil {
+			return nil
+		}
+		child, ok := fields[key]
+		if !ok {
+			return nil
+		}
+		n = &child
+	}
+	return n
+}
+
+type header struct {
+	APIVersion string   `yaml:"apiVersion"`
+	Kind       string   `yaml:"kind"`
+	Metadata   metadata `yaml:"metadata"`
+}
+
+// The add method adds an object or a list of objects. The items of a list such as PodList inherit their type from it.
+func (o *Objects) add(n *yaml.Node, file string, h header, namespace string) error {
+	at := file
+	if n.Line > 0 {
+		at = fmt.Sprintf("%s:%d", file, n.Line)
+	}
+	if n.ShortTag() == "!!null" {
+		return nil
+	}
+	items := n
+	if n.Kind != yaml.SequenceNode {
+		if h.Kind == "" && field(n, "kind") == nil {
+			o.notes.add(Warning, renderHint, "skipped %s, which is not a Kubernetes object", at)
+			return nil
+		}
+		if err := n.Decode(&h); err != nil {
+			return errorf(renderHint, "%s: %s", at, yamlProblem(err))
+		}
+		items = field(n, "items")
+	}
+	if items == n || items != nil && strings.HasSuffix(h.Kind, "List") {
+		for _, item := range items.Content {
+			if err := o.add(item, file, header{APIVersion: h.APIVersion, Kind: strings.TrimSuffix(h.Kind, "List")}, namespace); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	m := &h.Metadata
+	m.Name, m.Namespace = cmp.Or(m.Name, m.GenerateName), cmp.Or(m.Namespace, namespace)
+	needsNamespace, err := o.addObject(n, at, h)
+	switch {
+	case o.lenient:
+	case err != nil:
+		return errorf("correct the manifest, or leave it out", "%s: %s %s: %s", at, h.Kind, m.Name, yamlProblem(err))
+	case needsNamespace && m.Namespace == "":
+		return errorf("name its namespace with one -n flag", "%s: %s %s has no namespace", at, h.Kind, m.Name)
+	case needsNamespace && !names.Label(m.Namespace):
+		return errorf(renderHint, "%s: %s %s has the invalid namespace %q", at, h.Kind, m.Name, m.Namespace)
+	}
+	return nil
+}
+
+// decodeInto decodes an object and appends it to a list.
+func decodeInto[T any](list *[]*T, n *yaml.Node) (*T, error) {
+	v := new(T)
+	*list = append(*list, v)
+	return v, n.Decode(v)
+}
+
+// addObject adds one object, and reports whether onboarding depends on the object's namespace.
+func (o *Objects) addObject(n *yaml.Node, at string, h header) (needsNamespace bool, err error) {
+	group, _, hasGroup := strings.Cut(h.APIVersion, "/")
+	if !hasGroup {
+		group = ""
+	}
+	switch group + "/" + h.Kind {
+	case "/Pod":
+		return true, o.addPod(n, h, false)
+	case "/Service":
+		s, err := decodeInto(&o.services, n)
+		s.Metadata = h.Metadata
+		return true, err
+	case "/ServiceAccount":
+		o.accounts = append(o.accounts, h.Metadata)
+		return true, nil
+	case "/Namespace":
+		o.namespaces = append(o.namespaces, h.Metadata)
+		return false, nil
+	case "/Node":
+		_, err := decodeInto(&o.nodes, n)
+		return false, err
+	case "/ConfigMap":
+		c, err := decodeInto(&o.configMaps, n)
+		c.Metadata = h.Metadata
+		return false, err
+	case "networking.k8s.io/Ingress":
+		in, err := decodeInto(&o.ingresses, n)
+		in.Metadata = h.Metadata
+		return true, err
+	case "networking.k8s.io/NetworkPolicy":
+		p, err := decodeInto(&o.policies, n)
+		p.Metadata = h.Metadata
+		return true, err
+	case "admissionregistration.k8s.io/MutatingWebhookConfiguration":
+		var c webhookConfiguration
+		if h.Metadata.Name == webhookName && n.Decode(&c) == nil && len(c.Webhooks) > 0 {
+			to := c.Webhooks[0].ClientConfig
+			at := to.URL + to.Service.Path // ends with the name of the cluster
+			o.cluster, o.serverNamespace = at[strings.LastIndexByte(at, '/')+1:], to.Service.Namespace
+		}
+		return false, nil
+	case "kustomize.config.k8s.io/Kustomization", "kustomize.config.k8s.io/Component":
+		o.notes.add(Warning, renderHint, "%s is a kustomization, whose changes are not applied to the other files", at)
+		return false, nil
+	}
+	if h.APIVersion == spec.APIVersion {
+		return true, o.addDocument(n, at, h)
+	}
+	// Any kind with a pod template counts, which covers custom resources such as Argo's Rollout.
+	builtIn := !strings.Contains(group, ".") || strings.HasSuffix(group, ".k8s.io")
+	for _, path := range [][]string{{"spec", "template"}, {"spec", "jobTemplate", "spec", "template"}} {
+		if t := field(n, path...); t != nil && (builtIn || field(t, "spec", "containers") != nil) {
+			strategy := field(n, "spec", "updateStrategy", "type")
+			err := o.addPod(t, h, true)
+			o.pods[len(o.pods)-1].manual = strategy != nil && strategy.Value == "OnDelete"
+			return true, err
+		}
+	}
+	if !builtIn && !slices.Contains([]string{"ServiceMonitor", "PodMonitor", "PrometheusRule", "Certificate", "HTTPRoute", "GRPCRoute"}, h.Kind) {
+		o.custom[h.Metadata.Namespace] = append(o.custom[h.Metadata.Namespace], h.Kind)
+	}
+	return false, nil
+}
+
+// addPod adds a pod, or the pod template of the object that h describes.
+func (o *Objects) addPod(n *yaml.Node, h header, template bool) error {
+	p, err := decodeInto(&o.pods, n)
+	kind, name := h.Kind, h.Metadata.Name
+	for _, owner := range h.Metadata.OwnerReferences {
+		if template && owner.Kind != "CronJob" && owner.Kind != "Deployment" {
+			continue
+		}
+		kind, name = owner.Kind, owner.Name
+		if hash := h.Metadata.Labels["pod-template-hash"]; kind == "ReplicaSet" && hash != "" {
+			kind, name = "Deployment", strings.TrimSuffix(name, "-"+hash)
+		}
+	}
+	p.Metadata.Namespace, p.template = h.Metadata.Namespace, template
+	p.source = kind + " " + h.Metadata.Namespace + "/" + name
+	p.manual = p.isRunning() && !slices.Contains([]string{"Deployment", "StatefulSet", "DaemonSet", "Job"}, kind)
+	return err
+}
+
+// addDocument adds a ztmesh document, without the fields that Kubernetes adds to a custom resource.
+func (o *Objects) addDocument(n *yaml.Node, at string, h header) error {
+	meta := map[string]any{"namespace": h.Metadata.Namespace, "name": h.Metadata.Name}
+	for name, all := range map[string]map[string]string{"labels": h.Metadata.Labels, "annotations": h.Metadata.Annotations} {
+		maps.DeleteFunc(all, func(key, _ string) bool {
+			return key == "kubectl.kubernetes.io/last-applied-configuration" || strings.HasPrefix(key, "ztmesh.dev/") && key != spec.TemporaryLabel
+		})
+		if len(all) > 0 {
+			meta[name] = all
+		}
+	}
+	doc := map[string]any{"apiVersion": h.APIVersion, "kind": h.Kind, "metadata": meta}
+	if body := field(n, "spec"); body != nil {
+		doc["spec"] = body
+	}
+	text, err := yaml.Marshal(doc)
+	if err != nil || h.Metadata.Namespace == "" {
+		return err
+	}
+	docs, problems := spec.Parse([]spec.File{{Name: at, Content: text}})
+	if len(problems) > 0 {
+		return fmt.Errorf("%s %s: %s", problems[0].Code, problems[0].Path, problems[0].Message)
+	}
+	o.documents = append(o.documents, docs[0].WithoutPositions())
+	return nil
+}

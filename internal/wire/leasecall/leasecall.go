@@ -1,0 +1,81 @@
+// Package leasecall names the contents of a lease: the ext_proc call that Envoy keeps open to its agent for each
+// long response, WebSocket, gRPC call and tunnel. Servers generate the configuration and agents read the calls, so a
+// released name must not change.
+package leasecall
+
+import "github.com/ztmesh/ztmesh/internal/wire/logintoken"
+
+// PortHeader is the gRPC metadata that names a continuous port. The calls of a gateway lack it.
+const PortHeader = "x-ztmesh-port"
+
+// AnyResponseHeader is the gRPC metadata of the calls that start with a response of any type. Their first message has
+// the response's content-type and content-length. Other responses are WebSockets, event streams or tunnels.
+const AnyResponseHeader = "x-ztmesh-any-response"
+
+// The namespaces of Envoy's dynamic metadata that a call includes.
+const (
+	// TokenMetadata has the claims of each token that Envoy has verified.
+	TokenMetadata = "envoy.filters.http.jwt_authn"
+	// RequestMetadata has the key "headers" if the call starts with the response. Each line of the value has the name of
+	// a request header, a space and the percent-encoded value. A tunnel has no such key.
+	RequestMetadata = "zt.lease"
+)
+
+// The keys of the filter state in which a continuous port saves the headers that carry tokens. The value of a missing
+// header is "-". If a call has AnyResponseHeader, it carries these values in RequestMetadata, percent-encoded and under
+// the same keys, instead of in the attributes SavedLogin and SavedAuthorization.
+const (
+	LoginKey         = "zt.lease.login"
+	AuthorizationKey = "zt.lease.authorization"
+)
+
+// The attributes in the first message of a call. Each name is a CEL expression, and Envoy omits an attribute that has
+// no value.
+const (
+	Started = "request.time"
+
+	// A gateway sends these attributes.
+	Service = "xds.route_metadata.filter_metadata['zt.edge']['service']"
+	Port    = "xds.route_metadata.filter_metadata['zt.edge']['port']"
+	Callee  = "upstream.uri_san_peer_certificate" // for a gRPC call, it may be in the second message
+
+	// A gateway also sends these attributes for a tunnel.
+	TunnelAuthority     = "request.host"
+	TunnelLogin         = "request.headers['" + logintoken.Header + "']"
+	TunnelAuthorization = "request.headers['authorization']"
+
+	// A continuous port sends these attributes.
+	Caller             = "connection.uri_san_peer_certificate"
+	Source             = "source.address"
+	SavedLogin         = "filter_state['" + LoginKey + "']"
+	SavedAuthorization = "filter_state['" + AuthorizationKey + "']"
+)
+
+// The kinds of streams.
+const (
+	WebSocket = "websocket"
+	Events    = "events"
+	GRPC      = "grpc"
+	Tunnel    = "tunnel"
+	Download  = "download" // a response of known length
+	Response  = "response" // any other response
+)
+
+// The causes for which a lease ends. They are the values of a metric label.
+const (
+	Logout = "logout" // the login has ended
+	Token  = "token"  // the token has expired or is no longer accepted
+	Block  = "block"
+	Grant  = "grant" // no grant allows the request any longer
+	Route  = "route"
+	Limit  = "limit" // the instance holds too many leases
+)
+
+// Kinds returns all kinds of streams.
+func Kinds() []string { return []string{WebSocket, Events, GRPC, Tunnel, Download, Response} }
+
+// Ordinary reports whether streams of a kind normally end by themselves. Their clients may be unable to reconnect.
+func Ordinary(kind string) bool { return kind == Download || kind == Response }
+
+// Causes returns all causes.
+func Causes() []string { return []string{Logout, Token, Block, Grant, Route, Limit} }
