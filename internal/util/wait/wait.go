@@ -1,7 +1,24 @@
-// Package wait provides blocking operations that return early when a context is done.
+// Package wait provides blocking operations that return early when a context is done, and computes the delays
+// between retries.
 package wait
 
-import "context"
+import (
+	"context"
+	"time"
+)
+
+// Sleep waits until d has passed or ctx is done, and returns ctx.Err().
+func Sleep(ctx context.Context, d time.Duration) error { return SleepUnless(ctx, d, nil) }
+
+// SleepUnless is like Sleep, but also returns when wake delivers a value or is closed.
+func SleepUnless(ctx context.Context, d time.Duration, wake <-chan struct{}) error {
+	select {
+	case <-ctx.Done():
+	case <-wake:
+	case <-time.After(d):
+	}
+	return ctx.Err()
+}
 
 // For waits until ch delivers a value or is closed. If ctx is done first, it returns ctx.Err().
 func For[T any](ctx context.Context, ch <-chan T) error {
