@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -337,4 +338,68 @@ func TestSizes(t *testing.T) {
 	c.refused(codes.InvalidArgument, err)
 	_, err = c.Admin().GetServerInfo(c.ctx(), &ztv1.GetServerInfoRequest{})
 	c.check(err)
+}
+
+// TestNeverExceptPlaintext checks that an Exception for plaintext callers can be applied even if a never
+// assertion forbids such requests, and that the apply warns about the affected assertions in every namespace.
+func TestNeverExceptPlaintext(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, nil)
+	never := "{never: [{from: {anyWorkload: true}, to: {services: [shop/orders], methods: [DELETE]}}]}"
+	before := c.Submit(shop + document("Assertion", "shop", "own", never) + document("Assertion", "bank", "other", never))
+	moving := document("Exception", "shop", "moving", `{finding: plaintext, subject: "orders:http", peers: [192.0.2.0/24], owner: o, reason: r, until: "2099-01-01T00:00:00Z"}`)
+	sam := c.as(c.Servers[0], c.addAdmin("sam", "editor", "shop"))
+	after, err := sam.Apply(c.ctx(), applyRequest(shop+document("Assertion", "shop", "own", never)+moving))
+	c.check(err)
+	for _, want := range []string{"ZT2005 Assertion shop/own", "ZT2005 Assertion bank/other"} {
+		named := func(w string) bool { return w == want || w == "ZT2005 spec.yaml" }
+		if slices.ContainsFunc(warningsOf(before.Warnings), named) || !slices.ContainsFunc(warningsOf(after.Warnings), named) {
+			t.Errorf("warnings before %q and after %q, want %q", warningsOf(before.Warnings), warningsOf(after.Warnings), want)
+		}
+	}
+}
+
+// TestDefaultRouting checks that a cluster keeps the default routing mode that it was created with, across
+// applies, restarts and restores. The status mentions the routing field only while an old default applies.
+func TestDefaultRouting(t *testing.T) {
+	t.Parallel()
+	for fallback, format := range map[string]uint32{"name": 4, "address": 0} {
+		t.Run(fallback, func(t *testing.T) {
+			t.Parallel()
+			c := &cluster{mesh.New(t, mesh.Config{TrustDomain: trustDomain, Servers: 1, Format: format}), t}
+			expect := func(when, field string) {
+				t.Helper()
+				info := mesh.Retry(c.Mesh, "the server's info", func() (*ztv1.GetServerInfoResponse, error) {
+					return c.Admin().GetServerInfo(c.ctx(), &ztv1.GetServerInfoRequest{})
+				})
+				status := mesh.Retry(c.Mesh, "the status", func() (*ztv1.GetStatusResponse, error) {
+					return c.Admin().GetStatus(c.ctx(), &ztv1.GetStatusRequest{})
+				})
+				warned := slices.ContainsFunc(status.Warnings, func(w *ztv1.Warning) bool { return w.Code == "routing-by-name" })
+				if info.DefaultRouting != fallback || warned != (field == "" && fallback == "name") {
+					t.Errorf("%s: the default is %q, and the warnings are %v", when, info.DefaultRouting, status.Warnings)
+				}
+			}
+			apply := func(field string) {
+				t.Helper()
+				c.Submit(shop + document("Mesh", "mesh", "mesh", "{trustDomain: "+trustDomain+", "+field+"}"))
+				expect("after applying {"+field+"}", field)
+			}
+			expect("at first", "")
+			apply("")
+			apply("routing: address")
+			apply("routing: name")
+			apply("")
+			s := c.Servers[0]
+			saved, keys := c.file(c.backup(s)), s.Keys()
+			s.Stop()
+			s.Start()
+			c.Leader()
+			expect("after a restart", "")
+			s.Stop()
+			c.Restore(saved, keys)
+			c.Leader()
+			expect("after a restore from a snapshot", "")
+		})
+	}
 }

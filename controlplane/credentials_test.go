@@ -1,291 +1,407 @@
 package controlplane_test
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
-	"time"
 
+	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/ztmesh/ztmesh/controlplane"
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/zttest/adsclient"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
-	"github.com/ztmesh/ztmesh/store/state"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
-// TestAdminsAreBoundToTheirKeys checks that adding an existing admin adds a key, and that removing an admin
-// permanently revokes all of their credentials, even if an admin with the same name is added later.
-func TestAdminsAreBoundToTheirKeys(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 2, nil)
-	c.Submit(shop)
-	leader := c.Leader()
-	follower := c.Others(leader)[0]
-	// accepted tries a credential on the leader, a forwarded call, a locally handled call, REST and a stream.
-	accepted := func(pair *identity.KeyPair) (yes, no int) {
-		t.Helper()
-		count := func(denied bool) {
-			if denied {
-				no++
-			} else {
-				yes++
-			}
-		}
-		for _, s := range []*mesh.Server{leader, follower} {
-			for _, stale := range []bool{false, true} {
-				_, err := c.as(s, pair).ListAdmins(c.ctx(), &ztv1.ListAdminsRequest{Stale: stale})
-				count(status.Code(err) == codes.PermissionDenied)
-			}
-			code, _ := c.restAt(s, pair, "GET", "/v1alpha1/admins", "")
-			count(code == 403)
-			watch, err := c.as(s, pair).WatchDocuments(c.ctx(), &ztv1.WatchDocumentsRequest{FromRevision: 1})
-			c.check(err)
-			_, err = watch.Recv()
-			count(status.Code(err) == codes.PermissionDenied)
-		}
-		return yes, no
-	}
-	holds := func(what string, pair *identity.KeyPair, want bool) {
-		t.Helper()
-		c.Until(what, func() bool { // the follower applies the change slightly later
-			yes, no := accepted(pair)
-			return want && no == 0 || !want && yes == 0
-		})
-	}
-	first := c.addAdmin("alice", "viewer")
-	second := c.addAdmin("alice", "viewer")
-	holds("the first credential is accepted", first, true)
-	holds("the second credential is accepted", second, true)
-	c.removeAdmin("alice")
-	holds("the first credential ends", first, false)
-	holds("the second credential ends", second, false)
-	third := c.addAdmin("alice", "admin")
-	holds("the third credential is accepted", third, true)
-	holds("the first credential stays ended", first, false)
-	holds("the second credential stays ended", second, false)
+var (
+	payCredential = document("Credential", "shop", "pay", `{hosts: [api.pay.example], header: {name: authorization, prefix: "Bearer "}}`)
+	payGrant      = document("Grant", "shop", "pay", "{from: {workloads: [web]}, to: {services: [pay], methods: [GET]}}")
+)
 
-	list, err := c.as(follower, third).ListAdmins(c.ctx(), &ztv1.ListAdminsRequest{})
-	c.check(err)
-	want := []*ztv1.AdminInfo{
-		{Name: "admin", Role: "admin", Keys: []string{keyID(c.AdminPair())}},
-		{Name: "alice", Role: "admin", Keys: []string{keyID(third)}, AddedBy: "admin"},
-	}
-	if !slices.EqualFunc(list.Admins, want, func(a, b *ztv1.AdminInfo) bool { return proto.Equal(a, b) }) {
-		t.Errorf("admins %v, want %v", list.Admins, want)
-	}
+// payShop returns the namespace shop with a service that uses the Credential pay.
+func payShop(port int) string {
+	return workload("shop", "web") + workload("shop", "batch") +
+		document("Service", "shop", "pay", fmt.Sprintf("{external: {hosts: [api.pay.example], port: %d, credential: pay}}", port))
 }
 
-// keyID returns a key's ID in the format that ListAdmins uses.
-func keyID(pair *identity.KeyPair) string {
-	h := sha256.Sum256(pair.Leaf().RawSubjectPublicKeyInfo)
-	return hex.EncodeToString(h[:])
+// newCredentialCluster starts servers that resolve no host names.
+func newCredentialCluster(t *testing.T, servers int) *cluster {
+	return newCluster(t, servers, func(cfg *controlplane.Config) {
+		checkOften(cfg)
+		cfg.Resolution.Resolver = noHosts{}
+	})
 }
 
-// TestRetryBringsAnotherKey checks that a client that lost the AddAdmin response can retry with a new key,
-// unless the admin was removed in the meantime.
-func TestRetryBringsAnotherKey(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, nil)
-	add := func() (*identity.KeyPair, error) {
-		key, csr := c.NewCSR()
-		resp, err := c.Admin().AddAdmin(c.ctx(), &ztv1.AddAdminRequest{Name: "alice", Role: "viewer", Csr: csr, IdempotencyKey: "once"})
-		if err != nil {
-			return nil, err
-		}
-		return c.NewKeyPair(key, resp.Chain), nil
-	}
-	for range 2 {
-		pair, err := add()
-		c.check(err)
-		_, err = c.as(c.Servers[0], pair).ListAdmins(c.ctx(), &ztv1.ListAdminsRequest{})
-		c.check(err)
-	}
-	c.removeAdmin("alice")
-	_, err := add()
-	c.refused(codes.FailedPrecondition, err)
-	list, err := c.Admin().ListAdmins(c.ctx(), &ztv1.ListAdminsRequest{})
-	c.check(err)
-	if len(list.Admins) != 1 {
-		t.Errorf("the retry added the removed admin again: %v", list.Admins)
-	}
+type noHosts struct{}
+
+func (noHosts) LookupNetIP(context.Context, string, string) ([]netip.Addr, error) {
+	return nil, errors.New("no such host")
 }
 
-// TestInstancesAreBoundToTheirKeys checks that a deregistered instance stays locked out, even if another
-// instance enrolls with its ID, and that an instance that renews with a new key can use both keys.
-func TestInstancesAreBoundToTheirKeys(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 2, nil)
-	c.Submit(shop)
-	leader := c.Leader()
-	follower := c.Others(leader)[0]
-	methods := allMethods(t)
-	// refusals returns the methods that reject a credential.
-	refusals := func(pair *identity.KeyPair) (out []string) {
-		t.Helper()
-		for _, name := range []string{
-			"NodeService/Renew", "NodeService/Place", "NodeService/Confirm",
-			"AggregatedDiscoveryService/DeltaAggregatedResources", "AccessLogService/StreamAccessLogs",
-		} {
-			for what, s := range map[string]*mesh.Server{"leader": leader, "follower": follower} {
-				if err := invoke(c, c.Dial(s.Addresses().Node, pair), methods[name], harmlessRequest(name, s.ID(), pair)); !authorized(err) {
-					out = append(out, name+" by the "+what)
-				}
-			}
-		}
-		return out
-	}
-	const all = 10
-	holds := func(what string, pair *identity.KeyPair, want int) {
-		t.Helper()
-		var got []string
-		c.Until(what, func() bool {
-			got = refusals(pair)
-			return len(got) == want
-		})
-	}
-	enrol := func(id string) *identity.KeyPair {
-		key, req := c.enrolment(c.Token("shop/web"), "shop/web")
-		req.Instance = id
-		return c.NewKeyPair(key, mesh.Retry(c.Mesh, "an enrolment", func() (*ztv1.EnrolResponse, error) {
-			return c.node(leader, nil).Enrol(c.ctx(), req)
-		}).Certificates.NodeChain)
-	}
-	id := mesh.NewID()
-	first := enrol(id)
-	holds("the first key is accepted", first, 0)
-	_, err := c.Admin().DeregisterInstance(c.ctx(), &ztv1.DeregisterInstanceRequest{Instance: id})
-	c.check(err)
-	holds("the first key ends", first, all)
-	second := enrol(id)
-	holds("the second key is accepted", second, 0)
-	holds("the first key stays ended", first, all)
-
-	renew := func(by *identity.KeyPair) *identity.KeyPair {
-		key, csr := c.NewCSR()
-		return c.NewKeyPair(key, mesh.Retry(c.Mesh, "a renewal", func() (*ztv1.RenewResponse, error) {
-			return c.node(follower, by).Renew(c.ctx(), &ztv1.RenewRequest{NodeCsr: csr})
-		}).Certificates.NodeChain)
-	}
-	lost := renew(second) // simulates a lost response
-	third := renew(second)
-	holds("the key that asked for the renewal is accepted", second, 0)
-	holds("the renewed key is accepted", third, 0)
-	holds("the key of the lost answer is refused", lost, all)
-	fourth := renew(third)
-	holds("the next key is accepted", fourth, 0)
-	holds("the key before the last two is refused", second, all)
+func (c *cluster) setValue(credential, value string) uint64 {
+	c.t.Helper()
+	return mesh.Retry(c.Mesh, "setting a value", func() (*ztv1.SetCredentialResponse, error) {
+		return c.Admin().SetCredential(c.ctx(), &ztv1.SetCredentialRequest{Credential: credential, Value: []byte(value)})
+	}).Credential.Version
 }
 
-// TestTokensEndWithRights checks that an admin's join tokens become invalid as soon as the admin is removed
-// or given a lower role. A server that joins with such a token does not receive the key-encryption key.
-func TestTokensEndWithRights(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, nil)
-	c.Submit(shop + workload("bank", "teller"))
-	for name, loses := range map[string]func(){
-		"removed":        func() { c.removeAdmin("eve") },
-		"a viewer":       func() { c.addAdmin("eve", "viewer") },
-		"another editor": func() { c.addAdmin("eve", "editor", "bank") },
-		"the REST API": func() {
-			if code, answer := c.rest(c.AdminPair(), "DELETE", "/v1alpha1/admins/eve", ""); code != 200 {
-				t.Fatal(code, answer)
-			}
-		},
-	} {
-		eve := c.as(c.Servers[0], c.addAdmin("eve", "admin"))
-		server, err := eve.CreateToken(c.ctx(), &ztv1.CreateTokenRequest{Server: true})
-		c.check(err)
-		web, err := eve.CreateToken(c.ctx(), &ztv1.CreateTokenRequest{Workload: "shop/web"})
-		c.check(err)
-		loses()
-		_, csr := c.NewCSR()
-		resp, err := c.node(c.Servers[0], nil).EnrolServer(c.ctx(), &ztv1.EnrolServerRequest{Token: server.Token, Server: mesh.NewID(), IntermediateCsr: csr, Format: state.Format})
-		if got := c.refused(codes.PermissionDenied, err); !strings.Contains(got, "token refused") || resp.GetKeyEncryptionKey() != nil {
-			t.Errorf("%s: a server that joins with the token: %q, %v", name, got, resp)
-		}
-		_, req := c.enrolment(web.Token, "shop/web")
-		_, err = c.node(c.Servers[0], nil).Enrol(c.ctx(), req)
-		c.refused(codes.PermissionDenied, err)
-		list, err := c.Admin().ListTokens(c.ctx(), &ztv1.ListTokensRequest{})
-		c.check(err)
-		if len(list.Tokens) != 0 {
-			t.Errorf("%s: tokens left: %v", name, list.Tokens)
-		}
-	}
+// payStatus returns the status of the only Credential.
+func (c *cluster) payStatus() *ztv1.CredentialStatus {
+	c.t.Helper()
+	return mesh.Retry(c.Mesh, "listing a credential", func() (*ztv1.ListCredentialsResponse, error) {
+		return c.Admin().ListCredentials(c.ctx(), &ztv1.ListCredentialsRequest{Namespace: "shop", Name: "pay"})
+	}).Credentials[0]
 }
 
-// TestRemovedAdminsReadNoMore checks that an idle stream ends on every server when its caller is removed.
-func TestRemovedAdminsReadNoMore(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 2, nil)
-	revision := c.Submit(shop).Revision
-	c.enrol("shop/orders") // its proxy never connects, so the receipt never becomes complete
-	alice := c.addAdmin("alice", "viewer")
-	silent := map[string]interface{ RecvMsg(any) error }{}
-	for _, s := range c.Servers {
-		ask := c.as(s, alice)
-		c.Until("the server knows the admin", func() bool {
-			_, err := ask.ListAdmins(c.ctx(), &ztv1.ListAdminsRequest{Stale: true})
-			return err == nil
-		})
-		documents, err := ask.WatchDocuments(c.ctx(), &ztv1.WatchDocumentsRequest{FromRevision: revision})
-		c.check(err)
-		receipt, err := ask.WatchReceipt(c.ctx(), &ztv1.WatchReceiptRequest{Revision: revision})
-		c.check(err)
-		_, err = receipt.Recv()
-		c.check(err)
-		audit, err := ask.ReadAudit(c.ctx(), &ztv1.ReadAuditRequest{Follow: true})
-		c.check(err)
-		silent["documents by "+s.ID()], silent["receipt by "+s.ID()], silent["audit log by "+s.ID()] = documents, receipt, audit
+// valueStream is an agent's WatchCredentials stream.
+type valueStream struct {
+	ztv1.NodeService_WatchCredentialsClient
+	c *cluster
+}
+
+// watchValues opens a stream for an agent that has the given version of shop/pay. It also returns the first response.
+func (c *cluster) watchValues(s *mesh.Server, in *mesh.Instance, from string, version uint64) (*valueStream, string, error) {
+	stream, err := ztv1.NewNodeServiceClient(s.Dial(from, in.Node)).WatchCredentials(c.t.Context())
+	if err != nil {
+		return nil, "", err
 	}
-	c.removeAdmin("alice")
-	for name, stream := range silent {
+	v := &valueStream{stream, c}
+	v.confirm(version)
+	first, err := v.next()
+	return v, first, err
+}
+
+// followValues opens a stream, and waits until it delivers the wanted headers.
+func (c *cluster) followValues(s *mesh.Server, in *mesh.Instance, want string) (v *valueStream) {
+	c.t.Helper()
+	var first string
+	c.Until("the server serves the agent", func() bool {
 		var err error
-		for err == nil {
-			err = stream.RecvMsg(&emptypb.Empty{})
+		v, first, err = c.watchValues(s, in, in.Address, 0)
+		return err == nil
+	})
+	if first != want {
+		v.await(want)
+	}
+	return v
+}
+
+func (v *valueStream) confirm(version uint64) {
+	_ = v.Send(&ztv1.WatchCredentialsRequest{Held: []*ztv1.CredentialHolder{{Credential: "shop/pay", Version: version}}}) // Recv returns the error
+}
+
+// next returns the headers in the next response, each followed by a semicolon.
+func (v *valueStream) next() (headers string, err error) {
+	resp, err := wait.Until(v.c.ctx(), v.Recv)
+	for _, value := range resp.GetCredentials() {
+		headers += string(value.GetHeader()) + ";"
+	}
+	return headers, err
+}
+
+func (v *valueStream) await(want string) {
+	v.c.t.Helper()
+	for {
+		got, err := v.next()
+		if err != nil {
+			v.c.t.Fatalf("waiting for the headers %q: %v", want, err)
 		}
-		if status.Code(err) != codes.PermissionDenied {
-			t.Errorf("%s: %v", name, err)
+		if got == want {
+			return
 		}
 	}
 }
 
-// TestReadsWithoutALeader checks that a server without a leader soon rejects admin reads, because it cannot
-// tell which admins were removed. Only the member list remains available, and open streams are closed.
-func TestReadsWithoutALeader(t *testing.T) {
+// TestCredentialDelivery follows a value on a follower, through rotations and every event that withdraws it.
+func TestCredentialDelivery(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, func(cfg *controlplane.Config) { cfg.StaleReads = 3 * time.Second })
-	revision := c.Submit(shop).Revision
-	alone := c.Others(c.Leader())[0]
-	ask := c.as(alone, c.AdminPair())
-	read := func() error {
-		_, err := ask.ListDocuments(c.ctx(), &ztv1.ListDocumentsRequest{Stale: true})
-		return err
+	c := newCredentialCluster(t, 3)
+	c.Submit(payShop(443) + payCredential + payGrant)
+	follower := c.Others(c.Leader())[0]
+	web, batch := c.EnrolAgent("shop/web"), c.EnrolAgent("shop/batch")
+	stream := c.followValues(follower, web, ";")
+	missing := func() bool {
+		resp := mesh.Retry(c.Mesh, "the status", func() (*ztv1.GetStatusResponse, error) { return c.Admin().GetStatus(c.ctx(), &ztv1.GetStatusRequest{}) })
+		return slices.ContainsFunc(resp.Warnings, func(w *ztv1.Warning) bool { return w.Code == "credential-missing" })
 	}
-	c.Until("the server answers reads", func() bool { return read() == nil }) // a busy machine can delay heartbeats beyond StaleReads
-	watch, err := ask.WatchDocuments(c.ctx(), &ztv1.WatchDocumentsRequest{FromRevision: revision})
-	c.check(err)
-	others := c.Others(alone)
-	for _, s := range others {
+	if !missing() {
+		t.Error("the status does not warn about the missing value")
+	}
+
+	version := c.setValue("shop/pay", "one\n")
+	stream.await("Bearer one;")
+	stream.confirm(version)
+	c.Until("the leader lists the follower's holder", func() bool {
+		h := c.payStatus().Holders
+		return len(h) == 1 && h[0].Instance == web.ID && h[0].Version == version
+	})
+	if got := c.payStatus(); missing() || !slices.Equal(got.Users, []string{"shop/web"}) || got.SetBy != "admin/admin" {
+		t.Errorf("the status is %v", got)
+	}
+	c.followValues(follower, batch, "")
+	c.check(errorOf(c.connect(follower, web).Recv())) // the original's proxy now holds the instance
+	if _, _, err := c.watchValues(follower, web, c.Loopback(), 0); status.Code(err) != codes.Aborted {
+		t.Errorf("a copy of the instance got %v, want Aborted", err)
+	}
+	agentless := c.Enrol("shop/web")
+	if _, got, err := c.watchValues(follower, agentless, agentless.Address, 0); err == nil {
+		t.Errorf("an instance without an agent got %q", got)
+	}
+
+	// The value survives the rotation of the key-encryption key, a restart without the old key, and a restore.
+	old, _ := c.rotate("")
+	c.dropKey(old)
+	follower.Stop()
+	follower.Start()
+	stream = c.followValues(follower, web, "Bearer one;")
+	backup := c.file(c.backup(c.Leader()))
+
+	c.setValue("shop/pay", "two")
+	stream.await("Bearer two;")
+	c.Submit(payShop(443) + payCredential)
+	stream.await("")
+	c.Submit(payShop(443) + payCredential + payGrant + document("Block", "shop", "b", "{services: [pay], reason: r}"))
+	c.Submit(payShop(443) + payCredential + payGrant)
+	stream.await("Bearer two;")
+	c.Submit(payShop(443) + payCredential + payGrant + document("Block", "shop", "b", "{services: [pay], reason: r}"))
+	stream.await("")
+	c.Submit(payShop(443) + payCredential + payGrant)
+	stream.await("Bearer two;")
+	deregister := &ztv1.DeregisterInstanceRequest{Instance: web.ID, IdempotencyKey: mesh.NewID()}
+	mesh.Retry(c.Mesh, "deregistering", func() (*ztv1.DeregisterInstanceResponse, error) {
+		return c.Admin().DeregisterInstance(c.ctx(), deregister)
+	})
+	stream.await("")
+	if _, err := stream.next(); status.Code(err) != codes.PermissionDenied {
+		t.Errorf("the stream of a deregistered instance ended with %v", err)
+	}
+
+	keys := follower.Keys()
+	for _, s := range c.Servers {
 		s.Stop()
 	}
-	c.Until("stale reads end", func() bool { return read() != nil })
-	if got := c.refused(codes.Unavailable, read()); !strings.Contains(got, "--stale-reads") {
-		t.Errorf("refused with %q", got)
-	}
-	_, err = watch.Recv()
-	c.refused(codes.Unavailable, err)
-	_, err = ask.ListMembers(c.ctx(), &ztv1.ListMembersRequest{Stale: true})
+	c.followValues(c.Restore(backup, keys), web, "Bearer one;")
+}
+
+// TestReceiptAwaitsErasure checks that a revision which erases a value is confirmed only after the proxies have discarded
+// the value, even if it changes no proxy's configuration.
+func TestReceiptAwaitsErasure(t *testing.T) {
+	t.Parallel()
+	c := newCredentialCluster(t, 2)
+	c.Submit(payShop(443) + payCredential + payGrant)
+	version, web := c.setValue("shop/pay", "one"), c.EnrolAgent("shop/web")
+	values := c.followValues(c.Others(c.Leader())[0], web, "Bearer one;")
+	values.confirm(version)
+	c.Until("the agent to hold the value", func() bool {
+		h := c.payStatus().Holders
+		return len(h) == 1 && h[0].Version == version
+	})
+
+	revision := c.Submit(payShop(443) + strings.Replace(payCredential, "hosts: [", "hosts: [other.example, ", 1) + payGrant).Revision
+	receipts, err := c.Admin().WatchReceipt(c.ctx(), &ztv1.WatchReceiptRequest{Revision: revision})
 	c.check(err)
-	for _, s := range others {
-		s.Start()
+	receipt, err := receipts.Recv()
+	c.check(err)
+	if receipt.Complete || len(receipt.Proxies) != 1 || receipt.Proxies[0].Instance != web.ID {
+		t.Fatalf("the receipt while the agent holds the erased value: got %v, want it to wait for %s", receipt, web.ID)
 	}
-	c.Until("the server answers reads again", func() bool { return read() == nil })
+	values.await(";")
+	values.confirm(0)
+	for !receipt.Complete {
+		receipt, err = receipts.Recv()
+		c.check(err)
+	}
+}
+
+// TestEditErasesValue checks that no sequence of changes carries a value to another destination or restores it.
+func TestEditErasesValue(t *testing.T) {
+	t.Parallel()
+	c := newCredentialCluster(t, 1)
+	original := c.Submit(payShop(443) + payCredential + payGrant).Revision
+	erases := func(resp interface{ GetWarnings() []*ztv1.Problem }) bool {
+		return slices.ContainsFunc(resp.GetWarnings(), func(p *ztv1.Problem) bool { return p.Code == spec.CodeValueErased })
+	}
+	expect := func(when string, hasValue bool) {
+		t.Helper()
+		if got := c.payStatus(); (got.Version > 0) != hasValue {
+			t.Fatalf("%s: the status is %v", when, got)
+		}
+	}
+	rollback := func() *ztv1.RollbackResponse {
+		resp, err := c.Admin().Rollback(c.ctx(), &ztv1.RollbackRequest{Revision: original})
+		c.check(err)
+		return resp
+	}
+	c.setValue("shop/pay", "one")
+	preview := applyRequest(payShop(8443) + payCredential + payGrant)
+	if preview.DryRun = true; !erases(c.apply(preview)) {
+		t.Error("the dry run does not warn")
+	}
+	c.apply(shadowRequest(payShop(8443) + payCredential + payGrant))
+	if erases(c.Submit(workload("shop", "web")+payCredential)) || erases(rollback()) {
+		t.Error("removing and restoring the service warns")
+	}
+	expect("after harmless changes", true)
+
+	if !erases(c.Submit(payShop(8443) + payCredential + payGrant)) {
+		t.Error("the apply does not warn")
+	}
+	if got := c.payStatus().Problem; !strings.Contains(got, "port 8443") {
+		t.Errorf("the problem is %q", got)
+	}
+	c.setValue("shop/pay", "two")
+	if !erases(rollback()) {
+		t.Error("the rollback does not warn")
+	}
+	expect("after a rollback to another port", false)
+	c.setValue("shop/pay", "three")
+	c.Submit(workload("shop", "web"))
+	rollback()
+	expect("after the Credential was restored", false)
+	c.setValue("shop/pay", "four")
+	if !erases(c.Submit(payShop(443) + strings.Replace(payCredential, "authorization", "idempotency-key", 1) + payGrant)) {
+		t.Error("renaming the header does not warn")
+	}
+	expect("after the header was renamed", false)
+	rollback()
+	expect("after a rollback to the first header", false)
+
+	// Whichever of two concurrent changes commits first, a value is kept only if it was set for the new port.
+	for port := 1000; port < 1010; port++ {
+		var version uint64
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			resp, err := c.Admin().SetCredential(c.ctx(), &ztv1.SetCredentialRequest{Credential: "shop/pay", Value: []byte("v")})
+			if version = resp.GetCredential().GetVersion(); err != nil {
+				t.Error(err)
+			}
+		})
+		revision := c.Submit(payShop(port) + payCredential + payGrant).Revision
+		wg.Wait()
+		if got := c.payStatus(); (got.Version > 0) != (version > revision) || got.Version == 0 && !strings.Contains(got.Problem, "erased") {
+			t.Fatalf("version %d and revision %d left %v", version, revision, got)
+		}
+	}
+}
+
+// TestSetCredentialRejections checks who may set which value, and that no error quotes the value.
+func TestSetCredentialRejections(t *testing.T) {
+	t.Parallel()
+	c := newCredentialCluster(t, 1)
+	stored := document("Credential", "shop", "stored", "{hosts: [a.example], header: {name: x-key}, source: {kubernetes: {cluster: east, secret: a}}}")
+	c.Submit(payShop(443) + payCredential + stored)
+	owner, stranger := c.addAdmin("sam", "editor", "shop"), c.addAdmin("eve", "editor", "other")
+	for _, row := range []struct {
+		by                *identity.KeyPair
+		credential, value string
+		want              codes.Code
+	}{
+		{stranger, "shop/pay", "CANARY", codes.PermissionDenied},
+		{owner, "shop/none", "CANARY", codes.NotFound},
+		{owner, "CANARY", "CANARY", codes.InvalidArgument},
+		{owner, "shop/pay", "CANARY\x00", codes.InvalidArgument},
+		{owner, "shop/pay", strings.Repeat("CANARY", 3000), codes.InvalidArgument},
+		{owner, "shop/stored", "CANARY", codes.FailedPrecondition},
+	} {
+		_, err := c.as(c.Servers[0], row.by).SetCredential(c.ctx(), &ztv1.SetCredentialRequest{Credential: row.credential, Value: []byte(row.value)})
+		if message := c.refused(row.want, err); strings.Contains(message, "CANARY") {
+			t.Errorf("%s: the error quotes the value: %s", row.credential, message)
+		}
+	}
+	c.refused(codes.PermissionDenied, errorOf(c.as(c.Servers[0], stranger).UnsetCredential(c.ctx(), &ztv1.UnsetCredentialRequest{Credential: "shop/pay"})))
+	for body, want := range map[string]string{
+		`{"credential": "shop/pay", "value": "CANARY!"}`: "base64", `CANARY`: "base64", `{"credential": "shop/pay", "value": "AA=="}`: "control character",
+	} {
+		if _, got := c.rest(owner, "POST", "/v1alpha1/credentials:set", body); !strings.Contains(fmt.Sprint(got), want) || strings.Contains(fmt.Sprint(got), "CANARY") {
+			t.Errorf("%s: got %v, want an error with %q", body, got, want)
+		}
+	}
+
+	// A server stores a value from a source only for the binding and the version that it has seen.
+	docs, _ := spec.Parse([]spec.File{{Content: []byte(stored)}})
+	binding, _ := policy.New(trustDomain, docs).Binding(spec.Ref{Namespace: "shop", Name: "stored"})
+	peer := ztv1.NewPeerServiceClient(c.Dial(c.Servers[0].Addresses().Cluster, c.identityOf(c.Servers[0])))
+	store := func(value, token string, replaces uint64) (uint64, error) {
+		_, err := peer.StoreCredential(c.ctx(), &ztv1.StoreCredentialRequest{Credential: "shop/stored", Value: []byte(value), Binding: token, Replaces: replaces})
+		resp, lerr := c.Admin().ListCredentials(c.ctx(), &ztv1.ListCredentialsRequest{Namespace: "shop", Name: "stored"})
+		c.check(lerr)
+		return resp.Credentials[0].Version, err
+	}
+	c.refused(codes.Aborted, errorOf(store("one", "other", 0)))
+	first, err := store("one", binding.Token(), 0)
+	c.check(err)
+	c.refused(codes.Aborted, errorOf(store("two", binding.Token(), 0)))
+	if again, err := store("one", binding.Token(), first); first == 0 || again != first || err != nil {
+		t.Errorf("storing the same value changed the version from %d to %d: %v", first, again, err)
+	}
+	if version, err := store("", binding.Token(), first); version != 0 || err != nil {
+		t.Errorf("withdrawing the value left version %d: %v", version, err)
+	}
+}
+
+// TestCredentialsOverADS checks that only an agentless proxy with a grant gets a value in its xDS stream.
+func TestCredentialsOverADS(t *testing.T) {
+	t.Parallel()
+	c := newCredentialCluster(t, 1)
+	all := payShop(443) + payCredential + payGrant
+	c.Submit(all)
+	c.setValue("shop/pay", "one")
+	docs, _ := spec.Parse([]spec.File{{Content: []byte(all)}})
+	use, _ := policy.New(trustDomain, docs).CredentialUse(spec.Ref{Namespace: "shop", Name: "pay"})
+	name := xds.CredentialSecretName("shop/pay", use.Token)
+	subscribe := func(in *mesh.Instance) (next func() string) {
+		client, err := adsclient.Open(c.ctx(), c.Servers[0].Dial(in.Address, in.Node), in.ID)
+		c.check(err)
+		c.check(client.Subscribe(xds.SecretType, name))
+		return func() string {
+			resp, err := client.Recv()
+			c.check(err)
+			c.check(client.Ack(resp))
+			if len(resp.Resources) == 0 {
+				return "(absent)"
+			}
+			secret := &tlsv3.Secret{}
+			c.check(resp.Resources[0].Resource.UnmarshalTo(secret))
+			return string(secret.GetGenericSecret().GetSecret().GetInlineBytes())
+		}
+	}
+	next := subscribe(c.Enrol("shop/web"))
+	c.Until("the proxy to be unconfirmed, because it has sent no ACK", func() bool {
+		h := c.payStatus().Holders
+		return len(h) == 1 && h[0].Unconfirmed
+	})
+	await := func(want string) {
+		for next() != want { // fails when the stream's context expires
+			t.Logf("waiting for %q", want)
+		}
+	}
+	await("Bearer one")
+	for _, in := range []*mesh.Instance{c.Enrol("shop/batch"), c.EnrolAgent("shop/web")} {
+		if got := subscribe(in)(); got != "(absent)" {
+			t.Errorf("an instance of %s got %q", in.Workload, got)
+		}
+	}
+	c.setValue("shop/pay", "two")
+	await("Bearer two")
+	c.Submit(strings.Replace(all, "Bearer ", "Token ", 1))
+	await("")
+	c.setValue("shop/pay", "three")
+	await("Token three")
+	c.Submit(all)
+	c.setValue("shop/pay", "four")
+	await("Bearer four")
+	c.Submit(all + document("Block", "shop", "b", "{services: [pay], reason: r}"))
+	await("")
 }

@@ -2,196 +2,167 @@ package api
 
 import (
 	"context"
+	"encoding/hex"
+	"errors"
+	"strings"
+	"sync"
+	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
-	"github.com/ztmesh/ztmesh/internal/auditlog"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
-	"github.com/ztmesh/ztmesh/store/state"
 )
 
-// maxAuditScan is the maximum number of records that ListAudit examines for one page.
-const maxAuditScan = 20_000
-
-// auditBatch is the maximum number of records or lines in one message.
-const auditBatch = 256
-
-// ListAudit implements AdminService.ListAudit.
-func (s *Server) ListAudit(ctx context.Context, req *ztv1.ListAuditRequest) (*ztv1.ListAuditResponse, error) {
-	if _, err := s.read(ctx, false); err != nil {
-		return nil, err
+// accessBy returns an audit entry that names the server or key that a request refers to. The entry is used to
+// audit calls that produce no other Raft log entry.
+func accessBy(req any) *logv1.Access {
+	e := &logv1.Access{}
+	if named, ok := req.(interface{ GetId() string }); ok {
+		e.Kind, e.Name = "Server", named.GetId()
 	}
-	size := int(req.PageSize)
-	if size == 0 {
-		size = 20
+	if key, ok := req.(interface{ GetKeyId() string }); ok {
+		e.Kind, e.Name = "Key", key.GetKeyId()
 	}
-	resp, seen := &ztv1.ListAuditResponse{}, 0
-	err := s.cfg.Audit.ReadAuditBack(req.Before, func(a *state.Audit) bool {
-		r := a.Record
-		switch {
-		case req.Since != nil && r.When.AsTime().Before(req.Since.AsTime()), r.Revision < req.Revision:
-			resp.NextBefore = 0
-			return false
-		case auditlog.Matches(r, req):
-			resp.Records = append(resp.Records, r)
-		}
-		seen++
-		resp.NextBefore = r.Sequence
-		return len(resp.Records) < min(size, 1000) && seen < maxAuditScan
-	})
-	if err != nil {
-		return nil, apierr.Errorf(codes.DataLoss, "%s", err)
-	}
-	if resp.NextBefore == 1 {
-		resp.NextBefore = 0
-	}
-	return resp, nil
+	return e
 }
 
-// ReadAudit implements AdminService.ReadAudit.
-func (s *Server) ReadAudit(req *ztv1.ReadAuditRequest, stream ztv1.AdminService_ReadAuditServer) error {
-	st := s.cfg.Log.State()
-	sequence, hash := st.AuditHead()
-	letGo, missing := s.cfg.Audit.Kept()
-	if err := stream.Send(&ztv1.ReadAuditResponse{Status: &ztv1.AuditStatus{
-		Server: s.cfg.ServerID, TrustDomain: st.TrustDomain(), LetGo: letGo, Missing: missing,
-		Head: &logv1.AuditHead{Sequence: sequence, Hash: hash},
-	}}); err != nil {
-		return err
-	}
-	if req.Follow {
-		return s.cfg.Audit.WatchAudit(stream.Context(), req.From, func(a *state.Audit) error {
-			return stream.Send(&ztv1.ReadAuditResponse{Records: [][]byte{a.Bytes}})
-		})
-	}
-	return sendRecords(s.cfg.Audit, req.From, sequence, func(records [][]byte) error {
-		return stream.Send(&ztv1.ReadAuditResponse{Records: records})
-	})
-}
-
-// sendRecords sends this server's audit records within the given range of sequence numbers.
-func sendRecords(log Audit, first, last uint64, send func([][]byte) error) error {
-	var sendErr error
-	records := batches(func(records [][]byte) error {
-		sendErr = send(records)
-		return sendErr
-	})
-	err := log.ReadAudit(first, func(a *state.Audit) error {
-		if a.Record.Sequence > last {
-			return errDone
-		}
-		return records.add(a.Bytes)
-	})
-	if sendErr != nil {
-		return sendErr // a send failure does not mean that the log is damaged
-	}
-	sendErr = records.end(nil) // flush even after a read error, which affects only later records
-	if err = ignoreDone(err); err != nil {
-		return apierr.Errorf(codes.DataLoss, "%s", err)
-	}
-	return sendErr
-}
-
-// FetchAudit implements PeerService.FetchAudit.
-func (s *Server) FetchAudit(req *ztv1.FetchAuditRequest, stream ztv1.PeerService_FetchAuditServer) error {
-	letGo, _ := s.cfg.Audit.Kept()
-	if err := stream.Send(&ztv1.FetchAuditResponse{LetGo: letGo}); err != nil {
-		return err
-	}
-	return sendRecords(s.cfg.Audit, req.First, req.Last, func(records [][]byte) error {
-		return stream.Send(&ztv1.FetchAuditResponse{Records: records})
-	})
-}
-
-// ReadJournal implements AdminService.ReadJournal.
-func (s *Server) ReadJournal(_ *ztv1.ReadJournalRequest, stream ztv1.AdminService_ReadJournalServer) error {
-	anchor, _ := s.cfg.Log.State().Anchor(s.cfg.ServerID)
-	if anchor == nil {
-		anchor = &logv1.JournalAnchor{Server: s.cfg.ServerID}
-	}
-	first := &ztv1.ReadJournalResponse{Anchor: anchor}
-	if err := s.cfg.Audit.JournalRefused(); err != nil {
-		first.Refused = err.Error()
-	}
-	lines := batches(func(lines [][]byte) error { return stream.Send(&ztv1.ReadJournalResponse{Lines: lines}) })
-	return lines.end(s.cfg.Audit.Journal(func(letGo uint64, hash string) error {
-		first.LetGo, first.LetGoHash = letGo, hash
-		return stream.Send(first)
-	}, lines.add))
-}
-
-// batch collects lines and sends them in groups of auditBatch.
-type batch struct {
-	send  func([][]byte) error
-	lines [][]byte
-}
-
-func batches(send func([][]byte) error) *batch { return &batch{send: send} }
-
-func (b *batch) add(line []byte) error {
-	if b.lines = append(b.lines, line); len(b.lines) < auditBatch {
-		return nil
-	}
-	full := b.lines
-	b.lines = nil
-	return b.send(full)
-}
-
-// end sends any remaining lines if err is nil. Otherwise it returns err.
-func (b *batch) end(err error) error {
-	if err == nil && len(b.lines) > 0 {
-		err = b.send(b.lines)
-	}
-	return err
-}
-
-// AcceptJournal implements AdminService.AcceptJournal.
-func (s *Server) AcceptJournal(ctx context.Context, req *ztv1.AcceptJournalRequest) (*ztv1.AcceptJournalResponse, error) {
-	if err := s.cfg.Cluster.Readable(state.AuditChain); err != nil {
-		return nil, err
-	}
-	if _, ok := s.cfg.Log.State().Anchor(req.Server); !ok {
-		if err := s.cfg.Log.Barrier(ctx); err != nil {
-			return nil, err
-		}
-		if _, ok := s.cfg.Log.State().Anchor(req.Server); !ok {
-			return nil, apierr.Errorf(codes.NotFound, "server %q is not a member, or its issuance journal has never been anchored", req.Server)
-		}
-	}
-	_, err := s.propose(ctx, &logv1.Entry{Op: &logv1.Entry_AcceptJournal{AcceptJournal: &logv1.AcceptJournal{Server: req.Server, Reason: req.Reason}}})
-	return &ztv1.AcceptJournalResponse{}, err
-}
-
-// AnchorJournal implements PeerService.AnchorJournal.
-func (s *Server) AnchorJournal(ctx context.Context, req *ztv1.AnchorJournalRequest) (*ztv1.AnchorJournalResponse, error) {
-	if req.Lines == 0 || req.Hash == "" {
-		return nil, apierr.Errorf(codes.InvalidArgument, "a journal anchor must include the number of journal lines and the hash of the last line")
-	}
-	return &ztv1.AnchorJournalResponse{}, s.anchor(ctx, callOf(ctx).principal.Name, req)
-}
-
-// AnchorSelf records the current head of this server's issuance journal in the replicated log.
-func (s *Server) AnchorSelf(ctx context.Context, req *ztv1.AnchorJournalRequest) error {
+// recordAccess writes an audit record for a call that produces no Raft log entry of its own. It must be
+// called before the call is executed. A follower asks the leader to write the record.
+func (s *Server) recordAccess(ctx context.Context, e *logv1.Access) error {
 	if s.cfg.Log.IsLeader() {
-		ctx = context.WithValue(ctx, callKey{}, call{
-			principal: Principal{Role: RoleServer, Name: s.cfg.ServerID}, method: ztv1.PeerService_AnchorJournal_FullMethodName,
-		})
-		return s.anchor(ctx, s.cfg.ServerID, req)
+		_, err := s.propose(ctx, &logv1.Entry{Op: &logv1.Entry_Access{Access: e}})
+		return err
 	}
 	conn, err := s.cfg.Cluster.LeaderConn()
 	if err != nil {
 		return err
 	}
-	_, err = ztv1.NewPeerServiceClient(conn).AnchorJournal(ctx, req)
-	return err
+	c := callOf(ctx)
+	_, err = ztv1.NewPeerServiceClient(conn).RecordAccess(ctx, &ztv1.RecordAccessRequest{
+		Who: c.principal.String(), From: c.address, Method: c.method, Kind: e.Kind, Name: e.Name,
+	})
+	if err != nil {
+		return notRecorded(err)
+	}
+	return nil
 }
 
-func (s *Server) anchor(ctx context.Context, server string, req *ztv1.AnchorJournalRequest) error {
-	_, err := s.propose(ctx, &logv1.Entry{Op: &logv1.Entry_AnchorJournal{AnchorJournal: &logv1.AnchorJournal{
-		Server: server, Lines: req.Lines, Hash: req.Hash, AfterLines: req.AfterLines, AfterHash: req.AfterHash,
-		LetGo: req.LetGo, Accept: req.Accept,
-	}}})
-	return err
+// notRecorded returns the error for a call that is rejected because the leader did not confirm writing the
+// call's audit record. The error includes the underlying message, because the cause may be the leader's disk,
+// an election or the network.
+func notRecorded(err error) error {
+	return apierr.WithDetail(codes.Unavailable,
+		"the leader did not record the call in the audit log, so nothing was changed: "+status.Convert(err).Message(), &ztv1.NothingChanged{})
+}
+
+// principalOf parses the text that Principal.String returns.
+func principalOf(s string) Principal {
+	role, name, _ := strings.Cut(s, "/")
+	if role == "nobody" {
+		return Principal{}
+	}
+	return Principal{Role: Role(role), Name: name}
+}
+
+// recordRefusal records a rejected call. A forwarded call is recorded by the server that the client is
+// connected to, not by the leader.
+func (s *Server) recordRefusal(ctx context.Context, who identify, fullMethod string, err error) {
+	if err == nil {
+		return
+	}
+	st, _ := apierr.Status(err)
+	if code := st.Code(); code != codes.Unauthenticated && code != codes.PermissionDenied && st.Message() != errRequest.Error() {
+		return
+	}
+	reason := st.Message()
+	if errors.Is(err, apierr.ErrEvidence) {
+		reason = strings.ReplaceAll(err.Error(), "\n", "; ") // more detail than the caller receives
+	}
+	if s.refusals.Allow() {
+		s.cfg.Logger.Warn("call refused", "method", fullMethod, "reason", reason)
+	}
+	c, unknown := who(ctx)
+	if c.forwarded {
+		if reason != st.Message() {
+			// SetTrailer cannot fail, because the trailer has not been sent yet.
+			_ = grpc.SetTrailer(ctx, metadata.Pairs(metaReason, strings.TrimPrefix(reason, st.Message()+": ")))
+		}
+		return
+	}
+	if p, ok := peer.FromContext(ctx); ok && unknown != nil && c.address == "" {
+		c.address = hostOf(p.Addr)
+	}
+	name := c.principal.String()
+	if c.principal.Role != RoleNobody {
+		name = s.spiffeID(c.principal)
+	}
+	s.cfg.Refusals.Refused(name, fullMethod, c.address, st.Code(), reason)
+}
+
+const (
+	// breakGlassEvery is the minimum interval between the audit records that report the use of a long-lived
+	// admin certificate. The interval is tracked separately for each combination of admin, key and source
+	// address.
+	breakGlassEvery = time.Hour
+	// breakGlassWait is how long a call with a long-lived admin certificate waits for its audit record to be
+	// committed. The call proceeds even if there is no leader to commit the record, because admins need
+	// long-lived certificates most during an outage.
+	breakGlassWait = 3 * time.Second
+)
+
+// breakGlass tracks which uses of long-lived admin certificates have been logged recently.
+type breakGlass struct {
+	mu       sync.Mutex           // guards recorded
+	recorded map[string]time.Time // keyed by admin name, key and address
+}
+
+// due reports whether a use of a long-lived certificate needs a new audit record.
+func (b *breakGlass) due(use string, now time.Time) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	at, known := b.recorded[use]
+	return !known || now.Sub(at) >= breakGlassEvery
+}
+
+func (b *breakGlass) done(use string, now time.Time) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for other, at := range b.recorded {
+		if now.Sub(at) >= breakGlassEvery {
+			delete(b.recorded, other)
+		}
+	}
+	b.recorded[use] = now
+}
+
+// recordBreakGlass writes an audit record if an admin uses a long-lived certificate while admin logins are
+// enabled.
+func (s *Server) recordBreakGlass(ctx context.Context) {
+	c := callOf(ctx)
+	if c.admin == nil || c.admin.GetExpires() != nil {
+		return
+	}
+	v, err := s.cfg.Views.At(s.cfg.Log.State())
+	if err != nil || len(v.Index.LoginProviders()) == 0 {
+		return
+	}
+	use, now := c.principal.Name+" "+hex.EncodeToString(c.key)+" "+c.address, s.cfg.Now()
+	if !s.breakGlass.due(use, now) {
+		return
+	}
+	s.metrics.breakGlass.Inc()
+	ctx, cancel := context.WithTimeout(ctx, breakGlassWait)
+	defer cancel()
+	if err := s.recordAccess(ctx, &logv1.Access{Kind: "BreakGlass", Name: c.principal.Name}); err != nil {
+		s.cfg.Logger.Warn("use of a long-lived certificate not in the audit log; the next call tries again",
+			"admin", c.principal.Name, "from", c.address, "method", c.method, "error", err)
+		return
+	}
+	s.breakGlass.done(use, now)
 }

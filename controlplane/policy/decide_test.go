@@ -1,12 +1,14 @@
 package policy_test
 
 import (
-	"slices"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/script"
 )
 
 const shop = `
@@ -65,44 +67,6 @@ func parse(t testing.TB, text string) []*spec.Document {
 		t.Fatal(err)
 	}
 	return docs
-}
-
-func TestHints(t *testing.T) {
-	ix := policy.New("shop.example", parse(t, shop))
-	for _, c := range []struct{ caller, request, want string }{
-		{"web", "DELETE orders /orders/7", "grant shop/web-reads-orders allows GET, not DELETE: add DELETE to the grant's methods"},
-		{"web", "GET orders /x", "grant shop/web-reads-orders allows /orders/**, not /x: add /x to the grant's paths"},
-		{"web", "PUT orders /x", "grant shop/admin-any allows calls from shop/admin, not from shop/web: add shop/web to the grant's callers"},
-		{"ghost", "GET orders /x", "workload shop/ghost is not declared"},
-		{"admin", "GRPC multi:rpc s.Stock/Get", "grant shop/web-stock allows calls from shop/web, not from shop/admin: add shop/admin to the grant's callers"},
-		{"web", "GRPC multi:rpc s.Stock/Put", "grant shop/web-stock allows s.Stock/Get, s.Stock/List, not s.Stock/Put: add s.Stock/Put to the grant's methods"},
-		{"web", "TCP multi:raw", "grant shop/web-stock applies to ports [rpc], not to port raw: add raw to the grant's ports"},
-		{"web", "GRPC multi s.Stock/Get", "shop/multi has the ports rpc, raw; specify which port to call"},
-		{"web", "GET multi:nope /", "shop/multi has no port named nope; it has the ports rpc, raw"},
-		{"web", "GET nobody /", "workload shop/nobody is not declared"},
-		{"orders", "GET web /", "shop/web has no ports; specify which port to call"},
-		{"web", "TRACE orders /orders/7", "TRACE requests are always rejected"},
-		{"web", "TCP orders", "port http of shop/orders uses the http protocol"},
-		{"web", "GET orders /a%20b", "grant shop/web-reads-orders allows /orders/**, not /a%20b: widen its paths"},
-		{"web", "GET orders /a/../b", `the path "/a/../b" is rejected because an application could interpret it as a different path`},
-		{"web", "GET orders /a%2fb", `the path "/a%2fb" contains an encoded slash; to accept it, set "encodedSlashes: allow" on port http of shop/orders`},
-	} {
-		d, err := policy.Can(ix, "shop", newTest(c.caller, c.request), noon)
-		if err != nil || d.Allowed || len(d.Hints) == 0 || d.Hints[0] != c.want {
-			t.Errorf("%s %s: got %+v, %v\nwant %s", c.caller, c.request, d, err, c.want)
-		}
-	}
-}
-
-// TestHintOfNoGrant checks that the hint suggests adding a grant when the service has none.
-func TestHintOfNoGrant(t *testing.T) {
-	docs := parse(t, shop)
-	docs = slices.DeleteFunc(docs, func(d *spec.Document) bool { return d.GetGrant() != nil })
-	d, err := policy.Can(policy.New("shop.example", docs), "shop", newTest("web", "GET orders /"), noon)
-	want := "no grant allows calls to shop/orders: add a grant in namespace shop from shop/web to orders"
-	if err != nil || len(d.Hints) != 1 || d.Hints[0] != want {
-		t.Errorf("got %+v, %v", d, err)
-	}
 }
 
 // TestInvalidGrants checks that a grant allows nothing if spec.Check would reject it.
@@ -170,5 +134,40 @@ spec:
 		if got := strings.Join(w.Hosts(c.port), " "); got != c.want {
 			t.Errorf("%s:%s has the hosts %s, want %s", c.workload, c.port, got, c.want)
 		}
+	}
+}
+
+// TestDecisions runs every decision script against the evaluator.
+func TestDecisions(t *testing.T) {
+	paths, err := filepath.Glob("testdata/decisions/*.txtar")
+	if err != nil || len(paths) < 45 {
+		t.Fatalf("%d scripts, %v", len(paths), err)
+	}
+	lines := 0
+	for _, path := range paths {
+		t.Run(strings.TrimSuffix(filepath.Base(path), ".txtar"), func(t *testing.T) {
+			archive, err := os.ReadFile(path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			s, err := script.Parse(path, archive)
+			if err != nil {
+				t.Fatal(err)
+			}
+			ix := s.Index()
+			for _, l := range s.Lines {
+				d := ix.Decide(l.Request)
+				if err := l.Check(d); err != nil {
+					t.Error(err)
+				}
+				if !d.Allowed && len(d.Hints) == 0 {
+					t.Errorf("decisions:%d: %s: no hint", l.Number, l.Text)
+				}
+				lines++
+			}
+		})
+	}
+	if lines < 550 {
+		t.Errorf("%d decisions in all; some scripts were not read", lines)
 	}
 }

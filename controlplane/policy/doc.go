@@ -23,6 +23,21 @@
 // allow on the port, and Index.effectOf returns the requests that a Block denies. Decisions, configurations,
 // and hints therefore always agree.
 //
+// A file's prefix names its part of the package:
+//
+//	index       the Index, its keys, and the lookup of callers and rules
+//	kind_       the indexed form of each document kind; kinds.go contains the table of kinds
+//	match_      the matching of paths, hosts, users and conditions
+//	decide      the decision for one request or connection, with its hints and remedies
+//	proxy_      the input to proxy configurations, and the proxies and connections that a change affects
+//	egress_     calls to external services, including those through a forward proxy or an egress gateway
+//	gateway_    requests that enter the mesh through a gateway
+//	login       the rights and claims that a login provides
+//	query_      Can, WhoCan, WhatCan and Visit
+//	diff        the comparison of two specs as sets of requests
+//	assertion   the tests and statements of Assertions
+//	lint        warnings about valid documents
+//
 // Invariants:
 //   - A request that no grant allows is denied.
 //   - An Index depends only on its set of documents. New(docs) equals the result of any sequence of With

@@ -27,7 +27,7 @@ type Index struct {
 	wide         *radix.Tree[*grant]        // grants that target entire namespaces or all services
 	shadows      *radix.Tree[*grant]        // grants in shadow mode
 	learners     *radix.Tree[*grant]        // grants with the learn field; see grant.learnerKeys
-	byCaller     *radix.Tree[*grant]        // by caller term (see keys.go) and grant
+	byCaller     *radix.Tree[*grant]        // by caller term (see index_keys.go) and grant
 	byProvider   *radix.Tree[*grant]        // by provider and grant
 	memberships  *radix.Tree[*service]      // by workload and Service
 	tcpCallers   *radix.Tree[spec.Ref]      // by called service and caller
@@ -182,3 +182,14 @@ func (c *change) commit() *Index {
 		c.bySubject.Commit(), c.timed.Commit(), c.routes.Commit(), c.routesByGateway.Commit(), c.routesByHost.Commit(), c.routesByService.Commit(), "", nil,
 	}
 }
+
+// Stop reports whether the caller has abandoned a long computation. It takes the place of a context, which
+// this package cannot import. A Stop must be safe for concurrent use, and must keep returning true after it
+// has returned true once. A nil Stop never stops.
+//
+// A computation that was stopped returns an incomplete result. The caller must therefore check the Stop
+// afterward, and discard the result if the Stop returns true.
+type Stop func() bool
+
+// Stopped reports whether the computation must stop.
+func (s Stop) Stopped() bool { return s != nil && s() }

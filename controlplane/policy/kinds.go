@@ -1,8 +1,6 @@
 package policy
 
-import (
-	"github.com/ztmesh/ztmesh/controlplane/spec"
-)
+import "github.com/ztmesh/ztmesh/controlplane/spec"
 
 // kindFuncs holds the functions that maintain an Index for one kind of document.
 type kindFuncs struct {

@@ -1,6 +1,7 @@
 package spec_test
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -34,6 +35,31 @@ func TestParseCEL(t *testing.T) {
 		}
 		if got, err := e.Eval(vars); got != want || err != nil {
 			t.Errorf("%s returned %v, %v", text, got, err)
+		}
+	}
+}
+
+// TestParseCELRefuses checks that invalid expressions are rejected with a short error message.
+func TestParseCELRefuses(t *testing.T) {
+	for name, text := range map[string]string{
+		"parentheses": strings.Repeat("(", 1000) + "true" + strings.Repeat(")", 1000),
+		"lists":       strings.Repeat("[", 1000),
+		"ors":         strings.Repeat("true || ", 200) + "x",
+		"length":      strings.Repeat(" ", 2100) + "true",
+		"empty":       "",
+		"loop":        `[1, 2].exists(x, x == 1)`,
+		"index":       `[true][0]`,
+		// Envoy's header map has more entries than the evaluator's map, and its lookups are case-insensitive.
+		"all headers":      `size(request.headers) == 1`,
+		"compared headers": `request.headers == request.headers`,
+		"computed name":    `request.headers[request.method] == "a"`,
+		"pseudo header":    `request.headers[":path"] == "/a?b"`,
+		"credential":       `"authorization" in request.headers`,
+		"upper case":       `request.headers["X-Team"] == "sre"`,
+		"field":            `has(request.headers.x_team)`,
+	} {
+		if _, err := spec.ParseCEL(text); err == nil || strings.ContainsAny(err.Error(), "\n") || len(err.Error()) > 400 {
+			t.Errorf("%s: %v", name, err)
 		}
 	}
 }

@@ -17,8 +17,8 @@ type codeGroup struct {
 	Codes      []codeInfo
 }
 
-// Problems with files and YAML syntax. Parse reports them before it interprets a document (text.go, parse.go,
-// decode.go).
+// Problems with files and YAML syntax. Parse reports them before it interprets a document (parse_text.go,
+// parse.go, parse_decode.go).
 const (
 	codeTooLarge         = "ZT1001"
 	codeDocumentTooLarge = "ZT1002"
@@ -36,7 +36,7 @@ const (
 )
 
 // Problems with the structure of a document. Parse derives them from the fields and limits in spec.proto
-// (decode.go, schema.go).
+// (parse_decode.go, parse_schema.go).
 const (
 	codeNotDocument  = "ZT1101"
 	codeUnknownField = "ZT1102"
@@ -56,7 +56,7 @@ const (
 	codeTimestamp    = "ZT1116"
 )
 
-// Problems with metadata and Mesh documents, reported by Parse and Check (rules.go, kind_mesh.go).
+// Problems with metadata and Mesh documents, reported by Parse and Check (check_document.go, kind_mesh.go).
 const (
 	codeDuplicateDocument = "ZT1201"
 	codeSecondMesh        = "ZT1202"
@@ -73,7 +73,7 @@ const (
 	codeQuotaTwice        = "ZT1213"
 )
 
-// Problems with Workload documents, reported by Parse and Check (kind_workload.go, attest.go).
+// Problems with Workload documents, reported by Parse and Check (kind_workload.go).
 const (
 	codePortNameTwice    = "ZT1301"
 	codePortNumberTwice  = "ZT1302"
@@ -95,7 +95,7 @@ const (
 	codeUDPDestination   = "ZT1318"
 )
 
-// Problems with Grant documents, reported by Parse and Check (kind_grant.go, caller.go, target.go,
+// Problems with Grant documents, reported by Parse and Check (kind_grant.go, kind_grant_requests.go,
 // kind_segment.go).
 const (
 	codeCaller            = "ZT1401"
@@ -198,7 +198,7 @@ const (
 	codeCredentialType   = "ZT1757"
 )
 
-// Problems with IdentityProvider documents, reported by Parse and Check (kind_identity_provider.go, jwks.go).
+// Problems with IdentityProvider documents, reported by Parse and Check (kind_identity_provider.go).
 const (
 	codeIssuerTwice     = "ZT1801"
 	codeURL             = "ZT1802"
@@ -224,8 +224,8 @@ const (
 	codeNoUse        = "ZT1906"
 )
 
-// Problems with EdgeGateway documents and the services that use them, reported by Parse and Check (kind_gateway.go,
-// listeners.go).
+// Problems with EdgeGateway documents and the services that use them, reported by Parse and Check
+// (kind_gateway.go).
 const (
 	codeGatewayName         = "ZT2801"
 	codeNoGateway           = "ZT2802"
@@ -241,7 +241,7 @@ const (
 	codeLoginLimit          = "ZT2812"
 )
 
-// Problems with EdgeRoute documents, reported by Parse and Check (kind_route.go, route_rules.go).
+// Problems with EdgeRoute documents, reported by Parse and Check (kind_route.go).
 const (
 	codeRouteHostTwice  = "ZT2851"
 	codeRuleOne         = "ZT2852"

@@ -12,16 +12,19 @@
 //
 // Validation runs in these stages:
 //
-//   - text.go splits a file into documents, and parse.go parses them, optionally in parallel.
-//   - decode.go converts YAML nodes to protobuf and records the position of every value. It reads nodes
+//   - parse_text.go splits a file into documents, and parse.go parses them, optionally in parallel.
+//   - parse_decode.go converts YAML nodes to protobuf and records the position of every value. It reads nodes
 //     instead of Go structs or JSON, because nodes preserve positions, duplicate keys and the original text
 //     of scalars ("no" stays "no").
-//   - schema.go enforces the limits declared in spec.proto.
-//   - rules.go (documentChecker) checks each document in isolation.
-//   - check.go (setChecker) checks the documents against each other.
+//   - parse_schema.go enforces the limits declared in spec.proto.
+//   - check_document.go (documentChecker) checks each document in isolation.
+//   - check_set.go (setChecker) checks the documents against each other, and check_references.go resolves
+//     their references to services.
 //
-// kinds.go contains the table of document kinds. Each kind's functions are in one file, such as
-// kind_grant.go.
+// kinds.go contains the table of document kinds. Each kind's functions are in a file with the prefix kind_,
+// such as kind_grant.go. A large kind has a second file for one aspect, such as kind_grant_requests.go. The
+// settings for Kubernetes and SPIRE span several kinds, so they have their own files. syntax.go and cel.go
+// parse the values that several kinds use, such as references, addresses and expressions.
 //
 // The package maintains these invariants:
 //

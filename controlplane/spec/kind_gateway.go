@@ -3,6 +3,8 @@ package spec
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -164,4 +166,311 @@ func (c *setChecker) gatewayHint(ref Ref) string {
 		return ""
 	}
 	return ref.String() + " is an EdgeGateway, which is neither a workload nor a service. To select the requests that enter the mesh through it, use \"gateways\" (\"gateway\" in a test)."
+}
+
+// The defaults of an EdgeGateway's listeners and login.
+const (
+	DefaultListenerPort  = 443
+	DefaultHTTPPort      = 80
+	DefaultLoginLifetime = 8 * time.Hour
+	DefaultLoginRecheck  = 4 * time.Minute
+)
+
+const listenersPath = "spec.listeners"
+
+// ListenerPort returns the port on which a listener accepts connections.
+func ListenerPort(l *ztv1.GatewayListener) uint32 { return cmp.Or(l.GetPort(), DefaultListenerPort) }
+
+// LoadBalancers returns the sorted ranges from which a listener accepts connections, or nil if it accepts all.
+func LoadBalancers(l *ztv1.GatewayListener) []string {
+	return slices.Compact(slices.Sorted(slices.Values(l.GetLoadBalancerCidrs())))
+}
+
+// HTTPPort returns the port on which a gateway accepts plain HTTP requests, or 0 if there is none.
+func HTTPPort(g *ztv1.EdgeGateway) uint32 {
+	switch {
+	case len(g.GetListeners()) == 0:
+		return 0
+	case g.HttpPort == nil:
+		return DefaultHTTPPort
+	}
+	return g.GetHttpPort()
+}
+
+// Listeners is an index of an EdgeGateway's listeners. It is immutable.
+type Listeners struct {
+	gateway    Ref
+	byHost     map[string]*ztv1.GatewayListener
+	namespaces map[string]bool
+	loginHost  string
+}
+
+// NewListeners indexes the listeners of a gateway. If two listeners have the same host, the first one is used.
+func NewListeners(gateway Ref, list []*ztv1.GatewayListener) Listeners {
+	out := Listeners{gateway: gateway, byHost: map[string]*ztv1.GatewayListener{}, namespaces: map[string]bool{}}
+	for _, l := range slices.Backward(list) {
+		out.byHost[l.GetHost()] = l
+		out.namespaces[gateway.Namespace] = true
+		for _, ns := range l.GetNamespaces() {
+			out.namespaces[ns] = true
+		}
+	}
+	return out
+}
+
+// WithLogin returns a copy that reserves the host of the gateway's login, which may be nil. See Reserves.
+func (ls Listeners) WithLogin(l *ztv1.GatewayLogin) Listeners {
+	ls.loginHost = l.GetHost()
+	return ls
+}
+
+// Empty reports whether the gateway has no listeners.
+func (ls Listeners) Empty() bool { return len(ls.byHost) == 0 }
+
+// For returns the listener that serves an exact host, or nil. An exact name takes precedence over a wildcard.
+func (ls Listeners) For(host string) *ztv1.GatewayListener {
+	if strings.Contains(host, "*") {
+		return nil
+	}
+	return cmp.Or(ls.byHost[host], ls.byHost[wildcardFor(host)])
+}
+
+// Admit reports whether the grants of a namespace may name the gateway.
+func (ls Listeners) Admit(namespace string) bool {
+	return ls.namespaces[namespace] || ls.namespaces[everyNamespace]
+}
+
+// AdmitAt reports whether the routes of a namespace may use a host.
+func (ls Listeners) AdmitAt(host, namespace string) bool {
+	l := ls.For(host)
+	return l != nil && (namespace == ls.gateway.Namespace ||
+		!ls.Reserves(host) && (slices.Contains(l.GetNamespaces(), namespace) || slices.Contains(l.GetNamespaces(), everyNamespace)))
+}
+
+// Reserves reports whether a host is the login host and has no listener of its own. Only the gateway's namespace may then
+// route the host. An application there shares the origin of the provider's redirects, so it can obtain its visitors'
+// logins for every host, and a wildcard must not hand that out.
+func (ls Listeners) Reserves(host string) bool {
+	return host == ls.loginHost && ls.byHost[host] == nil
+}
+
+// wildcardFor returns the wildcard that matches a host in a listener or a certificate, or "" if there is none.
+func wildcardFor(host string) string {
+	if label, parent, ok := strings.Cut(host, "."); ok && label != "" {
+		return "*." + parent
+	}
+	return ""
+}
+
+// CertificateCovers reports whether the hosts of a certificate include a listener's host. As in TLS, a wildcard
+// matches one label.
+func CertificateCovers(hosts []string, host string) bool {
+	return slices.Contains(hosts, host) || slices.Contains(hosts, wildcardFor(host))
+}
+
+// isPublicWildcard reports whether s is a wildcard that a listener or a certificate can have.
+func isPublicWildcard(s string) bool {
+	name, wildcard := strings.CutPrefix(s, "*.")
+	return wildcard && isExternalHost("a."+name) && (strings.Contains(name, ".") || isLocalName(name))
+}
+
+// checkPublicHost reports a host that clients outside the mesh cannot use. It returns true if the host is valid.
+func (r *documentChecker) checkPublicHost(path, host string, wildcards bool) bool {
+	_, notAddress := netip.ParseAddr(strings.Trim(host, "[]"))
+	plain := strings.TrimSuffix(strings.ToLower(host), ".")
+	switch {
+	case isExternalHost(host), wildcards && isPublicWildcard(host):
+		return true
+	case notAddress == nil:
+		r.report(codePublicHost, path, "Use a DNS name that resolves to the address.", "%s is an IP address, but clients select a certificate by name", quote(host))
+	case strings.Contains(host, "*") && !wildcards:
+		r.report(codePublicHost, path, "Use an exact name. Only a listener can have a wildcard.", "%s must not be a wildcard", quote(host))
+	case isExternalHost(plain), isPublicWildcard(plain):
+		r.report(codePublicHost, path, "Use "+quote(plain)+".", "host %s must be lowercase and must not end in a dot", quote(host))
+	case strings.HasSuffix("."+plain, HostSuffix):
+		r.report(codePublicHost, path, "Use a public name. People reach TCP services by their mesh names without a listener or a route.",
+			"%s is a name inside the mesh", quote(host))
+	case strings.Contains(host, "*"):
+		r.report(codePublicHost, path, "Write \"*.\" followed by at least two labels, as in \"*.corp.example\".", "%s is not a valid wildcard", quote(host))
+	case strings.ContainsAny(host, ":/"):
+		r.report(codePublicHost, path, "Write only the host name, without a scheme, port or path. Set the port in the gateway's listener.", "%s is not a valid host name", quote(host))
+	default:
+		r.report(codePublicHost, path, "", "%s is not a valid host name", quote(host))
+	}
+	return false
+}
+
+// checkIngress validates the fields with which a gateway accepts requests from outside the mesh.
+func (r *documentChecker) checkIngress(g *ztv1.EdgeGateway) {
+	if len(g.GetListeners()) == 0 {
+		for _, f := range []field{{"acme", g.GetAcme() != nil}, {"login", g.GetLogin() != nil}, {"httpPort", g.HttpPort != nil}, {"allAddresses", g.GetAllAddresses()}} {
+			if f.set && !r.document.hasProblemNear(listenersPath) {
+				r.report(codeNoUse, "spec."+f.name, "Add listeners, or remove "+f.name+".", "%s has no effect, because the gateway has no listeners", f.name)
+			}
+		}
+		return
+	}
+	hosts := map[string]int{}
+	for i, l := range g.GetListeners() {
+		path := itemPath(listenersPath, i)
+		if first, twice := hosts[l.GetHost()]; twice {
+			r.report(codeListenerTwice, path+".host", "", "host %s is already used by entry %d of \"listeners\"", l.GetHost(), first+1)
+		} else if r.checkPublicHost(path+".host", l.GetHost(), true) {
+			hosts[l.GetHost()] = i
+		}
+		r.checkAdmittedNamespaces(path+".namespaces", l.GetNamespaces())
+		r.checkListenerCertificate(path, g, l)
+		r.checkCIDRs(path+".loadBalancerCIDRs", l.GetLoadBalancerCidrs())
+		if len(l.GetLoadBalancerCidrs()) > 0 && !l.GetProxyProtocol() && l.GetTrustedHops() == 0 {
+			r.report(codeNoUse, path+".loadBalancerCIDRs", "Set proxyProtocol or trustedHops, or remove loadBalancerCIDRs.",
+				"loadBalancerCIDRs has no effect, because the listener does not take the client's address from a load balancer")
+		}
+	}
+	r.checkListenerPorts(g)
+	if a := g.GetAcme(); a != nil {
+		r.checkACME(a)
+	}
+	if l := g.GetLogin(); l != nil {
+		r.checkLogin(l, NewListeners(r.document.Ref(), g.GetListeners()))
+	}
+}
+
+func (r *documentChecker) checkListenerCertificate(path string, g *ztv1.EdgeGateway, l *ztv1.GatewayListener) {
+	switch {
+	case r.document.hasProblemNear(path + ".certificate"), r.document.hasProblemNear(path + ".acme"):
+	case !r.requireOne(codeListenerCertificate, path, false, field{"certificate", l.GetCertificate() != ""}, field{"acme", l.GetAcme()}):
+	case !l.GetAcme():
+		r.checkCredentialName(path+".certificate", l.GetCertificate())
+	case g.GetAcme() == nil && !r.document.hasProblemNear("spec.acme"):
+		r.report(codeACME, path+".acme", "", "the listener uses ACME, but the gateway names no certificate authority")
+	case HTTPPort(g) == 0:
+		r.report(codeACME, path+".acme", "Remove \"httpPort: 0\", or use a certificate Credential.",
+			"the listener uses ACME, but the gateway cannot answer challenges, because its HTTP port is disabled")
+	}
+}
+
+// checkCredentialName validates a gateway's reference to a Credential.
+func (r *documentChecker) checkCredentialName(path, name string) {
+	if strings.Contains(name, "/") {
+		r.report(codeReference, path, "Write only the name. A gateway can use only the Credentials of its own namespace.", "credential %s must not include a namespace", quote(name))
+	} else {
+		r.checkLabel(path, name)
+	}
+}
+
+// checkListenerPorts reports ports that have two uses, and listeners that disagree about the port that they share.
+func (r *documentChecker) checkListenerPorts(g *ztv1.EdgeGateway) {
+	egress, http := uint32(0), HTTPPort(g)
+	if g.GetEgress() != nil {
+		egress = GatewayPort(g.GetEgress())
+	}
+	if r.checkGatewayPort("spec.httpPort", http); http != 0 && http == egress {
+		r.report(codeListenerPort, "spec.httpPort", "", "port %d is both the gateway's HTTP port and its egress port", http)
+	}
+	firstOn := map[uint32]int{}
+	for i, l := range g.GetListeners() {
+		path, port := itemPath(listenersPath, i), ListenerPort(l)
+		r.rejectZero(path+".port", l.GetPort())
+		r.rejectZero(path+".publicPort", l.GetPublicPort())
+		r.checkGatewayPort(path+".port", port)
+		switch port {
+		case http:
+			r.report(codeListenerPort, path+".port", "Listeners accept only HTTPS. Use another port, or change httpPort.", "port %d is also the gateway's HTTP port", port)
+		case egress:
+			r.report(codeListenerPort, path+".port", "", "port %d is also the gateway's egress port", port)
+		}
+		first, shared := firstOn[port]
+		if !shared {
+			firstOn[port] = i
+			continue
+		}
+		other := g.GetListeners()[first]
+		for _, f := range []field{
+			{"proxyProtocol", l.GetProxyProtocol() != other.GetProxyProtocol()},
+			{"trustedHops", l.GetTrustedHops() != other.GetTrustedHops()},
+			{"loadBalancerCIDRs", !slices.Equal(LoadBalancers(l), LoadBalancers(other))},
+		} {
+			if f.set {
+				r.report(codeListenerSettings, path+"."+f.name, "", "%s differs from entry %d of \"listeners\", which also uses port %d", f.name, first+1, port)
+			}
+		}
+	}
+}
+
+// rejectZero reports a number that is explicitly set to 0, which would silently select the default.
+func (r *documentChecker) rejectZero(path string, value uint32) {
+	if value == 0 && r.document.hasValueAt(path) && !r.document.hasProblemNear(path) {
+		r.report(codeBadValue, path, "Use a positive number, or remove the field to get the default.", "%s cannot be 0", lastName(path))
+	}
+}
+
+func (r *documentChecker) checkACME(a *ztv1.ACME) {
+	const path = "spec.acme"
+	switch _, err := parseURL(a.GetDirectory()); {
+	case err != nil:
+		r.report(codeURL, path+".directory", "", "%v", err)
+	case isPlain(a.GetDirectory()):
+		r.report(codeURL, path+".directory", "Use https. If a private CA issued the server's certificate, also set acme.ca.", "the ACME directory uses plain HTTP")
+	}
+	if email := a.GetEmail(); email != "" {
+		if user, domain, _ := strings.Cut(email, "@"); !isHeaderValue(user) || strings.ContainsAny(user, " ,:?<>\"") || !isExternalHost(strings.ToLower(domain)) {
+			r.report(codeBadValue, path+".email", "Use one address, such as ops@corp.example.", "%s is not a valid email address", quote(email))
+		}
+	}
+	if a.GetCa() != "" {
+		r.checkCA(path+".ca", a.GetCa())
+	}
+}
+
+func (r *documentChecker) checkLogin(l *ztv1.GatewayLogin, listeners Listeners) {
+	const path = "spec.login"
+	r.checkLabel(path+".provider", l.GetProvider())
+	if r.checkPublicHost(path+".host", l.GetHost(), false) && listeners.For(l.GetHost()) == nil && !r.document.hasProblemNear(listenersPath) {
+		r.report(codeNoListener, path+".host", "Add a listener for the host, or use a host that a listener matches.", "no listener matches the login host %s", l.GetHost())
+	}
+	if !isHeaderValue(l.GetClient()) {
+		r.report(codeBadValue, path+".client", "Use the client ID exactly as the provider shows it.", "%s is not a valid client ID", quote(l.GetClient()))
+	}
+	if l.GetCredential() != "" {
+		r.checkCredentialName(path+".credential", l.GetCredential())
+	}
+	r.checkScopes(path+".scopes", l.GetScopes())
+	limit, recheck := l.GetMaxUnchecked().AsDuration(), cmp.Or(l.GetRecheck().AsDuration(), DefaultLoginRecheck)
+	if limit != 0 && limit < 2*recheck && !r.document.hasProblemNear(path+".maxUnchecked") && !r.document.hasProblemNear(path+".recheck") {
+		r.report(codeLoginLimit, path+".maxUnchecked", "", "maxUnchecked is %s, which is less than twice the recheck interval of %s",
+			FormatDuration(limit), FormatDuration(recheck))
+	}
+}
+
+// checkIngress checks a gateway's listeners, ACME server and login against other documents.
+func (c *setChecker) checkIngress(d *Document, g *ztv1.EdgeGateway) {
+	for i, l := range g.GetListeners() {
+		path := itemPath(listenersPath, i)
+		used := c.findCredential(d, path+".certificate", l.GetCertificate(), CredentialCertificate)
+		if used != nil && !d.hasProblemNear(path+".host") && !CertificateCovers(used.GetHosts(), l.GetHost()) {
+			c.report(d, codeCredentialHost, path+".certificate", "Add the host to the Credential's hosts, or use another certificate. A wildcard matches only one label.",
+				"credential %s/%s does not list the host %s", d.Ref().Namespace, l.GetCertificate(), quote(l.GetHost()))
+		}
+	}
+	c.checkAddress(d, "spec.acme.directory", g.GetAcme().GetDirectory())
+	login := g.GetLogin()
+	if login == nil {
+		return
+	}
+	c.findCredential(d, "spec.login.credential", login.GetCredential(), CredentialLoginClient)
+	if p := c.findProvider(d, "spec.login.provider", login.GetProvider()); p != nil && !p.hasProblemNear("spec.issuer") {
+		if _, err := parseURL(p.GetIdentityProvider().GetIssuer()); err != nil {
+			c.report(d, codeLoginProvider, "spec.login.provider", "", "provider %s cannot be used for a login, because its issuer is not a URL", login.GetProvider())
+		}
+	}
+}
+
+// hasReservedHost reports whether a URL's host is known to be a reserved address.
+func hasReservedHost(address string) bool {
+	u, err := url.Parse(address)
+	if err != nil {
+		return false
+	}
+	addr, err := netip.ParseAddr(u.Hostname())
+	return isLocalName(u.Hostname()) || err == nil && Reserved(addr)
 }

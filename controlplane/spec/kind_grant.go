@@ -320,3 +320,211 @@ func conditionWords(w *ztv1.When) []string {
 	}
 	return []string{"if " + strings.Join(conditions, " and ")}
 }
+
+// checkCaller validates the callers of a grant or a statement. Only a "never" statement may select every gateway.
+func (r *documentChecker) checkCaller(path string, c *ztv1.Caller, never bool) {
+	everyGateway := never && SelectsEveryGateway(c)
+	fields := []field{
+		{"workloads", len(c.GetWorkloads()) > 0},
+		{"namespaces", len(c.GetNamespaces()) > 0},
+		{"segments", len(c.GetSegments()) > 0},
+		{"spiffeIDs", len(c.GetSpiffeIds()) > 0},
+		{"anyWorkload", c.GetAnyWorkload()},
+		{"gateways", len(c.GetGateways()) > 0 || everyGateway},
+	}
+	switch {
+	case c.GetAnonymous() && len(c.GetGateways()) == 0 && !never:
+		r.report(codeGatewayUsers, path+".anonymous", "List the gateways in the gateways field, or remove anonymous.", "anonymous requires gateways, because workloads always have an identity")
+	case c.GetUsers() != nil && !slices.ContainsFunc(fields, func(f field) bool { return f.set }):
+		r.report(codeUsersAlone, path, "", "the users field is set, but no calling workload is selected")
+	default:
+		r.requireOne(codeCaller, path, false, fields...)
+	}
+	if !everyGateway {
+		r.checkGatewayRefs(path+".gateways", c.GetGateways())
+	} else if len(c.GetGateways()) > 1 {
+		r.report(codeReference, path+".gateways", "Remove either \"*\" or the other entries.", "\"*\" cannot be combined with the names of gateways")
+	}
+	r.rejectFalse(path+".anyWorkload", c.GetAnyWorkload())
+	r.checkRefs(path+".workloads", c.GetWorkloads())
+	r.checkLabels(path+".namespaces", c.GetNamespaces())
+	r.checkLabels(path+".segments", c.GetSegments())
+	r.checkIDs(path+".spiffeIDs", c.GetSpiffeIds())
+	if u := c.GetUsers(); u != nil {
+		r.checkUsers(path+".users", u)
+	}
+}
+
+func (r *documentChecker) checkUsers(path string, u *ztv1.Users) {
+	r.checkLabel(path+".provider", u.GetProvider())
+	r.rejectEmpty(path+".subjects", u.GetSubjects())
+	r.rejectEmpty(path+".acr", u.GetAcr())
+	r.rejectEmpty(path+".amr", u.GetAmr())
+	for _, name := range sortedKeys(u.GetClaims()) {
+		r.rejectEmpty(keyPath(path+".claims", name), u.GetClaims()[name].GetValues())
+	}
+}
+
+// checkCaller reports callers that do not exist.
+func (c *setChecker) checkCaller(d *Document, path string, from *ztv1.Caller) {
+	for i, s := range from.GetWorkloads() {
+		c.checkWorkloadRef(d, itemPath(path+".workloads", i), s)
+	}
+	c.checkNamespaces(d, path+".namespaces", from.GetNamespaces())
+	for i, s := range from.GetSegments() {
+		c.checkSegmentRef(d, itemPath(path+".segments", i), s)
+	}
+	for i, id := range from.GetSpiffeIds() {
+		at := itemPath(path+".spiffeIDs", i)
+		if ref, ok := c.checkID(d, at, id); ok && c.workloads[ref] == nil {
+			c.report(d, codeNoWorkload, at, c.similarName(ref, c.workloads), "workload %s does not exist", ref)
+		}
+	}
+}
+
+// checkUsers reports an unknown provider, undeclared claims and invalid claim values. It returns the
+// provider, or nil if the provider does not exist or its claims could not be parsed.
+func (c *setChecker) checkUsers(d *Document, path string, u *ztv1.Users) *Document {
+	p := c.findProvider(d, path+".provider", u.GetProvider())
+	if p == nil || p.hasProblemNear("spec.claims") {
+		return nil
+	}
+	for _, name := range sortedKeys(u.GetClaims()) {
+		at := keyPath(path+".claims", name)
+		if claim := c.findClaim(d, at, p, name); claim != nil {
+			c.checkClaimValues(d, at, claim, u.GetClaims()[name].GetValues())
+		}
+	}
+	return p
+}
+
+// findClaim returns the named claim of provider p. If p does not declare the claim, findClaim reports a
+// problem and returns nil.
+func (c *setChecker) findClaim(d *Document, path string, p *Document, name string) *ztv1.Claim {
+	declared := p.GetIdentityProvider().GetClaims()
+	if i := slices.IndexFunc(declared, func(cl *ztv1.Claim) bool { return cl.GetName() == name }); i >= 0 {
+		return declared[i]
+	}
+	hint := ""
+	switch name {
+	case "sub":
+		hint = "Use the \"subjects\" field instead (\"subject\" in a test)."
+	case "acr", "amr":
+		hint = "Use the \"" + name + "\" field instead, at the same level as \"claims\"."
+	default:
+		names := make([]string, len(declared))
+		for i, cl := range declared {
+			names[i] = cl.GetName()
+		}
+		hint = didYouMean(name, names)
+	}
+	c.report(d, codeClaim, path, hint, "provider %s does not declare the claim %s", p.Ref().Name, quote(name))
+	return nil
+}
+
+// checkClaimValues reports values that are invalid for the claim's kind.
+func (c *setChecker) checkClaimValues(d *Document, path string, claim *ztv1.Claim, values []string) {
+	for i, v := range values {
+		if want := valueProblem(ClaimKind(claim), v); want != "" {
+			c.report(d, codeClaimValue, itemPath(path, i), "", "claim %s must be %s, not %s", quote(claim.GetName()), want, quote(v))
+		}
+	}
+}
+
+// DefaultAccessDuration is the default value of Grant.onRequest.maxDuration.
+const DefaultAccessDuration = time.Hour
+
+// everyGateway is the entry of a "never" statement's from.gateways that selects all gateways.
+const everyGateway = "*"
+
+// SelectsEveryGateway reports whether the callers of a "never" statement are all gateways, including future ones.
+func SelectsEveryGateway(from *ztv1.Caller) bool {
+	return slices.Contains(from.GetGateways(), everyGateway) || from.GetAnonymous() && len(from.GetGateways()) == 0
+}
+
+// checkGatewayRefs validates a list in which each gateway must be named.
+func (r *documentChecker) checkGatewayRefs(at string, list []string) {
+	for i, s := range list {
+		if s == everyGateway {
+			r.report(codeReference, itemPath(at, i), "List each gateway by name, because any namespace can declare a gateway.", "only a \"never\" statement can select every gateway")
+		} else {
+			r.checkRef(itemPath(at, i), s)
+		}
+	}
+}
+
+// checkGatewayGrant validates the fields that only a grant for gateways has, and those that it cannot have.
+func (r *documentChecker) checkGatewayGrant(g *ztv1.Grant) {
+	from := g.GetFrom()
+	hasGateways := len(from.GetGateways()) > 0
+	if hasGateways && !r.document.hasProblemNear("spec.from") {
+		r.requireOne(codeGatewayUsers, "spec.from", false, field{"users", from.GetUsers() != nil}, field{"anonymous", from.GetAnonymous()})
+	}
+	if hasGateways && len(g.GetWhen().GetSourceCidrs()) > 0 {
+		r.report(codeGatewayGrant, "spec.when.sourceCIDRs", "Remove sourceCIDRs. To restrict the clients' addresses, use a firewall in front of the gateway.",
+			"a grant for gateways cannot have sourceCIDRs, because the service's proxy sees only the gateway's address")
+	}
+	if g.GetApproval() != nil {
+		r.report(codeApproval, "spec.approval", "", "only the servers can create a grant with an approval")
+	}
+	onRequest := g.GetOnRequest()
+	if onRequest == nil {
+		return
+	}
+	switch {
+	case !hasGateways || from.GetUsers() == nil:
+		r.report(codeOnRequest, "spec.onRequest", "", "onRequest requires from.gateways and from.users")
+	case g.GetMode() == "shadow":
+		r.report(codeOnRequest, "spec.onRequest", "Remove \"mode: shadow\". The grant allows nothing until a request is approved.", "a grant with onRequest cannot be in shadow mode")
+	}
+	if u := onRequest.GetApprovers(); u != nil {
+		r.checkUsers("spec.onRequest.approvers", u)
+	}
+}
+
+// checkGatewayGrant reports the gateways that a grant cannot use, and invalid approvers.
+func (c *setChecker) checkGatewayGrant(d *Document, g *ztv1.Grant) {
+	for i, s := range g.GetFrom().GetGateways() {
+		path := itemPath("spec.from.gateways", i)
+		gateway, listeners, ok := c.findIngress(d, path, s)
+		namespaces := g.GetTo().GetNamespaces()
+		if !isWide(g.GetTo()) {
+			namespaces = []string{d.Ref().Namespace}
+		}
+		for _, ns := range namespaces {
+			if ok && !listeners.Admit(ns) {
+				c.report(d, codeGatewayClosed, path, "Ask the gateway's owners to add "+ns+" to the namespaces of a listener.", "EdgeGateway %s does not admit namespace %s", gateway, ns)
+			}
+		}
+	}
+	if u := g.GetOnRequest().GetApprovers(); u != nil {
+		c.checkUsers(d, "spec.onRequest.approvers", u)
+	}
+}
+
+// findGateway returns the EdgeGateway that d refers to at path. It reports a problem if the gateway does not exist.
+func (c *setChecker) findGateway(d *Document, path, s string) *Document {
+	ref, err := ParseRef(s, d.Ref().Namespace)
+	if err != nil {
+		return nil
+	}
+	g := c.gateways[ref]
+	if g == nil {
+		c.report(d, codeNoGateway, path, c.similarName(ref, c.gateways), "EdgeGateway %s does not exist", ref)
+	}
+	return g
+}
+
+// findIngress is like findGateway, but also requires the gateway to have valid listeners.
+func (c *setChecker) findIngress(d *Document, path, s string) (gateway Ref, listeners Listeners, ok bool) {
+	g := c.findGateway(d, path, s)
+	if g == nil || g.hasProblemNear(listenersPath) {
+		return Ref{}, Listeners{}, false
+	}
+	gateway, listeners = g.Ref(), c.listeners[g.Ref()]
+	if listeners.Empty() {
+		c.report(d, codeNoListener, path, "Use a gateway that has listeners. To send calls out through a gateway, set via in the external Service.",
+			"EdgeGateway %s has no listeners, so no request enters the mesh through it", gateway)
+	}
+	return gateway, listeners, !listeners.Empty()
+}

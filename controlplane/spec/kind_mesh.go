@@ -3,7 +3,9 @@ package spec
 import (
 	"bytes"
 	"cmp"
+	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -219,4 +221,187 @@ func (r *documentChecker) checkAdminLogin(path string, l *ztv1.AdminLogin) {
 	if (l.GetRole() == "editor") != (len(l.GetNamespaces()) > 0) {
 		r.report(codeLoginNamespaces, path+".namespaces", "", "the namespaces field is wrong for the role %s; the editor role requires this field, and other roles must omit it", l.GetRole())
 	}
+}
+
+// The values of the Mesh's routing field.
+const (
+	RoutingAddress = "address" // the dialed address selects the service
+	RoutingName    = "name"    // the Host header selects the service
+)
+
+// checkQuotas checks that each namespace has at most one entry in the Mesh's quotas, and that no limit is 0. A
+// stored 0 cannot be distinguished from an omitted limit, so it would silently select the default.
+func (r *documentChecker) checkQuotas(quotas []*ztv1.Quota) {
+	listed := map[string]bool{}
+	for i, q := range quotas {
+		path := itemPath("spec.quotas", i)
+		for j, ns := range q.GetNamespaces() {
+			if listed[ns] {
+				r.report(codeQuotaTwice, itemPath(path+".namespaces", j), "", "%s already has a quota", quote(ns))
+			}
+			listed[ns] = true
+		}
+		for _, limit := range []field{
+			{"documents", q.GetDocuments() > 0},
+			{"services", q.GetServices() > 0},
+			{"pairs", q.GetPairs() > 0},
+			{"virtualAddressPercent", q.GetVirtualAddressPercent() > 0},
+			{"kubernetesPorts", q.GetKubernetesPorts() > 0},
+		} {
+			if at := path + "." + limit.name; !limit.set && r.document.hasValueAt(at) && !r.document.hasProblemNear(at) {
+				r.report(codeBadValue, at, "Use a limit of at least 1, or remove the field to get the default.", "%s cannot be 0", limit.name)
+			}
+		}
+	}
+}
+
+// checkForwardProxy validates the Mesh's forwardProxy, which may be nil.
+func (r *documentChecker) checkForwardProxy(p *ztv1.ForwardProxy) {
+	if p == nil {
+		return
+	}
+	const at, urlHint = "spec.forwardProxy", "Use the form http://host:port or https://host:port."
+	switch u, err := parseURL(p.GetUrl()); {
+	case err != nil && strings.Contains(p.GetUrl(), "@"): // the error would repeat the password
+		r.report(codeURL, at+".url", "Store the password in a Credential in namespace \"mesh\", and set forwardProxy.credential to its name.",
+			"the forward proxy's URL must not contain a user name or password")
+	case err != nil:
+		r.report(codeURL, at+".url", urlHint, "%v", err)
+	case u.Path != "" && u.Path != "/" || strings.Contains(p.GetUrl(), "?"):
+		r.report(codeURL, at+".url", urlHint, "the forward proxy's URL %s must not have a path or a query", quote(p.GetUrl()))
+	case p.GetCa() != "" && u.Scheme == "http":
+		r.report(codeNoUse, at+".ca", "Use an https URL. If the proxy inspects TLS, put its CA in the tls.ca field of each external service instead.",
+			"the ca field has no effect, because the connection to the forward proxy does not use TLS")
+	case p.GetCa() != "":
+		r.checkCA(at+".ca", p.GetCa())
+	}
+	for i, entry := range p.GetNoProxy() {
+		r.checkNoProxy(itemPath(at+".noProxy", i), entry)
+		if slices.Contains(p.GetNoProxy()[:i], entry) {
+			r.report(codeNoUse, itemPath(at+".noProxy", i), "Remove one of the entries.", "%s is listed twice", quote(entry))
+		}
+	}
+	if p.GetCredential() != "" {
+		r.checkLabel(at+".credential", p.GetCredential())
+	}
+	if h := p.GetHolders(); h != nil {
+		r.checkHolders(at+".holders", h, p.GetCredential())
+	}
+}
+
+// checkHolders validates the holders of the forward proxy's Credential. They need not exist, so that the Mesh never
+// prevents a namespace from deleting a workload.
+func (r *documentChecker) checkHolders(at string, h *ztv1.ForwardProxyHolders, credential string) {
+	if credential == "" {
+		r.report(codeNoUse, at, "Set forwardProxy.credential, or remove the holders.", "the holders field has no effect, because connections to the forward proxy are anonymous")
+	}
+	r.checkLabels(at+".namespaces", h.GetNamespaces())
+	for i, name := range h.GetWorkloads() {
+		if _, err := ParseRef(name, ""); err != nil {
+			r.report(codeReference, itemPath(at+".workloads", i), "Write the workload or gateway as namespace/name.", "%v", err)
+		}
+	}
+}
+
+// checkNoProxy validates an entry of noProxy. It suggests the equivalent of the forms that NO_PROXY variables use.
+func (r *documentChecker) checkNoProxy(path, entry string) {
+	name := strings.TrimLeft(entry, "*.")
+	switch a, err := netip.ParseAddr(entry); {
+	case err == nil:
+		r.report(codeCIDR, path, "Write "+netip.PrefixFrom(a, a.BitLen()).String()+".", "%s is an IP address instead of a CIDR range", entry)
+	case strings.Contains(entry, "/"):
+		if _, err := ParseCIDR(entry); err != nil {
+			r.report(codeCIDR, path, "", "%v", err)
+		}
+	case name != entry && isExternalHost(name):
+		r.report(codeExternalHost, path, "Write "+name+", which also matches all of its subdomains.", "%s is not a DNS name", quote(entry))
+	case !isExternalHost(entry):
+		r.report(codeExternalHost, path, "Use a lowercase DNS name without a port, or a CIDR range.", "%s is not a valid noProxy entry", quote(entry))
+	}
+}
+
+// checkProxyCredential checks the Credential that authenticates to the forward proxy.
+func (c *setChecker) checkProxyCredential(d *Document) {
+	const path = "spec.forwardProxy.credential"
+	p := d.GetMesh().GetForwardProxy()
+	ref := Ref{MeshNamespace, p.GetCredential()}
+	u, err := parseURL(p.GetUrl())
+	switch used := c.credentials[ref]; {
+	case !isLabel(ref.Name) || err != nil:
+	case used == nil:
+		c.report(d, codeNoCredential, path, "Declare a header Credential with this name in namespace \"mesh\".", "credential %s does not exist", ref)
+	case used.hasProblemNear("spec.hosts"):
+	case !slices.Contains(used.GetCredential().GetHosts(), u.Hostname()):
+		c.report(d, codeCredentialHost, path, "Add the host to the Credential.", "credential %s does not list the forward proxy's host %s", ref, u.Hostname())
+	}
+}
+
+// checkVaultPaths validates the Mesh's vaultPaths.
+func (r *documentChecker) checkVaultPaths(list []*ztv1.VaultPath) {
+	for i, v := range list {
+		at := itemPath("spec.vaultPaths", i)
+		if path, prefix := strings.CutSuffix(v.GetPath(), "/*"); !isCleanVaultPath(path) || !prefix && !strings.Contains(path, "/") {
+			r.report(codeBadName, at+".path", "Use the form secret/shop/pay, or secret/shop/* for all secrets under a prefix.",
+				"%s is not a valid Vault path", quote(v.GetPath()))
+		}
+		for j, entry := range v.GetHosts() {
+			switch path := itemPath(at+".hosts", j); {
+			case !isHostWithOptionalPort(entry):
+				r.report(codeExternalHost, path, "Use a lowercase DNS name with an optional port, such as api.pay.example or api.pay.example:8443.",
+					"%s is not a valid host", quote(entry))
+			case slices.Contains(v.GetHosts()[:j], entry):
+				r.report(codeHostTwice, path, "Remove one of the entries.", "host %s is listed twice", entry)
+			}
+		}
+		if _, err := ParseRef(v.GetVia(), ""); v.GetVia() != "" && err != nil {
+			r.report(codeReference, at+".via", "Write the gateway as namespace/name.", "%v", err)
+		}
+		r.checkPermittedUse(at, v)
+	}
+}
+
+// checkPermittedUse validates the fields of a Vault path that a Credential must match.
+func (r *documentChecker) checkPermittedUse(at string, v *ztv1.VaultPath) {
+	r.requireOne(codeCredentialOne, at, true, field{"header", v.GetHeader() != nil}, field{"oauth", v.GetOauth() != nil}, field{"aws", v.GetAws() != nil})
+	if h := v.GetHeader(); h != nil {
+		r.checkCredentialHeader(at+".header", v.GetNamespace(), h)
+	}
+	if o := v.GetOauth(); o != nil {
+		r.checkOAuth(at+".oauth", o)
+	}
+}
+
+// VaultPathCovers reports whether an entry of the Mesh's vaultPaths applies to a namespace and the path of a secret.
+func VaultPathCovers(v *ztv1.VaultPath, namespace, path string) bool {
+	prefix, wild := strings.CutSuffix(v.GetPath(), "/*")
+	return v.GetNamespace() == namespace && (v.GetPath() == path || wild && strings.HasPrefix(path, prefix+"/"))
+}
+
+// isCleanVaultPath reports whether a path has only segments that Vault and URLs leave unchanged, so that comparing
+// two paths as text is safe.
+func isCleanVaultPath(path string) bool {
+	for segment := range strings.SplitSeq(path, "/") {
+		if strings.Trim(segment, ".") == "" || strings.ContainsFunc(segment, func(c rune) bool {
+			return c <= ' ' || c > '~' || strings.ContainsRune(`"#%*?\`, c)
+		}) {
+			return false
+		}
+	}
+	return true
+}
+
+// isHostWithOptionalPort reports whether s is a DNS name, a wildcard or an IP address, with or without a port.
+func isHostWithOptionalPort(s string) bool {
+	if a, err := netip.ParseAddr(s); err == nil {
+		return a.String() == s
+	}
+	if a, err := netip.ParseAddrPort(s); err == nil {
+		return a.String() == s && a.Port() != 0
+	}
+	host, port, hasPort := strings.Cut(s, ":")
+	if n, err := strconv.ParseUint(port, 10, 16); hasPort && (err != nil || n == 0 || port[0] == '0') {
+		return false
+	}
+	name, wildcard := strings.CutPrefix(host, "*.")
+	return isExternalHost(name) && (!wildcard || strings.Contains(name, "."))
 }

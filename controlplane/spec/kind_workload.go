@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/identity/names"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -268,5 +269,295 @@ func (c *setChecker) checkTCPCall(d *Document, path, s string) {
 		c.report(d, codeCallNotTCP, path, "", "service %s has no TCP port", ref)
 	case len(tcp) > 1:
 		c.report(d, codeCallPortRequired, path, "", "a port must be specified, because service %s has several TCP ports: %s", ref, strings.Join(portNames(tcp), ", "))
+	}
+}
+
+// checkPortHosts validates the hosts field of an HTTP port.
+func (r *documentChecker) checkPortHosts(path string, hosts []string) {
+	for i, h := range hosts {
+		if hint, valid := checkHostPattern(h); !valid {
+			r.report(codePortHost, itemPath(path, i), hint, "%s is not a valid entry in hosts", quote(h))
+		}
+	}
+}
+
+// checkHostPattern reports whether h is a valid entry in a port's hosts. For common mistakes, it also returns
+// a hint.
+func checkHostPattern(h string) (hint string, valid bool) {
+	if a, err := netip.ParseAddr(strings.Trim(h, "[]")); err == nil {
+		want := a.WithZone("").String()
+		if a.Is6() {
+			want = "[" + want + "]"
+		}
+		return "Write the address as " + quote(want) + ".", h == want
+	}
+	bare, _, _ := strings.Cut(strings.ToLower(h[strings.LastIndex(h, "/")+1:]), ":")
+	bare = strings.TrimSuffix(bare, ".")
+	_, err := netip.ParsePrefix(h)
+	switch {
+	case h == "*":
+		return `To accept any Host header, remove the hosts field and set "routing: address" in the Mesh.`, false
+	case err == nil:
+		return "List the addresses one by one, or use " + quote(names.AnyAddress) + " to accept every IP address.", false
+	case bare != h && names.HostPattern(bare):
+		return "Use " + quote(bare) + ". An entry matches in any letter case and with any port.", false
+	}
+	return "", names.HostPattern(h) && !names.IPv6Host(h)
+}
+
+// unstableHeaders lists the headers that cannot identify a session, because proxies replace or remove them.
+var unstableHeaders = []string{
+	"connection", "content-length", "host", "keep-alive", "te", "transfer-encoding", "upgrade", "x-forwarded-client-cert", "x-request-id",
+}
+
+// checkAffinity validates the affinity field of a port.
+func (r *documentChecker) checkAffinity(path string, p *ztv1.Port) {
+	a := p.GetAffinity()
+	if a == nil {
+		return
+	}
+	cookie, header := a.GetCookie(), strings.ToLower(a.GetHeader())
+	r.requireOne(codeAffinity, path, false, field{"cookie", cookie != ""}, field{"header", header != ""}, field{"caller", a.GetCaller()})
+	if a.GetOpaque() && cookie == "" {
+		r.report(codeAffinity, path+".opaque", "Remove opaque. Only affinity by cookie reveals an address.", "opaque requires cookie")
+	}
+	const useCaller = `Use "affinity: {caller: true}" instead.`
+	switch {
+	case cookie == "" && header == "":
+	case p.GetProtocol() == "tcp":
+		r.report(codeAffinity, path, useCaller, "a TCP port supports only affinity by caller, because its connections have no cookies or headers")
+	case p.GetPerConnection():
+		r.report(codeAffinity, path, useCaller, "affinity by cookie or header cannot be combined with perConnection, because the caller's proxy chooses an instance before it reads a request")
+	case cookie != "" && !names.Token(cookie):
+		r.report(codeAffinity, path+".cookie", "Use only the cookie's name, such as JSESSIONID.", "%s is not a valid cookie name", quote(cookie))
+	case header != "" && !names.Token(header):
+		r.report(codeAffinity, path+".header", "Use only the header's name, such as x-session-id.", "%s is not a valid header name", quote(a.GetHeader()))
+	case slices.Contains(unstableHeaders, header) || strings.HasPrefix(header, "x-envoy-") || strings.HasPrefix(header, "x-ztmesh-"):
+		r.report(codeAffinity, path+".header", "Use a header that the application sets, such as x-session-id.", "header %s cannot identify a session, because it is reserved for proxies and protocols", quote(header))
+	}
+}
+
+// checkDNSServers validates a workload's dnsServers field.
+func (r *documentChecker) checkDNSServers(w *ztv1.Workload) {
+	const path = "spec.dnsServers"
+	for i, s := range w.GetDnsServers() {
+		switch a, err := netip.ParseAddr(s); {
+		case err != nil || a.Zone() != "" || a.IsUnspecified() || a.IsMulticast():
+			r.report(codeDNSServer, itemPath(path, i), "", "%s is not the IP address of a server", quote(s))
+		case a.Unmap().String() != s:
+			r.report(codeDNSServer, itemPath(path, i), "", "%s is not in canonical form; use %s", quote(s), a.Unmap())
+		}
+	}
+	if len(w.GetDnsServers()) > 0 && w.GetOtherDestinations() != "refuse" {
+		r.report(codeNoUse, path, `Set "otherDestinations: refuse", or remove dnsServers.`, "dnsServers has no effect, because the workload may query any DNS server")
+	}
+}
+
+// sessionConflict returns the name of a field that makes two ports handle sessions differently, or "" if there
+// is none. Callers balance across all workloads of a Service, so these fields must agree.
+func sessionConflict(p, o *ztv1.Port) string {
+	a, b := p.GetAffinity(), o.GetAffinity()
+	switch {
+	case p.GetPerConnection() != o.GetPerConnection():
+		return "perConnection"
+	case a.GetCookie() != b.GetCookie() || !strings.EqualFold(a.GetHeader(), b.GetHeader()) || a.GetCaller() != b.GetCaller() || a.GetOpaque() != b.GetOpaque():
+		return "affinity"
+	}
+	return ""
+}
+
+// checkUDP validates a workload's otherUDP and udpDestinations fields.
+func (r *documentChecker) checkUDP(w *ztv1.Workload) {
+	const path = "spec.udpDestinations"
+	for i, s := range w.GetUdpDestinations() {
+		if _, _, ok := names.RangeAndPort(s); !ok {
+			r.report(codeUDPDestination, itemPath(path, i), "", "%s is not an IP address or a CIDR range that is followed by a port", quote(s))
+		}
+	}
+	refuses, lists := w.GetOtherDestinations() == "refuse", len(w.GetUdpDestinations()) > 0
+	if w.GetOtherUdp() != "" && !refuses {
+		r.report(codeNoUse, "spec.otherUDP", `Set "otherDestinations: refuse", or remove otherUDP.`, `otherUDP has no effect without "otherDestinations: refuse"`)
+	}
+	switch {
+	case lists && !refuses:
+		r.report(codeNoUse, path, `Set "otherDestinations: refuse", or remove udpDestinations.`, `udpDestinations has no effect without "otherDestinations: refuse"`)
+	case lists && w.GetOtherUdp() == "pass":
+		r.report(codeNoUse, path, `Set "otherUDP: refuse", or remove udpDestinations.`, "udpDestinations has no effect, because the workload may send UDP packets to any destination")
+	}
+}
+
+// checkAcceptExternal checks the form of the acceptExternal field of a Workload or the Mesh. The services do
+// not have to exist, because deleting a service must not invalidate the documents of another namespace.
+func (r *documentChecker) checkAcceptExternal(services []string) {
+	for i, s := range services {
+		if ns, name, _ := strings.Cut(s, "/"); !isLabel(ns) || name != "*" && !isLabel(name) {
+			r.report(codeReference, itemPath("spec.acceptExternal", i), "Use the form namespace/name or namespace/*.", "%s does not name an external service", quote(s))
+		}
+	}
+}
+
+func (r *documentChecker) checkAttest(a *ztv1.Attest) {
+	const path = "spec.attest"
+	for i, c := range a.GetX509() {
+		at := itemPath(path+".x509", i)
+		r.checkCA(at+".ca", c.GetCa())
+		r.rejectEmpty(at+".names", c.GetNames())
+	}
+	for i, t := range a.GetTokens() {
+		at := itemPath(path+".tokens", i) + ".users"
+		r.checkUsers(at, t.GetUsers())
+		if len(t.GetUsers().GetSubjects())+len(t.GetUsers().GetClaims()) == 0 {
+			r.report(codeOpenProvider, at, "", "the users field must set subjects or claims; otherwise, it matches every user of the provider")
+		}
+	}
+	for i, e := range a.GetAws() {
+		at := itemPath(path+".aws", i)
+		r.rejectEmpty(at+".regions", e.GetRegions())
+		if e.GetCertificates() != "" {
+			if err := certificatesProblem(e.GetCertificates(), false); err != nil {
+				r.report(codeCA, at+".certificates", "Provide only PEM-encoded certificates.", "%v", err)
+			}
+		}
+	}
+	if a.GetNoJoinTokens() && len(a.GetX509())+len(a.GetTokens())+len(a.GetAws()) == 0 && a.GetSpire() == nil && a.GetKubernetes() == nil {
+		r.report(codeNoAttestation, path+".noJoinTokens", "", "noJoinTokens is set, but the workload has no other attestation method")
+	}
+}
+
+// checkAttest checks the providers and claims in attest.tokens. It also reports each entry that would accept
+// a JWT that anyone can obtain.
+func (c *setChecker) checkAttest(d *Document, a *ztv1.Attest) {
+	for i, t := range a.GetTokens() {
+		path := itemPath("spec.attest.tokens", i)
+		c.checkUsers(d, path+".users", t.GetUsers())
+		c.checkPublicIssuer(d, path+".users", t.GetUsers())
+		p := c.providers[t.GetUsers().GetProvider()]
+		if name := t.GetInstanceClaim(); name != "" && name != "sub" && p != nil && !p.hasProblemNear("spec.claims") {
+			c.findClaim(d, path+".instanceClaim", p, name)
+		}
+	}
+}
+
+// publicIssuers lists the JWT issuers from which anyone can obtain a token. It maps each issuer to the claims
+// that tie a token to a single customer's account.
+//
+// The azp and job_workflow_ref claims are deliberately not listed, because outsiders can obtain tokens with
+// the same values as the customer. The azp claim names an OAuth client, and anyone can log in to a public
+// client. The job_workflow_ref claim names a workflow, and anyone can call a public workflow.
+var publicIssuers = map[string][]string{
+	"accounts.google.com": { // Google's tokens may omit https:// from the issuer
+		"email", "hd", "google.compute_engine.instance_id", "google.compute_engine.project_id", "google.compute_engine.project_number",
+	},
+	"token.actions.githubusercontent.com": {
+		"enterprise", "enterprise_id", "repository", "repository_id", "repository_owner", "repository_owner_id", "workflow_ref",
+	},
+	"gitlab.com": {"namespace_id", "namespace_path", "project_id", "project_path", "user_email", "user_id", "user_login"},
+}
+
+// checkPublicIssuer reports a users selector that any customer of a public provider could match.
+func (c *setChecker) checkPublicIssuer(d *Document, path string, u *ztv1.Users) {
+	provider := c.providers[u.GetProvider()]
+	if provider == nil {
+		return
+	}
+	p := provider.GetIdentityProvider()
+	binding, public := publicIssuers[strings.TrimPrefix(p.GetIssuer(), "https://")]
+	if !public || len(u.GetSubjects()) > 0 || slices.ContainsFunc(p.GetClaims(), func(claim *ztv1.Claim) bool {
+		return u.GetClaims()[claim.GetName()] != nil && slices.Contains(binding, strings.Join(ClaimPath(claim), "."))
+	}) {
+		return
+	}
+	c.report(d, codeOpenProvider, path, "Add subjects, or require one of these claims: "+strings.Join(binding, ", ")+".",
+		"%s issues tokens to anyone, and the listed claims do not restrict the tokens to your own account", p.GetIssuer())
+}
+
+// The machines type describes a set of machines that may enroll as a workload for one Unix user. It is used
+// to detect two workloads that accept the same machine. The "takes" list holds keys that identify this set,
+// and the "excludes" list holds the keys of the sets that would overlap it. Two workloads therefore conflict
+// if one takes a key that the other excludes.
+type machines struct{ takes, excludes []string }
+
+// machinesOf returns the sets of machines that may enroll as workload d. The sets are used to detect two
+// workloads that accept the same machine. Some overlaps go undetected, because attestation rules that test
+// different attributes cannot be compared. Even then, a machine enrolls as only one workload of a namespace.
+//
+// Each key includes the namespace, because a namespace could otherwise make another namespace's applies fail by
+// naming its machines first. An overlap between namespaces is harmless, because an enrollment names its workload.
+func machinesOf(d *Document) []machines {
+	var out []machines
+	scope := d.Ref().Namespace + "\n"
+	if account, ok := d.ServiceAccount(); ok {
+		key := []string{scope + "kubernetes\n" + account.String()}
+		out = append(out, machines{key, key})
+	}
+	a := d.AsWorkload().GetAttest()
+	name := func(parts ...string) string { return scope + strings.Join(append(parts, a.GetUser()), "\n") }
+	same := func(parts ...string) {
+		key := []string{name(parts...)}
+		out = append(out, machines{key, key})
+	}
+	for _, e := range a.GetX509() {
+		for _, pattern := range e.GetNames() {
+			same("x509", pattern)
+		}
+	}
+	for _, t := range a.GetTokens() {
+		u := t.GetUsers()
+		conditions := map[string][]string{}
+		for claim, values := range u.GetClaims() {
+			conditions["claims "+claim] = values.GetValues()
+		}
+		for field, values := range map[string][]string{"subjects": u.GetSubjects(), "acr": u.GetAcr(), "amr": u.GetAmr()} {
+			if len(values) > 0 {
+				conditions[field] = values
+			}
+		}
+		all := []string{"token", u.GetProvider()}
+		for _, condition := range sortedKeys(conditions) {
+			values := slices.Sorted(slices.Values(conditions[condition]))
+			if len(conditions) == 1 {
+				for _, v := range values {
+					same("token", u.GetProvider(), condition, v)
+				}
+			}
+			all = append(append(all, condition), values...)
+		}
+		if len(conditions) > 1 {
+			same(all...)
+		}
+	}
+	for _, e := range a.GetAws() {
+		for _, account := range e.GetAccounts() {
+			some, every := name("aws", account, "some"), name("aws", account, "every")
+			m := machines{[]string{some, every}, []string{some}}
+			if len(e.GetRegions()) > 0 {
+				m = machines{[]string{some}, []string{every}}
+			}
+			for _, region := range e.GetRegions() {
+				key := name("aws", account, "in "+region)
+				m.takes, m.excludes = append(m.takes, key), append(m.excludes, key)
+			}
+			out = append(out, m)
+		}
+	}
+	return out
+}
+
+// addMachines indexes the machines that a workload accepts. It reports a conflict if another workload in its
+// namespace accepts the same machines for the same Unix user.
+func (c *setChecker) addMachines(d *Document) {
+	for _, m := range machinesOf(d) {
+		for _, key := range m.excludes {
+			if other := c.machines[key]; other != nil && other != d {
+				change, keep := c.resolveClash(d, other)
+				c.add(change, change.newProblem(codeSameMachines, "spec.attest", "", "the attest settings of %s already match the same machines and the same Unix user", keep.Key()))
+				return
+			}
+		}
+		for _, key := range m.takes {
+			if c.machines[key] == nil {
+				c.machines[key] = d
+			}
+		}
 	}
 }

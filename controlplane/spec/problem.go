@@ -3,8 +3,15 @@ package spec
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
+	"strconv"
 	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/typo"
 )
 
 // Problem describes one mistake in a spec.
@@ -109,4 +116,64 @@ func (ps Problems) capped() Problems {
 		Message: fmt.Sprintf("stopped after %d problems; there may be more", maxProblems),
 		Hint:    hintOf(codeTooManyProblems),
 	})
+}
+
+// keyText formats the key n for use in a field path, truncating it to a readable length.
+func keyText(n *yaml.Node) string {
+	if n.Kind != yaml.ScalarNode {
+		return "?"
+	}
+	if quoted := quote(n.Value); len(n.Value) > 64 || len(quoted) != len(n.Value)+2 {
+		return quoted
+	}
+	return n.Value
+}
+
+func fieldPath(path, key string) string {
+	if path == "" {
+		return key
+	}
+	return path + "." + key
+}
+
+func itemPath(path string, i int) string { return path + "[" + strconv.Itoa(i) + "]" }
+
+// keyPath returns the field path of the entry with the given name in the mapping at path.
+func keyPath(path, name string) string { return fieldPath(path, keyText(text(name))) }
+
+// sortedKeys returns the keys of m in sorted order, so that problems are found in a deterministic order.
+func sortedKeys[V any](m map[string]V) []string {
+	if len(m) == 0 {
+		return nil
+	}
+	return slices.Sorted(maps.Keys(m))
+}
+
+// lastName returns the last element of path for use in a message, such as "port" for "serves[0].port".
+func lastName(path string) string {
+	last := path[strings.LastIndexByte(path, '.')+1:]
+	if i := strings.IndexByte(last, '['); i > 0 {
+		if n, err := strconv.Atoi(strings.TrimSuffix(last[i+1:], "]")); err == nil {
+			return last[:i] + " " + strconv.Itoa(n+1)
+		}
+	}
+	return last
+}
+
+// quote quotes user input for a message, truncating it to a readable length.
+func quote(s string) string {
+	const most = 64
+	if n := strings.ToValidUTF8(s, "\uFFFD"); len(n) > most {
+		s = phrase.Truncate(n, most, "…")
+	}
+	return strconv.Quote(s)
+}
+
+// didYouMean returns a hint that suggests the name most similar to s, or "" if no name is similar.
+func didYouMean(s string, names []string) string {
+	best := typo.Nearest(s, names)
+	if best == "" {
+		return ""
+	}
+	return "Did you mean \"" + best + "\"?"
 }

@@ -492,9 +492,9 @@ func TestViolations(t *testing.T) {
 		},
 		{
 			name: "the harness in the product",
-			file: "controlplane/run.go",
+			file: "controlplane/server.go",
 			src:  importing(module + "/internal/zttest"),
-			want: []string{"controlplane/run.go: controlplane may not import internal/zttest (see the table in imports_test.go)"},
+			want: []string{"controlplane/server.go: controlplane may not import internal/zttest (see the table in imports_test.go)"},
 		},
 		{
 			name: "the harness itself",
@@ -526,9 +526,9 @@ func TestViolations(t *testing.T) {
 		},
 		{
 			name: "raft outside of the store",
-			file: "controlplane/run.go",
+			file: "controlplane/server.go",
 			src:  importing("github.com/hashicorp/raft-wal"),
-			want: []string{"controlplane/run.go: imports github.com/hashicorp/raft-wal, which only store and store/disk may import"},
+			want: []string{"controlplane/server.go: imports github.com/hashicorp/raft-wal, which only store and store/disk may import"},
 		},
 		{
 			name: "raft in the store",

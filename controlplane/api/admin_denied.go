@@ -1,0 +1,217 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/view"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/store/state"
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+// ListDenied implements AdminService.ListDenied.
+func (s *Server) ListDenied(ctx context.Context, req *ztv1.ListDeniedRequest) (*ztv1.ListDeniedResponse, error) {
+	st, v, stale, err := s.readExpensive(ctx, req.Stale)
+	if err != nil {
+		return nil, err
+	}
+	sees, err := s.sees(ctx, st)
+	if err != nil {
+		return nil, err
+	}
+	var since time.Time
+	if req.Since != nil {
+		since = req.Since.AsTime()
+	}
+	resp := s.cfg.Denials.All(ctx, since)
+	resp.Staleness = stale
+	q := newDenialQuery(req, v.Index, st)
+	resp.Denied = slices.DeleteFunc(resp.Denied, func(d *ztv1.Denial) bool {
+		q.complete(d)
+		return d.Passed && !req.Passed || !(trafficFilter{v.Index, sees}).showsDenial(d) || !q.matches(d, namespaceOf(d.Service), q.namespaceOfCaller(d))
+	})
+	explained := map[[3]bool]int{}
+	for _, d := range resp.Denied {
+		_, outside := callerAddress(d)
+		kind := [3]bool{outside, d.Passed, isDial(d)}
+		if explained[kind]++; explained[kind] <= maxExplained {
+			d.Hints = q.hints(d, s.cfg.Now())
+		}
+	}
+	return resp, nil
+}
+
+// maxExplained limits how many denials are returned with hints. The most recent denials get the hints.
+// The limit applies separately to callers with and without a mesh identity, and to passed and refused destinations.
+const maxExplained = 100
+
+// denialQuery matches denials against the filters in a ListDeniedRequest.
+type denialQuery struct {
+	*ztv1.ListDeniedRequest
+	index *policy.Index
+	named map[[2]string][2]string // caches the service and port for each host and caller
+	// instances returns the instances at each address.
+	instances func() map[netip.Addr][]policy.Instance
+}
+
+func newDenialQuery(req *ztv1.ListDeniedRequest, ix *policy.Index, st *state.State) denialQuery {
+	instances := sync.OnceValue(func() map[netip.Addr][]policy.Instance { return instancesByAddress(st) })
+	return denialQuery{req, ix, map[[2]string][2]string{}, instances}
+}
+
+// The "complete" method fills in a denial's service and port, if they are missing, by looking up the denial's
+// host. They are missing when the calling workload has no Grant for the service. That workload's own proxy
+// then denies the call, and reports only the host. An external service that the caller has not accepted is not
+// filled in, because the editors of the service's namespace could then read the denial.
+func (q denialQuery) complete(d *ztv1.Denial) {
+	if d.Service != "" || d.Host == "" || selectsNothing(d) || d.Dialed != nil && (d.Method == "" || d.Reason != policy.ReasonDefault) {
+		return
+	}
+	k := [2]string{d.Host, d.Caller}
+	found, known := q.named[k]
+	if !known {
+		caller, _ := q.index.WorkloadOf(d.Caller)
+		if service, port, ok := q.index.ServiceOfCall(caller, d.Host); ok && !q.index.Unaccepted(caller, service) {
+			found = [2]string{service.String(), port}
+		}
+		q.named[k] = found
+	}
+	d.Service, d.Port = found[0], found[1]
+}
+
+// selectsNothing reports whether a call was denied because its dialed address selects no service. The denial's detail
+// then holds that address.
+func selectsNothing(d *ztv1.Denial) bool {
+	return d.Service == "" && d.Reason == policy.ReasonDefault && d.Detail != ""
+}
+
+// isDial reports whether a denial's dialed destination describes it better than its service and request do.
+func isDial(d *ztv1.Denial) bool {
+	return d.Dialed != nil && (d.Service == "" || d.Method == "" || d.Method == "CONNECT")
+}
+
+func (q denialQuery) namespaceOfCaller(d *ztv1.Denial) string {
+	ref, _ := q.index.WorkloadOf(d.Caller)
+	return ref.Namespace
+}
+
+// hints returns suggestions for allowing a denied request under the current policy, or for investigating the
+// denial.
+func (q denialQuery) hints(d *ztv1.Denial, now time.Time) []string {
+	caller, _ := q.index.WorkloadOf(d.Caller)
+	service, err := spec.ParseRef(d.Service, "")
+	known := err == nil
+	if !known {
+		service, _, known = q.index.ServiceOfCall(caller, d.Host)
+	}
+	switch hint := q.index.GatewayHint(d.Caller, d.Reason, d.Host != ""); {
+	case hint != "":
+		return []string{hint}
+	case policy.ConnectionHint(d.Reason) != "":
+		return []string{policy.ConnectionHint(d.Reason)}
+	case isDial(d) && (d.Reason != policy.ReasonNotAccepted || d.Method == ""):
+		return q.index.RemedyDial(caller, policy.DialOf(d.Dialed), policy.Request{Method: d.Method, Path: d.LastPath, Time: now})
+	case d.Reason == policy.ReasonNotAccepted:
+		return []string{q.index.NotAcceptedHint(caller, d.Host)}
+	case selectsNothing(d):
+		return []string{"the dialed address belongs to no service that the caller may call, and the Host header does not select the service; " +
+			"check the name that the application resolves, and add a Grant for that service"}
+	case !known:
+		return []string{"no service matches this host; call mesh services as SERVICE.NAMESPACE.mesh. To reach a host outside " +
+			"the mesh, add a Service that lists the external host. Then add a Grant for that Service"}
+	case d.Reason == policy.ReasonHost:
+		return q.index.HostHints(service, d.Port, d.Detail)
+	case d.Reason == policy.ReasonToken:
+		return []string{"the JWT was rejected; run \"ztctl get identityproviders\" to list trusted issuers"}
+	case strings.HasPrefix(d.Reason, "external:"):
+		return []string{"see the external authorizer's log for the reason"}
+	}
+	r := policy.Request{CallerID: d.Caller, Service: service, Port: d.Port, Method: d.Method, Path: d.LastPath, Time: now}
+	if a, outside := callerAddress(d); outside {
+		r.CallerID, r.Plaintext, r.Source, r.Instances = "", true, a, q.instances()[a]
+		return outsideHints(q.index, d, r)
+	}
+	return q.index.Remedy(r)
+}
+
+// matches reports whether a denial satisfies the query's filters. The "callee" parameter is the namespace of
+// the called service, and the "caller" parameter is the namespace of the caller.
+func (q denialQuery) matches(d *ztv1.Denial, callee, caller string) bool {
+	if q.Namespace != "" && q.Namespace != callee && q.Namespace != caller {
+		return false
+	}
+	if q.Caller != "" && q.Caller != d.Caller {
+		ref, ok := q.index.WorkloadOf(d.Caller)
+		if !ok || strings.HasPrefix(q.Caller, "spiffe://") || ref.String() != q.Caller {
+			return false
+		}
+	}
+	return q.Service == "" || q.Service == d.Service || slices.ContainsFunc(q.backends(), func(ref spec.Ref) bool { return ref.String() == d.Service })
+}
+
+// backends returns the workloads that enforce policy for the service named in the query.
+func (q denialQuery) backends() []spec.Ref {
+	ref, err := spec.ParseRef(q.Service, "")
+	if err != nil {
+		return nil
+	}
+	return q.index.Resolve(ref)
+}
+
+// callerAddress returns the address of a denied caller, and reports whether the caller is known only by that address.
+func callerAddress(d *ztv1.Denial) (netip.Addr, bool) {
+	a, err := netip.ParseAddr(d.Caller)
+	return a.Unmap(), err == nil
+}
+
+func instancesByAddress(st *state.State) map[netip.Addr][]policy.Instance {
+	out := map[netip.Addr][]policy.Instance{}
+	for i := range view.Instances(st) {
+		for _, a := range i.Addresses {
+			out[a] = append(out[a], i)
+		}
+	}
+	return out
+}
+
+// outsideHints returns the hints for the denial of a caller without a mesh identity. The request describes the
+// denied call.
+func outsideHints(ix *policy.Index, d *ztv1.Denial, r policy.Request) []string {
+	w, declared := ix.Workload(r.Service)
+	if !declared {
+		return ix.Remedy(r)
+	}
+	unserved := d.Detail == xds.SentUnserved
+	i := slices.IndexFunc(w.Ports, func(p policy.Port) bool {
+		if unserved {
+			return strconv.FormatUint(uint64(p.Number), 10) == d.Port
+		}
+		return p.Name == d.Port
+	})
+	switch {
+	case i < 0 && unserved:
+		return []string{fmt.Sprintf("%s does not serve port %s; add {name: port-%[2]s, port: %[2]s, protocol: tcp} to the Workload's "+
+			"serves field, and allow the caller with a Grant or an Exception", r.Service, d.Port)}
+	case i < 0:
+		return ix.Remedy(r)
+	case d.Detail == xds.SentTLS && w.Ports[i].Protocol != policy.TCP:
+		return []string{fmt.Sprintf("the caller uses TLS, but an Exception for an HTTP port allows only plaintext; if the application "+
+			"terminates TLS itself, set \"protocol: tcp\" on port %s of %s and add an Exception", d.Port, r.Service)}
+	}
+	r.Port = w.Ports[i].Name
+	hints, allowed := ix.RemedyOutside(r)
+	if allowed && d.Detail == xds.SentTLS {
+		hints = append(hints, "the proxy still terminates TLS itself if a proxyless or federated caller with a grant may use this "+
+			"address; limit grants for federated callers to their own addresses with the sources condition")
+	}
+	return hints
+}

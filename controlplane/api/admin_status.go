@@ -1,0 +1,191 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/ztmesh/ztmesh/controlplane/apply"
+	"github.com/ztmesh/ztmesh/controlplane/federation"
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/view"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/store/state"
+)
+
+// GetStatus implements AdminService.GetStatus.
+func (s *Server) GetStatus(ctx context.Context, req *ztv1.GetStatusRequest) (*ztv1.GetStatusResponse, error) {
+	st, stale, err := s.readWithAge(ctx, req.Stale)
+	if err != nil {
+		return nil, err
+	}
+	v, err := s.cfg.Views.At(st)
+	if err != nil {
+		return nil, err
+	}
+	// The certificates are evaluated once, so that their status and their warnings describe the same instant.
+	proxies, certificates := s.proxies(st, v), s.publicCertificates(st, v.Index)
+	return &ztv1.GetStatusResponse{
+		Revision: st.Revision(), Servers: s.cfg.Cluster.Members(), Proxies: proxies, Staleness: stale, Spire: s.spireStatus(v.Index, proxies),
+		Kubernetes: s.cfg.Kubernetes.Status(st, v), Warnings: s.withoutForeignUse(ctx, st, s.warnings(st, v, proxies, certificates)),
+		Certificates: certificateStatus(certificates),
+		Unresolved:   s.cfg.Hosts.Unresolved(), Bundles: s.cfg.Bundles.Status(), LeftBehind: s.changeable(ctx, st, apply.LeftBehind(st, v)),
+	}, nil
+}
+
+// proxies returns the status of every enrolled instance, whether or not it is connected, sorted by workload
+// and ID.
+func (s *Server) proxies(st *state.State, v *view.View) (out []*ztv1.Proxy) {
+	for i := range st.Instances() {
+		p := s.proxy(i)
+		p.Secrets = secretSource(v.Index, i, p)
+		if p.Connected && !p.CutsSilent && !p.Proxyless {
+			p.TcpConnectionAge = tcpAge(v.Index, i.Workload)
+		}
+		out = append(out, p)
+	}
+	slices.SortFunc(out, func(a, b *ztv1.Proxy) int {
+		return cmp.Or(strings.Compare(a.Workload, b.Workload), strings.Compare(a.Instance, b.Instance))
+	})
+	return out
+}
+
+// proxy returns the status of an enrolled instance, whether or not it is connected.
+func (s *Server) proxy(i *logv1.Instance) *ztv1.Proxy {
+	p := &ztv1.Proxy{}
+	if h, revision := s.cfg.Proxies.Status(i.Id); h != nil {
+		p = absolute(h, revision)
+	}
+	p.Instance, p.Workload, p.Address, p.Withdrawn = i.Id, i.Workload, state.DialAddress(i), !state.Serving(i)
+	p.Zone, p.Weight, p.Intercepts = i.Zone, cmp.Or(i.Weight, 100), i.Intercepts
+	p.Proxyless = i.Proxyless
+	if i.Pod != nil {
+		p.Pod = i.Pod.Cluster + "/" + i.Pod.Namespace + "/" + i.Pod.Name
+	}
+	return p
+}
+
+// secretSource returns the source of a proxy's workload certificate: "spire", "agent" or "ads".
+func secretSource(ix *policy.Index, i *logv1.Instance, p *ztv1.Proxy) string {
+	switch {
+	case p.Spire && usesSPIRE(ix, i.Workload):
+		return "spire"
+	case i.Agent:
+		return "agent"
+	}
+	return "ads"
+}
+
+func usesSPIRE(ix *policy.Index, workload string) bool {
+	ref, err := spec.ParseRef(workload, "")
+	return err == nil && ix.Settings(ref).SPIRE
+}
+
+// spireStatus returns the status of synchronizing SPIRE with the spec. It adds a problem for each workload
+// whose proxies cannot reach SPIRE.
+func (s *Server) spireStatus(ix *policy.Index, proxies []*ztv1.Proxy) *ztv1.SPIREStatus {
+	known := s.cfg.Cluster.SPIREStatus()
+	if known == nil {
+		return nil
+	}
+	out, without := proto.CloneOf(known), map[string]int{}
+	for _, p := range proxies {
+		if p.Connected && !p.Spire && usesSPIRE(ix, p.Workload) {
+			without[p.Workload]++
+		}
+	}
+	for _, w := range slices.Sorted(maps.Keys(without)) {
+		out.Problems = append(out.Problems, &ztv1.SPIREProblem{
+			Workload: w,
+			Reason:   fmt.Sprintf("%d of this workload's proxies still use certificates issued by ztmesh, because no SPIRE agent is configured for them", without[w]),
+			Hint:     "run a SPIRE agent on each of these hosts and pass its socket to ztagent with --spire-socket",
+		})
+	}
+	return out
+}
+
+// tcpAge returns a workload's maxConnectionAge, or nil if the workload serves no TCP port.
+func tcpAge(ix *policy.Index, workload string) *durationpb.Duration {
+	ref, err := spec.ParseRef(workload, "")
+	if err != nil {
+		return nil
+	}
+	w, ok := ix.Workload(ref)
+	if !ok || !slices.ContainsFunc(w.Ports, func(p policy.Port) bool { return p.Protocol == policy.TCP }) {
+		return nil
+	}
+	return durationpb.New(ix.Settings(ref).MaxConnectionAge)
+}
+
+// absolute returns a copy of a proxy's status with explicit numbers for the revisions that the proxy has been
+// sent, has ACKed and enforces. The input status may record only that the proxy is up to date, without a
+// number. For that case, pass the latest revision on the proxy's server as the revision parameter.
+func absolute(h *ztv1.HeldProxy, revision uint64) *ztv1.Proxy {
+	p := proto.CloneOf(h.Proxy)
+	p.SentRevision, p.AckedRevision, p.EnforcedRevision = upTo(h.Sent, revision), upTo(h.Acked, revision), upTo(h.Enforced, revision)
+	return p
+}
+
+// upTo returns the latest revision for which a proxy has reached a rollout stage (sent, ACKed or enforced).
+func upTo(p *ztv1.Progress, newest uint64) uint64 {
+	if p.GetCurrent() {
+		return newest
+	}
+	return p.GetRevision()
+}
+
+// GetServerInfo implements AdminService.GetServerInfo.
+func (s *Server) GetServerInfo(ctx context.Context, _ *ztv1.GetServerInfoRequest) (*ztv1.GetServerInfoResponse, error) {
+	st := s.cfg.Log.State()
+	info := &ztv1.GetServerInfoResponse{
+		Version: s.cfg.Version, Server: s.cfg.ServerID, TrustDomain: st.TrustDomain(), Revision: st.Revision(),
+		You: adminInfo(callOf(ctx).admin), DefaultRouting: cmp.Or(st.DefaultRouting(), spec.RoutingName),
+	}
+	for _, m := range s.cfg.Cluster.Members() {
+		if m.Leader {
+			info.Leader = m.Id
+		}
+	}
+	return info, nil
+}
+
+func adminInfo(a *logv1.Admin) *ztv1.AdminInfo {
+	info := &ztv1.AdminInfo{
+		Name: a.GetName(), Role: a.GetRole(), Namespaces: a.GetNamespaces(), AnyKey: !a.GetBound(), Expires: a.GetExpires(), Login: a.GetLogin(),
+		AddedBy: a.GetAddedBy(), AddedByLogin: a.GetAddedByLogin(),
+	}
+	for _, k := range a.GetKeyHashes() {
+		info.Keys = append(info.Keys, hex.EncodeToString(k))
+	}
+	return info
+}
+
+// GetPublished implements AdminService.GetPublished.
+func (s *Server) GetPublished(ctx context.Context, _ *ztv1.GetPublishedRequest) (*ztv1.GetPublishedResponse, error) {
+	st, err := s.read(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	v, err := s.cfg.Views.At(st)
+	if err != nil {
+		return nil, err
+	}
+	documents, err := federation.Documents(st, v.Index)
+	if err != nil {
+		return nil, err
+	}
+	resp := &ztv1.GetPublishedResponse{}
+	for _, d := range documents {
+		resp.Documents = append(resp.Documents, &ztv1.PublishedDocument{Path: d.Path, Content: string(d.Content)})
+	}
+	return resp, nil
+}

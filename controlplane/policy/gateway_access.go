@@ -1,0 +1,395 @@
+package policy
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+)
+
+// Entrance is a gateway that a grant names as a caller of a port.
+type Entrance struct {
+	Gateway spec.Ref
+	// Connects is true if the gateway is in the port's gate. It is false if only shadow grants name the gateway. The
+	// remaining fields are then empty, because a shadow grant must not change what the port accepts.
+	Connects bool
+	// Hosts lists the hosts whose login tokens the port accepts from the gateway, sorted. They are the hosts of the
+	// routes that lead to an HTTP port, and the mesh names of a TCP port.
+	Hosts []string
+	// IdleHosts lists the hosts of the routes that name the port with the weight 0, sorted. The port accepts them as Host
+	// headers, so that a change of weights changes no verdict for the workloads that call it.
+	IdleHosts     []string
+	LoginProvider string // empty if the gateway has no login
+}
+
+// Entrances returns the gateways that grants name as callers of a workload's port, sorted.
+func (ix *Index) Entrances(workload spec.Ref, port string) []Entrance {
+	c, p := ix.port(workload, port)
+	if p == nil {
+		return nil
+	}
+	return ix.entrances(c, p, ix.gatewayRules(c, p))
+}
+
+// gatewayRules returns the rules of a port whose callers are gateways. It includes the rules of grants with onRequest,
+// and the rules of shadow grants unless the port is a TCP port.
+func (ix *Index) gatewayRules(c *callee, p *Port) []Rule {
+	if ix.gateways.Len() == 0 {
+		return nil
+	}
+	return ix.rulesOf(c, p, func(g *grant) bool { return g.callers.Gateways != nil && (!g.shadow || p.Protocol != TCP) })
+}
+
+// entrances returns the Entrances of a port, given the result of gatewayRules.
+func (ix *Index) entrances(c *callee, p *Port, rules []Rule) []Entrance {
+	if rules == nil {
+		return nil
+	}
+	connects := map[spec.Ref]bool{}
+	for i := range rules {
+		for _, g := range rules[i].Callers.Gateways {
+			connects[g] = connects[g] || !rules[i].shadow
+		}
+	}
+	var out []Entrance
+	for _, ref := range sortedKeys(connects) {
+		e := Entrance{Gateway: ref, Connects: connects[ref]}
+		if e.Connects {
+			e.Hosts, e.LoginProvider = ix.entranceHosts(ref, c, p), ix.loginProvider(ref)
+			e.IdleHosts = ix.hostsOfRoutes(ref, c, p, ix.idlePorts)
+		}
+		out = append(out, e)
+	}
+	return out
+}
+
+func (ix *Index) entranceHosts(gateway spec.Ref, c *callee, p *Port) []string {
+	if p.Protocol == TCP {
+		return c.hosts(p.Name)
+	}
+	return ix.hostsOfRoutes(gateway, c, p, ix.backendPorts)
+}
+
+// hostsOfRoutes returns the hosts of the gateway's routes for which the ports function lists a port of a callee.
+func (ix *Index) hostsOfRoutes(gateway spec.Ref, c *callee, p *Port, ports func(*route) []servicePort) []string {
+	g, _ := ix.Gateway(gateway)
+	var out []string
+	for _, name := range c.names {
+		walk(ix.routesByService, key(name), func(r *route) bool {
+			if slices.Contains(r.gateways, gateway) && slices.Contains(ports(r), servicePort{name, p.Name}) {
+				out = append(out, ix.servedHosts(g, r)...)
+			}
+			return true
+		})
+	}
+	return sortedSet(out)
+}
+
+// routedHosts returns the public hosts that an HTTP port accepts.
+func (ix *Index) routedHosts(c *callee, port string) []string {
+	p := c.workload.port(port)
+	if p == nil || p.Protocol == TCP || ix.routes.Len() == 0 {
+		return nil
+	}
+	var out []string
+	for _, e := range ix.entrances(c, p, ix.gatewayRules(c, p)) {
+		out = slices.Concat(out, e.Hosts, e.IdleHosts)
+	}
+	return sortedSet(out)
+}
+
+// usableGateways returns the gateways in a list through which requests may reach a callee.
+func (ix *Index) usableGateways(c *callee, gateways []spec.Ref) []spec.Ref {
+	var out []spec.Ref
+	for _, ref := range gateways {
+		if ix.mayEnter(c, ref) {
+			out = append(out, ref)
+		}
+	}
+	return out
+}
+
+// mayEnter reports whether a gateway admits a callee's namespace, and whether the callee's Segment admits the gateway.
+func (ix *Index) mayEnter(c *callee, gateway spec.Ref) bool {
+	g, ok := ix.Gateway(gateway)
+	return ok && g.Admits(c.ref.Namespace) && (c.admittedCallers == nil || c.admittedCallers.contains(principal{workload: gateway}))
+}
+
+// withoutGateways removes the gateways from a list of workloads. Such a list can name a gateway through a Segment, or
+// because the gateway has taken the name of a deleted workload. Proxies would match the gateway by its SPIFFE ID.
+func (ix *Index) withoutGateways(workloads []spec.Ref) []spec.Ref {
+	if ix.gateways.Len() == 0 || !slices.ContainsFunc(workloads, ix.IsGateway) {
+		return workloads
+	}
+	return slices.DeleteFunc(slices.Clone(workloads), ix.IsGateway)
+}
+
+// tunnelProviders returns the providers whose users the tunnels to a TCP port can have, given the result of
+// gatewayRules.
+func (ix *Index) tunnelProviders(rules []Rule) map[string]bool {
+	out := map[string]bool{}
+	noteProviders(out, rules, true)
+	ix.noteLoginProviders(out, rules)
+	return out
+}
+
+// noteLoginProviders adds the login providers of the rules' gateways to a map that Index.verifiers accepts. Those
+// providers are not enforced, so that a login does not change how a port treats the Authorization header.
+func (ix *Index) noteLoginProviders(enforced map[string]bool, rules []Rule) {
+	for i := range rules {
+		for _, g := range rules[i].Callers.Gateways {
+			if name := ix.loginProvider(g); name != "" && !rules[i].shadow && !enforced[name] {
+				enforced[name] = false
+			}
+		}
+	}
+}
+
+// entrance returns the Entrance of the request's caller, or false if the caller is not one of the port's gateways.
+func (e *evaluation) entrance() (Entrance, bool) {
+	if !e.caller.gateway {
+		return Entrance{}, false
+	}
+	all := e.index.entrances(e.callee, e.port, e.index.gatewayRules(e.callee, e.port))
+	i := slices.IndexFunc(all, func(o Entrance) bool { return o.Gateway == e.caller.workload && o.Connects })
+	if i < 0 {
+		return Entrance{}, false
+	}
+	return all[i], true
+}
+
+// defaultAuthority returns the authority of a request that does not specify one.
+func (e *evaluation) defaultAuthority() string {
+	if e.callee == nil || !e.caller.gateway {
+		return e.acceptedHosts[0]
+	}
+	if l := e.request.Token.Login; l != nil && l.Host != "" {
+		return l.Host
+	}
+	if own, _ := e.entrance(); own.Hosts != nil {
+		return own.Hosts[0]
+	}
+	return e.acceptedHosts[0]
+}
+
+// checkLogin denies a request whose login token was issued for another gateway, host or service. A port that no grant
+// opens to a gateway ignores login tokens, and so does a TCP connection from a workload.
+func (e *evaluation) checkLogin() *Decision {
+	t := e.request.Token
+	own, entered := e.entrance()
+	switch {
+	case e.caller.gateway && e.caller.workload == t.Login.Gateway && !entered:
+		return nil // no grant matches, and checkGrants explains why
+	case e.request.TCP && !e.caller.gateway, e.index.gatewayRules(e.callee, e.port) == nil:
+		e.request.Token = Token{}
+		return nil
+	case t.State != TokenValid:
+		return deny(ReasonToken, "the login token is invalid or has expired; log in again")
+	case !entered || own.Gateway != t.Login.Gateway:
+		return deny(ReasonToken, fmt.Sprintf("the login token is valid only in requests from the gateway %s", t.Login.Gateway))
+	case own.LoginProvider != t.Provider:
+		return deny(ReasonToken, fmt.Sprintf("the gateway %s has no login with provider %s", own.Gateway, t.Provider))
+	case t.Login.Host == "":
+		return nil
+	case !slices.Contains(own.Hosts, t.Login.Host) && (e.request.TCP || !e.request.isOpen()): // see checkHost
+		return deny(ReasonToken, fmt.Sprintf("the login token is for the host %s, which does not lead to port %s of %s", t.Login.Host, e.port.Name, e.callee.ref))
+	case !e.request.TCP && !strings.EqualFold(bareHost(e.request.Authority), t.Login.Host):
+		return deny(ReasonToken, fmt.Sprintf("the login token is for the host %s, not %q", t.Login.Host, e.request.Authority))
+	}
+	return nil
+}
+
+// bearerProviders returns the providers that may verify the request's bearer token.
+func (e *evaluation) bearerProviders() []Provider {
+	switch {
+	case !e.request.TCP && e.prepared != nil:
+		return e.prepared.providers
+	case !e.request.TCP:
+		return e.index.Providers(e.callee.ref)
+	case e.caller.gateway:
+		return e.index.verifiers(e.index.tunnelProviders(e.index.gatewayRules(e.callee, e.port)))
+	}
+	return nil
+}
+
+// The ingress method adds everything that depends on the listeners and the login of a gateway.
+func (d *delta) ingress(gateway spec.Ref) {
+	d.callees[gateway] = true
+	for _, side := range d.sides() {
+		walk(side.byCaller, []byte(gatewayTerm(gateway)), func(g *grant) bool {
+			for _, ref := range side.namesOf(g) {
+				d.callees[ref] = true
+			}
+			d.edgesOf(side, g, nil)
+			return true
+		})
+	}
+}
+
+// renamed adds the workloads whose rules list a name that has become a gateway or has ceased to be one. See
+// withoutGateways.
+func (d *delta) renamed(ref spec.Ref) {
+	for _, side := range d.sides() {
+		side.grantsFrom(principal{workload: ref, domain: side.trustDomain}, func(g *grant) {
+			if g.callers.Workloads != nil || g.callers.IDs != nil {
+				for _, callee := range side.namesOf(g) {
+					d.callees[callee] = true
+				}
+			}
+		})
+	}
+	if d.old.segments.byWorkload[ref] != nil || d.now.segments.byWorkload[ref] != nil {
+		d.segments(ref)
+	}
+}
+
+// gatewaysTo calls f with each gateway whose configuration may depend on a workload or a Service.
+func (ix *Index) gatewaysTo(service spec.Ref, f func(spec.Ref)) {
+	note := func(g *grant) bool {
+		for _, ref := range g.callers.Gateways {
+			f(ref)
+		}
+		return true
+	}
+	if c, ok := ix.callee(service); ok {
+		ix.grantsTo(c, note)
+	}
+	walk(ix.byService, key(service), note)
+	walk(ix.routesByService, key(service), func(r *route) bool {
+		for _, ref := range r.gateways {
+			f(ref)
+		}
+		return true
+	})
+}
+
+// A gateway with listeners brings callers from outside the mesh, and any editor can declare one. It may therefore enter
+// a Segment only if "mesh" has chosen it (see chosenFor).
+//
+// Earlier releases also let a gateway enter through its namespace. An index cannot tell how old a document is, so it keeps
+// such an opening in effect and warns about it, and the servers reject the changes that add to it (see NewOpenings).
+
+// An opening is a port inside a Segment that a grant opens to a gateway that "mesh" has not chosen.
+type opening struct {
+	gateway *Gateway
+	grant   *grant
+	callee  *callee
+	port    *Port
+}
+
+// namesGateway reports whether a Segment lists a gateway by name.
+func (ix *Index) namesGateway(gateway spec.Ref) bool { return len(ix.segments.byWorkload[gateway]) > 0 }
+
+// chosenFor reports whether "mesh" has chosen a gateway that a callee's Segment admits. Either a Segment names the
+// gateway, or the gateway is in another Segment through a namespace that has no workloads, which can only be listed
+// for the sake of its gateways.
+func (ix *Index) chosenFor(c *callee, gateway spec.Ref) bool {
+	if ix.namesGateway(gateway) {
+		return true
+	}
+	hasWorkloads := false
+	walk(ix.workloads, []byte(gateway.Namespace+"\x00"), func(*Workload) bool {
+		hasWorkloads = true
+		return false
+	})
+	return !hasWorkloads && !slices.Equal(ix.segments.segmentsOf(gateway), ix.segments.segmentsOf(c.ref))
+}
+
+// openings calls f with the openings of a namespace's grants, or of all grants if the name is empty. It skips a grant's
+// remaining openings for a gateway when f returns false. A grant in "mesh" has none, because it names its gateways.
+func (ix *Index) openings(namespace string, f func(opening) bool) {
+	ix.Gateways(func(gateway *Gateway) bool {
+		if len(ix.segments.segmentsOf(gateway.Ref)) == 0 || ix.namesGateway(gateway.Ref) {
+			return true
+		}
+		walk(ix.byCaller, []byte(gatewayTerm(gateway.Ref)), func(g *grant) bool {
+			if own := g.ref.Namespace; own != spec.MeshNamespace && (namespace == "" || own == namespace) && !g.isApproval() {
+				ix.openingsOf(gateway, g, f)
+			}
+			return true
+		})
+		return true
+	})
+}
+
+func (ix *Index) openingsOf(gateway *Gateway, g *grant, f func(opening) bool) {
+	for _, ref := range ix.namesOf(g) {
+		c, ok := ix.callee(ref)
+		if !ok || c.admittedCallers == nil || !ix.mayEnter(c, gateway.Ref) || ix.chosenFor(c, gateway.Ref) {
+			continue
+		}
+		for i := range c.workload.Ports {
+			p := &c.workload.Ports[i]
+			if _, applies := ix.matchAt(g, c, p); applies && !f(opening{gateway, g, c, p}) {
+				return
+			}
+		}
+	}
+}
+
+// warning describes an opening.
+func (o opening) warning(ix *Index, code string) Warning {
+	segment, _ := ix.segmentName(o.callee.ref)
+	own, _ := ix.segmentName(o.gateway.Ref)
+	return Warning{
+		Code: code, Key: spec.Key{Kind: spec.KindGrant, Namespace: o.grant.ref.Namespace, Name: o.grant.ref.Name}, Path: "spec.from.gateways",
+		Message: fmt.Sprintf("the grant opens %s:%s in segment %s to requests from outside the mesh, but no Segment names EdgeGateway %s", o.callee.ref, o.port.Name, segment, o.gateway.Ref),
+		Hint:    fmt.Sprintf("Ask an administrator to add %s to the workloads of Segment %s, or delete the Grant. Until then, the access cannot be added or altered.", o.gateway.Ref, own),
+	}
+}
+
+// NewOpenings returns a problem for each grant through which a gateway gains access to a Segment since the old index,
+// although "mesh" has not chosen the gateway. Any change to such a grant, or to the routes to its ports, counts as a gain.
+// It also reports each new gateway that takes a name that a Segment lists.
+func (ix *Index) NewOpenings(old *Index) (out []Warning) {
+	ix.openings("", func(o opening) bool {
+		existed := old.hasOpening(ix, o)
+		if !existed {
+			out = append(out, o.warning(ix, spec.CodeSegmentGateway))
+		}
+		return existed
+	})
+	ix.Gateways(func(g *Gateway) bool {
+		if segment, ok := old.segmentName(g.Ref); ok && old.namesGateway(g.Ref) && ix.namesGateway(g.Ref) && !old.IsGateway(g.Ref) {
+			out = append(out, Warning{
+				Code: spec.CodeSegmentGateway, Key: spec.Key{Kind: spec.KindEdgeGateway, Namespace: g.Ref.Namespace, Name: g.Ref.Name}, Path: "metadata.name",
+				Message: fmt.Sprintf("the new gateway would enter segment %s, which listed %s before it was a gateway", segment, g.Ref),
+				Hint:    "Choose another name, and ask an administrator to add it to the Segment.",
+			})
+		}
+		return true
+	})
+	return out
+}
+
+// hasOpening reports whether ix already allows everything that an opening of a later index allows.
+func (ix *Index) hasOpening(later *Index, o opening) bool {
+	ref := o.gateway.Ref
+	g, _ := ix.grants.Get(key(o.grant.ref))
+	c, p := ix.port(o.callee.ref, o.port.Name)
+	if g == nil || p == nil || p.Number != o.port.Number || p.Protocol != o.port.Protocol || !equal(g, o.grant) ||
+		!ix.mayEnter(c, ref) || c.admittedCallers == nil || ix.namesGateway(ref) {
+		return false
+	}
+	if _, applied := ix.matchAt(g, c, p); !applied {
+		return false
+	}
+	before := ix.routesThrough(ref, c, p)
+	for host, r := range later.routesThrough(ref, o.callee, o.port) {
+		if !equal(r, before[host]) {
+			return false
+		}
+	}
+	return true
+}
+
+// routesThrough returns the routes of a gateway that lead to a callee's port, by the hosts that they serve.
+func (ix *Index) routesThrough(gateway spec.Ref, c *callee, p *Port) map[string]*route {
+	g, _ := ix.Gateway(gateway)
+	out := map[string]*route{}
+	for _, host := range ix.hostsOfRoutes(gateway, c, p, ix.backendPorts) {
+		out[host] = ix.routeOf(g, host)
+	}
+	return out
+}

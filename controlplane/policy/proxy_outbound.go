@@ -1,0 +1,345 @@
+package policy
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+)
+
+// Destination is one port of a service that a workload may call.
+type Destination struct {
+	Service spec.Ref
+	ID      string     // the workload's SPIFFE ID; empty for a Service
+	Members []spec.Ref // the Service's workloads that serve the port; nil for a workload
+	Port    *Port      // omits the fields that are not sent to calling proxies; must not be modified
+	Hosts   []string   // host names, with the primary name first; must not be modified
+	// BesideTCP is true if the service has a TCP port, even if the caller has no access to that port.
+	BesideTCP bool
+	// Ungranted lists the numbers of the service's ports that the caller may not call.
+	Ungranted []uint32
+	// ServiceHost is the service's .mesh name without a port name, if that name is in the Hosts of none of the ports that the
+	// caller may call. It is set for only one of those ports, which also gets the short names and aliases. These names
+	// select a port only together with its number.
+	ServiceHost string
+	// These fields hold the short names and aliases that the service could have. Some of the names may be
+	// unusable because they conflict with the names of other destinations or external hosts. OtherNames
+	// returns only the usable names.
+	shortNames, aliases []string
+}
+
+// Destinations returns every port that an enforced grant allows a workload to call, sorted by service and
+// port name. It returns nil if the workload is not declared. For a gateway, grants with onRequest count too.
+func (ix *Index) Destinations(caller spec.Ref) []Destination {
+	p := ix.principalOf(caller)
+	if !ix.declared(p) {
+		return nil
+	}
+	return ix.destinationsAmong(p, ix.grantedNames(p))
+}
+
+// destinationsAmong returns the ports that a declared caller may call under the given names, which must be sorted.
+func (ix *Index) destinationsAmong(p principal, reached []grantedName) []Destination {
+	if len(reached) == 0 {
+		return nil
+	}
+	out := make([]Destination, 0, len(reached))
+	at := &callee{}
+	for first := 0; first < len(reached); {
+		next := first + 1
+		for next < len(reached) && reached[next].name == reached[first].name {
+			next++
+		}
+		out = ix.destinations(out, p, at, reached[first:next])
+		first = next
+	}
+	if len(out) == 0 {
+		return nil
+	}
+	return out
+}
+
+// destinations appends to a list the ports that a declared caller may call under one service name. The last
+// parameter pairs that name with each of the caller's grants for it, and must not be empty. The *callee
+// argument is only scratch space, which is reused to avoid allocations.
+func (ix *Index) destinations(out []Destination, p principal, at *callee, reached []grantedName) []Destination {
+	before, ref := len(out), reached[0].name
+	besideTCP := slices.ContainsFunc(ix.portsBy(ref), func(p Port) bool { return p.Protocol == TCP })
+	if s, ok := ix.serviceOf(ref); ok {
+		ports := ix.portsOf(s) // external services have no ports here
+		for i := range ports {
+			if members := ix.callableMembers(p, s, ports[i].Name, reached); members != nil {
+				out = append(out, Destination{
+					Service: ref, Members: members, Port: &ports[i], Hosts: hosts(ref, ports, ports[i].Name),
+				})
+			}
+		}
+	} else if ix.fillCallee(at, ref) {
+		for i := range at.workload.Ports {
+			port := &at.workload.Ports[i]
+			if slices.ContainsFunc(reached, func(r grantedName) bool { return ix.letsConnect(r.grant, at, port, p) }) {
+				out = append(out, Destination{Service: ref, ID: at.workload.ID, Port: &at.workload.forPeers[i], Hosts: at.workload.hosts[i]})
+			}
+		}
+	}
+	var ungranted []uint32
+	if len(out) > before && !p.gateway {
+		if plain := plainHost(ref); !slices.ContainsFunc(out[before:], func(d Destination) bool { return slices.Contains(d.Hosts, plain) }) {
+			out[before].ServiceHost = plain
+		}
+		for _, port := range ix.portsBy(ref) {
+			if !slices.ContainsFunc(out[before:], func(d Destination) bool { return d.Port.Name == port.Name }) {
+				ungranted = append(ungranted, port.Number)
+			}
+		}
+	}
+	for i := range out[before:] {
+		d := &out[before+i]
+		d.BesideTCP, d.Ungranted = besideTCP, ungranted
+		if !p.gateway { // no application on a gateway's host calls by name
+			d.shortNames, d.aliases = ix.otherNames(p.workload.Namespace, d)
+		}
+	}
+	if len(out) > before+1 {
+		slices.SortFunc(out[before:], func(a, b Destination) int { return strings.Compare(a.Port.Name, b.Port.Name) })
+	}
+	return out
+}
+
+// callableMembers returns the member workloads of a Service that serve the given port. It returns nil unless
+// a grant lets caller p reach at least one of those members by calling the Service.
+func (ix *Index) callableMembers(p principal, s *service, port string, reached []grantedName) []spec.Ref {
+	var members []spec.Ref
+	called := false
+	for _, m := range s.members {
+		at, ok := ix.callee(m)
+		if !ok || at.workload.port(port) == nil {
+			continue
+		}
+		members = append(members, m)
+		own := at.workload.port(port)
+		called = called || slices.ContainsFunc(reached, func(r grantedName) bool {
+			return (r.grant.wide() || slices.Contains(r.grant.services, s.ref)) && ix.letsConnect(r.grant, at, own, p)
+		})
+	}
+	if !called {
+		return nil
+	}
+	return members
+}
+
+// grantedName is a service name paired with a grant that may allow calls to it.
+type grantedName struct {
+	name  spec.Ref
+	grant *grant
+}
+
+// grantedNames returns the services that p's grants target, sorted by name. If a target is a Service, its
+// members are included too. A name appears once for each grant.
+func (ix *Index) grantedNames(p principal) []grantedName {
+	return ix.namesGrantedBy(p, func(*grant) bool { return true })
+}
+
+// namesGrantedBy is like grantedNames, but considers only the selected grants.
+func (ix *Index) namesGrantedBy(p principal, selected func(*grant) bool) []grantedName {
+	out := make([]grantedName, 0, 16)
+	ix.grantsFrom(p, func(g *grant) {
+		if !selected(g) {
+			return
+		}
+		for _, ref := range ix.namesOf(g) {
+			out = append(out, grantedName{ref, g})
+		}
+	})
+	slices.SortFunc(out, func(a, b grantedName) int { return a.name.Compare(b.name) })
+	return out
+}
+
+// namesOf returns the services that a grant targets, plus their members.
+func (ix *Index) namesOf(g *grant) []spec.Ref {
+	var out []spec.Ref
+	if g.wide() {
+		add := func(w *Workload) bool {
+			if len(w.Ports) > 0 {
+				out = append(out, w.Ref)
+				walk(ix.memberships, key(w.Ref), func(s *service) bool {
+					out = append(out, s.ref)
+					return true
+				})
+			}
+			return true
+		}
+		if g.all {
+			walk(ix.workloads, nil, add)
+		}
+		for _, ns := range g.namespaces {
+			walk(ix.workloads, []byte(ns+"\x00"), add)
+		}
+		return sortedRefs(out)
+	}
+	if ix.services.Len() == 0 {
+		return g.services
+	}
+	for _, ref := range g.services {
+		out = append(out, ref)
+		if s, ok := ix.serviceOf(ref); ok {
+			out = append(out, s.members...)
+		}
+	}
+	return sortedRefs(out)
+}
+
+// Calls returns the workload's TCP calls that a grant allows, sorted by LocalPort. A call that does not
+// specify a port resolves to the service's only TCP port.
+func (ix *Index) Calls(caller spec.Ref) []TCPCall {
+	w, ok := ix.Workload(caller)
+	if !ok {
+		return nil
+	}
+	p := principal{workload: caller, domain: ix.trustDomain}
+	var out []TCPCall
+	for _, c := range w.TCPCalls {
+		var ports []string
+		for _, d := range ix.destinationsOf(edge{p, c.Service}) {
+			if d.Port.Protocol == TCP {
+				ports = append(ports, d.Port.Name)
+			}
+		}
+		if e, ok := ix.externalFor(p, c.Service, false); ok && e.local {
+			ports = append(ports, spec.ExternalPort)
+		}
+		if c.Port == "" {
+			c.Port = ix.onlyTCP(c.Service)
+		}
+		if slices.Contains(ports, c.Port) {
+			out = append(out, c)
+		}
+	}
+	return out
+}
+
+// onlyTCP returns the name of a service's only TCP port. It returns "" if the service has no TCP ports or
+// several.
+func (ix *Index) onlyTCP(ref spec.Ref) string {
+	var ports []Port
+	if s, ok := ix.serviceOf(ref); ok {
+		ports = ix.portsOf(s)
+		if e, ok := ix.externalService(ref); ok {
+			ports = []Port{*externalPort(e.external)}
+		}
+	} else if w, ok := ix.Workload(ref); ok {
+		ports = w.Ports
+	}
+	found := ""
+	for _, p := range ports {
+		if p.Protocol == TCP {
+			if found != "" {
+				return ""
+			}
+			found = p.Name
+		}
+	}
+	return found
+}
+
+// WideClass identifies what a workload may call through wide grants, which target entire namespaces or all services.
+// Workloads of one class can share the result of Wide. The class is "" if the workload has no wide grant.
+func (ix *Index) WideClass(caller spec.Ref) string {
+	if ix.wide.Len() == 0 {
+		return ""
+	}
+	p := ix.principalOf(caller)
+	if p.gateway || !ix.declared(p) {
+		return ""
+	}
+	var terms []string
+	ix.grantsFrom(p, func(g *grant) {
+		if g.wide() {
+			terms = append(terms, "grant "+g.ref.String()+" "+strconv.FormatBool(ix.resolveCallers(g.callers).contains(p)))
+		}
+	})
+	if terms == nil {
+		return ""
+	}
+	for s, admitted := range ix.segments.admitted {
+		if admitted != nil && admitted.contains(p) {
+			terms = append(terms, "segment "+s.ref.String())
+		}
+	}
+	slices.Sort(terms)
+	return strings.Join(terms, "\n")
+}
+
+// Wide holds the destinations that the workloads of one WideClass have in common. It is immutable.
+type Wide struct {
+	// Destinations is sorted like the result of Index.Destinations.
+	Destinations []Destination
+	// OtherNames holds the short names of each destination, for a caller in another namespace.
+	OtherNames [][]string
+
+	ix        *Index
+	reached   []grantedName // sorted by name
+	contested []spec.Ref    // the services whose names can depend on callers in other namespaces
+}
+
+// Wide returns the destinations of a workload's wide grants. The workload must have a WideClass.
+func (ix *Index) Wide(caller spec.Ref) *Wide {
+	p := ix.principalOf(caller)
+	w := &Wide{ix: ix, reached: ix.namesGrantedBy(p, (*grant).wide)}
+	w.Destinations = ix.destinationsAmong(p, w.reached)
+	w.OtherNames = make([][]string, len(w.Destinations))
+	for i := range w.Destinations {
+		d := &w.Destinations[i]
+		short := d.Service.Name + "." + d.Service.Namespace
+		if len(ix.aliasesOf(d.Service)) > 0 || isListed(ix.byAlias, short) || isListed(ix.byHost, short) {
+			w.contested = append(w.contested, d.Service)
+		} else {
+			w.OtherNames[i], _ = ix.otherNames("", d)
+		}
+	}
+	return w
+}
+
+// Local returns the destinations that replace those of the same services for the workloads in the caller's namespace.
+// Their names do not conflict with those of the remaining destinations. The caller must belong to w's class.
+func (w *Wide) Local(caller spec.Ref) []Destination { return w.replacing(caller, nil) }
+
+// Own is like Local, but also covers the caller's other grants, which can add services and ports.
+func (w *Wide) Own(caller spec.Ref) []Destination {
+	return w.replacing(caller, w.ix.namesGrantedBy(w.ix.principalOf(caller), func(g *grant) bool { return !g.wide() }))
+}
+
+// HasOwn reports whether a caller has a grant that is not wide.
+func (w *Wide) HasOwn(caller spec.Ref) (found bool) {
+	w.ix.grantsFrom(w.ix.principalOf(caller), func(g *grant) { found = found || !g.wide() })
+	return found
+}
+
+// replacing returns the destinations for the given names, the contested services and the caller's namespace.
+func (w *Wide) replacing(caller spec.Ref, reached []grantedName) []Destination {
+	from := func(first spec.Ref) []grantedName {
+		i, _ := slices.BinarySearchFunc(w.reached, first, func(r grantedName, ref spec.Ref) int { return r.name.Compare(ref) })
+		return w.reached[i:]
+	}
+	services := slices.Clone(w.contested)
+	for _, r := range reached {
+		services = append(services, r.name)
+	}
+	for _, r := range from(spec.Ref{Namespace: caller.Namespace}) {
+		if r.name.Namespace != caller.Namespace {
+			break
+		}
+		services = append(services, r.name)
+	}
+	for _, service := range sortedRefs(services) {
+		for _, r := range from(service) {
+			if r.name != service {
+				break
+			}
+			reached = append(reached, r)
+		}
+	}
+	slices.SortFunc(reached, func(a, b grantedName) int { return a.name.Compare(b.name) })
+	return w.ix.destinationsAmong(w.ix.principalOf(caller), reached)
+}
