@@ -186,7 +186,7 @@ func (s *Server) namespaceOfRefusal(st *state.State, r refusals.Record) string {
 		}
 		return namespaceOf(i.GetWorkload())
 	}
-	if rest, ok := strings.CutPrefix(r.Reason, apierr.ErrEvidence.Error()+": workload "); ok { // see evidenceError
+	if rest, ok := strings.CutPrefix(r.Reason, apierr.ErrEvidence.Error()+": workload "); ok { // see attestationError
 		if namespace, _, ok := strings.Cut(rest, "/"); ok {
 			return namespace
 		}

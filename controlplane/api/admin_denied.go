@@ -41,8 +41,8 @@ func (s *Server) ListDenied(ctx context.Context, req *ztv1.ListDeniedRequest) (*
 	})
 	explained := map[[3]bool]int{}
 	for _, d := range resp.Denied {
-		_, outside := callerAddress(d)
-		kind := [3]bool{outside, d.Passed, isDial(d)}
+		_, nonMesh := callerAddress(d)
+		kind := [3]bool{nonMesh, d.Passed, isDial(d)}
 		if explained[kind]++; explained[kind] <= maxExplained {
 			d.Hints = q.hints(d, s.cfg.Now())
 		}
@@ -136,9 +136,9 @@ func (q denialQuery) hints(d *ztv1.Denial, now time.Time) []string {
 		return []string{"see the external authorizer's log for the reason"}
 	}
 	r := policy.Request{CallerID: d.Caller, Service: service, Port: d.Port, Method: d.Method, Path: d.LastPath, Time: now}
-	if a, outside := callerAddress(d); outside {
+	if a, nonMesh := callerAddress(d); nonMesh {
 		r.CallerID, r.Plaintext, r.Source, r.Instances = "", true, a, q.instances()[a]
-		return outsideHints(q.index, d, r)
+		return nonMeshHints(q.index, d, r)
 	}
 	return q.index.Remedy(r)
 }
@@ -183,9 +183,9 @@ func instancesByAddress(st *state.State) map[netip.Addr][]policy.Instance {
 	return out
 }
 
-// outsideHints returns the hints for the denial of a caller without a mesh identity. The request describes the
+// nonMeshHints returns the hints for the denial of a caller without a mesh identity. The request describes the
 // denied call.
-func outsideHints(ix *policy.Index, d *ztv1.Denial, r policy.Request) []string {
+func nonMeshHints(ix *policy.Index, d *ztv1.Denial, r policy.Request) []string {
 	w, declared := ix.Workload(r.Service)
 	if !declared {
 		return ix.Remedy(r)

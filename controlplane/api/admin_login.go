@@ -75,7 +75,7 @@ func (s *Server) Login(ctx context.Context, req *ztv1.LoginRequest) (*ztv1.Login
 	c.principal = Principal{Role: RoleAdmin, Name: admin.Name} // so that the audit log records the admin's name
 	if _, err := s.propose(context.WithValue(ctx, callKey{}, c), &logv1.Entry{Op: &logv1.Entry_PutAdmin{PutAdmin: &logv1.PutAdmin{Admin: admin}}}); err != nil {
 		if errors.Is(err, state.ErrExists) {
-			return nil, errEvidence("the name %s belongs to another admin", admin.Name)
+			return nil, errAttestation("the name %s belongs to another admin", admin.Name)
 		}
 		return nil, err
 	}
@@ -100,27 +100,27 @@ func (s *Server) validateLogin(ctx context.Context, st *state.State, token strin
 		s.cfg.Logger.Warn("login not possible", "error", err)
 		return nil, 0, apierr.Errorf(codes.Unavailable, "%s; see the leader's log for the cause, and try again in a minute", tokens.ErrNoKeys)
 	case err != nil:
-		return nil, 0, errEvidence("%s", err)
+		return nil, 0, errAttestation("%s", err)
 	}
 	subject := v.Index.SubjectOf(t.Token)
 	login := t.Provider + "/" + subject
 	if subject == "" {
-		return nil, 0, errEvidence("the JWT from provider %s has no sub claim", t.Provider)
+		return nil, 0, errAttestation("the JWT from provider %s has no sub claim", t.Provider)
 	}
 	nonce, _ := t.Claims["nonce"].(string)
 	allowed := s.cfg.Issuer.NonceAllows(nonce, key)
 	// A gateway never accepts a token that is bound to an admin's key, so such a token works even with a gateway's client.
 	if bound := allowed && !s.cfg.Issuer.NonceAllows(nonce, nil); !bound {
 		if gateway := logins.GatewayOf(st, v, t.Token); gateway != "" {
-			return nil, 0, errEvidence("the JWT for %s was issued to the client of %s; use separate clients for gateways and admins", login, gateway)
+			return nil, 0, errAttestation("the JWT for %s was issued to the client of %s; use separate clients for gateways and admins", login, gateway)
 		}
 	}
 	if !allowed {
-		return nil, 0, errEvidence("the JWT for %s was issued for a different key", login)
+		return nil, 0, errAttestation("the JWT for %s was issued for a different key", login)
 	}
 	rights, why := v.Index.LoginRights(t.Token, s.cfg.Now())
 	if rights.Role == "" {
-		return nil, 0, errEvidence("%s does not match any entry in Mesh.adminLogins: %s", login, strings.Join(why, "; "))
+		return nil, 0, errAttestation("%s does not match any entry in Mesh.adminLogins: %s", login, strings.Join(why, "; "))
 	}
 	return &logv1.Admin{
 		Name: loginName(t.Claims, append(rights.Rules, login)), Role: rights.Role, Namespaces: rights.Namespaces, Bound: true, KeyHashes: [][]byte{key},

@@ -45,7 +45,7 @@ func (s *Server) forward(ctx context.Context, c call, m method, fullMethod strin
 		failpoint.Hit("api.forward.answered")
 		return reply, nil
 	case len(trailer.Get(metaReason)) > 0:
-		return nil, errEvidence("%s", trailer.Get(metaReason)[0])
+		return nil, errAttestation("%s", trailer.Get(metaReason)[0])
 	case len(trailer.Get(metaAnswered)) > 0:
 		return nil, err
 	case leader.Addr == nil, m.right == rightViewer:

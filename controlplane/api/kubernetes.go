@@ -159,7 +159,7 @@ func isWatched(i *logv1.Instance) bool { return i.Pod != nil && !i.Pod.Unwatched
 // stolen service account token could replace a running instance.
 func (s *Server) replacePod(ctx context.Context, old string) error {
 	if h, _ := s.cfg.Proxies.Status(old); h.GetProxy().GetConnected() {
-		return errEvidence("the pod is already enrolled as instance %s, which is still connected", old)
+		return errAttestation("the pod is already enrolled as instance %s, which is still connected", old)
 	}
 	return s.deregister(ctx, idempotency{}, &logv1.Deregister{Instance: old})
 }
@@ -180,5 +180,5 @@ func (s *Server) stillRuns(ctx context.Context, i *logv1.Instance, token *ztv1.P
 	if err == nil && proof.Pod.Uid != i.Pod.Uid {
 		err = errors.New("the service account token belongs to a different pod")
 	}
-	return evidenceError(ctx, workload, err)
+	return attestationError(ctx, workload, err)
 }

@@ -20,15 +20,15 @@ import (
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
-// errEvidence returns an error that rejects attestation data or a login. The formatted reason is recorded on
+// errAttestation returns an error that rejects attestation data or a login. The formatted reason is recorded on
 // the servers but is not sent to the caller.
-func errEvidence(format string, args ...any) error {
+func errAttestation(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", apierr.ErrEvidence, fmt.Errorf(format, args...))
 }
 
-// evidenceError converts an error from package attest to the error that is returned to the caller. The input
+// attestationError converts an error from package attest to the error that is returned to the caller. The input
 // error may be nil.
-func evidenceError(ctx context.Context, workload spec.Ref, err error) error {
+func attestationError(ctx context.Context, workload spec.Ref, err error) error {
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
@@ -38,7 +38,7 @@ func evidenceError(ctx context.Context, workload spec.Ref, err error) error {
 	case errors.Is(err, attest.ErrNotNow):
 		return apierr.Errorf(codes.Unavailable, "%v; if the problem persists, run \"ztctl status\"", attest.ErrNotNow)
 	case err != nil:
-		return errEvidence("workload %s: %w", workload, err)
+		return errAttestation("workload %s: %w", workload, err)
 	}
 	return nil
 }
@@ -61,7 +61,7 @@ func (s *Server) attestation(ctx context.Context, req *ztv1.EnrolRequest, in *lo
 		}
 		w, ok := v.Workload(workload)
 		if !ok {
-			return errEvidence("workload %s does not exist", workload)
+			return errAttestation("workload %s does not exist", workload)
 		}
 		var proof attest.Proof
 		if token := req.Evidence.GetKubernetes(); token != nil {
@@ -71,7 +71,7 @@ func (s *Server) attestation(ctx context.Context, req *ztv1.EnrolRequest, in *lo
 				Workload: workload, Instance: in.Id, KeyHash: in.KeyHash, Evidence: req.Evidence,
 			})
 		}
-		if err := evidenceError(ctx, workload, err); err != nil {
+		if err := attestationError(ctx, workload, err); err != nil {
 			return err
 		}
 		in.Attestation, in.Pod = proof.Method, proof.Pod
@@ -86,31 +86,31 @@ func (s *Server) attestation(ctx context.Context, req *ztv1.EnrolRequest, in *lo
 			if proof.Pod != nil {
 				return s.replacePod(ctx, used.GetInstance())
 			}
-			return errEvidenceUsed(st, proof, used)
+			return errAttestationUsed(st, proof, used)
 		} else if err != nil {
-			return errEvidence("%s: %w", proof.Holder, err)
+			return errAttestation("%s: %w", proof.Holder, err)
 		}
 		return nil
 	})
 	return entry, err
 }
 
-// errEvidenceUsed explains why a machine that has enrolled before cannot enroll again. The advice comes before
+// errAttestationUsed explains why a machine that has enrolled before cannot enroll again. The advice comes before
 // the machine's name, because the refusal log truncates long reasons.
-func errEvidenceUsed(st *state.State, proof attest.Proof, used *logv1.UsedEvidence) error {
+func errAttestationUsed(st *state.State, proof attest.Proof, used *logv1.UsedEvidence) error {
 	instance := used.GetInstance()
 	switch _, registered := st.Instance(instance); {
 	case proof.NamesGroup():
-		return errEvidence("the token identifies an Azure scale set or a shared identity rather than one machine, and instance %s "+
+		return errAttestation("the token identifies an Azure scale set or a shared identity rather than one machine, and instance %s "+
 			"has used it; enroll the other machines with join tokens or X.509 certificates (%s)", instance, proof.Holder)
 	case !registered && !used.GetUntil().AsTime().Before(proof.Until):
-		return errEvidence("the deregistered instance %s used this attestation data or newer data, which is valid until %s; present "+
+		return errAttestation("the deregistered instance %s used this attestation data or newer data, which is valid until %s; present "+
 			"newer data, or use a join token (%s)", instance, used.GetUntil().AsTime().Format(time.RFC3339), proof.Holder)
 	case !registered:
-		return errEvidence("the machine cannot enroll again until %s, when the attestation data of the deregistered instance %s "+
+		return errAttestation("the machine cannot enroll again until %s, when the attestation data of the deregistered instance %s "+
 			"expires; upgrade all servers to remove this wait (%s)", used.GetUntil().AsTime().Format(time.RFC3339), instance, proof.Holder)
 	}
-	return errEvidence("%s is already enrolled as instance %s; if that instance no longer exists, run \"ztctl deregister %s\"", proof.Holder, instance, instance)
+	return errAttestation("%s is already enrolled as instance %s; if that instance no longer exists, run \"ztctl deregister %s\"", proof.Holder, instance, instance)
 }
 
 // Return implements NodeService.Return, which issues new certificates to an instance whose node certificate
@@ -126,7 +126,7 @@ func (s *Server) Return(ctx context.Context, req *ztv1.ReturnRequest) (*ztv1.Ret
 	var in *logv1.Instance
 	err = s.onNewest(ctx, func(st *state.State) (err error) {
 		if in, err = s.returning(st, req, key); err != nil {
-			return errEvidence("instance %s: %w", req.Instance, err)
+			return errAttestation("instance %s: %w", req.Instance, err)
 		}
 		return nil
 	})
@@ -204,9 +204,9 @@ func (s *Server) FindWorkload(ctx context.Context, req *ztv1.FindWorkloadRequest
 	pod, pending, err := s.waitingPod(ctx, v, req.Token)
 	switch {
 	case ctx.Err() != nil, errors.Is(err, attest.ErrNotNow), errors.Is(err, tokens.ErrNoKeys):
-		return nil, evidenceError(ctx, spec.Ref{}, err)
+		return nil, attestationError(ctx, spec.Ref{}, err)
 	case err != nil:
-		return nil, errEvidence("a pod without a workload: %w", err)
+		return nil, errAttestation("a pod without a workload: %w", err)
 	}
 	account := view.AccountOf(pod)
 	refuse := spec.RefusesWithoutWorkload(v.Mesh(), account)

@@ -198,15 +198,15 @@ func (ix *Index) runTest(r *TestResult, namespace string, now time.Time) (failur
 		if len(decisions) > 1 {
 			where = " at " + at.ref.String()
 		}
-		if failure := judgeTest(t, namespace, d, where); failure != "" {
+		if failure := testFailure(t, namespace, d, where); failure != "" {
 			return failure
 		}
 	}
 	return ""
 }
 
-// judgeTest returns the reason why a decision fails a test, or "". The last parameter is inserted after the decision.
-func judgeTest(t *ztv1.Test, namespace string, d Decision, where string) (failure string) {
+// testFailure returns the reason why a decision fails a test, or "". The last parameter is inserted after the decision.
+func testFailure(t *ztv1.Test, namespace string, d Decision, where string) (failure string) {
 	who := cmp.Or(t.GetAs().GetWorkload(), t.GetAs().GetGateway(), t.GetAs().GetSpiffeId())
 	if u := t.GetAs().GetUser(); u != nil {
 		who += " with a user from " + u.GetProvider()

@@ -131,7 +131,7 @@ func (t *routeTester) runURLTest(r *TestResult, namespace string) (failure strin
 	work = effortOfTest * len(p.deliveries)
 	for _, d := range p.deliveries {
 		r.Decision, r.Exercised = d.Decision, sortedRefs(append(r.Exercised, d.Grants...))
-		if failure := judgeTest(r.Test, namespace, d.Decision, ""); failure != "" {
+		if failure := testFailure(r.Test, namespace, d.Decision, ""); failure != "" {
 			if d.idle { // only a hint, so that a failing test fails in the same way after a change of weights
 				r.Decision.Hints = append([]string{"a backend with the weight 0 counts too"}, d.Hints...)
 			}
@@ -145,7 +145,7 @@ func (t *routeTester) runURLTest(r *TestResult, namespace string) (failure strin
 	if r.Decision = p.Decision; len(p.Hints) > 0 {
 		r.Decision.Hints = p.Hints[1:] // the first one is the answer
 	}
-	if failure := judgeTest(r.Test, namespace, p.Decision, ""); failure != "" {
+	if failure := testFailure(r.Test, namespace, p.Decision, ""); failure != "" {
 		return failure + "; " + p.answer(), nil, work
 	}
 	if p.Reason == ReasonListener || p.Reason == ReasonRedirect && public.Plain {
@@ -225,7 +225,7 @@ func (t *routeTester) testNotes(namespace string, test *ztv1.Test, left *effort)
 			if !slices.Contains(targets, d.at) {
 				continue
 			}
-			if forwarded = true; !noted[p.Route] && judgeTest(test, namespace, d.Decision, "") != "" {
+			if forwarded = true; !noted[p.Route] && testFailure(test, namespace, d.Decision, "") != "" {
 				noted[p.Route] = true
 				notes = append(notes, note{
 					spec.CodeRouteDiffers,

@@ -79,7 +79,7 @@ func (e *evaluation) atWorkload() Decision {
 	if e.request.Plaintext {
 		return e.first(
 			e.checkExceptions,
-			e.checkForm,
+			e.checkWellFormed,
 			e.checkBlocks,
 			e.checkMethod,
 			e.checkInterception,
@@ -91,7 +91,7 @@ func (e *evaluation) atWorkload() Decision {
 		)
 	}
 	return e.first(
-		e.checkForm,
+		e.checkWellFormed,
 		e.checkBlocks,
 		e.answerHealth,
 		e.checkMethod,
@@ -119,7 +119,7 @@ type evaluation struct {
 	prepared       *preparedPort // set only by a Decider
 	callerDeclared bool          // set only by a Decider
 
-	path, decoded string   // set by checkForm; see readPath
+	path, decoded string   // set by checkWellFormed; see readPath
 	bearer        Token    // set by checkToken; the Authorization header of an HTTP request, even if the workload ignores it
 	verdict       Decision // the tentative decision from checkGrants or checkExceptions; a later check may still deny the request
 }
@@ -137,9 +137,9 @@ func (e *evaluation) first(checks ...func() *Decision) Decision {
 
 func deny(reason string, hints ...string) *Decision { return &Decision{Reason: reason, Hints: hints} }
 
-// checkForm denies a request if the port does not support it, or if an application could interpret the
+// checkWellFormed denies a request if the port does not support it, or if an application could interpret the
 // request's path as a different path.
-func (e *evaluation) checkForm() *Decision {
+func (e *evaluation) checkWellFormed() *Decision {
 	if e.request.TCP != (e.port.Protocol == TCP) {
 		return deny(ReasonForm, fmt.Sprintf("port %s of %s uses the %s protocol", e.port.Name, e.target.ref, e.port.Protocol))
 	}

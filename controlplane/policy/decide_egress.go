@@ -47,7 +47,7 @@ func (ix *Index) decideExternal(r Request, s *service) Decision {
 		return e.first(e.checkTunnelAccepted, e.checkBlocks, e.checkInspectable, e.checkGrants)
 	}
 	return e.first(
-		e.checkForm,
+		e.checkWellFormed,
 		e.checkBlocks,
 		e.checkMethod,
 		e.checkGrants,

@@ -346,7 +346,7 @@ func (ix *Index) evaluationOf(r Request) (e *evaluation, ok bool) {
 	} else if c, port := ix.port(r.Service, r.Port); port != nil {
 		e.target, e.callee, e.port, e.acceptedHosts = c.target, c, port, ix.hostPatterns(c, port.Name)
 	}
-	return e, e.port != nil && e.checkForm() == nil
+	return e, e.port != nil && e.checkWellFormed() == nil
 }
 
 // failedFields is like miss, but reports each field separately.

@@ -11,7 +11,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 )
 
-const outsideSpec = `{apiVersion: ztmesh.dev/v1alpha1, kind: Workload, metadata: {namespace: shop, name: web}, spec: {}}
+const nonMeshSpec = `{apiVersion: ztmesh.dev/v1alpha1, kind: Workload, metadata: {namespace: shop, name: web}, spec: {}}
 ---
 {apiVersion: ztmesh.dev/v1alpha1, kind: Workload, metadata: {namespace: shop, name: cart}, spec: {}}
 ---
@@ -57,7 +57,7 @@ func TestRemedyOutside(t *testing.T) {
 		{"10.0.0.5", "db", "no active Exception", true, 1},
 	} {
 		r := policy.Request{Service: ref("orders"), Port: tt.port, Plaintext: true, Source: netip.MustParseAddr(tt.address), Time: time.Now(), Instances: instances}
-		hints, allowed := index(outsideSpec).RemedyOutside(r)
+		hints, allowed := index(nonMeshSpec).RemedyOutside(r)
 		last := hints[len(hints)-1]
 		if allowed || !strings.Contains(hints[0], tt.first) || strings.HasPrefix(last, "{") != tt.suggests {
 			t.Errorf("%+v: allowed %t, hints %q", tt, allowed, hints)
@@ -66,7 +66,7 @@ func TestRemedyOutside(t *testing.T) {
 		if !tt.suggests {
 			continue
 		}
-		opened := index(outsideSpec + "---\n" + last)
+		opened := index(nonMeshSpec + "---\n" + last)
 		if hints, allowed := opened.RemedyOutside(r); !allowed {
 			t.Errorf("%+v: the suggested Exception does not admit the caller: %q", tt, hints)
 		}

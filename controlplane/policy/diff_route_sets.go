@@ -10,7 +10,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 )
 
-// This file expresses the rules of a route as sets of requests. Grants judge the request that the callee receives, so a
+// This file expresses the rules of a route as sets of requests. Grants apply to the request that the callee receives, so a
 // rule handles its match minus the earlier matches, and allows those requests whose changed form a grant allows.
 //
 // The sets treat a header as one value. A route matches each line of a repeated header separately, but such a request

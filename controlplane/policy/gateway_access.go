@@ -8,7 +8,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 )
 
-// Entrance is a gateway that a grant names as a caller of a port.
+// Entrance describes the access of a gateway that a grant names as a caller of a port.
 type Entrance struct {
 	Gateway spec.Ref
 	// Connects is true if the gateway is in the port's gate. It is false if only shadow grants name the gateway. The
@@ -29,7 +29,7 @@ func (ix *Index) Entrances(workload spec.Ref, port string) []Entrance {
 	if p == nil {
 		return nil
 	}
-	return ix.entrances(c, p, ix.gatewayRules(c, p))
+	return ix.gatewayAccesses(c, p, ix.gatewayRules(c, p))
 }
 
 // gatewayRules returns the rules of a port whose callers are gateways. It includes the rules of grants with onRequest,
@@ -41,8 +41,8 @@ func (ix *Index) gatewayRules(c *callee, p *Port) []Rule {
 	return ix.rulesOf(c, p, func(g *grant) bool { return g.callers.Gateways != nil && (!g.shadow || p.Protocol != TCP) })
 }
 
-// entrances returns the Entrances of a port, given the result of gatewayRules.
-func (ix *Index) entrances(c *callee, p *Port, rules []Rule) []Entrance {
+// gatewayAccesses returns the Entrances of a port, given the result of gatewayRules.
+func (ix *Index) gatewayAccesses(c *callee, p *Port, rules []Rule) []Entrance {
 	if rules == nil {
 		return nil
 	}
@@ -56,7 +56,7 @@ func (ix *Index) entrances(c *callee, p *Port, rules []Rule) []Entrance {
 	for _, ref := range sortedKeys(connects) {
 		e := Entrance{Gateway: ref, Connects: connects[ref]}
 		if e.Connects {
-			e.Hosts, e.LoginProvider = ix.entranceHosts(ref, c, p), ix.loginProvider(ref)
+			e.Hosts, e.LoginProvider = ix.gatewayAccessHosts(ref, c, p), ix.loginProvider(ref)
 			e.IdleHosts = ix.hostsOfRoutes(ref, c, p, ix.idlePorts)
 		}
 		out = append(out, e)
@@ -64,7 +64,7 @@ func (ix *Index) entrances(c *callee, p *Port, rules []Rule) []Entrance {
 	return out
 }
 
-func (ix *Index) entranceHosts(gateway spec.Ref, c *callee, p *Port) []string {
+func (ix *Index) gatewayAccessHosts(gateway spec.Ref, c *callee, p *Port) []string {
 	if p.Protocol == TCP {
 		return c.hosts(p.Name)
 	}
@@ -93,7 +93,7 @@ func (ix *Index) routedHosts(c *callee, port string) []string {
 		return nil
 	}
 	var out []string
-	for _, e := range ix.entrances(c, p, ix.gatewayRules(c, p)) {
+	for _, e := range ix.gatewayAccesses(c, p, ix.gatewayRules(c, p)) {
 		out = slices.Concat(out, e.Hosts, e.IdleHosts)
 	}
 	return sortedSet(out)
@@ -146,12 +146,12 @@ func (ix *Index) noteLoginProviders(enforced map[string]bool, rules []Rule) {
 	}
 }
 
-// entrance returns the Entrance of the request's caller, or false if the caller is not one of the port's gateways.
-func (e *evaluation) entrance() (Entrance, bool) {
+// gatewayAccess returns the Entrance of the request's caller, or false if the caller is not one of the port's gateways.
+func (e *evaluation) gatewayAccess() (Entrance, bool) {
 	if !e.caller.gateway {
 		return Entrance{}, false
 	}
-	all := e.index.entrances(e.callee, e.port, e.index.gatewayRules(e.callee, e.port))
+	all := e.index.gatewayAccesses(e.callee, e.port, e.index.gatewayRules(e.callee, e.port))
 	i := slices.IndexFunc(all, func(o Entrance) bool { return o.Gateway == e.caller.workload && o.Connects })
 	if i < 0 {
 		return Entrance{}, false
@@ -167,7 +167,7 @@ func (e *evaluation) defaultAuthority() string {
 	if l := e.request.Token.Login; l != nil && l.Host != "" {
 		return l.Host
 	}
-	if own, _ := e.entrance(); own.Hosts != nil {
+	if own, _ := e.gatewayAccess(); own.Hosts != nil {
 		return own.Hosts[0]
 	}
 	return e.acceptedHosts[0]
@@ -177,7 +177,7 @@ func (e *evaluation) defaultAuthority() string {
 // opens to a gateway ignores login tokens, and so does a TCP connection from a workload.
 func (e *evaluation) checkLogin() *Decision {
 	t := e.request.Token
-	own, entered := e.entrance()
+	own, entered := e.gatewayAccess()
 	switch {
 	case e.caller.gateway && e.caller.workload == t.Login.Gateway && !entered:
 		return nil // no grant matches, and checkGrants explains why

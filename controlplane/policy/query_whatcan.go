@@ -81,7 +81,7 @@ func (ix *Index) callerOf(name string) (principal, error) {
 // hostsThrough returns the hosts under which a gateway's clients reach a workload's port.
 func (ix *Index) hostsThrough(gateway spec.Ref, at *guardedPort) []string {
 	c, _ := ix.callee(at.ref)
-	return ix.entranceHosts(gateway, c, at.port)
+	return ix.gatewayAccessHosts(gateway, c, at.port)
 }
 
 // guardedPort is a port together with everything that determines which requests it allows. Its rules include those of

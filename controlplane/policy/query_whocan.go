@@ -182,7 +182,7 @@ func (ix *Index) whyMalformed(q *query, d guardedPort) string {
 		return ""
 	}
 	e := evaluation{index: ix, target: target{ref: d.ref}, port: d.port, acceptedHosts: d.hosts, request: Request{TCP: q.TCP, Method: q.Method, Path: q.Path, Upgrade: q.Upgrade}}
-	denied := e.checkForm()
+	denied := e.checkWellFormed()
 	if denied == nil && !q.health() {
 		denied = e.checkMethod()
 	}
