@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -101,9 +102,7 @@ func (r *retryConn) retryDuringElection(ctx context.Context, attempt func(contex
 		if !hasNoLeader(err) && !isRateLimited(err) || time.Now().After(end) {
 			return err
 		}
-		select {
-		case <-time.After(100 * time.Millisecond):
-		case <-ctx.Done():
+		if wait.Sleep(ctx, 100*time.Millisecond) != nil {
 			return err
 		}
 	}
@@ -114,14 +113,13 @@ func (r *retryConn) retryRead(ctx context.Context, attempt func(context.Context)
 	retries, cancel := context.WithTimeout(ctx, r.opts.Timeout)
 	defer cancel()
 	mayRetry := r.retryPolicy(retries)
-	for wait := 100 * time.Millisecond; ; wait = min(2*wait, 400*time.Millisecond) {
+	backoff := wait.Backoff{First: 100 * time.Millisecond, Max: 400 * time.Millisecond}
+	for {
 		err := r.withTimeout(ctx, attempt)
 		if status.Code(err) != codes.Unavailable && !isRateLimited(err) || !mayRetry(err) {
 			return err
 		}
-		select {
-		case <-time.After(wait):
-		case <-retries.Done():
+		if wait.Sleep(retries, backoff.Next()) != nil {
 			return cmp.Or(ctx.Err(), err)
 		}
 	}
@@ -135,7 +133,8 @@ func (r *retryConn) retryChange(ctx context.Context, key string, attempt func(co
 	defer cancel()
 	mayRetry := r.retryPolicy(retries)
 	mayHaveWorked := false // an attempt may have taken effect
-	for wait := 100 * time.Millisecond; ; wait = min(2*wait, 2*time.Second) {
+	backoff := wait.Backoff{First: 100 * time.Millisecond, Max: 2 * time.Second}
+	for {
 		err := r.withTimeout(ctx, func(ctx context.Context) error {
 			uncertain, err := attempt(ctx)
 			mayHaveWorked = mayHaveWorked || uncertain
@@ -150,9 +149,7 @@ func (r *retryConn) retryChange(ctx context.Context, key string, attempt func(co
 		default:
 			return err
 		}
-		select {
-		case <-time.After(wait):
-		case <-retries.Done():
+		if wait.Sleep(retries, backoff.Next()) != nil {
 			if mayHaveWorked {
 				return &UnknownOutcomeError{IdempotencyKey: key, Err: err}
 			}

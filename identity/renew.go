@@ -5,6 +5,8 @@ import (
 	"errors"
 	"math/rand/v2"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // Renewer renews a certificate before it expires. Renewal starts halfway through the certificate's lifetime,
@@ -172,7 +174,7 @@ func (r *Renewer) attempt(ctx context.Context) (notBefore, notAfter time.Time, e
 // Jitter then reduces the delay by up to half.
 func (r *Renewer) backoff(failures int) time.Duration {
 	limit := max(firstBackoff, min(maxBackoff, r.NotAfter.Sub(r.NotBefore)/20))
-	d := min(limit, firstBackoff<<min(failures, 16))
+	d := wait.Backoff{First: firstBackoff, Max: limit}.Delay(failures + 1)
 	return d - time.Duration(r.jitter()*float64(d)/2)
 }
 

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // The experiments, in the order in which they run.
@@ -308,10 +310,8 @@ func (b *bench) measureIdle(ctx context.Context, s subject, r *report) error {
 	if err != nil {
 		return err
 	}
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(idleFor):
+	if err := wait.Sleep(ctx, idleFor); err != nil {
+		return err
 	}
 	after, err := s.usage()
 	if err != nil {

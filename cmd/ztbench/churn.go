@@ -94,7 +94,7 @@ func (b *bench) probe(ctx context.Context, s subject, f *fleet, r *report) error
 	began := time.Now()
 	for round := range b.rounds {
 		due := began.Add(b.churnFor * time.Duration(round+1) / time.Duration(b.rounds))
-		if err := wait.For(ctx, time.After(time.Until(due))); err != nil {
+		if err := wait.Sleep(ctx, time.Until(due)); err != nil {
 			return err
 		}
 		for _, p := range []struct{ experiment, row string }{{grant, churnGrant}, {endpoint, churnEndpoint}} {
@@ -168,7 +168,7 @@ func (c *churner) comeAndGo(ctx context.Context, n int) error {
 		if _, err = c.mesh.admin.DeregisterInstance(ctx, leave); !overloaded(err) {
 			break
 		}
-		if err = wait.For(ctx, time.After(100*time.Millisecond)); err != nil {
+		if err = wait.Sleep(ctx, 100*time.Millisecond); err != nil {
 			break
 		}
 	}

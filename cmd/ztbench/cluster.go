@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -203,10 +204,8 @@ func (m *mesh) awaitSettled(ctx context.Context, n int) error {
 		if err == nil && acked >= n {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, 50*time.Millisecond) != nil {
 			return errors.Join(fmt.Errorf("only %d of %d proxies have ACKed", acked, n), err)
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }

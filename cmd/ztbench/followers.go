@@ -54,7 +54,7 @@ func (m *mesh) awaitMembers(ctx context.Context, n int, timeout time.Duration) e
 		if len(members) == n && !slices.ContainsFunc(members, behind) {
 			return nil
 		}
-		if stopped := wait.For(ctx, time.After(100*time.Millisecond)); stopped != nil {
+		if stopped := wait.Sleep(ctx, 100*time.Millisecond); stopped != nil {
 			return errors.Join(fmt.Errorf("server %d has not caught up: %w", n, stopped), err)
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"os"
 	"runtime"
 	"sync"
@@ -20,6 +19,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -197,7 +197,7 @@ func renewAll(ctx context.Context, o request) (response, error) {
 
 // keepConnected connects a proxy and reconnects it the way Envoy does, until ctx is done.
 func (f *proxyGroup) keepConnected(ctx context.Context, p *proxy, server string, creds *tls.Config) {
-	pause := xds.RetryBase
+	backoff := wait.Backoff{First: xds.RetryBase, Max: xds.RetryMax, Jitter: 1}
 	for ctx.Err() == nil {
 		spoke, err := p.run(ctx, f.handshakes, server, creds)
 		if ctx.Err() != nil {
@@ -210,13 +210,9 @@ func (f *proxyGroup) keepConnected(ctx context.Context, p *proxy, server string,
 		}
 		f.mu.Unlock()
 		if spoke {
-			pause = xds.RetryBase
+			backoff.Reset()
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(rand.N(pause)):
-		}
-		pause = min(2*pause, xds.RetryMax)
+		_ = wait.Sleep(ctx, backoff.Next()) // the loop checks ctx
 	}
 }
 

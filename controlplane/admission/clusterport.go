@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // ClusterPort accepts connections on the cluster port. It admits only cluster members, and closes a server's
@@ -81,13 +82,12 @@ func (p *ClusterPort) Run(ctx context.Context) error {
 	defer p.Raft.Close()
 	defer p.GRPC.Close()
 	defer p.Removed.Close()
-	const minPause, maxPause = 5 * time.Millisecond, time.Second
-	pause := minPause
+	backoff := wait.Backoff{First: 5 * time.Millisecond, Max: time.Second}
 	for {
 		conn, err := p.cfg.Listener.Accept()
 		switch {
 		case err == nil:
-			pause = minPause
+			backoff.Reset()
 			p.wg.Go(func() { p.handshake(ctx, conn) })
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -95,11 +95,7 @@ func (p *ClusterPort) Run(ctx context.Context) error {
 			return fmt.Errorf("cluster port: %w", err)
 		default: // out of file descriptors, or the client has already disconnected
 			p.cfg.Logger.Warn("cluster connection not accepted", "error", err)
-			select {
-			case <-ctx.Done():
-			case <-time.After(pause):
-			}
-			pause = min(2*pause, maxPause)
+			_ = wait.Sleep(ctx, backoff.Next()) // Accept fails once ctx is done
 		}
 	}
 }

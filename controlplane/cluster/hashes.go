@@ -180,7 +180,7 @@ func (c *Cluster) WatchHashes(ctx context.Context, dir datadir.Dir, registry pro
 			ticked = true
 		case <-changed:
 			ticked = false
-			if err := wait.For(ctx, time.After(comparePause)); err != nil {
+			if err := wait.Sleep(ctx, comparePause); err != nil {
 				return err
 			}
 		}

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -48,10 +49,7 @@ func (c *Cluster) watchProxies(ctx context.Context, id string, p *peer) {
 			c.cfg.Logger.Warn("server out of reach", "server", id, "address", p.address, "error", err)
 			c.Changed.Send()
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(pause):
-		}
+		_ = wait.Sleep(ctx, pause) // the loop checks ctx
 	}
 }
 

@@ -131,7 +131,7 @@ func (f *Follower) lead(ctx context.Context) {
 	defer f.setDomains(nil)
 	for {
 		f.check(ctx)
-		if wait.For(ctx, time.After(min(checkPause, f.cfg.Fetching.AtLeast))) != nil {
+		if wait.Sleep(ctx, min(checkPause, f.cfg.Fetching.AtLeast)) != nil {
 			return
 		}
 	}

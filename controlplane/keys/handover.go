@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/identity/atrest"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // sourceFile identifies a key source that is a file. Only a server with this kind of key source can receive a
@@ -44,7 +45,7 @@ const maxHandoverPause = time.Hour
 // handover tracks the retries for sending a key-encryption key to a server that failed to store the key.
 type handover struct {
 	key, cause string
-	pause      time.Duration
+	backoff    wait.Backoff
 	next       time.Time
 }
 
@@ -57,10 +58,8 @@ func (h *handover) due(key string, now time.Time) bool { return h.key != key || 
 func (h *handover) failed(key, cause string, now time.Time, every time.Duration) (news bool) {
 	news = h.key != key || h.cause != cause
 	if h.key != key {
-		h.pause = every
-	} else {
-		h.pause = min(2*h.pause, max(every, maxHandoverPause))
+		h.backoff = wait.Backoff{First: every, Max: max(every, maxHandoverPause)}
 	}
-	h.key, h.cause, h.next = key, cause, now.Add(h.pause)
+	h.key, h.cause, h.next = key, cause, now.Add(h.backoff.Next())
 	return news
 }

@@ -59,7 +59,7 @@ func (a *applier) addBlocksTo(namespace string, docs []*document) {
 	ctx, cancel := context.WithTimeout(a.lifetime, stepTimeout)
 	defer cancel()
 	merged, err := a.mergeBlocks(ctx, namespace, docs)
-	if err != nil && wait.For(a.lifetime, time.After(retryPause)) == nil {
+	if err != nil && wait.Sleep(a.lifetime, retryPause) == nil {
 		a.cfg.Logger.Warn("new Blocks not applied; the server tries again", "namespace", namespace, "error", err)
 	}
 	defer a.documents.Send()

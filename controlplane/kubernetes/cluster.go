@@ -176,7 +176,7 @@ func (c *cluster) run(ctx context.Context, api API) {
 	tasks.Go(func() { c.reachability.run(ctx, c.client) })
 	for {
 		c.ping(ctx)
-		if wait.For(ctx, time.After(pingInterval)) != nil {
+		if wait.Sleep(ctx, pingInterval) != nil {
 			return
 		}
 	}
@@ -279,7 +279,7 @@ func follow[T any](g *group, resource schema.GroupVersionResource, only selectio
 func untilAnswered[T any](ctx context.Context, call func(context.Context, metav1.ListOptions) (T, error), o metav1.ListOptions) (T, error) {
 	for {
 		out, err := call(ctx, o)
-		if _, silent := errors.AsType[*net.OpError](err); !silent || wait.For(ctx, time.After(retryPause)) != nil {
+		if _, silent := errors.AsType[*net.OpError](err); !silent || wait.Sleep(ctx, retryPause) != nil {
 			return out, err
 		}
 	}

@@ -177,7 +177,7 @@ func lead(ctx context.Context, cfg Config, what string, signal *broadcast.Signal
 				again = time.After(after)
 			}
 		}
-		if wait.For(ctx, time.After(min(max(minPause, time.Since(began)), retryPause))) != nil {
+		if wait.Sleep(ctx, min(max(minPause, time.Since(began)), retryPause)) != nil {
 			return
 		}
 		select {

@@ -50,7 +50,7 @@ func (r *reachability) run(ctx context.Context, client dynamic.Interface) {
 		} else if time.Since(since) >= probeGrace {
 			r.failure.Store(&failure)
 		}
-		if wait.For(ctx, time.After(pause)) != nil {
+		if wait.Sleep(ctx, pause) != nil {
 			return
 		}
 	}

@@ -47,7 +47,7 @@ func (j Joining) Founded(ctx context.Context) (bool, error) {
 func (j Joining) Token(ctx context.Context, host string) (string, error) {
 	err := j.set(ctx, host, []byte{})
 	for token := ""; err == nil; {
-		if err = wait.For(ctx, time.After(500*time.Millisecond)); err == nil {
+		if err = wait.Sleep(ctx, 500*time.Millisecond); err == nil {
 			token, err = j.get(ctx, host)
 		}
 		if token != "" {

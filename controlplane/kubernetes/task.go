@@ -3,6 +3,8 @@ package kubernetes
 import (
 	"context"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // patience is how long a step waits for work that one namespace can make slow. After that time, the work
@@ -41,10 +43,6 @@ func (t *task[T]) finished() bool {
 // await waits until the task finishes, patience runs out, or ctx is done. It reports whether the task has
 // finished.
 func (t *task[T]) await(ctx context.Context) bool {
-	select {
-	case <-t.done:
-	case <-time.After(patience):
-	case <-ctx.Done():
-	}
+	_ = wait.SleepUnless(ctx, patience, t.done) // only the state of the task matters
 	return t.finished()
 }

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 	"github.com/ztmesh/ztmesh/xds/serve"
@@ -46,7 +47,7 @@ func (t *Tracker) Confirm(stream ztv1.NodeService_ConfirmServer, instance string
 	defer end(nil)
 	c := t.beginCall(ctx, instance, stream, end)
 	defer t.endCall(instance, c)
-	asked, pause := uint64(0), firstConfirmPause
+	asked, backoff := uint64(0), wait.Backoff{First: firstConfirmPause, Max: maxConfirmPause}
 	for {
 		if err := allowed(); err != nil {
 			return err
@@ -58,14 +59,15 @@ func (t *Tracker) Confirm(stream ztv1.NodeService_ConfirmServer, instance string
 		var again <-chan time.Time
 		if ack, ok := t.cfg.Fleet.Unconfirmed(instance); ok {
 			if ack != asked {
-				asked, pause = ack, firstConfirmPause
+				asked = ack
+				backoff.Reset()
 			}
 			enforced, err := t.confirm(ctx, c, instance, ack, allowed)
 			if err != nil {
 				return err
 			}
 			if !enforced {
-				again, pause = time.After(pause), min(2*pause, maxConfirmPause)
+				again = time.After(backoff.Next())
 			}
 		}
 		select {

@@ -94,7 +94,7 @@ func (t *Tracker) lead(ctx context.Context, rule Liveness, s *store.Store, log *
 	tick := time.NewTicker(rule.Check)
 	defer tick.Stop()
 	for c.all(ctx); ; {
-		if wait.For(ctx, time.After(min(rule.Check, arrivalPause))) != nil {
+		if wait.Sleep(ctx, min(rule.Check, arrivalPause)) != nil {
 			return
 		}
 		select {

@@ -46,7 +46,7 @@ func (t *Tracker) WatchLocal(ctx context.Context, send func(*ztv1.WatchProxiesRe
 				return err
 			}
 			last = m
-			if err := wait.For(ctx, time.After(watchPause)); err != nil {
+			if err := wait.Sleep(ctx, watchPause); err != nil {
 				return err
 			}
 		}

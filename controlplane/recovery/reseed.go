@@ -128,7 +128,7 @@ func (r *reseedRun) askUntilAgreed(ctx context.Context, m *datadir.Member, log *
 		if !logged {
 			log.Info("waiting for the other servers to have a leader", "patience", patience, "error", err)
 		}
-		if wait.For(ctx, time.After(reseedPause)) != nil {
+		if wait.Sleep(ctx, reseedPause) != nil {
 			return err
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -133,11 +134,8 @@ func (r *Registrar) Run(ctx context.Context) error {
 		if retry {
 			pause = failurePause
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-r.wake:
-		case <-time.After(pause):
+		if err := wait.SleepUnless(ctx, pause, r.wake); err != nil {
+			return err
 		}
 	}
 }

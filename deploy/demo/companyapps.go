@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/zttest"
 )
 
@@ -78,7 +79,7 @@ func (d *demo) startCompanyApps() error {
 
 // work waits for a log-normally distributed time, and reports whether the request succeeds.
 func (b behavior) work(ctx context.Context) bool {
-	pause(ctx, time.Duration(float64(b.latency)*math.Exp(0.6*rand.NormFloat64())))
+	wait.Sleep(ctx, time.Duration(float64(b.latency)*math.Exp(0.6*rand.NormFloat64())))
 	return rand.Float64() >= b.fails
 }
 
@@ -96,14 +97,4 @@ func (b behavior) serveGRPC(_ any, stream grpc.ServerStream) error {
 		return status.Error(codes.Internal, b.name+" failed")
 	}
 	return stream.SendMsg(&emptypb.Empty{})
-}
-
-// pause waits for the given time, and reports whether ctx is still active.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

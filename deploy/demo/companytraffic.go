@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -70,7 +71,7 @@ func (d *demo) sendFlows(ctx context.Context, flows []flow) {
 				})
 				// Demand rises and falls every few minutes, so that the charts are not flat.
 				demand := 1 + 0.35*math.Sin(time.Since(d.began).Minutes()*1.5)
-				active = pause(ctx, time.Duration((0.5+rand.Float64())/(f.rate*demand)*float64(time.Second)))
+				active = wait.Sleep(ctx, time.Duration((0.5+rand.Float64())/(f.rate*demand)*float64(time.Second))) == nil
 			}
 		})
 	}

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -196,10 +197,8 @@ func (d *demo) awaitCuts(ctx context.Context, links []*connection, committed tim
 	for i, l := range links {
 		before[i] = l.roundTrips.Load()
 	}
-	select {
-	case <-time.After(25 * pace): // give the other connections time to make progress or to fail
-	case <-ctx.Done():
-		return ctx.Err()
+	if err := wait.Sleep(ctx, 25*pace); err != nil { // give the other connections time to make progress or to fail
+		return err
 	}
 	deadline := time.Now().Add(cutLimit)
 	for i, l := range links {

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
@@ -37,7 +38,7 @@ func website() http.Handler {
 		w.Header().Set("Content-Type", "text/event-stream")
 		for seconds := 0; ; seconds++ {
 			fmt.Fprintf(w, "data: %d\n\n", seconds)
-			if http.NewResponseController(w).Flush() != nil || !pause(r.Context(), time.Second) {
+			if http.NewResponseController(w).Flush() != nil || wait.Sleep(r.Context(), time.Second) != nil {
 				return
 			}
 		}

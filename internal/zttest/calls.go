@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // Calls is a group of callers that repeat one call until they are stopped.
@@ -27,10 +29,7 @@ func StartCalls(ctx context.Context, callers int, pause time.Duration, call func
 		c.wg.Go(func() {
 			for ctx.Err() == nil {
 				c.count(ctx, call)
-				select {
-				case <-time.After(pause):
-				case <-ctx.Done():
-				}
+				wait.Sleep(ctx, pause)
 			}
 		})
 	}

@@ -85,7 +85,7 @@ var table = map[string]row{
 	"cmd/ztctl/internal/gatewayclient": {imports: []string{"internal/disk/files", "internal/wire/logintoken", "internal/disk/privatefile", "internal/net/tunnelconn", "internal/util/wait", "internal/net/webclient", "xds"}},
 	"xds":                              {pure: true, imports: []string{"identity/names", "internal/wire/heaplimit", "internal/wire/leasecall", "internal/wire/logintoken", "internal/net/egressaddr", "internal/net/wellknown"}},
 	"internal/wire/leasecall":          {pure: true, imports: []string{"internal/wire/logintoken"}},
-	"xds/serve":                        {imports: []string{"internal/wire/xdswire", "xds"}},
+	"xds/serve":                        {imports: []string{"internal/wire/xdswire", "internal/util/wait", "xds"}},
 	"internal/wire/xdswire":            {imports: []string{"xds"}},
 
 	// The traffic counts that proxies, agents, servers and clients exchange.
@@ -120,7 +120,7 @@ var table = map[string]row{
 	"controlplane/decisions": {imports: []string{"controlplane/policy", "controlplane/spec", "xds"}},
 	"controlplane/records":   {imports: []string{"identity/atrest", "internal/disk/files"}},
 	"controlplane/refusals":  {imports: []string{"internal/disk/journal"}},
-	"controlplane/spire":     {imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/view", "internal/certcheck", "store/state"}},
+	"controlplane/spire":     {imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/view", "internal/certcheck", "internal/util/wait", "store/state"}},
 	"controlplane/resolve":   {imports: []string{"controlplane/spec", "internal/net/egressaddr", "xds"}},
 	"controlplane/fetch":     {imports: []string{"controlplane/policy", "internal/net/webclient"}},
 	"controlplane/tokens":    {imports: []string{"controlplane/fetch", "controlplane/policy", "controlplane/spec"}},
@@ -147,25 +147,25 @@ var table = map[string]row{
 	"controlplane/internal/oidcclient": {imports: []string{"internal/util/phrase", "internal/secret", "internal/util/wait"}},
 	"controlplane/internal/logins": {imports: []string{
 		"controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/oidcclient", "controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view",
-		"internal/util/broadcast", "internal/util/fair", "internal/wire/logintoken", "internal/people", "internal/util/phrase", "internal/disk/privatefile", "internal/secret", "store/state", "xds",
+		"internal/util/broadcast", "internal/util/fair", "internal/wire/logintoken", "internal/people", "internal/util/phrase", "internal/disk/privatefile", "internal/secret", "internal/util/wait", "store/state", "xds",
 	}},
 	"controlplane/internal/leases": {imports: []string{
 		"controlplane/internal/logins", "controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view", "internal/wire/leasecall", "internal/wire/logintoken", "store/state",
 	}},
 	"controlplane/internal/claims": {imports: []string{"internal/util/broadcast", "internal/wire/nodeheader"}},
 	"controlplane/internal/meter": {imports: []string{
-		"controlplane/policy", "controlplane/spec", "identity/atrest", "internal/net/bearer", "internal/disk/files", "internal/util/phrase", "internal/wire/trafficstats", "xds",
+		"controlplane/policy", "controlplane/spec", "identity/atrest", "internal/net/bearer", "internal/disk/files", "internal/util/phrase", "internal/wire/trafficstats", "internal/util/wait", "xds",
 	}},
 	"controlplane/internal/ca": {imports: []string{
 		"controlplane/apierr", "controlplane/cluster", "controlplane/datadir", "controlplane/jwtkeys", "controlplane/upstream", "identity", "identity/atrest", "store/state",
 	}},
 	"controlplane/keys": {imports: []string{
-		"controlplane/cluster", "controlplane/datadir", "controlplane/internal/credentials", "identity", "identity/atrest", "internal/failpoint", "internal/disk/files", "store", "store/state",
+		"controlplane/cluster", "controlplane/datadir", "controlplane/internal/credentials", "identity", "identity/atrest", "internal/failpoint", "internal/disk/files", "internal/util/wait", "store", "store/state",
 	}},
 	"controlplane/proxies": {imports: []string{
 		"controlplane/cluster", "controlplane/decisions", "controlplane/internal/claims", "controlplane/records", "internal/util/broadcast", "internal/util/wait", "store", "store/state", "xds", "xds/serve",
 	}},
-	"controlplane/admission": {imports: []string{"controlplane/apierr", "identity", "xds"}},
+	"controlplane/admission": {imports: []string{"controlplane/apierr", "identity", "internal/util/wait", "xds"}},
 	"controlplane/apply": {imports: []string{
 		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/util/parallel", "internal/people", "internal/util/phrase", "store/state", "xds",
 	}},
@@ -182,7 +182,7 @@ var table = map[string]row{
 	}},
 
 	// The admin API client, and the parts of ztctl that neither parse flags nor print.
-	"client":                        {imports: []string{"identity", "internal/disk/privatefile", "internal/net/reach"}},
+	"client":                        {imports: []string{"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait"}},
 	"internal/auditlog":             {imports: []string{"controlplane/refusals", "identity", "internal/disk/journal", "store/state"}},
 	"cmd/ztctl/internal/trafficlog": {pure: true, imports: []string{"controlplane/learn", "controlplane/policy", "controlplane/spec", "controlplane/traffic", "internal/util/phrase"}},
 	"cmd/ztctl/internal/promotion":  {pure: true, imports: []string{"controlplane/learn", "controlplane/spec"}},

@@ -1,9 +1,9 @@
 package serve
 
 import (
-	"math/rand/v2"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -37,12 +37,7 @@ func (r Retry) withDefaults() Retry {
 // number of times. Random jitter shortens the delay by up to 25%, so that a version that many proxies
 // rejected is not resent to all of them at once.
 func (r Retry) delay(times int) time.Duration {
-	d := r.InitialDelay
-	for ; times > 1 && d < r.MaxDelay; times-- {
-		d *= 2
-	}
-	d = min(d, r.MaxDelay)
-	return d - rand.N(d/4+1)
+	return wait.Backoff{First: r.InitialDelay, Max: r.MaxDelay, Jitter: 0.25}.Delay(times)
 }
 
 // canResend reports whether Envoy validates a rejected resource of this type again when the resource is

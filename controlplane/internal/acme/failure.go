@@ -12,6 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/fetch"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 
@@ -45,21 +46,17 @@ func newFailure(record *logv1.ACMECertificate, directory string, err error, retr
 // A failure is "counted" if it uses up one of the CA's limits. Let's Encrypt allows five failed validations of a host
 // per hour, and suspends a host that keeps failing more than once a day.
 func backoff(attempts uint32, counted bool, left time.Duration) time.Duration {
-	first, factor, longest := 2*time.Second, time.Duration(2), 15*time.Minute
+	b := wait.Backoff{First: 2 * time.Second, Max: 15 * time.Minute}
 	if counted {
-		first, factor, longest = 15*time.Second, 4, time.Hour
+		b = wait.Backoff{First: 15 * time.Second, Max: time.Hour, Factor: 4}
 		if attempts > 48 {
-			longest = 24 * time.Hour
+			b.Max = 24 * time.Hour
 		}
 	}
 	if left > 0 {
-		longest = min(longest, max(left/4, first))
+		b.Max = min(b.Max, max(left/4, b.First))
 	}
-	pause := first
-	for n := uint32(1); n < attempts && pause < longest; n++ {
-		pause *= factor
-	}
-	return min(pause, longest)
+	return b.Delay(int(attempts))
 }
 
 // describe returns a short, printable text for an error, much of which comes from the CA.

@@ -162,7 +162,7 @@ func (w *worker) store(ctx context.Context, host string, change func(*state.Stat
 		if err == nil {
 			_, err = w.cfg.Commit(ctx, putCertificate(r, false))
 		}
-		if err == nil || wait.For(ctx, time.After(storePause)) != nil {
+		if err == nil || wait.Sleep(ctx, storePause) != nil {
 			return
 		}
 		if first {

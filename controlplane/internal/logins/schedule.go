@@ -2,7 +2,6 @@ package logins
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -10,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -24,12 +24,12 @@ const (
 
 // jitter returns a random time between 75% and 95% of an interval, so that sessions that began together spread out.
 func jitter(interval time.Duration) time.Duration {
-	return time.Duration(float64(interval) * (0.75 + 0.2*rand.Float64()))
+	return interval*3/4 + wait.Jitter(interval/5, 1)
 }
 
 // retryDelay returns the time between a number of consecutive failures and the next recheck.
 func retryDelay(failures int, interval time.Duration) time.Duration {
-	return jitter(min(firstRetry<<min(failures-1, 8), longestRetry, interval))
+	return jitter(wait.Backoff{First: firstRetry, Max: min(longestRetry, interval)}.Delay(failures))
 }
 
 // runRechecks visits each session when it is due. It waits for the running rechecks before it returns, because

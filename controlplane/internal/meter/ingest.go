@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -138,10 +139,8 @@ func (m *Meter) throttle(ctx context.Context, who Reporter) error {
 		m.metrics.throttled.Inc()
 		return errThrottled
 	case delay > 0:
-		select {
-		case <-time.After(delay):
-		case <-ctx.Done():
-			return status.FromContextError(ctx.Err()).Err()
+		if err := wait.Sleep(ctx, delay); err != nil {
+			return status.FromContextError(err).Err()
 		}
 	}
 	return nil

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc/status"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 const (
@@ -21,11 +23,10 @@ const (
 // The original flush still arrives when the stall ends, immediately followed by the end of the connection. Counting it
 // would count the traffic twice. A proxy with a wrong clock is merely delayed.
 func checkAwaited(ctx context.Context, age time.Duration) error {
-	for age.Abs() >= lateAge && ctx.Err() == nil {
+	for age.Abs() >= lateAge {
 		start := time.Now()
-		select {
-		case <-time.After(closeTime):
-		case <-ctx.Done():
+		if wait.Sleep(ctx, closeTime) != nil {
+			break
 		}
 		age = time.Since(start) // the server may have stalled again
 	}

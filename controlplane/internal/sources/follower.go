@@ -80,7 +80,7 @@ func (f *Follower) renewToken(ctx context.Context) {
 		if err != nil && !failing && ctx.Err() == nil {
 			f.cfg.Logger.Warn("cannot renew the Vault token", "error", err)
 		}
-		if failing = err != nil; wait.For(ctx, time.After(renewalPause)) != nil {
+		if failing = err != nil; wait.Sleep(ctx, renewalPause) != nil {
 			return
 		}
 	}
@@ -112,7 +112,7 @@ func (f *Follower) follow(ctx context.Context, kind string, read readFunc) {
 			f.cfg.Report(credential, p.problem, p.hint)
 		}
 		reported = problems
-		if wait.For(ctx, time.After(max(minPause, time.Duration(len(problems))*pausePerSecret))) != nil {
+		if wait.Sleep(ctx, max(minPause, time.Duration(len(problems))*pausePerSecret)) != nil {
 			return
 		}
 	}

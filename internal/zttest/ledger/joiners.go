@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -31,7 +32,7 @@ func (l *Ledger) Joiners(ctx context.Context, n int, workload string, seed uint6
 				if errs[i] = j.admin(); errs[i] == nil {
 					errs[i] = j.instance(3)
 				}
-				pause(ctx, l.rest)
+				wait.Sleep(ctx, l.rest)
 			}
 		})
 	}

@@ -34,6 +34,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -215,7 +216,7 @@ func (l *Ledger) settle(ctx context.Context, w *Write, rng *rand.Rand, patience 
 				w.Refused, w.ended = true, l.tick()
 				l.counts.Refused++
 				l.mu.Unlock()
-				pause(ctx, 20*time.Millisecond) // without a pause, immediate rejections would fill the ledger
+				wait.Sleep(ctx, 20*time.Millisecond) // without a pause, immediate rejections would fill the ledger
 				return nil
 			}
 		}
@@ -231,7 +232,7 @@ func (l *Ledger) settle(ctx context.Context, w *Write, rng *rand.Rand, patience 
 // fault. The delay starts at 20 ms when there are manyWrites unchecked writes, and grows with their number.
 // With this delay, three writers take about three minutes to reach mostWrites.
 func (l *Ledger) throttle(ctx context.Context) {
-	pause(ctx, l.rest)
+	wait.Sleep(ctx, l.rest)
 	l.mu.Lock()
 	writes := len(l.writes)
 	l.mu.Unlock()
@@ -239,15 +240,7 @@ func (l *Ledger) throttle(ctx context.Context) {
 		return
 	}
 	left := float64(max(mostWrites-writes, 1)) / (mostWrites - manyWrites)
-	pause(ctx, min(time.Duration(float64(20*time.Millisecond)/(left*left)), 10*time.Second))
-}
-
-// pause waits for d or until ctx is done.
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
+	wait.Sleep(ctx, min(time.Duration(float64(20*time.Millisecond)/(left*left)), 10*time.Second))
 }
 
 func (l *Ledger) acknowledge(w *Write, revision uint64, again bool) {

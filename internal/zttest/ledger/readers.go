@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // Readers runs one reader for each server until ctx is done. The readers read the documents that
@@ -27,7 +29,7 @@ func (l *Ledger) Readers(ctx context.Context, n int, seed uint64) error {
 			rng := rand.New(rand.NewPCG(seed, 1000+uint64(server)))
 			for ctx.Err() == nil && errs[server] == nil {
 				errs[server] = l.Read(fmt.Sprintf("w%d/d%d", rng.IntN(n), rng.IntN(l.docs)), server)
-				pause(ctx, max(l.rest, 20*time.Millisecond))
+				wait.Sleep(ctx, max(l.rest, 20*time.Millisecond))
 			}
 		})
 	}
