@@ -102,6 +102,12 @@ func (j *journal) checkRoom(bytes int) error {
 
 // append writes a frame. It does not wait for the disk, because the data survives a crash of the process anyway.
 func (j *journal) append(frame *meterv1.Frame) error {
+	j.unsynced = true
+	return j.write(j.file, frame)
+}
+
+// write encrypts a frame and adds it to the end of a file, whose length is j.size.
+func (j *journal) write(file files.File, frame *meterv1.Frame) error {
 	raw, err := proto.Marshal(frame)
 	if err != nil {
 		return err
@@ -111,8 +117,8 @@ func (j *journal) append(frame *meterv1.Frame) error {
 	}
 	b := j.keys.Seal(make([]byte, 4, len(raw)+128), raw, []byte(magic))
 	binary.BigEndian.PutUint32(b, uint32(len(b)-4))
-	_, err = j.file.WriteAt(b, j.size)
-	j.size, j.unsynced = j.size+int64(len(b)), true
+	_, err = file.WriteAt(b, j.size)
+	j.size += int64(len(b))
 	return err
 }
 
@@ -134,28 +140,25 @@ func (j *journal) rewrite(snapshot iter.Seq[*meterv1.Frame], size int) error {
 	if err := j.checkRoom(size); err != nil {
 		return err
 	}
-	key, unfinished := j.keys.Newest(), j.path()+files.UnfinishedSuffix
-	file, err := j.files.Create(unfinished)
+	key := j.keys.Newest()
+	err := files.ReplaceWith(j.files, j.path(), func(file files.File) error {
+		j.size = int64(len(magic))
+		if _, err := file.WriteAt([]byte(magic), 0); err != nil {
+			return err
+		}
+		for frame := range snapshot {
+			if err := j.write(file, frame); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 	if err != nil {
 		return err
 	}
-	j.file, j.size = file, int64(len(magic))
-	if _, err := file.WriteAt([]byte(magic), 0); err != nil {
-		return err
-	}
-	for frame := range snapshot {
-		if err := j.append(frame); err != nil {
-			return err
-		}
-	}
-	if err := j.sync(); err != nil {
-		return err
-	}
-	if err := j.files.Rename(unfinished, j.path()); err != nil {
-		return err
-	}
 	j.key, j.snapshotSize = key, j.size
-	return j.files.SyncDir(j.dir)
+	j.file, err = j.files.Open(j.path())
+	return err
 }
 
 // discard deletes the file after a failed write. The file would otherwise restore counters that are lower than those

@@ -164,12 +164,19 @@ const UnfinishedSuffix = ".new"
 // Replace atomically replaces a file's contents with b, so that a crash leaves either the old or the new
 // contents. It returns once the change is durable.
 func Replace(system System, name string, b []byte) error {
+	return ReplaceWith(system, name, func(f File) error {
+		_, err := f.WriteAt(b, 0)
+		return err
+	})
+}
+
+// ReplaceWith is like Replace, but calls write to fill the new file, whose contents then need not fit in memory.
+func ReplaceWith(system System, name string, write func(File) error) error {
 	f, err := system.Create(name + UnfinishedSuffix)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteAt(b, 0)
-	if err == nil {
+	if err = write(f); err == nil {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
