@@ -60,7 +60,7 @@ type Manager struct {
 	metrics   metrics
 	discovery oidcclient.Cache
 	sessions  *sessionStore
-	checks    *sessionStore // see unchecked.go
+	checks    *sessionStore // see recheck_deadline.go
 	gateways  gatewayCache
 	pending   pendingEnds
 	health    healthReports

@@ -4,7 +4,6 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -15,41 +14,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
-	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
-
-var corp = &policy.Provider{Name: "corp", Claims: map[string]policy.Claim{
-	"groups": {Name: "groups", Path: []string{"groups"}, Kind: policy.ListClaim},
-	"roles":  {Name: "roles", Path: []string{"realm", "roles"}, Kind: policy.WordsClaim},
-	"level":  {Name: "level", Path: []string{"realm", "level"}, Kind: policy.NumberClaim},
-	"aud":    {Name: "aud", Path: []string{"aud"}, Kind: policy.StringClaim},
-}}
-
-func decode(t testing.TB, object string) (claims map[string]any) {
-	t.Helper()
-	if err := json.Unmarshal([]byte(object), &claims); err != nil {
-		t.Fatal(err)
-	}
-	return claims
-}
-
-func TestDeclaredClaims(t *testing.T) {
-	claims := decode(t, `{"groups": ["a", "b", 3], "realm": {"roles": "x y", "level": 2, "secret": "s"}, "aud": "edge/other/wiki", "acr": "mfa", "phone": "1"}`)
-	token := Token{Gateway: "edge/public", Host: "wiki", Provider: "corp", Claims: declaredClaims(corp, claims)}
-	raw, _ := json.Marshal(token.payload())
-	got, ok := parsePayload(raw)
-	if !ok || got.Gateway != "edge/public" || got.Host != "wiki" {
-		t.Fatalf("a provider's claim has changed the audience: %s", raw)
-	}
-	if diff := cmp.Diff(decode(t, `{"groups": ["a", "b", 3], "realm": {"roles": "x y", "level": 2}}`), got.Claims); diff != "" {
-		t.Error(diff)
-	}
-}
 
 const wikiSite = `
 {apiVersion: ztmesh.dev/v1alpha1, kind: IdentityProvider, metadata: {namespace: mesh, name: corp},
@@ -131,31 +100,6 @@ func TestTokenSize(t *testing.T) {
 				t.Errorf("the token has %d bytes and the groups %v; error: %v", len(signed), token.Claims["groups"], err)
 			}
 		})
-	}
-}
-
-// TestKeyRotation checks that each key is published before it signs, and until its last token has expired.
-func TestKeyRotation(t *testing.T) {
-	var keys []*logv1.LoginKey
-	start := time.Unix(2e9, 0)
-	published, lastSigned := map[string]time.Time{}, map[string]time.Time{}
-	for now := start; now.Sub(start) < 60*24*time.Hour; now = now.Add(time.Hour) {
-		kept, signsFrom, add := planKeys(keys, now)
-		if keys = kept; add {
-			keys, published[now.String()] = succeed(keys, &logv1.LoginKey{Id: now.String(), SignsFrom: timestamppb.New(signsFrom)}), now
-		}
-		id := currentKey(keys, now).GetId()
-		if lastSigned[id] = now; published[id] != start && now.Sub(published[id]) < keyNotice {
-			t.Fatalf("the key from %s signs at %s", id, now)
-		}
-		for id, at := range lastSigned {
-			if now.Sub(at) <= longestLogin && published[id].Before(keys[0].GetSignsFrom().AsTime().Add(-keyNotice)) {
-				t.Fatalf("the key from %s is gone at %s", id, now)
-			}
-		}
-	}
-	if len(published) != 9 || len(keys) > 3 {
-		t.Errorf("60 days had %d keys, of which %d remain", len(published), len(keys))
 	}
 }
 

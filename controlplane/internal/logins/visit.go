@@ -7,6 +7,8 @@ import (
 	"net/netip"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/ztmesh/ztmesh/controlplane/internal/oidcclient"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/fair"
@@ -103,4 +105,45 @@ func (m *Manager) broken(gateway string, err error) *edgev1.Problem {
 	}
 	return m.fail(failedSettings, logintoken.ProblemUnavailable,
 		"The login is not working. Its operators can see the cause with \"ztctl status\". Try again later.")
+}
+
+// Visitor is a person who has sent a valid token to a gateway's login host.
+type Visitor struct {
+	*Token
+	User    *edgev1.User
+	Address string // empty if unknown
+	// Outdated is true if the token may lack a claim value that the spec has named since the login, and the session is
+	// not available either.
+	Outdated bool
+}
+
+// Authenticate verifies the token in a call from an instance of the given gateway. The token must be a CLI token if cli
+// is true, and otherwise a login token for the login host.
+func (m *Manager) Authenticate(ctx context.Context, caller spec.Ref, from *edgev1.Visit, cli bool) (*Visitor, *edgev1.Problem) {
+	v, problem := m.loginVisit(caller, tokenCalls, from)
+	if problem != nil {
+		return nil, problem
+	}
+	t, problem := m.verify(v, cli)
+	if problem != nil {
+		return nil, problem
+	}
+	visitor := &Visitor{Token: t, User: t.user(), Address: v.address, Outdated: v.isOutdated(t)}
+	if visitor.Outdated {
+		if current := m.renewed(ctx, v, t); current != nil {
+			visitor.Token, visitor.Outdated = current, false
+		}
+	}
+	return visitor, nil
+}
+
+// Refresh returns a problem that asks for a new login, because the token is outdated.
+func (v *Visitor) Refresh() *edgev1.Problem {
+	return stepUpProblem(nil, "The grants have changed since you logged in. Log in again.")
+}
+
+// encode returns a text that is equal for equal messages, and empty for an empty message.
+func encode(m proto.Message) string {
+	raw, _ := proto.MarshalOptions{Deterministic: true}.Marshal(m) // the message was decoded or built by the server
+	return string(raw)
 }

@@ -2,13 +2,13 @@
 //
 // A report passes through these stages:
 //
-//   - Its sender is rate limited, and a repeated report is ignored (senders.go).
+//   - Its sender is rate limited, and a repeated report is ignored (ingest.go).
 //   - The labels of its samples are checked against the spec, because a proxy may lie (labels.go).
 //   - Each sample is added to an edge, which is a combination of caller, service, port and grant (edges.go). Edges have
 //     no instance label, so their number does not depend on the number of instances.
 //   - Every few seconds, a commit moves the new counts of each edge to the edge's history (history.go) and to the
-//     cumulative counters for Prometheus (counters.go), and appends them to a file (commit.go, journal.go).
+//     cumulative counters for Prometheus (prometheus.go), and appends them to a file (journal.go).
 //
 // Servers share nothing until someone asks. A query then merges the history of all servers (query.go), and Prometheus
-// sums their counters (endpoint.go).
+// sums their counters.
 package meter

@@ -226,3 +226,224 @@ func (m *Meter) readPeer(ctx context.Context, address string, req *ztv1.ReadTraf
 		all.Rows, all.Gaps = append(all.Rows, resp.Rows...), append(all.Gaps, resp.Gaps...)
 	}
 }
+
+// countsPerMessage is the number of rows and points at which a ReadTraffic message is full.
+const countsPerMessage = 2000
+
+// Visible reports whether the user on whose behalf a query runs may read an edge.
+type Visible func(Labels) bool
+
+// Read sends this server's share of the traffic in several messages. The last message has the gaps.
+func (m *Meter) Read(ctx context.Context, req *ztv1.ReadTrafficRequest, visible Visible, send func(*ztv1.ReadTrafficResponse) error) error {
+	found, gaps, err := m.read(ctx, req, visible)
+	if err != nil {
+		return err
+	}
+	resp, size := &ztv1.ReadTrafficResponse{}, 0
+	for _, r := range found {
+		resp.Rows = append(resp.Rows, r.toProto())
+		if size += 1 + len(r.points); size >= countsPerMessage {
+			if err := send(resp); err != nil {
+				return err
+			}
+			resp, size = &ztv1.ReadTrafficResponse{}, 0
+		}
+	}
+	resp.Gaps = gaps
+	return send(resp)
+}
+
+// selection is the filter of a ReadTrafficRequest.
+type selection struct {
+	*ztv1.ReadTrafficRequest
+	services map[string]bool // empty to select all services
+}
+
+func selectionOf(req *ztv1.ReadTrafficRequest) selection {
+	s := selection{req, map[string]bool{}}
+	for _, service := range req.Services {
+		s.services[service] = true
+	}
+	if service := req.Query.GetService(); len(req.Services) == 0 && service != "" {
+		s.services[service] = true
+	}
+	return s
+}
+
+func (s selection) hasEdge(l Labels) bool {
+	q := s.Query
+	return (len(s.services) == 0 || s.services[l.Service]) && (q.GetCaller() == "" || q.Caller == l.Caller) && (q.GetGrant() == "" || q.Grant == l.Grant) &&
+		(q.GetNamespace() == "" || q.Namespace == namespaceOf(l.Caller) || q.Namespace == namespaceOf(l.Service))
+}
+
+// hasGapOf reports whether the user may see a workload's gaps, and whether the query is about that workload.
+func (s selection) hasGapOf(workload string) bool {
+	q, namespace := s.Query, namespaceOf(workload)
+	if s.Restricted && !slices.Contains(s.Namespaces, namespace) {
+		return false
+	}
+	return len(s.services) == 0 && q.GetNamespace() == "" || s.services[workload] || q.GetNamespace() == namespace || q.GetCaller() == workload
+}
+
+// read returns this server's share of the traffic.
+func (m *Meter) read(ctx context.Context, req *ztv1.ReadTrafficRequest, visible Visible) (rows, []*ztv1.TrafficGap, error) {
+	if err := m.readers.Acquire(ctx, 1); err != nil {
+		return nil, nil, err
+	}
+	defer m.readers.Release(1)
+	selected := selectionOf(req)
+	period := span{slotAt(req.From.AsTime()), slotAt(req.Until.AsTime()), slotsIn(req.Query.GetStep().AsDuration())}
+	found := rows{}
+	for _, e := range m.snapshot(selected, period.from) {
+		if err := ctx.Err(); err != nil {
+			return nil, nil, err
+		}
+		if !visible(e.Labels) { // before grouping, so that no sum includes hidden traffic
+			continue
+		}
+		g := groupOf(e.Labels, req.Query.GetGroupBy())
+		found.addHistory(g, e.committed, period)
+		found.addHistory(g, e.pending, period)
+	}
+	return found, m.gapsOf(selected), nil
+}
+
+// edgeSnapshot is the state of an edge at one moment.
+type edgeSnapshot struct {
+	Labels
+	committed, pending history
+}
+
+func (m *Meter) snapshot(selected selection, from slot) (out []edgeSnapshot) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for l, e := range m.edges.byLabels {
+		if selected.hasEdge(l) {
+			out = append(out, edgeSnapshot{l, e.historyFrom(from), e.pendingRecords()})
+		}
+	}
+	return out
+}
+
+// gapsOf returns this server's gaps in the selected traffic. The start of the history is always among them, even if it
+// precedes the period, because only the server that merges all responses can tell whether any traffic is missing.
+func (m *Meter) gapsOf(selected selection) []*ztv1.TrafficGap {
+	from := selected.From.AsTime()
+	m.mu.Lock()
+	gaps := append(m.gaps.after(from, m.cfg.Server), newGap(gapKey{cause: CauseHistory}, m.cfg.Server, period{from, m.since}))
+	m.mu.Unlock()
+	for workload := range m.cfg.NotReporting() {
+		gaps = append(gaps, newGap(gapKey{CauseNotReporting, workload}, "", period{}))
+	}
+	return slices.DeleteFunc(gaps, func(gap *ztv1.TrafficGap) bool { return gap.Workload != "" && !selected.hasGapOf(gap.Workload) })
+}
+
+// group holds the names of a row or a Prometheus series. The names that do not distinguish rows or series are empty.
+type group struct{ caller, service, port, grant string }
+
+func groupOf(l Labels, by []ztv1.TrafficLabel) (g group) {
+	for _, label := range by {
+		switch label {
+		case ztv1.TrafficLabel_TRAFFIC_LABEL_CALLER:
+			g.caller = l.Caller
+		case ztv1.TrafficLabel_TRAFFIC_LABEL_SERVICE:
+			g.service = l.Service
+		case ztv1.TrafficLabel_TRAFFIC_LABEL_PORT:
+			g.port = l.Port
+		case ztv1.TrafficLabel_TRAFFIC_LABEL_GRANT:
+			g.grant = l.Grant
+		case ztv1.TrafficLabel_TRAFFIC_LABEL_UNSPECIFIED:
+		}
+	}
+	return g
+}
+
+func (g group) compare(other group) int {
+	return cmp.Or(cmp.Compare(g.service, other.service), cmp.Compare(g.caller, other.caller), cmp.Compare(g.port, other.port), cmp.Compare(g.grant, other.grant))
+}
+
+// row is a ztv1.TrafficRow that is being summed up.
+type row struct {
+	group
+	total  counts
+	points map[slot]*counts // by the start of the step
+}
+
+func (r *row) point(at slot) *counts {
+	c := r.points[at]
+	if c == nil {
+		if r.points == nil {
+			r.points = map[slot]*counts{}
+		}
+		c = new(counts)
+		r.points[at] = c
+	}
+	return c
+}
+
+func (r *row) toProto() *ztv1.TrafficRow {
+	out := &ztv1.TrafficRow{Caller: r.caller, Service: r.service, Port: r.port, Grant: r.grant, Counts: r.total.toProto()}
+	for _, at := range slices.Sorted(maps.Keys(r.points)) {
+		out.Points = append(out.Points, &ztv1.TrafficPoint{Time: timestamppb.New(at.time()), Counts: r.points[at].toProto()})
+	}
+	return out
+}
+
+// rows sums up traffic by group.
+type rows map[group]*row
+
+func (rs rows) row(g group) *row {
+	r := rs[g]
+	if r == nil {
+		r = &row{group: g}
+		rs[g] = r
+	}
+	return r
+}
+
+// addHistory adds the records of a period to a row. It creates the row only if there are any.
+func (rs rows) addHistory(g group, h history, period span) {
+	var sum counts // of consecutive records in the same step
+	var start slot
+	flush := func() {
+		if sum == (counts{}) {
+			return
+		}
+		r := rs.row(g)
+		if r.total.add(&sum); period.step > 0 {
+			r.point(start).add(&sum)
+		}
+		sum = counts{}
+	}
+	for at, encoded := range h.records() {
+		if at < period.from || at >= period.until {
+			continue
+		}
+		if period.step > 0 && (at < start || at >= start+period.step) {
+			flush()
+			start = period.from + (at - period.from).roundDown(period.step)
+		}
+		sum.addEncoded(encoded)
+	}
+	flush()
+}
+
+// addProto adds a row that a server has computed.
+func (rs rows) addProto(p *ztv1.TrafficRow) {
+	r := rs.row(group{p.Caller, p.Service, p.Port, p.Grant})
+	r.total.addProto(p.Counts)
+	for _, point := range p.Points {
+		r.point(slotAt(point.Time.AsTime())).addProto(point.Counts)
+	}
+}
+
+// busiest returns up to limit rows, starting with the row that has the most requests and connections.
+func (rs rows) busiest(limit int) []*row {
+	all := slices.SortedFunc(maps.Values(rs), func(a, b *row) int {
+		if order := cmp.Compare(b.total.requests()+b.total.connections(), a.total.requests()+a.total.connections()); order != 0 {
+			return order
+		}
+		return a.compare(b.group)
+	})
+	return all[:min(len(all), limit)]
+}

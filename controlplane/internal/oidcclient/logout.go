@@ -5,8 +5,25 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
 	"time"
 )
+
+// EndSessionURL returns the address at which a browser signs out of the provider. Each argument may be empty. Without
+// the ID token, Keycloak asks the user to confirm, and Okta rejects the request. The return address must be registered
+// at the provider.
+func (c Client) EndSessionURL(ctx context.Context, idToken, returnTo, state string) (string, error) {
+	m, err := c.Metadata(ctx)
+	if err != nil {
+		return "", err
+	}
+	if m.EndSession == "" {
+		return "", failure(errors.ErrUnsupported, "the provider has no end-session endpoint")
+	}
+	return withQuery(m.EndSession, url.Values{
+		"client_id": {c.ID}, "id_token_hint": {idToken}, "post_logout_redirect_uri": {returnTo}, "state": {state},
+	}), nil
+}
 
 const (
 	logoutEvent  = "http://schemas.openid.net/event/backchannel-logout"

@@ -2,49 +2,9 @@ package oidcclient
 
 import (
 	"context"
-	"encoding/base64"
-	"encoding/json"
 	"errors"
-	"maps"
 	"strings"
 	"testing"
-	"time"
-
-	"github.com/google/go-cmp/cmp"
-
-	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
-)
-
-// offlineClient returns a client that sends no requests, and that accepts the signature "good".
-func offlineClient() Client {
-	return Client{
-		Issuer: googleIssuer, ID: "edge", ClockSkew: 30 * time.Second, Now: func() time.Time { return time.Unix(epoch, 0) },
-		Verify: func(_ context.Context, token string) error {
-			if !strings.HasSuffix(token, ".good") {
-				return errors.New("wrong signature")
-			}
-			return nil
-		},
-	}
-}
-
-func signed(payload []byte) string {
-	return "e30." + base64.RawURLEncoding.EncodeToString(payload) + ".good"
-}
-
-// payload returns claims that both kinds of tokens need, with some changes. A nil value removes a claim.
-func payload(changes ...claimSet) []byte {
-	claims := claimSet{"iss": googleIssuer, "aud": "edge", "sub": "anna", "iat": epoch, "exp": epoch + 60}
-	for _, change := range changes {
-		maps.Copy(claims, change)
-	}
-	maps.DeleteFunc(claims, func(_ string, v any) bool { return v == nil })
-	return must(json.Marshal(claims))
-}
-
-var (
-	idClaims     = claimSet{"nonce": "n"}
-	logoutClaims = claimSet{"jti": "j", "events": claimSet{logoutEvent: claimSet{}}}
 )
 
 func TestClaims(t *testing.T) {
@@ -111,13 +71,4 @@ func TestSignature(t *testing.T) {
 	wantClass(t, err, ErrUnavailable)
 	_, err = c.ValidateLogoutToken(t.Context(), signed(payload())) // invalid claims never reach Verify
 	wantClass(t, err, ErrInvalidToken)
-}
-
-func TestLogoutToken(t *testing.T) {
-	f := newFixture(t, demoidp.Config{})
-	got := must(f.ValidateLogoutToken(t.Context(), f.idp.LogoutToken("edge", "anna", "s1")))
-	want := Logout{Subject: "anna", SessionID: "s1", IssuedAt: f.Now(), ID: got.ID, Expires: f.Now().Add(330 * time.Second)}
-	if diff := cmp.Diff(want, got); diff != "" || got.ID == "" {
-		t.Errorf("got the ID %q; logout (-want +got):\n%s", got.ID, diff)
-	}
 }

@@ -2,12 +2,15 @@ package logins
 
 import (
 	"context"
+	"encoding/base64"
 	"net/http"
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // Describe implements LoginService.DescribeLogin.
@@ -68,4 +71,14 @@ func (v *visit) stepUpForPage(t *Token, target string) *edgev1.Demand {
 
 func demandOf(d policy.Demand) *edgev1.Demand {
 	return &edgev1.Demand{Acr: d.ACR, MaxAgeSeconds: uint32(d.MaxAge.Seconds()), Prompt: d.Prompt}
+}
+
+// StepUp returns a problem that asks for a login with the acr, amr and maxAge that the users require.
+func (v *Visitor) StepUp(users *ztv1.Users, message string) *edgev1.Problem {
+	return stepUpProblem(demandOf(policy.DemandFor(v.Policy(), users)), message)
+}
+
+func stepUpProblem(demand *edgev1.Demand, message string) *edgev1.Problem {
+	// The prefix keeps the value from being empty.
+	return &edgev1.Problem{Code: logintoken.ProblemStepUp, Message: message, StepUp: "1" + base64.RawURLEncoding.EncodeToString([]byte(encode(demand)))}
 }

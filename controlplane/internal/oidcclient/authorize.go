@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/base64"
-	"errors"
 	"maps"
 	"net/url"
 	"slices"
@@ -85,22 +84,6 @@ func (c Client) scope(m *Metadata, r Request) string {
 		add("offline_access")
 	}
 	return strings.Join(scopes, " ")
-}
-
-// EndSessionURL returns the address at which a browser signs out of the provider. Each argument may be empty. Without
-// the ID token, Keycloak asks the user to confirm, and Okta rejects the request. The return address must be registered
-// at the provider.
-func (c Client) EndSessionURL(ctx context.Context, idToken, returnTo, state string) (string, error) {
-	m, err := c.Metadata(ctx)
-	if err != nil {
-		return "", err
-	}
-	if m.EndSession == "" {
-		return "", failure(errors.ErrUnsupported, "the provider has no end-session endpoint")
-	}
-	return withQuery(m.EndSession, url.Values{
-		"client_id": {c.ID}, "id_token_hint": {idToken}, "post_logout_redirect_uri": {returnTo}, "state": {state},
-	}), nil
 }
 
 // withQuery adds the parameters that are not empty to an endpoint, and keeps the endpoint's other parameters.
