@@ -175,7 +175,7 @@ func (s *Server) ChangeCA(ctx context.Context, req *ztv1.ChangeCARequest) (*ztv1
 		if resp, err := s.changeCA(ctx, check); err == nil && len(resp.Affected) > 0 {
 			return resp, nil
 		} else if err == nil {
-			if err := wait.For(ctx, time.After(revocationDelay)); err != nil {
+			if err := wait.Sleep(ctx, revocationDelay); err != nil {
 				return nil, err
 			}
 		}

@@ -248,7 +248,7 @@ const erasePoll = 250 * time.Millisecond
 // until ctx is done. It proposes ordinary entries of format 5, so every server applies them in the same way.
 func (s *Server) EraseExceededValues(ctx context.Context) error {
 	var done *state.State // the last state that had no such value
-	for wait.For(ctx, time.After(erasePoll)) == nil {
+	for wait.Sleep(ctx, erasePoll) == nil {
 		st := s.cfg.Log.State()
 		if !s.cfg.Log.IsLeader() || !st.Initialized() {
 			done = nil

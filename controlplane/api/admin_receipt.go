@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/apply"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
@@ -79,12 +80,12 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 	}
 	patience := time.NewTimer(agentsReturn)
 	defer patience.Stop()
-	wait := s.waitForOptional(ctx, e.Revision)
-	optional := time.NewTimer(wait)
+	optionalTime := s.waitForOptional(ctx, e.Revision)
+	optional := time.NewTimer(optionalTime)
 	defer optional.Stop()
 	var last *ztv1.WatchReceiptResponse
 	rebound, askPause := e.Rebound(), receiptPause
-	for patient, waitsForOptional := true, wait > 0; ; {
+	for patient, waitsForOptional := true, optionalTime > 0; ; {
 		changed := s.cfg.Proxies.Changed() // subscribe before reading, so that no change is missed
 		holders, err := s.holdersOfErased(ctx, rebound, e.Revision.GetWhen().AsTime())
 		if err != nil {
@@ -122,10 +123,8 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 		case <-changed:
 		case <-askAgain:
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(min(max(receiptPause, 9*took), receiptRest)):
+		if err := wait.Sleep(ctx, min(max(receiptPause, 9*took), receiptRest)); err != nil {
+			return err
 		}
 	}
 }

@@ -323,7 +323,7 @@ func (j janitor) Sign(e *logv1.Entry) {
 func (s *Server) RemoveExpiredAccess(ctx context.Context) error {
 	var revision uint64
 	var due map[string]time.Time
-	for wait.For(ctx, time.After(expiryPoll)) == nil {
+	for wait.Sleep(ctx, expiryPoll) == nil {
 		if !s.cfg.Log.IsLeader() {
 			continue
 		}
