@@ -35,6 +35,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/ztmesh/ztmesh/identity"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -182,3 +184,7 @@ func (c *Client) Servers(ctx context.Context) (servers []Server, skipped []error
 	}
 	return servers, skipped, nil
 }
+
+// Conn returns the connection that c uses. Calls on the connection have the same failover and retries as the
+// methods of c. Use Conn to intercept calls, for example to restrict them to certain methods.
+func (c *Client) Conn() grpc.ClientConnInterface { return c.conn }

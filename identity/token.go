@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"context"
 	"crypto/hkdf"
 	"crypto/rand"
 	"crypto/sha256"
@@ -8,10 +9,13 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/internal/disk/textfile"
 	"github.com/ztmesh/ztmesh/internal/secret"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 const (
@@ -107,14 +111,40 @@ func (t Token) Hash() []byte {
 }
 
 // String returns the token without its secret.
-func (t Token) String() string               { return tokenVersion + "." + t.ID + "." + secret.Redacted }
-func (t Token) GoString() string             { return t.String() }
-func (t Token) Format(f fmt.State, _ rune)   { _, _ = f.Write([]byte(t.String())) }
-func (t Token) LogValue() slog.Value         { return slog.StringValue(t.String()) }
+func (t Token) String() string { return tokenVersion + "." + t.ID + "." + secret.Redacted }
+
+func (t Token) GoString() string { return t.String() }
+
+func (t Token) Format(f fmt.State, _ rune) { _, _ = f.Write([]byte(t.String())) }
+
+func (t Token) LogValue() slog.Value { return slog.StringValue(t.String()) }
+
 func (t Token) MarshalText() ([]byte, error) { return []byte(t.String()), nil }
 
 // unhex decodes lowercase hex that represents exactly n bytes.
 func unhex(s string, n int) ([]byte, bool) {
 	b, err := hex.DecodeString(s)
 	return b, err == nil && len(b) == n && hex.EncodeToString(b) == s
+}
+
+// ReadToken reads a join token from the file at the given path. If the path is "-", it reads from the given
+// reader instead. It stops waiting when ctx is done. Its errors never quote a token.
+func ReadToken(ctx context.Context, path string, input io.Reader) (Token, error) {
+	if _, err := ParseToken(path); err == nil {
+		return Token{}, errors.New("token file: got a token instead of a file name; write the token to a file with mode 0600 and pass that file's path")
+	}
+	text, err := wait.Until(ctx, func() ([]byte, error) {
+		if path == "-" {
+			return textfile.ReadFrom(input)
+		}
+		return textfile.Read(path)
+	})
+	if err != nil {
+		return Token{}, fmt.Errorf("token file: %w", err)
+	}
+	t, err := ParseToken(strings.TrimSpace(string(text)))
+	if err != nil {
+		return Token{}, fmt.Errorf("token file %s: %w", path, err)
+	}
+	return t, nil
 }

@@ -3,8 +3,10 @@ package store
 import (
 	"context"
 	"errors"
+	"io"
 	"net"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -123,7 +125,8 @@ func (c *progressConn) Write(p []byte) (int, error) {
 type address string
 
 func (a address) Network() string { return "tcp" }
-func (a address) String() string  { return string(a) }
+
+func (a address) String() string { return string(a) }
 
 // transport wraps Raft's network transport and changes five things:
 //
@@ -326,4 +329,127 @@ func newTransport(cfg Config, logger hclog.Logger, snapshotIndex func() uint64) 
 	}
 	t.forwarding.Go(t.forward)
 	return t
+}
+
+// The redial method makes a Raft call, and repeats the call if it failed on a pooled connection that had been
+// closed in the meantime. All of a peer's connections are closed at once when its certificate expires or its
+// root is revoked. Without the repetition, each pooled connection would cost one heartbeat or one election
+// round, which is enough for the leader to step down. Raft calls are safe to repeat.
+func (t *transport) redial(call func() error) error {
+	for attempt := 0; ; attempt++ {
+		before := t.streams.broken.Load()
+		if err := call(); err == nil || attempt == maxPool || t.streams.broken.Load() == before {
+			return err
+		}
+	}
+}
+
+// RequestVote implements raft.Transport.
+func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	return t.redial(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
+}
+
+// RequestPreVote implements raft.WithPreVote.
+func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	return t.redial(func() error { return t.NetworkTransport.RequestPreVote(id, target, args, resp) })
+}
+
+// TimeoutNow implements raft.Transport.
+func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+	return t.redial(func() error { return t.NetworkTransport.TimeoutNow(id, target, args, resp) })
+}
+
+// skipsSnapshot acknowledges an InstallSnapshot call without installing the snapshot, if this server already has
+// everything that the snapshot contains. It reports whether it has responded to the call.
+//
+// A snapshot can arrive late, after the leader has given up on the call and has brought the follower up to date in
+// another way. Raft would install that snapshot and delete the whole log, including newer entries that the follower
+// has acknowledged. The Raft paper requires a follower to keep those entries (figure 13, step 6).
+//
+// To compare the snapshot with the log, the method sends Raft an AppendEntries request without entries. The result
+// stays valid until Raft receives the next call, because only the caller passes calls to Raft.
+func (t *transport) skipsSnapshot(call raft.RPC, snapshot *raft.InstallSnapshotRequest) bool {
+	responses := make(chan raft.RPCResponse, 1)
+	if !t.deliver(raft.RPC{RespChan: responses, Command: &raft.AppendEntriesRequest{
+		RPCHeader: snapshot.RPCHeader, Term: snapshot.Term,
+		PrevLogEntry: snapshot.LastLogIndex, PrevLogTerm: snapshot.LastLogTerm,
+	}}) {
+		return false
+	}
+	var response raft.RPCResponse
+	select {
+	case response = <-responses:
+	case <-t.stop:
+		return false
+	}
+	match, ok := response.Response.(*raft.AppendEntriesResponse)
+	if !ok || match.Term != snapshot.Term || !match.Success && t.snapshotIndex() <= snapshot.LastLogIndex {
+		return false
+	}
+	go func() {
+		// The leader reads the response only after it has sent the whole snapshot.
+		_, err := io.Copy(io.Discard, call.Reader)
+		call.Respond(&raft.InstallSnapshotResponse{RPCHeader: match.RPCHeader, Term: match.Term, Success: true}, err)
+	}()
+	return true
+}
+
+// Locator connects to members by ID, for groups whose members may no longer be at their recorded addresses.
+type Locator interface {
+	// Address returns the current address of the member that the Raft configuration lists at the recorded
+	// address.
+	Address(id, recorded string) string
+	// Dial connects to a member. It must fail if another server responds at the address. Raft attributes each
+	// response to the member that it meant to call, so it would otherwise count one server's vote twice.
+	Dial(ctx context.Context, id, address string) (net.Conn, error)
+}
+
+// locating is a transport that sends each call to the member's current address. It passes targets of the form
+// ID@ADDRESS to the underlying transport, which pools connections by target. A connection to one member is
+// therefore never reused for another member that once had the same address.
+type locating struct {
+	*transport
+	locator Locator
+}
+
+func (t locating) target(id raft.ServerID, recorded raft.ServerAddress) raft.ServerAddress {
+	return raft.ServerAddress(string(id) + "@" + t.locator.Address(string(id), string(recorded)))
+}
+
+// dialTarget returns a function that connects to the targets of a locating transport.
+func dialTarget(l Locator) func(context.Context, string) (net.Conn, error) {
+	return func(ctx context.Context, target string) (net.Conn, error) {
+		id, address, _ := strings.Cut(target, "@")
+		return l.Dial(ctx, id, address)
+	}
+}
+
+// AppendEntries implements raft.Transport.
+func (t locating) AppendEntries(id raft.ServerID, at raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	return t.transport.AppendEntries(id, t.target(id, at), args, resp)
+}
+
+// AppendEntriesPipeline implements raft.Transport.
+func (t locating) AppendEntriesPipeline(id raft.ServerID, at raft.ServerAddress) (raft.AppendPipeline, error) {
+	return t.transport.AppendEntriesPipeline(id, t.target(id, at))
+}
+
+// RequestVote implements raft.Transport.
+func (t locating) RequestVote(id raft.ServerID, at raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	return t.transport.RequestVote(id, t.target(id, at), args, resp)
+}
+
+// RequestPreVote implements raft.WithPreVote.
+func (t locating) RequestPreVote(id raft.ServerID, at raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	return t.transport.RequestPreVote(id, t.target(id, at), args, resp)
+}
+
+// InstallSnapshot implements raft.Transport.
+func (t locating) InstallSnapshot(id raft.ServerID, at raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	return t.transport.InstallSnapshot(id, t.target(id, at), args, resp, data)
+}
+
+// TimeoutNow implements raft.Transport.
+func (t locating) TimeoutNow(id raft.ServerID, at raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+	return t.transport.TimeoutNow(id, t.target(id, at), args, resp)
 }

@@ -1,7 +1,7 @@
 // Package apply turns a request to change documents into a revision. A request passes through these stages:
 //
 //	request.go   defines the request: files, a rollback, or a Block
-//	access.go    defines the requests that approve, revoke and clean up access
+//	approval.go  defines the requests that approve, revoke and clean up access
 //	limits.go    admits the request
 //	files.go     parses the files
 //	quota.go     checks the quotas of the changed namespaces

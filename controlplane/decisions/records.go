@@ -246,3 +246,10 @@ func bounded(r *ztv1.DecisionRecord) *ztv1.DecisionRecord {
 	}
 	return r
 }
+
+// identifyUser records the user of a request that had a JWT from the given provider. See xds.Logged.
+func (p report) identifyUser(e *accesslogv3.HTTPAccessLogEntry, provider string) {
+	if provider != "" {
+		p.Provider, p.Subject = provider, xds.LoggedClaim(e, provider, p.index.SubjectClaim(provider))
+	}
+}

@@ -1,6 +1,8 @@
 package findings
 
 import (
+	"fmt"
+	"strings"
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/learn"
@@ -70,4 +72,51 @@ func (a *auditor) cluster() {
 	a.breakGlass()
 	a.manualApplies()
 	a.oldShadows()
+}
+
+// expiringRoots reports the cluster's warnings about CA certificates that expire soon. The servers decide when
+// to warn, so that the audit agrees with "ztctl status".
+func (a *auditor) expiringRoots() {
+	for _, w := range a.Cluster.CAWarnings {
+		f := Finding{
+			Owner: "namespace mesh", Message: w.Message, Evidence: []string{"the servers report the warning " + w.Code},
+			Fix: Fix{strings.TrimSuffix(w.Hint, "."), "ztctl ca status"},
+		}
+		switch w.Code {
+		case "root-expires", "old-root-expires":
+			f.Subject = "Root " + w.Subject[:min(16, len(w.Subject))]
+		case "bundle-expires":
+			f.Subject = "Bundle " + w.Subject
+		default:
+			continue
+		}
+		a.add(expiringRoot, f, w.Code)
+	}
+}
+
+// podsWithoutSidecar reports the pods that meshed callers reach in plaintext. All Kubernetes Services of a
+// workload share one finding per port.
+func (a *auditor) podsWithoutSidecar() {
+	type place struct{ workload, port string }
+	evidence := map[place][]string{}
+	for _, p := range a.Cluster.Hosts.GetWithoutSidecar() {
+		k := place{p.Workload, p.Port}
+		evidence[k] = append(evidence[k], fmt.Sprintf("the Kubernetes Service %s selects the pods at %s; allowed by Exception %s",
+			p.Service, list(p.Addresses), list(p.Exceptions)))
+	}
+	for k, lines := range evidence {
+		d := a.workloadOnHost(k.workload)
+		if d == nil {
+			continue
+		}
+		account, _ := d.ServiceAccount()
+		a.addAt(noSidecar, d, a.portPath(d, k.port), Finding{
+			Message:  fmt.Sprintf("meshed callers reach port %s without TLS on pods that have no sidecar", k.port),
+			Evidence: lines,
+			Fix: Fix{
+				"enable sidecar injection for the pods of service account " + account.Name + " and restart them, then remove the Exception",
+				"kubectl get pods -n " + account.Namespace + " -l '!ztmesh.dev/sidecar' -o wide",
+			},
+		}, k.port)
+	}
 }

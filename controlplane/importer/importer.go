@@ -3,7 +3,7 @@
 // Note.
 //
 // The code for each product builds the condition under which that product allows a request to one port of one
-// pod (cond.go). The remaining steps are shared by all products. The condition is solved for each caller
+// pod (condition.go). The remaining steps are shared by all products. The condition is solved for each caller
 // (term.go), the resulting terms are converted to grants (lower.go), and callers with the same terms share
 // grants (grants.go). Any step may drop requests, which it must report in a Note, but no step may allow
 // additional requests.

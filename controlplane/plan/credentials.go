@@ -1,11 +1,13 @@
 package plan
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // CredentialChange describes how a change affects the use of one Credential.
@@ -47,6 +49,22 @@ func onlyIn(list, other []spec.Ref) (out []string) {
 		if _, found := slices.BinarySearchFunc(other, ref, spec.Ref.Compare); !found {
 			out = append(out, ref.String())
 		}
+	}
+	return out
+}
+
+// CredentialLines describes who gains or loses the use of a credential. The quote parameter formats text from the
+// spec.
+func (p *Plan) CredentialLines(quote func(string) string) (out []string) {
+	for _, c := range p.Credentials {
+		add := func(format string, who []string) {
+			if who != nil {
+				out = append(out, fmt.Sprintf(format, quote(phrase.List(who, maxInLine)), quote(c.Credential)))
+			}
+		}
+		add("%s can now use the credential %s.", c.Gained)
+		add("The proxies of %s now receive the value of %s.", c.NewHolders)
+		add("%s can no longer use the credential %s.", c.Lost)
 	}
 	return out
 }

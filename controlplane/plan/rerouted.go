@@ -9,6 +9,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 // Reroute describes calls that reach a different destination after the change, although their verdict may stay
@@ -197,6 +198,22 @@ func (v version) routes(caller spec.Ref) map[string]string {
 	}
 	for _, c := range v.Calls(caller) {
 		out[fmt.Sprint("local port ", c.LocalPort)] = c.Service.String() + ":" + c.Port
+	}
+	return out
+}
+
+// maxInLine is the maximum number of workloads that a line names.
+const maxInLine = 12
+
+// RerouteLines describes the calls that reach a different destination. The quote parameter formats text from the
+// spec.
+func (p *Plan) RerouteLines(quote func(string) string) (out []string) {
+	for _, r := range p.Rerouted {
+		from := ""
+		if r.Callers != nil {
+			from = " from " + quote(phrase.List(r.Callers, maxInLine))
+		}
+		out = append(out, fmt.Sprintf("Calls%s to %s go to %s instead of %s.", from, quote(r.Called), quote(r.After), quote(r.Before)))
 	}
 	return out
 }

@@ -367,3 +367,50 @@ func (f *Fleet) countForeignName(ctx context.Context, instance, typeURL, name st
 	f.metrics.foreign.WithLabelValues(typeLabel(typeURL)).Inc()
 	f.warn("proxy asked for a name that does not belong to it", "instance", instance, "type", typeLabel(typeURL))
 }
+
+// aggregated implements the ADS service.
+type aggregated struct {
+	discoveryv3.UnimplementedAggregatedDiscoveryServiceServer
+	fleet *Fleet
+}
+
+func (a *aggregated) DeltaAggregatedResources(t discoveryv3.AggregatedDiscoveryService_DeltaAggregatedResourcesServer) error {
+	return a.fleet.serve(t, "")
+}
+
+func (a *aggregated) StreamAggregatedResources(discoveryv3.AggregatedDiscoveryService_StreamAggregatedResourcesServer) error {
+	return a.fleet.rejectSotW()
+}
+
+// secrets implements the SDS service.
+type secrets struct {
+	secretservicev3.UnimplementedSecretDiscoveryServiceServer
+	fleet *Fleet
+}
+
+func (a *secrets) DeltaSecrets(t secretservicev3.SecretDiscoveryService_DeltaSecretsServer) error {
+	return a.fleet.serve(t, xds.SecretType)
+}
+
+func (a *secrets) StreamSecrets(secretservicev3.SecretDiscoveryService_StreamSecretsServer) error {
+	return a.fleet.rejectSotW()
+}
+
+func (f *Fleet) rejectSotW() error {
+	f.reject(rejectedSotW)
+	return status.Error(codes.Unimplemented, "only the delta xDS protocol is supported")
+}
+
+// SetEndedLogins replaces the list of ended logins in the current and future resources of a gateway's proxy. The
+// resource is a result of xds.EndedLogins. The method may be called concurrently with SetResources.
+func (f *Fleet) SetEndedLogins(instance string, ended *xds.Resource) {
+	p := f.proxyFor(instance)
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.endedLogins = ended; p.config.resources != nil {
+		p.setResourcesLocked(p.config.resources, f.revision.Load())
+	}
+}
