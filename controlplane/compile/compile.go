@@ -90,7 +90,7 @@ func (c *compiler) workload(ref spec.Ref) (*xds.Config, error) {
 	if len(enforced.Ports) > 0 {
 		c.inbound(out, enforced)
 	}
-	c.addOutside(out)
+	c.addEgressSettings(out)
 	if err := shared.validate(out); err != nil {
 		return nil, fmt.Errorf("workload %s: %w", ref, err)
 	}

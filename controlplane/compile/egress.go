@@ -8,8 +8,8 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// addOutside adds the settings with which proxies reach hosts outside the mesh. It requires out.Egress and out.Gateway.
-func (c *compiler) addOutside(out *xds.Config) {
+// addEgressSettings adds the settings with which proxies reach hosts outside the mesh. It requires out.Egress and out.Gateway.
+func (c *compiler) addEgressSettings(out *xds.Config) {
 	if out.ForwardProxy = ForwardProxy(c.ix); !c.ix.ForwardProxy().MayHold(c.w.Ref) {
 		out.ForwardProxy.Credential = nil
 	}

@@ -40,7 +40,7 @@ func (c *compiler) port(in *xds.Inbound, p *policy.InboundPort, proposed *policy
 		Plaintext:   plaintext(p.Plaintext),
 		ServerFirst: p.ServerFirst, EncodedSlashes: p.EncodedSlashes, Upgrades: upgrades(&p.Port), HealthPath: p.HealthPath,
 		ListedHosts: p.ListedHosts, FixedTarget: p.FixedTarget, PerConnection: p.PerConnection, Limits: xds.Limits(p.Limits),
-		Entrances: c.entrances(p.Entrances), TunnelRules: c.rules(p.TunnelRules), TunnelBlocks: c.blocks(p.TunnelBlocks), Continuous: p.Continuous,
+		Entrances: c.gatewayAccesses(p.Entrances), TunnelRules: c.rules(p.TunnelRules), TunnelBlocks: c.blocks(p.TunnelBlocks), Continuous: p.Continuous,
 		TunnelProviders: p.TunnelProviders,
 	}
 	in.Gate, in.GateSet = c.portGate(p)
@@ -59,7 +59,7 @@ func (c *compiler) shadowRules(p *policy.InboundPort, proposed *policy.Inbound) 
 	if i < 0 {
 		return nil
 	}
-	rules := c.rules(withEntrances(withShadow(proposed.Ports[i].Rules, proposed.Ports[i].ShadowRules), p.Entrances))
+	rules := c.rules(withGatewayAccess(withShadow(proposed.Ports[i].Rules, proposed.Ports[i].ShadowRules), p.Entrances))
 	out := rules[:0]
 	for _, r := range rules {
 		// A proposed spec change may allow a caller from a trust domain that the mesh does not accept yet, or

@@ -53,7 +53,7 @@ func site(s *policy.Site) xds.Site {
 	return out
 }
 
-func (c *compiler) entrances(list []policy.Entrance) []xds.Entrance {
+func (c *compiler) gatewayAccesses(list []policy.Entrance) []xds.Entrance {
 	var out []xds.Entrance
 	for _, e := range list {
 		out = append(out, xds.Entrance{
@@ -67,9 +67,9 @@ func (c *compiler) gatewayIDs(gateway spec.Ref) []string {
 	return c.callers(policy.Callers{Gateways: []spec.Ref{gateway}}).IDs
 }
 
-// withEntrances returns proposed rules without the gateways that are not yet Entrances of a port. Those gateways cannot
+// withGatewayAccess returns proposed rules without the gateways that are not yet Entrances of a port. Those gateways cannot
 // connect, and a proposal must not change what the port accepts.
-func withEntrances(rules []policy.Rule, entrances []policy.Entrance) []policy.Rule {
+func withGatewayAccess(rules []policy.Rule, entrances []policy.Entrance) []policy.Rule {
 	out := slices.Clone(rules)
 	for i := range out {
 		out[i].Callers.Gateways = slices.DeleteFunc(slices.Clone(out[i].Callers.Gateways), func(ref spec.Ref) bool {

@@ -288,7 +288,7 @@ func (r *Receiver) recordRefused(who Reporter, refused xds.Refused, count uint32
 func (r *Receiver) addDenial(who Reporter, d Denial, count uint32) {
 	list := r.denials
 	if _, err := netip.ParseAddr(d.Caller); err == nil {
-		list = r.outsiders
+		list = r.nonMesh
 	} else if d.Reason == policy.ReasonPassed {
 		list = r.passed
 	} else if d.Dialed != (policy.Dial{}) && (d.Service == "" || d.Method == "") {

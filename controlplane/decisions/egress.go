@@ -20,15 +20,15 @@ func (r *Receiver) Passed(since time.Time) []*ztv1.Denial {
 	return passed
 }
 
-// recordOutgoing records calls that left the mesh or tried to. It attributes them to the reporting workload.
-func (r *Receiver) recordOutgoing(who Reporter, common *accesslogv3.AccessLogCommon, o xds.Outgoing, count uint32) {
+// recordEgress records calls that left the mesh or tried to. It attributes them to the reporting workload.
+func (r *Receiver) recordEgress(who Reporter, common *accesslogv3.AccessLogCommon, o xds.Outgoing, count uint32) {
 	ix, dial := r.index(), dialOf(o)
 	caller, err := spec.ParseRef(who.Workload, "")
 	if ix == nil || err != nil || dial == (policy.Dial{}) {
 		return
 	}
 	service := reportableService(ix, caller, o)
-	reason, known := outgoingReason(ix, caller, service, o.Verdict, r.cfg.Now())
+	reason, known := egressReason(ix, caller, service, o.Verdict, r.cfg.Now())
 	if !known || o.Verdict == xds.VerdictGrant && (service == (spec.Ref{}) || o.Method != "") { // the decision log has the requests
 		return
 	}
@@ -98,9 +98,9 @@ func reportableService(ix *policy.Index, caller spec.Ref, o xds.Outgoing) spec.R
 	return service
 }
 
-// outgoingReason converts a proxy's verdict to a reason as in policy.Decision. Proxies do not log the name of a Grant or
+// egressReason converts a proxy's verdict to a reason as in policy.Decision. Proxies do not log the name of a Grant or
 // Block, so the connection is evaluated again. If the spec has changed in the meantime, the reason has no name.
-func outgoingReason(ix *policy.Index, caller, service spec.Ref, verdict string, now time.Time) (reason string, known bool) {
+func egressReason(ix *policy.Index, caller, service spec.Ref, verdict string, now time.Time) (reason string, known bool) {
 	switch verdict {
 	case xds.VerdictGrant, xds.VerdictBlock:
 		d := ix.Decide(policy.Request{CallerID: policy.ID(ix.TrustDomain(), caller), Service: service, Port: spec.ExternalPort, TCP: true, Time: now})

@@ -22,7 +22,7 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-const outgoingSpec = `
+const egressSpec = `
 {apiVersion: ztmesh.dev/v1alpha1, kind: Workload, metadata: {namespace: shop, name: web}, spec: {}}
 ---
 {apiVersion: ztmesh.dev/v1alpha1, kind: Service, metadata: {namespace: shop, name: pay}, spec: {external: {hosts: [pay.example], port: 443, tls: {passthrough: true}}}}
@@ -33,10 +33,10 @@ const outgoingSpec = `
 ---
 {apiVersion: ztmesh.dev/v1alpha1, kind: Grant, metadata: {namespace: bank, name: spies}, spec: {from: {workloads: [shop/web]}, to: {services: [spy]}}}`
 
-// reportOutgoing sends entries from shop/web to a new Receiver, and returns the Receiver and its decision records.
-func reportOutgoing(t *testing.T, entries ...*accesslogv3.TCPAccessLogEntry) (r *decisions.Receiver, records []*ztv1.DecisionRecord) {
+// reportEgress sends entries from shop/web to a new Receiver, and returns the Receiver and its decision records.
+func reportEgress(t *testing.T, entries ...*accesslogv3.TCPAccessLogEntry) (r *decisions.Receiver, records []*ztv1.DecisionRecord) {
 	t.Helper()
-	docs, problems := spec.Parse([]spec.File{{Content: []byte(outgoingSpec)}})
+	docs, problems := spec.Parse([]spec.File{{Content: []byte(egressSpec)}})
 	if len(problems) > 0 {
 		t.Fatal(problems)
 	}
@@ -73,7 +73,7 @@ func deniedAtProxyPort(method, authority string) *accesslogv3.TCPAccessLogEntry 
 
 // TestOutgoing checks the records and denials for calls that leave the mesh, including untrustworthy reports.
 func TestOutgoing(t *testing.T) {
-	r, records := reportOutgoing(t,
+	r, records := reportEgress(t,
 		tlsTo(xds.VerdictGrant, "shop/pay", "pay.example"),
 		tlsTo(xds.VerdictPassed, "", "A.Example."),
 		tlsTo(xds.VerdictRefused, "", "b.example"),
@@ -116,7 +116,7 @@ func TestOutgoingScan(t *testing.T) {
 		ports := xds.Outgoing{Verdict: xds.VerdictRefused, Host: "scanned.example", Port: uint16(i + 1), Protocol: xds.DialedTCP}
 		entries = append(entries, scan.Entry(1), ports.Entry(1))
 	}
-	r, records := reportOutgoing(t, append(entries, tlsTo(xds.VerdictRefused, "", "after.example"))...)
+	r, records := reportEgress(t, append(entries, tlsTo(xds.VerdictRefused, "", "after.example"))...)
 	denied, dropped := r.Denials(when)
 	for _, host := range []string{"orders.shop.mesh", "before.example:443", "after.example:443"} {
 		if !slices.ContainsFunc(denied, func(d *ztv1.Denial) bool { return d.Host == host }) {

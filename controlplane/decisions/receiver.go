@@ -71,7 +71,7 @@ type Receiver struct {
 	cfg       Config
 	counters  *counters
 	denials   *denials      // of callers with a mesh identity
-	outsiders *denials      // of all other callers, who must not be able to displace the entries in denials
+	nonMesh   *denials      // of all other callers, who must not be able to displace the entries in denials
 	leaving   *denials      // of calls to destinations outside the mesh, apart from the requests to external services
 	passed    *denials      // calls that would be denied if other destinations were refused
 	warnings  *rate.Limiter // rate-limits the log lines that a proxy can trigger
@@ -91,7 +91,7 @@ type Receiver struct {
 // New returns a Receiver. Call Register to serve it on a gRPC server.
 func New(cfg Config) *Receiver {
 	r := &Receiver{
-		cfg: cfg, counters: newCounters(), denials: newDenials(), outsiders: newDenials(), warnings: rate.NewLimiter(1, 10),
+		cfg: cfg, counters: newCounters(), denials: newDenials(), nonMesh: newDenials(), warnings: rate.NewLimiter(1, 10),
 		leaving: newDenials(), passed: newDenials(),
 		streams: map[string]int{}, plaintext: &plaintextCallers{byPort: map[plaintextPort]map[string]*counter{}, usage: usage{}},
 		started: cfg.Now(),
@@ -140,7 +140,7 @@ func (r *Receiver) Differences() ([]*ztv1.ShadowDifference, uint64) { return r.c
 // denied requests that have been evicted from memory since the Receiver was created.
 func (r *Receiver) Denials(since time.Time) ([]*ztv1.Denial, uint64) {
 	inside, dropped := r.denials.list(since)
-	outside, alsoDropped := r.outsiders.list(since)
+	outside, alsoDropped := r.nonMesh.list(since)
 	leaving, moreDropped := r.leaving.list(since)
 	return MergeDenials(inside, outside, leaving), dropped + alsoDropped + moreDropped
 }
@@ -269,7 +269,7 @@ func (r *Receiver) StreamAccessLogs(stream accesslogservicev3.AccessLogService_S
 			if refused, count := xds.ReadRefused(e); count > 0 {
 				r.recordRefused(who, refused, count)
 			} else if o, count := xds.ReadOutgoing(e.GetCommonProperties()); count > 0 && !xds.InDecisionLog(e) {
-				r.recordOutgoing(who, e.GetCommonProperties(), o, count)
+				r.recordEgress(who, e.GetCommonProperties(), o, count)
 			} else if request := xds.LoggedRequest(e); request != nil {
 				r.record(who, request)
 			} else if external, ok := xds.LoggedConnection(e); ok {

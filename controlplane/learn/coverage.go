@@ -127,7 +127,7 @@ func inboundShadowed(was, is, proposed *policy.Inbound) bool {
 	for _, old := range was.Ports {
 		port, stays := find(is.Ports, func(p policy.InboundPort) bool { return p.Port == old.Port })
 		shadow, _ := find(proposed.Ports, func(p policy.InboundPort) bool { return p.Name == old.Name })
-		if !stays || losesHosts(old, port) || !keepsEntrances(old, port) || !hasAll(port.Plaintext, old.Plaintext) || !hasAll(old.Blocks, port.Blocks) {
+		if !stays || losesHosts(old, port) || !keepsGatewayAccess(old, port) || !hasAll(port.Plaintext, old.Plaintext) || !hasAll(old.Blocks, port.Blocks) {
 			return false
 		}
 		if !hasAll(port.Rules, old.Rules) && (old.Protocol == policy.TCP || !hasAll(port.Rules, slices.Concat(shadow.Rules, shadow.ShadowRules))) {

@@ -54,9 +54,9 @@ func (l *Learner) skipGateway(r traffic.Request) bool {
 const whyNoGatewayGrant = "anyone can send requests to a gateway, so they do not show who needs access; " +
 	"write a grant with from.gateways, or run \"ztctl explain\" with a decision ID to get one for that user"
 
-// keepsEntrances reports whether a change leaves a port's tunnels, logins and public hosts as they are. Shadow policies
+// keepsGatewayAccess reports whether a change leaves a port's tunnels, logins and public hosts as they are. Shadow policies
 // cover none of these.
-func keepsEntrances(was, is policy.InboundPort) bool {
+func keepsGatewayAccess(was, is policy.InboundPort) bool {
 	changed := func(old policy.Entrance) bool {
 		e, stays := find(is.Entrances, func(e policy.Entrance) bool { return e.Gateway == old.Gateway && e.Connects })
 		keepsHosts := hasAll(e.Hosts, old.Hosts) && hasAll(slices.Concat(e.Hosts, e.IdleHosts), old.IdleHosts)

@@ -94,7 +94,7 @@ func (w *trace) checkProtocol() bool {
 // explainPlaintext explains why the callee rejects a call that arrives without TLS. If the call lacks a grant as well,
 // it returns that denial for the caller to report. Otherwise, it reports the problem and returns the zero Decision.
 func (w *trace) explainPlaintext(denial policy.Decision, from *Instance) (policy.Decision, error) {
-	if w.outsider.IsValid() {
+	if w.nonMesh.IsValid() {
 		r, err := w.requestOf(w.path, from)
 		if members := w.members(w.path); len(members) > 0 {
 			r.Service = members[0]

@@ -13,11 +13,11 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// entersMesh reports whether the call arrives through an EdgeGateway. If an outsider dials a gateway's host, entersMesh
+// entersMesh reports whether the call arrives through an EdgeGateway. If a non-mesh caller dials a gateway's host, entersMesh
 // makes that gateway the caller.
 func (w *trace) entersMesh() bool {
-	if all := w.Index.GatewaysFor(w.target.host); w.outsider.IsValid() && len(all) == 1 && w.target.service == "" && w.target.method != "TCP" {
-		w.caller, w.outsider = all[0], netip.Addr{}
+	if all := w.Index.GatewaysFor(w.target.host); w.nonMesh.IsValid() && len(all) == 1 && w.target.service == "" && w.target.method != "TCP" {
+		w.caller, w.nonMesh = all[0], netip.Addr{}
 	}
 	return w.Index.IsGateway(w.caller)
 }

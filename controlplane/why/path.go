@@ -137,7 +137,7 @@ func (w *trace) pathsFrom(from *Instance) []path {
 }
 
 // isFederated reports whether the caller belongs to another trust domain.
-func (w *trace) isFederated() bool { return w.caller == (spec.Ref{}) && !w.outsider.IsValid() }
+func (w *trace) isFederated() bool { return w.caller == (spec.Ref{}) && !w.nonMesh.IsValid() }
 
 // intercepts reports whether an instance's outbound calls are redirected to its proxy and routed by the mesh.
 func (w *trace) intercepts(from *Instance) bool {

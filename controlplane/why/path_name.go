@@ -33,7 +33,7 @@ func (w *trace) pathsToName(from *Instance) []path {
 		return []path{w.noSuchHost(t.host)}
 	case from == nil && t.isMeshName():
 		return []path{path{}.says(wrong, "call the address of an instance, or a Kubernetes Service",
-			"%s resolves only for workloads whose calls are intercepted, and %s is outside the mesh", t.host, w.outsider)}
+			"%s resolves only for workloads whose calls are intercepted, and %s is outside the mesh", t.host, w.nonMesh)}
 	case !known && w.refuses(from) && w.Index.WhyNotDeclarable(w.caller, t.dial()) == "" && strings.Contains(t.host, "."):
 		return []path{w.leavesMesh(from, "no service has the host "+t.host,
 			fmt.Sprintf(`declare an external Service and a Grant; after a refused call, "ztctl suggest --denied -n %s" generates them`, w.caller.Namespace))}

@@ -23,7 +23,7 @@ func (w *trace) pathsToService(from *Instance) []path {
 	switch {
 	case p.service == (spec.Ref{}):
 		return []path{p}
-	case w.outsider.IsValid():
+	case w.nonMesh.IsValid():
 		p.transport, p.authority = plaintext, w.target.hostHeader
 		return []path{p.says(ok, "", "the caller must connect to an instance of %s without mutual TLS", p.service)}
 	case w.target.hostHeader != "" && !w.isTCP(p) && (!w.intercepts(from) || !w.routesByAddress(from) && from.Pod == ""):

@@ -150,9 +150,9 @@ func TestPods(t *testing.T) {
 	}
 	old := func(f *fleet) { f.proxies["web"][0].Transparent = false }
 	for _, tt := range []struct {
-		request, host, outsider string
-		spoil                   func(*fleet)
-		want                    string
+		request, host, nonMesh string
+		spoil                  func(*fleet)
+		want                   string
 	}{
 		{request: "http://front"},
 		{request: "POST http://front.shop/a?b"},
@@ -167,8 +167,8 @@ func TestPods(t *testing.T) {
 		{request: "db-0.db.shop.svc:5432", spoil: old},
 		{request: "http://front/", spoil: listsHosts},
 		{request: "http://10.0.0.8:8080/", spoil: func(f *fleet) { f.proxies["orders"][0].Withdrawn = true }},
-		{request: "http://10.0.0.8:8080/", outsider: "10.0.0.30", spoil: except("10.0.0.30/32")},
-		{request: "http://front/", outsider: "10.0.0.30", want: "wrong: the caller at 10.0.0.30 has no mesh identity"},
+		{request: "http://10.0.0.8:8080/", nonMesh: "10.0.0.30", spoil: except("10.0.0.30/32")},
+		{request: "http://front/", nonMesh: "10.0.0.30", want: "wrong: the caller at 10.0.0.30 has no mesh identity"},
 		{request: "http://front/", host: "other.test", spoil: listsHosts, want: "wrong: denied (host)"},
 		{request: "http://front:8080/", want: "wrong: Kubernetes Service shop/front has no port 8080"},
 		{request: "https://front:80/", want: "wrong: port http of shop/orders accepts only HTTP"},
@@ -225,8 +225,8 @@ func TestPods(t *testing.T) {
 		if tt.spoil != nil {
 			tt.spoil(f)
 		}
-		f.call.Test = &ztv1.Test{As: &ztv1.Subject{Workload: "web"}, Request: tt.request, Source: tt.outsider, Headers: map[string]string{"host": tt.host}}
-		if tt.outsider != "" {
+		f.call.Test = &ztv1.Test{As: &ztv1.Subject{Workload: "web"}, Request: tt.request, Source: tt.nonMesh, Headers: map[string]string{"host": tt.host}}
+		if tt.nonMesh != "" {
 			f.call.Test.As = nil
 		}
 		resp, err := why.Follow(f.call)

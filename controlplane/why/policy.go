@@ -65,7 +65,7 @@ func (w *trace) checkPolicy() error {
 // by having an expired JWT. Denials of whole connections are skipped, because most of them are health checks
 // that ran before the caller was granted access.
 func (w *trace) addDenials() {
-	if w.outsider.IsValid() {
+	if w.nonMesh.IsValid() {
 		return
 	}
 	denied := w.Denied(w.caller, w.service)

@@ -11,8 +11,8 @@ import (
 )
 
 func (w *trace) checkCallerProxies() {
-	if w.outsider.IsValid() {
-		w.add("caller", note, "", "%s is treated as a caller outside the mesh", w.outsider)
+	if w.nonMesh.IsValid() {
+		w.add("caller", note, "", "%s is treated as a caller outside the mesh", w.nonMesh)
 		return
 	}
 	if w.caller == (spec.Ref{}) {

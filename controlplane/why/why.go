@@ -154,7 +154,7 @@ type trace struct {
 	answer   *ztv1.WhyResponse
 	target   target
 	caller   spec.Ref                 // zero if the caller belongs to another trust domain or is outside the mesh
-	outsider netip.Addr               // the address of a caller outside the mesh
+	nonMesh  netip.Addr               // the address of a caller outside the mesh
 	config   *xds.Config              // the configuration of the caller's proxies
 	enrolled map[spec.Ref][]*Instance // the cache of instancesOf
 
@@ -229,7 +229,7 @@ func (w *trace) parse() (err error) {
 	case as.GetSpiffeId() != "":
 		w.caller, _ = w.Index.WorkloadOf(as.GetSpiffeId())
 	case as.GetWorkload() == "":
-		w.outsider, err = netip.ParseAddr(w.Test.GetSource())
+		w.nonMesh, err = netip.ParseAddr(w.Test.GetSource())
 	default:
 		w.caller, err = spec.ParseRef(as.GetWorkload(), w.Namespace)
 	}
@@ -249,7 +249,7 @@ func (w *trace) testOf(p path, from *Instance) *ztv1.Test {
 	if t.Source == "" && from != nil {
 		t.Source = from.Address
 	}
-	if w.outsider.IsValid() {
+	if w.nonMesh.IsValid() {
 		t.As = &ztv1.Subject{Workload: p.service.String(), User: t.As.GetUser()} // a plaintext request ignores the caller
 	}
 	return t
