@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -13,9 +14,14 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/onboard"
+	"github.com/ztmesh/ztmesh/controlplane/plan"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/disk/textfile"
+	"github.com/ztmesh/ztmesh/internal/util/parallel"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -309,4 +315,167 @@ func (a *app) printProposed(resp *ztv1.ApplyResponse) error {
 		a.note("run \"ztctl shadow -n %[1]s\" to see which verdicts would change, or \"ztctl shadow end %[1]s\" to withdraw the proposal", ns)
 	}
 	return nil
+}
+
+const planAgain = "nothing was changed; create and review a new plan: ztctl plan -f DIR --out FILE"
+
+// applyPlan applies the files in a plan that `ztctl plan --out` saved. It fails if the cluster's spec has
+// changed since the plan was created. A change in any namespace invalidates the plan, because Segments,
+// Blocks and workloads in other namespaces affect the meaning of the files.
+func (a *app) applyPlan(ctx context.Context, o applyOptions) error {
+	saved, err := loadPlan(o.plan)
+	if err != nil {
+		return withHint(fmt.Errorf("--plan %s: %w", o.plan, err), planAgain)
+	}
+	files := saved.SpecFiles()
+	docs, problems := spec.ParseBy(files, parallel.Each)
+	if len(problems) > 0 {
+		a.printProblems(problems)
+		return withHint(fmt.Errorf("--plan %s: %w", o.plan, plan.ErrEdited), planAgain)
+	}
+	a.allowTimeFor(files)
+	o.merge, o.emptied, o.reviewed = saved.Merge, saved.Emptied, true
+	return a.withClient(func(c *client.Client) error {
+		change := plan.Change{Written: docs, Merge: o.merge, Emptied: o.emptied, Now: a.now()}
+		stored, err := a.readStored(ctx, c, &change)
+		if err != nil {
+			return err
+		}
+		if err := saved.Verify(change); err != nil {
+			return refusedPlan(o.plan, err)
+		}
+		bases := map[string]uint64{}
+		for ns := range change.Namespaces() {
+			bases[ns] = 0 // overwritten below if the namespace exists
+		}
+		maps.Copy(bases, stored.Namespaces)
+		req := &ztv1.ApplyRequest{Files: filesToProto(files), Source: saved.Source, Bases: bases}
+		return a.commit(ctx, c, req, o, docs)
+	})
+}
+
+func loadPlan(path string) (*plan.Saved, error) {
+	text, err := os.ReadFile(path)
+	if err == nil {
+		text, err = textfile.Decode(text)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return plan.Load(text)
+}
+
+func refusedPlan(path string, why error) error {
+	err := fmt.Errorf("--plan %s: %w", path, why)
+	switch {
+	case errors.Is(why, plan.ErrApplied):
+		return &codedError{exitStale, withHint(err, "nothing was changed; run \"ztctl status\" to check whether the proxies are up to date")}
+	case errors.Is(why, plan.ErrMoved):
+		return &codedError{exitStale, withHint(fmt.Errorf("stale base: %w", err), "run \"ztctl history\" to see the newer revisions; "+planAgain)}
+	}
+	return withHint(err, planAgain)
+}
+
+// requireApplyInScope returns an error unless an apply changes only the namespace that -n selects. Skipping the other
+// documents instead would apply only a part of what the user has reviewed. The request's base revisions guarantee that
+// the commit changes the same documents as the dry run.
+func (a *app) requireApplyInScope(ctx context.Context, c *client.Client, req *ztv1.ApplyRequest, docs []*spec.Document) error {
+	outside := func(namespace string) bool { return !a.inScope(namespace) }
+	if !slices.ContainsFunc(req.Empties, outside) && !slices.ContainsFunc(docs, func(d *spec.Document) bool { return outside(d.Ref().Namespace) }) {
+		return nil
+	}
+	preview := proto.CloneOf(req)
+	preview.DryRun, preview.Detail = true, ztv1.Detail_DETAIL_NAMES
+	resp, err := a.sendApply(ctx, c, preview, len(docs))
+	if err != nil {
+		return err
+	}
+	return a.requireChangesInScope(changesOf(resp))
+}
+
+// checkOnboarded returns an error if an apply contains output of "ztctl onboard" that was generated without the stored
+// spec, and would overwrite existing policy.
+func (a *app) checkOnboarded(ctx context.Context, c *client.Client, files []spec.File, docs []*spec.Document, merge bool) error {
+	unchecked := onboard.Unchecked(files, docs)
+	if unchecked == nil {
+		return nil
+	}
+	stored, err := a.storedDocuments(ctx, c)
+	if err != nil {
+		return err
+	}
+	others := map[string]int{} // the number of documents from other files, by namespace
+	for _, d := range docs {
+		others[d.Ref().Namespace]++
+	}
+	var replaced []string
+	for _, d := range unchecked {
+		ns := d.Ref().Namespace
+		if others[ns]--; others[ns] == 0 && !merge {
+			replaced = append(replaced, ns)
+		}
+	}
+	if harm := onboard.Overwritten(files, unchecked, stored, replaced); harm != nil {
+		return withHint(fmt.Errorf("\"ztctl onboard\" generated these documents without the stored spec, and they would %s", phrase.List(harm, 10)),
+			"nothing was changed; run onboard again with a login or a current and complete --base, or remove its comment from the top of the file to apply the file anyway")
+	}
+	return nil
+}
+
+// confirmApply asks for confirmation in a terminal before an apply erases a secret. Unless the user has already
+// reviewed the change, it also asks if the apply would:
+//
+//   - empty a namespace,
+//   - take namespaces from a Kubernetes cluster,
+//   - remove the workload of running instances, or
+//   - remove a running instance's access to a service.
+//
+// confirmApply prints the whole plan before the prompt, and returns the plan if it printed it. An erased secret alone
+// causes a prompt only if the command is watched.
+//
+// Older servers ignore a request to empty a namespace but still commit the files. To detect such a server in
+// advance, confirmApply performs a dry run whenever a namespace is being emptied, even without a terminal.
+func (a *app) confirmApply(ctx context.Context, c *client.Client, req *ztv1.ApplyRequest, o applyOptions, docs []*spec.Document) (shown impact, err error) {
+	var terminal *os.File
+	// A merge of Blocks is harmless and urgent, so it must not wait for a dry run.
+	urgent := o.merge && !slices.ContainsFunc(docs, func(d *spec.Document) bool { return d.GetKind() != spec.KindBlock })
+	if !o.dryRun && !o.shadow && !o.yes && !urgent {
+		terminal = openTerminal(slices.Contains(o.paths, "-"))
+	}
+	if terminal != nil {
+		defer terminal.Close()
+	} else if o.dryRun || len(o.emptied) == 0 {
+		return nil, nil
+	}
+	preview := proto.CloneOf(req)
+	preview.DryRun = true
+	dryRun := func() (impact, error) { return a.sendApply(ctx, c, preview, len(docs)) }
+	plan, err := a.sendApply(ctx, c, preview, len(docs))
+	if err == nil {
+		err = checkEmptied(plan, o.emptied)
+	}
+	if err != nil || terminal == nil {
+		return nil, err
+	}
+	harm := ""
+	if !o.reviewed && o.idempotencyKey == "" {
+		if harm = takenText(plan.Warnings); !o.merge {
+			harm += emptiedText(plan, o.emptied) + lossesText(plan.Losses)
+		}
+	}
+	if harm == "" && (len(erasures(plan)) == 0 || !watched()) {
+		return nil, nil
+	}
+	a.printPlan(plan)
+	return plan, a.confirmPlan(ctx, readWriter(terminal), plan, harm, dryRun)
+}
+
+// takenText returns one line for each Kubernetes cluster that a change takes namespaces from.
+func takenText(warnings []*ztv1.Problem) (text string) {
+	for _, w := range warnings {
+		if w.Code == spec.CodeNamespaceTaken {
+			text += w.Message + "\n"
+		}
+	}
+	return text
 }

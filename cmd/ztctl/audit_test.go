@@ -33,17 +33,6 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest/sarif"
 )
 
-// runZtctl runs a command in this process and fails the test unless the exit code is want.
-func runZtctl(t *testing.T, want int, args ...string) (stdout string) {
-	t.Helper()
-	var out, errs strings.Builder
-	a := &app{in: strings.NewReader(""), out: &out, err: &errs, now: time.Now}
-	if code := a.main(t.Context(), args, nil); code != want {
-		t.Fatalf("ztctl %s: exit code %d, want %d\n%s%s", strings.Join(args, " "), code, want, &out, &errs)
-	}
-	return out.String()
-}
-
 func readReport(t *testing.T, text string) (r findings.Report) {
 	t.Helper()
 	if err := json.Unmarshal([]byte(text), &r); err != nil {

@@ -1,80 +1,223 @@
 package main
 
 import (
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
-	"github.com/ztmesh/ztmesh/cmd/cli"
-	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
+	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// TestBlockTarget checks a Block's namespace, name and rule. Blocks with different targets must get different
-// names, because a Block replaces an existing Block with the same name.
-func TestBlockTarget(t *testing.T) {
-	for _, c := range []struct {
-		target     blockTarget
-		namespace  string // value of the -n flag
-		ref, words string
-	}{
-		{blockTarget{workloads: []string{"shop/web"}}, "", "shop/web", "shop/web may call nothing"},
-		{blockTarget{workloads: []string{"web"}}, "shop", "shop/web", "shop/web may call nothing"},
-		{blockTarget{workloads: []string{"shop/web", "shop/cart"}}, "", "shop/web-cart", "shop/cart and shop/web may call nothing"},
-		{blockTarget{workloads: []string{"shop/web", "bank/teller"}}, "", "mesh/web-teller", "bank/teller and shop/web may call nothing"},
-		{blockTarget{workloads: []string{"shop/web"}, in: "mesh", name: "x"}, "", "mesh/x", "shop/web may call nothing"},
-		{blockTarget{workloads: []string{"shop/web"}, services: []string{"orders"}}, "", "shop/web-to-orders", "shop/web may not call shop/orders"},
-		{blockTarget{workloads: []string{"shop/web"}, services: []string{"bank/ledger"}}, "", "shop/web-to-ledger", "shop/web may not call bank/ledger"},
-		{blockTarget{services: []string{"bank/ledger"}}, "", "bank/to-ledger", "nobody may call bank/ledger"},
-		{blockTarget{namespaces: []string{"shop"}}, "", "shop/namespace-shop", "every workload of namespace shop may call nothing"},
-		{blockTarget{trustDomains: []string{"a.example"}}, "", "mesh/a-example-b8e74533", "every workload of trust domain a.example may call nothing"},
-		{blockTarget{trustDomains: []string{"a-example"}}, "", "mesh/a-example", "every workload of trust domain a-example may call nothing"},
-		{blockTarget{users: []string{"corp:a:b"}}, "", "mesh/corp-a-b-0c350e08", "user corp:a:b may call nothing"},
-		{blockTarget{users: []string{"corp:Bob"}, services: []string{"bank/ledger"}}, "", "bank/corp-bob-to-ledger-7865505c", "user corp:Bob may not call bank/ledger"},
-		{blockTarget{spiffeIDs: []string{"spiffe://a.example/x"}}, "", "mesh/spiffe---a-example-x-883a9543", "spiffe://a.example/x may call nothing"},
-	} {
-		ref, b, err := c.target.resolve(c.namespace)
-		if err != nil {
-			t.Errorf("%+v: %v", c.target, err)
-			continue
-		}
-		// Without a namespace, DescribeBlock shows the references exactly as resolve wrote them.
-		if words := spec.DescribeBlock(b, ""); ref.String() != c.ref || words != c.words {
-			t.Errorf("%+v: %s: %s, want %s: %s", c.target, ref, words, c.ref, c.words)
-		}
+// peopleWorld has logged-in people whose names collide.
+type peopleWorld struct {
+	*edgeWorld
+	operator *laptop
+	config   string            // the operator's contexts file
+	cookies  map[string]string // by account
+}
+
+const oddSubject = "idp|it's:a/b"
+
+func newPeopleWorld(t *testing.T) *peopleWorld {
+	with := func(name string, claims map[string]any) demoidp.User {
+		u := edgetest.User(name, "staff")
+		u.Claims = claims
+		return u
+	}
+	users := []demoidp.User{
+		with("mallory", map[string]any{"preferred_username": "id-anna", "email": "anna@corp.example", "email_verified": false}),
+		with("oscar", map[string]any{"preferred_username": "id-absent", "email": "chief@corp.example", "email_verified": false}),
+		with("tina", map[string]any{"email": "team@corp.example"}),
+		with("tom", map[string]any{"email": "team@corp.example", "sub": oddSubject}),
+	}
+	users[3].Subject = oddSubject
+	e := newEdgeWorld(t, edgetest.Config{Documents: dbaGrant(""), Provider: demoidp.Config{Users: users}})
+	w := &peopleWorld{e, e.laptop("operator"), e.Contexts(e.Servers...), map[string]string{}}
+	for _, name := range []string{"anna", "mallory", "oscar", "tina", "tom"} {
+		b := w.Network.Browser()
+		w.Visit(b, name, edgetest.WikiURL)
+		w.cookies[name] = edgetest.Cookie(b, edgetest.WikiURL)
+	}
+	return w
+}
+
+func (w *peopleWorld) run(line string, code int, texts ...string) string {
+	w.t.Helper()
+	return w.operator.run(line+" --config "+w.config, code, texts...)
+}
+
+// followHint runs a command that must be refused, and then the suggested command that contains a text.
+func (w *peopleWorld) followHint(line, text string) {
+	w.t.Helper()
+	p := w.operator.start(nil, strings.Fields(line+" --config "+w.config)...)
+	p.expect(exitError, "nothing was changed")
+	hint := regexp.MustCompile(regexp.QuoteMeta(text) + `.*, run: (.*)`).FindStringSubmatch(p.log.String())
+	if hint == nil {
+		w.t.Fatalf("%s printed %s, want a command for %q", line, &p.log, text)
+	}
+	sh := exec.CommandContext(w.t.Context(), "sh", "-c", hint[1])
+	sh.Env = p.Env
+	if out, err := sh.CombinedOutput(); err != nil {
+		w.t.Fatalf("%s failed: %v: %s", hint[1], err, out)
 	}
 }
 
-func TestBadBlockTargets(t *testing.T) {
-	for want, target := range map[string]blockTarget{
-		"a Block must specify at least one caller or service":              {},
-		"a Block can select only one kind of caller":                       {workloads: []string{"shop/web"}, users: []string{"corp:x"}},
-		`"web" must include a namespace`:                                   {workloads: []string{"web"}},
-		`"Web/" must have the form name`:                                   {workloads: []string{"Web/"}},
-		`"ledger" must include a namespace`:                                {services: []string{"ledger"}},
-		`--user "alice" is invalid: each value must be PROVIDER`:           {users: []string{"alice"}},
-		`--user "corp:" is invalid: each value must be PROVIDER`:           {users: []string{"corp:"}},
-		`--user "other:b" is invalid: each value must be PROVIDER:SUBJECT`: {users: []string{"corp:a", "other:b"}},
-	} {
-		_, _, err := target.resolve("")
-		if err == nil || !strings.HasPrefix(err.Error(), want) || len(cli.Hints(err)) == 0 {
-			t.Errorf("%+v: %v, want %s, with a hint", target, err, want)
+// wantOut waits until exactly the given accounts have no access.
+func (w *peopleWorld) wantOut(accounts ...string) {
+	w.t.Helper()
+	w.Until("the accounts without access are ["+strings.Join(accounts, " ")+"]", func() bool {
+		for name, cookie := range w.cookies {
+			if in := w.Get(edgetest.WikiURL, "Cookie", cookie).Status == http.StatusOK; in == slices.Contains(accounts, name) {
+				return false
+			}
 		}
+		return true
+	})
+}
+
+func (w *peopleWorld) wantBlocks(want int) {
+	w.t.Helper()
+	if out := w.run("get blocks", exitOK); strings.Count(out, "by ztctl block") != want {
+		w.t.Fatalf("get blocks printed %s, want %d Blocks", out, want)
 	}
 }
 
-func TestDNSLabel(t *testing.T) {
-	seen := map[string]string{}
-	long := strings.Repeat("a", 63)
-	for _, text := range []string{"web", "a.b", "a-b", "A-b", "-a-b", "a-b-", "é", "…", "--", long, long + "a", long + "b", "--" + long} {
-		l := dnsLabel(text)
-		if len(l) > 63 || strings.Trim(l, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" || strings.Trim(l, "-") != l || l == "" {
-			t.Errorf("dnsLabel(%q) = %q is no DNS label", text, l)
-		}
-		if other, taken := seen[l]; taken {
-			t.Errorf("%q and %q are both %q", text, other, l)
-		}
-		seen[l] = text
+func TestBlockPeople(t *testing.T) {
+	t.Parallel()
+	w := newPeopleWorld(t)
+	w.checkForms()
+	w.checkRefusals()
+	w.checkUnknown()
+	w.checkRoles()
+	w.checkSessionEnd()
+}
+
+func (w *peopleWorld) checkForms() {
+	w.laptop("anna").run("access request wiki/dba --reason r"+w.firstFlags(), exitOK)
+	for _, form := range []string{"corp:id-anna", "corp/id-anna", "id-anna", "user:corp/id-anna", "corp:ANNA@corp.example", "anna@corp.example"} {
+		w.run("block --reason r --dry-run --user "+form, exitOK, "user corp:id-anna may call nothing", "2 logins match corp:id-anna (anna@corp.example)", "corp:id-mallory")
 	}
-	if dnsLabel("web") != "web" || dnsLabel(long) != long {
-		t.Error("a valid label is changed")
+	for _, form := range []string{"corp:id-anna (anna@corp.example)", " corp:id-anna "} {
+		w.operator.start(nil, "block", "--reason", "r", "--dry-run", "--user", form, "--config", w.config).expect(exitOK, "user corp:id-anna may call nothing")
 	}
+	w.run("block --reason r --dry-run"+strings.Repeat(" --user corp:other", maxListedPeople)+" --user anna@corp.example", exitOK, "2 logins match corp:id-anna")
+	w.wantBlocks(0)
+	w.run("block --reason r --user corp:anna@corp.example", exitOK, "2 logins match", "--subject corp:anna@corp.example")
+	w.wantOut("anna")
+	w.run("can edge/public --user corp/id-anna https://wiki.corp.example/", exitDenied, "block")
+	out := decodeOutput[struct{ Block struct{ Users []blockedUser } }](w.t, w.run("block --reason again --for 1h --user corp/id-anna -o json", exitOK))
+	if u := out.Block.Users; len(u) != 1 || u[0].Subject != "id-anna" || u[0].Logins != 2 || !u[0].Known {
+		w.t.Errorf("block -o json reports the users %+v, want id-anna with 2 logins", u)
+	}
+	w.wantBlocks(1)
+	w.run("unblock --user id-anna", exitOK, "was removed")
+	w.wantOut()
+
+	both := " --user anna@corp.example --user corp:id-anna --user " + oddSubject
+	w.run("block --reason r"+both, exitOK, "1 login matches corp:"+oddSubject)
+	w.wantOut("anna", "tom")
+	const withBearer = " --user corp:anna@corp.example --subject corp:anna@corp.example"
+	w.run("block --reason r"+withBearer, exitOK, "user corp:anna@corp.example and user corp:id-anna may call nothing")
+	w.run("unblock"+withBearer, exitOK, "was: user corp:anna@corp.example and user corp:id-anna")
+	w.run("block --reason r --name kept --user corp:id-anna", exitOK)
+	w.run("unblock"+both, exitOK, "the Block mesh/kept still applies")
+	w.wantOut("anna")
+	w.run("unblock --user corp:id-anna", exitError, "does not exist", "mesh/kept")
+	w.run("unblock mesh/kept", exitOK)
+}
+
+func (w *peopleWorld) checkRefusals() {
+	w.run("block --reason r --user corp:anna", exitError, "the user name of corp:id-anna")
+	w.run("block --reason r --user corp:chief@corp.example", exitError, "the unverified email address of corp:id-oscar")
+	w.run("block --reason r --user corp:id-anna --user team@corp.example", exitError, "is ambiguous", "corp:id-tina", "corp:"+oddSubject)
+	w.run("block --reason r --user crop:id-anna", exitError, "crop does not exist", "IdentityProviders: corp")
+	w.run("block --reason r --user nobody", exitError, "PROVIDER:SUBJECT")
+	w.wantBlocks(0)
+
+	w.followHint("block --reason r --user=corp:team@corp.example", "if you mean corp:"+oddSubject)
+	w.wantOut("tom")
+	w.run("unblock --user corp/"+oddSubject, exitOK)
+	w.followHint("block --reason r --user corp:id-absent", "somebody else's subject")
+	w.wantOut()
+	w.run("unblock --user corp:id-absent", exitOK, "user corp:id-absent")
+}
+
+func (w *peopleWorld) checkUnknown() {
+	const bob = " --user corp:bob@corp.example"
+	w.run("block --reason r"+bob, exitOK, "0 logins match", "may stop nobody", "looks like an email address")
+
+	// The ineffective Block neither makes the address a known subject nor is in the way.
+	w.Visit(w.Network.Browser(), "bob", edgetest.WikiURL)
+	w.run("block --reason r"+bob, exitOK, "1 login matches corp:id-bob")
+	w.run("unblock"+bob, exitOK, "was: user corp:id-bob", "still applies: user corp:bob@corp.example")
+	w.run("unblock"+bob, exitOK, "was: user corp:bob@corp.example")
+	w.wantBlocks(0)
+}
+
+func (w *peopleWorld) checkRoles() {
+	editor := filepath.Join(w.t.TempDir(), "eve.yaml")
+	w.run("admin add eve --role editor --namespaces wiki --out "+editor, exitOK)
+	p := w.operator.start(nil, strings.Fields("block --reason r --service wiki/wiki --dry-run --user corp:anna@corp.example --config "+editor)...)
+	if out := p.expect(exitOK, "your role may not list them: edge/public", "NOT BLOCKED") + p.log.String(); strings.Contains(out, "id-mallory") {
+		w.t.Errorf("block by an editor printed %s, want only the subjects of the namespace's access requests", out)
+	}
+}
+
+func (w *peopleWorld) checkSessionEnd() {
+	w.run("session end chief@corp.example", exitError, "the unverified email address of corp:id-oscar")
+	w.run("session list chief@corp.example", exitOK, "corp:id-oscar")
+	w.run("session end --subject corp:id-absent", exitOK, "no listed login matches")
+	w.run("session end id-tina -n wiki", exitError, "namespace wiki has no EdgeGateway", "leaves out the logins at edge/public")
+	w.run("session end id-tina -n wiki --gateway edge/public", exitError, "-n wiki does not include gateway edge/public")
+	w.run("session list -n wiki --gateway edge/public", exitOK, "-n wiki has no effect on edge/public", "id-tina")
+	if out := w.run("session list -n wiki", exitOK, "leaves out the logins at edge/public"); strings.Contains(out, "id-") {
+		w.t.Errorf("session list -n wiki printed %s, want no logins", out)
+	}
+	w.run("session list -n edge --limit 1", exitOK, "id-bob", "more logins match")
+	list := exec.CommandContext(w.t.Context(), "ztctl", "session", "list", "--config", w.config)
+	list.Env = append(list.Environ(), "ZTCTL_NAMESPACE=wiki")
+	if out, err := list.CombinedOutput(); err != nil || !strings.Contains(string(out), "id-anna") {
+		w.t.Errorf("session list with a default namespace: got %v and %s, want all logins", err, out)
+	}
+	w.wantOut()
+
+	w.followHint("session end team@corp.example -n edge", "if you mean corp:"+oddSubject)
+	w.run("session end tina", exitOK, "ended 1 login", "is only the user name")
+	w.wantOut("tina", "tom")
+	resp, err := w.Admin().EndSessions(w.t.Context(), &ztv1.EndSessionsRequest{User: "id-anna", DryRun: true})
+	if err != nil || len(resp.Sessions) != 2 {
+		w.t.Errorf("EndSessions for a subject that is also a user name: got %v, %v; want only the subject's 2 logins", resp, err)
+	}
+	w.run("session end corp/id-anna", exitOK, "ended 2 logins")
+	w.wantOut("anna", "tina", "tom")
+	w.run("block --reason r --user corp:anna@corp.example", exitOK, "0 logins match corp:id-anna (anna@corp.example)")
+}
+
+// TestBlockPeopleWithoutLogins stops the server that keeps the logins.
+func TestBlockPeopleWithoutLogins(t *testing.T) {
+	t.Parallel()
+	w := newPeopleWorld(t)
+	w.Join("")
+	w.Join("")
+	w.config = w.Contexts(w.Servers...)
+	const anna, tina = " --no-wait --user anna@corp.example", " --no-wait --user id-tina"
+	w.run("block --reason r"+anna, exitOK, "1 login matches")
+	w.run("block --reason r"+tina, exitOK, "1 login matches")
+	w.Servers[0].Stop()
+	w.Leader()
+
+	w.run("block --reason r --no-wait --user corp:id-oscar", exitOK, "user corp:id-oscar may call nothing", "some logins were not checked", "unreachable servers")
+	w.run("block --reason longer --for 2h"+anna, exitOK, "user corp:id-anna may call nothing", "have blocked before")
+	w.wantBlocks(3)
+	w.run("unblock"+anna, exitOK, "was: user corp:id-anna")
+	w.run("unblock"+tina, exitOK, "was: user corp:id-tina")
+	w.wantBlocks(1)
+	w.Servers[0].Start()
+	w.wantOut("oscar")
 }

@@ -1,14 +1,18 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net/netip"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,10 +22,12 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/net/reach"
 	"github.com/ztmesh/ztmesh/internal/preflight"
 	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // bootstrapOptions are the flags that describe the instance.
@@ -289,4 +295,166 @@ func (a *app) nodeTLS(trustDomain string, roots []*x509.Certificate, pair *ident
 		Certificate: func() (*tls.Certificate, error) { return pair.TLS(), nil },
 		Now:         a.now,
 	})
+}
+
+// checkHost returns an error if Envoy could not run with the files that bootstrap would write to dir. It runs
+// before the enrollment, so that a mistake does not consume the join token.
+func (o bootstrapOptions) checkHost(ctx context.Context, dir string) error {
+	const unused = "; the join token is still unused"
+	if err := preflight.Room(dir); err != nil {
+		return withHint(err, "free some space, or choose another directory"+unused)
+	}
+	if err := preflight.SocketPath(o.adminSocket); err != nil {
+		return withHint(fmt.Errorf("--admin-socket: %w", err), "set --admin-socket to a short absolute path"+unused)
+	}
+	if err := preflight.SocketPath(o.spireSocket); o.spireSocket != "" && err != nil {
+		return withHint(fmt.Errorf("--spire-socket: %w", err), "move the SPIRE agent's socket"+unused)
+	}
+	egress := cmp.Or(o.egress, "127.0.0.1")
+	if ip, err := netip.ParseAddr(egress); err != nil || !ip.IsLoopback() {
+		return fmt.Errorf("--egress-address: %q is not a loopback IP address, such as 127.0.0.2", egress)
+	}
+	if o.envoy == "" { // Envoy may run in a container, or replace a proxy that still uses the egress address
+		return nil
+	}
+	if err := preflight.Envoy(ctx, o.envoy, (*exec.Cmd).Run); err != nil {
+		return withHint(fmt.Errorf("--envoy: %w", err), preflight.GetEnvoy+", and set --envoy to the path of the executable"+unused)
+	}
+	if err := preflight.Ports(egress, xds.EgressPort); err != nil {
+		return withHint(fmt.Errorf("--egress-address: %w", err), "set --egress-address to an unused loopback address, such as 127.0.0.2"+unused)
+	}
+	return nil
+}
+
+// noteMissingEnvoy explains where to get Envoy if the command that bootstrap prints would not find it. A missing
+// Envoy is not an error, because Envoy may run in a container.
+func (a *app) noteMissingEnvoy(o bootstrapOptions) {
+	if _, err := exec.LookPath("envoy"); err != nil && o.envoy == "" {
+		a.note("envoy is not on the PATH; if it is not installed elsewhere, %s", preflight.GetEnvoy)
+	}
+}
+
+// These constants name the files that "ztctl bootstrap" writes, each with mode 0600. Envoy does not read
+// nodeFile or rootsFile. It reads copies of the same certificates, in its own format, from xds.NodeFile and
+// xds.ControlBundleFile.
+const (
+	bootstrapFile = "bootstrap.json"
+	nodeFile      = "node.pem" // key and certificate, used for renewals
+	rootsFile     = "roots.pem"
+	instanceFile  = "instance.json"
+	pendingFile   = "enrolling.json" // exists only during enrollment
+)
+
+// The instance type is the content of instance.json, which describes how the instance is registered. The file
+// is written last, so its presence shows that the directory is complete.
+type instance struct {
+	Instance      string `json:"instance"`
+	Workload      string `json:"workload"`
+	TrustDomain   string `json:"trustDomain"`
+	Address       string `json:"address"`
+	EgressAddress string `json:"egressAddress"`
+	BindAddress   bool   `json:"bindAddress"`
+	PublicRoots   string `json:"publicRoots,omitempty"` // path of the host's public CA bundle at enrollment
+	SPIRESocket   string `json:"spireSocket,omitempty"`
+	AdminSocket   string `json:"adminSocket"`
+	nodeclient.ServerList
+	Zone   string `json:"zone,omitempty"`
+	Weight uint32 `json:"weight,omitempty"` // load balancing weight; 0 means the default of 100
+
+	EnvoyMemory uint32 `json:"envoyMemory,omitempty"` // limit of Envoy's heap in MiB; 0 means defaultEnvoyMemory
+}
+
+// defaultEnvoyMemory is in MiB. The command cannot derive the limit, because it does not know where Envoy will run.
+const defaultEnvoyMemory = 2048
+
+func (in instance) subject() nodeclient.Subject {
+	return nodeclient.Subject{TrustDomain: in.TrustDomain, Workload: in.Workload, Instance: in.Instance}
+}
+
+// write writes all of the instance's files to dir.
+func (in instance) write(dir string, certificates nodeclient.Certificates) error {
+	bootstrap, err := xds.Bootstrap(xds.BootstrapConfig{
+		TrustDomain: in.TrustDomain, Workload: in.Workload, Servers: in.Sorted(), NearServers: in.Near, AdminSocket: in.AdminSocket,
+		Instance: xds.Instance{
+			ID: in.Instance, Address: in.Address, Egress: in.EgressAddress, Secrets: xds.FromADS,
+			Features: xds.Features{InternalListeners: true, SPIRE: in.SPIRESocket != "", CountsTraffic: true, IsolatesStreams: true},
+		},
+		NodeDir: dir, BindAddress: in.BindAddress, PublicRoots: in.PublicRoots, SPIRESocket: in.SPIRESocket,
+		MaxHeap: uint64(cmp.Or(in.EnvoyMemory, defaultEnvoyMemory)) << 20,
+	})
+	if err != nil {
+		return err
+	}
+	roots := identity.EncodePEM(certificates.Roots)
+	bundle, err := xds.File(xds.ControlBundle(in.TrustDomain, roots))
+	if err != nil {
+		return err
+	}
+	asJSON, err := json.MarshalIndent(in, "", "  ")
+	if err != nil {
+		return err
+	}
+	for _, f := range []struct {
+		name    string
+		content []byte
+	}{
+		{rootsFile, roots},
+		{xds.ControlBundleFile, bundle},
+		{bootstrapFile, bootstrap},
+	} {
+		if err := replaceChanged(filepath.Join(dir, f.name), f.content); err != nil {
+			return err
+		}
+	}
+	if err := certificates.Node.Save(filepath.Join(dir, nodeFile)); err != nil {
+		return err
+	}
+	if err := writeNode(dir, certificates.Node); err != nil {
+		return err
+	}
+	return replaceChanged(filepath.Join(dir, instanceFile), append(asJSON, '\n'))
+}
+
+// writeNode writes the node certificate and its key to the single file that Envoy watches.
+func writeNode(dir string, pair *identity.KeyPair) error {
+	key, err := pair.Key.PEM()
+	if err != nil {
+		return err
+	}
+	file, err := xds.File(xds.Node(identity.EncodePEM(pair.Chain), key.Reveal()))
+	if err != nil {
+		return err
+	}
+	return replaceChanged(filepath.Join(dir, xds.NodeFile), file)
+}
+
+// loadInstance reads the instance and its certificates from a directory created by instance.write.
+func loadInstance(dir string) (in instance, certificates nodeclient.Certificates, err error) {
+	raw, err := os.ReadFile(filepath.Join(dir, instanceFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return in, certificates, withHint(fmt.Errorf("%s does not contain an enrolled instance", dir), "enroll an instance first; see \"ztctl bootstrap --help\"")
+	}
+	if err != nil {
+		return in, certificates, err
+	}
+	if err := json.Unmarshal(raw, &in); err != nil {
+		return in, certificates, fmt.Errorf("%s: %w", filepath.Join(dir, instanceFile), err)
+	}
+	if certificates.Node, err = identity.LoadKeyPair(filepath.Join(dir, nodeFile)); err != nil {
+		return in, certificates, err
+	}
+	if raw, err = os.ReadFile(filepath.Join(dir, rootsFile)); err != nil {
+		return in, certificates, err
+	}
+	certificates.Roots, err = identity.ParsePEM(raw)
+	return in, certificates, err
+}
+
+// replaceChanged writes content to path unless the file already has that content. Skipping the write avoids
+// needless notifications to programs that watch the file.
+func replaceChanged(path string, content []byte) error {
+	if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, content) {
+		return nil
+	}
+	return privatefile.Write(path, content)
 }

@@ -19,9 +19,6 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// replaceExpiredRoot is the start of the hints for credentials whose root has expired.
-const replaceExpiredRoot = "to replace an expired root, stop all servers and run \"ztd recover\" on one of them (docs/operations/ca.md)."
-
 func (a *app) newCA() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "ca", Short: "Inspect and rotate the certificate authority", Args: cli.KnownCommand, RunE: showHelp,

@@ -1,14 +1,134 @@
 package main
 
 import (
+	"context"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/rogpeppe/go-internal/diff"
 
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
+
+// The impact interface is the server's response to a change or to a dry run. It describes the changed
+// documents and the effect on running instances.
+type impact interface {
+	GetChanges() []*ztv1.Change
+	GetWarnings() []*ztv1.Problem
+	GetResumed() []*ztv1.InstanceRef
+	GetRemoved() []*ztv1.RemovedInstance
+}
+
+// printPlan prints the changes, affected instances and warnings in p. JSON and YAML output contains all of these, so
+// for those formats it only warns about erased secrets.
+func (a *app) printPlan(p impact) {
+	if a.settings.Output != "table" {
+		a.printWarnings(erasures(p))
+		return
+	}
+	a.printChanges(p.GetChanges())
+	a.printInstances(p)
+	a.printWarnings(problemsFromProto(p.GetWarnings()))
+}
+
+// erasures returns the warnings about the secrets that a change erases.
+func erasures(p impact) spec.Problems {
+	return slices.DeleteFunc(problemsFromProto(p.GetWarnings()), func(w spec.Problem) bool { return w.Code != spec.CodeValueErased })
+}
+
+// newErasures returns the erasures of a change that an earlier dry run did not announce.
+func newErasures(announced, p impact) spec.Problems {
+	known := erasures(announced)
+	return slices.DeleteFunc(erasures(p), func(w spec.Problem) bool {
+		return slices.ContainsFunc(known, func(k spec.Problem) bool { return k.Message == w.Message })
+	})
+}
+
+// printInstances prints the instances that a change resumes or stops. An instance resumes when its workload
+// is restored, and stops when its workload is removed.
+func (a *app) printInstances(p impact) {
+	eachWorkload(p.GetResumed(), func(workload string, instances []*ztv1.InstanceRef) {
+		fmt.Fprintf(a.out, "%s: %s\n", phrase.Count(len(instances), "instance of "+workload+" resumes", "instances of "+workload+" resume"), instanceList(instances))
+	})
+	eachWorkload(p.GetRemoved(), func(workload string, instances []*ztv1.RemovedInstance) {
+		fmt.Fprintf(a.out, "%s: %s\n", phrase.Count(len(instances), "instance of "+workload+" stops", "instances of "+workload+" stop"), instanceList(instances))
+		if until := instances[0].ResumesUntil; until != nil {
+			a.note("to undo the removal, restore the workload %s before %s; its instances will then resume", workload, until.AsTime().UTC().Format(time.RFC3339))
+		}
+	})
+}
+
+type instanceRef interface {
+	GetInstance() string
+	GetWorkload() string
+}
+
+// eachWorkload calls f with the instances of each workload. The instances must be sorted by
+// workload.
+func eachWorkload[I instanceRef](all []I, f func(workload string, instances []I)) {
+	for len(all) > 0 {
+		n := 1
+		for n < len(all) && all[n].GetWorkload() == all[0].GetWorkload() {
+			n++
+		}
+		f(printable(all[0].GetWorkload()), all[:n])
+		all = all[n:]
+	}
+}
+
+// instanceList formats the first maxInstances instance IDs, followed by the number of remaining instances.
+func instanceList[I instanceRef](instances []I) string {
+	var ids []string
+	for _, i := range instances[:min(len(instances), maxInstances)] {
+		ids = append(ids, printable(i.GetInstance()))
+	}
+	text := strings.Join(ids, ", ")
+	if more := len(instances) - len(ids); more > 0 {
+		text += fmt.Sprintf(" and %d more", more)
+	}
+	return text
+}
+
+// lossesText returns one line for each workload whose running instances lose access because of a change.
+func lossesText(losses []*ztv1.Loss) string {
+	var b strings.Builder
+	for _, l := range losses {
+		running := phrase.Count(int(l.Instances), "running instance", "running instances")
+		if l.Removed {
+			fmt.Fprintf(&b, "%s is removed, so its %s can no longer send or receive requests\n", l.Workload, running)
+		} else {
+			fmt.Fprintf(&b, "%s (%s) can no longer call %s\n", l.Workload, running, strings.Join(l.Services, ", "))
+		}
+	}
+	return b.String()
+}
+
+// printLosses prints a warning for each workload whose running instances lose access.
+func (a *app) printLosses(losses []*ztv1.Loss) {
+	for line := range strings.Lines(lossesText(losses)) {
+		a.note("warning: %s", printable(strings.TrimSuffix(line, "\n")))
+	}
+}
+
+// emptiedText returns one line for each emptied namespace, with the number of documents removed from it.
+func emptiedText(plan impact, namespaces []string) string {
+	removed := map[string]int{}
+	for _, c := range plan.GetChanges() {
+		removed[c.Namespace]++
+	}
+	var b strings.Builder
+	for _, ns := range namespaces {
+		if removed[ns] > 0 {
+			fmt.Fprintf(&b, "namespace %s loses all of its documents (%d)\n", ns, removed[ns])
+		}
+	}
+	return b.String()
+}
 
 // printChanges prints one line for each added, changed or removed document, and a diff for each changed
 // document:
@@ -68,5 +188,63 @@ func (a *app) printDiff(before, after string) {
 			line = a.paint(red, line)
 		}
 		fmt.Fprintln(a.out, "    "+line)
+	}
+}
+
+// confirmPlan asks whether to commit a printed plan, which causes the given harm or erases secrets.
+//
+// The base revisions guarantee that the commit changes the same documents as the plan. They do not cover the values of
+// Credentials, which someone may set while the user decides. After each answer, confirmPlan therefore repeats the dry
+// run, and asks again if the change would erase another secret.
+func (a *app) confirmPlan(ctx context.Context, terminal io.ReadWriter, plan impact, harm string, dryRun func() (impact, error)) (err error) {
+	erased := erasures(plan)
+	if a.settings.Output != "table" && (harm != "" || len(erased) > 0) { // stdout is reserved for the result
+		(&app{out: terminal}).printChanges(plan.GetChanges())
+	}
+	for ; harm != "" || len(erased) > 0; harm = "" {
+		for _, w := range erased {
+			harm += w.Message + "\n  " + w.Hint + "\n"
+		}
+		if err := confirm(ctx, terminal, harm, "commit", "committed"); err != nil {
+			return err
+		}
+		accepted := plan
+		if plan, err = dryRun(); err != nil {
+			return err
+		}
+		erased = newErasures(accepted, plan)
+	}
+	return nil
+}
+
+// documentChange is a change to one document, in a server's response or in a plan.
+type documentChange struct{ action, kind, namespace, name string }
+
+func changesOf(resp impact) (out []documentChange) {
+	for _, c := range resp.GetChanges() {
+		out = append(out, documentChange{c.Action, c.Kind, c.Namespace, c.Name})
+	}
+	return out
+}
+
+// requireChangesInScope returns an error if any of the changes is outside the namespace that -n selects.
+func (a *app) requireChangesInScope(changes []documentChange) error {
+	var outside []string
+	for _, c := range changes {
+		if !a.inScope(c.namespace) {
+			outside = append(outside, fmt.Sprintf("%s %s %s/%s", c.action, c.kind, c.namespace, c.name))
+		}
+	}
+	if outside == nil {
+		return nil
+	}
+	return withHint(fmt.Errorf("-n %s does not include all of this change, which would %s", a.settings.Scope, phrase.List(outside, 10)),
+		"nothing was changed; to apply the whole change, omit -n")
+}
+
+// warnChangesOutsideScope warns that a previewed change cannot be applied with the same -n.
+func (a *app) warnChangesOutsideScope(changes []documentChange) {
+	if err := a.requireChangesInScope(changes); err != nil {
+		a.note("warning: %s; to apply it, omit -n", printable(err.Error()))
 	}
 }

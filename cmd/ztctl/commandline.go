@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 )
 
@@ -37,23 +39,6 @@ func (a *app) replaceArg(old, arg string) {
 	}
 }
 
-// replaceFlag returns args with one flag replaced by another flag and value.
-func replaceFlag(args []string, old, flag, value string) []string {
-	var out []string
-	for i := 0; i < len(args); i++ {
-		switch {
-		case args[i] == old && i+1 < len(args):
-			i++
-			out = append(out, flag, value)
-		case strings.HasPrefix(args[i], old+"="):
-			out = append(out, flag, value)
-		default:
-			out = append(out, args[i])
-		}
-	}
-	return out
-}
-
 // forSameCluster builds a command line from the given words. It appends the --context and --config flags of
 // the current command line, so that the new command targets the same cluster.
 func (a *app) forSameCluster(words ...string) string {
@@ -69,3 +54,5 @@ func (a *app) forSameCluster(words ...string) string {
 	}
 	return strings.Join(words, " ")
 }
+
+func showHelp(cmd *cobra.Command, _ []string) error { return cmd.Help() }

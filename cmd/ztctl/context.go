@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -225,4 +227,22 @@ func (a *app) completeContexts(*cobra.Command, []string, string) ([]string, cobr
 		names = append(names, x.Name)
 	}
 	return names, cobra.ShellCompDirectiveNoFileComp
+}
+
+// readContexts reads the contexts file. It treats a missing file as empty.
+func (a *app) readContexts() (path string, all *identity.Contexts, err error) {
+	if path, err = a.settings.contextsFile(); err != nil {
+		return "", nil, err
+	}
+	all, err = identity.LoadContexts(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return path, &identity.Contexts{}, nil
+	}
+	return path, all, hintContextsError(path, err)
+}
+
+// checkCredential returns an error if the credential of x is malformed or has expired.
+func (a *app) checkCredential(x identity.Context) error {
+	_, err := client.TLSConfig(x, a.now)
+	return a.hintExpired(err)
 }

@@ -1,17 +1,28 @@
 package main
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -294,4 +305,236 @@ func (a *app) noteUnreachableHolders(servers []string) {
 	if len(servers) > 0 {
 		a.note("warning: the proxies that are connected to these unreachable servers cannot be checked: %s", printable(strings.Join(servers, ", ")))
 	}
+}
+
+// maxValue is the API's size limit for a credential's value.
+const maxValue = 64 << 10
+
+// readValue reads a credential's value from files, from the terminal or from standard input.
+func (a *app) readValue(ctx context.Context, c *client.Client, ref spec.Ref, o valueOptions) (value []byte, err error) {
+	if o.cert != "" || o.key != "" {
+		value, err = a.readCertificate(ctx, c, ref, o)
+	} else if o.file != "" && o.file != "-" {
+		value, err = readValueFile(ctx, "--from-file", o.file)
+	} else if terminal := openTerminal(false); terminal != nil {
+		defer terminal.Close()
+		value, err = a.promptValue(ctx, c, ref, terminal)
+	} else {
+		value, err = io.ReadAll(io.LimitReader(a.in, maxValue+1))
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case len(value) > maxValue:
+		return nil, withHint(fmt.Errorf("the value is larger than %d bytes", maxValue), "provide only the secret")
+	case len(bytes.TrimSpace(value)) == 0:
+		return nil, withHint(errors.New("the value is empty, so nothing was changed"),
+			"pass the value on standard input or with --from-file; to erase the value, run \"ztctl credential unset %s\"", ref)
+	}
+	return value, nil
+}
+
+// readCertificate returns the content of the files that --cert and --key name. The name "-" selects standard input.
+func (a *app) readCertificate(ctx context.Context, c *client.Client, ref spec.Ref, o valueOptions) (bundle []byte, err error) {
+	if o.cert == "" {
+		return nil, withHint(errors.New("--key requires --cert"), "pass the certificate chain to --cert; for a value of another type, use --from-file")
+	}
+	for _, in := range [][2]string{{"--cert", o.cert}, {"--key", o.key}} {
+		var part []byte
+		switch flag, name := in[0], in[1]; name {
+		case "":
+		case "-":
+			part, err = io.ReadAll(io.LimitReader(a.in, maxValue+1))
+		default:
+			part, err = readValueFile(ctx, flag, name)
+		}
+		if err != nil {
+			return nil, err
+		}
+		bundle = append(append(bundle, part...), '\n')
+	}
+	kind, err := a.credentialType(ctx, c, ref)
+	if err == nil && kind != spec.CredentialCertificate {
+		err = withHint(fmt.Errorf("--cert requires a certificate Credential, but %s has the type %s", ref, kind), "pass the value on standard input or with --from-file")
+	}
+	return bundle, err
+}
+
+func (a *app) credentialType(ctx context.Context, c *client.Client, ref spec.Ref) (string, error) {
+	resp, err := call(ctx, a, c.GetDocument, &ztv1.GetDocumentRequest{Kind: spec.KindCredential, Namespace: ref.Namespace, Name: ref.Name})
+	return spec.CredentialType(resp.GetDocument().GetDocument().GetCredential()), err
+}
+
+func readValueFile(ctx context.Context, flag, name string) ([]byte, error) {
+	f, err := wait.Until(ctx, func() (*os.File, error) { return os.Open(name) }) // opening a pipe waits for its writer
+	if failed, ok := errors.AsType[*fs.PathError](err); ok {
+		// The name is not quoted, because a user may have passed the secret in its place.
+		return nil, withHint(fmt.Errorf("cannot open the file that %s names: %w", flag, failed.Err), "pass the name of a file that contains the value")
+	} else if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(cli.Input(ctx, f), maxValue+1))
+}
+
+// promptValue asks for a value without displaying it. An AWS key has several parts, each with its own prompt.
+func (a *app) promptValue(ctx context.Context, c *client.Client, ref spec.Ref, terminal *os.File) ([]byte, error) {
+	kind, err := a.credentialType(ctx, c, ref)
+	if err != nil {
+		return nil, err
+	}
+	switch kind {
+	case spec.CredentialCertificate:
+		return nil, withHint(errors.New("a certificate cannot be typed at a prompt"), "run \"ztctl credential set %s --cert FILE --key FILE\"", ref)
+	case spec.CredentialHeader:
+		return promptHidden(ctx, terminal, "Value of "+ref.String())
+	case spec.CredentialOAuth, spec.CredentialLoginClient:
+		return promptHidden(ctx, terminal, "Client secret of "+ref.String())
+	}
+	var lines []byte
+	for _, part := range [][2]string{
+		{"AWS_ACCESS_KEY_ID", "Access key ID"}, {"AWS_SECRET_ACCESS_KEY", "Secret access key"}, {"AWS_SESSION_TOKEN", "Session token (optional)"},
+	} {
+		text, err := promptHidden(ctx, terminal, part[1])
+		if err != nil {
+			return nil, err
+		}
+		lines = fmt.Appendf(lines, "%s=%s\n", part[0], text)
+	}
+	return lines, nil
+}
+
+// promptHidden reads one line without echo. It restores the terminal's settings even if ctx is canceled.
+func promptHidden(ctx context.Context, terminal *os.File, prompt string) ([]byte, error) {
+	fd := int(terminal.Fd())
+	settings, err := term.GetState(fd)
+	if err != nil {
+		return nil, err
+	}
+	fmt.Fprintf(readWriter(terminal), "%s: ", prompt)
+	line, err := wait.Until(ctx, func() ([]byte, error) { return term.ReadPassword(fd) })
+	fmt.Fprintln(readWriter(terminal))
+	return line, errors.Join(err, term.Restore(fd, settings))
+}
+
+// awaitHolders waits until the proxies have a committed change to a value, and prints the result. As for a revision,
+// disconnected instances must confirm the change too, unless beforeProxies says that none of them has run yet.
+func (a *app) awaitHolders(ctx context.Context, c *client.Client, w waitOptions, committed *ztv1.CredentialStatus, beforeProxies bool) error {
+	done := "the value of " + committed.GetCredential() + " is erased"
+	if committed.GetVersion() > 0 {
+		done = fmt.Sprintf("version %d of %s is stored", committed.Version, committed.Credential)
+	}
+	if w.skip || committed.GetType() == spec.CredentialLoginClient { // only the servers use a client secret
+		return a.printValueChange(committed, "%s", done)
+	}
+	awaited := func(s *ztv1.CredentialStatus) []*ztv1.CredentialHolder {
+		if beforeProxies {
+			return lagging(s)
+		}
+		return append(lagging(s), disconnected(s)...)
+	}
+	last, unreachable, err := a.pollHolders(ctx, c, w.timeout, committed, awaited)
+	a.noteUnreachableHolders(unreachable)
+	if last != nil && len(awaited(last)) == 0 && (last.Version == 0) == (committed.Version == 0) {
+		for _, line := range holderProblems(disconnected(last)) {
+			a.note("%s; it will receive the value when it connects", line)
+		}
+		if len(last.Holders) == 0 {
+			return a.printValueChange(last, "%s; no connected proxy needs it", done)
+		}
+		return a.printValueChange(last, "%s, and confirmed by %s", done, phrase.Count(len(last.Holders), "proxy", "proxies"))
+	}
+	if perr := a.printValueChange(cmp.Or(last, committed), "%s", done); perr != nil {
+		return perr
+	}
+	hint := "run \"ztctl credential list %s\" to check the proxies"
+	switch {
+	case ctx.Err() != nil:
+		err = fmt.Errorf("interrupted while waiting for the proxies; %s", done)
+	case last == nil:
+		err = fmt.Errorf("%s, but no server reported which proxies have the change: %w", done, a.explain(err))
+	case (last.Version == 0) != (committed.Version == 0):
+		err = fmt.Errorf("another change to the value of %s has followed this one", committed.Credential)
+	default:
+		late, all := awaited(last), len(last.Holders)+len(last.Disconnected)
+		if len(last.Disconnected) > 0 {
+			hint = "a disconnected proxy may use the previous value until it reconnects; use \"ztctl deregister\" to remove " +
+				"an instance that is permanently gone; " + hint
+		}
+		err = fmt.Errorf("%d of %s did not confirm the change\n%s", len(late), phrase.Count(all, "proxy", "proxies"), strings.Join(holderProblems(withReasons(late)), "\n"))
+	}
+	return &codedError{exitUnconfirmed, withHint(err, hint, committed.Credential)}
+}
+
+// pollHolders reads a Credential's status until no holder is awaited or the timeout expires. It returns the last status,
+// which is nil if there was none, the servers that were unreachable, and the last error.
+func (a *app) pollHolders(ctx context.Context, c *client.Client, timeout time.Duration, committed *ztv1.CredentialStatus,
+	awaited func(*ztv1.CredentialStatus) []*ztv1.CredentialHolder,
+) (last *ztv1.CredentialStatus, unreachable []string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	namespace, name, _ := strings.Cut(committed.GetCredential(), "/")
+	explain := time.After(nackSettleTime) // an earlier problem may refer to the previous value
+	for pause := 5 * time.Millisecond; ; pause = min(pause*3/2, 500*time.Millisecond) {
+		var resp *ztv1.ListCredentialsResponse
+		resp, err = c.ListCredentials(ctx, &ztv1.ListCredentialsRequest{Namespace: namespace, Name: name})
+		switch {
+		case status.Code(err) == codes.PermissionDenied, status.Code(err) == codes.Unauthenticated:
+			return last, unreachable, err
+		case err != nil:
+		case len(resp.Credentials) == 0: // the Credential was deleted
+			return &ztv1.CredentialStatus{Credential: committed.Credential}, nil, nil
+		default:
+			if last, unreachable = resp.Credentials[0], resp.Unreachable; len(awaited(last)) == 0 {
+				return last, unreachable, nil
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return last, unreachable, err
+		case <-explain:
+			for _, line := range holderProblems(awaited(last)) {
+				a.note("waiting for %s", line)
+			}
+		case <-time.After(pause):
+		}
+	}
+}
+
+// lagging returns the connected holders that are not known to use a Credential's current version.
+func lagging(c *ztv1.CredentialStatus) []*ztv1.CredentialHolder {
+	return slices.DeleteFunc(slices.Clone(c.GetHolders()), func(h *ztv1.CredentialHolder) bool {
+		return !h.Unconfirmed && (h.Version == c.Version || c.Version > 0 && h.Version > c.Version)
+	})
+}
+
+// disconnected returns the disconnected instances that need a Credential's value, each with that fact as its problem.
+func disconnected(c *ztv1.CredentialStatus) (out []*ztv1.CredentialHolder) {
+	for _, h := range c.GetDisconnected() {
+		out = append(out, &ztv1.CredentialHolder{Workload: h.Workload, Instance: h.Instance, Problem: "the proxy is not connected"})
+	}
+	return out
+}
+
+// withReasons returns copies of lagging holders in which every holder has a problem.
+func withReasons(late []*ztv1.CredentialHolder) (out []*ztv1.CredentialHolder) {
+	for _, h := range late {
+		out = append(out, &ztv1.CredentialHolder{Workload: h.Workload, Instance: h.Instance, Problem: cmp.Or(h.Problem, "no confirmation has arrived")})
+	}
+	return out
+}
+
+// holderProblems returns one line for each workload and problem, sorted.
+func holderProblems(holders []*ztv1.CredentialHolder) (lines []string) {
+	instances := map[[2]string][]string{}
+	for _, h := range holders {
+		if key := [2]string{h.Workload, h.Problem}; h.Problem != "" {
+			instances[key] = append(instances[key], h.Instance)
+		}
+	}
+	for key, ids := range instances {
+		lines = append(lines, printable(fmt.Sprintf("%s (%s): %s", key[0], phrase.List(ids, 3), key[1])))
+	}
+	slices.Sort(lines)
+	return lines
 }

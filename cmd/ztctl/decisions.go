@@ -18,7 +18,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
-	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clusterread"
 	"github.com/ztmesh/ztmesh/controlplane/records"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -299,19 +298,4 @@ func (a *app) noteMissingRecords(c *ztv1.DecisionCoverage, since time.Time) {
 		}
 		a.note("%s", printable(text))
 	}
-}
-
-// eachDecision calls f for each decision record that matches req, in no particular order. It returns a
-// summary of how complete the records are. It stops at the first error from f.
-func (a *app) eachDecision(ctx context.Context, c *client.Client, req *ztv1.ListDecisionsRequest, f func(*ztv1.DecisionRecord) error) (*ztv1.DecisionCoverage, error) {
-	coverage, err := a.reader(c).Decisions(ctx, req, f)
-	switch {
-	case errors.Is(err, clusterread.ErrSilent):
-		return nil, withHint(err, "specify a shorter period, or check the servers with \"ztctl members list\"")
-	case errors.Is(err, clusterread.ErrClosed):
-		return nil, withHint(err, "try again")
-	case errors.Is(err, clusterread.ErrNoRecords):
-		return nil, withHint(err, "upgrade the servers, or run \"ztctl denied\" to see recent denials")
-	}
-	return coverage, a.explain(err)
 }

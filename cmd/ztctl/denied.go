@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/controlplane/policy"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -164,12 +166,6 @@ func (a *app) noteMissingReports(resp *ztv1.ListDeniedResponse) {
 	}
 }
 
-func (a *app) noteUnreachable(servers []string) {
-	for _, s := range servers {
-		a.note("server %s did not respond, so reports from its proxies are missing", printable(s))
-	}
-}
-
 // deniedRow returns the table cells for a denial, from the COUNT column through the HINT column.
 func deniedRow(d *ztv1.Denial, trustDomain string) []string {
 	called := cmp.Or(d.Service, calledOutside(d.Host, d.Dialed))
@@ -272,13 +268,76 @@ func (a *app) printNewDenials(denied []*ztv1.Denial, printed map[string]time.Tim
 	return nil
 }
 
-// workloadName returns namespace/name if id is the SPIFFE ID of a workload in trustDomain. It returns any
-// other ID unchanged.
-func workloadName(trustDomain, id string) string {
-	if rest, ok := strings.CutPrefix(id, "spiffe://"+trustDomain+"/ns/"); ok {
-		if ns, name, ok := strings.Cut(rest, "/sa/"); ok {
-			return ns + "/" + name
+// takePassed removes the calls that were passed through from a response, and returns them.
+func takePassed(resp *ztv1.ListDeniedResponse) (passed []*ztv1.Denial) {
+	resp.Denied = slices.DeleteFunc(resp.Denied, func(d *ztv1.Denial) bool {
+		if d.Passed {
+			passed = append(passed, d)
+		}
+		return d.Passed
+	})
+	return passed
+}
+
+// withPassed returns the structured output of "ztctl denied". The passed calls get a list of their own, so that scripts
+// do not take them for denials.
+func withPassed(resp *ztv1.ListDeniedResponse, passed []*ztv1.Denial) (any, error) {
+	if len(passed) == 0 {
+		return resp, nil
+	}
+	var out, other map[string]json.RawMessage
+	for into, from := range map[*map[string]json.RawMessage]*ztv1.ListDeniedResponse{&out: resp, &other: {Denied: passed}} {
+		raw, err := toJSON(from)
+		if err == nil {
+			err = json.Unmarshal(raw, into)
+		}
+		if err != nil {
+			return nil, err
 		}
 	}
-	return id
+	out["passed"] = other["denied"]
+	return out, nil
+}
+
+// printPassed prints the section for the calls that were passed through.
+func (a *app) printPassed(passed []*ztv1.Denial, trustDomain string) error {
+	if len(passed) == 0 {
+		return nil
+	}
+	var rows [][]string
+	for _, d := range passed {
+		cells := deniedRow(d, trustDomain)
+		rows = append(rows, slices.Concat([]string{a.age(d.Last)}, cells[:4], cells[5:])) // all rows have the same reason
+	}
+	fmt.Fprintln(a.out, "\nThese calls were passed through without a grant. \"otherDestinations: refuse\" would deny them:")
+	return a.printTable("AGO COUNT CALLER CALLED REQUEST HINT", rows)
+}
+
+// calledOutside returns the destination of a call that matches no service. The recorded host lacks a default port, and
+// the dialed destination lacks the name if only its address can be added to the spec.
+func calledOutside(host string, dialed *ztv1.DialedDestination) string {
+	if dialed.GetHost() == "" && strings.Trim(host, "[]") != dialed.GetAddress() || dialed == nil {
+		return host
+	}
+	return policy.DialOf(dialed).String()
+}
+
+// dialText describes a call that leaves the mesh and has no recorded HTTP method.
+func dialText(service string, dialed *ztv1.DialedDestination) string {
+	what := strings.ToUpper(dialed.Protocol) + " connection"
+	if dialed.Protocol == policy.UDP {
+		return "(UDP packets)"
+	} else if service != "" {
+		what += " to " + policy.DialOf(dialed).String()
+	}
+	return "(" + what + ")"
+}
+
+// resolveService returns a service's name as namespace/name. It returns an empty name unchanged.
+func (a *app) resolveService(name string, list nameLister) (string, error) {
+	if name == "" || strings.Contains(name, "/") {
+		return name, nil
+	}
+	namespace, err := a.serviceNamespace(name, list)
+	return namespace + "/" + name, err
 }

@@ -6,31 +6,12 @@ import (
 	"net"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 )
-
-// sink is a buffer that a test can read while a command writes to it.
-type sink struct {
-	mu   sync.Mutex // guards text
-	text strings.Builder
-}
-
-func (s *sink) Write(b []byte) (int, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.text.Write(b)
-}
-
-func (s *sink) String() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.text.String()
-}
 
 const deniedSpec = `apiVersion: ztmesh.dev/v1alpha1
 kind: Workload

@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
-	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clusterread"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -98,25 +97,6 @@ func (a *app) getAll(ctx context.Context, k spec.Kind, stale bool) error {
 	})
 }
 
-// listDocuments returns the documents that match req, following pagination. It starts over if the spec
-// changes between pages, so all documents come from the same revision.
-func (a *app) listDocuments(ctx context.Context, c *client.Client, req *ztv1.ListDocumentsRequest) ([]*ztv1.StoredDocument, *ztv1.Staleness, error) {
-	all, err := a.listAllDocuments(ctx, c, req)
-	return all.GetDocuments(), all.GetStaleness(), err
-}
-
-// listAllDocuments is like listDocuments, but returns the whole response. The response also includes the
-// revisions that the documents come from.
-func (a *app) listAllDocuments(ctx context.Context, c *client.Client, req *ztv1.ListDocumentsRequest) (*ztv1.ListDocumentsResponse, error) {
-	all, err := a.reader(c).Documents(ctx, req)
-	return all, a.explain(err)
-}
-
-// reader returns a Reader that uses the given client.
-func (a *app) reader(c *client.Client) clusterread.Reader {
-	return clusterread.Reader{API: c, Timeout: a.settings.RequestTimeout, Retry: c.RetryRead}
-}
-
 // printDocuments prints documents in the selected output format. YAML output uses the syntax of spec files,
 // and JSON output has the same structure. The JSON output is one object if the single parameter is true, and
 // an array otherwise.
@@ -153,4 +133,34 @@ func (a *app) printDocuments(docs []*ztv1.StoredDocument, single bool) error {
 		return a.printJSON(b.Bytes())
 	}
 	return a.printJSON(append(append([]byte{'['}, b.Bytes()...), ']'))
+}
+
+// parseKind returns the document kind for a name that the user typed. It accepts the kind's full name, its
+// short name and the plural of either. Matching is case-insensitive.
+func parseKind(alias string) (spec.Kind, error) {
+	var all []string
+	for _, name := range spec.Kinds() {
+		k, _ := spec.LookupKind(name)
+		aliases := []string{strings.ToLower(name), k.Plural()}
+		if k.Short != "" {
+			aliases = append(aliases, k.Short, k.Short+"s")
+			name = fmt.Sprintf("%s (%s)", name, k.Short)
+		}
+		if slices.Contains(aliases, strings.ToLower(alias)) {
+			return k, nil
+		}
+		all = append(all, name)
+	}
+	return spec.Kind{}, withHint(fmt.Errorf("unknown kind %q", alias), "the valid kinds are %s", strings.Join(all, ", "))
+}
+
+// completeKind returns the kind names as shell completions for a command's first argument.
+func completeKind(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+	var names []string
+	if len(args) == 0 {
+		for _, name := range spec.Kinds() {
+			names = append(names, strings.ToLower(name))
+		}
+	}
+	return names, cobra.ShellCompDirectiveNoFileComp
 }

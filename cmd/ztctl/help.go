@@ -25,8 +25,6 @@ var suggestions = map[string]string{
 	"restore":  "use \"ztd restore\" to create a cluster from a backup, or \"ztctl rollback\" to restore an earlier spec",
 }
 
-func showHelp(cmd *cobra.Command, _ []string) error { return cmd.Help() }
-
 // exitCodesTopic returns the help topic shown by `ztctl help exit-codes`.
 func exitCodesTopic() *cobra.Command {
 	return &cobra.Command{

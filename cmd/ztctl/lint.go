@@ -113,3 +113,5 @@ func locateWarnings(warnings []policy.Warning, docs []*spec.Document) spec.Probl
 	}
 	return spec.Join(out)
 }
+
+func namespaceOfDocument(d *spec.Document) string { return d.Ref().Namespace }

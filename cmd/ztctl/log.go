@@ -1,8 +1,11 @@
 package main
 
 import (
+	"bufio"
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/controlplane/refusals"
 	"github.com/ztmesh/ztmesh/internal/auditlog"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -179,4 +183,323 @@ func (a *app) followStream(ctx context.Context, c *client.Client, filter *ztv1.L
 			}
 		}
 	}
+}
+
+// verifyOptions are the flags of `ztctl log verify`.
+type verifyOptions struct {
+	files    []string // exports to verify instead of the servers
+	before   []string // exports of earlier audit records, which each server's log must continue
+	head     string
+	issuance bool
+}
+
+func (a *app) newLogVerify() *cobra.Command {
+	var o verifyOptions
+	cmd := &cobra.Command{
+		Use:   "verify",
+		Short: "Verify the audit log on every server or in exported files",
+		Long: `verify reads the audit log and the journal of rejected calls from every server.
+It checks that each record links to the previous record and that all servers
+have the same records. It also compares the last record with the cluster's
+replicated state.
+
+After a restore from a backup, the servers have only the records written since
+the restore. Use --before with exports from the old cluster to check that the
+servers' logs continue from those exports.`,
+		Example: `  ztctl log verify
+  ztctl log verify --before january.log
+  ztctl log verify --issuance
+  ztctl log verify -f january.log -f february.log --head 812:9f2c...`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if len(o.files) > 0 {
+				return a.verifyExports(o.files, o.head)
+			}
+			return a.verifyServers(cmd.Context(), o)
+		},
+	}
+	f := cmd.Flags()
+	f.StringArrayVarP(&o.files, "file", "f", nil, "instead of the servers' logs, verify this `FILE`, written by \"ztctl log export\"; repeatable, oldest first")
+	f.StringArrayVar(&o.before, "before", nil, "check that the servers' logs continue from this `FILE`, written by \"ztctl log export\"; repeatable, oldest first")
+	f.StringVar(&o.head, "head", "", "check that the log still contains this record, given as the `RECORD:SHA256` head value that you saved earlier")
+	f.BoolVar(&o.issuance, "issuance", false, "also verify the issuance journals; requires the admin role")
+	return cmd
+}
+
+func (a *app) verifyServers(ctx context.Context, o verifyOptions) error {
+	var export *auditlog.Chain
+	if len(o.before) > 0 {
+		var err error
+		if export, err = a.readExports(o.before); err != nil {
+			return err
+		}
+	}
+	return a.withClient(func(c *client.Client) error {
+		servers, err := a.allServers(ctx, c)
+		if err != nil {
+			return err
+		}
+		var errs []error
+		var longest *auditlog.Chain
+		for _, s := range servers {
+			chain, err := a.verifyServer(ctx, s, export, longest, o.issuance)
+			errs = append(errs, err)
+			if chain != nil && (longest == nil || chain.Last() > longest.Last()) {
+				longest = chain
+			}
+		}
+		if longest != nil {
+			errs = append(errs, auditlog.CheckHeadIn(longest, export, o.head))
+		}
+		return errors.Join(errs...)
+	})
+}
+
+// verifyServer verifies all logs of one server and prints the outcome for each log. It returns the server's
+// audit log, or nil if the audit log is damaged. The returned error joins the failures of all logs.
+func (a *app) verifyServer(ctx context.Context, c client.Server, export, other *auditlog.Chain, issuance bool) (*auditlog.Chain, error) {
+	var errs []error
+	fail := func(err error) { errs = append(errs, fmt.Errorf("server %s: %w", c.Address, err)) }
+	chain, err := a.verifyAuditLog(ctx, c, c.Address, export)
+	if err == nil {
+		err = auditlog.CheckSame(other, chain)
+	}
+	if err != nil {
+		fail(err)
+	}
+	if first, last, err := auditlog.ReadRefusals(ctx, c, nil); err != nil {
+		fail(fmt.Errorf("refused calls: %w", err))
+	} else if last < first {
+		fmt.Fprintf(a.out, "server %s: refused calls: no lines to verify\n", c.Address)
+	} else {
+		fmt.Fprintf(a.out, "server %s: refused calls: lines %d to %d are intact\n", c.Address, first, last)
+	}
+	if issuance {
+		if lines, err := auditlog.VerifyIssuance(ctx, c); err != nil {
+			fail(fmt.Errorf("issuance journal: %w", err))
+		} else {
+			fmt.Fprintf(a.out, "server %s: issuance journal: %d lines are intact\n", c.Address, lines)
+		}
+	}
+	return chain, errors.Join(errs...)
+}
+
+// verifyAuditLog verifies one server's audit log and prints the range of records that it contains.
+func (a *app) verifyAuditLog(ctx context.Context, c ztv1.AdminServiceClient, address string, export *auditlog.Chain) (*auditlog.Chain, error) {
+	chain, deleted, err := auditlog.Read(ctx, c, nil)
+	if err != nil {
+		return nil, err
+	}
+	lost := uint64(0)
+	if export != nil {
+		if lost, err = chain.CheckContinues(export); err != nil {
+			return nil, err
+		}
+	}
+	fmt.Fprintf(a.out, "server %s: records %d to %d are intact; head %s\n", address, deleted+1, chain.Last(), chain.Head())
+	restore := chain.First()
+	switch {
+	case lost > 0:
+		fmt.Fprintf(a.out, "server %s: record %d marks a restore from a backup and links to the exported log; "+
+			"exported records %d to %d were written after the backup and are lost\n", address, restore, restore, restore+lost-1)
+	case export != nil:
+		fmt.Fprintf(a.out, "server %s: the audit log continues where the exported log ends\n", address)
+	case chain.StartsWithRestore() && restore > 1:
+		fmt.Fprintf(a.out, "server %s: record %d marks a restore from a backup; records up to %d are in the old cluster; "+
+			"to verify those records, pass the old cluster's exported log with --before\n", address, restore, restore-1)
+	}
+	return chain, nil
+}
+
+// allServers returns every server of the cluster, and prints a note for each advertised address that
+// it skips because the address is unreachable.
+func (a *app) allServers(ctx context.Context, c *client.Client) ([]client.Server, error) {
+	servers, skipped, err := c.Servers(ctx)
+	for _, cause := range skipped {
+		a.note("skipped server %v", cause)
+	}
+	return servers, a.explain(err)
+}
+
+func (a *app) newLogExport() *cobra.Command {
+	return &cobra.Command{
+		Use:     "export FILE",
+		Short:   "Verify the audit log and export it to a file, one record per line",
+		Example: `  ztctl log export audit.log`,
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withClient(func(c *client.Client) error {
+				f, err := os.OpenFile(args[0], os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+				if err != nil {
+					return err
+				}
+				out := bufio.NewWriter(f)
+				chain, err := auditlog.Export(cmd.Context(), c, out)
+				if err = errors.Join(err, out.Flush(), f.Sync(), f.Close()); err != nil {
+					return errors.Join(a.explain(err), os.Remove(args[0])) // a partial export could be mistaken for the complete log
+				}
+				fmt.Fprintf(a.out, "exported up to record %d; to verify the file later, save the head (last record number and hash): %s\n", chain.Last(), chain.Head())
+				return nil
+			})
+		},
+	}
+}
+
+// verifyExports verifies that the exported files form one continuous audit log.
+func (a *app) verifyExports(files []string, head string) error {
+	chain, err := a.readExports(files)
+	if err != nil {
+		return err
+	}
+	if err := chain.CheckHead(head); err != nil {
+		return err
+	}
+	fmt.Fprintf(a.out, "records %d to %d are intact; head %s\n", chain.First(), chain.Last(), chain.Head())
+	if head == "" {
+		fmt.Fprintln(a.out, "this does not prove that the log is complete or comes from your cluster; to verify "+
+			"both, pass --head with a record number and hash that you saved separately")
+	}
+	return nil
+}
+
+// readExports reads exported audit log files in order and verifies that they form one hash chain. Consecutive
+// files may conflict after a restore, because a restored cluster continues its audit log from the time of the
+// backup. In that case, readExports keeps the records of the later file. It reports the earlier file's
+// records from after the backup as lost.
+func (a *app) readExports(files []string) (*auditlog.Chain, error) {
+	chain := &auditlog.Chain{}
+	for _, name := range files {
+		if err := a.readExport(chain, name); err != nil {
+			return nil, err
+		}
+	}
+	if chain.Empty() {
+		return nil, errors.New("the files contain no audit records")
+	}
+	return chain, nil
+}
+
+func (a *app) readExport(chain *auditlog.Chain, name string) error {
+	f, err := os.Open(name)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return chain.AddExport(name, f, func(firstLost, lastLost uint64) {
+		fmt.Fprintf(a.out, "%s: record %d marks a restore from a backup; the old records %d to %d were written after the backup and are lost\n",
+			name, firstLost, firstLost, lastLost)
+	})
+}
+
+// serverRefusal is a rejected call and the ID of the server that rejected it.
+type serverRefusal struct {
+	Server string `json:"server"`
+	refusals.Record
+}
+
+func (a *app) newLogRefusals() *cobra.Command {
+	var limit uint32
+	var since time.Duration
+	var who, from string
+	cmd := &cobra.Command{
+		Use:   "refusals",
+		Short: "Show rejected API calls, with the caller, source address and count",
+		Example: `  ztctl log refusals --since 1h
+  ztctl log refusals --from 192.0.2.7 -o json`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			after := time.Time{}
+			if since > 0 {
+				after = a.now().Add(-since)
+			}
+			return a.logRefusals(cmd.Context(), int(limit), func(r refusals.Record) bool {
+				return !r.Last.Before(after) && strings.Contains(r.Who, who) && strings.Contains(r.From, from)
+			})
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&who, "who", "", "show only calls from callers whose SPIFFE ID contains this `TEXT`")
+	f.StringVar(&from, "from", "", "show only rejected calls whose source address contains this `TEXT`")
+	f.DurationVar(&since, "since", 0, "show only rejected calls made within this duration, such as 1h")
+	f.Uint32Var(&limit, "limit", 20, "maximum number of rows to show, newest first")
+	return cmd
+}
+
+func (a *app) logRefusals(ctx context.Context, limit int, wanted func(refusals.Record) bool) error {
+	return a.withClient(func(c *client.Client) error {
+		servers, err := a.allServers(ctx, c)
+		if err != nil {
+			return err
+		}
+		var output struct {
+			Refusals []serverRefusal `json:"refusals"`
+		}
+		output.Refusals = []serverRefusal{}
+		var errs []error                 // errors from servers that did not respond; results from the other servers are still shown
+		addressOf := map[string]string{} // keyed by server ID, because a server may have two addresses
+		for _, s := range servers {
+			_, _, err := auditlog.ReadRefusals(ctx, s, func(id string, line []byte) error {
+				if addressOf[id] == "" {
+					addressOf[id] = s.Address
+				}
+				r, err := refusals.Read(line)
+				if err == nil && wanted(r) && addressOf[id] == s.Address {
+					output.Refusals = append(output.Refusals, serverRefusal{id, r})
+				}
+				return err
+			})
+			if err != nil {
+				errs = append(errs, fmt.Errorf("server %s: %w", s.Address, err))
+			}
+		}
+		slices.SortStableFunc(output.Refusals, func(x, y serverRefusal) int { return y.Last.Compare(x.Last) })
+		output.Refusals = output.Refusals[:min(len(output.Refusals), limit)]
+		err = a.print(output, func() error {
+			return a.printTable("LAST COUNT SINCE SERVER WHO FROM WHAT CODE REASON", refusalRows(output.Refusals))
+		})
+		return errors.Join(append(errs, err)...)
+	})
+}
+
+func refusalRows(all []serverRefusal) (rows [][]string) {
+	for _, r := range all {
+		what := methodName(r.What)
+		if r.Lost > 0 {
+			what += fmt.Sprintf(" (and %d earlier calls that could not be recorded)", r.Lost)
+		}
+		rows = append(rows, []string{
+			r.Last.UTC().Format(time.RFC3339), strconv.FormatUint(r.Count, 10), r.First.UTC().Format(time.RFC3339),
+			r.Server[:min(len(r.Server), 8)], controlName(r.Who), r.From, what, r.Code, r.Reason,
+		})
+	}
+	return rows
+}
+
+func (a *app) newLogAccept() *cobra.Command {
+	req := &ztv1.AcceptJournalRequest{}
+	cmd := &cobra.Command{
+		Use:   "accept SERVER --reason TEXT",
+		Short: "Accept a server's modified issuance journal and resume signing",
+		Long: `Each server records the certificates that it signs in an issuance journal. If
+the journal does not match the cluster's record of it, the server stops signing
+certificates.
+
+accept marks the journal's current contents as valid and writes your reason to
+the audit log. The server resumes signing shortly afterward.
+
+Before you run accept, find out who changed the journal, because the server may
+have signed certificates that are not recorded anywhere.`,
+		Example: `  ztctl log accept 5f0c7e2a9b1d4c6e8f0a2b4c6d8e0f1a --reason "disk replaced, ticket 4711"`,
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.memberAction(cmd, args[0], "the issuance journal of %s was accepted", func(ctx context.Context, c *client.Client, id string) error {
+				req.Server = id
+				_, err := mutate(ctx, a, c.AcceptJournal, req)
+				return err
+			})
+		},
+	}
+	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to record in the audit log (required)")
+	_ = cmd.MarkFlagRequired("reason")
+	return cmd
 }

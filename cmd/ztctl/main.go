@@ -14,7 +14,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/signal"
 	"syscall"
@@ -23,8 +22,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/cmd/cli"
-	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/secret"
 )
 
@@ -60,68 +57,6 @@ func run() int {
 	}
 }
 
-// interruptGrace is how long an interrupted command has to report its outcome before the process exits.
-const interruptGrace = time.Second
-
-var errInterrupted = errors.New("interrupted")
-
-// Exit codes, which CI pipelines depend on.
-const (
-	exitOK          = 0
-	exitError       = 1
-	exitDenied      = 3 // a request is denied or undeliverable, a test failed, or a workload misses its outage target
-	exitUnconfirmed = 4 // a proxy or server has not confirmed the change, or a CA step was not completed
-	exitStale       = 5 // the base revision is stale because someone else applied a change first
-	exitUnknown     = 6 // the change may or may not take effect
-)
-
-// app holds the process-level state that all commands share.
-type app struct {
-	in       io.Reader
-	out, err io.Writer
-	now      func() time.Time
-	color    bool     // stdout is a terminal with color enabled
-	progress bool     // stderr is a terminal, so progress lines can be redrawn
-	args     []string // command-line arguments
-
-	browse   func(url string) error // opens a browser; nil if there is no display
-	screen   func() (int, int)      // returns the width and height of stdout; nil if stdout is not a terminal
-	running  context.Context        // canceled when the command is interrupted or exits
-	loggedIn identity.Context       // credentials from logging in with ZTCTL_TOKEN; empty until first needed
-
-	parsed *spec.ParseCache // nil unless the command reads two versions of a spec
-
-	settings     settingValues
-	loadSettings func() error // populates settings; called after the flags are parsed
-}
-
-// codedError is an error with a specific exit code. If the err field is nil, the command has already printed
-// its output, so no error message is needed.
-type codedError struct {
-	code int
-	err  error
-}
-
-func (e *codedError) Error() string {
-	if e.err == nil {
-		return fmt.Sprintf("exit code %d", e.code)
-	}
-	return e.err.Error()
-}
-
-func (e *codedError) Unwrap() error { return e.err }
-
-// withHint attaches a hint for the user to err.
-func withHint(err error, format string, args ...any) error { return cli.WithHint(err, format, args...) }
-
-// defaultHint attaches a hint to err unless err is nil or already has a hint.
-func defaultHint(err error, format string, args ...any) error {
-	if err == nil || len(cli.Hints(err)) > 0 {
-		return err
-	}
-	return withHint(err, format, args...)
-}
-
 // main runs one command line and returns its exit code.
 func (a *app) main(ctx context.Context, args, environ []string) int {
 	a.args, a.running = args, ctx
@@ -145,14 +80,6 @@ func (a *app) main(ctx context.Context, args, environ []string) int {
 	}
 	a.printError(err)
 	return exitCode(err)
-}
-
-func exitCode(err error) int {
-	var e *codedError
-	if errors.As(err, &e) {
-		return e.code
-	}
-	return exitError
 }
 
 // root builds the complete command tree.

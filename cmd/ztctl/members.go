@@ -3,9 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
-	"strconv"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -40,23 +37,6 @@ the same host name.`,
 	staleFlag(show, &stale)
 	cmd.AddCommand(show, a.newMemberRemove(), a.newMemberPromote(), a.newMemberDemote(), a.newMemberTransfer())
 	return cmd
-}
-
-// memberAction runs a membership change on one server and prints a confirmation. The member parameter is the
-// server name that the user typed. The done parameter is the confirmation's format string, with one verb for
-// the server name.
-func (a *app) memberAction(cmd *cobra.Command, member, done string, change func(ctx context.Context, c *client.Client, id string) error) error {
-	return a.withClient(func(c *client.Client) error {
-		id, err := a.resolveMember(cmd.Context(), c, member)
-		if err != nil {
-			return err
-		}
-		if err := change(cmd.Context(), c, id); err != nil {
-			return err
-		}
-		a.note(done, member)
-		return nil
-	})
 }
 
 func (a *app) newMemberRemove() *cobra.Command {
@@ -187,47 +167,4 @@ func (a *app) listMembers(ctx context.Context, stale bool) error {
 			return a.printMembers(resp.Members)
 		})
 	})
-}
-
-func (a *app) printMembers(members []*ztv1.Member) error {
-	var rows [][]string
-	names := memberNames(members)
-	for i, m := range members {
-		lag, skew := "", ""
-		if m.Lag != nil {
-			lag = strconv.FormatUint(*m.Lag, 10)
-		}
-		if m.ClockSkew != nil {
-			skew = m.ClockSkew.AsDuration().Round(time.Millisecond).String()
-		}
-		rows = append(rows, []string{
-			m.Id, memberRole(m), yesNo(m.Reachable), numberOrEmpty(m.Revision), lag, skew,
-			m.AdminAddress, m.NodeAddress, m.ClusterAddress, m.Version, numberOrEmpty(uint64(m.Format)), m.Zone, names[i],
-		})
-	}
-	if err := a.printTable("SERVER ROLE REACHABLE REVISION LAG SKEW ADMIN NODE CLUSTER VERSION FORMAT ZONE NAME", rows); err != nil {
-		return err
-	}
-	for _, m := range members {
-		if m.DiskFull {
-			fmt.Fprintln(a.out, a.paint(red, fmt.Sprintf("\nthe disk of server %s is nearly full; changes are rejected while that server is the leader", m.Id)))
-		}
-		if m.Differs {
-			fmt.Fprintln(a.out, a.paint(red, fmt.Sprintf("\nthe state of server %s differs from the other servers' state, so at least one server is "+
-				"serving incorrect data; see the log of server %[1]s for the diagnosis and next steps", m.Id)))
-		}
-	}
-	return nil
-}
-
-func memberRole(m *ztv1.Member) string {
-	switch {
-	case m.Leader:
-		return "leader"
-	case m.Voter:
-		return "voter"
-	case m.Replica:
-		return "replica"
-	}
-	return "joining"
 }

@@ -7,71 +7,23 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"text/tabwriter"
 	"time"
 	"unicode"
 
-	"golang.org/x/term"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
-
-// Conventions for all ztctl output:
-//
-//   - Stdout contains only the requested output, so that it can be piped. Progress, hints and
-//     errors go to stderr.
-//   - An error has the form "ztctl: <what is wrong>", in lower case and without a final period.
-//     If the user can fix it, a second line follows: "hint: <what to do>". All problems in a
-//     spec are printed, one per line: "file:line:column: code path: message (hint)".
-//   - A completed action is reported on one line in the past tense: "token written to t.txt".
-//   - Every command can run unattended. A command prompts the user only on a terminal, and --yes
-//     skips every request for confirmation.
-//   - Tables are sorted, have upper-case headers, and show "-" for an empty cell. Tables show
-//     ages ("4m"), whereas JSON and YAML output contains exact times.
-//   - Color never carries information that the text lacks. It is used only on terminals, and
-//     NO_COLOR disables it.
-//   - A secret is printed only by the command that creates it.
-
-// isTerminal reports whether f is a terminal.
-func isTerminal(f *os.File) bool {
-	info, err := f.Stat()
-	return err == nil && info.Mode()&os.ModeCharDevice != 0 && os.Getenv("TERM") != "dumb"
-}
-
-// screenOf returns a function that reports the current width and height of the terminal f. It returns nil if f is
-// not a terminal.
-func screenOf(f *os.File) func() (int, int) {
-	if !isTerminal(f) || !term.IsTerminal(int(f.Fd())) {
-		return nil
-	}
-	return func() (int, int) {
-		width, height, _ := term.GetSize(int(f.Fd())) // 0 if the size is unknown
-		return cmp.Or(width, 80), cmp.Or(height, 24)
-	}
-}
-
-// printError prints an error and its hints.
-func (a *app) printError(err error) {
-	var e *codedError
-	if errors.As(err, &e) && e.err == nil {
-		return
-	}
-	for _, line := range strings.Split(err.Error(), "\n") {
-		if line != "" {
-			fmt.Fprintf(a.err, "ztctl: %s\n", printable(line))
-		}
-	}
-	for _, hint := range cli.Hints(err) {
-		fmt.Fprintf(a.err, "hint: %s\n", printable(hint))
-	}
-}
 
 // note prints a line to stderr.
 func (a *app) note(format string, args ...any) { fmt.Fprintf(a.err, format+"\n", args...) }
@@ -181,20 +133,6 @@ func escapeUnsafe(raw []byte) []byte {
 	return b.Bytes()
 }
 
-const (
-	red   = "\x1b[31m"
-	green = "\x1b[32m"
-	bold  = "\x1b[1m"
-)
-
-// paint returns s in the given color, or unchanged if color is disabled.
-func (a *app) paint(color, s string) string {
-	if !a.color {
-		return s
-	}
-	return color + s + "\x1b[0m"
-}
-
 // age returns the time since t in a short, human-readable form.
 func (a *app) age(t *timestamppb.Timestamp) string {
 	if t == nil {
@@ -229,4 +167,50 @@ func yesNo(b bool) string {
 		return "yes"
 	}
 	return "no"
+}
+
+// numberOrEmpty formats n. It returns "" for 0, which means unknown.
+func numberOrEmpty(n uint64) string {
+	if n == 0 {
+		return ""
+	}
+	return strconv.FormatUint(n, 10)
+}
+
+func verdict(allowed bool) string {
+	if allowed {
+		return "allow"
+	}
+	return "deny"
+}
+
+func someOf(items []string) string {
+	return phrase.List(items, maxNamed)
+}
+
+// maxNamed is the maximum number of list items in a human-readable plan. JSON output includes all items.
+const maxNamed = 12
+
+// maxInstances is the maximum number of instance IDs listed on one line. JSON output includes all instances.
+const maxInstances = 10
+
+// printStatusWarnings prints each warning with its hint.
+func (a *app) printStatusWarnings(warnings []*ztv1.Warning) {
+	for _, w := range warnings {
+		fmt.Fprintf(a.out, "\n%s\n", a.paint(red, printable("warning: "+w.Message)))
+		if w.Hint != "" {
+			fmt.Fprintln(a.out, printable("  "+w.Hint))
+		}
+	}
+}
+
+// mustNotExist returns an error if path exists. Call it before asking a server to issue a credential that
+// will be written to path, so that the server does not issue a credential that cannot be saved.
+func mustNotExist(path string) error {
+	if _, err := os.Lstat(path); err == nil {
+		return withHint(fmt.Errorf("%s already exists", path), "choose another file name, or remove the existing file first")
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
 }

@@ -244,35 +244,6 @@ func (a *app) planOnCluster(ctx context.Context, c *client.Client, change *plan.
 	return out, nil
 }
 
-// readStored reads the cluster's trust domain and spec into a plan.Change. It returns the server's response,
-// which contains the spec's revisions.
-func (a *app) readStored(ctx context.Context, c *client.Client, change *plan.Change) (*ztv1.ListDocumentsResponse, error) {
-	info, err := call(ctx, a, c.GetServerInfo, &ztv1.GetServerInfoRequest{})
-	if err != nil {
-		return nil, err
-	}
-	stored, err := a.listAllDocuments(ctx, c, &ztv1.ListDocumentsRequest{})
-	if err != nil {
-		return nil, err
-	}
-	change.TrustDomain, change.DefaultRouting = info.TrustDomain, info.DefaultRouting
-	for _, d := range stored.Documents {
-		doc, err := knownDocument(d.Document)
-		if err != nil {
-			return nil, fmt.Errorf("reading the cluster's spec: %w", err)
-		}
-		change.Stored = append(change.Stored, doc)
-	}
-	return stored, nil
-}
-
-// knownDocument converts a document received from a server. It returns an error if the document has a field
-// that this version of ztctl does not recognize.
-func knownDocument(d *ztv1.Document) (*spec.Document, error) {
-	doc, err := spec.Decode(spec.Canonical(&spec.Document{Document: d}))
-	return doc, defaultHint(err, "upgrade ztctl to the servers' version; run \"ztctl version\" to compare the versions")
-}
-
 // makePlan returns the plan for a change. It validates the change in parallel with computing the plan, and
 // prints any problems. If change.TrustDomain is empty because neither the cluster nor the files specify a
 // trust domain, makePlan uses the placeholder anyTrustDomain.

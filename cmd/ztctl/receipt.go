@@ -3,16 +3,12 @@ package main
 import (
 	"context"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
-	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -100,64 +96,4 @@ func (a *app) currentReceipt(ctx context.Context, c *client.Client, req *ztv1.Wa
 		return err
 	})
 	return r, err
-}
-
-// printReceipt prints a receipt as a table. Times are relative to the commit.
-func (a *app) printReceipt(r *ztv1.WatchReceiptResponse) error {
-	if len(r.GetProxies()) == 0 {
-		return nil
-	}
-	sinceCommit := func(t *timestamppb.Timestamp) string {
-		if t == nil {
-			return ""
-		}
-		return "+" + t.AsTime().Sub(r.Committed.AsTime()).Round(time.Millisecond).String()
-	}
-	var rows [][]string
-	for _, p := range r.Proxies {
-		var why []string
-		if p.Optional {
-			why = append(why, "optional")
-		}
-		for _, n := range p.Nacks {
-			why = append(why, nackText(n))
-		}
-		if len(p.Differs) > 0 {
-			why = append(why, "not in effect yet: "+strings.Join(p.Differs, ", "))
-		}
-		rows = append(rows, []string{
-			p.Workload, p.Instance, p.State, sinceCommit(p.SentAt), sinceCommit(p.AckedAt), sinceCommit(p.EnforcedAt), strings.Join(why, "; "),
-		})
-	}
-	if err := a.printTable("WORKLOAD INSTANCE STATE SENT ACKED ENFORCED WHY", rows); err != nil {
-		return err
-	}
-	for _, p := range r.Proxies {
-		for _, c := range p.Cuts {
-			fmt.Fprintf(a.out, "%s %s terminated %s from %s to port %s; the last connection ended %s after the commit\n", p.Workload, p.Instance,
-				phrase.Count(int(c.Connections), "open connection", "open connections"), printable(c.Caller), c.Port,
-				strings.TrimPrefix(sinceCommit(c.LastAt), "+"))
-		}
-	}
-	if r.Closed > 0 {
-		fmt.Fprintf(a.out, "%s lost access; proxies that confirmed the revision will close the affected connections by %s\n",
-			phrase.Count(int(r.Closed), "caller-port pair", "caller-port pairs"), r.NoneOpenAfter.AsTime().Format(time.RFC3339))
-	}
-	if r.Complete && slices.ContainsFunc(r.Proxies, (*ztv1.ProxyReceipt).GetOptional) {
-		a.note("the optional proxies belong to other namespaces and are not enforcing the revision yet; " +
-			"until they do, their workloads may still accept a caller that the revision blocks or removes")
-	}
-	if r.Omitted > 0 {
-		a.note("%d more proxies are counted but not listed; run \"ztctl receipt %d --all\" to list them", r.Omitted, r.Revision)
-	}
-	for _, s := range r.Unreachable {
-		a.note("server %s did not respond, so the proxies connected to that server count as unconfirmed", printable(s))
-	}
-	return nil
-}
-
-// nackText formats a NACK as the rejected resource followed by Envoy's error message.
-func nackText(n *ztv1.Nack) string {
-	kind := n.TypeUrl[strings.LastIndexByte(n.TypeUrl, '.')+1:]
-	return strings.TrimSpace(kind+" "+n.Resource) + ": " + n.Message
 }

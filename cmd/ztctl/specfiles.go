@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -16,10 +17,37 @@ import (
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
 
+	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/parallel"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
+
+const fixProblems = "each line shows the location of a problem and how to fix it; see docs/reference/problems.md for the problem codes"
+
+// loadSpec reads the files as a complete spec, and returns their documents and a policy index. It prints
+// every problem that it finds.
+func (a *app) loadSpec(paths []string) ([]*spec.Document, *policy.Index, error) {
+	_, docs, problems, err := a.parseSpec(paths)
+	if err != nil {
+		return nil, nil, err
+	}
+	if problems = spec.Join(problems, spec.Check(docs, "")); len(problems) > 0 {
+		a.printProblems(problems)
+		return nil, nil, withHint(errors.New(phrase.Count(len(problems), "problem", "problems")), fixProblems)
+	}
+	return docs, newIndex(docs), nil
+}
+
+// anyTrustDomain is a placeholder trust domain for specs without a Mesh document. Any value works, because
+// the verdicts of such a spec do not depend on the trust domain.
+const anyTrustDomain = "mesh.invalid"
+
+// newIndex builds a policy index from docs.
+func newIndex(docs []*spec.Document) *policy.Index {
+	return policy.New(cmp.Or(spec.MeshOf(docs).GetTrustDomain(), anyTrustDomain), docs)
+}
 
 // maxSpecBytes is the server's limit on the total size of the files in one apply.
 const maxSpecBytes = 64 << 20
@@ -284,4 +312,21 @@ func startsWith(path string, test func(head []byte) bool) bool {
 	const headSize = 4 << 10
 	head, err := io.ReadAll(io.LimitReader(transform.NewReader(f, unicode.BOMOverride(transform.Nop)), headSize))
 	return err == nil && test(head)
+}
+
+// checkOneStdin returns an error if "-" (stdin) appears more than once in the file lists.
+func checkOneStdin(lists ...[]string) error {
+	all := slices.Concat(lists...)
+	if i := slices.Index(all, "-"); i >= 0 && slices.Contains(all[i+1:], "-") {
+		return withHint(errors.New("stdin can be read only once"), "pass - only once, and use file names for the other inputs")
+	}
+	return nil
+}
+
+func filesToProto(files []spec.File) []*ztv1.File {
+	var out []*ztv1.File
+	for _, f := range files {
+		out = append(out, &ztv1.File{Name: f.Name, Content: f.Content})
+	}
+	return out
 }

@@ -5,11 +5,11 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -191,24 +191,6 @@ func proxyState(p *ztv1.Proxy, newest uint64) string {
 	return "current"
 }
 
-// numberOrEmpty formats n. It returns "" for 0, which means unknown.
-func numberOrEmpty(n uint64) string {
-	if n == 0 {
-		return ""
-	}
-	return strconv.FormatUint(n, 10)
-}
-
-// printStatusWarnings prints each warning with its hint.
-func (a *app) printStatusWarnings(warnings []*ztv1.Warning) {
-	for _, w := range warnings {
-		fmt.Fprintf(a.out, "\n%s\n", a.paint(red, printable("warning: "+w.Message)))
-		if w.Hint != "" {
-			fmt.Fprintln(a.out, printable("  "+w.Hint))
-		}
-	}
-}
-
 // printSPIRE prints how many SPIRE registration entries match the spec, and any synchronization problems.
 func (a *app) printSPIRE(s *ztv1.SPIREStatus) {
 	if s == nil {
@@ -272,4 +254,28 @@ func (a *app) printFollowed(bundles []*ztv1.FollowedBundle) {
 		fmt.Fprintln(a.out, a.paint(red, printable(line+": "+b.Error)))
 		fmt.Fprintln(a.out, printable("  "+b.Hint))
 	}
+}
+
+// printCertificates prints the public certificates of gateways. Their problems are among the status warnings.
+func (a *app) printCertificates(certificates []*ztv1.GatewayCertificate) error {
+	if len(certificates) == 0 {
+		return nil
+	}
+	when := func(t *timestamppb.Timestamp, unset, passed string) string {
+		switch {
+		case t == nil:
+			return unset
+		case t.AsTime().Before(a.now()):
+			return passed
+		}
+		return "in " + a.timeLeft(t)
+	}
+	var rows [][]string
+	for _, c := range certificates {
+		rows = append(rows, []string{
+			c.Gateway, c.Name, c.Source, when(c.NotAfter, "missing", "expired"), when(c.RenewAt, "", "due"), phrase.List(c.Hosts, 3),
+		})
+	}
+	fmt.Fprintln(a.out)
+	return a.printTable("GATEWAY CERTIFICATE SOURCE EXPIRES RENEWAL HOSTS", rows)
 }

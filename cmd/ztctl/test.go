@@ -3,13 +3,16 @@ package main
 import (
 	"cmp"
 	"context"
+	"encoding/xml"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
@@ -181,40 +184,192 @@ func (a *app) failedTests(results []policy.TestResult) error {
 	return &codedError{exitDenied, withHint(err, "run \"ztctl can\" to explain the verdict for a single request")}
 }
 
-// subjectText describes a test's caller. If the test has an end user, the description includes that user.
-func subjectText(s *ztv1.Subject) string {
-	text := cmp.Or(s.GetWorkload(), s.GetGateway(), s.GetSpiffeId())
-	if u := s.GetUser(); u != nil {
-		text += " for " + u.Provider + ":" + u.Subject
+// loadStoredSpec is like loadSpec, but reads the documents stored in the cluster. It omits Blocks created
+// with ztctl block.
+func (a *app) loadStoredSpec(ctx context.Context) (docs []*spec.Document, ix *policy.Index, err error) {
+	err = a.withClient(func(c *client.Client) error {
+		stored, _, err := a.listDocuments(ctx, c, &ztv1.ListDocumentsRequest{})
+		if err != nil {
+			return err
+		}
+		for _, d := range stored {
+			if doc := (&spec.Document{Document: d.Document}); !doc.ByOperator() {
+				docs = append(docs, doc)
+			}
+		}
+		ix, err = a.withClusterDefaults(ctx, c, newIndex(docs))
+		return err
+	})
+	return docs, ix, err
+}
+
+// coverage describes which enforced grants are exercised by tests.
+type coverage struct {
+	Grants   int             `json:"grants"`
+	Tested   int             `json:"tested"`
+	Percent  float64         `json:"percent"` // rounded down to one decimal place, so that 100 means full coverage
+	Untested []untestedGrant `json:"untested"`
+}
+
+type untestedGrant struct {
+	Grant string `json:"grant"` // namespace/name
+	File  string `json:"file,omitempty"`
+	Line  int    `json:"line,omitempty"`
+}
+
+// newCoverage computes grant coverage from test results. It excludes expired grants, because they allow no
+// request that a test could exercise.
+func newCoverage(results []policy.TestResult, docs []*spec.Document, byKey map[spec.Key]*spec.Document, now time.Time) *coverage {
+	docs = slices.DeleteFunc(slices.Clone(docs), func(d *spec.Document) bool {
+		until := d.GetGrant().GetUntil()
+		return until != nil && !until.AsTime().After(now)
+	})
+	c := &coverage{Grants: len(policy.UntestedGrants(nil, docs)), Percent: 100, Untested: []untestedGrant{}}
+	for _, key := range policy.UntestedGrants(results, docs) {
+		file, line := placeIn(byKey[key], "")
+		c.Untested = append(c.Untested, untestedGrant{key.Namespace + "/" + key.Name, file, line})
 	}
-	return text
-}
-
-func verdict(allowed bool) string {
-	if allowed {
-		return "allow"
+	if c.Tested = c.Grants - len(c.Untested); c.Grants > 0 {
+		c.Percent = float64(1000*c.Tested/c.Grants) / 10
 	}
-	return "deny"
+	return c
 }
 
-// atFlag adds the --at flag, which sets the time at which requests are evaluated.
-func atFlag(cmd *cobra.Command, at *string) {
-	cmd.Flags().StringVar(at, "at", "", "evaluate requests at this `TIME`, such as 2026-08-01T18:00:00Z (default: now)")
-}
-
-// parseAt parses the value of --at. It returns the current time if the value is empty.
-func (a *app) parseAt(at string) (time.Time, error) {
-	if at == "" {
-		return a.now(), nil
+// placeIn returns the file and line of a field in d. It returns zero values for a document that was read from
+// the cluster.
+func placeIn(d *spec.Document, path string) (file string, line int) {
+	if file, line, _ = d.At(path); line == 0 {
+		return "", 0
 	}
-	return parseTime("--at", at)
+	return file, line
 }
 
-// parseTime parses a flag value as an RFC 3339 timestamp.
-func parseTime(flag, text string) (time.Time, error) {
-	t, err := time.Parse(time.RFC3339, text)
+// String returns the overall coverage, followed by one line per untested grant.
+func (c *coverage) String() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "coverage: %g%%, %d of %s\n", c.Percent, c.Tested, phrase.Count(c.Grants, "grant", "grants"))
+	for _, g := range c.Untested {
+		if g.Line > 0 {
+			fmt.Fprintf(&b, "%s:%d: ", printable(g.File), g.Line)
+		}
+		fmt.Fprintf(&b, "no test exercises grant %s\n", g.Grant)
+	}
+	return b.String()
+}
+
+// atLeast returns an error if coverage is below percent.
+func (c *coverage) atLeast(percent float64) error {
+	if c.Grants == 0 || float64(100*c.Tested)/float64(c.Grants) >= percent {
+		return nil
+	}
+	err := fmt.Errorf("coverage is %g%%, below the required %g%%", c.Percent, percent)
+	return &codedError{exitDenied, withHint(err, "for each untested grant, add a test with \"want: allow\" to an Assertion")}
+}
+
+// junitReport is a JUnit XML report with the elements that GitLab and Jenkins read.
+type junitReport struct {
+	XMLName xml.Name `xml:"testsuites"`
+	junitCounts
+	Suites []junitSuite `xml:"testsuite"`
+}
+
+type junitCounts struct {
+	Tests    int `xml:"tests,attr"`
+	Failures int `xml:"failures,attr"`
+	Errors   int `xml:"errors,attr"`
+}
+
+type junitSuite struct {
+	Name string `xml:"name,attr"`
+	junitCounts
+	Cases []junitCase `xml:"testcase"`
+}
+
+type junitCase struct {
+	Suite   string        `xml:"classname,attr"`
+	Name    string        `xml:"name,attr"` // must be unique within the suite, because GitLab drops duplicates
+	File    string        `xml:"file,attr,omitempty"`
+	Line    int           `xml:"line,attr,omitempty"`
+	Failure *junitProblem `xml:"failure"`
+	Error   *junitProblem `xml:"error"`
+	Output  string        `xml:"system-out,omitempty"`
+}
+
+type junitProblem struct {
+	Message string `xml:"message,attr"`
+	Text    string `xml:",chardata"`
+}
+
+func (c *junitCounts) count(t junitCase) {
+	c.Tests++
+	if t.Failure != nil {
+		c.Failures++
+	}
+	if t.Error != nil {
+		c.Errors++
+	}
+}
+
+// add appends a test case. Cases of the same suite must be added consecutively.
+func (r *junitReport) add(t junitCase) {
+	if len(r.Suites) == 0 || r.Suites[len(r.Suites)-1].Name != t.Suite {
+		r.Suites = append(r.Suites, junitSuite{Name: t.Suite})
+	}
+	suite := &r.Suites[len(r.Suites)-1]
+	suite.Cases = append(suite.Cases, t)
+	suite.count(t)
+	r.count(t)
+}
+
+// addResults adds a suite for each Assertion.
+func (r *junitReport) addResults(results []policy.TestResult, docs map[spec.Key]*spec.Document) {
+	for _, result := range results {
+		t := junitCase{
+			Suite: result.Assertion.Namespace + "/" + result.Assertion.Name,
+			Name:  fmt.Sprintf("%s[%d]", result.List, result.Index), Output: strings.Join(result.Notes, "\n"),
+		}
+		t.File, t.Line = placeIn(docs[result.Assertion], "spec."+t.Name)
+		if test := result.Test; test != nil {
+			t.Name += fmt.Sprintf(" %s %s: %s", test.Want, subjectText(test.As), test.Request)
+		}
+		if p := result.Problem; p != nil {
+			t.Failure = &junitProblem{p.Message, p.Error()}
+		}
+		r.add(t)
+	}
+}
+
+// addCoverage adds the coverage result as one test case. The case fails if tooLow is not nil.
+func (r *junitReport) addCoverage(c *coverage, tooLow error) {
+	t := junitCase{Suite: "ztmesh", Name: "coverage", Output: c.String()}
+	if tooLow != nil {
+		t.Failure, t.Output = &junitProblem{tooLow.Error(), t.Output}, ""
+	}
+	r.add(t)
+}
+
+// addError adds an error to the JUnit report when the tests could not run at all. Without this entry, the
+// report would contain no failures and would look like a success.
+func (r *junitReport) addError(err error) {
+	r.add(junitCase{Suite: "ztmesh", Name: "read the spec", Error: &junitProblem{err.Error(), err.Error() + "; see the ztctl output for details"}})
+}
+
+// writeJUnit writes a JUnit report to the path given with --junit. It does nothing if the path is empty.
+func (a *app) writeJUnit(path string, r *junitReport) error {
+	if path == "" {
+		return nil
+	}
+	raw, err := xml.MarshalIndent(r, "", "  ")
 	if err != nil {
-		return t, withHint(fmt.Errorf("%s %q is not a valid time", flag, text), "use a timestamp such as 2026-08-01T18:00:00Z or 2026-08-01T20:00:00+02:00")
+		return err
 	}
-	return t, nil
+	raw = fmt.Appendf(nil, "%s%s\n", xml.Header, raw)
+	if path == "-" {
+		_, err = a.out.Write(raw)
+		return err
+	}
+	if err := os.WriteFile(path, raw, 0o666); err != nil {
+		return withHint(fmt.Errorf("--junit: %w", err), "choose a file in an existing, writable directory")
+	}
+	return nil
 }

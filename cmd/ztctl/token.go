@@ -12,6 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -164,4 +165,13 @@ func (a *app) requireTokenInScope(ctx context.Context, c *client.Client, id stri
 		}
 	}
 	return err
+}
+
+// resolveRef parses a name that may be unqualified, and warns if it is outside the namespace that -n selects.
+func (a *app) resolveRef(name string) (spec.Ref, error) {
+	ref, err := spec.ParseRef(name, a.settings.Namespace)
+	if err == nil {
+		a.warnOutsideScope(ref.String())
+	}
+	return ref, err
 }

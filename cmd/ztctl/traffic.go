@@ -6,16 +6,23 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/netip"
 	"os"
 	"slices"
+	"sort"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clusterread"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/trafficlog"
 	"github.com/ztmesh/ztmesh/controlplane/learn"
+	"github.com/ztmesh/ztmesh/controlplane/plan"
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -38,6 +45,13 @@ func (o *trafficOptions) flags(cmd *cobra.Command) {
 	periodFlag(cmd, &o.since, "since", "use only the requests from the last `PERIOD`, such as 36h or 30d "+
 		"(default: 7d for the cluster's records, or 30d if suggest replaces temporary documents; no limit for log files)")
 	cmd.Flags().StringArrayVar(&o.files, "log", nil, "read this access log `FILE`, or - for stdin, instead of the cluster's decision records; repeatable")
+	o.nameFlags(cmd)
+}
+
+// replayFlags adds the `ztctl plan` flags for replaying recorded requests.
+func (o *trafficOptions) replayFlags(cmd *cobra.Command) {
+	periodFlag(cmd, &o.since, "replay", "replay the requests that the cluster recorded in the last `PERIOD`, such as 7d, and show which verdicts would change")
+	cmd.Flags().StringArrayVar(&o.files, "replay-file", nil, "replay the requests in this access log `FILE`, or - for stdin; repeatable")
 	o.nameFlags(cmd)
 }
 
@@ -112,17 +126,6 @@ func (a *app) readRecords(ctx context.Context, c *client.Client, period time.Dur
 	return t.FinishRecords(learn.Coverage{DecisionCoverage: coverage, Since: since}, info.GetYou()), nil
 }
 
-// checkVisible returns an error unless the user may read all decision records of the given namespace, or of
-// every namespace if the argument is empty. The check prevents usage counts that are too low because some
-// records are hidden from the user. For example, a user with the editor role sees the records of only some
-// namespaces.
-func checkVisible(t *trafficlog.Summary, namespace string) error {
-	if t.Visible(namespace) {
-		return nil
-	}
-	return withHint(errors.New("your editor role can read decision records only for your own namespaces"), "select one of your namespaces with -n, or ask a viewer or an admin to run this command")
-}
-
 // trafficText returns one line that describes the requests that were read.
 func trafficText(t *trafficlog.Summary) string {
 	line := phrase.Count(int(t.Requests), "request", "requests") + " in the cluster's records"
@@ -165,14 +168,6 @@ func trafficCaveats(t *trafficlog.Summary) []string {
 		lines = append(lines, fmt.Sprintf("%d more requests were skipped; use -o json to see the causes", left))
 	}
 	return lines
-}
-
-// printCaveats writes to stderr a summary of the traffic that was read. It also warns about skipped input.
-func (a *app) printCaveats(t *trafficlog.Summary) {
-	a.note("read %s", trafficText(t))
-	for _, line := range trafficCaveats(t) {
-		a.note("warning: %s", printable(line))
-	}
 }
 
 // newTrafficReader returns a reader whose hints refer to the flags of trafficOptions.
@@ -232,4 +227,140 @@ var resolveHints = map[traffic.Missing]string{
 		"treat each caller from that domain as the mesh workload with the same name",
 	traffic.MissingWorkload: "add the caller's Workload to the files, or map the caller with --log-caller SPIFFE-ID=WORKLOAD",
 	traffic.MissingService:  "identify the service with --log-service SERVICE[:PORT] or --log-service HOST=SERVICE[:PORT]",
+}
+
+// addTo wraps a callback that cannot fail, so that it has the type that readTraffic expects.
+func addTo(add func(traffic.Request)) func(traffic.Request) error {
+	return func(r traffic.Request) error {
+		add(r)
+		return nil
+	}
+}
+
+// eachDecision calls f for each decision record that matches req, in no particular order. It returns a
+// summary of how complete the records are. It stops at the first error from f.
+func (a *app) eachDecision(ctx context.Context, c *client.Client, req *ztv1.ListDecisionsRequest, f func(*ztv1.DecisionRecord) error) (*ztv1.DecisionCoverage, error) {
+	coverage, err := a.reader(c).Decisions(ctx, req, f)
+	switch {
+	case errors.Is(err, clusterread.ErrSilent):
+		return nil, withHint(err, "specify a shorter period, or check the servers with \"ztctl members list\"")
+	case errors.Is(err, clusterread.ErrClosed):
+		return nil, withHint(err, "try again")
+	case errors.Is(err, clusterread.ErrNoRecords):
+		return nil, withHint(err, "upgrade the servers, or run \"ztctl denied\" to see recent denials")
+	}
+	return coverage, a.explain(err)
+}
+
+// addNames configures a resolver from the --log-caller, --log-service and --log-trust-domain flags.
+func (a *app) addNames(r *traffic.Resolver, o trafficOptions) error {
+	r.TrustDomains = append(r.TrustDomains, o.trustDomains...)
+	names := func(kind string) (all []string, _ error) {
+		for _, ix := range r.Specs {
+			some, _ := indexedNames(ix)(kind)
+			all = append(all, some...)
+		}
+		return all, nil
+	}
+	for _, text := range o.callers {
+		c, err := a.parseCallerName(text, names, r.Specs)
+		if err != nil {
+			return defaultHint(fmt.Errorf("--log-caller %s: %w", text, err), "use a value such as shop/web or 10.1.0.0/16=shop/web")
+		}
+		r.Callers = append(r.Callers, c)
+	}
+	r.Services = map[string]traffic.ServiceName{}
+	for _, text := range o.services {
+		host, name := cutAssignment(text)
+		s, err := a.parseServiceName(name, names, r.Specs)
+		if err != nil {
+			return defaultHint(fmt.Errorf("--log-service %s: %w", text, err), "use a value such as shop/orders or orders.example.com=shop/orders:http")
+		}
+		r.Services[strings.ToLower(host)] = s
+	}
+	return nil
+}
+
+// cutAssignment splits text of the form "[KEY=]VALUE" into its key and value.
+func cutAssignment(text string) (key, value string) {
+	i := strings.LastIndexByte(text, '=')
+	return text[:max(i, 0)], text[i+1:]
+}
+
+func (a *app) parseCallerName(text string, names nameLister, specs []*policy.Index) (c traffic.CallerName, err error) {
+	from, name := cutAssignment(text)
+	switch address, notAddress := netip.ParseAddr(from); {
+	case from == "" || isSPIFFEID(from):
+		c.ID = from
+	case notAddress == nil:
+		c.Addresses = netip.PrefixFrom(address, address.BitLen())
+	default:
+		if c.Addresses, err = spec.ParseCIDR(from); err != nil {
+			return c, err
+		}
+	}
+	if c.Caller, err = a.resolveCaller(name, names); err != nil || isSPIFFEID(c.Caller) {
+		return c, err
+	}
+	ref, err := spec.ParseRef(c.Caller, "")
+	if err == nil && !slices.ContainsFunc(specs, func(ix *policy.Index) bool { _, ok := ix.Workload(ref); return ok }) {
+		err = fmt.Errorf("the spec has no workload %s", ref)
+	}
+	return c, err
+}
+
+func (a *app) parseServiceName(text string, names nameLister, specs []*policy.Index) (s traffic.ServiceName, err error) {
+	name, _, _ := strings.Cut(text, ":")
+	namespace, err := a.serviceNamespace(name, names)
+	if err != nil {
+		return s, err
+	}
+	s.Service, s.Port, err = spec.ParseServicePort(text, namespace)
+	if err == nil && !slices.ContainsFunc(specs, func(ix *policy.Index) bool { return ix.Resolve(s.Service) != nil }) {
+		err = fmt.Errorf("the spec has no service %s", s.Service)
+	}
+	return s, err
+}
+
+// newEvaluator returns a learn.Judge that evaluates recorded requests against the given documents. The
+// evaluator ignores Blocks created with "ztctl block", because such Blocks are temporary. A request that one
+// of them denies today will need its grant again once the Block expires or is removed.
+func newEvaluator(trustDomain, defaultRouting string, docs []*spec.Document) *learn.Judge {
+	docs = slices.DeleteFunc(slices.Clone(docs), (*spec.Document).ByOperator)
+	return learn.NewJudge(policy.New(trustDomain, docs).WithDefaultRouting(defaultRouting), docs)
+}
+
+// preparedSpec is a spec prepared for evaluating recorded requests. Its revision data is set only if the spec
+// was read from a cluster.
+type preparedSpec struct {
+	*learn.Judge
+	bases   map[string]uint64      // the revision of each namespace
+	changed map[spec.Ref]time.Time // when each grant was last changed
+}
+
+// storedPreparedSpec loads the cluster's spec, along with the time at which each grant last changed. The
+// times come from the revision history, of which it fetches at most the newest 1000 revisions. A grant whose
+// last change is older than all fetched revisions gets the time of the oldest fetched revision, so the change
+// appears more recent than it is.
+func (a *app) storedPreparedSpec(ctx context.Context, c *client.Client) (preparedSpec, error) {
+	var change plan.Change
+	stored, err := a.readStored(ctx, c, &change)
+	if err != nil {
+		return preparedSpec{}, err
+	}
+	history, err := call(ctx, a, c.ListRevisions, &ztv1.ListRevisionsRequest{PageSize: 1000, Detail: ztv1.Detail_DETAIL_NAMES})
+	if err != nil {
+		return preparedSpec{}, err
+	}
+	s := preparedSpec{newEvaluator(change.TrustDomain, change.DefaultRouting, change.Stored), stored.Namespaces, map[spec.Ref]time.Time{}}
+	newestFirst := history.Revisions
+	for _, d := range stored.Documents {
+		if doc := (&spec.Document{Document: d.Document}); doc.GetGrant() != nil {
+			s.changed[doc.Ref()] = a.now()
+			if older := sort.Search(len(newestFirst), func(i int) bool { return newestFirst[i].Revision < d.Revision }); older > 0 {
+				s.changed[doc.Ref()] = newestFirst[older-1].When.AsTime()
+			}
+		}
+	}
+	return s, nil
 }

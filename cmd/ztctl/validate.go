@@ -101,11 +101,3 @@ func (a *app) validateOnServer(ctx context.Context, paths []string, merge bool) 
 		return nil
 	})
 }
-
-func filesToProto(files []spec.File) []*ztv1.File {
-	var out []*ztv1.File
-	for _, f := range files {
-		out = append(out, &ztv1.File{Name: f.Name, Content: f.Content})
-	}
-	return out
-}

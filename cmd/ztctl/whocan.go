@@ -109,16 +109,6 @@ func (a *app) whoCanOffline(ctx context.Context, request string, at time.Time, f
 	return policy.WhoCan(ix, namespace, request, at, ctx.Err)
 }
 
-// serviceIn returns the name of the service in a request, without its port.
-func serviceIn(request string) string {
-	words := strings.Fields(request)
-	if len(words) == 0 {
-		return ""
-	}
-	name, _, _ := strings.Cut(words[min(1, len(words)-1)], ":")
-	return name
-}
-
 func (a *app) printWhoCan(resp *ztv1.WhoCanResponse) error {
 	a.printStaleness(resp.Staleness)
 	var rows [][]string

@@ -78,3 +78,11 @@ func writeJSON(b *bytes.Buffer, n *yaml.Node) error {
 	b.Write(raw)
 	return err
 }
+
+func yamlComment(lines ...string) string {
+	var b strings.Builder
+	for _, line := range lines {
+		b.WriteString("# " + strings.Join(strings.Fields(printable(line)), " ") + "\n")
+	}
+	return b.String()
+}

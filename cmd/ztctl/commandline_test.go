@@ -1,0 +1,24 @@
+package main
+
+import (
+	"strings"
+	"testing"
+)
+
+// TestCommandToRunNext checks that the suggested retry command is quoted so that a shell parses it into the
+// original arguments.
+func TestCommandToRunNext(t *testing.T) {
+	a := &app{args: []string{"block", "shop/web", "--reason", "it's \"INC-42\" $HOME"}}
+	if got, want := a.retryCommand("k1"), `ztctl block shop/web --reason 'it'\''s "INC-42" $HOME' --idempotency-key k1`; got != want {
+		t.Errorf("%s\nwant %s", got, want)
+	}
+	a.args = []string{"apply", "-f", "shop", "--idempotency-key=k0"}
+	if got, want := a.retryCommand("k0"), "ztctl apply -f shop --idempotency-key=k0"; got != want {
+		t.Errorf("%s\nwant %s", got, want)
+	}
+	for _, args := range [][]string{{"block", "--for", "1h", "w"}, {"block", "--for=1h", "w"}} {
+		if got := strings.Join(replaceFlag(args, "--for", "--until", "T"), " "); got != "block --until T w" {
+			t.Error(got)
+		}
+	}
+}

@@ -1,0 +1,76 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/ztmesh/ztmesh/cmd/cli"
+)
+
+// Exit codes, which CI pipelines depend on.
+const (
+	exitOK          = 0
+	exitError       = 1
+	exitDenied      = 3 // a request is denied or undeliverable, a test failed, or a workload misses its outage target
+	exitUnconfirmed = 4 // a proxy or server has not confirmed the change, or a CA step was not completed
+	exitStale       = 5 // the base revision is stale because someone else applied a change first
+	exitUnknown     = 6 // the change may or may not take effect
+)
+
+// interruptGrace is how long an interrupted command has to report its outcome before the process exits.
+const interruptGrace = time.Second
+
+var errInterrupted = errors.New("interrupted")
+
+// codedError is an error with a specific exit code. If the err field is nil, the command has already printed
+// its output, so no error message is needed.
+type codedError struct {
+	code int
+	err  error
+}
+
+func (e *codedError) Error() string {
+	if e.err == nil {
+		return fmt.Sprintf("exit code %d", e.code)
+	}
+	return e.err.Error()
+}
+
+func (e *codedError) Unwrap() error { return e.err }
+
+func exitCode(err error) int {
+	var e *codedError
+	if errors.As(err, &e) {
+		return e.code
+	}
+	return exitError
+}
+
+// withHint attaches a hint for the user to err.
+func withHint(err error, format string, args ...any) error { return cli.WithHint(err, format, args...) }
+
+// defaultHint attaches a hint to err unless err is nil or already has a hint.
+func defaultHint(err error, format string, args ...any) error {
+	if err == nil || len(cli.Hints(err)) > 0 {
+		return err
+	}
+	return withHint(err, format, args...)
+}
+
+// printError prints an error and its hints.
+func (a *app) printError(err error) {
+	var e *codedError
+	if errors.As(err, &e) && e.err == nil {
+		return
+	}
+	for _, line := range strings.Split(err.Error(), "\n") {
+		if line != "" {
+			fmt.Fprintf(a.err, "ztctl: %s\n", printable(line))
+		}
+	}
+	for _, hint := range cli.Hints(err) {
+		fmt.Fprintf(a.err, "hint: %s\n", printable(hint))
+	}
+}

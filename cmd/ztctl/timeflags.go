@@ -1,0 +1,88 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+)
+
+const day = 24 * time.Hour
+
+// A period is a flag value that holds a positive duration. Unlike time.Duration, it also accepts weeks and
+// days. Weeks and days must precede smaller units, as in 7d or 1d12h.
+type period time.Duration
+
+// periodFlag adds a flag that accepts a period, such as 7d. The variable's current value is the flag's
+// default, and zero means that there is no default.
+func periodFlag(cmd *cobra.Command, d *time.Duration, name, usage string) {
+	cmd.Flags().Var((*period)(d), name, usage)
+}
+
+var weeksAndDays = regexp.MustCompile(`^(?:(\d{1,3})w)?(?:(\d{1,4}(?:\.\d+)?)d)?(.*)$`)
+
+func (p *period) Set(text string) error {
+	invalid := errors.New("must be a positive duration such as 7d, 36h or 90m")
+	parts := weeksAndDays.FindStringSubmatch(text)
+	if parts == nil {
+		return invalid
+	}
+	weeks, _ := strconv.ParseFloat(parts[1], 64) // 0 if the text has no weeks
+	days, _ := strconv.ParseFloat(parts[2], 64)
+	var rest time.Duration
+	if parts[3] != "" {
+		var err error
+		if rest, err = time.ParseDuration(parts[3]); err != nil || rest < 0 {
+			return invalid
+		}
+	}
+	d := time.Duration((7*weeks+days)*float64(day)) + rest
+	if d <= 0 {
+		return invalid
+	}
+	*p = period(d)
+	return nil
+}
+
+func (p *period) String() string {
+	switch d := time.Duration(*p); {
+	case d == 0:
+		return ""
+	case d%day == 0:
+		return strconv.Itoa(int(d/day)) + "d"
+	default:
+		return spec.FormatDuration(d)
+	}
+}
+
+func (*period) Type() string { return "period" }
+
+// periodText formats a duration in the syntax that period flags accept.
+func periodText(d time.Duration) string { return (*period)(&d).String() }
+
+// atFlag adds the --at flag, which sets the time at which requests are evaluated.
+func atFlag(cmd *cobra.Command, at *string) {
+	cmd.Flags().StringVar(at, "at", "", "evaluate requests at this `TIME`, such as 2026-08-01T18:00:00Z (default: now)")
+}
+
+// parseAt parses the value of --at. It returns the current time if the value is empty.
+func (a *app) parseAt(at string) (time.Time, error) {
+	if at == "" {
+		return a.now(), nil
+	}
+	return parseTime("--at", at)
+}
+
+// parseTime parses a flag value as an RFC 3339 timestamp.
+func parseTime(flag, text string) (time.Time, error) {
+	t, err := time.Parse(time.RFC3339, text)
+	if err != nil {
+		return t, withHint(fmt.Errorf("%s %q is not a valid time", flag, text), "use a timestamp such as 2026-08-01T18:00:00Z or 2026-08-01T20:00:00+02:00")
+	}
+	return t, nil
+}
