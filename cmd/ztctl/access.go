@@ -139,9 +139,9 @@ func (a *app) requestAccess(ctx context.Context, name string, o accessOptions) e
 	grant, err := spec.ParseRef(name, a.settings.Namespace)
 	switch {
 	case err != nil:
-		return withHint(fmt.Errorf("%q is not the name of a Grant, as NAMESPACE/NAME", name), "run \"ztctl access list\" to see the Grants that you can request")
+		return cli.WithHint(fmt.Errorf("%q is not the name of a Grant, as NAMESPACE/NAME", name), "run \"ztctl access list\" to see the Grants that you can request")
 	case strings.TrimSpace(o.reason) == "":
-		return withHint(errors.New("a request needs a reason"), "tell the approvers why you need the access, as in --reason \"INC-42: repair order 7\"")
+		return cli.WithHint(errors.New("a request needs a reason"), "tell the approvers why you need the access, as in --reason \"INC-42: repair order 7\"")
 	case o.timeout > 0 && !o.wait:
 		return errors.New("--timeout requires --wait")
 	}
@@ -261,7 +261,7 @@ func (a *app) checkRequestScope(id string, requests func() (logintoken.AccessLis
 	if err != nil || slices.ContainsFunc(list.Requests, inScope) {
 		return err
 	}
-	return withHint(fmt.Errorf("namespace %s has no access request %q, so nothing was changed", a.settings.Scope, id),
+	return cli.WithHint(fmt.Errorf("namespace %s has no access request %q, so nothing was changed", a.settings.Scope, id),
 		"omit -n, or run \"ztctl access list\" to see the Grant of each request")
 }
 
@@ -310,12 +310,12 @@ func (a *app) printDecided(r logintoken.AccessRequest, want string) error {
 	case err != nil:
 		return err
 	case r.State == "pending":
-		return &codedError{exitUnconfirmed, withHint(fmt.Errorf("request %s was not decided in time", r.ID), "repeat the command to keep waiting")}
+		return withExitCode(exitUnconfirmed, cli.WithHint(fmt.Errorf("request %s was not decided in time", r.ID), "repeat the command to keep waiting"))
 	case r.State != want:
-		return &codedError{code: exitDenied}
+		return withExitCode(exitDenied, nil)
 	case r.Unconfirmed:
-		return &codedError{exitUnconfirmed, withHint(fmt.Errorf("request %s is %s, but not every proxy has confirmed that yet", r.ID, r.State),
-			"the proxies apply the change as soon as they can; an admin can check them with \"ztctl status\"")}
+		return withExitCode(exitUnconfirmed, cli.WithHint(fmt.Errorf("request %s is %s, but not every proxy has confirmed that yet", r.ID, r.State),
+			"the proxies apply the change as soon as they can; an admin can check them with \"ztctl status\""))
 	}
 	return nil
 }

@@ -3,8 +3,10 @@ package main
 import (
 	"context"
 	"io"
+	"os"
 	"time"
 
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity"
 )
@@ -27,4 +29,15 @@ type app struct {
 
 	settings     settingValues
 	loadSettings func() error // populates settings; called after the flags are parsed
+}
+
+// newApp returns an app that uses the process's streams, terminal, clock and browser. Reads from stdin fail once ctx
+// is done.
+func newApp(ctx context.Context) *app {
+	a := &app{in: cli.Input(ctx, os.Stdin), out: os.Stdout, err: os.Stderr, now: time.Now, browse: systemBrowser()}
+	enableEscapes()
+	a.color = isTerminal(os.Stdout) && os.Getenv("NO_COLOR") == ""
+	a.progress = isTerminal(os.Stderr)
+	a.screen = screenOf(os.Stdout)
+	return a
 }

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/onboard"
 	"github.com/ztmesh/ztmesh/controlplane/plan"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -194,7 +195,7 @@ const timePerMiB = 3 * time.Second
 // readApplied reads and parses the files to apply.
 func (a *app) readApplied(o applyOptions) ([]spec.File, []*spec.Document, error) {
 	if len(o.paths)+len(o.emptied) == 0 {
-		return nil, nil, withHint(errors.New(`required flag(s) "file" not set`), "specify the files to apply: ztctl apply -f DIR")
+		return nil, nil, cli.WithHint(errors.New(`required flag(s) "file" not set`), "specify the files to apply: ztctl apply -f DIR")
 	}
 	if len(o.paths) == 0 {
 		return nil, nil, nil
@@ -205,7 +206,7 @@ func (a *app) readApplied(o applyOptions) ([]spec.File, []*spec.Document, error)
 	}
 	if len(problems) > 0 {
 		a.printProblems(problems)
-		return nil, nil, withHint(fmt.Errorf("%s; nothing was committed", phrase.Count(len(problems), "problem", "problems")), fixProblems)
+		return nil, nil, cli.WithHint(fmt.Errorf("%s; nothing was committed", phrase.Count(len(problems), "problem", "problems")), fixProblems)
 	}
 	a.allowTimeFor(files)
 	return files, docs, nil
@@ -267,21 +268,21 @@ func (a *app) baseRevisions(ctx context.Context, c *client.Client, docs []*spec.
 	}
 	for ns, text := range o.bases {
 		if _, named := bases[ns]; !named {
-			return nil, withHint(fmt.Errorf("--base refers to namespace %q, which does not appear in the files", ns), "use a namespace that appears in the files, or omit --base")
+			return nil, cli.WithHint(fmt.Errorf("--base refers to namespace %q, which does not appear in the files", ns), "use a namespace that appears in the files, or omit --base")
 		}
 		if bases[ns], err = strconv.ParseUint(text, 10, 64); err != nil {
-			return nil, withHint(fmt.Errorf("--base %s=%s: the revision must be a number", ns, text), "for example, use --base %s=12", ns)
+			return nil, cli.WithHint(fmt.Errorf("--base %s=%s: the revision must be a number", ns, text), "for example, use --base %s=12", ns)
 		}
 	}
 	return bases, nil
 }
 
 func errEmptiedIsNamed(ns string) error {
-	return withHint(fmt.Errorf("--empty %s: cannot empty a namespace that appears in the files", ns), "omit --empty; apply already removes the documents that are not in the files")
+	return cli.WithHint(fmt.Errorf("--empty %s: cannot empty a namespace that appears in the files", ns), "omit --empty; apply already removes the documents that are not in the files")
 }
 
 func errEmptiedIsMissing(ns string) error {
-	return withHint(fmt.Errorf("--empty %s: the namespace does not exist", ns), "run \"ztctl get\" to list the stored documents")
+	return cli.WithHint(fmt.Errorf("--empty %s: the namespace does not exist", ns), "run \"ztctl get\" to list the stored documents")
 }
 
 // sendApply sends an apply request. In a terminal, it shows the elapsed time while waiting for the response.
@@ -302,7 +303,7 @@ func (a *app) sendApply(ctx context.Context, c *client.Client, req *ztv1.ApplyRe
 func checkEmptied(resp *ztv1.ApplyResponse, namespaces []string) error {
 	for _, ns := range namespaces {
 		if _, done := resp.Bases[ns]; !done {
-			return withHint(fmt.Errorf("namespace %s was not emptied because the server's version does not support --empty", ns), "upgrade all servers first; run \"ztctl members\" to list them")
+			return cli.WithHint(fmt.Errorf("namespace %s was not emptied because the server's version does not support --empty", ns), "upgrade all servers first; run \"ztctl members\" to list them")
 		}
 	}
 	return nil
@@ -325,13 +326,13 @@ const planAgain = "nothing was changed; create and review a new plan: ztctl plan
 func (a *app) applyPlan(ctx context.Context, o applyOptions) error {
 	saved, err := loadPlan(o.plan)
 	if err != nil {
-		return withHint(fmt.Errorf("--plan %s: %w", o.plan, err), planAgain)
+		return cli.WithHint(fmt.Errorf("--plan %s: %w", o.plan, err), planAgain)
 	}
 	files := saved.SpecFiles()
 	docs, problems := spec.ParseBy(files, parallel.Each)
 	if len(problems) > 0 {
 		a.printProblems(problems)
-		return withHint(fmt.Errorf("--plan %s: %w", o.plan, plan.ErrEdited), planAgain)
+		return cli.WithHint(fmt.Errorf("--plan %s: %w", o.plan, plan.ErrEdited), planAgain)
 	}
 	a.allowTimeFor(files)
 	o.merge, o.emptied, o.reviewed = saved.Merge, saved.Emptied, true
@@ -369,11 +370,11 @@ func refusedPlan(path string, why error) error {
 	err := fmt.Errorf("--plan %s: %w", path, why)
 	switch {
 	case errors.Is(why, plan.ErrApplied):
-		return &codedError{exitStale, withHint(err, "nothing was changed; run \"ztctl status\" to check whether the proxies are up to date")}
+		return withExitCode(exitStale, cli.WithHint(err, "nothing was changed; run \"ztctl status\" to check whether the proxies are up to date"))
 	case errors.Is(why, plan.ErrMoved):
-		return &codedError{exitStale, withHint(fmt.Errorf("stale base: %w", err), "run \"ztctl history\" to see the newer revisions; "+planAgain)}
+		return withExitCode(exitStale, cli.WithHint(fmt.Errorf("stale base: %w", err), "run \"ztctl history\" to see the newer revisions; "+planAgain))
 	}
-	return withHint(err, planAgain)
+	return cli.WithHint(err, planAgain)
 }
 
 // requireApplyInScope returns an error unless an apply changes only the namespace that -n selects. Skipping the other
@@ -416,7 +417,7 @@ func (a *app) checkOnboarded(ctx context.Context, c *client.Client, files []spec
 		}
 	}
 	if harm := onboard.Overwritten(files, unchecked, stored, replaced); harm != nil {
-		return withHint(fmt.Errorf("\"ztctl onboard\" generated these documents without the stored spec, and they would %s", phrase.List(harm, 10)),
+		return cli.WithHint(fmt.Errorf("\"ztctl onboard\" generated these documents without the stored spec, and they would %s", phrase.List(harm, 10)),
 			"nothing was changed; run onboard again with a login or a current and complete --base, or remove its comment from the top of the file to apply the file anyway")
 	}
 	return nil

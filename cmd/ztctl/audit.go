@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clusterread"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane/findings"
@@ -74,7 +75,7 @@ audit log, use "ztctl log" instead.`,
 			}
 			for _, name := range []string{"fail-on", "write-baseline"} {
 				if f := cmd.Flag(name); f.Changed && f.Value.String() == "" {
-					return withHint(fmt.Errorf("--%s is empty", name), "if the value comes from a shell variable, check that the variable is set")
+					return cli.WithHint(fmt.Errorf("--%s is empty", name), "if the value comes from a shell variable, check that the variable is set")
 				}
 			}
 			return a.audit(cmd.Context(), o)
@@ -113,14 +114,14 @@ func (o auditOptions) check() error {
 			return fmt.Errorf("--fail-on %w", err)
 		}
 		if !failOn.AtLeast(least) {
-			return withHint(fmt.Errorf("--min-severity %s would hide findings that trigger --fail-on %s", least, failOn), "omit --min-severity")
+			return cli.WithHint(fmt.Errorf("--min-severity %s would hide findings that trigger --fail-on %s", least, failOn), "omit --min-severity")
 		}
 	}
 	if path := o.writeBaseline; path != "" {
 		target := realPath(path)
 		named := slices.ContainsFunc(o.paths, func(p string) bool { return realPath(p) == target })
 		if named || hasSpecEnding(path) || hasSpecEnding(target) {
-			return withHint(fmt.Errorf("--write-baseline %s: the baseline would be mistaken for a spec file", path), "use a file name such as accepted.txt")
+			return cli.WithHint(fmt.Errorf("--write-baseline %s: the baseline would be mistaken for a spec file", path), "use a file name such as accepted.txt")
 		}
 	}
 	return nil
@@ -141,7 +142,7 @@ func (a *app) audit(ctx context.Context, o auditOptions) error {
 	gone := baseline.Accept(all)
 	shown, err := all.Filter(docs, o.namespace, findings.Severity(o.minSeverity))
 	if err != nil {
-		return withHint(err, "correct or omit -n")
+		return cli.WithHint(err, "correct or omit -n")
 	}
 	// List every finding that can fail the command or that the new baseline accepts.
 	listLow := o.all || findings.Severity(o.failOn) == findings.Low || o.writeBaseline != ""
@@ -153,7 +154,7 @@ func (a *app) audit(ctx context.Context, o auditOptions) error {
 	}
 	if o.writeBaseline != "" {
 		if err := writeBaseline(o.writeBaseline, baseline.Update(all, shown.Findings)); err != nil {
-			return withHint(err, "the baseline was not changed; choose a file in a writable directory")
+			return cli.WithHint(err, "the baseline was not changed; choose a file in a writable directory")
 		}
 		a.note("baseline written to %s; it marks %s from this report as accepted", o.writeBaseline, phrase.Count(len(shown.Findings), "finding", "findings"))
 		return nil
@@ -187,7 +188,7 @@ func (a *app) runAudit(ctx context.Context, o auditOptions) (r *findings.Report,
 		}
 		if in.Files = docs; len(problems) > 0 {
 			a.printProblems(problems)
-			return nil, nil, withHint(errors.New(phrase.Count(len(problems), "problem", "problems")), fixProblems)
+			return nil, nil, cli.WithHint(errors.New(phrase.Count(len(problems), "problem", "problems")), fixProblems)
 		}
 	}
 	options := clusterread.AuditOptions{Period: o.since, MaxShadow: o.maxShadow, Pipelines: o.pipelines, Progress: a.showElapsed}
@@ -227,21 +228,21 @@ func (o auditOptions) readBaseline() (*findings.Baseline, error) {
 		return &findings.Baseline{}, nil
 	}
 	if info, err := os.Stat(o.writeBaseline); o.writeBaseline == "-" || err == nil && !info.Mode().IsRegular() {
-		return nil, withHint(fmt.Errorf("--write-baseline %s is not a regular file", path), "specify a regular file, such as accepted.txt")
+		return nil, cli.WithHint(fmt.Errorf("--write-baseline %s is not a regular file", path), "specify a regular file, such as accepted.txt")
 	}
 	raw, err := os.ReadFile(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && o.writeBaseline != "":
 		return &findings.Baseline{}, nil
 	case err != nil:
-		return nil, withHint(err, "to create a baseline, run \"ztctl audit --write-baseline FILE\"")
+		return nil, cli.WithHint(err, "to create a baseline, run \"ztctl audit --write-baseline FILE\"")
 	}
 	if raw, err = textfile.Decode(raw); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	b, err := findings.ParseBaseline(string(raw))
 	if err != nil {
-		return nil, withHint(fmt.Errorf("%s:%w", path, err), "correct the line, or use --write-baseline to create a new file")
+		return nil, cli.WithHint(fmt.Errorf("%s:%w", path, err), "correct the line, or use --write-baseline to create a new file")
 	}
 	return b, nil
 }
@@ -269,7 +270,7 @@ func failOn(r *findings.Report, severity findings.Severity) error {
 		return nil
 	}
 	err := fmt.Errorf("%s at or above --fail-on %s", phrase.Count(n, "finding is", "findings are"), severity)
-	return &codedError{exitDenied, withHint(err, "apply the suggested fixes, or accept the findings with --write-baseline FILE and then pass --baseline FILE")}
+	return withExitCode(exitDenied, cli.WithHint(err, "apply the suggested fixes, or accept the findings with --write-baseline FILE and then pass --baseline FILE"))
 }
 
 // printAudit prints a report in the format selected by --output. Unless listLow is true, text output only

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -160,7 +161,7 @@ func (a *app) blockEnd(o blockOptions) (*timestamppb.Timestamp, error) {
 		}
 	}
 	if !end.After(a.now()) {
-		return nil, withHint(fmt.Errorf("the Block would expire at %s, which is in the past", end.UTC().Format(time.RFC3339)),
+		return nil, cli.WithHint(fmt.Errorf("the Block would expire at %s, which is in the past", end.UTC().Format(time.RFC3339)),
 			"specify a later time, or omit the expiration time to keep the Block until you run \"ztctl unblock\"")
 	}
 	if whole := end.Truncate(time.Second); !whole.Equal(end) {
@@ -192,9 +193,9 @@ func (a *app) checkReplaced(ctx context.Context, c *client.Client, ref spec.Ref,
 	oldDenial := spec.DescribeBlock(old, ref.Namespace)
 	switch {
 	case !(&spec.Document{Document: doc}).ByOperator():
-		return withHint(fmt.Errorf("cannot replace the Block %s because it is defined in spec files", ref), "use --name to give the new Block a different name")
+		return cli.WithHint(fmt.Errorf("cannot replace the Block %s because it is defined in spec files", ref), "use --name to give the new Block a different name")
 	case !ended && oldDenial != spec.DescribeBlock(b, ref.Namespace):
-		return withHint(fmt.Errorf("the Block %s already exists with a different rule: %s", ref, oldDenial),
+		return cli.WithHint(fmt.Errorf("the Block %s already exists with a different rule: %s", ref, oldDenial),
 			"to keep both Blocks, use --name to give the new Block a different name")
 	}
 	return nil
@@ -247,9 +248,9 @@ func (a *app) unblock(ctx context.Context, t blockTarget, w waitOptions, idempot
 			return err
 		case doc == nil && idempotencyKey != "": // this is a retry, and the first attempt may have removed the Block
 		case doc == nil:
-			return p.listBlocks(withHint(fmt.Errorf("the Block %s does not exist", ref), "run \"ztctl get blocks\" to list the Blocks"))
+			return p.listBlocks(cli.WithHint(fmt.Errorf("the Block %s does not exist", ref), "run \"ztctl get blocks\" to list the Blocks"))
 		case !(&spec.Document{Document: doc}).ByOperator():
-			return withHint(fmt.Errorf("cannot remove the Block %s with this command because the Block is defined in spec files", ref), "remove the Block from the files, then run \"ztctl apply\"")
+			return cli.WithHint(fmt.Errorf("cannot remove the Block %s with this command because the Block is defined in spec files", ref), "remove the Block from the files, then run \"ztctl apply\"")
 		}
 		req := &ztv1.UnblockRequest{Namespace: ref.Namespace, Name: ref.Name, IdempotencyKey: idempotencyKey}
 		resp, err := mutate(ctx, a, c.Unblock, req)
@@ -301,7 +302,7 @@ func (t blockTarget) resolve(namespace string) (spec.Ref, *ztv1.Block, error) {
 	for _, w := range t.workloads {
 		ref, err := spec.ParseRef(w, namespace)
 		if err != nil {
-			return ref, nil, withHint(err, "use NAMESPACE/NAME, or pass -n NAMESPACE")
+			return ref, nil, cli.WithHint(err, "use NAMESPACE/NAME, or pass -n NAMESPACE")
 		}
 		b.Workloads = append(b.Workloads, ref.String())
 		nameParts, namespaces = append(nameParts, ref.Name), append(namespaces, ref.Namespace)
@@ -318,7 +319,7 @@ func (t blockTarget) resolve(namespace string) (spec.Ref, *ztv1.Block, error) {
 	for _, s := range t.services {
 		ref, err := spec.ParseRef(s, cmp.Or(namespace, common(callerNamespaces)))
 		if err != nil {
-			return ref, nil, withHint(err, "use --service NAMESPACE/NAME, or pass -n NAMESPACE")
+			return ref, nil, cli.WithHint(err, "use --service NAMESPACE/NAME, or pass -n NAMESPACE")
 		}
 		b.Services = append(b.Services, ref.String())
 		nameParts = append(nameParts, "to-"+ref.Name)
@@ -353,9 +354,9 @@ func (t blockTarget) validate() error {
 	}
 	switch {
 	case kinds > 1:
-		return withHint(errors.New("a Block can select only one kind of caller"), "create a separate Block for each kind of caller: workloads, --caller-namespace, --trust-domain, --spiffe-id or --user")
+		return cli.WithHint(errors.New("a Block can select only one kind of caller"), "create a separate Block for each kind of caller: workloads, --caller-namespace, --trust-domain, --spiffe-id or --user")
 	case kinds == 0 && len(t.services) == 0:
-		return withHint(errors.New("a Block must specify at least one caller or service"), "specify a workload, such as shop/web, or use --help to see the other ways to select callers and services")
+		return cli.WithHint(errors.New("a Block must specify at least one caller or service"), "specify a workload, such as shop/web, or use --help to see the other ways to select callers and services")
 	}
 	return nil
 }
@@ -366,7 +367,7 @@ func blockedUsers(users []string) (*ztv1.BlockedUsers, error) {
 	for _, u := range users {
 		provider, subject, ok := strings.Cut(u, ":")
 		if !ok || provider == "" || subject == "" || provider != cmp.Or(out.GetProvider(), provider) {
-			return nil, withHint(fmt.Errorf("--user %q is invalid: each value must be PROVIDER:SUBJECT, and all values must have the same provider", u), "specify an IdentityProvider and the \"sub\" claim of the user's JWTs, such as corp:248289761001")
+			return nil, cli.WithHint(fmt.Errorf("--user %q is invalid: each value must be PROVIDER:SUBJECT, and all values must have the same provider", u), "specify an IdentityProvider and the \"sub\" claim of the user's JWTs, such as corp:248289761001")
 		}
 		if out == nil {
 			out = &ztv1.BlockedUsers{Provider: provider}

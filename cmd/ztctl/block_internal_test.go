@@ -78,3 +78,11 @@ func TestDNSLabel(t *testing.T) {
 		t.Error("a valid label is changed")
 	}
 }
+
+func TestReplaceFlag(t *testing.T) {
+	for _, args := range [][]string{{"block", "--for", "1h", "w"}, {"block", "--for=1h", "w"}} {
+		if got := strings.Join(replaceFlag(args, "--for", "--until", "T"), " "); got != "block --until T w" {
+			t.Error(got)
+		}
+	}
+}

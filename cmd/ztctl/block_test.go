@@ -106,11 +106,17 @@ func (w *peopleWorld) checkForms() {
 	for _, form := range []string{"corp:id-anna (anna@corp.example)", " corp:id-anna "} {
 		w.operator.start(nil, "block", "--reason", "r", "--dry-run", "--user", form, "--config", w.config).expect(exitOK, "user corp:id-anna may call nothing")
 	}
+	const maxListedPeople = 20 // the number of people that a message lists
 	w.run("block --reason r --dry-run"+strings.Repeat(" --user corp:other", maxListedPeople)+" --user anna@corp.example", exitOK, "2 logins match corp:id-anna")
 	w.wantBlocks(0)
 	w.run("block --reason r --user corp:anna@corp.example", exitOK, "2 logins match", "--subject corp:anna@corp.example")
 	w.wantOut("anna")
 	w.run("can edge/public --user corp/id-anna https://wiki.corp.example/", exitDenied, "block")
+	type blockedUser struct {
+		Subject string
+		Known   bool
+		Logins  int
+	}
 	out := decodeOutput[struct{ Block struct{ Users []blockedUser } }](w.t, w.run("block --reason again --for 1h --user corp/id-anna -o json", exitOK))
 	if u := out.Block.Users; len(u) != 1 || u[0].Subject != "id-anna" || u[0].Logins != 2 || !u[0].Known {
 		w.t.Errorf("block -o json reports the users %+v, want id-anna with 2 logins", u)

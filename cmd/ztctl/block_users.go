@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/people"
@@ -103,7 +104,7 @@ func (p *blockedPeople) explain(err error, b *ztv1.Block) error {
 	if b.Users == nil || slices.Contains(p.providers, b.Users.Provider) {
 		return err
 	}
-	return withHint(err, "%s", providersText(p.providers))
+	return cli.WithHint(err, "%s", providersText(p.providers))
 }
 
 // withSubject returns a command line in which --subject replaces the --user flag with the given value.
@@ -289,7 +290,7 @@ func (p *blockedPeople) listBlocks(err error) error {
 	if len(rules) == 0 {
 		return err
 	}
-	return withHint(err, "to remove a Block by its name, run \"ztctl unblock NAME\"; the Blocks for users are %s", phrase.List(rules, maxListedPeople))
+	return cli.WithHint(err, "to remove a Block by its name, run \"ztctl unblock NAME\"; the Blocks for users are %s", phrase.List(rules, maxListedPeople))
 }
 
 // noteOtherBlocks warns about the active Blocks that still name a person whose Block was removed.

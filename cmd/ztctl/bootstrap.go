@@ -21,6 +21,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/net/reach"
@@ -124,7 +125,7 @@ func (a *app) bootstrap(ctx context.Context, dir string, o bootstrapOptions) err
 		return fmt.Errorf("--address: %q is not an IP address", o.address)
 	}
 	if _, err := os.Lstat(filepath.Join(dir, instanceFile)); err == nil {
-		return withHint(fmt.Errorf("%s already contains an enrolled instance", dir), "run \"ztctl bootstrap --renew %s\", or choose another directory", dir)
+		return cli.WithHint(fmt.Errorf("%s already contains an enrolled instance", dir), "run \"ztctl bootstrap --renew %s\", or choose another directory", dir)
 	}
 	o.spireSocket = strings.TrimPrefix(o.spireSocket, "unix://")
 	if o.spireSocket != "" && !filepath.IsAbs(o.spireSocket) {
@@ -180,7 +181,7 @@ func (a *app) enroll(ctx context.Context, r nodeclient.Request) (*nodeclient.Enr
 	defer cancel()
 	enrolled, err := nodeclient.Enrol(ctx, r)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return nil, withHint(err, "run the same command again with the same join token")
+		return nil, cli.WithHint(err, "run the same command again with the same join token")
 	}
 	return enrolled, err
 }
@@ -216,15 +217,15 @@ func (a *app) renew(ctx context.Context, dir string, ifDue bool, o bootstrapOpti
 		return nil
 	}
 	if end := certificates.Roots[0].NotAfter; !a.now().Before(end) {
-		return withHint(fmt.Errorf("the certificate of instance %s expired, and the cluster's root certificate expired on %s", in.Instance, end.Format(time.DateOnly)),
+		return cli.WithHint(fmt.Errorf("the certificate of instance %s expired, and the cluster's root certificate expired on %s", in.Instance, end.Format(time.DateOnly)),
 			"%s Once the cluster has a new root, run \"ztctl deregister %s\", and enroll again with a new join token and a different directory", replaceExpiredRoot, in.Instance)
 	}
 	if !a.now().Before(old.NotAfter()) {
-		return withHint(fmt.Errorf("the certificate of instance %s expired on %s", in.Instance, old.NotAfter().Format(time.DateOnly)),
+		return cli.WithHint(fmt.Errorf("the certificate of instance %s expired on %s", in.Instance, old.NotAfter().Format(time.DateOnly)),
 			"enroll again with a new join token and a different directory")
 	}
 	if err := preflight.Room(dir); err != nil {
-		return withHint(err, "free some space and run the command again; the current certificate is unchanged")
+		return cli.WithHint(err, "free some space and run the command again; the current certificate is unchanged")
 	}
 	config, err := a.nodeTLS(in.TrustDomain, certificates.Roots, old)
 	if err != nil {
@@ -248,7 +249,7 @@ func (a *app) renew(ctx context.Context, dir string, ifDue bool, o bootstrapOpti
 	}
 	if in.ServerList, certificates, err = a.renewNode(ctx, client, in, certificates); err != nil {
 		if err = fmt.Errorf("renew: %w", err); errors.Is(err, context.DeadlineExceeded) {
-			return withHint(err, "if the servers have moved, pass a new address with --server")
+			return cli.WithHint(err, "if the servers have moved, pass a new address with --server")
 		}
 		return err
 	}
@@ -302,13 +303,13 @@ func (a *app) nodeTLS(trustDomain string, roots []*x509.Certificate, pair *ident
 func (o bootstrapOptions) checkHost(ctx context.Context, dir string) error {
 	const unused = "; the join token is still unused"
 	if err := preflight.Room(dir); err != nil {
-		return withHint(err, "free some space, or choose another directory"+unused)
+		return cli.WithHint(err, "free some space, or choose another directory"+unused)
 	}
 	if err := preflight.SocketPath(o.adminSocket); err != nil {
-		return withHint(fmt.Errorf("--admin-socket: %w", err), "set --admin-socket to a short absolute path"+unused)
+		return cli.WithHint(fmt.Errorf("--admin-socket: %w", err), "set --admin-socket to a short absolute path"+unused)
 	}
 	if err := preflight.SocketPath(o.spireSocket); o.spireSocket != "" && err != nil {
-		return withHint(fmt.Errorf("--spire-socket: %w", err), "move the SPIRE agent's socket"+unused)
+		return cli.WithHint(fmt.Errorf("--spire-socket: %w", err), "move the SPIRE agent's socket"+unused)
 	}
 	egress := cmp.Or(o.egress, "127.0.0.1")
 	if ip, err := netip.ParseAddr(egress); err != nil || !ip.IsLoopback() {
@@ -318,10 +319,10 @@ func (o bootstrapOptions) checkHost(ctx context.Context, dir string) error {
 		return nil
 	}
 	if err := preflight.Envoy(ctx, o.envoy, (*exec.Cmd).Run); err != nil {
-		return withHint(fmt.Errorf("--envoy: %w", err), preflight.GetEnvoy+", and set --envoy to the path of the executable"+unused)
+		return cli.WithHint(fmt.Errorf("--envoy: %w", err), preflight.GetEnvoy+", and set --envoy to the path of the executable"+unused)
 	}
 	if err := preflight.Ports(egress, xds.EgressPort); err != nil {
-		return withHint(fmt.Errorf("--egress-address: %w", err), "set --egress-address to an unused loopback address, such as 127.0.0.2"+unused)
+		return cli.WithHint(fmt.Errorf("--egress-address: %w", err), "set --egress-address to an unused loopback address, such as 127.0.0.2"+unused)
 	}
 	return nil
 }
@@ -432,7 +433,7 @@ func writeNode(dir string, pair *identity.KeyPair) error {
 func loadInstance(dir string) (in instance, certificates nodeclient.Certificates, err error) {
 	raw, err := os.ReadFile(filepath.Join(dir, instanceFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return in, certificates, withHint(fmt.Errorf("%s does not contain an enrolled instance", dir), "enroll an instance first; see \"ztctl bootstrap --help\"")
+		return in, certificates, cli.WithHint(fmt.Errorf("%s does not contain an enrolled instance", dir), "enroll an instance first; see \"ztctl bootstrap --help\"")
 	}
 	if err != nil {
 		return in, certificates, err

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -61,7 +62,7 @@ func (a *app) budget(ctx context.Context, namespace string, o budgetOptions) err
 	req := &ztv1.GetBudgetRequest{Namespace: namespace, Stale: o.stale}
 	if o.target != 0 {
 		if o.target < time.Second || o.target > 12*time.Hour {
-			return withHint(fmt.Errorf("--target must be between 1s and 12h, not %s", o.target), "the maximum is 12h because certificates are valid for at most 24h and are renewed halfway through their lifetime")
+			return cli.WithHint(fmt.Errorf("--target must be between 1s and 12h, not %s", o.target), "the maximum is 12h because certificates are valid for at most 24h and are renewed halfway through their lifetime")
 		}
 		req.Target = durationpb.New(o.target)
 	}
@@ -75,7 +76,7 @@ func (a *app) budget(ctx context.Context, namespace string, o budgetOptions) err
 		}
 		for _, w := range resp.Workloads {
 			if w.Warning != "" {
-				return &codedError{code: exitDenied}
+				return withExitCode(exitDenied, nil)
 			}
 		}
 		return nil

@@ -202,7 +202,7 @@ func (a *app) changeCA(ctx context.Context, req *ztv1.ChangeCARequest) (resp *zt
 		a.note("the %s step would cause these clients to lose access:", req.Step)
 		a.noteAffected(resp.Affected)
 		if !req.DryRun {
-			return nil, &codedError{exitUnconfirmed, withHint(errWouldBreak, "wait until \"ztctl ca status\" lists no affected clients, or add --force")}
+			return nil, withExitCode(exitUnconfirmed, cli.WithHint(errWouldBreak, "wait until \"ztctl ca status\" lists no affected clients, or add --force"))
 		}
 	}
 	return resp, nil
@@ -383,7 +383,7 @@ func (a *app) rotationPaused(parent, ctx context.Context, err error) error {
 		a.note("%s", advice)
 		return parent.Err()
 	case ctx.Err() != nil:
-		return &codedError{exitUnconfirmed, withHint(errors.New("the root rotation is not complete yet"), advice)}
+		return withExitCode(exitUnconfirmed, cli.WithHint(errors.New("the root rotation is not complete yet"), advice))
 	}
 	return defaultHint(err, advice)
 }
@@ -424,7 +424,7 @@ This command requires the admin role.`,
 				a.note("intermediates renewed: %d", len(resp.Intermediates)-failed)
 				err = a.print(resp, func() error { return nil })
 				if failed > 0 {
-					err = errors.Join(err, &codedError{exitUnconfirmed, withHint(errors.New("some servers did not renew their intermediates"), "check the servers with \"ztctl members\", then run this command again")})
+					err = errors.Join(err, withExitCode(exitUnconfirmed, cli.WithHint(errors.New("some servers did not renew their intermediates"), "check the servers with \"ztctl members\", then run this command again")))
 				}
 				return err
 			})

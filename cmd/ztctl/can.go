@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clusterread"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -92,7 +93,7 @@ func (a *app) can(ctx context.Context, q question) error {
 		return err
 	}
 	if !resp.Allowed {
-		return &codedError{code: exitDenied}
+		return withExitCode(exitDenied, nil)
 	}
 	return nil
 }
@@ -156,7 +157,7 @@ func validateTest(t *ztv1.Test, namespace string) error {
 		return nil
 	}
 	p := problems[0]
-	return withHint(fmt.Errorf("%s: %s", strings.TrimPrefix(p.Path, "spec.tests[0]."), p.Message), "%s", p.Hint)
+	return cli.WithHint(fmt.Errorf("%s: %s", strings.TrimPrefix(p.Path, "spec.tests[0]."), p.Message), "%s", p.Hint)
 }
 
 func (a *app) canOnline(ctx context.Context, q question, t *ztv1.Test) (resp *ztv1.CanResponse, err error) {
@@ -254,7 +255,7 @@ func (a *app) canVisit(ctx context.Context, q question) error {
 	v := ix.VisitWith(gateway, public, r)
 	out := newVisitOutput(gateway, v)
 	if err = a.print(out, func() error { return a.printVisit(out, t.As, clusterread.WithoutCredentials(q.request)) }); err == nil && !v.Allowed {
-		return &codedError{code: exitDenied}
+		return withExitCode(exitDenied, nil)
 	}
 	return err
 }

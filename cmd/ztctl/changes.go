@@ -10,6 +10,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/diff"
 
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -238,7 +239,7 @@ func (a *app) requireChangesInScope(changes []documentChange) error {
 	if outside == nil {
 		return nil
 	}
-	return withHint(fmt.Errorf("-n %s does not include all of this change, which would %s", a.settings.Scope, phrase.List(outside, 10)),
+	return cli.WithHint(fmt.Errorf("-n %s does not include all of this change, which would %s", a.settings.Scope, phrase.List(outside, 10)),
 		"nothing was changed; to apply the whole change, omit -n")
 }
 

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -105,7 +106,7 @@ func (a *app) outcomeUnknown(err *client.UnknownOutcomeError) error {
 	if slices.Contains(a.args, "-") {
 		hint += " (with the same input)"
 	}
-	return &codedError{exitUnknown, withHint(text, "%s", hint)}
+	return withExitCode(exitUnknown, cli.WithHint(text, "%s", hint))
 }
 
 // The explain method converts an RPC error to a user-facing error with an exit code and a hint. If the RPC
@@ -124,7 +125,7 @@ func (a *app) explain(err error) error {
 		switch d := d.(type) {
 		case *ztv1.Problems:
 			a.printProblems(problemsFromProto(d.Problems))
-			text = withHint(text, fixProblems)
+			text = cli.WithHint(text, fixProblems)
 		case *ztv1.StaleBase:
 			return staleBaseError(d)
 		}
@@ -133,21 +134,21 @@ func (a *app) explain(err error) error {
 	case codes.Canceled:
 		return context.Canceled
 	case codes.DeadlineExceeded:
-		return withHint(text, "each call is limited to %s; use --request-timeout to allow more time", a.settings.RequestTimeout)
+		return cli.WithHint(text, "each call is limited to %s; use --request-timeout to allow more time", a.settings.RequestTimeout)
 	case codes.Unavailable:
-		return withHint(text, "check that a majority of the servers are running; \"ztctl context list\" shows their addresses, "+
+		return cli.WithHint(text, "check that a majority of the servers are running; \"ztctl context list\" shows their addresses, "+
 			"and \"ztctl context set-servers\" changes them")
 	case codes.Unimplemented:
-		return withHint(text, "run \"ztctl context list\" to check which servers the context uses")
+		return cli.WithHint(text, "run \"ztctl context list\" to check which servers the context uses")
 	case codes.Unauthenticated, codes.PermissionDenied:
 		if st.Message() == "token refused" {
-			return withHint(text, "a join token works only once, only for its intended purpose, and only until "+
+			return cli.WithHint(text, "a join token works only once, only for its intended purpose, and only until "+
 				"it expires; run \"ztctl token create\" to create a new token")
 		}
 		if strings.Contains(st.Message(), "the login of") || strings.Contains(st.Message(), "has no role here") {
-			return withHint(text, "a login stops working when it expires or when the spec no longer grants it a role; run \"ztctl login\" to log in again")
+			return cli.WithHint(text, "a login stops working when it expires or when the spec no longer grants it a role; run \"ztctl login\" to log in again")
 		}
-		return withHint(text, "run \"ztctl version\" to see your authenticated identity")
+		return cli.WithHint(text, "run \"ztctl version\" to see your authenticated identity")
 	}
 	return text
 }
@@ -168,9 +169,9 @@ func staleBaseError(d *ztv1.StaleBase) error {
 	for _, ns := range slices.Sorted(maps.Keys(d.Current)) {
 		current = append(current, fmt.Sprintf("namespace %s is now at revision %d", ns, d.Current[ns]))
 	}
-	return &codedError{exitStale, withHint(
+	return withExitCode(exitStale, cli.WithHint(
 		fmt.Errorf("stale base: someone else applied a change first: %s", strings.Join(current, ", ")),
-		"nothing was changed; run \"ztctl history\" to review the newer revisions, then apply again")}
+		"nothing was changed; run \"ztctl history\" to review the newer revisions, then apply again"))
 }
 
 // staleFlag adds the --stale flag, which lets any server respond to a read without contacting the leader.

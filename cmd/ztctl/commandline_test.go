@@ -1,9 +1,6 @@
 package main
 
-import (
-	"strings"
-	"testing"
-)
+import "testing"
 
 // TestCommandToRunNext checks that the suggested retry command is quoted so that a shell parses it into the
 // original arguments.
@@ -15,10 +12,5 @@ func TestCommandToRunNext(t *testing.T) {
 	a.args = []string{"apply", "-f", "shop", "--idempotency-key=k0"}
 	if got, want := a.retryCommand("k0"), "ztctl apply -f shop --idempotency-key=k0"; got != want {
 		t.Errorf("%s\nwant %s", got, want)
-	}
-	for _, args := range [][]string{{"block", "--for", "1h", "w"}, {"block", "--for=1h", "w"}} {
-		if got := strings.Join(replaceFlag(args, "--for", "--until", "T"), " "); got != "block --until T w" {
-			t.Error(got)
-		}
 	}
 }

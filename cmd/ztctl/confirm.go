@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
@@ -52,7 +53,7 @@ func confirm(ctx context.Context, terminal io.ReadWriter, text, verb, participle
 		return err
 	}
 	if strings.TrimSpace(answer) != "yes" {
-		return withHint(errors.New("nothing was "+participle), "use --yes to %s without confirmation", verb)
+		return cli.WithHint(errors.New("nothing was "+participle), "use --yes to %s without confirmation", verb)
 	}
 	return nil
 }

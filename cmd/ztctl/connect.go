@@ -16,6 +16,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/gatewayclient"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
@@ -131,9 +132,9 @@ func listenAddress(text string) (netip.AddrPort, error) {
 	at, err := netip.ParseAddrPort(full)
 	switch {
 	case err != nil:
-		return at, withHint(fmt.Errorf("--listen %q is not a port or an address", text), "use a value such as 15432, 127.0.0.1:15432 or [::1]:15432")
+		return at, cli.WithHint(fmt.Errorf("--listen %q is not a port or an address", text), "use a value such as 15432, 127.0.0.1:15432 or [::1]:15432")
 	case !at.Addr().IsLoopback():
-		return at, withHint(fmt.Errorf("--listen %s is not a loopback address, so other machines could connect with your access", text), "pass only the port")
+		return at, cli.WithHint(fmt.Errorf("--listen %s is not a loopback address, so other machines could connect with your access", text), "pass only the port")
 	}
 	return at, nil
 }
@@ -143,7 +144,7 @@ func tunnelEnded(ctx context.Context, t *gatewayclient.Tunnel, err error) error 
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	return withHint(fmt.Errorf("the connection to %s has ended: %w", t.Target, err),
+	return cli.WithHint(fmt.Errorf("the connection to %s has ended: %w", t.Target, err),
 		"your login or your access may have ended, or the service or the network may have failed; connect again to find out")
 }
 
@@ -151,7 +152,7 @@ func tunnelEnded(ctx context.Context, t *gatewayclient.Tunnel, err error) error 
 func (a *app) serveTunnels(ctx context.Context, g *gateway, target gatewayclient.Target, checked *gatewayclient.Tunnel, local netip.AddrPort, command []string) error {
 	listener, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(local))
 	if err != nil {
-		return withHint(err, "choose another port with --listen, or omit the flag to get a free port")
+		return cli.WithHint(err, "choose another port with --listen, or omit the flag to get a free port")
 	}
 	defer listener.Close()
 	local = listener.Addr().(*net.TCPAddr).AddrPort()
@@ -223,7 +224,7 @@ func (a *app) acceptTunnels(ctx context.Context, stop context.CancelCauseFunc, g
 			_ = conn.SetLinger(0)
 			_ = conn.Close()
 			if errors.Is(err, gatewayclient.ErrLogin) {
-				stop(&codedError{code: exitError})
+				stop(withExitCode(exitError, nil))
 			}
 		})
 	}
@@ -257,10 +258,10 @@ func (a *app) runConnected(ctx context.Context, command []string, local netip.Ad
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case !exited:
-		return withHint(fmt.Errorf("cannot run the command: %w", err), "check the program's name after --")
+		return cli.WithHint(fmt.Errorf("cannot run the command: %w", err), "check the program's name after --")
 	}
 	if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
-		return &codedError{code: 128 + int(status.Signal())} // as in a shell
+		return withExitCode(128+int(status.Signal()), nil) // as in a shell
 	}
-	return &codedError{code: exit.ExitCode()}
+	return withExitCode(exit.ExitCode(), nil)
 }

@@ -40,7 +40,7 @@ read (mode 0600). The default path is ~/.config/ztmesh/contexts.yaml. Use
 		RunE: func(_ *cobra.Command, args []string) error {
 			return a.editContexts(func(all *identity.Contexts) error {
 				if _, ok := all.Find(args[0]); !ok {
-					return withHint(fmt.Errorf("context %q does not exist", args[0]), "run \"ztctl context list\" to list your contexts")
+					return cli.WithHint(fmt.Errorf("context %q does not exist", args[0]), "run \"ztctl context list\" to list your contexts")
 				}
 				all.Current = args[0]
 				a.note("the current context is %q", args[0])
@@ -76,7 +76,7 @@ a login.`,
 			}
 			return a.editContexts(func(all *identity.Contexts) error {
 				if !all.Remove(args[0]) {
-					return withHint(fmt.Errorf("context %q does not exist", args[0]), "run \"ztctl context list\" to list your contexts")
+					return cli.WithHint(fmt.Errorf("context %q does not exist", args[0]), "run \"ztctl context list\" to list your contexts")
 				}
 				a.note("context %q was removed", args[0])
 				return nil

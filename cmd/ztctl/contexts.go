@@ -6,6 +6,7 @@ import (
 	"io/fs"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/identity"
 )
 
@@ -26,25 +27,25 @@ func (a *app) explainContextError(path string, err error) error {
 	case !errors.As(err, &none):
 		return hintContextsError(path, err)
 	case none.FileMissing && a.settings.Config != "":
-		return withHint(fmt.Errorf("no context: %s (from --config or %s) does not exist", path, envName("config")),
+		return cli.WithHint(fmt.Errorf("no context: %s (from --config or %s) does not exist", path, envName("config")),
 			"check the path, or run \"ztctl context import FILE\" to create a contexts file; "+
 				"if you just started \"ztd --dev\", wait for it to write the file")
 	case none.FileMissing || none.FileEmpty:
-		return withHint(err, "run \"ztctl context import FILE\" with the file that \"ztd init\" wrote next to "+
+		return cli.WithHint(err, "run \"ztctl context import FILE\" with the file that \"ztd init\" wrote next to "+
 			"its data directory, or log in with \"ztctl login SERVER --pin PIN\"")
 	case none.Name != "":
-		return withHint(err, "run \"ztctl context list\" to list your contexts")
+		return cli.WithHint(err, "run \"ztctl context list\" to list your contexts")
 	}
-	return withHint(err, "run \"ztctl context use NAME\" to select a context")
+	return cli.WithHint(err, "run \"ztctl context use NAME\" to select a context")
 }
 
 // hintContextsError adds a hint to an error from reading a contexts file.
 func hintContextsError(path string, err error) error {
 	switch {
 	case errors.Is(err, identity.ErrContextsMode):
-		return withHint(err, "run \"chmod 600 %s\"; if other users could read the file, ask an admin for a new credential", path)
+		return cli.WithHint(err, "run \"chmod 600 %s\"; if other users could read the file, ask an admin for a new credential", path)
 	case errors.Is(err, fs.ErrPermission):
-		return withHint(err, "run this command as the file's owner, or ask an admin to create a "+
+		return cli.WithHint(err, "run this command as the file's owner, or ask an admin to create a "+
 			"credential for you: ztctl admin add NAME --role ROLE --out FILE")
 	}
 	return err
@@ -58,12 +59,12 @@ func (a *app) hintExpired(err error) error {
 	case !errors.As(err, &expired):
 		return err
 	case expired.Root:
-		return withHint(err, "%s Then run \"ztctl context import FILE\" with the new credential. If the cluster already has a new root, "+
+		return cli.WithHint(err, "%s Then run \"ztctl context import FILE\" with the new credential. If the cluster already has a new root, "+
 			"log in again with the new root's ID, or ask an admin to run \"ztctl admin add\"", replaceExpiredRoot)
 	case expired.Login:
-		return withHint(err, "to log in again, run: %s", a.forSameCluster("ztctl", "login"))
+		return cli.WithHint(err, "to log in again, run: %s", a.forSameCluster("ztctl", "login"))
 	}
-	return withHint(err, "ask an admin to create a new credential with \"ztctl admin add\", then run \"ztctl context import FILE\"")
+	return cli.WithHint(err, "ask an admin to create a new credential with \"ztctl admin add\", then run \"ztctl context import FILE\"")
 }
 
 // replaceExpiredRoot is the start of the hints for credentials whose root has expired.

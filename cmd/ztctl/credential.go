@@ -93,7 +93,7 @@ This command requires the editor role for the Credential's namespace.`,
   aws configure export-credentials | ztctl credential set shop/invoices`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 {
-				return withHint(errors.New("the value cannot be an argument, because other users and the shell's history would see it"),
+				return cli.WithHint(errors.New("the value cannot be an argument, because other users and the shell's history would see it"),
 					"pass the value on standard input or with --from-file; if you have just typed a real secret, replace it")
 			}
 			return cobra.ExactArgs(1)(cmd, args)
@@ -137,7 +137,7 @@ This command requires the editor role for the Credential's namespace.`,
 func (a *app) credentialRef(name string) (spec.Ref, error) {
 	ref, err := spec.ParseRef(name, a.settings.Namespace)
 	if err != nil {
-		return ref, withHint(errors.New("the argument must be the name of a Credential, as NAMESPACE/NAME"), "run \"ztctl credential list\" to see the names")
+		return ref, cli.WithHint(errors.New("the argument must be the name of a Credential, as NAMESPACE/NAME"), "run \"ztctl credential list\" to see the names")
 	}
 	return ref, nil
 }
@@ -259,7 +259,7 @@ An editor sees only the Credentials of the editor's own namespaces.`,
 					return err
 				}
 				if req.Name != "" && len(resp.Credentials) == 0 {
-					return withHint(fmt.Errorf("credential %s/%s does not exist in a namespace that you can read", req.Namespace, req.Name), "run \"ztctl credential list\" to see the names")
+					return cli.WithHint(fmt.Errorf("credential %s/%s does not exist in a namespace that you can read", req.Namespace, req.Name), "run \"ztctl credential list\" to see the names")
 				}
 				return a.print(resp, func() error { return a.printCredentials(resp) })
 			})
@@ -326,9 +326,9 @@ func (a *app) readValue(ctx context.Context, c *client.Client, ref spec.Ref, o v
 	case err != nil:
 		return nil, err
 	case len(value) > maxValue:
-		return nil, withHint(fmt.Errorf("the value is larger than %d bytes", maxValue), "provide only the secret")
+		return nil, cli.WithHint(fmt.Errorf("the value is larger than %d bytes", maxValue), "provide only the secret")
 	case len(bytes.TrimSpace(value)) == 0:
-		return nil, withHint(errors.New("the value is empty, so nothing was changed"),
+		return nil, cli.WithHint(errors.New("the value is empty, so nothing was changed"),
 			"pass the value on standard input or with --from-file; to erase the value, run \"ztctl credential unset %s\"", ref)
 	}
 	return value, nil
@@ -337,7 +337,7 @@ func (a *app) readValue(ctx context.Context, c *client.Client, ref spec.Ref, o v
 // readCertificate returns the content of the files that --cert and --key name. The name "-" selects standard input.
 func (a *app) readCertificate(ctx context.Context, c *client.Client, ref spec.Ref, o valueOptions) (bundle []byte, err error) {
 	if o.cert == "" {
-		return nil, withHint(errors.New("--key requires --cert"), "pass the certificate chain to --cert; for a value of another type, use --from-file")
+		return nil, cli.WithHint(errors.New("--key requires --cert"), "pass the certificate chain to --cert; for a value of another type, use --from-file")
 	}
 	for _, in := range [][2]string{{"--cert", o.cert}, {"--key", o.key}} {
 		var part []byte
@@ -355,7 +355,7 @@ func (a *app) readCertificate(ctx context.Context, c *client.Client, ref spec.Re
 	}
 	kind, err := a.credentialType(ctx, c, ref)
 	if err == nil && kind != spec.CredentialCertificate {
-		err = withHint(fmt.Errorf("--cert requires a certificate Credential, but %s has the type %s", ref, kind), "pass the value on standard input or with --from-file")
+		err = cli.WithHint(fmt.Errorf("--cert requires a certificate Credential, but %s has the type %s", ref, kind), "pass the value on standard input or with --from-file")
 	}
 	return bundle, err
 }
@@ -369,7 +369,7 @@ func readValueFile(ctx context.Context, flag, name string) ([]byte, error) {
 	f, err := wait.Until(ctx, func() (*os.File, error) { return os.Open(name) }) // opening a pipe waits for its writer
 	if failed, ok := errors.AsType[*fs.PathError](err); ok {
 		// The name is not quoted, because a user may have passed the secret in its place.
-		return nil, withHint(fmt.Errorf("cannot open the file that %s names: %w", flag, failed.Err), "pass the name of a file that contains the value")
+		return nil, cli.WithHint(fmt.Errorf("cannot open the file that %s names: %w", flag, failed.Err), "pass the name of a file that contains the value")
 	} else if err != nil {
 		return nil, err
 	}
@@ -385,7 +385,7 @@ func (a *app) promptValue(ctx context.Context, c *client.Client, ref spec.Ref, t
 	}
 	switch kind {
 	case spec.CredentialCertificate:
-		return nil, withHint(errors.New("a certificate cannot be typed at a prompt"), "run \"ztctl credential set %s --cert FILE --key FILE\"", ref)
+		return nil, cli.WithHint(errors.New("a certificate cannot be typed at a prompt"), "run \"ztctl credential set %s --cert FILE --key FILE\"", ref)
 	case spec.CredentialHeader:
 		return promptHidden(ctx, terminal, "Value of "+ref.String())
 	case spec.CredentialOAuth, spec.CredentialLoginClient:
@@ -463,7 +463,7 @@ func (a *app) awaitHolders(ctx context.Context, c *client.Client, w waitOptions,
 		}
 		err = fmt.Errorf("%d of %s did not confirm the change\n%s", len(late), phrase.Count(all, "proxy", "proxies"), strings.Join(holderProblems(withReasons(late)), "\n"))
 	}
-	return &codedError{exitUnconfirmed, withHint(err, hint, committed.Credential)}
+	return withExitCode(exitUnconfirmed, cli.WithHint(err, hint, committed.Credential))
 }
 
 // pollHolders reads a Credential's status until no holder is awaited or the timeout expires. It returns the last status,

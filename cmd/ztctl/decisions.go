@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/records"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -63,7 +64,7 @@ Use -n to show only requests whose service or caller is in one namespace. Use
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.export && (cmd.Flags().Changed("limit") || a.settings.Output == "yaml") {
-				return withHint(errors.New("--export cannot be combined with --limit or -o yaml, because it always writes all records as JSON lines"), "omit --limit and -o yaml")
+				return cli.WithHint(errors.New("--export cannot be combined with --limit or -o yaml, because it always writes all records as JSON lines"), "omit --limit and -o yaml")
 			}
 			return a.decisions(cmd.Context(), o)
 		},
@@ -81,10 +82,10 @@ Use -n to show only requests whose service or caller is in one namespace. Use
 
 func (a *app) decisions(ctx context.Context, o decisionsOptions) error {
 	if _, known := verdictFilters[o.verdict]; !known {
-		return withHint(fmt.Errorf("unknown --verdict value %q", o.verdict), "use allow, deny or shadow")
+		return cli.WithHint(fmt.Errorf("unknown --verdict value %q", o.verdict), "use allow, deny or shadow")
 	}
 	if o.until >= o.since {
-		return withHint(errors.New("the --until period must be shorter than the --since period"), "for example, --since 7d --until 1d shows requests that are between one and seven days old")
+		return cli.WithHint(errors.New("the --until period must be shorter than the --since period"), "for example, --since 7d --until 1d shows requests that are between one and seven days old")
 	}
 	return a.withClient(func(c *client.Client) error {
 		req, err := a.decisionsRequest(ctx, c, o)

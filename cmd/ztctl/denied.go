@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -79,7 +80,7 @@ restart.`,
 
 func (a *app) denied(ctx context.Context, o deniedOptions) error {
 	if o.since <= 0 {
-		return withHint(fmt.Errorf("--since must be positive, not %s", o.since), "specify how far back to look, such as 10m")
+		return cli.WithHint(fmt.Errorf("--since must be positive, not %s", o.since), "specify how far back to look, such as 10m")
 	}
 	return a.withClient(func(c *client.Client) error {
 		req, err := a.deniedRequest(ctx, c, o)

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -77,11 +78,11 @@ func (a *app) resolveInstance(ctx context.Context, c *client.Client, prefix stri
 		a.replaceArg(prefix, found[0])
 		return found[0], nil
 	case len(found) == 0 && a.settings.Scope != "":
-		return "", withHint(fmt.Errorf("no instance in namespace %s matches %q", a.settings.Scope, prefix),
+		return "", cli.WithHint(fmt.Errorf("no instance in namespace %s matches %q", a.settings.Scope, prefix),
 			"run \"ztctl status\" to list the instance IDs; for an instance of a removed workload, omit -n")
 	case len(found) == 0:
-		return "", withHint(fmt.Errorf("no instance matches %q", prefix), "run \"ztctl status\" to list the instance IDs")
+		return "", cli.WithHint(fmt.Errorf("no instance matches %q", prefix), "run \"ztctl status\" to list the instance IDs")
 	default:
-		return "", withHint(fmt.Errorf("%q matches %d instances", prefix, len(found)), "specify one of these IDs: %s", strings.Join(found[:min(len(found), maxInstances)], ", "))
+		return "", cli.WithHint(fmt.Errorf("%q matches %d instances", prefix, len(found)), "specify one of these IDs: %s", strings.Join(found[:min(len(found), maxInstances)], ", "))
 	}
 }

@@ -24,8 +24,11 @@ const interruptGrace = time.Second
 
 var errInterrupted = errors.New("interrupted")
 
-// codedError is an error with a specific exit code. If the err field is nil, the command has already printed
-// its output, so no error message is needed.
+// withExitCode returns an error that makes ztctl exit with the given code. Pass a nil err if the command has already
+// printed its output, so that no error message is needed.
+func withExitCode(code int, err error) error { return &codedError{code, err} }
+
+// codedError is an error with a specific exit code.
 type codedError struct {
 	code int
 	err  error
@@ -40,6 +43,7 @@ func (e *codedError) Error() string {
 
 func (e *codedError) Unwrap() error { return e.err }
 
+// exitCode returns the exit code for an error that is not nil.
 func exitCode(err error) int {
 	var e *codedError
 	if errors.As(err, &e) {
@@ -48,15 +52,12 @@ func exitCode(err error) int {
 	return exitError
 }
 
-// withHint attaches a hint for the user to err.
-func withHint(err error, format string, args ...any) error { return cli.WithHint(err, format, args...) }
-
 // defaultHint attaches a hint to err unless err is nil or already has a hint.
 func defaultHint(err error, format string, args ...any) error {
 	if err == nil || len(cli.Hints(err)) > 0 {
 		return err
 	}
-	return withHint(err, format, args...)
+	return cli.WithHint(err, format, args...)
 }
 
 // printError prints an error and its hints.

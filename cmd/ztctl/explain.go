@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/explain"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/records"
@@ -53,7 +54,7 @@ alone without --merge, it replaces all other documents in the namespace.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if onlyGrant && a.settings.Output == "json" {
-				return withHint(errors.New("--grant prints YAML and cannot be combined with -o json"), "omit either -o json or --grant; the JSON output also contains the grant")
+				return cli.WithHint(errors.New("--grant prints YAML and cannot be combined with -o json"), "omit either -o json or --grant; the JSON output also contains the grant")
 			}
 			return a.explainDecision(cmd.Context(), args[0], onlyGrant)
 		},
@@ -79,7 +80,7 @@ func (a *app) explainDecision(ctx context.Context, text string, onlyGrant bool) 
 	id := strings.TrimSpace(strings.TrimPrefix(strings.ToLower(strings.Trim(text, "< \t\r\n\"")), xds.DecisionHeader+":"))
 	at, ok := records.TimeOfID(id)
 	if !ok {
-		return withHint(fmt.Errorf("%q is not a decision ID", text),
+		return cli.WithHint(fmt.Errorf("%q is not a decision ID", text),
 			"use the value of the %s response header, or run \"ztctl decisions --verdict deny\" to list IDs", xds.DecisionHeader)
 	}
 	return a.withClient(func(c *client.Client) error {
@@ -94,7 +95,7 @@ func (a *app) explainDecision(ctx context.Context, text string, onlyGrant bool) 
 		case !onlyGrant:
 			return a.print(x, func() error { return a.printExplanation(x, r, c.Context().TrustDomain) })
 		case x.Grant == "":
-			return withHint(errors.New("there is no grant to propose"), "run \"ztctl explain %s\" to see why", id)
+			return cli.WithHint(errors.New("there is no grant to propose"), "run \"ztctl explain %s\" to see why", id)
 		}
 		for _, note := range x.Notes {
 			a.note("%s", printable(note))
@@ -134,20 +135,20 @@ func (a *app) findDecision(ctx context.Context, c *client.Client, id string, at 
 func (a *app) noRecord(at time.Time, c *ztv1.DecisionCoverage) error {
 	err := fmt.Errorf("no record was found for this ID; the ID belongs to a request made at %s", at.UTC().Format(time.RFC3339))
 	if missing := slices.Concat(c.Unreachable, c.Outdated); len(missing) > 0 {
-		return withHint(err, "the record may be on an unreachable or outdated server (%s); check the servers with \"ztctl members list\"", strings.Join(missing, ", "))
+		return cli.WithHint(err, "the record may be on an unreachable or outdated server (%s); check the servers with \"ztctl members list\"", strings.Join(missing, ", "))
 	}
 	if since := c.RecordsSince.AsTime(); at.Before(since.Add(-time.Second)) {
-		return withHint(err, "the record has expired (the oldest available record is from %s); repeat the request to get a new ID, or "+
+		return cli.WithHint(err, "the record has expired (the oldest available record is from %s); repeat the request to get a new ID, or "+
 			"keep records longer with the --decisions-age and --decisions-size flags of \"ztd run\"",
 			since.Format(time.RFC3339))
 	}
 	const slack = 10 * time.Second // allowance for the delay between a request and its record
 	for _, g := range c.Gaps {
 		if at.After(g.From.AsTime().Add(-slack)) && at.Before(g.Until.AsTime().Add(slack)) {
-			return withHint(err, "server %s is missing records from that time because %s; repeat the request to get a new ID", g.Server, cmp.Or(gapCauses[g.Cause], g.Cause))
+			return cli.WithHint(err, "server %s is missing records from that time because %s; repeat the request to get a new ID", g.Server, cmp.Or(gapCauses[g.Cause], g.Cause))
 		}
 	}
-	return withHint(err, "check that the ID is correct and comes from this cluster and a namespace that you can read. "+
+	return cli.WithHint(err, "check that the ID is correct and comes from this cluster and a namespace that you can read. "+
 		"The record can also be missing if the proxy was disconnected or exceeded its reporting "+
 		"limit. Run \"ztctl decisions --verdict deny\" to list the recorded denials")
 }

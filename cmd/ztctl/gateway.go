@@ -19,6 +19,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/gatewayclient"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
@@ -88,7 +89,7 @@ func (a *app) openGateway(o gatewayOptions) (*gateway, error) {
 	}
 	name := cmp.Or(o.address, a.settings.Gateway, saved.Gateway)
 	if name == "" {
-		return nil, withHint(errors.New("no gateway is selected"),
+		return nil, cli.WithHint(errors.New("no gateway is selected"),
 			"pass the gateway's login host once, as in --gateway login.corp.example, or set %s", envName("gateway"))
 	}
 	c := &gatewayclient.Client{Store: store, Proxy: httpproxy.FromEnvironment().ProxyFunc(), Timeout: a.settings.RequestTimeout}
@@ -152,7 +153,7 @@ func gatewayRoots(caFile string) (pool *x509.CertPool, err error) {
 			err = fmt.Errorf("%s contains no PEM certificate", path)
 		}
 		if err != nil && path == caFile {
-			return nil, withHint(fmt.Errorf("cannot read the gateway's CA: %w", err), "pass a file with the CA's certificate to --ca-file")
+			return nil, cli.WithHint(fmt.Errorf("cannot read the gateway's CA: %w", err), "pass a file with the CA's certificate to --ca-file")
 		}
 	}
 	return pool, nil
@@ -209,15 +210,15 @@ func (a *app) explainGateway(g *gateway, err error) error {
 	case err == nil || errors.Is(err, context.Canceled):
 		return err
 	case untrusted:
-		return withHint(err, "check the gateway's name; if a private CA issued its certificate, pass that CA with --ca-file FILE or SSL_CERT_FILE")
+		return cli.WithHint(err, "check the gateway's name; if a private CA issued its certificate, pass that CA with --ca-file FILE or SSL_CERT_FILE")
 	case unreachable:
-		return withHint(err, "check the gateway's name and port and your network; to use a forward proxy, set https_proxy")
+		return cli.WithHint(err, "check the gateway's name and port and your network; to use a forward proxy, set https_proxy")
 	case denied != nil && denied.Decision != "":
-		return &codedError{exitDenied, withHint(err, "ask the service's owner for access; the owner can see the reason with: ztctl explain %s", denied.Decision)}
+		return withExitCode(exitDenied, cli.WithHint(err, "ask the service's owner for access; the owner can see the reason with: ztctl explain %s", denied.Decision))
 	case denied != nil:
-		return &codedError{exitDenied, withHint(err, "ask the service's owner for access")}
+		return withExitCode(exitDenied, cli.WithHint(err, "ask the service's owner for access"))
 	case errors.Is(err, gatewayclient.ErrLogin):
-		return withHint(err, "repeat the command; if this machine has no browser, add --no-browser")
+		return cli.WithHint(err, "repeat the command; if this machine has no browser, add --no-browser")
 	case problem == nil:
 		return err
 	}
@@ -227,11 +228,11 @@ func (a *app) explainGateway(g *gateway, err error) error {
 		for _, grant := range problem.Grants {
 			commands = append(commands, fmt.Sprintf("ztctl access request %s --reason TEXT --wait --gateway %s", grant, g.Gateway))
 		}
-		return &codedError{exitDenied, withHint(err, "to request access, run: %s", strings.Join(commands, ", or: "))}
+		return withExitCode(exitDenied, cli.WithHint(err, "to request access, run: %s", strings.Join(commands, ", or: ")))
 	case logintoken.ProblemDenied, logintoken.ProblemStepUp:
-		return &codedError{exitDenied, withHint(err, "if your groups have changed or you need another account, run: ztctl login --gateway %s", g.Gateway)}
+		return withExitCode(exitDenied, cli.WithHint(err, "if your groups have changed or you need another account, run: ztctl login --gateway %s", g.Gateway))
 	case logintoken.ProblemBusy, logintoken.ProblemUnavailable:
-		return withHint(err, "try again in a moment")
+		return cli.WithHint(err, "try again in a moment")
 	}
 	return err
 }

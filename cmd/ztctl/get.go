@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -62,7 +63,7 @@ func (a *app) getOne(ctx context.Context, k spec.Kind, name string, stale bool) 
 	}
 	ref, err := spec.ParseRef(name, namespace)
 	if err != nil {
-		return withHint(err, "specify the namespace as NAMESPACE/NAME, or pass -n NAMESPACE")
+		return cli.WithHint(err, "specify the namespace as NAMESPACE/NAME, or pass -n NAMESPACE")
 	}
 	a.warnOutsideScope(ref.String())
 	return a.withClient(func(c *client.Client) error {
@@ -151,7 +152,7 @@ func parseKind(alias string) (spec.Kind, error) {
 		}
 		all = append(all, name)
 	}
-	return spec.Kind{}, withHint(fmt.Errorf("unknown kind %q", alias), "the valid kinds are %s", strings.Join(all, ", "))
+	return spec.Kind{}, cli.WithHint(fmt.Errorf("unknown kind %q", alias), "the valid kinds are %s", strings.Join(all, ", "))
 }
 
 // completeKind returns the kind names as shell completions for a command's first argument.

@@ -107,7 +107,7 @@ policies that deny requests.`,
 func (a *app) importPolicies(product string, f *importFlags) error {
 	for _, name := range []string{f.Namespace, f.Cluster, f.RootNamespace} {
 		if name != "" && !names.Label(name) {
-			return withHint(fmt.Errorf("%q is not a valid namespace or cluster name", name), "use only lowercase letters, digits and hyphens")
+			return cli.WithHint(fmt.Errorf("%q is not a valid namespace or cluster name", name), "use only lowercase letters, digits and hyphens")
 		}
 	}
 	toFile := f.out != "" && f.out != "-"
@@ -169,12 +169,12 @@ func (a *app) translate(product string, files []spec.File, o importer.Options) (
 	var mistakes importer.Mistakes
 	switch {
 	case errors.Is(err, importer.ErrNoPolicies):
-		return nil, withHint(fmt.Errorf("the files do not contain any %s", importedKinds[product]), "run \"ztctl import --help\" to list the supported products")
+		return nil, cli.WithHint(fmt.Errorf("the files do not contain any %s", importedKinds[product]), "run \"ztctl import --help\" to list the supported products")
 	case errors.As(err, &mistakes):
 		for _, m := range mistakes {
 			a.note("%s", printable(m.Error()))
 		}
-		return nil, withHint(errors.New(phrase.Count(len(mistakes), "problem", "problems")), "no spec was written, because some input is unreadable; a spec without its policies could allow too many requests")
+		return nil, cli.WithHint(errors.New(phrase.Count(len(mistakes), "problem", "problems")), "no spec was written, because some input is unreadable; a spec without its policies could allow too many requests")
 	}
 	return r, err
 }
@@ -201,20 +201,12 @@ type skippedInput struct {
 // readImported reads the input files of an import, and prints the names of the files that it skips. It adds the
 // skipped files that may contain policies to f.Unread.
 func (a *app) readImported(product string, f *importFlags) (files []spec.File, skipped []skippedInput, err error) {
-	reader := &specReader{stdin: a.in, visited: map[string]bool{}, alsoRead: func(name string) bool {
+	files, unread, err := a.readFiles(f.paths, func(name string) bool {
 		return importer.IsTerraform(name) || product == importer.Consul && strings.EqualFold(filepath.Ext(name), ".hcl")
-	}}
-	for _, path := range f.paths {
-		if err = reader.readPath(path); err != nil {
-			break
-		}
-	}
+	})
 	const maxOthers = 20
 	skipped, others := []skippedInput{}, 0
-	for _, s := range reader.skipped {
-		if reader.visited[s.realPath] {
-			continue
-		}
+	for _, s := range unread {
 		skipped = append(skipped, skippedInput{s.name, s.reason})
 		if mayHavePolicies(s.realPath) {
 			f.Unread = append(f.Unread, s.name)
@@ -226,7 +218,7 @@ func (a *app) readImported(product string, f *importFlags) (files []spec.File, s
 	if others > maxOthers {
 		a.note("skipped %s without any mention of a policy; use -o json to list them", phrase.Count(others-maxOthers, "more file", "more files"))
 	}
-	return reader.files, skipped, err
+	return files, skipped, err
 }
 
 // mayHavePolicies reports whether a skipped file mentions a kind of policy or cannot be read. It ignores Markdown.

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/identity"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -32,7 +33,7 @@ func (a *app) loginTarget(server, pin string) (loginTarget, error) {
 	if server == "" && pin == "" {
 		x, err := a.currentContext()
 		if err != nil {
-			return loginTarget{}, withHint(errors.New("no server address was given, and no saved context provides one"), "for your first login, run \"ztctl login SERVER --pin PIN\"; an admin can look up the pin with \"ztctl ca status\"")
+			return loginTarget{}, cli.WithHint(errors.New("no server address was given, and no saved context provides one"), "for your first login, run \"ztctl login SERVER --pin PIN\"; an admin can look up the pin with \"ztctl ca status\"")
 		}
 		roots, err := identity.ParsePEM([]byte(x.Roots))
 		if err != nil {
@@ -42,7 +43,7 @@ func (a *app) loginTarget(server, pin string) (loginTarget, error) {
 		return loginTarget{client.LoginTarget{Servers: servers, TrustDomain: x.TrustDomain, Roots: roots}, x.Name}, nil
 	}
 	if server == "" || pin == "" {
-		return loginTarget{}, withHint(errors.New("login requires both a server address and the pin of the cluster's root certificate"), "run \"ztctl login SERVER --pin PIN\"; an admin can look up the pin with \"ztctl ca status\"")
+		return loginTarget{}, cli.WithHint(errors.New("login requires both a server address and the pin of the cluster's root certificate"), "run \"ztctl login SERVER --pin PIN\"; an admin can look up the pin with \"ztctl ca status\"")
 	}
 	p, err := identity.ParsePin(pin)
 	if err != nil {
@@ -60,7 +61,7 @@ func (a *app) logIn(ctx context.Context, to loginTarget, source client.TokenSour
 		return token, err
 	}, a.clientOptions())
 	if status.Code(err) == codes.PermissionDenied && hasGroupOverage(token) {
-		return x, resp, withHint(errors.New("the servers rejected the login, and your JWT lists no groups because you belong to too many (group overage)"),
+		return x, resp, cli.WithHint(errors.New("the servers rejected the login, and your JWT lists no groups because you belong to too many (group overage)"),
 			"ask an admin to use application roles in Mesh.adminLogins, or to limit the groups claim to the groups that are assigned to the application")
 	}
 	return x, resp, a.explain(explainLogin(err))
@@ -81,7 +82,7 @@ func explainLogin(err error) error {
 	st := status.Convert(err)
 	switch {
 	case st.Code() == codes.PermissionDenied:
-		return withHint(errors.New("the servers rejected the login"), "check that Mesh.adminLogins includes you, and that the JWT is unexpired and has the "+
+		return cli.WithHint(errors.New("the servers rejected the login"), "check that Mesh.adminLogins includes you, and that the JWT is unexpired and has the "+
 			"right audience; an admin can see the reason with \"ztctl log refusals\"")
 	case st.Code() == codes.Unavailable && strings.Contains(st.Message(), "identity provider"):
 		return errors.New(st.Message())
@@ -94,7 +95,7 @@ func explainLogin(err error) error {
 func (a *app) environmentLogin() (identity.Context, error) {
 	if a.loggedIn.Name == "" {
 		if a.settings.Server == "" || a.settings.Pin == "" {
-			return a.loggedIn, withHint(errors.New("ZTCTL_TOKEN requires ZTCTL_SERVER and ZTCTL_PIN"), "see \"ztctl login --help\"")
+			return a.loggedIn, cli.WithHint(errors.New("ZTCTL_TOKEN requires ZTCTL_SERVER and ZTCTL_PIN"), "see \"ztctl login --help\"")
 		}
 		to, err := a.loginTarget("", "")
 		if err != nil {

@@ -169,7 +169,7 @@ func (a *app) awaitKeys(ctx context.Context, c *client.Client, timeout time.Dura
 		select {
 		case <-time.After(200 * time.Millisecond):
 		case <-ctx.Done():
-			return last, &codedError{exitUnconfirmed, withHint(errors.New("some servers have not switched to the new key yet; they will switch as soon as they can"), "run \"ztctl key status\" to check the progress")}
+			return last, withExitCode(exitUnconfirmed, cli.WithHint(errors.New("some servers have not switched to the new key yet; they will switch as soon as they can"), "run \"ztctl key status\" to check the progress"))
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
@@ -75,7 +76,7 @@ func (a *app) lint(paths []string, strict bool) error {
 	case len(warnings) == 0:
 		a.note("no warnings in %s", phrase.Count(len(docs), "document", "documents"))
 	case strict && slices.ContainsFunc(warnings, failsStrict):
-		return withHint(errors.New(phrase.Count(len(warnings), "warning", "warnings")), "follow the advice in each warning, or omit --strict")
+		return cli.WithHint(errors.New(phrase.Count(len(warnings), "warning", "warnings")), "follow the advice in each warning, or omit --strict")
 	}
 	return nil
 }

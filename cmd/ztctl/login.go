@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/net/openid"
@@ -66,7 +67,7 @@ With --gateway, login instead logs you in at a gateway, for "ztctl connect" and
 			case admin && o.gateway != gatewayOptions{}:
 				return errors.New("--gateway, --ca-file and --no-browser cannot be combined with a server or with the flags of an admin login")
 			case o.device && o.browser:
-				return withHint(errors.New("--device and --browser cannot be combined"), "pass only one of them")
+				return cli.WithHint(errors.New("--device and --browser cannot be combined"), "pass only one of them")
 			case !admin && (o.gateway != gatewayOptions{} || a.settings.Server == "" && a.usesOnlyGateway()):
 				return a.loginToGateway(cmd.Context(), o.gateway)
 			}
@@ -110,7 +111,7 @@ func (a *app) login(ctx context.Context, server string, o loginOptions) error {
 			x.Name = old.Name
 		}
 		if old, exists := all.Find(x.Name); exists && !client.IsLogin(old) {
-			return withHint(fmt.Errorf("context %q contains a long-lived credential, which login will not overwrite", x.Name), "use --name to save the login under a different context name")
+			return cli.WithHint(fmt.Errorf("context %q contains a long-lived credential, which login will not overwrite", x.Name), "use --name to save the login under a different context name")
 		}
 		all.Put(x)
 		all.Current = x.Name
@@ -175,12 +176,12 @@ func (a *app) askProvider(ctx context.Context, c ztv1.AdminServiceClient, nonce 
 	}
 	switch {
 	case len(names) == 0:
-		return "", withHint(errors.New("interactive login is not configured for this cluster"), "ask an admin to set adminLogins in the Mesh and loginClient in an "+
+		return "", cli.WithHint(errors.New("interactive login is not configured for this cluster"), "ask an admin to set adminLogins in the Mesh and loginClient in an "+
 			"IdentityProvider; to log in from a pipeline, use --token-file")
 	case chosen == nil:
 		return "", fmt.Errorf("provider %q is not available for login; the available providers are %s", o.provider, strings.Join(names, ", "))
 	case o.provider == "" && len(names) > 1:
-		return "", withHint(errors.New("no identity provider was selected, and the cluster has more than one"), "choose a provider with --provider %s", strings.Join(names, "|"))
+		return "", cli.WithHint(errors.New("no identity provider was selected, and the cluster has more than one"), "choose a provider with --provider %s", strings.Join(names, "|"))
 	}
 	return a.runLogin(ctx, chosen, nonce, o)
 }
@@ -199,9 +200,9 @@ func (a *app) runLogin(ctx context.Context, p *ztv1.LoginProvider, nonce string,
 	}
 	switch {
 	case errors.Is(err, openid.ErrNoDevice):
-		return "", withHint(err, "run \"ztctl login --browser\", or ask an admin to enable the device authorization flow for client %s", printable(p.LoginClient))
+		return "", cli.WithHint(err, "run \"ztctl login --browser\", or ask an admin to enable the device authorization flow for client %s", printable(p.LoginClient))
 	case errors.Is(err, openid.ErrClientSecret):
-		return "", withHint(err, "ask an admin to register %s as a public client; for Google, set loginClientSecret in the IdentityProvider %s", printable(p.LoginClient), p.Name)
+		return "", cli.WithHint(err, "ask an admin to register %s as a public client; for Google, set loginClientSecret in the IdentityProvider %s", printable(p.LoginClient), p.Name)
 	}
 	return token, err
 }
@@ -235,7 +236,7 @@ func (a *app) logout(ctx context.Context) error {
 		return err
 	}
 	if !client.IsLogin(x) {
-		return withHint(fmt.Errorf("context %q was not created by a login", x.Name), "to remove the context, run: ztctl context remove %s", shell.Quote(x.Name))
+		return cli.WithHint(fmt.Errorf("context %q was not created by a login", x.Name), "to remove the context, run: ztctl context remove %s", shell.Quote(x.Name))
 	}
 	if a.checkCredential(x) != nil {
 		a.note("the login has expired, so any join tokens that you created stay valid; to revoke them, log in and log out again")
@@ -248,7 +249,7 @@ func (a *app) logout(ctx context.Context) error {
 			return a.explain(err)
 		})
 		if err != nil {
-			return withHint(err, "to delete the credential locally and let it expire on its own, run: ztctl context remove %s", shell.Quote(x.Name))
+			return cli.WithHint(err, "to delete the credential locally and let it expire on its own, run: ztctl context remove %s", shell.Quote(x.Name))
 		}
 	}
 	return a.editContexts(func(all *identity.Contexts) error {

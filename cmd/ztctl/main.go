@@ -36,11 +36,7 @@ func run() int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop)
-	a := &app{in: cli.Input(ctx, os.Stdin), out: os.Stdout, err: os.Stderr, now: time.Now, browse: systemBrowser()}
-	enableEscapes()
-	a.color = isTerminal(os.Stdout) && os.Getenv("NO_COLOR") == ""
-	a.progress = isTerminal(os.Stderr)
-	a.screen = screenOf(os.Stdout)
+	a := newApp(ctx)
 	code := make(chan int, 1)
 	go func() { code <- a.main(ctx, os.Args[1:], os.Environ()) }()
 	select {
@@ -76,7 +72,7 @@ func (a *app) main(ctx context.Context, args, environ []string) int {
 	}
 	err = defaultHint(err, "run \"%s --help\" for usage", cmd.CommandPath())
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
-		err = &codedError{exitCode(err), errInterrupted}
+		err = withExitCode(exitCode(err), errInterrupted)
 	}
 	a.printError(err)
 	return exitCode(err)
@@ -104,7 +100,7 @@ The commands init, validate, lint, "test -f" and "can -f" work offline.`,
 		Args:          cli.KnownCommand,
 		RunE:          showHelp,
 	}
-	a.bindSettings(root, environ)
+	a.bindSettings(root, environ, a.readScope)
 	setVersion(root)
 	addGroup(root, "Write policy", a.newInit(), a.newOnboard(), a.newImport(), a.newValidate(), a.newLint(), a.newTest(), a.newSchema())
 	addGroup(root, "Roll out", a.newPlan(), a.newApply(), a.newGet(), a.newHistory(), a.newReceipt(), a.newRollback(), a.newShadow(), a.newPromote())

@@ -151,7 +151,7 @@ func (a *app) bestSuccessor(ctx context.Context, c *client.Client) (string, erro
 		}
 	}
 	if best == nil {
-		return "", withHint(errors.New("cannot transfer leadership because no other voter is reachable"), "run \"ztctl members\" to check the state of each server")
+		return "", cli.WithHint(errors.New("cannot transfer leadership because no other voter is reachable"), "run \"ztctl members\" to check the state of each server")
 	}
 	return best.Id, nil
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/typo"
@@ -137,13 +138,13 @@ func uniqueMatch(what, name string, all []string) (string, error) {
 			_, names[i], _ = strings.Cut(ref, "/")
 		}
 		if near := typo.Nearest(name, names); near != "" {
-			return "", withHint(err, "did you mean %s?", all[slices.Index(names, near)])
+			return "", cli.WithHint(err, "did you mean %s?", all[slices.Index(names, near)])
 		}
-		return "", withHint(err, "run \"ztctl get %ss\" to list the available names", what)
+		return "", cli.WithHint(err, "run \"ztctl get %ss\" to list the available names", what)
 	case 1:
 		return found[0], nil
 	}
-	return "", withHint(fmt.Errorf("%s %q exists in several namespaces: %s", what, name, strings.Join(found, ", ")), "use the form NAMESPACE/NAME, or select a namespace with -n")
+	return "", cli.WithHint(fmt.Errorf("%s %q exists in several namespaces: %s", what, name, strings.Join(found, ", ")), "use the form NAMESPACE/NAME, or select a namespace with -n")
 }
 
 func isSPIFFEID(caller string) bool { return strings.HasPrefix(caller, "spiffe://") }

@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/onboard"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity/names"
@@ -73,7 +74,7 @@ check if the --base files differ from the stored documents of a namespace.`,
 			r, err := a.onboard(cmd.Context(), &f)
 			var input *onboard.Error
 			if errors.As(err, &input) {
-				return withHint(err, "%s", input.Hint)
+				return cli.WithHint(err, "%s", input.Hint)
 			} else if err != nil {
 				return err
 			}
@@ -126,18 +127,18 @@ func (a *app) checkOnboardFlags(cmd *cobra.Command, f *onboardFlags) error {
 	}
 	switch {
 	case f.host && len(f.Namespaces) != 1:
-		return withHint(errors.New("--host needs exactly one namespace"), "name the mesh namespace of the host's applications, as in -n shop")
+		return cli.WithHint(errors.New("--host needs exactly one namespace"), "name the mesh namespace of the host's applications, as in -n shop")
 	case f.paths == nil && len(f.Namespaces) == 0:
-		return withHint(errors.New("nothing to onboard"), "name a Kubernetes namespace with -n, pass manifests with -f, or add --host on a VM")
+		return cli.WithHint(errors.New("nothing to onboard"), "name a Kubernetes namespace with -n, pass manifests with -f, or add --host on a VM")
 	}
 	optional := slices.DeleteFunc([]string{f.Cluster, f.Name}, func(name string) bool { return name == "" })
 	for _, name := range slices.Concat(f.Namespaces, f.Calls, optional) {
 		if !names.Label(name) {
-			return withHint(fmt.Errorf("%q is not a valid name", name), "use only lowercase letters, digits and hyphens")
+			return cli.WithHint(fmt.Errorf("%q is not a valid name", name), "use only lowercase letters, digits and hyphens")
 		}
 	}
 	if cmd.Flags().Changed("peers") && len(f.Peers) == 0 {
-		return withHint(errors.New("--peers is empty"), "list address ranges, as in --peers 10.244.0.0/16")
+		return cli.WithHint(errors.New("--peers is empty"), "list address ranges, as in --peers 10.244.0.0/16")
 	}
 	for _, text := range f.Peers {
 		if _, err := spec.ParseCIDR(text); err != nil {
@@ -147,7 +148,7 @@ func (a *app) checkOnboardFlags(cmd *cobra.Command, f *onboardFlags) error {
 	for _, text := range f.ports {
 		s, err := onboard.ParsePortSetting(text)
 		if err != nil {
-			return withHint(fmt.Errorf("invalid --port %q", text), "%v", err)
+			return cli.WithHint(fmt.Errorf("invalid --port %q", text), "%v", err)
 		}
 		f.Ports = append(f.Ports, s)
 	}
@@ -245,7 +246,7 @@ func (a *app) storedForOnboarding(ctx context.Context, base []string) (docs []*s
 	if base != nil {
 		_, docs, problems, err := a.parseSpec(base)
 		if a.printProblems(problems); len(problems) > 0 {
-			err = withHint(errors.New(phrase.Count(len(problems), "problem", "problems")), fixProblems)
+			err = cli.WithHint(errors.New(phrase.Count(len(problems), "problem", "problems")), fixProblems)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("--base: %w", err)
@@ -257,7 +258,7 @@ func (a *app) storedForOnboarding(ctx context.Context, base []string) (docs []*s
 		return err
 	})
 	if err != nil && ctx.Err() == nil {
-		err = withHint(err, "onboard reads the stored spec to preserve its documents; to do without it, add --offline")
+		err = cli.WithHint(err, "onboard reads the stored spec to preserve its documents; to do without it, add --offline")
 	}
 	return docs, err
 }
@@ -288,22 +289,15 @@ func (a *app) readAppliedObjects(ctx context.Context, objects *onboard.Objects, 
 // kubernetesObjects reads the manifests, or the cluster if there are none.
 func (a *app) kubernetesObjects(ctx context.Context, f *onboardFlags) (*onboard.Objects, error) {
 	if f.paths != nil {
-		reader := &specReader{stdin: a.in, visited: map[string]bool{}}
-		for _, path := range f.paths {
-			if err := reader.readPath(path); err != nil {
-				return nil, err
-			}
-		}
-		for _, s := range reader.skipped {
-			if !reader.visited[s.realPath] && startsWith(s.realPath, documentStart.Match) {
-				a.note("skipped %s because %s", printable(s.name), s.reason)
-			}
+		files, err := a.readManifests(f.paths)
+		if err != nil {
+			return nil, err
 		}
 		namespace := ""
 		if len(f.Namespaces) == 1 {
 			namespace = f.Namespaces[0]
 		}
-		objects, err := onboard.ReadManifests(reader.files, namespace)
+		objects, err := onboard.ReadManifests(files, namespace)
 		if err == nil && !f.Online && !f.offline {
 			a.readAppliedObjects(ctx, objects, f)
 		}
@@ -335,7 +329,7 @@ func (a *app) kubernetesCluster(f *onboardFlags) (onboard.Cluster, error) {
 		cluster, err := onboard.InPod(host, os.Getenv("KUBERNETES_SERVICE_PORT"), onboard.AccountDir)
 		return cluster, defaultHint(err, "mount the pod's service account token, or pass manifests with -f")
 	}
-	return nil, withHint(errors.New("cannot read the Kubernetes cluster, because kubectl is not on the PATH"), "install kubectl, or pass manifests with -f")
+	return nil, cli.WithHint(errors.New("cannot read the Kubernetes cluster, because kubectl is not on the PATH"), "install kubectl, or pass manifests with -f")
 }
 
 // probeWait is how long --probe waits for each response.
@@ -350,7 +344,7 @@ func onboardHost(ctx context.Context, f *onboardFlags) (*onboard.Result, error) 
 		if u, err := user.LookupId(name); err == nil {
 			f.Users[i] = u.Username
 		} else if _, err := user.Lookup(name); err != nil && !slices.ContainsFunc(listeners, func(l onboard.Listener) bool { return l.User == name }) {
-			return nil, withHint(fmt.Errorf("this host has no user %q", name), "run \"ps -eo user:32,comm\" to see the users of the running programs")
+			return nil, cli.WithHint(fmt.Errorf("this host has no user %q", name), "run \"ps -eo user:32,comm\" to see the users of the running programs")
 		}
 	}
 	if f.probe {

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -208,7 +209,7 @@ func (a *app) printStatusWarnings(warnings []*ztv1.Warning) {
 // will be written to path, so that the server does not issue a credential that cannot be saved.
 func mustNotExist(path string) error {
 	if _, err := os.Lstat(path); err == nil {
-		return withHint(fmt.Errorf("%s already exists", path), "choose another file name, or remove the existing file first")
+		return cli.WithHint(fmt.Errorf("%s already exists", path), "choose another file name, or remove the existing file first")
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

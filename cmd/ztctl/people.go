@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/people"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
@@ -41,7 +42,7 @@ func literalPerson(flag string, n people.Name, providers []string) (people.ID, e
 	if id, ok := n.Literal(); ok {
 		return id, nil
 	}
-	return people.ID{}, withHint(fmt.Errorf("%s %q is invalid: it is neither a known user nor PROVIDER:SUBJECT", flag, n.Text),
+	return people.ID{}, cli.WithHint(fmt.Errorf("%s %q is invalid: it is neither a known user nor PROVIDER:SUBJECT", flag, n.Text),
 		"specify an IdentityProvider and the \"sub\" claim of the user's JWTs, such as corp:248289761001; %s", providersText(providers))
 }
 
@@ -70,7 +71,7 @@ func refuseName(n people.Name, matches []people.Person, command func(people.ID) 
 	}
 	err := fmt.Errorf("%q %s, so nothing was changed: it is %s", n.Text, problem, printable(matchText(matches)))
 	hint := func(what string, id people.ID) {
-		err = withHint(err, "%s, run: %s", what, command(id))
+		err = cli.WithHint(err, "%s, run: %s", what, command(id))
 	}
 	if id, ok := n.Literal(); ok {
 		hint(fmt.Sprintf("if %q is somebody else's subject", id.Subject), id)

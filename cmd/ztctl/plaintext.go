@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -53,7 +54,7 @@ during the requested period, plaintext prints the time at which the data begins.
 
 func (a *app) plaintext(ctx context.Context, o plaintextOptions) error {
 	if o.since <= 0 {
-		return withHint(fmt.Errorf("--since must be positive, not %s", o.since), "specify how far back to look, such as 168h")
+		return cli.WithHint(fmt.Errorf("--since must be positive, not %s", o.since), "specify how far back to look, such as 168h")
 	}
 	return a.withClient(func(c *client.Client) error {
 		since := a.now().Add(-o.since)

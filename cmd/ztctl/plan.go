@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane/plan"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
@@ -103,7 +104,7 @@ docs/guides/replay.md for the supported log formats.`,
 
 func (a *app) plan(ctx context.Context, o planOptions) error {
 	if len(o.paths)+len(o.emptied) == 0 {
-		return withHint(errors.New(`required flag(s) "file" not set`), "specify the spec files, as in \"ztctl plan -f DIR\"")
+		return cli.WithHint(errors.New(`required flag(s) "file" not set`), "specify the spec files, as in \"ztctl plan -f DIR\"")
 	}
 	if err := checkOneStdin(o.paths, o.base, o.replay.files); err != nil {
 		return err
@@ -151,7 +152,7 @@ func (a *app) plan(ctx context.Context, o planOptions) error {
 	a.warnChangesOutsideScope(changes)
 	if broken := len(out.Assertions.Broken); broken > 0 {
 		err := fmt.Errorf("this change cannot be applied because it breaks %s", phrase.Count(broken, "test", "tests"))
-		return &codedError{exitDenied, withHint(err, "fix the grants or routes, or update the Assertions if the change is intended")}
+		return withExitCode(exitDenied, cli.WithHint(err, "fix the grants or routes, or update the Assertions if the change is intended"))
 	}
 	if o.out == "" {
 		return nil
@@ -176,7 +177,7 @@ func (a *app) planOnFiles(ctx context.Context, change *plan.Change, base []strin
 	var problems spec.Problems
 	if change.Stored, problems = a.parsed.ParseBy(files, parallel.Each); len(problems) > 0 {
 		a.printProblems(problems)
-		return nil, withHint(fmt.Errorf("the --base spec has %s", phrase.Count(len(problems), "problem", "problems")), fixProblems)
+		return nil, cli.WithHint(fmt.Errorf("the --base spec has %s", phrase.Count(len(problems), "problem", "problems")), fixProblems)
 	}
 	change.TrustDomain = cmp.Or(spec.MeshOf(change.Stored).GetTrustDomain(), spec.MeshOf(change.Written).GetTrustDomain())
 	out, err := a.makePlan(ctx, *change)
@@ -265,14 +266,14 @@ func (a *app) makePlan(ctx context.Context, change plan.Change) (*planOutput, er
 	problems := <-checked
 	if done(); len(problems) > 0 {
 		a.printProblems(problems)
-		return nil, withHint(errors.New(phrase.Count(len(problems), "problem", "problems")), fixProblems)
+		return nil, cli.WithHint(errors.New(phrase.Count(len(problems), "problem", "problems")), fixProblems)
 	}
 	if _, isRoute := errors.AsType[*policy.RouteError](err); isRoute {
-		return nil, withHint(err, "change fewer rules or grants at a time, or give the route fewer rules whose headers or \"*\" paths overlap; "+
+		return nil, cli.WithHint(err, "change fewer rules or grants at a time, or give the route fewer rules whose headers or \"*\" paths overlap; "+
 			"run \"ztctl apply --dry-run\" to see only the document changes")
 	}
 	if err != nil {
-		return nil, withHint(err, "split the change into smaller changes that each modify fewer grants for this port, "+
+		return nil, cli.WithHint(err, "split the change into smaller changes that each modify fewer grants for this port, "+
 			"or run \"ztctl apply --dry-run\" to see only the document changes")
 	}
 	return &planOutput{Plan: p, LeftBehind: []string{}}, nil
@@ -299,7 +300,7 @@ func (a *app) savePlan(path string, out *planOutput) error {
 		err = privatefile.Write(path, append(text, '\n'))
 	}
 	if err != nil {
-		return withHint(fmt.Errorf("--out: %w", err), "specify a file in a writable directory")
+		return cli.WithHint(fmt.Errorf("--out: %w", err), "specify a file in a writable directory")
 	}
 	a.note("plan written to %s; to apply it, run: %s", path, a.forSameCluster("ztctl", "apply", "--plan", shell.Quote(path)))
 	return nil

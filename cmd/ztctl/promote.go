@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/promotion"
 	"github.com/ztmesh/ztmesh/controlplane/learn"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -67,7 +68,7 @@ or commit to a GitOps repository.`,
   ztctl promote shop/web-cancels-orders | kubectl apply -f -`,
 		RunE: func(cmd *cobra.Command, grants []string) error {
 			if (len(grants) == 0) == (len(o.proposals) == 0) {
-				return withHint(errors.New("specify either grant names or --proposal"), "run \"ztctl get grants\" to find shadow grants, or \"ztctl shadow\" to list proposals")
+				return cli.WithHint(errors.New("specify either grant names or --proposal"), "run \"ztctl get grants\" to find shadow grants, or \"ztctl shadow\" to list proposals")
 			}
 			return a.withClient(func(c *client.Client) error { return a.promote(cmd.Context(), c, grants, o) })
 		},
@@ -150,7 +151,7 @@ func (a *app) shadowGrants(j *learn.Judge, changed map[spec.Ref]time.Time, names
 		}
 		switch d, label := j.Grant(ref), "the grant "+ref.String(); {
 		case d == nil:
-			return what, withHint(fmt.Errorf("grant %s not found", ref), "run \"ztctl get grants\" to list the grants")
+			return what, cli.WithHint(fmt.Errorf("grant %s not found", ref), "run \"ztctl get grants\" to list the grants")
 		case d.GetGrant().GetMode() != "shadow":
 			a.note("%s is already enforced", label)
 		default:
@@ -167,10 +168,10 @@ func proposals(shadow *ztv1.GetShadowResponse, namespaces []string) (candidate, 
 	for _, ns := range namespaces {
 		i := slices.IndexFunc(shadow.Proposals, func(p *ztv1.Proposal) bool { return p.Namespace == ns })
 		if i < 0 {
-			return what, withHint(fmt.Errorf("namespace %q has no proposal", ns), "run \"ztctl shadow\" to list proposals, or \"ztctl history\" to list applied changes")
+			return what, cli.WithHint(fmt.Errorf("namespace %q has no proposal", ns), "run \"ztctl shadow\" to list proposals, or \"ztctl history\" to list applied changes")
 		}
 		if len(shadow.Proposals[i].Documents) == 0 {
-			return what, withHint(fmt.Errorf("the server returned no proposed documents for namespace %s; either the "+
+			return what, cli.WithHint(fmt.Errorf("the server returned no proposed documents for namespace %s; either the "+
 				"proposal empties the namespace or the server is too old", ns), "apply the change with \"ztctl apply\" instead")
 		}
 		docs, err := proposedDocuments(shadow.Proposals[i])
@@ -213,7 +214,7 @@ func (a *app) checkPromotion(ctx context.Context, c *client.Client, before *lear
 	}
 	for _, d := range what.Puts {
 		if ns := d.Ref().Namespace; !read.Visible(ns) {
-			return withHint(fmt.Errorf("checking a change to namespace %s requires decision records that your editor role cannot read", ns), "ask an admin to promote the change")
+			return cli.WithHint(fmt.Errorf("checking a change to namespace %s requires decision records that your editor role cannot read", ns), "ask an admin to promote the change")
 		}
 	}
 	proposed, err := a.withOtherProposals(ctx, c, after, shadow, what.Namespaces)
@@ -246,9 +247,9 @@ func (a *app) checkPromotion(ctx context.Context, c *client.Client, before *lear
 	}
 	refusal := errors.New("not promoted: " + strings.Join(reasons, "\nnot promoted: "))
 	if blind != nil {
-		return &codedError{exitDenied, withHint(refusal, "try again later, shorten the --after period, or use \"ztctl apply\" to make the change without these checks")}
+		return withExitCode(exitDenied, cli.WithHint(refusal, "try again later, shorten the --after period, or use \"ztctl apply\" to make the change without these checks"))
 	}
-	return &codedError{exitDenied, withHint(refusal, "if the new verdicts are intended, add --accept; run \"ztctl shadow\" to see the differences that the proxies reported")}
+	return withExitCode(exitDenied, cli.WithHint(refusal, "if the new verdicts are intended, add --accept; run \"ztctl shadow\" to see the differences that the proxies reported"))
 }
 
 // withOtherProposals returns the spec that the proxies evaluate in shadow mode. It starts with the given spec
@@ -310,7 +311,7 @@ func ownedByCluster(before *learn.Judge, what candidate) (bool, error) {
 		}
 	}
 	if owned != "" && other != "" {
-		return false, withHint(fmt.Errorf("the Kubernetes cluster %s owns namespace %s, but not namespace %s", owners[owned], owned, other),
+		return false, cli.WithHint(fmt.Errorf("the Kubernetes cluster %s owns namespace %s, but not namespace %s", owners[owned], owned, other),
 			"promote the changes to these namespaces separately")
 	}
 	return owned != "", nil

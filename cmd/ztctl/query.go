@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/people"
@@ -71,7 +72,7 @@ func (q question) toTest(now time.Time) (*ztv1.Test, error) {
 func (q question) toUser(now time.Time) (*ztv1.User, error) {
 	if q.user == "" {
 		if len(q.claims)+len(q.amr) > 0 || q.acr+q.authTime != "" {
-			return nil, withHint(errors.New("--claim, --acr, --amr and --auth-time require --user"), "specify the JWT's user with --user PROVIDER:SUBJECT")
+			return nil, cli.WithHint(errors.New("--claim, --acr, --amr and --auth-time require --user"), "specify the JWT's user with --user PROVIDER:SUBJECT")
 		}
 		return nil, nil
 	}
@@ -86,7 +87,7 @@ func (q question) toUser(now time.Time) (*ztv1.User, error) {
 		if ago, err := time.ParseDuration(q.authTime); err == nil {
 			when = when.Add(-ago)
 		} else if when, err = parseTime("--auth-time", q.authTime); err != nil {
-			return nil, withHint(err, "alternatively, specify a duration before the request, such as 5m")
+			return nil, cli.WithHint(err, "alternatively, specify a duration before the request, such as 5m")
 		}
 		u.AuthTime = timestamppb.New(when.Truncate(time.Second))
 	}
@@ -102,7 +103,7 @@ func parsePairs(flag string, list []string) (map[string]*ztv1.Strings, error) {
 	for _, s := range list {
 		name, value, ok := strings.Cut(s, "=")
 		if !ok || name == "" {
-			return nil, withHint(fmt.Errorf("%s %q must have the form NAME=VALUE", flag, s), "use %s name=value", flag)
+			return nil, cli.WithHint(fmt.Errorf("%s %q must have the form NAME=VALUE", flag, s), "use %s name=value", flag)
 		}
 		if out[name] == nil {
 			out[name] = &ztv1.Strings{}
@@ -142,19 +143,19 @@ func (a *app) gatewayFor(ix *policy.Index, name, host string) (spec.Ref, error) 
 		}
 		ref, _ := spec.ParseRef(name, "") // an invalid name is not a gateway
 		if !ix.IsGateway(ref) {
-			return ref, withHint(fmt.Errorf("%s is not an EdgeGateway, and only a request through a gateway can be a URL", name),
+			return ref, cli.WithHint(fmt.Errorf("%s is not an EdgeGateway, and only a request through a gateway can be a URL", name),
 				`write the request as "METHOD SERVICE /PATH", or run "ztctl why" to trace a workload's URL`)
 		}
 		return ref, nil
 	}
 	switch all := ix.GatewaysFor(host); len(all) {
 	case 0:
-		return spec.Ref{}, &codedError{exitDenied, withHint(fmt.Errorf("no EdgeGateway has a listener for the host %s", host),
-			"add a listener for the host to a gateway; for a call inside the mesh, name the caller first")}
+		return spec.Ref{}, withExitCode(exitDenied, cli.WithHint(fmt.Errorf("no EdgeGateway has a listener for the host %s", host),
+			"add a listener for the host to a gateway; for a call inside the mesh, name the caller first"))
 	case 1:
 		return all[0], nil
 	default:
-		return spec.Ref{}, withHint(fmt.Errorf("%d gateways match the host %s, including %s and %s", len(all), host, all[0], all[1]), "name the gateway before the URL")
+		return spec.Ref{}, cli.WithHint(fmt.Errorf("%d gateways match the host %s, including %s and %s", len(all), host, all[0], all[1]), "name the gateway before the URL")
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -70,7 +71,7 @@ func (a *app) awaitProxies(ctx context.Context, c *client.Client, w waitOptions,
 	}
 	switch {
 	case err != nil:
-		return &codedError{exitUnconfirmed, fmt.Errorf("%s is committed, but its receipt cannot be read: %w", revision, a.explain(err))}
+		return withExitCode(exitUnconfirmed, fmt.Errorf("%s is committed, but its receipt cannot be read: %w", revision, a.explain(err)))
 	case !receipt.GetComplete():
 		return unconfirmedError(revision, receipt)
 	case a.settings.Output == "table":
@@ -212,7 +213,7 @@ func statesText(c *ztv1.ReceiptCounts) string {
 func unconfirmedError(revision string, r *ztv1.WatchReceiptResponse) error {
 	if r == nil {
 		err := fmt.Errorf("%s is committed, but no server reported which proxies have it", revision)
-		return &codedError{exitUnconfirmed, withHint(err, "run \"ztctl status\" to check the proxies")}
+		return withExitCode(exitUnconfirmed, cli.WithHint(err, "run \"ztctl status\" to check the proxies"))
 	}
 	hint := "the remaining proxies will apply the revision as soon as they can"
 	switch c := r.GetCounts(); {
@@ -228,7 +229,7 @@ func unconfirmedError(revision string, r *ztv1.WatchReceiptResponse) error {
 		hint += fmt.Sprintf("; to wait again, run \"ztctl receipt %d --wait\"", r.Revision)
 	}
 	err := fmt.Errorf("%s is committed, but not all proxies have confirmed it (%s)", revision, countsText(r.GetCounts()))
-	return &codedError{exitUnconfirmed, withHint(err, "%s", hint)}
+	return withExitCode(exitUnconfirmed, cli.WithHint(err, "%s", hint))
 }
 
 // receiptProgress is a line on stderr that is redrawn as proxies confirm a revision. It

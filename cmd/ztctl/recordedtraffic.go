@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/trafficlog"
 	"github.com/ztmesh/ztmesh/controlplane/learn"
 )
@@ -35,7 +36,7 @@ func checkVisible(t *trafficlog.Summary, namespace string) error {
 	if t.Visible(namespace) {
 		return nil
 	}
-	return withHint(errors.New("your editor role can read decision records only for your own namespaces"), "select one of your namespaces with -n, or ask a viewer or an admin to run this command")
+	return cli.WithHint(errors.New("your editor role can read decision records only for your own namespaces"), "select one of your namespaces with -n, or ask a viewer or an admin to run this command")
 }
 
 // printCaveats writes to stderr a summary of the traffic that was read. It also warns about skipped input.

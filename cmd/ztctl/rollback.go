@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -87,7 +88,7 @@ next apply.`,
 func parseRevision(text string) (uint64, error) {
 	n, err := strconv.ParseUint(text, 10, 64)
 	if err != nil || n == 0 {
-		return 0, withHint(fmt.Errorf("%q is not a valid revision number", text), "run \"ztctl history\" to list the revisions")
+		return 0, cli.WithHint(fmt.Errorf("%q is not a valid revision number", text), "run \"ztctl history\" to list the revisions")
 	}
 	return n, nil
 }
@@ -96,12 +97,12 @@ func parseRevision(text string) (uint64, error) {
 func (a *app) rollbackScope(cmd *cobra.Command, listed []string) ([]string, error) {
 	switch only := a.settings.Scope; {
 	case cmd.Flags().Changed("namespace") && only == "", cmd.Flags().Changed("namespaces") && len(listed) == 0:
-		return nil, withHint(errors.New("the namespace to roll back is empty"),
+		return nil, cli.WithHint(errors.New("the namespace to roll back is empty"),
 			"if the value comes from a shell variable, check that the variable is set; to roll back every namespace, omit the flag")
 	case strings.Contains(only, ","):
-		return nil, withHint(fmt.Errorf("-n takes one namespace, but got %q", only), "use --namespaces to roll back several namespaces")
+		return nil, cli.WithHint(fmt.Errorf("-n takes one namespace, but got %q", only), "use --namespaces to roll back several namespaces")
 	case only != "" && slices.ContainsFunc(listed, func(ns string) bool { return ns != only }):
-		return nil, withHint(fmt.Errorf("-n %s conflicts with --namespaces %s", only, strings.Join(listed, ",")), "use only one of the two flags")
+		return nil, cli.WithHint(fmt.Errorf("-n %s conflicts with --namespaces %s", only, strings.Join(listed, ",")), "use only one of the two flags")
 	case only != "":
 		return []string{only}, nil
 	case len(listed) == 0 && a.settings.Namespace != "":

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 )
 
@@ -24,7 +25,7 @@ func (a *app) requireScope(what, name string) error {
 	if a.inScope(name) {
 		return nil
 	}
-	return withHint(fmt.Errorf("-n %s does not include %s %s", a.settings.Scope, what, name), "nothing was changed; correct or omit -n")
+	return cli.WithHint(fmt.Errorf("-n %s does not include %s %s", a.settings.Scope, what, name), "nothing was changed; correct or omit -n")
 }
 
 // warnOutsideScope warns that a qualified name takes precedence over -n. It is for commands that only read or create.
@@ -37,7 +38,7 @@ func (a *app) warnOutsideScope(name string) {
 // checkNamespace returns an error if a namespace is given but has no documents, so that a typo cannot pass a check.
 func checkNamespace(docs []*spec.Document, namespace string) error {
 	if namespace != "" && !slices.ContainsFunc(docs, func(d *spec.Document) bool { return d.Ref().Namespace == namespace }) {
-		return withHint(fmt.Errorf("the spec has no namespace %q", namespace), "check the spelling; \"ztctl get\" lists the stored documents")
+		return cli.WithHint(fmt.Errorf("the spec has no namespace %q", namespace), "check the spelling; \"ztctl get\" lists the stored documents")
 	}
 	return nil
 }

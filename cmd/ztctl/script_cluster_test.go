@@ -137,7 +137,7 @@ func runEnvoy(ts *testscript.TestScript, neg bool, args []string) {
 	switch args[0] {
 	case "start":
 		p, err := envoy.Start(envoy.Config{
-			Bootstrap: []byte(ts.ReadFile(filepath.Join(dir, bootstrapFile))), Dir: dir, Admin: filepath.Join(dir, "admin.sock"),
+			Bootstrap: []byte(ts.ReadFile(filepath.Join(dir, "bootstrap.json"))), Dir: dir, Admin: filepath.Join(dir, "admin.sock"),
 		})
 		ts.Check(err)
 		w.envoys[dir] = p

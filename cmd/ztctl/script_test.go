@@ -1,10 +1,12 @@
 package main
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strconv"
 	"testing"
@@ -93,7 +95,7 @@ func instanceID(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 2 {
 		ts.Fatalf("usage: instance VARIABLE DIR")
 	}
-	in, _, err := loadInstance(ts.MkAbs(args[1]))
-	ts.Check(err)
+	var in struct{ Instance string }
+	ts.Check(json.Unmarshal([]byte(ts.ReadFile(filepath.Join(args[1], "instance.json"))), &in))
 	ts.Setenv(args[0], in.Instance)
 }

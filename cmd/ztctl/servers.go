@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -75,9 +76,9 @@ func (a *app) resolveMember(ctx context.Context, c *client.Client, name string) 
 		a.replaceArg(name, found[0].Id)
 		return found[0].Id, nil
 	case 0:
-		return "", withHint(fmt.Errorf("no cluster member matches %q", name), "the cluster's servers are %s", strings.Join(memberNames(resp.Members), ", "))
+		return "", cli.WithHint(fmt.Errorf("no cluster member matches %q", name), "the cluster's servers are %s", strings.Join(memberNames(resp.Members), ", "))
 	default:
-		return "", withHint(fmt.Errorf("%q matches %d servers", name, len(found)), "specify one of these servers: %s", strings.Join(memberNames(found), ", "))
+		return "", cli.WithHint(fmt.Errorf("%q matches %d servers", name, len(found)), "specify one of these servers: %s", strings.Join(memberNames(found), ", "))
 	}
 }
 

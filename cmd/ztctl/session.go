@@ -45,7 +45,7 @@ func (a *app) qualifyGateway(name *string) error {
 	}
 	ref, err := spec.ParseRef(*name, a.settings.Namespace)
 	if err != nil {
-		return withHint(fmt.Errorf("--gateway: %w", err), "run \"ztctl get edgegateways\" to see the names")
+		return cli.WithHint(fmt.Errorf("--gateway: %w", err), "run \"ztctl get edgegateways\" to see the names")
 	}
 	*name = ref.String()
 	return nil
@@ -204,7 +204,7 @@ selects the gateways of a namespace, not the gateways that serve its routes.`,
 		Example: "  ztctl session end anna@corp.example --dry-run\n  ztctl session end anna@corp.example\n  ztctl session end --id 5f0c1d2e3a4b5c6d7e8f",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if min(len(args), 1)+min(len(req.Id), 1)+min(len(subject), 1) != 1 || len(args) > 0 && args[0] == "" {
-				return withHint(errors.New("name either a user or --id"), "run \"ztctl session list\" to see the logins")
+				return cli.WithHint(errors.New("name either a user or --id"), "run \"ztctl session list\" to see the logins")
 			}
 			return cobra.MaximumNArgs(1)(cmd, args)
 		},
@@ -298,7 +298,7 @@ func (a *app) endSessions(ctx context.Context, c *client.Client, req *ztv1.EndSe
 		return err
 	}
 	if len(gateways) == 0 {
-		return withHint(fmt.Errorf("namespace %s has no EdgeGateway with a login, so nothing was changed", a.settings.Scope),
+		return cli.WithHint(fmt.Errorf("namespace %s has no EdgeGateway with a login, so nothing was changed", a.settings.Scope),
 			"omit -n, or replace it with --gateway NAMESPACE/NAME")
 	}
 	users, exact, err := a.usersToEnd(ctx, c, req, gateways)
@@ -321,7 +321,7 @@ func (a *app) endSessions(ctx context.Context, c *client.Client, req *ztv1.EndSe
 	if onlyListed {
 		const problem = "the server's version cannot tell this subject from other people's names"
 		if len(all.Sessions) == 0 {
-			return withHint(fmt.Errorf("no listed login has the subject %q, and %s", users[0].Subject, problem),
+			return cli.WithHint(fmt.Errorf("no listed login has the subject %q, and %s", users[0].Subject, problem),
 				"to end unlisted logins, upgrade all servers; to keep the user out, run \"ztctl block\"")
 		}
 		a.note("warning: %s, so this command covers only the listed logins", problem)
@@ -360,7 +360,7 @@ func (a *app) endLogins(ctx context.Context, c *client.Client, req *ztv1.EndSess
 func (a *app) printEnded(req *ztv1.EndSessionsRequest, subject string, resp *ztv1.EndSessionsResponse) error {
 	a.noteUnlistedSessions(resp.Unreachable)
 	if req.Id != "" && len(resp.Sessions) == 0 {
-		return withHint(fmt.Errorf("no reachable server has a current login with the ID %q", req.Id), "run \"ztctl session list\" to see the logins")
+		return cli.WithHint(fmt.Errorf("no reachable server has a current login with the ID %q", req.Id), "run \"ztctl session list\" to see the logins")
 	}
 	if len(resp.Unreachable) > 0 && !req.DryRun && req.Id == "" {
 		a.note("warning: those logins have ended only if %q is the user's subject, or if the user is listed below", subject)

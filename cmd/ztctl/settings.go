@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/internal/settings"
 )
 
@@ -39,8 +40,8 @@ const envPrefix = "ZTCTL_"
 func envName(key string) string { return envPrefix + strings.ToUpper(key) }
 
 // bindSettings adds the persistent flags to the root command, and installs a hook that loads the settings
-// before any command runs.
-func (a *app) bindSettings(root *cobra.Command, environ []string) {
+// before any command runs. The hook first calls afterFlags, at which time the settings reflect only the flags.
+func (a *app) bindSettings(root *cobra.Command, environ []string, afterFlags func(*cobra.Command)) {
 	f := root.PersistentFlags()
 	f.StringVar(&a.settings.Config, "config", "", "path of the contexts file (default ~/.config/ztmesh/contexts.yaml)")
 	f.StringVar(&a.settings.Context, "context", "", "context to use (default: the current context)")
@@ -56,7 +57,7 @@ func (a *app) bindSettings(root *cobra.Command, environ []string) {
 	formats := []string{"table", "json", "yaml"}
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		formats = append(formats, strings.Fields(cmd.Annotations[formatsAnnotation])...)
-		a.readScope(cmd)
+		afterFlags(cmd)
 		return a.loadSettings()
 	}
 	a.loadSettings = func() error {
@@ -84,7 +85,7 @@ func (v settingValues) contextsFile() (string, error) {
 	}
 	path, err := client.DefaultContextsFile()
 	if err != nil {
-		return "", withHint(err, "specify the contexts file with --config or %s", envName("config"))
+		return "", cli.WithHint(err, "specify the contexts file with --config or %s", envName("config"))
 	}
 	return path, nil
 }

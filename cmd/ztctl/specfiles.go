@@ -17,6 +17,7 @@ import (
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
 
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/parallel"
@@ -35,7 +36,7 @@ func (a *app) loadSpec(paths []string) ([]*spec.Document, *policy.Index, error) 
 	}
 	if problems = spec.Join(problems, spec.Check(docs, "")); len(problems) > 0 {
 		a.printProblems(problems)
-		return nil, nil, withHint(errors.New(phrase.Count(len(problems), "problem", "problems")), fixProblems)
+		return nil, nil, cli.WithHint(errors.New(phrase.Count(len(problems), "problem", "problems")), fixProblems)
 	}
 	return docs, newIndex(docs), nil
 }
@@ -82,7 +83,7 @@ func (a *app) parseSpec(paths []string) ([]spec.File, []*spec.Document, spec.Pro
 		return files, docs, problems, nil
 	}
 	if len(docs) == 0 {
-		return nil, nil, nil, withHint(errors.New("the files contain no documents"), "run \"ztctl init\" to create a starter spec")
+		return nil, nil, nil, cli.WithHint(errors.New("the files contain no documents"), "run \"ztctl init\" to create a starter spec")
 	}
 	hasDocument := map[string]bool{} // keyed by file name
 	for _, d := range docs {
@@ -105,18 +106,38 @@ func (a *app) parseSpec(paths []string) ([]spec.File, []*spec.Document, spec.Pro
 // name order, descending into subdirectories and following symbolic links. An unreadable file is an error,
 // because skipping the file would cause an apply to remove the file's documents from the cluster.
 func (a *app) readSpec(paths []string) ([]spec.File, error) {
-	r := &specReader{stdin: a.in, visited: map[string]bool{}}
-	for _, path := range paths {
-		if err := r.readPath(path); err != nil {
-			return nil, err
-		}
+	return a.readYAMLFiles(paths, looksLikeSpec)
+}
+
+// readManifests is like readSpec, but for Kubernetes manifests.
+func (a *app) readManifests(paths []string) ([]spec.File, error) {
+	return a.readYAMLFiles(paths, func(path string) bool { return startsWith(path, documentStart.Match) })
+}
+
+// readYAMLFiles reads YAML and JSON files, and prints a note for each skipped file that the user probably wanted.
+func (a *app) readYAMLFiles(paths []string, wanted func(path string) bool) ([]spec.File, error) {
+	files, skipped, err := a.readFiles(paths, nil)
+	if err != nil {
+		return nil, err
 	}
-	for _, s := range r.skipped {
-		if !r.visited[s.realPath] && looksLikeSpec(s.realPath) {
+	for _, s := range skipped {
+		if wanted(s.realPath) {
 			a.note("skipped %s because %s", printable(s.name), s.reason)
 		}
 	}
-	return r.files, nil
+	return files, nil
+}
+
+// readFiles reads the files that readSpec would read, and the files in directories that alsoRead selects, which may be
+// nil. It also returns the files that it skipped. After an error, both lists hold the files found before the error.
+func (a *app) readFiles(paths []string, alsoRead func(name string) bool) (files []spec.File, skipped []skippedFile, err error) {
+	r := &specReader{stdin: a.in, visited: map[string]bool{}, alsoRead: alsoRead}
+	for _, path := range paths {
+		if err = r.readPath(path); err != nil {
+			break
+		}
+	}
+	return r.files, slices.DeleteFunc(r.skipped, func(s skippedFile) bool { return r.visited[s.realPath] }), err
 }
 
 // specReader collects spec files. It reads each file once, even if several paths or symbolic links refer to
@@ -144,7 +165,7 @@ func (r *specReader) readPath(path string) error {
 	info, err := os.Stat(path)
 	switch {
 	case path == "":
-		return withHint(errors.New("the path given with -f is empty"), "check for an unset or empty shell variable")
+		return cli.WithHint(errors.New("the path given with -f is empty"), "check for an unset or empty shell variable")
 	case err != nil:
 		return err
 	case !info.IsDir():
@@ -159,7 +180,7 @@ func (r *specReader) readPath(path string) error {
 		return err
 	}
 	if r.found == before {
-		return withHint(fmt.Errorf("%s contains %w", path, errNoSpecFiles), "spec file names must end in .yaml, .yml or .json")
+		return cli.WithHint(fmt.Errorf("%s contains %w", path, errNoSpecFiles), "spec file names must end in .yaml, .yml or .json")
 	}
 	return nil
 }
@@ -195,7 +216,7 @@ func (r *specReader) readDir(name, real string) error {
 }
 
 func unreadable(err error) error {
-	return withHint(err, "make this path readable, or list the files to read with -f; ztctl does not skip "+
+	return cli.WithHint(err, "make this path readable, or list the files to read with -f; ztctl does not skip "+
 		"unreadable paths because an apply would then remove their documents")
 }
 
@@ -208,7 +229,7 @@ func (r *specReader) readEntry(name, real string, e fs.DirEntry) error {
 		case err == nil:
 			real, mode = realPath(name), info.Mode()
 		case !hidden:
-			return withHint(fmt.Errorf("cannot follow symbolic link %s: %w", name, err), "restore the link's target, or remove the link")
+			return cli.WithHint(fmt.Errorf("cannot follow symbolic link %s: %w", name, err), "restore the link's target, or remove the link")
 		}
 	}
 	switch {
@@ -228,7 +249,7 @@ func (r *specReader) readEntry(name, real string, e fs.DirEntry) error {
 	case !r.reads(name):
 		r.skipped = append(r.skipped, skippedFile{name, real, "its name does not end in .yaml, .yml or .json"})
 	case !mode.IsRegular():
-		return withHint(fmt.Errorf("%s is not a regular file", name), "remove the file, or name it explicitly with -f to read it anyway")
+		return cli.WithHint(fmt.Errorf("%s is not a regular file", name), "remove the file, or name it explicitly with -f to read it anyway")
 	default:
 		return r.readFile(name, real)
 	}
@@ -318,7 +339,7 @@ func startsWith(path string, test func(head []byte) bool) bool {
 func checkOneStdin(lists ...[]string) error {
 	all := slices.Concat(lists...)
 	if i := slices.Index(all, "-"); i >= 0 && slices.Contains(all[i+1:], "-") {
-		return withHint(errors.New("stdin can be read only once"), "pass - only once, and use file names for the other inputs")
+		return cli.WithHint(errors.New("stdin can be read only once"), "pass - only once, and use file names for the other inputs")
 	}
 	return nil
 }

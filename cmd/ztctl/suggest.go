@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/trafficlog"
 	"github.com/ztmesh/ztmesh/controlplane/learn"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -103,7 +104,7 @@ type suggested struct {
 
 func (a *app) suggest(ctx context.Context, o suggestOptions) error {
 	if o.learn.Shadow && !o.learn.Passed && !o.learn.Denied {
-		return withHint(errors.New("--shadow requires --new or --denied"), "to try out narrower grants, use \"ztctl apply --shadow\"")
+		return cli.WithHint(errors.New("--shadow requires --new or --denied"), "to try out narrower grants, use \"ztctl apply --shadow\"")
 	}
 	loaded, err := a.loadPreparedSpec(ctx, o.paths, o.traffic.files)
 	if err != nil {
@@ -188,7 +189,7 @@ func (a *app) learnFromTraffic(ctx context.Context, s *suggested, o suggestOptio
 	}
 	s.read.WarnOfSamples(s.recordedIn(seen))
 	if err := s.proof.AddAll(requests.all(ctx)); err != nil {
-		return withHint(err, "no grants were generated because of a bug in ztctl; selecting one namespace with -n may avoid the bug")
+		return cli.WithHint(err, "no grants were generated because of a bug in ztctl; selecting one namespace with -n may avoid the bug")
 	}
 	return requests.err
 }

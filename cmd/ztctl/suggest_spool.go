@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
 )
 
@@ -142,7 +143,7 @@ func spoolError(err error) error {
 	if err == nil {
 		return nil
 	}
-	return withHint(err, "set TMPDIR to a directory with enough free space for the recorded requests")
+	return cli.WithHint(err, "set TMPDIR to a directory with enough free space for the recorded requests")
 }
 
 // The all method returns the requests. The caller must check s.err after the iteration, and cannot add more requests.
@@ -161,7 +162,7 @@ func (s *spool) read(ctx context.Context, yield func(traffic.Request) bool) erro
 		}
 		from = s.file
 	}
-	in, record := bufio.NewReaderSize(interruptible{ctx, from}, 64<<10), make([]byte, 4)
+	in, record := bufio.NewReaderSize(interruptible(ctx, from), 64<<10), make([]byte, 4)
 	for range s.count {
 		if _, err := io.ReadFull(in, record[:4]); err != nil {
 			return err

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/learn"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
@@ -45,7 +46,7 @@ func parsePodNetworks(values []string) (out []netip.Prefix, err error) {
 	for _, v := range values {
 		p, err := spec.ParseCIDR(v)
 		if err != nil {
-			return nil, withHint(fmt.Errorf("--pod-network: %w", err), "specify the address range of the cluster's pods, such as 10.244.0.0/16")
+			return nil, cli.WithHint(fmt.Errorf("--pod-network: %w", err), "specify the address range of the cluster's pods, such as 10.244.0.0/16")
 		}
 		out = append(out, p)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
@@ -89,7 +90,7 @@ func (a *app) test(ctx context.Context, o testOptions) error {
 		return err
 	}
 	if valid := o.minCoverage >= 0 && o.minCoverage <= 100; !valid { // this form also rejects NaN
-		return withHint(fmt.Errorf("--min-coverage %g is not a valid percentage", o.minCoverage), "specify a number from 0 to 100")
+		return cli.WithHint(fmt.Errorf("--min-coverage %g is not a valid percentage", o.minCoverage), "specify a number from 0 to 100")
 	}
 	var docs []*spec.Document
 	var ix *policy.Index
@@ -181,7 +182,7 @@ func (a *app) failedTests(results []policy.TestResult) error {
 	}
 	a.printProblems(failed)
 	err := fmt.Errorf("%d of %s failed", len(failed), phrase.Count(len(results), "test", "tests"))
-	return &codedError{exitDenied, withHint(err, "run \"ztctl can\" to explain the verdict for a single request")}
+	return withExitCode(exitDenied, cli.WithHint(err, "run \"ztctl can\" to explain the verdict for a single request"))
 }
 
 // loadStoredSpec is like loadSpec, but reads the documents stored in the cluster. It omits Blocks created
@@ -263,7 +264,7 @@ func (c *coverage) atLeast(percent float64) error {
 		return nil
 	}
 	err := fmt.Errorf("coverage is %g%%, below the required %g%%", c.Percent, percent)
-	return &codedError{exitDenied, withHint(err, "for each untested grant, add a test with \"want: allow\" to an Assertion")}
+	return withExitCode(exitDenied, cli.WithHint(err, "for each untested grant, add a test with \"want: allow\" to an Assertion"))
 }
 
 // junitReport is a JUnit XML report with the elements that GitLab and Jenkins read.
@@ -369,7 +370,7 @@ func (a *app) writeJUnit(path string, r *junitReport) error {
 		return err
 	}
 	if err := os.WriteFile(path, raw, 0o666); err != nil {
-		return withHint(fmt.Errorf("--junit: %w", err), "choose a file in an existing, writable directory")
+		return cli.WithHint(fmt.Errorf("--junit: %w", err), "choose a file in an existing, writable directory")
 	}
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 )
 
@@ -82,7 +83,7 @@ func (a *app) parseAt(at string) (time.Time, error) {
 func parseTime(flag, text string) (time.Time, error) {
 	t, err := time.Parse(time.RFC3339, text)
 	if err != nil {
-		return t, withHint(fmt.Errorf("%s %q is not a valid time", flag, text), "use a timestamp such as 2026-08-01T18:00:00Z or 2026-08-01T20:00:00+02:00")
+		return t, cli.WithHint(fmt.Errorf("%s %q is not a valid time", flag, text), "use a timestamp such as 2026-08-01T18:00:00Z or 2026-08-01T20:00:00+02:00")
 	}
 	return t, nil
 }

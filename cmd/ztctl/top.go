@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
@@ -90,16 +91,16 @@ own namespaces. Use -n to show only the traffic from or to one namespace.`,
 func (o topOptions) validate() error {
 	for i, label := range o.by {
 		if _, ok := topLabels[label]; !ok || slices.Contains(o.by[:i], label) {
-			return withHint(fmt.Errorf("--by has the unknown or repeated label %q", label), "use one or more of: %s", sortedKeys(topLabels))
+			return cli.WithHint(fmt.Errorf("--by has the unknown or repeated label %q", label), "use one or more of: %s", sortedKeys(topLabels))
 		}
 	}
 	switch {
 	case topOrders[o.sort] == nil:
-		return withHint(fmt.Errorf("--sort has the unknown order %q", o.sort), "use one of: %s", sortedKeys(topOrders))
+		return cli.WithHint(fmt.Errorf("--sort has the unknown order %q", o.sort), "use one of: %s", sortedKeys(topOrders))
 	case o.window < trafficstats.ReportInterval || o.window > day:
-		return withHint(fmt.Errorf("--window must be from 10s to 24h, not %s", periodText(o.window)), "for longer periods, query the traffic metrics in Prometheus")
+		return cli.WithHint(fmt.Errorf("--window must be from 10s to 24h, not %s", periodText(o.window)), "for longer periods, query the traffic metrics in Prometheus")
 	case o.limit < 0:
-		return withHint(fmt.Errorf("--limit must not be negative, got %d", o.limit), "omit the flag to show all rows")
+		return cli.WithHint(fmt.Errorf("--limit must not be negative, got %d", o.limit), "omit the flag to show all rows")
 	}
 	return nil
 }
@@ -152,7 +153,7 @@ func (a *app) trafficRequest(ctx context.Context, c *client.Client, o topOptions
 // explainTop is like explain, but it recognizes a server without traffic metrics.
 func (a *app) explainTop(err error) error {
 	if status.Code(err) == codes.Unimplemented {
-		return withHint(errors.New(status.Convert(err).Message()), "the server runs an older version that keeps no traffic metrics; upgrade the servers")
+		return cli.WithHint(errors.New(status.Convert(err).Message()), "the server runs an older version that keeps no traffic metrics; upgrade the servers")
 	}
 	return a.explain(err)
 }

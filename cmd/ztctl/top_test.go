@@ -42,7 +42,13 @@ func TestTop(t *testing.T) {
 		}
 	}
 	watch(nil, "--watch --by caller --caller web -o json", func(shows func(string)) { shows(`"denied": 6`) })
-	var report topReport
+	var report struct {
+		Rows []struct {
+			Caller, Service, Grant string
+			Requests, Succeeded    uint64
+			P99                    float64 `json:"p99Seconds"`
+		}
+	}
 	r.check(json.Unmarshal([]byte(r.shows(r.Servers[1], "top --by caller,service,grant --grant users-write --window 10m -o json")), &report))
 	if rows := report.Rows; len(rows) != 1 || rows[0].Caller != "shop/web" || rows[0].Service != "shop/orders" ||
 		rows[0].Grant != "shop/users-write" || rows[0].Requests != 5 || rows[0].Succeeded != 5 || rows[0].P99 == 0 {

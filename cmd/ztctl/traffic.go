@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clusterread"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/trafficlog"
 	"github.com/ztmesh/ztmesh/controlplane/learn"
@@ -67,7 +68,7 @@ func (o *trafficOptions) nameFlags(cmd *cobra.Command) {
 // checkNoNames returns an error if any flag that applies only to log files is set.
 func (o *trafficOptions) checkNoNames() error {
 	if len(o.callers)+len(o.services)+len(o.trustDomains) > 0 {
-		return withHint(errors.New("--log-caller, --log-service and --log-trust-domain apply only to log files"), "specify a log file, or remove these flags")
+		return cli.WithHint(errors.New("--log-caller, --log-service and --log-trust-domain apply only to log files"), "specify a log file, or remove these flags")
 	}
 	return nil
 }
@@ -106,7 +107,7 @@ func (a *app) readTraffic(ctx context.Context, o trafficOptions, specs []*learn.
 	read := t.FinishLogs()
 	if newest := t.NewestSkipped(); read.Requests+read.Outside == 0 && !newest.IsZero() {
 		err := fmt.Errorf("the logs contain no requests from the last %s; the newest request is from %s", periodText(o.since), newest.UTC().Format(time.RFC3339))
-		return nil, withHint(err, "specify a longer period, or omit the period to read all requests in the logs")
+		return nil, cli.WithHint(err, "specify a longer period, or omit the period to read all requests in the logs")
 	}
 	return read, nil
 }
@@ -188,31 +189,33 @@ func (a *app) readAccessLog(ctx context.Context, t *trafficlog.Reader, name stri
 	} else {
 		f, err := os.Open(name)
 		if err != nil {
-			return withHint(err, "specify an access log file, or - for stdin")
+			return cli.WithHint(err, "specify an access log file, or - for stdin")
 		}
 		defer f.Close()
 		in = f
 	}
-	err := t.AddLog(name, interruptible{ctx, in})
+	err := t.AddLog(name, interruptible(ctx, in))
 	const formats = "the supported formats are Envoy and Istio access logs (text or JSON), the access log " +
 		"service, and the output of \"ztctl decisions --export\"; see docs/guides/replay.md"
 	var none *trafficlog.NoRequestsError
 	switch {
 	case errors.As(err, &none):
-		return withHint(err, "%s", cmp.Or(none.Hint, formats))
+		return cli.WithHint(err, "%s", cmp.Or(none.Hint, formats))
 	case err != nil:
-		return withHint(err, "specify a complete log file, either plain text or gzip-compressed")
+		return cli.WithHint(err, "specify a complete log file, either plain text or gzip-compressed")
 	}
 	return nil
 }
 
-// The interruptible type is a reader that fails once its context is done.
-type interruptible struct {
+// interruptible returns a reader that fails once ctx is done.
+func interruptible(ctx context.Context, r io.Reader) io.Reader { return interruptibleReader{ctx, r} }
+
+type interruptibleReader struct {
 	ctx context.Context
 	io.Reader
 }
 
-func (r interruptible) Read(p []byte) (int, error) {
+func (r interruptibleReader) Read(p []byte) (int, error) {
 	if err := r.ctx.Err(); err != nil {
 		return 0, err
 	}
@@ -243,11 +246,11 @@ func (a *app) eachDecision(ctx context.Context, c *client.Client, req *ztv1.List
 	coverage, err := a.reader(c).Decisions(ctx, req, f)
 	switch {
 	case errors.Is(err, clusterread.ErrSilent):
-		return nil, withHint(err, "specify a shorter period, or check the servers with \"ztctl members list\"")
+		return nil, cli.WithHint(err, "specify a shorter period, or check the servers with \"ztctl members list\"")
 	case errors.Is(err, clusterread.ErrClosed):
-		return nil, withHint(err, "try again")
+		return nil, cli.WithHint(err, "try again")
 	case errors.Is(err, clusterread.ErrNoRecords):
-		return nil, withHint(err, "upgrade the servers, or run \"ztctl denied\" to see recent denials")
+		return nil, cli.WithHint(err, "upgrade the servers, or run \"ztctl denied\" to see recent denials")
 	}
 	return coverage, a.explain(err)
 }

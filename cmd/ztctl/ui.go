@@ -63,10 +63,10 @@ can. To use the console from another machine, forward its port with SSH.`,
 func (a *app) ui(ctx context.Context, o uiOptions) error {
 	listener, err := console.Listen(o.listen)
 	if errors.Is(err, console.ErrNotLoopback) {
-		return withHint(fmt.Errorf("--listen %w", err), "to use the console from another machine, keep it on a loopback address and "+
+		return cli.WithHint(fmt.Errorf("--listen %w", err), "to use the console from another machine, keep it on a loopback address and "+
 			"forward the port with \"ssh -L 7480:127.0.0.1:7480 HOST ztctl ui --listen 127.0.0.1:7480\"")
 	} else if err != nil {
-		return withHint(fmt.Errorf("--listen %w", err), "specify a free port, as in --listen 127.0.0.1:9000, or omit the flag")
+		return cli.WithHint(fmt.Errorf("--listen %w", err), "specify a free port, as in --listen 127.0.0.1:9000, or omit the flag")
 	}
 	defer listener.Close()
 	server, err := a.newConsole(o)

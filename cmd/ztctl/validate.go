@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/compile"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -78,7 +79,7 @@ func compileWorkloads(ix *policy.Index, now time.Time) (workloads int, err error
 			workloads++
 		}
 		if _, err := batch.Workload(w.Ref); err != nil {
-			errs = append(errs, withHint(fmt.Errorf("compile %s: %w", w.Ref, err), "this is a bug in ztmesh; please report it"))
+			errs = append(errs, cli.WithHint(fmt.Errorf("compile %s: %w", w.Ref, err), "this is a bug in ztmesh; please report it"))
 		}
 		return true
 	})

@@ -92,7 +92,7 @@ func (a *app) whoCan(ctx context.Context, request string, f accessFlags) error {
 		return err
 	}
 	if len(resp.Callers) == 0 {
-		return &codedError{code: exitDenied}
+		return withExitCode(exitDenied, nil)
 	}
 	return nil
 }

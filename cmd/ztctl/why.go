@@ -96,7 +96,7 @@ func (a *app) why(ctx context.Context, q question) error {
 			return err
 		}
 		if !resp.Ok {
-			return &codedError{code: exitDenied}
+			return withExitCode(exitDenied, nil)
 		}
 		return nil
 	})
