@@ -343,7 +343,7 @@ func (a *app) applyPlan(ctx context.Context, o applyOptions) error {
 			return err
 		}
 		if err := saved.Verify(change); err != nil {
-			return refusedPlan(o.plan, err)
+			return rejectedPlanError(o.plan, err)
 		}
 		bases := map[string]uint64{}
 		for ns := range change.Namespaces() {
@@ -366,7 +366,7 @@ func loadPlan(path string) (*plan.Saved, error) {
 	return plan.Load(text)
 }
 
-func refusedPlan(path string, why error) error {
+func rejectedPlanError(path string, why error) error {
 	err := fmt.Errorf("--plan %s: %w", path, why)
 	switch {
 	case errors.Is(why, plan.ErrApplied):

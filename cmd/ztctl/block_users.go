@@ -83,7 +83,7 @@ func (p *blockedPeople) chooseOne(n people.Name, exact bool, args []string) (blo
 	case exact:
 		flag = "--subject"
 	case len(found.Best) > 0 && (len(p.known.Gaps) == 0 || !qualified): // otherwise, an unlisted login may have this subject
-		return blockedPerson{}, refuseName(n, found.Best, func(id people.ID) string { return "ztctl " + shell.Join(withSubject(args, n.Text, id)...) })
+		return blockedPerson{}, rejectName(n, found.Best, func(id people.ID) string { return "ztctl " + shell.Join(withSubject(args, n.Text, id)...) })
 	}
 	id, err := p.literal(flag, n)
 	others := slices.DeleteFunc(slices.Concat(found.Best, found.Others), func(o people.Person) bool { return o.ID == id })

@@ -18,7 +18,7 @@ import (
 )
 
 func (a *app) newCan() *cobra.Command {
-	var q question
+	var q query
 	cmd := &cobra.Command{
 		Use:   `can {CALLER "METHOD SERVICE[:PORT] /PATH" | [GATEWAY] "METHOD URL"}`,
 		Short: "Check whether a request is allowed, and explain why",
@@ -66,7 +66,7 @@ the user in the request's verified JWT.`,
 	return cmd
 }
 
-func (a *app) can(ctx context.Context, q question) error {
+func (a *app) can(ctx context.Context, q query) error {
 	t, err := q.toTest(a.now())
 	if err != nil {
 		return err
@@ -111,7 +111,7 @@ func (a *app) printGrounds(indent string, grants []string, asks string, hints []
 	}
 }
 
-func (a *app) canOffline(q question, t *ztv1.Test) (*ztv1.CanResponse, error) {
+func (a *app) canOffline(q query, t *ztv1.Test) (*ztv1.CanResponse, error) {
 	_, ix, err := a.loadSpec(q.paths)
 	if err != nil {
 		return nil, err
@@ -160,7 +160,7 @@ func validateTest(t *ztv1.Test, namespace string) error {
 	return cli.WithHint(fmt.Errorf("%s: %s", strings.TrimPrefix(p.Path, "spec.tests[0]."), p.Message), "%s", p.Hint)
 }
 
-func (a *app) canOnline(ctx context.Context, q question, t *ztv1.Test) (resp *ztv1.CanResponse, err error) {
+func (a *app) canOnline(ctx context.Context, q query, t *ztv1.Test) (resp *ztv1.CanResponse, err error) {
 	err = a.withClient(func(c *client.Client) error {
 		names := a.storedNames(ctx, c, q.stale)
 		caller, err := a.resolveCaller(q.caller, names)
@@ -218,7 +218,7 @@ type backendOutput struct {
 }
 
 // canVisit implements `ztctl can` for a public URL.
-func (a *app) canVisit(ctx context.Context, q question) error {
+func (a *app) canVisit(ctx context.Context, q query) error {
 	public, err := policy.ParsePublicRequest(q.request)
 	if err != nil {
 		return err

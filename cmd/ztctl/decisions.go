@@ -224,7 +224,7 @@ func hostIfUnknown(r *ztv1.DecisionRecord) string {
 	if r.Service != "" {
 		return ""
 	}
-	return calledOutside(r.Host, r.Dialed)
+	return egressDestination(r.Host, r.Dialed)
 }
 
 func calledOfRecord(r *ztv1.DecisionRecord) string {

@@ -169,7 +169,7 @@ func (a *app) noteMissingReports(resp *ztv1.ListDeniedResponse) {
 
 // deniedRow returns the table cells for a denial, from the COUNT column through the HINT column.
 func deniedRow(d *ztv1.Denial, trustDomain string) []string {
-	called := cmp.Or(d.Service, calledOutside(d.Host, d.Dialed))
+	called := cmp.Or(d.Service, egressDestination(d.Host, d.Dialed))
 	if d.Port != "" {
 		called += ":" + d.Port
 	}
@@ -314,9 +314,9 @@ func (a *app) printPassed(passed []*ztv1.Denial, trustDomain string) error {
 	return a.printTable("AGO COUNT CALLER CALLED REQUEST HINT", rows)
 }
 
-// calledOutside returns the destination of a call that matches no service. The recorded host lacks a default port, and
+// egressDestination returns the destination of a call that matches no service. The recorded host lacks a default port, and
 // the dialed destination lacks the name if only its address can be added to the spec.
-func calledOutside(host string, dialed *ztv1.DialedDestination) string {
+func egressDestination(host string, dialed *ztv1.DialedDestination) string {
 	if dialed.GetHost() == "" && strings.Trim(host, "[]") != dialed.GetAddress() || dialed == nil {
 		return host
 	}

@@ -62,9 +62,9 @@ func matchText(list []people.Person) string {
 	return phrase.List(parts, maxListedPeople)
 }
 
-// refuseName returns the error for a name that does not identify one person. Its hints have a command for each person
+// rejectName returns the error for a name that does not identify one person. Its hints have a command for each person
 // whom the name can mean. The command function returns the command that selects a subject.
-func refuseName(n people.Name, matches []people.Person, command func(people.ID) string) error {
+func rejectName(n people.Name, matches []people.Person, command func(people.ID) string) error {
 	problem := "is ambiguous"
 	if len(matches) == 1 {
 		problem = "does not reliably identify a person"

@@ -17,8 +17,8 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// A question describes the request that `ztctl can` or `ztctl why` evaluates, as given on the command line.
-type question struct {
+// A query describes the request that `ztctl can` or `ztctl why` evaluates, as given on the command line.
+type query struct {
 	paths           []string
 	caller, request string
 	user            string   // PROVIDER:SUBJECT
@@ -33,7 +33,7 @@ type question struct {
 }
 
 // contextFlags adds the flags that describe a request's user, source address and headers.
-func (q *question) contextFlags(cmd *cobra.Command) {
+func (q *query) contextFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&q.user, "user", "", "the user in the request's JWT, as `PROVIDER:SUBJECT`; give only PROVIDER for a JWT without \"sub\"")
 	f.StringArrayVar(&q.claims, "claim", nil, "a JWT claim, as `NAME=VALUE`; repeatable; repeat the same NAME to give the claim a list of values")
@@ -45,7 +45,7 @@ func (q *question) contextFlags(cmd *cobra.Command) {
 }
 
 // toTest converts q to an Assertion test. It does not set the test's caller.
-func (q question) toTest(now time.Time) (*ztv1.Test, error) {
+func (q query) toTest(now time.Time) (*ztv1.Test, error) {
 	t := &ztv1.Test{As: &ztv1.Subject{}, Request: q.request, Want: "allow", Source: q.source}
 	if q.at != "" {
 		var err error
@@ -69,7 +69,7 @@ func (q question) toTest(now time.Time) (*ztv1.Test, error) {
 }
 
 // toUser returns the request's end user, or nil if --user is not set.
-func (q question) toUser(now time.Time) (*ztv1.User, error) {
+func (q query) toUser(now time.Time) (*ztv1.User, error) {
 	if q.user == "" {
 		if len(q.claims)+len(q.amr) > 0 || q.acr+q.authTime != "" {
 			return nil, cli.WithHint(errors.New("--claim, --acr, --amr and --auth-time require --user"), "specify the JWT's user with --user PROVIDER:SUBJECT")

@@ -251,7 +251,7 @@ func (a *app) usersToEnd(ctx context.Context, c *client.Client, req *ztv1.EndSes
 		return n.Readings, false, nil
 	}
 	if !isOnePerson(found.Best) {
-		return nil, false, refuseName(n, found.Best, func(id people.ID) string { return a.endCommand(req, id) })
+		return nil, false, rejectName(n, found.Best, func(id people.ID) string { return a.endCommand(req, id) })
 	}
 	a.noteNamesakes(n, found.Others)
 	for _, p := range found.Best {

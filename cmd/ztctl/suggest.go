@@ -141,7 +141,7 @@ func (a *app) learnFromTraffic(ctx context.Context, s *suggested, o suggestOptio
 	defer requests.close()
 	learner := learn.NewLearner(j, o.learn)
 	seen := &observed{learn.NewOutsideCallers(j, o.learn.Namespace, a.now()), map[string]bool{}, map[spec.Ref]bool{}, map[spec.Ref]bool{}}
-	if seen.outside.PodNetworks, err = parsePodNetworks(o.podNetworks); err != nil {
+	if seen.nonMesh.PodNetworks, err = parsePodNetworks(o.podNetworks); err != nil {
 		return err
 	}
 	if o.traffic.since == 0 && len(o.traffic.files) == 0 && a.stillOpen(j, o) > 0 {
@@ -171,8 +171,8 @@ func (a *app) learnFromTraffic(ctx context.Context, s *suggested, o suggestOptio
 		s.read.Warnings = append(s.read.Warnings, "there are no recorded requests to learn from; if the mesh has no grants yet, run \"ztctl suggest --start 14d\" first")
 		return nil
 	}
-	if seen.outside.Needed() && fromCluster {
-		if err := a.askAboutOutside(ctx, seen, o, timestamppb.New(s.read.Coverage.Since)); err != nil {
+	if seen.nonMesh.Needed() && fromCluster {
+		if err := a.queryNonMeshCallers(ctx, seen, o, timestamppb.New(s.read.Coverage.Since)); err != nil {
 			return err
 		}
 	}
@@ -185,7 +185,7 @@ func (a *app) learnFromTraffic(ctx context.Context, s *suggested, o suggestOptio
 	}
 	s.proof = learn.NewProof(j, s.Suggestion)
 	if s.read.Requests > 0 && fromCluster { // an access log may cover only some of the callers
-		seen.outside.Suggest(s.Suggestion, rollout, a.now())
+		seen.nonMesh.Suggest(s.Suggestion, rollout, a.now())
 	}
 	s.read.WarnOfSamples(s.recordedIn(seen))
 	if err := s.proof.AddAll(requests.all(ctx)); err != nil {

@@ -55,14 +55,14 @@ func parsePodNetworks(values []string) (out []netip.Prefix, err error) {
 
 // observed holds what suggest needs to know about the traffic in order to replace temporary documents.
 type observed struct {
-	outside *learn.OutsideCallers
+	nonMesh *learn.OutsideCallers
 	called  map[string]bool   // the namespaces that received an allowed request
 	sampled map[spec.Ref]bool // the grants of which only a sample of the requests was recorded
 	waiting map[spec.Ref]bool // the workloads that still have pods or callers without a sidecar
 }
 
 func (t *observed) add(r traffic.Request) {
-	t.outside.Add(r)
+	t.nonMesh.Add(r)
 	if r.Verdict != traffic.Denied {
 		t.called[r.Service.Namespace] = true
 	}
@@ -87,8 +87,8 @@ func (t *observed) postpone(service spec.Ref) string {
 	return ""
 }
 
-// askAboutOutside adds to t the information about callers and pods outside the mesh that decision records lack.
-func (a *app) askAboutOutside(ctx context.Context, t *observed, o suggestOptions, since *timestamppb.Timestamp) error {
+// queryNonMeshCallers adds to t the information about non-mesh callers and pods that decision records lack.
+func (a *app) queryNonMeshCallers(ctx context.Context, t *observed, o suggestOptions, since *timestamppb.Timestamp) error {
 	return a.withClient(func(c *client.Client) error {
 		plain, err := call(ctx, a, c.ListPlaintext, &ztv1.ListPlaintextRequest{Namespace: o.learn.Namespace, Since: since})
 		if err != nil {
@@ -99,7 +99,7 @@ func (a *app) askAboutOutside(ctx context.Context, t *observed, o suggestOptions
 			for _, caller := range p.Callers {
 				address, _ := netip.ParseAddr(caller.Address)
 				t.called[workload.Namespace] = true
-				t.outside.AddUnrecorded(traffic.Request{
+				t.nonMesh.AddUnrecorded(traffic.Request{
 					Plaintext: true, Source: address.Unmap(), Service: workload, Port: p.Port, Verdict: traffic.Allowed,
 					Count: caller.Count, First: caller.First.AsTime(), Last: caller.Last.AsTime(),
 				})

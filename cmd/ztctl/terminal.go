@@ -45,7 +45,7 @@ func screenOf(f *os.File) func() (int, int) {
 }
 
 // watched reports whether standard error is a terminal. A script that was started from a terminal inherits it as standard
-// input, but if the script's messages go to a log, nobody may be there to answer a question.
+// input, but if the script's messages go to a log, nobody may be there to answer a prompt.
 func watched() bool { return term.IsTerminal(int(os.Stderr.Fd())) }
 
 const (

@@ -120,7 +120,7 @@ func (a *app) printWhoCan(resp *ztv1.WhoCanResponse) error {
 			}
 			caller, conditions := callerText(c.Caller), conditionTexts(by)
 			if c.Gateway {
-				caller, conditions = caller+" (gateway)", append(conditions, entranceText(by.Hosts))
+				caller, conditions = caller+" (gateway)", append(conditions, gatewayAccessText(by.Hosts))
 			}
 			rows = append(rows, []string{caller, by.Service + ":" + by.Port, may, strings.Join(conditions, "; "), by.Reason})
 		}
@@ -150,8 +150,8 @@ func conditionTexts(by *ztv1.Access) []string {
 	return slices.Clone(by.Conditions)
 }
 
-// entranceText describes the hosts under which a gateway's clients reach a port.
-func entranceText(hosts []string) string {
+// gatewayAccessText describes the hosts under which a gateway's clients reach a port.
+func gatewayAccessText(hosts []string) string {
 	if len(hosts) == 0 {
 		return "no route leads here"
 	}

@@ -17,7 +17,7 @@ import (
 )
 
 func (a *app) newWhy() *cobra.Command {
-	var q question
+	var q query
 	cmd := &cobra.Command{
 		Use:   `why {CALLER CALL | URL}`,
 		Short: "Diagnose why a request does not reach its service",
@@ -67,7 +67,7 @@ failed connection or TLS handshake and its cause, until a call succeeds.`,
 	return cmd
 }
 
-func (a *app) why(ctx context.Context, q question) error {
+func (a *app) why(ctx context.Context, q query) error {
 	t, err := q.toTest(a.now())
 	if err != nil {
 		return err
@@ -102,8 +102,8 @@ func (a *app) why(ctx context.Context, q question) error {
 	})
 }
 
-// gatewayOfURL returns the name of the gateway that serves the URL in a question.
-func (a *app) gatewayOfURL(ctx context.Context, c *client.Client, q question) (string, error) {
+// gatewayOfURL returns the name of the gateway that serves the URL in a query.
+func (a *app) gatewayOfURL(ctx context.Context, c *client.Client, q query) (string, error) {
 	public, err := policy.ParsePublicRequest(q.request)
 	if err != nil {
 		return "", err
