@@ -171,8 +171,9 @@ func (a *app) requestAccess(ctx context.Context, name string, o accessOptions) e
 // awaitDecision polls until a request is no longer pending. After the timeout, it returns the pending request.
 func (a *app) awaitDecision(ctx context.Context, g *gateway, r logintoken.AccessRequest, timeout time.Duration) (logintoken.AccessRequest, error) {
 	began := time.Now()
-	for pause := maxAccessPoll / 10; r.State == "pending" && (timeout == 0 || time.Since(began) < timeout); pause = min(pause*3/2, maxAccessPoll) {
-		if err := wait.For(ctx, time.After(pause)); err != nil {
+	pause := wait.Backoff{First: maxAccessPoll / 10, Max: maxAccessPoll}
+	for r.State == "pending" && (timeout == 0 || time.Since(began) < timeout) {
+		if err := wait.Sleep(ctx, pause.Next()); err != nil {
 			a.note("the request is still pending; to withdraw it, run: ztctl access revoke %s", printable(r.ID))
 			return r, err
 		}

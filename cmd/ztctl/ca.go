@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -316,10 +317,8 @@ func (a *app) rotateCA(parent context.Context, signer string, dryRun, force bool
 			}
 			named = names
 		}
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, rotationPause) != nil {
 			return a.rotationPaused(parent, ctx, ctx.Err())
-		case <-time.After(rotationPause):
 		}
 	}
 }

@@ -475,7 +475,8 @@ func (a *app) pollHolders(ctx context.Context, c *client.Client, timeout time.Du
 	defer cancel()
 	namespace, name, _ := strings.Cut(committed.GetCredential(), "/")
 	explain := time.After(nackSettleTime) // an earlier problem may refer to the previous value
-	for pause := 5 * time.Millisecond; ; pause = min(pause*3/2, 500*time.Millisecond) {
+	pause := wait.Backoff{First: 5 * time.Millisecond, Max: 500 * time.Millisecond}
+	for {
 		var resp *ztv1.ListCredentialsResponse
 		resp, err = c.ListCredentials(ctx, &ztv1.ListCredentialsRequest{Namespace: namespace, Name: name})
 		switch {
@@ -496,7 +497,7 @@ func (a *app) pollHolders(ctx context.Context, c *client.Client, timeout time.Du
 			for _, line := range holderProblems(awaited(last)) {
 				a.note("waiting for %s", line)
 			}
-		case <-time.After(pause):
+		case <-time.After(pause.Next()):
 		}
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -230,10 +231,8 @@ func (a *app) followDenied(ctx context.Context, c *client.Client, req *ztv1.List
 				}
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, followInterval) != nil {
 			return nil
-		case <-time.After(followInterval):
 		}
 	}
 }

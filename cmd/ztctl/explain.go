@@ -19,6 +19,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/records"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -122,10 +123,8 @@ func (a *app) findDecision(ctx context.Context, c *client.Client, id string, at 
 		case a.now().Sub(at).Abs() > freshRecord || time.Now().After(end):
 			return nil, a.noRecord(at, coverage)
 		}
-		select {
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-time.After(recordPoll):
+		if err := wait.Sleep(ctx, recordPoll); err != nil {
+			return nil, err
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -166,9 +167,7 @@ func (a *app) awaitKeys(ctx context.Context, c *client.Client, timeout time.Dura
 				return last, nil
 			}
 		}
-		select {
-		case <-time.After(200 * time.Millisecond):
-		case <-ctx.Done():
+		if wait.Sleep(ctx, 200*time.Millisecond) != nil {
 			return last, withExitCode(exitUnconfirmed, cli.WithHint(errors.New("some servers have not switched to the new key yet; they will switch as soon as they can"), "run \"ztctl key status\" to check the progress"))
 		}
 	}

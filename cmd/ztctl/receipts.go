@@ -17,6 +17,7 @@ import (
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -122,10 +123,8 @@ func (a *app) awaitReceipt(ctx context.Context, c *client.Client, req *ztv1.Watc
 			return last, err
 		}
 		c.PreferNextServer()
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, 200*time.Millisecond) != nil {
 			return last, nil
-		case <-time.After(200 * time.Millisecond):
 		}
 	}
 }

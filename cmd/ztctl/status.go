@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -64,10 +65,8 @@ func (a *app) status(ctx context.Context, watch, stale bool, interval time.Durat
 			if err := a.print(st, func() error { return a.printStatus(st) }); err != nil || !watch {
 				return err
 			}
-			select {
-			case <-ctx.Done():
+			if wait.Sleep(ctx, interval) != nil {
 				return nil // Ctrl-C is the normal way to stop --watch
-			case <-time.After(interval):
 			}
 		}
 	})

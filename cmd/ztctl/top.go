@@ -22,6 +22,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -401,10 +402,8 @@ func (a *app) watchTop(ctx context.Context, c *client.Client, req *ztv1.GetTraff
 		if err != nil && !isTemporary(err) {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, topInterval) != nil {
 			return nil
-		case <-time.After(topInterval):
 		}
 	}
 }

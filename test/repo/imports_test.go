@@ -192,7 +192,7 @@ var table = map[string]row{
 	"cmd/ztctl/internal/onboard":           {imports: []string{"controlplane/spec", "identity/names", "internal/util/phrase", "internal/disk/textfile", "internal/net/wellknown"}},
 	"cmd/ztctl/internal/console/consolev1": {},
 	"cmd/ztctl/internal/console": {imports: []string{
-		"client", "controlplane/explain", "controlplane/findings", "controlplane/plan", "controlplane/policy", "controlplane/spec", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console/consolev1", "internal/util/phrase", "cmd/ztctl/internal/shell", "internal/wire/trafficstats",
+		"client", "controlplane/explain", "controlplane/findings", "controlplane/plan", "controlplane/policy", "controlplane/spec", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console/consolev1", "internal/util/phrase", "cmd/ztctl/internal/shell", "internal/wire/trafficstats", "internal/util/wait",
 	}},
 
 	// The programs.

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // cluster is the console's connection to the servers. The console can run for longer than a credential is valid,
@@ -78,9 +79,7 @@ func retryRateLimited(ctx context.Context, open func(context.Context) error) err
 		if status.Code(err) != codes.ResourceExhausted || time.Now().After(end) {
 			return err
 		}
-		select {
-		case <-time.After(100 * time.Millisecond):
-		case <-ctx.Done():
+		if wait.Sleep(ctx, 100*time.Millisecond) != nil {
 			return err
 		}
 	}

@@ -72,7 +72,7 @@ func (c *Client) call(ctx context.Context, path string, req, resp any) (Login, e
 		loggedIn, steppedUp = loggedIn || fresh, steppedUp || fresh && stepUp != ""
 		err = c.post(ctx, path, login.Token, req, resp)
 		switch p, _ := errors.AsType[*logintoken.Problem](err); {
-		case p != nil && p.Code == logintoken.ProblemUnavailable && retries < maxRetries && wait.For(ctx, time.After(retryPause)) == nil:
+		case p != nil && p.Code == logintoken.ProblemUnavailable && retries < maxRetries && wait.Sleep(ctx, retryPause) == nil:
 			retries++
 			continue
 		case p != nil && p.Code == logintoken.ProblemLogin && !loggedIn:

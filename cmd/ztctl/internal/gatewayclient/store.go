@@ -90,7 +90,7 @@ func (s Store) lock(ctx context.Context, gateway Address, waiting func()) (io.Cl
 		if first {
 			waiting()
 		}
-		if err := wait.For(ctx, time.After(lockPoll)); err != nil {
+		if err := wait.Sleep(ctx, lockPoll); err != nil {
 			return nil, err
 		}
 	}
