@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
@@ -44,7 +45,7 @@ func TestAccessOnRequest(t *testing.T) {
 	})
 	w := accessWorld{e, e.laptop("anna"), e.laptop("bob"), e.laptop("sam"), " --config " + e.Contexts(e.Servers...)}
 	for _, l := range []*laptop{w.anna, w.bob, w.sam} {
-		l.run("login"+w.firstFlags(), exitOK, l.user+"@corp.example is logged in")
+		l.run("login"+w.firstFlags(), app.ExitOK, l.user+"@corp.example is logged in")
 	}
 	w.checkRequests()
 	w.checkApproval()
@@ -55,7 +56,7 @@ func TestAccessOnRequest(t *testing.T) {
 
 func (w accessWorld) request(l *laptop, flags string) string {
 	w.t.Helper()
-	return decodeOutput[logintoken.AccessRequest](w.t, l.run("access request wiki/dba -o json "+flags, exitOK)).ID
+	return decodeOutput[logintoken.AccessRequest](w.t, l.run("access request wiki/dba -o json "+flags, app.ExitOK)).ID
 }
 
 // copies returns the number of Grants that approvals have created.
@@ -80,29 +81,29 @@ func (w accessWorld) wantCopies(want int, when string) {
 }
 
 func (w accessWorld) checkRequests() {
-	w.anna.run("connect wiki.wiki.mesh", exitDenied, "ztctl access request wiki/dba")
-	w.bob.run("access request wiki/dba --reason r", exitDenied, "You cannot request")
-	w.anna.run("access request wiki/dba --reason r --for 5h", exitError, "maxDuration of 4h")
-	w.anna.run("access request wiki/dba --reason "+strings.Repeat("r", 1025), exitError, "at most 1024")
-	w.anna.run("access request wiki/dba --reason r --dry-run", exitOK, "nothing was changed")
-	w.anna.run("access list", exitOK, "there are no access requests", "wiki/dba")
+	w.anna.run("connect wiki.wiki.mesh", app.ExitDenied, "ztctl access request wiki/dba")
+	w.bob.run("access request wiki/dba --reason r", app.ExitDenied, "You cannot request")
+	w.anna.run("access request wiki/dba --reason r --for 5h", app.ExitError, "maxDuration of 4h")
+	w.anna.run("access request wiki/dba --reason "+strings.Repeat("r", 1025), app.ExitError, "at most 1024")
+	w.anna.run("access request wiki/dba --reason r --dry-run", app.ExitOK, "nothing was changed")
+	w.anna.run("access list", app.ExitOK, "there are no access requests", "wiki/dba")
 
 	own := w.request(w.sam, "--reason own")
-	w.sam.run("access approve "+own, exitDenied, "your own request")
-	w.anna.run("access approve "+own, exitDenied, "There is no request")
-	w.sam.run("access revoke -n edge "+own, exitError, "namespace edge has no access request")
-	w.sam.run("access revoke -n wiki "+own, exitOK, "is revoked")
+	w.sam.run("access approve "+own, app.ExitDenied, "your own request")
+	w.anna.run("access approve "+own, app.ExitDenied, "There is no request")
+	w.sam.run("access revoke -n edge "+own, app.ExitError, "namespace edge has no access request")
+	w.sam.run("access revoke -n wiki "+own, app.ExitOK, "is revoked")
 
 	id := w.request(w.anna, "--reason \x1b[2Jdenied")
 	if again := w.request(w.anna, "--reason \x1b[2Jdenied"); again != id {
 		w.t.Errorf("a repeated request has the ID %s instead of %s", again, id)
 	}
-	if out := w.sam.run("access list", exitOK, id); strings.Contains(out, "\x1b") {
+	if out := w.sam.run("access list", app.ExitOK, id); strings.Contains(out, "\x1b") {
 		w.t.Errorf("the reason controls the terminal: %q", out)
 	}
-	w.bob.run("access list", exitOK, "there are no access requests")
-	w.sam.run("access deny "+id+" --reason no", exitOK, "stronger or more recent login", "is denied")
-	w.sam.run("access approve "+id, exitError, "already denied")
+	w.bob.run("access list", app.ExitOK, "there are no access requests")
+	w.sam.run("access deny "+id+" --reason no", app.ExitOK, "stronger or more recent login", "is denied")
+	w.sam.run("access approve "+id, app.ExitError, "already denied")
 }
 
 func (w accessWorld) checkApproval() {
@@ -112,15 +113,15 @@ func (w accessWorld) checkApproval() {
 	id := command.FindStringSubmatch(waiting.log.String())[1]
 
 	w.Change(map[string]string{"Assertion wiki/anna": `{tests: [{as: {gateway: edge/public, user: {provider: corp, subject: id-anna, claims: {groups: [staff]}}}, request: "TCP wiki:db", want: deny}]}`})
-	w.sam.run("access approve "+id, exitDenied, "would break")
+	w.sam.run("access approve "+id, app.ExitDenied, "would break")
 	w.Change(map[string]string{"Assertion wiki/anna": "", "Block wiki/sam": "{users: {provider: corp, subjects: [id-sam]}, services: [wiki], reason: r}"})
-	w.sam.run("access approve "+id, exitDenied)
+	w.sam.run("access approve "+id, app.ExitDenied)
 	w.Change(map[string]string{"Block wiki/sam": ""})
-	w.sam.run("access approve --for 3h "+id, exitError, "or less")
-	w.sam.run("access approve --dry-run "+id, exitOK, "nothing was changed")
+	w.sam.run("access approve --for 3h "+id, app.ExitError, "or less")
+	w.sam.run("access approve --dry-run "+id, app.ExitOK, "nothing was changed")
 	w.wantCopies(0, "before the approval")
 
-	w.sam.run("access approve "+id, exitOK, "is approved")
+	w.sam.run("access approve "+id, app.ExitOK, "is approved")
 	input, typing, err := os.Pipe()
 	if err != nil {
 		w.t.Fatal(err)
@@ -130,28 +131,28 @@ func (w accessWorld) checkApproval() {
 	typing.WriteString("approved")
 	open := w.anna.start(input, "connect", "--stdio", "wiki.wiki.mesh")
 	w.Until("the tunnel echoes or fails", func() bool { return open.out.String() == "approved" || open.log.String() != "" })
-	waiting.expect(exitOK, "is approved until")
-	w.sam.run("access approve "+id, exitOK, "is approved")
-	w.sam.run("connect wiki.wiki.mesh", exitDenied, "needs an approval")
-	w.bob.run("log"+w.admin, exitOK, "user:corp/id-anna", "user:corp/id-sam", "INC-42")
+	waiting.expect(app.ExitOK, "is approved until")
+	w.sam.run("access approve "+id, app.ExitOK, "is approved")
+	w.sam.run("connect wiki.wiki.mesh", app.ExitDenied, "needs an approval")
+	w.bob.run("log"+w.admin, app.ExitOK, "user:corp/id-anna", "user:corp/id-sam", "INC-42")
 
 	stranger := " --config " + filepath.Join(w.t.TempDir(), "eve.yaml")
-	w.bob.run("admin add eve --role editor --namespaces edge --out"+strings.TrimPrefix(stranger, " --config")+w.admin, exitOK)
-	w.bob.run("access list"+stranger, exitOK, "there are no access requests")
-	w.bob.run("access revoke "+id+stranger, exitError, "may not change")
-	w.bob.run("access list"+w.admin, exitOK, id)
-	w.bob.run("access list -n edge"+w.admin, exitOK, "there are no access requests")
-	w.bob.run("access revoke -n edge "+id+w.admin, exitError, "namespace edge has no access request")
-	w.bob.run("access revoke -n wiki "+id+w.admin, exitOK, "is revoked")
+	w.bob.run("admin add eve --role editor --namespaces edge --out"+strings.TrimPrefix(stranger, " --config")+w.admin, app.ExitOK)
+	w.bob.run("access list"+stranger, app.ExitOK, "there are no access requests")
+	w.bob.run("access revoke "+id+stranger, app.ExitError, "may not change")
+	w.bob.run("access list"+w.admin, app.ExitOK, id)
+	w.bob.run("access list -n edge"+w.admin, app.ExitOK, "there are no access requests")
+	w.bob.run("access revoke -n edge "+id+w.admin, app.ExitError, "namespace edge has no access request")
+	w.bob.run("access revoke -n wiki "+id+w.admin, app.ExitOK, "is revoked")
 	w.Until("the open tunnel ends", func() bool { return open.log.String() != "" })
-	open.expect(exitError, "approved", "has ended")
-	w.anna.run("connect wiki.wiki.mesh", exitDenied, "needs an approval")
+	open.expect(app.ExitError, "approved", "has ended")
+	w.anna.run("connect wiki.wiki.mesh", app.ExitDenied, "needs an approval")
 }
 
 // checkChanges checks how applies, rollbacks and time affect an approval.
 func (w accessWorld) checkChanges() {
 	id := w.request(w.anna, "--reason changes")
-	w.sam.run("access approve "+id, exitOK)
+	w.sam.run("access approve "+id, app.ExitOK)
 	w.Change(map[string]string{"Workload wiki/other": "{}"})
 	w.wantCopies(1, "after an unrelated change")
 	approved := mesh.Retry(w.Mesh, "the revision", func() (*ztv1.ListDocumentsResponse, error) {
@@ -160,11 +161,11 @@ func (w accessWorld) checkChanges() {
 	pending := w.request(w.anna, "--reason pending")
 	w.Change(dbaGrant("owner: somebody"))
 	w.wantCopies(0, "after a change to the Grant")
-	w.sam.run("access approve "+pending, exitError, "already expired")
-	w.bob.run(fmt.Sprint("rollback ", approved, w.admin), exitOK)
+	w.sam.run("access approve "+pending, app.ExitError, "already expired")
+	w.bob.run(fmt.Sprint("rollback ", approved, w.admin), app.ExitOK)
 	w.wantCopies(0, "after a rollback")
 
-	w.sam.run("access approve "+w.request(w.anna, "--reason brief --for 1s"), exitOK)
+	w.sam.run("access approve "+w.request(w.anna, "--reason brief --for 1s"), app.ExitOK)
 	w.Until("the expired Grant is deleted", func() bool { return w.copies() == 0 })
 }
 
@@ -202,11 +203,11 @@ func (w accessWorld) checkChosenName() {
 	eve.Subject, eve.Email = "id-eve", ""
 	w.Provider.SetUser(eve)
 	l := w.laptop(name)
-	l.run("login"+w.firstFlags(), exitOK)
+	l.run("login"+w.firstFlags(), app.ExitOK)
 	id, shown := w.request(l, "--reason urgent"), []string{name + "(unverified)", "id-eve"}
-	w.sam.run("access approve --dry-run "+id, exitOK, shown...)
+	w.sam.run("access approve --dry-run "+id, app.ExitOK, shown...)
 	for _, list := range []string{
-		w.sam.run("access list", exitOK, shown...), w.bob.run("access list"+w.admin, exitOK, shown...),
+		w.sam.run("access list", app.ExitOK, shown...), w.bob.run("access list"+w.admin, app.ExitOK, shown...),
 		w.Visit(w.sam.browser, "sam", edgetest.LoginURL+logintoken.AccessPagePath).Body,
 	} {
 		if !strings.Contains(list, shown[0]) || !strings.Contains(list, shown[1]) || strings.Contains(list, "anna@corp.example(") {

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -39,7 +40,7 @@ func TestChangeDuringPrompt(t *testing.T) {
 	m.Submit(fmt.Sprintf(web, "bank"))
 	rollback.answer("yes")
 	rollback.await("stale base")
-	rollback.exits(exitStale)
+	rollback.exits(app.ExitStale)
 
 	apply := startOnTerminal(t, m, shop, "apply", "-f", "-")
 	apply.await("credential shop/first")
@@ -49,7 +50,7 @@ func TestChangeDuringPrompt(t *testing.T) {
 	apply.await("credential shop/second")
 	apply.await(asked)
 	apply.answer("no")
-	apply.exits(exitError)
+	apply.exits(app.ExitError)
 
 	stored := must(m.Admin().ListCredentials(t.Context(), &ztv1.ListCredentialsRequest{})).Credentials
 	if len(stored) != 2 || stored[0].Version == 0 || stored[1].Version == 0 {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/identity"
 )
 
@@ -21,7 +22,7 @@ func TestApplyAsksAgainWithTheSameKey(t *testing.T) {
 	away := status.Error(codes.Unavailable, "no leader")
 	f := &flaky{errs: []error{unknown, away}}
 	code, out, stderr := runFlaky(t, f, "apply", "-f", "-", "--no-wait")
-	if code != exitOK || !strings.Contains(out, "revision 7 committed") {
+	if code != app.ExitOK || !strings.Contains(out, "revision 7 committed") {
 		t.Fatalf("exit %d\n%s%s", code, out, stderr)
 	}
 	if len(f.keys) != 3 || len(f.keys[0]) != 32 || len(slices.Compact(f.keys)) != 1 {
@@ -32,7 +33,7 @@ func TestApplyAsksAgainWithTheSameKey(t *testing.T) {
 func TestApplyReportsAnUnknownOutcome(t *testing.T) {
 	f := &flaky{errs: slices.Repeat([]error{status.Error(codes.DeadlineExceeded, "outcome unknown")}, 1000)}
 	code, _, stderr := runFlaky(t, f, "apply", "-f", "-", "--no-wait", "--request-timeout", "2s")
-	if code != exitUnknown || !strings.Contains(stderr, "the outcome is not known") ||
+	if code != app.ExitUnknown || !strings.Contains(stderr, "the outcome is not known") ||
 		!strings.Contains(stderr, ": ztctl apply -f - --no-wait --request-timeout 2s --config ") ||
 		!strings.Contains(stderr, " --idempotency-key "+f.keys[0]+" (with the same input)") {
 		t.Fatalf("exit %d\n%s", code, stderr)
@@ -44,14 +45,14 @@ func TestApplyReportsAnUnknownOutcome(t *testing.T) {
 func TestDryRunEnds(t *testing.T) {
 	f := &flaky{hangs: true}
 	code, _, stderr := runFlaky(t, f, "apply", "-f", "-", "--dry-run", "--request-timeout", "200ms")
-	if code != exitError || !strings.Contains(stderr, "each call is limited to 200ms; use --request-timeout") || len(f.keys) > 0 {
+	if code != app.ExitError || !strings.Contains(stderr, "each call is limited to 200ms; use --request-timeout") || len(f.keys) > 0 {
 		t.Errorf("exit code %d, %s", code, stderr)
 	}
 }
 
 func TestApplyRefusedIsNotRepeated(t *testing.T) {
 	f := &flaky{errs: []error{status.Error(codes.PermissionDenied, "no")}}
-	if code, _, stderr := runFlaky(t, f, "apply", "-f", "-"); code != exitError || len(f.keys) != 1 || !strings.Contains(stderr, "ztctl: no\n") {
+	if code, _, stderr := runFlaky(t, f, "apply", "-f", "-"); code != app.ExitError || len(f.keys) != 1 || !strings.Contains(stderr, "ztctl: no\n") {
 		t.Fatalf("exit %d after %d applies\n%s", code, len(f.keys), stderr)
 	}
 }
@@ -60,7 +61,7 @@ func TestApplyRefusedIsNotRepeated(t *testing.T) {
 // to support --empty.
 func TestEmptyCommitsNothingWithAnOlderServer(t *testing.T) {
 	f := &flaky{}
-	if code, _, stderr := runFlaky(t, f, "apply", "-f", "-", "--empty", "bank"); code != exitError || len(f.keys) != 0 || !strings.Contains(stderr, "namespace bank was not emptied") {
+	if code, _, stderr := runFlaky(t, f, "apply", "-f", "-", "--empty", "bank"); code != app.ExitError || len(f.keys) != 0 || !strings.Contains(stderr, "namespace bank was not emptied") {
 		t.Fatalf("exit %d after %d applies\n%s", code, len(f.keys), stderr)
 	}
 }
@@ -84,8 +85,8 @@ func TestChangesWaitForARestart(t *testing.T) {
 				relay(t, down.Addr().String(), running)
 			}
 		})
-		a := &app{in: strings.NewReader(oneWorkload), out: &bytes.Buffer{}, err: notes, now: time.Now}
-		if code := a.main(t.Context(), append(args, "--config", path), nil); code != exitOK || strings.Count(errs.String(), "waiting") != 1 {
+		a := program{&app.App{In: strings.NewReader(oneWorkload), Out: &bytes.Buffer{}, Err: notes, Now: time.Now}}
+		if code := a.main(t.Context(), append(args, "--config", path), nil); code != app.ExitOK || strings.Count(errs.String(), "waiting") != 1 {
 			t.Errorf("%q: exit %d\n%s", args, code, errs.String())
 		}
 	}
@@ -107,8 +108,8 @@ func TestInterruptWhileServersRestart(t *testing.T) {
 			errs.WriteString(s)
 			interrupt() // the first message announces that ztctl is waiting
 		})
-		a := &app{in: strings.NewReader(oneWorkload), out: &bytes.Buffer{}, err: notes, now: time.Now}
-		if code := a.main(ctx, append(args, "--config", path), nil); code != exitError || !strings.HasSuffix(errs.String(), "\nztctl: interrupted\n") {
+		a := program{&app.App{In: strings.NewReader(oneWorkload), Out: &bytes.Buffer{}, Err: notes, Now: time.Now}}
+		if code := a.main(ctx, append(args, "--config", path), nil); code != app.ExitError || !strings.HasSuffix(errs.String(), "\nztctl: interrupted\n") {
 			t.Errorf("%q: exit %d\n%s", args, code, errs.String())
 		}
 	}
@@ -136,15 +137,15 @@ func relay(t *testing.T, from, to string) {
 func TestInterruptedWaitIsUnconfirmed(t *testing.T) {
 	ctx, interrupt := context.WithCancel(t.Context())
 	person := &impatient{interrupt: interrupt}
-	a := &app{in: strings.NewReader(oneWorkload), out: &bytes.Buffer{}, err: person, now: time.Now, progress: true}
+	a := program{&app.App{In: strings.NewReader(oneWorkload), Out: &bytes.Buffer{}, Err: person, Now: time.Now, Progress: true}}
 	code := a.main(ctx, []string{"apply", "-f", "-", "--config", serveFlaky(t, &flaky{})}, nil)
 	for _, want := range []string{"waiting for revision 7: 1 affected proxy: 1 sent", "ztctl: revision 7 is committed, but not all proxies have confirmed it (1 affected proxy"} {
 		if !strings.Contains(person.String(), want) {
 			t.Errorf("stderr lacks %q:\n%s", want, person)
 		}
 	}
-	if code != exitUnconfirmed {
-		t.Errorf("exit %d, want %d", code, exitUnconfirmed)
+	if code != app.ExitUnconfirmed {
+		t.Errorf("exit %d, want %d", code, app.ExitUnconfirmed)
 	}
 }
 
@@ -152,7 +153,7 @@ func TestInterruptedWaitIsUnconfirmed(t *testing.T) {
 func TestDryRunWithAKeyCommitsNothing(t *testing.T) {
 	f := &flaky{}
 	code, out, stderr := runFlaky(t, f, "apply", "-f", "-", "--dry-run", "--idempotency-key", "k")
-	if code != exitOK || len(f.keys) > 0 || !strings.Contains(out, "nothing was committed") {
+	if code != app.ExitOK || len(f.keys) > 0 || !strings.Contains(out, "nothing was committed") {
 		t.Fatalf("exit %d after %d applies\n%s%s", code, len(f.keys), out, stderr)
 	}
 }

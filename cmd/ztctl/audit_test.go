@@ -24,6 +24,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent"
 	"github.com/ztmesh/ztmesh/cmd/cli/clitest"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/controlplane/findings"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity"
@@ -71,7 +72,7 @@ func checkFindings(t *testing.T, r findings.Report, text string) {
 		}
 	}
 	clitest.Examples(t, func() *cobra.Command {
-		root := (&app{}).root(nil)
+		root := (program{&app.App{}}).root(nil)
 		root.Example = strings.Join(commands, "\n")
 		return root
 	})
@@ -80,7 +81,7 @@ func checkFindings(t *testing.T, r findings.Report, text string) {
 func TestAuditDemo(t *testing.T) {
 	t.Parallel()
 	const demo = "../../deploy/demo/spec"
-	r := readReport(t, runZtctl(t, exitOK, "audit", "-f", demo, "--fail-on", "high", "-o", "json"))
+	r := readReport(t, runZtctl(t, app.ExitOK, "audit", "-f", demo, "--fail-on", "high", "-o", "json"))
 	want := []string{
 		"l4-grant Grant bank/orders-pays",
 		"endless-grant Grant bank/orders-pays", "endless-grant Grant bank/payments-keeps-books", "endless-grant Grant bank/web-shows-payments",
@@ -90,7 +91,7 @@ func TestAuditDemo(t *testing.T) {
 	if diff := cmp.Diff(want, findingNames(r)); diff != "" {
 		t.Errorf("findings (-want +got):\n%s", diff)
 	}
-	text := runZtctl(t, exitDenied, "audit", "-f", demo, "--fail-on", "medium", "-o", "sarif")
+	text := runZtctl(t, app.ExitDenied, "audit", "-f", demo, "--fail-on", "medium", "-o", "sarif")
 	checkFindings(t, r, text)
 	if sarif.Validate(t, []byte(strings.Replace(text, `"level": "warning"`, `"level": "medium"`, 1))) == nil {
 		t.Error("the schema accepts a level that SARIF does not have")
@@ -171,7 +172,7 @@ func (f *auditedFleet) startAgent(workload string, sockets func() []agent.Socket
 func (f *auditedFleet) login(provider, subject string) string {
 	p := &loginProvider{Server: &httptest.Server{URL: "https://" + provider + ".example"}, key: f.key}
 	config := "--config=" + filepath.Join(f.dir, subject+".contexts")
-	runZtctl(f.t, exitOK, "login", f.Servers[0].Addresses().Admin, "--pin", identity.PinOf(f.Roots()[0]).String(),
+	runZtctl(f.t, app.ExitOK, "login", f.Servers[0].Addresses().Admin, "--pin", identity.PinOf(f.Roots()[0]).String(),
 		"--token-file", f.write(subject+".token", p.token(subject, "")), config)
 	return config
 }
@@ -195,7 +196,7 @@ func (f *auditedFleet) get(path string) {
 func (f *auditedFleet) await(args, want []string, gaps ...string) (r findings.Report) {
 	f.t.Helper()
 	poll.Wait(f.t, mesh.Patience, "the findings of the audit", poll.Paced(func() error {
-		r = readReport(f.t, runZtctl(f.t, exitOK, append([]string{"audit", "-o", "json"}, args...)...))
+		r = readReport(f.t, runZtctl(f.t, app.ExitOK, append([]string{"audit", "-o", "json"}, args...)...))
 		diff := cmp.Diff(want, findingNames(r))
 		if diff == "" && slices.EqualFunc(r.NotChecked, gaps, func(g findings.Gap, text string) bool { return strings.HasPrefix(g.Reason, text) }) {
 			return nil
@@ -215,34 +216,34 @@ func TestAuditFleet(t *testing.T) {
 	setup := []string{"manual-apply Admin admin", "manual-apply Admin admin"}
 	baseline := filepath.Join(f.dir, "accepted.txt")
 	f.await([]string{vera}, setup)
-	runZtctl(t, exitOK, "audit", vera, "--write-baseline", baseline)
-	runZtctl(t, exitOK, "audit", vera, "--baseline", baseline, "--fail-on", "low")
+	runZtctl(t, app.ExitOK, "audit", vera, "--write-baseline", baseline)
+	runZtctl(t, app.ExitOK, "audit", vera, "--baseline", baseline, "--fail-on", "low")
 
 	files := f.write("spec.yaml", f.document("clean.yaml"), f.document("providers.yaml"), f.document("faults.yaml"))
-	runZtctl(t, exitOK, "apply", "-f", files, pipeline)
-	runZtctl(t, exitOK, "credential", "set", "legacy/spare", "--from-file", f.write("key.txt", "sk-example"), pipeline)
+	runZtctl(t, app.ExitOK, "apply", "-f", files, pipeline)
+	runZtctl(t, app.ExitOK, "credential", "set", "legacy/spare", "--from-file", f.write("key.txt", "sk-example"), pipeline)
 	f.get("/orders/7")
 	f.get("/orders/8")
-	app := netip.MustParseAddrPort(f.variables["APP"])
-	f.sockets.Store(&[]agent.Socket{{Address: netip.AddrPortFrom(netip.IPv4Unspecified(), app.Port())}, {Address: netip.MustParseAddrPort("[::]:6060")}})
-	runZtctl(t, exitOK, "admin", "add", "jenkins", "--role", "admin", first)
-	runZtctl(t, exitOK, "admin", "add", "dashboard", "--role", "viewer", first)
-	runZtctl(t, exitOK, "token", "create", "--workload", "shop/web", pipeline) // the default TTL of one hour is not a finding
+	address := netip.MustParseAddrPort(f.variables["APP"])
+	f.sockets.Store(&[]agent.Socket{{Address: netip.AddrPortFrom(netip.IPv4Unspecified(), address.Port())}, {Address: netip.MustParseAddrPort("[::]:6060")}})
+	runZtctl(t, app.ExitOK, "admin", "add", "jenkins", "--role", "admin", first)
+	runZtctl(t, app.ExitOK, "admin", "add", "dashboard", "--role", "viewer", first)
+	runZtctl(t, app.ExitOK, "token", "create", "--workload", "shop/web", pipeline) // the default TTL of one hour is not a finding
 	var token struct{ Info struct{ ID string } }
-	if err := json.Unmarshal([]byte(runZtctl(t, exitOK, "token", "create", "--workload", "shop/web", "--ttl", "24h", "-o", "json", pipeline)), &token); err != nil {
+	if err := json.Unmarshal([]byte(runZtctl(t, app.ExitOK, "token", "create", "--workload", "shop/web", "--ttl", "24h", "-o", "json", pipeline)), &token); err != nil {
 		t.Fatal(err)
 	}
 	anna := f.login("corp", "anna")
 	var info struct {
 		Server struct{ You struct{ Name string } }
 	}
-	if err := json.Unmarshal([]byte(runZtctl(t, exitOK, "version", "-o", "json", anna)), &info); err != nil {
+	if err := json.Unmarshal([]byte(runZtctl(t, app.ExitOK, "version", "-o", "json", anna)), &info); err != nil {
 		t.Fatal(err)
 	}
 	byHand := "apiVersion: " + spec.APIVersion + "\nkind: Workload\nmetadata: {namespace: legacy, name: by-hand}\nspec: {}\n"
-	runZtctl(t, exitOK, "apply", "--merge", "-f", f.write("by-hand.yaml", byHand), anna)
-	runZtctl(t, exitOK, "logout", anna) // afterward, only the audit log identifies the login's owner
-	runZtctl(t, exitOK, "status", first)
+	runZtctl(t, app.ExitOK, "apply", "--merge", "-f", f.write("by-hand.yaml", byHand), anna)
+	runZtctl(t, app.ExitOK, "logout", anna) // afterward, only the audit log identifies the login's owner
+	runZtctl(t, app.ExitOK, "status", first)
 
 	want := []string{
 		"plaintext Exception legacy/plain", "plaintext-egress Exception legacy/plain-partner", "plaintext-jwks Exception mesh/plain-keys",
@@ -260,15 +261,15 @@ func TestAuditFleet(t *testing.T) {
 	const idle = "the recorded requests do not show what callers need from legacy/anything"
 	args := []string{vera, "--baseline", baseline, "--max-shadow", "1ns", "-f", files, "--server"}
 	r := f.await(args, want, idle)
-	checkFindings(t, r, runZtctl(t, exitDenied, append([]string{"audit", "-o", "sarif", "--fail-on", "high"}, args...)...))
+	checkFindings(t, r, runZtctl(t, app.ExitDenied, append([]string{"audit", "-o", "sarif", "--fail-on", "high"}, args...)...))
 	fixes := checkSeeded(t, r)
 
 	// The fix commands that need no editing resolve their findings. The shadow grant is not reported, because
 	// it is younger than the default --max-shadow.
 	for _, rule := range []string{"admin-file", "long-join-token", "viewer-file"} {
-		runZtctl(t, exitOK, strings.Fields(strings.Replace(fixes[rule], vera, pipeline, 1))[1:]...)
+		runZtctl(t, app.ExitOK, strings.Fields(strings.Replace(fixes[rule], vera, pipeline, 1))[1:]...)
 	}
-	runZtctl(t, exitOK, "apply", "--merge", "-f", f.write("narrower.yaml", runZtctl(t, exitOK, strings.Fields(fixes["whole-service"])[1:]...)), pipeline)
+	runZtctl(t, app.ExitOK, "apply", "--merge", "-f", f.write("narrower.yaml", runZtctl(t, app.ExitOK, strings.Fields(fixes["whole-service"])[1:]...)), pipeline)
 	want = slices.DeleteFunc(want, func(name string) bool {
 		return slices.Contains([]string{"admin-file", "long-join-token", "viewer-file", "whole-service", "old-shadow"}, strings.Fields(name)[0])
 	})

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -56,7 +57,7 @@ func (w *peopleWorld) run(line string, code int, texts ...string) string {
 func (w *peopleWorld) followHint(line, text string) {
 	w.t.Helper()
 	p := w.operator.start(nil, strings.Fields(line+" --config "+w.config)...)
-	p.expect(exitError, "nothing was changed")
+	p.expect(app.ExitError, "nothing was changed")
 	hint := regexp.MustCompile(regexp.QuoteMeta(text) + `.*, run: (.*)`).FindStringSubmatch(p.log.String())
 	if hint == nil {
 		w.t.Fatalf("%s printed %s, want a command for %q", line, &p.log, text)
@@ -83,7 +84,7 @@ func (w *peopleWorld) wantOut(accounts ...string) {
 
 func (w *peopleWorld) wantBlocks(want int) {
 	w.t.Helper()
-	if out := w.run("get blocks", exitOK); strings.Count(out, "by ztctl block") != want {
+	if out := w.run("get blocks", app.ExitOK); strings.Count(out, "by ztctl block") != want {
 		w.t.Fatalf("get blocks printed %s, want %d Blocks", out, want)
 	}
 }
@@ -99,93 +100,93 @@ func TestBlockPeople(t *testing.T) {
 }
 
 func (w *peopleWorld) checkForms() {
-	w.laptop("anna").run("access request wiki/dba --reason r"+w.firstFlags(), exitOK)
+	w.laptop("anna").run("access request wiki/dba --reason r"+w.firstFlags(), app.ExitOK)
 	for _, form := range []string{"corp:id-anna", "corp/id-anna", "id-anna", "user:corp/id-anna", "corp:ANNA@corp.example", "anna@corp.example"} {
-		w.run("block --reason r --dry-run --user "+form, exitOK, "user corp:id-anna may call nothing", "2 logins match corp:id-anna (anna@corp.example)", "corp:id-mallory")
+		w.run("block --reason r --dry-run --user "+form, app.ExitOK, "user corp:id-anna may call nothing", "2 logins match corp:id-anna (anna@corp.example)", "corp:id-mallory")
 	}
 	for _, form := range []string{"corp:id-anna (anna@corp.example)", " corp:id-anna "} {
-		w.operator.start(nil, "block", "--reason", "r", "--dry-run", "--user", form, "--config", w.config).expect(exitOK, "user corp:id-anna may call nothing")
+		w.operator.start(nil, "block", "--reason", "r", "--dry-run", "--user", form, "--config", w.config).expect(app.ExitOK, "user corp:id-anna may call nothing")
 	}
 	const maxListedPeople = 20 // the number of people that a message lists
-	w.run("block --reason r --dry-run"+strings.Repeat(" --user corp:other", maxListedPeople)+" --user anna@corp.example", exitOK, "2 logins match corp:id-anna")
+	w.run("block --reason r --dry-run"+strings.Repeat(" --user corp:other", maxListedPeople)+" --user anna@corp.example", app.ExitOK, "2 logins match corp:id-anna")
 	w.wantBlocks(0)
-	w.run("block --reason r --user corp:anna@corp.example", exitOK, "2 logins match", "--subject corp:anna@corp.example")
+	w.run("block --reason r --user corp:anna@corp.example", app.ExitOK, "2 logins match", "--subject corp:anna@corp.example")
 	w.wantOut("anna")
-	w.run("can edge/public --user corp/id-anna https://wiki.corp.example/", exitDenied, "block")
+	w.run("can edge/public --user corp/id-anna https://wiki.corp.example/", app.ExitDenied, "block")
 	type blockedUser struct {
 		Subject string
 		Known   bool
 		Logins  int
 	}
-	out := decodeOutput[struct{ Block struct{ Users []blockedUser } }](w.t, w.run("block --reason again --for 1h --user corp/id-anna -o json", exitOK))
+	out := decodeOutput[struct{ Block struct{ Users []blockedUser } }](w.t, w.run("block --reason again --for 1h --user corp/id-anna -o json", app.ExitOK))
 	if u := out.Block.Users; len(u) != 1 || u[0].Subject != "id-anna" || u[0].Logins != 2 || !u[0].Known {
 		w.t.Errorf("block -o json reports the users %+v, want id-anna with 2 logins", u)
 	}
 	w.wantBlocks(1)
-	w.run("unblock --user id-anna", exitOK, "was removed")
+	w.run("unblock --user id-anna", app.ExitOK, "was removed")
 	w.wantOut()
 
 	both := " --user anna@corp.example --user corp:id-anna --user " + oddSubject
-	w.run("block --reason r"+both, exitOK, "1 login matches corp:"+oddSubject)
+	w.run("block --reason r"+both, app.ExitOK, "1 login matches corp:"+oddSubject)
 	w.wantOut("anna", "tom")
 	const withBearer = " --user corp:anna@corp.example --subject corp:anna@corp.example"
-	w.run("block --reason r"+withBearer, exitOK, "user corp:anna@corp.example and user corp:id-anna may call nothing")
-	w.run("unblock"+withBearer, exitOK, "was: user corp:anna@corp.example and user corp:id-anna")
-	w.run("block --reason r --name kept --user corp:id-anna", exitOK)
-	w.run("unblock"+both, exitOK, "the Block mesh/kept still applies")
+	w.run("block --reason r"+withBearer, app.ExitOK, "user corp:anna@corp.example and user corp:id-anna may call nothing")
+	w.run("unblock"+withBearer, app.ExitOK, "was: user corp:anna@corp.example and user corp:id-anna")
+	w.run("block --reason r --name kept --user corp:id-anna", app.ExitOK)
+	w.run("unblock"+both, app.ExitOK, "the Block mesh/kept still applies")
 	w.wantOut("anna")
-	w.run("unblock --user corp:id-anna", exitError, "does not exist", "mesh/kept")
-	w.run("unblock mesh/kept", exitOK)
+	w.run("unblock --user corp:id-anna", app.ExitError, "does not exist", "mesh/kept")
+	w.run("unblock mesh/kept", app.ExitOK)
 }
 
 func (w *peopleWorld) checkRefusals() {
-	w.run("block --reason r --user corp:anna", exitError, "the user name of corp:id-anna")
-	w.run("block --reason r --user corp:chief@corp.example", exitError, "the unverified email address of corp:id-oscar")
-	w.run("block --reason r --user corp:id-anna --user team@corp.example", exitError, "is ambiguous", "corp:id-tina", "corp:"+oddSubject)
-	w.run("block --reason r --user crop:id-anna", exitError, "crop does not exist", "IdentityProviders: corp")
-	w.run("block --reason r --user nobody", exitError, "PROVIDER:SUBJECT")
+	w.run("block --reason r --user corp:anna", app.ExitError, "the user name of corp:id-anna")
+	w.run("block --reason r --user corp:chief@corp.example", app.ExitError, "the unverified email address of corp:id-oscar")
+	w.run("block --reason r --user corp:id-anna --user team@corp.example", app.ExitError, "is ambiguous", "corp:id-tina", "corp:"+oddSubject)
+	w.run("block --reason r --user crop:id-anna", app.ExitError, "crop does not exist", "IdentityProviders: corp")
+	w.run("block --reason r --user nobody", app.ExitError, "PROVIDER:SUBJECT")
 	w.wantBlocks(0)
 
 	w.followHint("block --reason r --user=corp:team@corp.example", "if you mean corp:"+oddSubject)
 	w.wantOut("tom")
-	w.run("unblock --user corp/"+oddSubject, exitOK)
+	w.run("unblock --user corp/"+oddSubject, app.ExitOK)
 	w.followHint("block --reason r --user corp:id-absent", "somebody else's subject")
 	w.wantOut()
-	w.run("unblock --user corp:id-absent", exitOK, "user corp:id-absent")
+	w.run("unblock --user corp:id-absent", app.ExitOK, "user corp:id-absent")
 }
 
 func (w *peopleWorld) checkUnknown() {
 	const bob = " --user corp:bob@corp.example"
-	w.run("block --reason r"+bob, exitOK, "0 logins match", "may stop nobody", "looks like an email address")
+	w.run("block --reason r"+bob, app.ExitOK, "0 logins match", "may stop nobody", "looks like an email address")
 
 	// The ineffective Block neither makes the address a known subject nor is in the way.
 	w.Visit(w.Network.Browser(), "bob", edgetest.WikiURL)
-	w.run("block --reason r"+bob, exitOK, "1 login matches corp:id-bob")
-	w.run("unblock"+bob, exitOK, "was: user corp:id-bob", "still applies: user corp:bob@corp.example")
-	w.run("unblock"+bob, exitOK, "was: user corp:bob@corp.example")
+	w.run("block --reason r"+bob, app.ExitOK, "1 login matches corp:id-bob")
+	w.run("unblock"+bob, app.ExitOK, "was: user corp:id-bob", "still applies: user corp:bob@corp.example")
+	w.run("unblock"+bob, app.ExitOK, "was: user corp:bob@corp.example")
 	w.wantBlocks(0)
 }
 
 func (w *peopleWorld) checkRoles() {
 	editor := filepath.Join(w.t.TempDir(), "eve.yaml")
-	w.run("admin add eve --role editor --namespaces wiki --out "+editor, exitOK)
+	w.run("admin add eve --role editor --namespaces wiki --out "+editor, app.ExitOK)
 	p := w.operator.start(nil, strings.Fields("block --reason r --service wiki/wiki --dry-run --user corp:anna@corp.example --config "+editor)...)
-	if out := p.expect(exitOK, "your role may not list them: edge/public", "NOT BLOCKED") + p.log.String(); strings.Contains(out, "id-mallory") {
+	if out := p.expect(app.ExitOK, "your role may not list them: edge/public", "NOT BLOCKED") + p.log.String(); strings.Contains(out, "id-mallory") {
 		w.t.Errorf("block by an editor printed %s, want only the subjects of the namespace's access requests", out)
 	}
 }
 
 func (w *peopleWorld) checkSessionEnd() {
-	w.run("session end chief@corp.example", exitError, "the unverified email address of corp:id-oscar")
-	w.run("session list chief@corp.example", exitOK, "corp:id-oscar")
-	w.run("session end --subject corp:id-absent", exitOK, "no listed login matches")
-	w.run("session end id-tina -n wiki", exitError, "namespace wiki has no EdgeGateway", "leaves out the logins at edge/public")
-	w.run("session end id-tina -n wiki --gateway edge/public", exitError, "-n wiki does not include gateway edge/public")
-	w.run("session list -n wiki --gateway edge/public", exitOK, "-n wiki has no effect on edge/public", "id-tina")
-	if out := w.run("session list -n wiki", exitOK, "leaves out the logins at edge/public"); strings.Contains(out, "id-") {
+	w.run("session end chief@corp.example", app.ExitError, "the unverified email address of corp:id-oscar")
+	w.run("session list chief@corp.example", app.ExitOK, "corp:id-oscar")
+	w.run("session end --subject corp:id-absent", app.ExitOK, "no listed login matches")
+	w.run("session end id-tina -n wiki", app.ExitError, "namespace wiki has no EdgeGateway", "leaves out the logins at edge/public")
+	w.run("session end id-tina -n wiki --gateway edge/public", app.ExitError, "-n wiki does not include gateway edge/public")
+	w.run("session list -n wiki --gateway edge/public", app.ExitOK, "-n wiki has no effect on edge/public", "id-tina")
+	if out := w.run("session list -n wiki", app.ExitOK, "leaves out the logins at edge/public"); strings.Contains(out, "id-") {
 		w.t.Errorf("session list -n wiki printed %s, want no logins", out)
 	}
-	w.run("session list -n edge --limit 1", exitOK, "id-bob", "more logins match")
+	w.run("session list -n edge --limit 1", app.ExitOK, "id-bob", "more logins match")
 	list := exec.CommandContext(w.t.Context(), "ztctl", "session", "list", "--config", w.config)
 	list.Env = append(list.Environ(), "ZTCTL_NAMESPACE=wiki")
 	if out, err := list.CombinedOutput(); err != nil || !strings.Contains(string(out), "id-anna") {
@@ -194,15 +195,15 @@ func (w *peopleWorld) checkSessionEnd() {
 	w.wantOut()
 
 	w.followHint("session end team@corp.example -n edge", "if you mean corp:"+oddSubject)
-	w.run("session end tina", exitOK, "ended 1 login", "is only the user name")
+	w.run("session end tina", app.ExitOK, "ended 1 login", "is only the user name")
 	w.wantOut("tina", "tom")
 	resp, err := w.Admin().EndSessions(w.t.Context(), &ztv1.EndSessionsRequest{User: "id-anna", DryRun: true})
 	if err != nil || len(resp.Sessions) != 2 {
 		w.t.Errorf("EndSessions for a subject that is also a user name: got %v, %v; want only the subject's 2 logins", resp, err)
 	}
-	w.run("session end corp/id-anna", exitOK, "ended 2 logins")
+	w.run("session end corp/id-anna", app.ExitOK, "ended 2 logins")
 	w.wantOut("anna", "tina", "tom")
-	w.run("block --reason r --user corp:anna@corp.example", exitOK, "0 logins match corp:id-anna (anna@corp.example)")
+	w.run("block --reason r --user corp:anna@corp.example", app.ExitOK, "0 logins match corp:id-anna (anna@corp.example)")
 }
 
 // TestBlockPeopleWithoutLogins stops the server that keeps the logins.
@@ -213,16 +214,16 @@ func TestBlockPeopleWithoutLogins(t *testing.T) {
 	w.Join("")
 	w.config = w.Contexts(w.Servers...)
 	const anna, tina = " --no-wait --user anna@corp.example", " --no-wait --user id-tina"
-	w.run("block --reason r"+anna, exitOK, "1 login matches")
-	w.run("block --reason r"+tina, exitOK, "1 login matches")
+	w.run("block --reason r"+anna, app.ExitOK, "1 login matches")
+	w.run("block --reason r"+tina, app.ExitOK, "1 login matches")
 	w.Servers[0].Stop()
 	w.Leader()
 
-	w.run("block --reason r --no-wait --user corp:id-oscar", exitOK, "user corp:id-oscar may call nothing", "some logins were not checked", "unreachable servers")
-	w.run("block --reason longer --for 2h"+anna, exitOK, "user corp:id-anna may call nothing", "have blocked before")
+	w.run("block --reason r --no-wait --user corp:id-oscar", app.ExitOK, "user corp:id-oscar may call nothing", "some logins were not checked", "unreachable servers")
+	w.run("block --reason longer --for 2h"+anna, app.ExitOK, "user corp:id-anna may call nothing", "have blocked before")
 	w.wantBlocks(3)
-	w.run("unblock"+anna, exitOK, "was: user corp:id-anna")
-	w.run("unblock"+tina, exitOK, "was: user corp:id-tina")
+	w.run("unblock"+anna, app.ExitOK, "was: user corp:id-anna")
+	w.run("unblock"+tina, app.ExitOK, "was: user corp:id-tina")
 	w.wantBlocks(1)
 	w.Servers[0].Start()
 	w.wantOut("oscar")

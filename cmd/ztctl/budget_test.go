@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 )
 
@@ -20,14 +21,14 @@ func TestBudget(t *testing.T) {
 		code int
 		want []string
 	}{
-		{"budget", exitOK, []string{"WORKLOAD   PROXIES   NO-SERVER   RESTARTED   AT-LEAST", "\nshop/web   1 ", "   0s          1h00m      ", web.ID + "\n"}},
-		{"budget shop --target 1h", exitDenied, []string{"\nshop/web: " + web.ID + " has no agent, so its proxy cannot restart during a server outage\n  run the proxy with ztagent\n"}},
-		{"budget --target 90m", exitDenied, []string{"so a certificate may have only 1h left when an outage begins\n  set svidTTL to 3h"}},
-		{"budget other --target 90m", exitOK, []string{"no proxy is connected\n"}},
-		{"budget --stale --target 90m -o json", exitDenied, []string{`"withoutControlPlane": "`, `"afterRestart": "0s"`, `"first": "` + web.ID}},
+		{"budget", app.ExitOK, []string{"WORKLOAD   PROXIES   NO-SERVER   RESTARTED   AT-LEAST", "\nshop/web   1 ", "   0s          1h00m      ", web.ID + "\n"}},
+		{"budget shop --target 1h", app.ExitDenied, []string{"\nshop/web: " + web.ID + " has no agent, so its proxy cannot restart during a server outage\n  run the proxy with ztagent\n"}},
+		{"budget --target 90m", app.ExitDenied, []string{"so a certificate may have only 1h left when an outage begins\n  set svidTTL to 3h"}},
+		{"budget other --target 90m", app.ExitOK, []string{"no proxy is connected\n"}},
+		{"budget --stale --target 90m -o json", app.ExitDenied, []string{`"withoutControlPlane": "`, `"afterRestart": "0s"`, `"first": "` + web.ID}},
 	} {
 		var out, errs strings.Builder
-		a := &app{in: strings.NewReader(""), out: &out, err: &errs, now: time.Now}
+		a := program{&app.App{In: strings.NewReader(""), Out: &out, Err: &errs, Now: time.Now}}
 		code := a.main(t.Context(), append(strings.Fields(test.args), "--config", config), nil)
 		for _, want := range test.want {
 			if code != test.code || !strings.Contains(out.String(), want) {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/zttest/fakeadmin"
@@ -26,19 +27,21 @@ func TestRootNearEnd(t *testing.T) {
 	t.Parallel()
 	m := mesh.New(t, mesh.Config{RootLeft: 20 * time.Hour, Tune: func(cfg *controlplane.Config) { cfg.PublicListen = cfg.AdminListen }})
 	config := "--config=" + m.Contexts(m.Servers...)
-	m.Until("a root to be prepared", func() bool { return strings.Contains(runZtctl(t, exitOK, "ca", "status", config), "has prepared root") })
+	m.Until("a root to be prepared", func() bool {
+		return strings.Contains(runZtctl(t, app.ExitOK, "ca", "status", config), "has prepared root")
+	})
 	for _, args := range [][]string{{"status"}, {"ca", "status"}} {
-		if out := runZtctl(t, exitOK, append(args, config)...); !strings.Contains(out, "expires in 19h") {
+		if out := runZtctl(t, app.ExitOK, append(args, config)...); !strings.Contains(out, "expires in 19h") {
 			t.Errorf("%s does not warn:\n%s", args, out)
 		}
 	}
-	if out := runZtctl(t, exitDenied, "audit", "--fail-on", "high", config); !strings.Contains(out, "expiring-root") {
+	if out := runZtctl(t, app.ExitDenied, "audit", "--fail-on", "high", config); !strings.Contains(out, "expiring-root") {
 		t.Errorf("audit does not warn:\n%s", out)
 	}
 
-	before := runZtctl(t, exitOK, "ca", "status", config)
+	before := runZtctl(t, app.ExitOK, "ca", "status", config)
 	var after struct{ Roots, Warnings []struct{ ID string } }
-	if err := json.Unmarshal([]byte(runZtctl(t, exitOK, "ca", "rotate", "--force", "--timeout", "1ns", "-o", "json", config)), &after); err != nil {
+	if err := json.Unmarshal([]byte(runZtctl(t, app.ExitOK, "ca", "rotate", "--force", "--timeout", "1ns", "-o", "json", config)), &after); err != nil {
 		t.Fatal(err)
 	}
 	if len(after.Roots) != 1 || strings.Contains(before, after.Roots[0].ID) || len(after.Warnings) > 0 {
@@ -76,7 +79,7 @@ func TestRotationWaitsForServers(t *testing.T) {
 		t.Fatal(err)
 	}
 	var out, errs bytes.Buffer
-	a := &app{out: &out, err: &errs, now: time.Now}
+	a := program{&app.App{Out: &out, Err: &errs, Now: time.Now}}
 	if code := a.main(t.Context(), []string{"ca", "rotate", "--config", contexts}, nil); code != 0 || !strings.Contains(out.String(), "new-root") {
 		t.Errorf("exit code %d\n%s%s", code, &out, &errs)
 	}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 )
 
@@ -47,7 +48,7 @@ func TestCanURLWithHeaders(t *testing.T) {
 		{"/match/joined", "x-tier", "tin gold", true},
 		{"/match/joined", "x-tier", "tin,gold", false},
 	} {
-		address, flags, code := edgetest.WikiURL+tt.path, "", exitDenied
+		address, flags, code := edgetest.WikiURL+tt.path, "", app.ExitDenied
 		for _, value := range strings.Fields(tt.values) {
 			flags += " --header " + tt.name + "=" + value
 		}

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/internal/net/tunnelconn"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	"github.com/ztmesh/ztmesh/xds"
@@ -25,8 +26,8 @@ func TestConnect(t *testing.T) {
 	w := newEdgeWorld(t, edgetest.Config{Documents: map[string]string{"Grant wiki/db": gatewayGrant("claims: {groups: [staff]}", "db", "")}})
 	anna, bob := w.laptop("anna"), w.laptop("bob")
 
-	anna.run("connect wiki.wiki.mesh", exitError, "--gateway")
-	anna.run("connect wiki.wiki.mesh --gateway login.corp.example", exitError, "--ca-file")
+	anna.run("connect wiki.wiki.mesh", app.ExitError, "--gateway")
+	anna.run("connect wiki.wiki.mesh --gateway login.corp.example", app.ExitError, "--ca-file")
 
 	// Commands that start together share one login. Each gets its whole echo after it has closed its input.
 	payload := strings.Repeat(rand.Text(), 20_000)
@@ -35,7 +36,7 @@ func TestConnect(t *testing.T) {
 		together = append(together, anna.start(strings.NewReader(payload), strings.Fields("connect --stdio "+target+w.firstFlags())...))
 	}
 	for _, p := range together {
-		if got := p.expect(exitOK); got != payload {
+		if got := p.expect(app.ExitOK); got != payload {
 			t.Errorf("%v printed %d bytes instead of the %d bytes of its input", p.Args, len(got), len(payload))
 		}
 	}
@@ -52,16 +53,16 @@ func TestConnect(t *testing.T) {
 	// The gateway and its CA are remembered.
 	anna.start(nil, "connect", "wiki.wiki.mesh", "--", "bash", "-c",
 		`exec 3<>/dev/tcp/{host}/$ZT_PORT; echo hello >&3; head -1 <&3; exit 7`).expect(7, "hello")
-	anna.run("connect nothing.wiki.mesh", exitDenied, "Check the name")
-	if out := bob.run("connect wiki.wiki.mesh"+w.firstFlags(), exitDenied, "decision ID", "ztctl explain"); out != "" {
+	anna.run("connect nothing.wiki.mesh", app.ExitDenied, "Check the name")
+	if out := bob.run("connect wiki.wiki.mesh"+w.firstFlags(), app.ExitDenied, "decision ID", "ztctl explain"); out != "" {
 		t.Errorf("a port was opened for a denied user: %s", out)
 	}
 
 	machine := w.laptop("nobody")
-	machine.start(strings.NewReader("from a machine"), strings.Fields("connect --stdio wiki.wiki.mesh --token-file "+w.tokenFile+w.firstFlags())...).expect(exitOK, "from a machine")
-	machine.run("connect wiki.wiki.mesh:1 --token-file "+w.tokenFile, exitError, "db is 5432")
+	machine.start(strings.NewReader("from a machine"), strings.Fields("connect --stdio wiki.wiki.mesh --token-file "+w.tokenFile+w.firstFlags())...).expect(app.ExitOK, "from a machine")
+	machine.run("connect wiki.wiki.mesh:1 --token-file "+w.tokenFile, app.ExitError, "db is 5432")
 
-	anna.run("connect wiki.wiki.mesh:other", exitDenied, "Check the name")
+	anna.run("connect wiki.wiki.mesh:other", app.ExitDenied, "Check the name")
 
 	// Without a user, the gateway does not reveal which services and ports exist.
 	config := w.ClientTLS()
@@ -101,7 +102,7 @@ func TestConnect(t *testing.T) {
 		t.Errorf("the browser was opened %d times, want once more for the step-up", n)
 	}
 	listening.Process.Signal(os.Interrupt)
-	listening.expect(exitOK)
+	listening.expect(app.ExitOK)
 
 	// A copy of a login that has ended is replaced by a new login.
 	saved := filepath.Join(anna.home, ".config/ztmesh/gateways/login.corp.example_443/login.json")
@@ -109,15 +110,15 @@ func TestConnect(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	anna.run("logout", exitOK, "logged out")
-	anna.run("logout", exitOK, "not logged in")
+	anna.run("logout", app.ExitOK, "logged out")
+	anna.run("logout", app.ExitOK, "not logged in")
 	os.Mkdir(filepath.Dir(saved), 0o700)
 	os.WriteFile(saved, copied, 0o600)
-	anna.run("connect --stdio wiki.wiki.mesh", exitOK, "log in with your browser")
+	anna.run("connect --stdio wiki.wiki.mesh", app.ExitOK, "log in with your browser")
 
 	checkConsent(w)
 	w.Callee.Stop()
-	anna.run("connect wiki.wiki.mesh", exitError, "no instance")
+	anna.run("connect wiki.wiki.mesh", app.ExitError, "no instance")
 }
 
 // checkConsent checks that ztctl repeats a login without a refresh token exactly once. The step-up that follows joins
@@ -133,10 +134,10 @@ func checkConsent(w *edgeWorld) {
 		}
 	}
 	w.Provider.LimitRefreshTokens(func(url.Values) bool { return false })
-	carl.start(nil, strings.Fields("connect --stdio wiki.wiki.mesh"+w.firstFlags())...).expect(exitError, "did not issue a refresh token")
+	carl.start(nil, strings.Fields("connect --stdio wiki.wiki.mesh"+w.firstFlags())...).expect(app.ExitError, "did not issue a refresh token")
 	opened(2)
 
 	w.Provider.LimitRefreshTokens(func(request url.Values) bool { return request.Get("prompt") == "consent" })
-	carl.start(strings.NewReader("hello"), strings.Fields("connect --stdio wiki.wiki.mesh"+w.firstFlags())...).expect(exitOK, "hello", "needs your consent")
+	carl.start(strings.NewReader("hello"), strings.Fields("connect --stdio wiki.wiki.mesh"+w.firstFlags())...).expect(app.ExitOK, "hello", "needs your consent")
 	opened(3)
 }

@@ -25,6 +25,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/trafficread"
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -199,7 +201,7 @@ func (r *recorded) denied(want int, method, target, token string) string {
 // ztctl runs a command against one server.
 func (r *recorded) ztctl(s *mesh.Server, args ...string) (code int, stdout, stderr string) {
 	var out, errs sink
-	a := &app{in: strings.NewReader(""), out: &out, err: &errs, now: time.Now}
+	a := program{&app.App{In: strings.NewReader(""), Out: &out, Err: &errs, Now: time.Now}}
 	return a.main(r.t.Context(), append(args, "--config", r.contexts[s]), nil), out.String(), errs.String()
 }
 
@@ -211,7 +213,7 @@ func (r *recorded) shows(s *mesh.Server, command string, want ...string) (stdout
 	r.Until(command+" succeeds", func() bool {
 		var code int
 		code, stdout, stderr = r.ztctl(s, strings.Fields(command)...)
-		return code == exitOK
+		return code == app.ExitOK
 	})
 	r.t.Logf("ztctl %s\n%s%s", command, stdout, stderr)
 	for _, text := range want {
@@ -265,7 +267,7 @@ func TestDecisionRecords(t *testing.T) {
 	}
 	r.shows(first, "explain "+r.deniedUpgrade(), "form (upgrade_failed)")
 	for text, want := range map[string]string{"7": "is not a decision ID", forgedID: "the record has expired", "9" + forgedID[1:]: "check that the ID is correct"} {
-		if code, _, stderr := r.ztctl(first, "explain", text); code != exitError || !strings.Contains(stderr, want) {
+		if code, _, stderr := r.ztctl(first, "explain", text); code != app.ExitError || !strings.Contains(stderr, want) {
 			t.Errorf("explain %s: got the exit code %d and %q, want %q", text, code, stderr, want)
 		}
 	}
@@ -350,7 +352,7 @@ func (r *recorded) checkEditors(toShop, toStore string) {
 	defer editor.Close()
 	var ids []string
 	r.Until("the editor gets an answer", func() bool {
-		_, err := (&app{}).eachDecision(r.t.Context(), editor, &ztv1.ListDecisionsRequest{}, func(d *ztv1.DecisionRecord) error {
+		_, err := trafficread.EachDecision(r.t.Context(), &app.App{}, editor, &ztv1.ListDecisionsRequest{}, func(d *ztv1.DecisionRecord) error {
 			ids = append(ids, d.Ids...)
 			return nil
 		})

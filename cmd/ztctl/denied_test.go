@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 )
@@ -48,7 +49,7 @@ func TestDeniedFollows(t *testing.T) {
 	ctx, interrupt := context.WithCancel(t.Context())
 	done := make(chan int)
 	go func() {
-		a := &app{in: strings.NewReader(""), out: &out, err: &errs, now: time.Now}
+		a := program{&app.App{In: strings.NewReader(""), Out: &out, Err: &errs, Now: time.Now}}
 		done <- a.main(ctx, []string{"denied", "--follow", "--service", "orders", "--caller", "web", "--config", config, "--request-timeout", "5s"}, nil)
 	}()
 	shown := func(path string) {
@@ -62,7 +63,7 @@ func TestDeniedFollows(t *testing.T) {
 	call("/after")
 	shown("/after")
 	interrupt()
-	if code := <-done; code != exitOK || strings.Contains(errs.String(), "interrupted") {
+	if code := <-done; code != app.ExitOK || strings.Contains(errs.String(), "interrupted") {
 		t.Errorf("exit code %d: %s", code, &errs)
 	}
 	if n := strings.Count(out.String(), "/before"); n != 1 || strings.Contains(out.String(), "4711") {

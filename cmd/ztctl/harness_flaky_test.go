@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/zttest/fakeadmin"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -97,7 +98,7 @@ const oneWorkload = "apiVersion: ztmesh.dev/v1alpha1\nkind: Workload\nmetadata: 
 func runFlaky(t *testing.T, f *flaky, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs bytes.Buffer
-	a := &app{in: strings.NewReader(oneWorkload), out: &out, err: &errs, now: time.Now}
+	a := program{&app.App{In: strings.NewReader(oneWorkload), Out: &out, Err: &errs, Now: time.Now}}
 	code = a.main(t.Context(), append(args, "--config", serveFlaky(t, f)), nil)
 	return code, out.String(), errs.String()
 }

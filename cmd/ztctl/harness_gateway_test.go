@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	"github.com/ztmesh/ztmesh/internal/zttest/browser"
 	"github.com/ztmesh/ztmesh/internal/zttest/connectproxy"
@@ -51,7 +52,7 @@ func newEdgeWorld(t *testing.T, cfg edgetest.Config) *edgeWorld {
 		p := probe.start(nil, args...)
 		code := p.wait()
 		t.Log(&p.log)
-		return code != exitError
+		return code != app.ExitError
 	})
 	return w
 }

@@ -6,13 +6,15 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 )
 
 // runZtctl runs a command in this process and fails the test unless the exit code is want.
 func runZtctl(t *testing.T, want int, args ...string) (stdout string) {
 	t.Helper()
 	var out, errs strings.Builder
-	a := &app{in: strings.NewReader(""), out: &out, err: &errs, now: time.Now}
+	a := program{&app.App{In: strings.NewReader(""), Out: &out, Err: &errs, Now: time.Now}}
 	if code := a.main(t.Context(), args, nil); code != want {
 		t.Fatalf("ztctl %s: exit code %d, want %d\n%s%s", strings.Join(args, " "), code, want, &out, &errs)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/cli/clitest"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/zttest/clidoc"
@@ -20,7 +21,7 @@ import (
 
 // TestEveryCommandHasAGroup checks that the help text lists every command under a task heading.
 func TestEveryCommandHasAGroup(t *testing.T) {
-	root := (&app{}).root(nil)
+	root := (program{&app.App{}}).root(nil)
 	if _, err := cli.Prepare(root, nil, nil); err != nil { // adds the help and completion commands
 		t.Fatal(err)
 	}
@@ -35,12 +36,12 @@ var updateReference = flag.Bool("update", false, "rewrite docs/reference/cli/ztc
 
 // TestCLIReference checks that docs/reference/cli/ztctl.md matches the help text.
 func TestCLIReference(t *testing.T) {
-	clidoc.Check(t, (&app{}).root(nil), *updateReference)
+	clidoc.Check(t, (program{&app.App{}}).root(nil), *updateReference)
 }
 
 // TestExamples runs the examples from the help text against a real server, in the order in which they appear.
 func TestExamples(t *testing.T) {
-	examples := clitest.Examples(t, func() *cobra.Command { return (&app{}).root(nil) })
+	examples := clitest.Examples(t, func() *cobra.Command { return (program{&app.App{}}).root(nil) })
 	m := mesh.New(t, mesh.Config{})
 	dir := t.TempDir()
 	t.Setenv("HOME", filepath.Join(dir, "home"))
@@ -52,7 +53,7 @@ func TestExamples(t *testing.T) {
 		cmd.Dir = dir
 		out, err := cmd.CombinedOutput()
 		var e *exec.ExitError
-		if err != nil && !(errors.As(err, &e) && e.ExitCode() == exitDenied) {
+		if err != nil && !(errors.As(err, &e) && e.ExitCode() == app.ExitDenied) {
 			t.Errorf("%s: %v\n%s", line, err, out)
 		}
 	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/go-jose/go-jose/v4"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 )
@@ -118,8 +119,8 @@ func TestLogin(t *testing.T) {
 	run := func(environ []string, in string, args ...string) (code int, stdout, stderr string) {
 		t.Helper()
 		var out, errs bytes.Buffer
-		a := &app{in: strings.NewReader(in), out: &out, err: &errs, now: func() time.Time { return now() }}
-		a.browse = func(address string) error {
+		a := program{&app.App{In: strings.NewReader(in), Out: &out, Err: &errs, Now: func() time.Time { return now() }}}
+		a.Browse = func(address string) error {
 			go func() {
 				resp, err := http.Get(address)
 				if err != nil {
@@ -144,31 +145,31 @@ func TestLogin(t *testing.T) {
 	}
 	server, pin := m.Servers[0].Addresses().Admin, identity.PinOf(m.Roots()[0]).String()
 
-	step(exitError, `for your first login, run "ztctl login SERVER --pin PIN"`, nil, "", "login")
-	step(exitError, "this server and the join token or pin belong to different clusters", nil, "", "login", server, "--pin", strings.Repeat("ab", 32))
-	step(exitOK, "has the role admin until", nil, "", "login", server, "--pin", pin)
+	step(app.ExitError, `for your first login, run "ztctl login SERVER --pin PIN"`, nil, "", "login")
+	step(app.ExitError, "this server and the join token or pin belong to different clusters", nil, "", "login", server, "--pin", strings.Repeat("ab", 32))
+	step(app.ExitOK, "has the role admin until", nil, "", "login", server, "--pin", pin)
 	if info := must(os.Stat(config)); info.Mode().Perm() != 0o600 {
 		t.Errorf("the contexts file has mode %v", info.Mode())
 	}
-	step(exitOK, "corp/anna", nil, "", "admin", "list")
-	step(exitOK, `"role": "admin"`, nil, "", "login", "-o", "json") // log in again with the servers saved in the context
+	step(app.ExitOK, "corp/anna", nil, "", "admin", "list")
+	step(app.ExitOK, `"role": "admin"`, nil, "", "login", "-o", "json") // log in again with the servers saved in the context
 
 	now = func() time.Time { return time.Now().Add(9 * time.Hour) }
-	step(exitError, "the login expired at", nil, "", "admin", "list")
+	step(app.ExitError, "the login expired at", nil, "", "admin", "list")
 	now = time.Now
-	step(exitOK, "logged out", nil, "", "logout")
-	if list := step(exitOK, "", nil, "", "context", "list", "-o", "json"); strings.Contains(list, "shop.example") {
+	step(app.ExitOK, "logged out", nil, "", "logout")
+	if list := step(app.ExitOK, "", nil, "", "context", "list", "-o", "json"); strings.Contains(list, "shop.example") {
 		t.Errorf("after the logout there is a context: %s", list)
 	}
 
 	// A pipeline logs in with a JWT that it already has.
-	step(exitOK, "has the role viewer until", nil, p.token("ci", ""), "login", server, "--pin", pin, "--token-file", "-")
-	step(exitError, "the servers rejected the login", nil, p.token("eve", ""), "login", server, "--pin", pin, "--token-file", "-")
+	step(app.ExitOK, "has the role viewer until", nil, p.token("ci", ""), "login", server, "--pin", pin, "--token-file", "-")
+	step(app.ExitError, "the servers rejected the login", nil, p.token("eve", ""), "login", server, "--pin", pin, "--token-file", "-")
 	if err := os.Remove(config); err != nil {
 		t.Fatal(err)
 	}
 	environ := []string{"ZTCTL_SERVER=" + server, "ZTCTL_PIN=" + pin, "ZTCTL_TOKEN=" + p.token("ci", "")}
-	step(exitOK, "corp/ci", environ, "", "admin", "list")
+	step(app.ExitOK, "corp/ci", environ, "", "admin", "list")
 	if _, err := os.Stat(config); err == nil {
 		t.Error("a command with a token in its environment has saved a credential")
 	}
@@ -201,7 +202,7 @@ func TestLoginProviders(t *testing.T) {
 	run := func(config, in string, args ...string) (code int, output string) {
 		var out bytes.Buffer
 		browser := &remoteBrowser{t: t}
-		a := &app{in: strings.NewReader(in), out: &out, err: browser, now: time.Now}
+		a := program{&app.App{In: strings.NewReader(in), Out: &out, Err: browser, Now: time.Now}}
 		code = a.main(t.Context(), append(args, "--config", config), nil)
 		return code, out.String() + browser.messages.String()
 	}
@@ -215,41 +216,41 @@ func TestLoginProviders(t *testing.T) {
 	}
 
 	m.Apply(strings.Replace(p.spec(), "loginClientSecret: public, ", "", 1))
-	login(exitError, "set loginClientSecret", "", "--browser")
+	login(app.ExitError, "set loginClientSecret", "", "--browser")
 	m.Apply(p.spec())
-	if output := login(exitOK, "has the role admin", ""); !strings.Contains(output, "Invalid client type.") || !strings.Contains(output, "ssh -L") {
+	if output := login(app.ExitOK, "has the role admin", ""); !strings.Contains(output, "Invalid client type.") || !strings.Contains(output, "ssh -L") {
 		t.Errorf("the fallback to the browser is not explained:\n%s", output)
 	}
-	if output := login(exitOK, "has the role admin", "", "--browser"); strings.Contains(output, "Invalid client type.") {
+	if output := login(app.ExitOK, "has the role admin", "", "--browser"); strings.Contains(output, "Invalid client type.") {
 		t.Errorf("--browser tried the device flow:\n%s", output)
 	}
-	login(exitError, "ztctl login --browser", "", "--device")
-	login(exitError, "cannot be combined", "", "--device", "--browser")
+	login(app.ExitError, "ztctl login --browser", "", "--device")
+	login(app.ExitError, "cannot be combined", "", "--device", "--browser")
 
 	m.Apply(strings.Replace(p.spec(), "audiences:", "subjectClaim: oid, claims: [{name: groups, kind: list}], audiences:", 1) +
 		"  - {users: {provider: corp, claims: {groups: [sre]}}, role: admin}\n")
-	if code, output := run(config, "", "admin", "list"); code == exitOK {
+	if code, output := run(config, "", "admin", "list"); code == app.ExitOK {
 		t.Errorf("a login that is identified by sub has survived the change:\n%s", output)
 	}
 	// The overage comes first, because the log keeps only the first reason of similar rejections.
 	overage := p.sign(map[string]any{"sub": "x", "oid": "6f1c2a9e-0000-4000-8000-000000000001", "_claim_names": map[string]any{"groups": "src1"}})
-	login(exitError, "group overage", overage, "--token-file", "-")
+	login(app.ExitError, "group overage", overage, "--token-file", "-")
 	m.Until("the log of rejected calls names the overage", func() bool {
 		_, output := run(admin, "", "log", "refusals", "-o", "json")
 		return strings.Contains(output, "(overage); use application roles")
 	})
-	login(exitError, "rejected the login", p.sign(map[string]any{"sub": "anna"}), "--token-file", "-")
-	login(exitError, "rejected the login", p.sign(map[string]any{"sub": "anna", "oid": "eve"}), "--token-file", "-")
+	login(app.ExitError, "rejected the login", p.sign(map[string]any{"sub": "anna"}), "--token-file", "-")
+	login(app.ExitError, "rejected the login", p.sign(map[string]any{"sub": "anna", "oid": "eve"}), "--token-file", "-")
 
-	login(exitOK, "has the role admin", p.sign(map[string]any{"sub": "pairwise", "oid": "anna"}), "--token-file", "-")
-	if code, output := run(config, "", "admin", "list"); code != exitOK || !strings.Contains(output, "corp/anna") {
+	login(app.ExitOK, "has the role admin", p.sign(map[string]any{"sub": "pairwise", "oid": "anna"}), "--token-file", "-")
+	if code, output := run(config, "", "admin", "list"); code != app.ExitOK || !strings.Contains(output, "corp/anna") {
 		t.Errorf("the login is not listed under its oid:\n%s", output)
 	}
 	counted := regexp.MustCompile(`[1-9] logins? match(es)? corp:anna\n`) // the earlier logins may not have been removed yet
-	if code, output := run(admin, "", "block", "--user", "corp/anna", "--reason", "test"); code != exitOK || !counted.MatchString(output) {
+	if code, output := run(admin, "", "block", "--user", "corp/anna", "--reason", "test"); code != app.ExitOK || !counted.MatchString(output) {
 		t.Fatalf("ztctl block: exit code %d, want 0 and the number of logins\n%s", code, output)
 	}
-	if code, output := run(config, "", "admin", "list"); code == exitOK {
+	if code, output := run(config, "", "admin", "list"); code == app.ExitOK {
 		t.Errorf("a blocked user's login still works:\n%s", output)
 	}
 }

@@ -1,17 +1,22 @@
 // Command ztctl is the ztmesh command-line tool for administrators and CI pipelines. It manages a control
 // plane and can also check specs offline.
 //
-// This package defines the commands, their text and their exit codes. Package client handles credentials,
-// failover and retries. ztctl makes no policy decisions of its own. Offline commands use packages spec,
-// policy and compile, and all other commands query a server.
+// ztctl defines the commands, their text and their exit codes. Package client handles credentials, failover and
+// retries. ztctl makes no policy decisions of its own. Offline commands use packages spec, policy and compile, and
+// all other commands query a server.
 //
-// Each command has a constructor (newApply, newGet, ...) in the file named after the command. All commands
-// share one app, which holds the process's streams, clock and settings. Commands run in a single goroutine.
-// The first Ctrl-C cancels the command's context, and a second Ctrl-C kills the process.
+// The commands are in the packages internal/*cmd, which follow the groups of "ztctl --help" and never import each
+// other. Each command has a constructor (newApply, newGet, ...) in the file named after the command. All commands
+// share one app.App, which holds the process's streams, clock and settings. The tests that run the whole program are
+// in this package, so that only one test binary links the server.
+//
+// Commands run in a single goroutine. The first Ctrl-C cancels the command's context, and a second Ctrl-C kills the
+// process.
 package main
 
 import (
 	"context"
+	_ "embed" // for the schema
 	"errors"
 	"fmt"
 	"os"
@@ -22,6 +27,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/cmd/cli"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/accesscmd"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clustercmd"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/incidentcmd"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/observecmd"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/policycmd"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/reviewcmd"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/rolloutcmd"
 	"github.com/ztmesh/ztmesh/internal/secret"
 )
 
@@ -30,13 +43,13 @@ func main() { os.Exit(run()) }
 func run() int {
 	if err := secret.KeepOutOfDumps(); err != nil {
 		fmt.Fprintf(os.Stderr, "ztctl: cannot disable core dumps: %v\n", err)
-		return exitError
+		return app.ExitError
 	}
 	cobra.EnableCommandSorting = false // help lists commands in workflow order, not alphabetically
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop)
-	a := newApp(ctx)
+	a := program{app.New(ctx)}
 	code := make(chan int, 1)
 	go func() { code <- a.main(ctx, os.Args[1:], os.Environ()) }()
 	select {
@@ -47,39 +60,48 @@ func run() int {
 	select {
 	case c := <-code:
 		return c
-	case <-time.After(interruptGrace): // the command is probably blocked on a pipe that has no writer
-		a.printError(errInterrupted)
-		return exitError
+	case <-time.After(app.InterruptGrace): // the command is probably blocked on a pipe that has no writer
+		a.PrintError(app.ErrInterrupted)
+		return app.ExitError
 	}
 }
 
+// program adds the command tree to the application.
+type program struct{ *app.App }
+
+// specSchema is embedded here because go:embed cannot reach a parent directory, and the file's path must stay the same
+// for editors and scripts that refer to it.
+//
+//go:embed schema.json
+var specSchema []byte
+
 // main runs one command line and returns its exit code.
-func (a *app) main(ctx context.Context, args, environ []string) int {
-	a.args, a.running = args, ctx
+func (a program) main(ctx context.Context, args, environ []string) int {
+	a.Args, a.Running = args, ctx
 	root := a.root(environ)
 	words, err := cli.Prepare(root, args, suggestions)
 	if err != nil {
-		a.printError(err)
-		return exitError
+		a.PrintError(err)
+		return app.ExitError
 	}
 	root.SetArgs(words)
-	root.SetIn(a.in)
-	root.SetOut(a.out)
-	root.SetErr(a.err)
+	root.SetIn(a.In)
+	root.SetOut(a.Out)
+	root.SetErr(a.Err)
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil {
-		return exitOK
+		return app.ExitOK
 	}
-	err = defaultHint(err, "run \"%s --help\" for usage", cmd.CommandPath())
+	err = app.DefaultHint(err, "run \"%s --help\" for usage", cmd.CommandPath())
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
-		err = withExitCode(exitCode(err), errInterrupted)
+		err = app.WithExitCode(app.ExitCode(err), app.ErrInterrupted)
 	}
-	a.printError(err)
-	return exitCode(err)
+	a.PrintError(err)
+	return app.ExitCode(err)
 }
 
 // root builds the complete command tree.
-func (a *app) root(environ []string) *cobra.Command {
+func (a program) root(environ []string) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "ztctl",
 		Short: "Define access policy and verify that every proxy enforces it",
@@ -98,18 +120,18 @@ The commands init, validate, lint, "test -f" and "can -f" work offline.`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		Args:          cli.KnownCommand,
-		RunE:          showHelp,
+		RunE:          app.ShowHelp,
 	}
-	a.bindSettings(root, environ, a.readScope)
+	a.BindSettings(root, environ, a.readScope)
 	setVersion(root)
-	addGroup(root, "Write policy", a.newInit(), a.newOnboard(), a.newImport(), a.newValidate(), a.newLint(), a.newTest(), a.newSchema())
-	addGroup(root, "Roll out", a.newPlan(), a.newApply(), a.newGet(), a.newHistory(), a.newReceipt(), a.newRollback(), a.newShadow(), a.newPromote())
-	addGroup(root, "Review access", a.newCan(), a.newWhoCan(), a.newWhatCan(), a.newAudit(), a.newSuggest(), a.newUnused())
-	addGroup(root, "Troubleshoot", a.newStatus(), a.newTop(), a.newUI(), a.newWhy(), a.newExplain(), a.newDenied(), a.newDecisions(), a.newPlaintext())
-	addGroup(root, "Respond to incidents", a.newBlock(), a.newUnblock(), a.newSession(), a.newDeregister(), a.newLog())
-	addGroup(root, "Operate", a.newMembers(), a.newBackup(), a.newCA(), a.newKey(), a.newBundle(), a.newBudget(), a.newBootstrap(), a.newToken(), a.newCredential())
-	addGroup(root, "Reach services through a gateway", a.newConnect(), a.newAccess())
-	addGroup(root, "Authenticate", a.newLogin(), a.newLogout(), a.newContext(), a.newAdmin())
+	addGroup(root, "Write policy", policycmd.Commands(a.App, specSchema)...)
+	addGroup(root, "Roll out", rolloutcmd.Commands(a.App)...)
+	addGroup(root, "Review access", reviewcmd.Commands(a.App)...)
+	addGroup(root, "Troubleshoot", observecmd.Commands(a.App)...)
+	addGroup(root, "Respond to incidents", incidentcmd.Commands(a.App)...)
+	addGroup(root, "Operate", clustercmd.Commands(a.App)...)
+	addGroup(root, "Reach services through a gateway", accesscmd.GatewayCommands(a.App)...)
+	addGroup(root, "Authenticate", accesscmd.AuthCommands(a.App)...)
 	const other = "Other"
 	addGroup(root, other, a.newVersion())
 	root.SetHelpCommandGroupID(other)

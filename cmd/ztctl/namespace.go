@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// The -n flag and ZTCTL_NAMESPACE both set the namespace of unqualified names (settingValues.Namespace). Only the flag
-// also limits what a command lists or changes (settingValues.Scope), because a forgotten variable must not hide a proxy
+// The -n flag and ZTCTL_NAMESPACE both set the namespace of unqualified names (app.Settings.Namespace). Only the flag
+// also limits what a command lists or changes (app.Settings.Scope), because a forgotten variable must not hide a proxy
 // or narrow a rollback. The commands that have always filtered by the variable continue to do so.
 
 // namespaceUse describes what a command does with the -n flag.
@@ -58,10 +58,10 @@ func namespaceUseOf(cmd *cobra.Command) namespaceUse {
 
 // readScope records the value of -n, or warns that the command ignores the flag. It must run before the environment is
 // read, while the Namespace setting can only come from the flag.
-func (a *app) readScope(cmd *cobra.Command) {
+func (a program) readScope(cmd *cobra.Command) {
 	if use := namespaceUseOf(cmd); use != undeclared && use != ignoresFlag {
-		a.settings.Scope = a.settings.Namespace
-	} else if a.settings.Namespace != "" {
-		a.note("warning: -n has no effect on \"%s\"", cmd.CommandPath())
+		a.Settings.Scope = a.Settings.Namespace
+	} else if a.Settings.Namespace != "" {
+		a.Note("warning: -n has no effect on \"%s\"", cmd.CommandPath())
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/spf13/cobra"
+
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 )
 
 // TestEveryCommandDeclaresNamespaceUse checks that no command can ignore -n by accident.
@@ -25,7 +27,7 @@ func TestEveryCommandDeclaresNamespaceUse(t *testing.T) {
 			walk(sub)
 		}
 	}
-	walk((&app{}).root(nil))
+	walk((program{&app.App{}}).root(nil))
 	for name := range declared {
 		t.Errorf("namespaceUses lists %q, which is not a command", name)
 	}

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 	"pgregory.net/rapid"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -101,7 +102,7 @@ func TestEveryCommandIsClassified(t *testing.T) {
 			visit(sub)
 		}
 	}
-	visit((&app{}).root(nil))
+	visit((program{&app.App{}}).root(nil))
 }
 
 // TestReadOnlyCommands runs every read-only command against random specs with recorded traffic, and fails if
@@ -121,7 +122,7 @@ func TestReadOnlyCommands(t *testing.T) {
 			for name, variants := range readOnly {
 				for _, args := range variants {
 					format := []string{"-o table ", "-o json "}[seed%3/2]
-					if code, _ := m.ztctl(name + " " + format + args); code != exitError {
+					if code, _ := m.ztctl(name + " " + format + args); code != app.ExitError {
 						ran[name] = true
 					}
 				}
@@ -294,8 +295,8 @@ func (m *randomMesh) ztctl(line string) (code int, stdout string) {
 		}
 	}()
 	var out, errs sink
-	a := &app{in: strings.NewReader(""), out: &out, err: &errs, now: time.Now}
-	if code = a.main(m.t.Context(), append(args, "--config", m.config), nil); code == exitError {
+	a := program{&app.App{In: strings.NewReader(""), Out: &out, Err: &errs, Now: time.Now}}
+	if code = a.main(m.t.Context(), append(args, "--config", m.config), nil); code == app.ExitError {
 		m.t.Logf("ztctl %s: %.200s", strings.Join(args, " "), errs.String())
 	}
 	return code, out.String()

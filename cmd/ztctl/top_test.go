@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 )
 
 // TestTop checks that top merges the counts that real proxies report to two servers, and that a live table
@@ -30,14 +32,14 @@ func TestTop(t *testing.T) {
 		defer interrupt()
 		done := make(chan int, 1)
 		go func() {
-			a := &app{out: &out, err: &errs, now: time.Now, screen: screen}
+			a := program{&app.App{Out: &out, Err: &errs, Now: time.Now, Screen: screen}}
 			done <- a.main(ctx, append(strings.Fields("top --window 10m --stale "+flags), "--config", r.contexts[r.Servers[0]]), nil)
 		}()
 		wait(func(text string) {
 			r.Until("top to show "+text, func() bool { return strings.Contains(out.String(), text) })
 		})
 		interrupt()
-		if code := <-done; code != exitOK {
+		if code := <-done; code != app.ExitOK {
 			t.Errorf("exit code %d after Ctrl-C: %s", code, &errs)
 		}
 	}
@@ -71,8 +73,8 @@ func TestTopRejectsBadFlags(t *testing.T) {
 		"--limit -1":         "--limit must not be negative",
 	} {
 		var errs strings.Builder
-		a := &app{out: &errs, err: &errs, now: time.Now}
-		if code := a.main(t.Context(), strings.Fields("top "+flags), nil); code != exitError || !strings.Contains(errs.String(), want) {
+		a := program{&app.App{Out: &errs, Err: &errs, Now: time.Now}}
+		if code := a.main(t.Context(), strings.Fields("top "+flags), nil); code != app.ExitError || !strings.Contains(errs.String(), want) {
 			t.Errorf("%s: got exit code %d and %q, want %q", flags, code, &errs, want)
 		}
 	}
@@ -80,7 +82,7 @@ func TestTopRejectsBadFlags(t *testing.T) {
 
 func TestTopExplainsAnOlderServer(t *testing.T) {
 	for _, args := range [][]string{{"top"}, {"top", "--watch"}} {
-		if code, _, stderr := runFlaky(t, &flaky{}, args...); code != exitError || !strings.Contains(stderr, "upgrade the servers") {
+		if code, _, stderr := runFlaky(t, &flaky{}, args...); code != app.ExitError || !strings.Contains(stderr, "upgrade the servers") {
 			t.Errorf("%q: got exit code %d and %q", args, code, stderr)
 		}
 	}

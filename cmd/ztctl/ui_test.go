@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 )
 
@@ -24,7 +25,7 @@ type runningUI struct {
 func startUI(t *testing.T, config string, browse func(string) error) *runningUI {
 	ctx, cancel := context.WithCancel(t.Context())
 	var out, errs sink
-	a, code := &app{in: strings.NewReader(""), out: &out, err: &errs, now: time.Now, browse: browse}, make(chan int, 1)
+	a, code := program{&app.App{In: strings.NewReader(""), Out: &out, Err: &errs, Now: time.Now, Browse: browse}}, make(chan int, 1)
 	go func() {
 		code <- a.main(ctx, []string{"ui", "--listen", "127.0.0.1:0", "-o", "json", "--config", config}, nil)
 	}()
@@ -75,7 +76,7 @@ func TestUI(t *testing.T) {
 	if !strings.Contains(check, "ztctl what-can shop/web --context ") || !strings.Contains(check, " --config ") {
 		t.Errorf("the command in %s does not select the same cluster", check)
 	}
-	if code := ui.interrupt(); code != exitOK {
+	if code := ui.interrupt(); code != app.ExitOK {
 		t.Errorf("exit code %d after Ctrl-C", code)
 	}
 	if _, err := os.Stat(file); err == nil {
@@ -84,8 +85,8 @@ func TestUI(t *testing.T) {
 
 	for address, want := range map[string]string{"0.0.0.0:0": "ssh -L", ":0": "ssh -L", "7480": "HOST:PORT"} {
 		var out sink
-		a := &app{in: strings.NewReader(""), out: &out, err: &out, now: time.Now}
-		if code := a.main(t.Context(), []string{"ui", "--listen", address, "--config", config}, nil); code != exitError || !strings.Contains(out.String(), want) {
+		a := program{&app.App{In: strings.NewReader(""), Out: &out, Err: &out, Now: time.Now}}
+		if code := a.main(t.Context(), []string{"ui", "--listen", address, "--config", config}, nil); code != app.ExitError || !strings.Contains(out.String(), want) {
 			t.Errorf("--listen %s: exit code %d: %s", address, code, &out)
 		}
 	}

@@ -9,11 +9,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/internal/version"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-func (a *app) newVersion() *cobra.Command {
+func (a program) newVersion() *cobra.Command {
 	var clientOnly bool
 	cmd := &cobra.Command{
 		Use:   "version",
@@ -33,46 +34,46 @@ func setVersion(root *cobra.Command) {
 	root.SetVersionTemplate("client: {{.Version}}\n")
 }
 
-func (a *app) version(ctx context.Context, clientOnly bool) error {
+func (a program) version(ctx context.Context, clientOnly bool) error {
 	var out struct {
 		Client string          `json:"client"`
 		Server json.RawMessage `json:"server,omitempty"`
 	}
 	out.Client = version.Of("")
 	if clientOnly {
-		return a.print(out, func() error {
-			_, err := fmt.Fprintf(a.out, "client: %s\n", out.Client)
+		return a.Print(out, func() error {
+			_, err := fmt.Fprintf(a.Out, "client: %s\n", out.Client)
 			return err
 		})
 	}
-	if a.settings.Output == "table" {
-		fmt.Fprintf(a.out, "client: %s\n", out.Client)
+	if a.Settings.Output == "table" {
+		fmt.Fprintf(a.Out, "client: %s\n", out.Client)
 	}
 	info, err := a.serverInfo(ctx)
 	if err != nil {
 		return err
 	}
-	if out.Server, err = toJSON(info); err != nil {
+	if out.Server, err = app.ToJSON(info); err != nil {
 		return err
 	}
-	return a.print(out, func() error {
+	return a.Print(out, func() error {
 		you := info.GetYou()
 		for _, l := range [][2]string{
 			{"server", info.Version + " (" + info.Server + ")"},
 			{"leader", info.Leader},
 			{"trust domain", info.TrustDomain},
-			{"revision", numberOrEmpty(info.Revision)},
+			{"revision", app.NumberOrEmpty(info.Revision)},
 			{"you", strings.TrimSpace(you.GetName() + ", " + you.GetRole() + " " + strings.Join(you.GetNamespaces(), ","))},
 		} {
-			fmt.Fprintf(a.out, "%s: %s\n", l[0], printable(l[1]))
+			fmt.Fprintf(a.Out, "%s: %s\n", l[0], app.Printable(l[1]))
 		}
 		return nil
 	})
 }
 
-func (a *app) serverInfo(ctx context.Context) (info *ztv1.GetServerInfoResponse, err error) {
-	err = a.withClient(func(c *client.Client) error {
-		info, err = call(ctx, a, c.GetServerInfo, &ztv1.GetServerInfoRequest{})
+func (a program) serverInfo(ctx context.Context) (info *ztv1.GetServerInfoResponse, err error) {
+	err = a.WithClient(func(c *client.Client) error {
+		info, err = app.Call(ctx, a.App, c.GetServerInfo, &ztv1.GetServerInfoRequest{})
 		return err
 	})
 	return info, err

@@ -211,11 +211,69 @@ var table = map[string]row{
 	"cmd/cli/clitest": {imports: []string{"cmd/cli"}},
 	"cmd/ztagent":     {imports: []string{"agent", "agent/cni", "agent/relay", "cmd/cli", "internal/wire/heaplimit", "internal/secret", "cmd/internal/settings", "internal/version", "internal/util/wait"}},
 	"cmd/ztctl": {imports: []string{
-		"internal/wire/heaplimit", "cmd/ztctl/internal/onboard", "internal/people",
-		"agent/nodeclient", "client", "cmd/cli", "controlplane/compile", "controlplane/explain", "controlplane/findings", "controlplane/importer", "controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/records", "controlplane/refusals", "controlplane/spec", "controlplane/traffic", "identity", "identity/names", "internal/auditlog", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console", "cmd/ztctl/internal/gatewayclient", "internal/wire/logintoken", "internal/net/openid", "internal/util/parallel", "internal/util/phrase", "internal/preflight", "internal/disk/privatefile", "cmd/ztctl/internal/promotion", "internal/net/reach", "internal/secret", "cmd/internal/settings", "cmd/ztctl/internal/shell", "internal/disk/textfile", "cmd/ztctl/internal/trafficlog", "internal/wire/trafficstats", "internal/util/typo", "internal/version", "internal/util/wait", "store/state", "xds",
+		"client", "cmd/cli", "cmd/ztctl/internal/accesscmd", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clustercmd",
+		"cmd/ztctl/internal/incidentcmd", "cmd/ztctl/internal/observecmd", "cmd/ztctl/internal/policycmd",
+		"cmd/ztctl/internal/reviewcmd", "cmd/ztctl/internal/rolloutcmd", "internal/secret", "internal/version",
 	}},
 	"cmd/ztd": {imports: []string{
 		"cmd/cli", "controlplane", "controlplane/kubernetes", "identity", "internal/net/reach", "internal/secret", "cmd/internal/settings", "internal/version", "internal/util/wait", "store",
+	}},
+
+	// The code that ztctl's commands share.
+	"cmd/ztctl/internal/app": {imports: []string{
+		"client", "cmd/cli", "cmd/internal/settings", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/shell",
+		"controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/spec", "identity", "internal/util/parallel",
+		"internal/util/phrase", "internal/util/wait",
+	}},
+	"cmd/ztctl/internal/proxywait": {imports: []string{
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "internal/util/phrase", "internal/util/wait",
+	}},
+	"cmd/ztctl/internal/resolve": {imports: []string{
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "controlplane/policy", "controlplane/spec", "internal/people",
+		"internal/util/typo",
+	}},
+	"cmd/ztctl/internal/trafficread": {imports: []string{
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/resolve",
+		"cmd/ztctl/internal/trafficlog", "controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/spec",
+		"controlplane/traffic", "internal/util/phrase",
+	}},
+
+	// The command packages of ztctl, which must not import each other.
+	"cmd/ztctl/internal/accesscmd": {imports: []string{
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/gatewayclient", "cmd/ztctl/internal/shell",
+		"controlplane/spec", "identity", "internal/net/openid", "internal/net/reach", "internal/util/wait", "internal/wire/logintoken",
+	}},
+	"cmd/ztctl/internal/clustercmd": {imports: []string{
+		"agent/nodeclient", "client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/proxywait", "controlplane/spec",
+		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/preflight", "internal/util/phrase",
+		"internal/util/wait", "internal/wire/heaplimit", "xds",
+	}},
+	"cmd/ztctl/internal/incidentcmd": {imports: []string{
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/shell",
+		"controlplane/refusals", "controlplane/spec", "internal/auditlog", "internal/people", "internal/util/phrase", "store/state",
+	}},
+	"cmd/ztctl/internal/observecmd": {imports: []string{
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console",
+		"cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/resolve", "cmd/ztctl/internal/trafficread", "controlplane/explain",
+		"controlplane/policy", "controlplane/records", "controlplane/spec", "internal/util/phrase", "internal/util/wait",
+		"internal/version", "internal/wire/trafficstats", "xds",
+	}},
+	"cmd/ztctl/internal/policycmd": {imports: []string{
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/onboard", "cmd/ztctl/internal/resolve",
+		"cmd/ztctl/internal/shell", "controlplane/compile", "controlplane/importer", "controlplane/policy", "controlplane/spec",
+		"identity", "identity/names", "internal/util/parallel", "internal/util/phrase",
+	}},
+	"cmd/ztctl/internal/reviewcmd": {imports: []string{
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/resolve",
+		"cmd/ztctl/internal/shell", "cmd/ztctl/internal/trafficlog", "cmd/ztctl/internal/trafficread", "controlplane/findings",
+		"controlplane/learn", "controlplane/policy", "controlplane/spec", "controlplane/traffic", "internal/disk/privatefile",
+		"internal/disk/textfile", "internal/util/phrase", "internal/version",
+	}},
+	"cmd/ztctl/internal/rolloutcmd": {imports: []string{
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/onboard", "cmd/ztctl/internal/promotion",
+		"cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/resolve", "cmd/ztctl/internal/shell", "cmd/ztctl/internal/trafficlog",
+		"cmd/ztctl/internal/trafficread", "controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/spec",
+		"internal/disk/privatefile", "internal/disk/textfile", "internal/util/parallel", "internal/util/phrase",
 	}},
 
 	// Benchmarks, tests, examples and the demo.

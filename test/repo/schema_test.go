@@ -51,7 +51,7 @@ func schemaErrors(t *testing.T, schema *jsonschema.Schema, text []byte) error {
 // TestSchemaAcceptsExamples validates every spec in the manual and the demo.
 func TestSchemaAcceptsExamples(t *testing.T) {
 	schema := loadSchema(t)
-	files := append(docsPages(t), "cmd/ztctl/starter.yaml")
+	files := append(docsPages(t), "cmd/ztctl/internal/policycmd/starter.yaml")
 	for _, pattern := range []string{"docs/examples/*.yaml", "deploy/demo/spec/*.yaml"} {
 		found, err := filepath.Glob(pattern)
 		if err != nil || len(found) == 0 {

@@ -1,0 +1,305 @@
+package observecmd
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/trafficread"
+	"github.com/ztmesh/ztmesh/controlplane/records"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+)
+
+// decisionsOptions are the flags of `ztctl decisions`.
+type decisionsOptions struct {
+	service, caller, verdict string
+	since, until             time.Duration
+	limit                    uint
+	export                   bool
+}
+
+// verdictFilters maps each value of --verdict to the corresponding API filter.
+var verdictFilters = map[string]ztv1.Verdict{
+	"":      ztv1.Verdict_VERDICT_UNSPECIFIED,
+	"allow": ztv1.Verdict_VERDICT_ALLOWED, "allowed": ztv1.Verdict_VERDICT_ALLOWED,
+	"deny": ztv1.Verdict_VERDICT_DENIED, "denied": ztv1.Verdict_VERDICT_DENIED,
+	"shadow": ztv1.Verdict_VERDICT_SHADOW_DIFFERS,
+}
+
+func (a runner) newDecisions() *cobra.Command {
+	o := decisionsOptions{since: time.Hour}
+	cmd := &cobra.Command{
+		Use:   "decisions",
+		Short: "Show the authorization decisions that proxies have reported",
+		Long: `decisions shows the proxies' authorization decisions, newest first. It reads the
+records that all servers store on disk and groups identical requests.
+
+The servers record every denied request, every request that a shadow policy
+would decide differently, and a 1% sample of the remaining requests. In the
+namespaces listed in the Mesh's decisions.learn field, they record every
+request. Records do not contain query strings, headers or tokens. If records are
+missing, for example because a server is down, a note is printed to stderr.
+
+Use -n to show only requests whose service or caller is in one namespace. Use
+--export to write each record as a line of JSON, which you can pass to
+"ztctl plan --replay-file".`,
+		Example: `  ztctl decisions
+  ztctl decisions --verdict deny --service shop/orders --since 7d
+  ztctl decisions --verdict shadow --caller shop/web -o json
+  ztctl decisions --since 30d --export > decisions.jsonl`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if o.export && (cmd.Flags().Changed("limit") || a.Settings.Output == "yaml") {
+				return cli.WithHint(errors.New("--export cannot be combined with --limit or -o yaml, because it always writes all records as JSON lines"), "omit --limit and -o yaml")
+			}
+			return a.decisions(cmd.Context(), o)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&o.service, "service", "", "show only requests to this `SERVICE`")
+	f.StringVar(&o.caller, "caller", "", "show only requests from this `CALLER`: a workload, a SPIFFE ID, or the address of a caller that does not use TLS")
+	f.StringVar(&o.verdict, "verdict", "", "show only requests with this `VERDICT`: allow, deny, or shadow (requests that a shadow policy would decide differently)")
+	app.PeriodFlag(cmd, &o.since, "since", "show only requests from the last `PERIOD`, such as 10m or 7d")
+	app.PeriodFlag(cmd, &o.until, "until", "exclude requests from the last `PERIOD`")
+	f.UintVar(&o.limit, "limit", 100, "maximum number of records to show, newest first; 0 shows all")
+	f.BoolVar(&o.export, "export", false, "write every record as a line of JSON")
+	return cmd
+}
+
+func (a runner) decisions(ctx context.Context, o decisionsOptions) error {
+	if _, known := verdictFilters[o.verdict]; !known {
+		return cli.WithHint(fmt.Errorf("unknown --verdict value %q", o.verdict), "use allow, deny or shadow")
+	}
+	if o.until >= o.since {
+		return cli.WithHint(errors.New("the --until period must be shorter than the --since period"), "for example, --since 7d --until 1d shows requests that are between one and seven days old")
+	}
+	return a.WithClient(func(c *client.Client) error {
+		req, err := a.decisionsRequest(ctx, c, o)
+		if err != nil {
+			return err
+		}
+		if o.export {
+			return a.exportDecisions(ctx, c, req)
+		}
+		return a.showDecisions(ctx, c, req, int(min(o.limit, 1<<30)))
+	})
+}
+
+func (a runner) decisionsRequest(ctx context.Context, c *client.Client, o decisionsOptions) (*ztv1.ListDecisionsRequest, error) {
+	names, address := deniedOptions{service: o.service, caller: o.caller, since: o.since}, ""
+	if ip, err := netip.ParseAddr(o.caller); err == nil {
+		names.caller, address = "", ip.String()
+	}
+	full, err := a.deniedRequest(ctx, c, names)
+	if err != nil {
+		return nil, err
+	}
+	req := &ztv1.ListDecisionsRequest{
+		Namespace: full.Namespace, Service: full.Service, Caller: cmp.Or(address, full.Caller), Since: full.Since, Verdict: verdictFilters[o.verdict],
+	}
+	if o.until > 0 {
+		req.Until = timestamppb.New(a.Now().Add(-o.until))
+	}
+	return req, nil
+}
+
+// exportDecisions writes the records as they arrive.
+func (a runner) exportDecisions(ctx context.Context, c *client.Client, req *ztv1.ListDecisionsRequest) error {
+	out, n := bufio.NewWriter(a.Out), 0
+	lines := json.NewEncoder(out) // normalizes whitespace, which protojson deliberately randomizes
+	coverage, err := trafficread.EachDecision(ctx, a.App, c, req, func(r *ztv1.DecisionRecord) error {
+		raw, err := protojson.Marshal(r)
+		n++
+		return cmp.Or(err, lines.Encode(json.RawMessage(raw)))
+	})
+	if err := cmp.Or(err, out.Flush()); err != nil {
+		return err
+	}
+	a.Note("%s exported", phrase.Count(n, "record", "records"))
+	a.noteSample(coverage)
+	a.noteMissingRecords(coverage, req.Since.AsTime())
+	return nil
+}
+
+// showDecisions prints the newest records, merging identical records and summing their counts.
+func (a runner) showDecisions(ctx context.Context, c *client.Client, req *ztv1.ListDecisionsRequest, limit int) error {
+	const spare = 200_000 // number of distinct records to keep in memory beyond the display limit
+	batch := records.Batch{}
+	done := a.ShowElapsed("reading records")
+	coverage, err := trafficread.EachDecision(ctx, a.App, c, req, func(r *ztv1.DecisionRecord) error {
+		if a.Settings.Output == "table" { // merge records that differ only in fields that the table omits
+			if r.StillOpen {
+				r.Count = 0 // the record counts periodic reports
+			}
+			r.Source, r.Host, r.StillOpen, r.NotFound = callerOfRecord(r, ""), hostIfUnknown(r), false, false
+		}
+		if batch.Add(r); limit > 0 && len(batch) > limit+spare {
+			newest := newestRecords(batch, limit+spare/2)
+			clear(batch)
+			for _, r := range newest {
+				batch.Add(r)
+			}
+		}
+		return nil
+	})
+	done()
+	if err != nil {
+		return err
+	}
+	resp := &ztv1.ListDecisionsResponse{Records: newestRecords(batch, cmp.Or(limit, len(batch))), Coverage: coverage}
+	if err := a.Print(resp, func() error { return a.printDecisions(resp.Records, c.Context().TrustDomain) }); err != nil {
+		return err
+	}
+	if len(resp.Records) < len(batch) {
+		a.Note("showing the newest %d records; use --limit 0 to show all", limit)
+	}
+	if req.Verdict == ztv1.Verdict_VERDICT_UNSPECIFIED || req.Verdict == ztv1.Verdict_VERDICT_ALLOWED {
+		a.noteSample(coverage)
+	}
+	a.noteMissingRecords(coverage, req.Since.AsTime())
+	return nil
+}
+
+// newestRecords returns at most n records from a batch, newest first.
+func newestRecords(batch records.Batch, n int) []*ztv1.DecisionRecord {
+	all := batch.Records()
+	slices.SortStableFunc(all, func(a, b *ztv1.DecisionRecord) int { return b.Last.AsTime().Compare(a.Last.AsTime()) })
+	return all[:min(n, len(all))]
+}
+
+func (a runner) printDecisions(list []*ztv1.DecisionRecord, trustDomain string) error {
+	if len(list) == 0 {
+		_, err := fmt.Fprintln(a.Out, "no matching decisions are recorded")
+		return err
+	}
+	var rows [][]string
+	for _, r := range list {
+		count, shadow, id := strconv.FormatUint(r.Count, 10), "", ""
+		if r.Count == 0 {
+			count = "open"
+		}
+		if r.SamplePercent < 100 {
+			count += fmt.Sprintf(" (%d%%)", r.SamplePercent)
+		}
+		if s := r.Shadow; s != nil && s.Allowed != r.Allowed {
+			shadow = app.Verdict(s.Allowed) + " " + s.Reason
+		}
+		if len(r.Ids) > 0 {
+			id = slices.Max(r.Ids) // IDs start with a timestamp, so this is one of the most recent
+		}
+		rows = append(rows, []string{
+			a.Age(r.Last), count, app.Verdict(r.Allowed), callerOfRecord(r, trustDomain) + userOfRecord(r), calledOfRecord(r), requestOfRecord(r), reasonOfRecord(r), shadow, id,
+		})
+	}
+	return a.PrintTable("AGO COUNT VERDICT CALLER CALLED REQUEST REASON SHADOW ID", rows)
+}
+
+func callerOfRecord(r *ztv1.DecisionRecord, trustDomain string) string {
+	return cmp.Or(resolve.WorkloadName(trustDomain, r.Caller), r.Source)
+}
+
+func userOfRecord(r *ztv1.DecisionRecord) string {
+	if r.Provider == "" {
+		return ""
+	}
+	return " for " + r.Provider + ":" + r.Subject
+}
+
+// hostIfUnknown returns the request's host if the request did not match a known service, and "" otherwise.
+func hostIfUnknown(r *ztv1.DecisionRecord) string {
+	if r.Service != "" {
+		return ""
+	}
+	return egressDestination(r.Host, r.Dialed)
+}
+
+func calledOfRecord(r *ztv1.DecisionRecord) string {
+	return cmp.Or(hostIfUnknown(r), r.Service+":"+r.Port)
+}
+
+func requestOfRecord(r *ztv1.DecisionRecord) string {
+	switch {
+	case r.Method == "" && r.Dialed != nil:
+		return dialText(r.Service, r.Dialed)
+	case r.Method == "":
+		return "(connection)"
+	case r.Upgrade != "":
+		return r.Method + " " + r.Path + " (" + r.Upgrade + ")"
+	}
+	return r.Method + " " + r.Path
+}
+
+func reasonOfRecord(r *ztv1.DecisionRecord) string {
+	if r.Detail == "" {
+		return r.Reason
+	}
+	return r.Reason + " (" + r.Detail + ")"
+}
+
+// noteSample prints the sampling rate for allowed requests. It also lists the namespaces that record every
+// request.
+func (a runner) noteSample(c *ztv1.DecisionCoverage) {
+	if c.SamplePercent >= 100 {
+		return
+	}
+	text := fmt.Sprintf("%d%% of allowed requests are recorded", c.SamplePercent)
+	var learning []string
+	for _, l := range c.Learning {
+		learning = append(learning, fmt.Sprintf("%s for the last %s", strings.Replace(l.Namespace, "*", "all namespaces", 1), a.Age(l.Since)))
+	}
+	if learning != nil {
+		text += "; all requests have been recorded in " + strings.Join(learning, ", ")
+	}
+	a.Note("%s", app.Printable(text))
+}
+
+// gapCauses maps each DecisionGap.cause value to a description. noteMissingRecords replaces the words "a
+// workload" with the workload's name.
+var gapCauses = map[string]string{
+	records.CauseRestart: "the server was not running",
+	records.CauseLimit:   "a workload exceeded its reporting limit",
+	records.CauseDisk:    "the server's disk was full or damaged",
+	records.CauseRemoved: "the server has left the cluster",
+}
+
+// noteMissingRecords prints notes about the decision records that are missing since the given time.
+func (a runner) noteMissingRecords(c *ztv1.DecisionCoverage, since time.Time) {
+	const most = 5
+	a.NoteUnreachable(c.Unreachable)
+	for _, s := range c.Outdated {
+		a.Note("server %s runs an older version that does not store decision records; upgrade the server", app.Printable(s))
+	}
+	if c.RecordsSince.AsTime().After(since) {
+		a.Note("the oldest available decision records are from %s ago", a.Age(c.RecordsSince))
+	}
+	if len(c.Gaps) > most {
+		a.Note("%d earlier gaps in the records are not shown; see the coverage field of \"ztctl decisions -o json\"", len(c.Gaps)-most)
+	}
+	for _, g := range c.Gaps[max(len(c.Gaps)-most, 0):] {
+		text := fmt.Sprintf("server %s is missing records from between %s and %s ago because %s", g.Server, a.Age(g.From), a.Age(g.Until), cmp.Or(gapCauses[g.Cause], g.Cause))
+		if g.Workload != "" {
+			text = strings.Replace(text, "a workload", g.Workload, 1)
+		}
+		if g.Dropped > 0 {
+			text += fmt.Sprintf(" (%d requests)", g.Dropped)
+		}
+		a.Note("%s", app.Printable(text))
+	}
+}

@@ -1,0 +1,345 @@
+package observecmd
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/cli"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+)
+
+// deniedOptions are the flags of `ztctl denied`.
+type deniedOptions struct {
+	service, caller string
+	since           time.Duration
+	follow, stale   bool
+	passed          bool
+}
+
+func (a runner) newDenied() *cobra.Command {
+	var o deniedOptions
+	cmd := &cobra.Command{
+		Use:   "denied",
+		Short: "Show recently denied requests and how to allow them",
+		Long: `denied shows the requests that proxies denied recently, newest first, collected
+from all servers. Each row shows when and how often the request was denied, the
+caller, the destination, the reason, and a hint on how to allow the request.
+Similar requests are grouped, and "*" replaces the IDs in their paths.
+
+If the caller has no grant for the service, the caller's own proxy denies and
+reports the request. All other denials come from the service's proxy. Reports
+arrive within a few seconds.
+
+A caller outside the mesh appears with its address. The Exceptions that would
+admit such callers are printed below the table. With -o json, the Exception is
+the denial's last hint.
+
+A call to a destination outside the mesh appears with its name or address, its
+port and its protocol. A second table lists the calls that were passed through
+without a grant, because the caller does not set "otherDestinations: refuse".
+With -o json, they are in the list "passed". "ztctl suggest" generates the
+Services and Grants for these destinations.
+
+Use -n to show only requests whose service or caller is in one namespace.
+
+The servers keep a limited number of denied requests in memory and lose them on
+restart.`,
+		Example: `  ztctl denied
+  ztctl denied --service shop/orders --since 10m
+  ztctl denied --caller shop/web --follow
+  ztctl denied -o json | jq '.denied[] | select(.reason == "default")'`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			o.passed = o.passed && (!o.follow || cmd.Flags().Changed("passed"))
+			return a.denied(cmd.Context(), o)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&o.service, "service", "", "show only requests to this `SERVICE`")
+	f.StringVar(&o.caller, "caller", "", "show only requests from this `CALLER`: a workload, a SPIFFE ID or an IP address")
+	f.DurationVar(&o.since, "since", time.Hour, "show only requests that were denied within this duration, such as 10m")
+	f.BoolVarP(&o.follow, "follow", "f", false, "keep showing new requests until you press Ctrl-C")
+	f.BoolVar(&o.passed, "passed", true, "also show the calls that were passed through to other destinations; --follow shows them only if you specify this flag")
+	app.StaleFlag(cmd, &o.stale)
+	return cmd
+}
+
+func (a runner) denied(ctx context.Context, o deniedOptions) error {
+	if o.since <= 0 {
+		return cli.WithHint(fmt.Errorf("--since must be positive, not %s", o.since), "specify how far back to look, such as 10m")
+	}
+	return a.WithClient(func(c *client.Client) error {
+		req, err := a.deniedRequest(ctx, c, o)
+		if err != nil {
+			return err
+		}
+		if o.follow {
+			return a.followDenied(ctx, c, req)
+		}
+		resp, err := app.Call(ctx, a.App, c.ListDenied, req)
+		if err != nil {
+			return err
+		}
+		passed := takePassed(resp)
+		out, err := withPassed(resp, passed)
+		if err != nil {
+			return err
+		}
+		return a.Print(out, func() error { return a.printDenied(resp, passed, c.Context().TrustDomain, o.since) })
+	})
+}
+
+// deniedRequest builds a ListDeniedRequest from the flags, resolving the service and the caller to their full
+// names.
+func (a runner) deniedRequest(ctx context.Context, c *client.Client, o deniedOptions) (*ztv1.ListDeniedRequest, error) {
+	req := &ztv1.ListDeniedRequest{
+		Namespace: a.Settings.Namespace, Caller: o.caller,
+		Since: timestamppb.New(a.Now().Add(-o.since)), Stale: o.stale, Passed: o.passed,
+	}
+	stored := resolve.StoredNames(ctx, a.App, c, o.stale)
+	var err error
+	if req.Service, err = a.resolveService(o.service, stored); err != nil {
+		return nil, err
+	}
+	if address, err := netip.ParseAddr(o.caller); err == nil {
+		req.Caller = address.String()
+	} else if o.caller != "" {
+		if req.Caller, err = resolve.Caller(a.App, o.caller, stored); err != nil {
+			return nil, err
+		}
+	}
+	return req, nil
+}
+
+func (a runner) printDenied(resp *ztv1.ListDeniedResponse, passed []*ztv1.Denial, trustDomain string, since time.Duration) error {
+	a.PrintStaleness(resp.Staleness)
+	var rows [][]string
+	var exceptions []string
+	for _, d := range resp.Denied {
+		if last := len(d.Hints) - 1; last >= 0 && strings.HasPrefix(d.Hints[last], "{") { // a spec document
+			if !slices.Contains(exceptions, d.Hints[last]) {
+				exceptions = append(exceptions, d.Hints[last])
+			}
+			d.Hints = d.Hints[:last]
+		}
+		rows = append(rows, append([]string{a.Age(d.Last)}, deniedRow(d, trustDomain)...))
+	}
+	if len(rows) == 0 {
+		fmt.Fprintf(a.Out, "no proxy has reported a denied request in the last %s\n", app.ShortDuration(since))
+	} else if err := a.PrintTable("AGO COUNT CALLER CALLED REQUEST REASON HINT", rows); err != nil {
+		return err
+	}
+	if err := a.printPassed(passed, trustDomain); err != nil {
+		return err
+	}
+	if len(exceptions) > 0 {
+		fmt.Fprintln(a.Out, "\n# To admit a caller that you recognize, add its Exception to your spec files, or pass it to \"ztctl apply --merge -f -\".")
+	}
+	for _, e := range exceptions {
+		fmt.Fprintf(a.Out, "---\n%s\n", app.Printable(e))
+	}
+	if resp.Dropped > 0 {
+		a.Note("%d older requests were dropped to save memory", resp.Dropped)
+	}
+	a.noteMissingReports(resp)
+	return nil
+}
+
+// noteMissingReports prints a note for each server whose proxy reports are missing from resp.
+func (a runner) noteMissingReports(resp *ztv1.ListDeniedResponse) {
+	a.NoteUnreachable(resp.Unreachable)
+	for _, s := range resp.Outdated {
+		a.Note("server %s runs an older version that does not collect denials from its proxies; upgrade the server", app.Printable(s))
+	}
+}
+
+// deniedRow returns the table cells for a denial, from the COUNT column through the HINT column.
+func deniedRow(d *ztv1.Denial, trustDomain string) []string {
+	called := cmp.Or(d.Service, egressDestination(d.Host, d.Dialed))
+	if d.Port != "" {
+		called += ":" + d.Port
+	}
+	request := "(connection)"
+	if d.Method != "" {
+		request = strings.TrimSpace(d.Method + " " + d.Path)
+	} else if d.Dialed != nil {
+		request = dialText(d.Service, d.Dialed)
+	}
+	reason := d.Reason
+	if d.Detail != "" {
+		reason += " (" + d.Detail + ")"
+	}
+	return []string{strconv.FormatUint(d.Count, 10), resolve.WorkloadName(trustDomain, d.Caller), called, request, reason, strings.Join(d.Hints, "; ")}
+}
+
+const (
+	// followInterval is how often --follow polls for new denials.
+	followInterval = time.Second
+	// followOverlap is the overlap between consecutive queries of "ztctl denied --follow". Each query
+	// requests denials starting this long before the newest denial already received, to allow for clock skew
+	// between servers.
+	followOverlap = time.Minute
+)
+
+// followDenied prints new denials, oldest first, until ctx is done. It keeps polling while the servers are
+// temporarily unavailable.
+func (a runner) followDenied(ctx context.Context, c *client.Client, req *ztv1.ListDeniedRequest) error {
+	printed := map[string]time.Time{} // time of the newest printed denial in each group of similar requests
+	var missing []string              // servers whose reports are missing
+	outage := false
+	for {
+		call, cancel := a.Deadline(ctx)
+		resp, err := c.ListDenied(call, req, client.NoRetry())
+		cancel()
+		switch {
+		case ctx.Err() != nil:
+			return nil // Ctrl-C is the normal way to stop --follow
+		case isTemporary(err):
+			if !outage {
+				a.Note("no server is responding (%s); still trying", app.Printable(status.Convert(err).Message()))
+			}
+			outage = true
+		case err != nil:
+			return a.ExplainError(err)
+		default:
+			outage = false
+			if now := slices.Concat(resp.Unreachable, resp.Outdated); !slices.Equal(missing, now) {
+				missing = now
+				a.noteMissingReports(resp)
+			}
+			if err := a.printNewDenials(resp.Denied, printed, c.Context().TrustDomain); err != nil {
+				return err
+			}
+			if len(resp.Denied) > 0 {
+				if since := resp.Denied[0].Last.AsTime().Add(-followOverlap); since.After(req.Since.AsTime()) {
+					req.Since = timestamppb.New(since)
+				}
+			}
+		}
+		if wait.Sleep(ctx, followInterval) != nil {
+			return nil
+		}
+	}
+}
+
+// isTemporary reports whether a failed call may succeed later.
+func isTemporary(err error) bool {
+	code := status.Code(err)
+	return code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.ResourceExhausted
+}
+
+// printNewDenials prints the denials that have recurred or are new since the previous call, oldest first.
+// Denials are grouped by destination, caller, request and reason. The map parameter holds the time of the
+// last printed denial in each group, and printNewDenials updates the map.
+func (a runner) printNewDenials(denied []*ztv1.Denial, printed map[string]time.Time, trustDomain string) error {
+	for _, d := range slices.Backward(denied) {
+		group := strings.Join([]string{d.Service, d.Port, d.Host, d.Caller, d.Method, d.Path, d.Reason, d.Detail, d.Dialed.String()}, "\x00")
+		last := d.Last.AsTime()
+		if !last.After(printed[group]) {
+			continue
+		}
+		printed[group] = last
+		if a.Settings.Output != "table" {
+			if err := a.Print(d, nil); err != nil {
+				return err
+			}
+			continue
+		}
+		row := append([]string{last.Format(time.RFC3339)}, deniedRow(d, trustDomain)...)
+		if _, err := fmt.Fprintln(a.Out, app.Printable(strings.Join(row, "  "))); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// takePassed removes the calls that were passed through from a response, and returns them.
+func takePassed(resp *ztv1.ListDeniedResponse) (passed []*ztv1.Denial) {
+	resp.Denied = slices.DeleteFunc(resp.Denied, func(d *ztv1.Denial) bool {
+		if d.Passed {
+			passed = append(passed, d)
+		}
+		return d.Passed
+	})
+	return passed
+}
+
+// withPassed returns the structured output of "ztctl denied". The passed calls get a list of their own, so that scripts
+// do not take them for denials.
+func withPassed(resp *ztv1.ListDeniedResponse, passed []*ztv1.Denial) (any, error) {
+	if len(passed) == 0 {
+		return resp, nil
+	}
+	var out, other map[string]json.RawMessage
+	for into, from := range map[*map[string]json.RawMessage]*ztv1.ListDeniedResponse{&out: resp, &other: {Denied: passed}} {
+		raw, err := app.ToJSON(from)
+		if err == nil {
+			err = json.Unmarshal(raw, into)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	out["passed"] = other["denied"]
+	return out, nil
+}
+
+// printPassed prints the section for the calls that were passed through.
+func (a runner) printPassed(passed []*ztv1.Denial, trustDomain string) error {
+	if len(passed) == 0 {
+		return nil
+	}
+	var rows [][]string
+	for _, d := range passed {
+		cells := deniedRow(d, trustDomain)
+		rows = append(rows, slices.Concat([]string{a.Age(d.Last)}, cells[:4], cells[5:])) // all rows have the same reason
+	}
+	fmt.Fprintln(a.Out, "\nThese calls were passed through without a grant. \"otherDestinations: refuse\" would deny them:")
+	return a.PrintTable("AGO COUNT CALLER CALLED REQUEST HINT", rows)
+}
+
+// egressDestination returns the destination of a call that matches no service. The recorded host lacks a default port, and
+// the dialed destination lacks the name if only its address can be added to the spec.
+func egressDestination(host string, dialed *ztv1.DialedDestination) string {
+	if dialed.GetHost() == "" && strings.Trim(host, "[]") != dialed.GetAddress() || dialed == nil {
+		return host
+	}
+	return policy.DialOf(dialed).String()
+}
+
+// dialText describes a call that leaves the mesh and has no recorded HTTP method.
+func dialText(service string, dialed *ztv1.DialedDestination) string {
+	what := strings.ToUpper(dialed.Protocol) + " connection"
+	if dialed.Protocol == policy.UDP {
+		return "(UDP packets)"
+	} else if service != "" {
+		what += " to " + policy.DialOf(dialed).String()
+	}
+	return "(" + what + ")"
+}
+
+// resolveService returns a service's name as namespace/name. It returns an empty name unchanged.
+func (a runner) resolveService(name string, list resolve.NameLister) (string, error) {
+	if name == "" || strings.Contains(name, "/") {
+		return name, nil
+	}
+	namespace, err := resolve.ServiceNamespace(a.App, name, list)
+	return namespace + "/" + name, err
+}
