@@ -28,9 +28,7 @@ const (
 	targetsName  = "out/targets" // ECDS
 	dialedRoutes = "out/dialed"  // RDS
 
-	targetFormat  = "%FILTER_STATE(" + targetKey + ":PLAIN)%"
-	httpTarget    = "http/"
-	noGrantTarget = httpTarget + ReasonNoGrant // has no virtual host of its own, so every request gets a 403
+	targetFormat = "%FILTER_STATE(" + targetKey + ":PLAIN)%"
 )
 
 // peerIdleTimeout is how long a proxy keeps its connection pool for an instance that is no longer called by

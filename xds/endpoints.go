@@ -140,3 +140,13 @@ type Endpoint struct {
 
 // DefaultWeight is the load balancing weight of an instance that does not specify one.
 const DefaultWeight = 100
+
+// Names and keys for the endpoints of pods that have no sidecar. See plainGate.
+const (
+	plainPrefix = "out/plain/" // followed by a protocol, names a listener and its cluster and routes
+
+	// Endpoint metadata and filter state keys. Envoy defines the first two.
+	socketMatchKey = "envoy.transport_socket_match"
+	destinationKey = "envoy.filters.listener.original_dst"
+	permitKey      = "zt.permit"
+)

@@ -22,7 +22,7 @@ const gatewayPortHeader = "x-ztmesh-service"
 // gatewayRequestFilter returns the connection manager that authorizes and forwards the requests for external services.
 func (b *builder) gatewayRequestFilter() *listenerv3.Filter {
 	w := b.c.Workload
-	hcm := b.connectionManager("in_"+EgressGatewayPort,
+	hcm := b.loggedConnectionManager("in_"+EgressGatewayPort,
 		b.httpFilter("envoy.filters.http.health_check", healthResponder()),
 		b.httpFilter(routeFilter, setFilterState(routeStateKey, "%ROUTE_NAME%")),
 		b.httpFilterByECDS(ShadowName(w, EgressGatewayPort), emptyChain()),

@@ -1,7 +1,6 @@
 package xds
 
 import (
-	"strings"
 	"time"
 
 	mutationv3 "github.com/envoyproxy/go-control-plane/envoy/config/common/mutation_rules/v3"
@@ -33,8 +32,7 @@ const (
 const plainStatPrefix = "out_plain"
 
 // connectionManager returns the HTTP connection manager used by both inbound and outbound listeners. Each of
-// its settings for paths, hosts and headers prevents a known way to bypass path-based rules. The statPrefix of an
-// inbound listener starts with "in_".
+// its settings for paths, hosts and headers prevents a known way to bypass path-based rules.
 func (b *builder) connectionManager(statPrefix string, filters ...*hcmv3.HttpFilter) *hcmv3.HttpConnectionManager {
 	hcm := &hcmv3.HttpConnectionManager{
 		CodecType:   hcmv3.HttpConnectionManager_AUTO,
@@ -70,13 +68,9 @@ func (b *builder) connectionManager(statPrefix string, filters ...*hcmv3.HttpFil
 		Http2ProtocolOptions: &corev3.Http2ProtocolOptions{
 			MaxConcurrentStreams: wrapperspb.UInt32(maxStreams),
 		},
-		AccessLog: append(b.accessLog("http"), b.decisionLog()),
 	}
 	b.listenerWindows(hcm, localStreamWindow, localConnectionWindow)
 	passUnchanged(hcm)
-	if statPrefix != plainStatPrefix && statPrefix != sortStatPrefix {
-		b.trace(hcm, strings.HasPrefix(statPrefix, "in_"))
-	}
 	return hcm
 }
 

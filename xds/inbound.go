@@ -121,7 +121,7 @@ func (b *builder) inboundConnectionManager(in *Inbound, gated bool, filters []*h
 // inboundManager returns the message for inboundConnectionManager, without the default host. Add settings that name
 // the workload to inboundConnectionManager instead, because workloads share the result (see sharedInboundManager).
 func (b *builder) inboundManager(in *Inbound, gated bool, filters []*hcmv3.HttpFilter, logs []*accesslogv3.AccessLog) *hcmv3.HttpConnectionManager {
-	hcm := b.connectionManager("in_"+in.Name, append(filters, b.dialHTTPFilters(in)...)...)
+	hcm := b.loggedConnectionManager("in_"+in.Name, append(filters, b.dialHTTPFilters(in)...)...)
 	hcm.AccessLog = append(hcm.AccessLog, logs...)
 	if in.Protocol == HTTP {
 		allowWebSockets(hcm)

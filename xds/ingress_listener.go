@@ -183,7 +183,7 @@ func (b *builder) httpsManager(p PublicPort, certificate string) *hcmv3.HttpConn
 // publicManager returns a connection manager for clients that nobody has authenticated. Like all others, it leaves the
 // path unchanged. The routes match all spellings of a path that the callee treats as equal (see spelling).
 func (b *builder) publicManager(p PublicPort, routes string, filters ...*hcmv3.HttpFilter) *hcmv3.HttpConnectionManager {
-	hcm := b.connectionManager("edge_"+strconv.FormatUint(uint64(p.Port), 10), filters...)
+	hcm := b.loggedConnectionManager("edge_"+strconv.FormatUint(uint64(p.Port), 10), filters...)
 	hcm.RouteSpecifier = routesByRDS(routes)
 	hcm.AccessLog = b.ingressAccessLog()
 	hcm.RequestHeadersTimeout, hcm.MaxRequestHeadersKb = durationpb.New(publicHeadersTimeout), wrapperspb.UInt32(publicHeadersKiB)

@@ -49,13 +49,6 @@ const (
 )
 
 const (
-	// IngressMetadata is the namespace of a gateway's route metadata. Every route that leads to a service has the keys
-	// "service" and "port".
-	IngressMetadata = "zt.edge"
-	// IngressUserKey is the key under which a gateway stores the claims of a verified login token or bearer token, in
-	// the dynamic metadata of jwt_authn. The iss claim identifies the provider.
-	IngressUserKey = "user"
-
 	luaMetadata     = "envoy.filters.http.lua" // also the namespace of the metadata that scripts can read
 	crossSiteHeader = "x-ztmesh-cross-site"    // set by ingress_request.lua
 	gatewayLoginJWT = "_login"                 // cannot be the name of a Provider

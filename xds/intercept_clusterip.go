@@ -11,8 +11,7 @@ import (
 // ClusterIP. Instead, one more filter of dialedListener translates these addresses to targets. The filter runs after the
 // one for peers, so that no instance can take over a ClusterIP by claiming the address.
 const (
-	clusterIPsName  = "pod/services" // ECDS and RDS
-	clusterIPsChain = podOutbound + "/services"
+	clusterIPsName = "pod/services" // ECDS and RDS
 
 	clusterIPTarget = "service/" // selects clusterIPsChain; the name of a KubernetesCall follows
 )

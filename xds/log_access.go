@@ -1,9 +1,12 @@
 package xds
 
 import (
+	"strings"
+
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	streamlogv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/access_loggers/stream/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/protobuf/types/known/structpb"
 )
@@ -118,4 +121,15 @@ func failedRequest() *accesslogv3.AccessLogFilter {
 // flags. It does not match a connection whose client hung up without sending anything.
 func (b *builder) failedConnection() *accesslogv3.AccessLogFilter {
 	return anyFilter(responseFlags(), b.celFilter(`!(connection.termination_details in ['', '`+CutDetailsPrefix+unusedPolicy+`]'])`))
+}
+
+// loggedConnectionManager returns a connectionManager with the access log, the decision log and tracing. The statPrefix
+// of an inbound listener starts with "in_".
+func (b *builder) loggedConnectionManager(statPrefix string, filters ...*hcmv3.HttpFilter) *hcmv3.HttpConnectionManager {
+	hcm := b.connectionManager(statPrefix, filters...)
+	hcm.AccessLog = append(b.accessLog("http"), b.decisionLog())
+	if statPrefix != plainStatPrefix && statPrefix != sortStatPrefix {
+		b.trace(hcm, strings.HasPrefix(statPrefix, "in_"))
+	}
+	return hcm
 }

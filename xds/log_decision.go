@@ -25,7 +25,6 @@ const (
 
 	decisionBuffer = 256 << 10 // maximum unsent bytes; further entries are dropped
 	decisionFlush  = time.Second
-	decisionKey    = "zt_log.decision" // runtime key that overrides the sample percentage; see Runtime
 
 	methodTag    = "method"
 	pathTag      = "path" // without the query

@@ -24,13 +24,6 @@ const (
 
 	// plaintextInterval is how often a proxy reports each active plaintext connection.
 	plaintextInterval = time.Minute
-
-	// plaintextMetadata is the metadata namespace that marks plaintext requests. The value under plaintextKey
-	// is plaintextFirst if the request must be reported, and plaintextAgain otherwise.
-	plaintextMetadata = "zt.plaintext"
-	plaintextKey      = "request"
-	plaintextFirst    = "plaintext"
-	plaintextAgain    = "plaintext again"
 )
 
 // plaintextLog returns an access log that reports the source addresses of plaintext calls to the control

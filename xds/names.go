@@ -115,3 +115,27 @@ func JWKSCluster(provider string) string { return "jwks/" + provider }
 // PeersSecret returns the name of the SDS secret that lists the identities allowed to connect to a
 // server-first port.
 func PeersSecret(port string) string { return "zt/peers/" + port }
+
+// decisionKey is the runtime key that overrides the decision log's sample percentage. See Runtime.
+const decisionKey = "zt_log.decision"
+
+// plaintextMetadata is the metadata namespace that marks plaintext requests. The value under plaintextKey
+// is plaintextFirst if the request must be reported, and plaintextAgain otherwise.
+const (
+	plaintextMetadata = "zt.plaintext"
+	plaintextKey      = "request"
+	plaintextFirst    = "plaintext"
+	plaintextAgain    = "plaintext again"
+)
+
+const (
+	// IngressMetadata is the namespace of a gateway's route metadata. Every route that leads to a service has the keys
+	// "service" and "port".
+	IngressMetadata = "zt.edge"
+	// IngressUserKey is the key under which a gateway stores the claims of a verified login token or bearer token, in
+	// the dynamic metadata of jwt_authn. The iss claim identifies the provider.
+	IngressUserKey = "user"
+)
+
+// tunnelPath is the path of the request that carries a tunnel from an edge gateway to the callee's proxy.
+const tunnelPath = "/.well-known/ztmesh/tunnel"

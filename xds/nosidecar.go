@@ -34,15 +34,7 @@ import (
 // Such a pod does not speak the protocol that proxies use with each other. Its endpoint therefore points to an
 // internal listener of the caller's own proxy, which stands in for the missing sidecar. The listener converts the
 // protocol, terminates connections whose Permit is withdrawn, and dials the address in the endpoint's metadata.
-const (
-	plainPrefix = "out/plain/" // followed by a protocol, names a listener and its cluster and routes
-	plainGate   = "out/plain/gate"
-
-	// Endpoint metadata and filter state keys. Envoy defines the first two.
-	socketMatchKey = "envoy.transport_socket_match"
-	destinationKey = "envoy.filters.listener.original_dst"
-	permitKey      = "zt.permit"
-)
+const plainGate = "out/plain/gate"
 
 // Permit lets some proxies of a workload call the pods of another workload that have no sidecar, on one port.
 type Permit struct {
@@ -193,7 +185,7 @@ func (b *builder) plainProxy(name string, p Protocol) *listenerv3.Filter {
 	meshHeaders := &mutationv3.HeaderMutation{Action: &mutationv3.HeaderMutation_RemoveOnMatch_{RemoveOnMatch: &mutationv3.HeaderMutation_RemoveOnMatch{
 		KeyMatcher: &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Prefix{Prefix: "x-ztmesh-"}},
 	}}}
-	hcm := b.connectionManager("out_plain", b.httpFilter("envoy.filters.http.header_mutation", &headermutationv3.HeaderMutation{
+	hcm := b.loggedConnectionManager("out_plain", b.httpFilter("envoy.filters.http.header_mutation", &headermutationv3.HeaderMutation{
 		Mutations: &headermutationv3.Mutations{RequestMutations: []*mutationv3.HeaderMutation{meshHeaders}},
 	}))
 	if p == HTTP {

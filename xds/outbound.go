@@ -45,7 +45,7 @@ func (b *builder) callsManager(routes string, filters ...*hcmv3.HttpFilter) *hcm
 
 // outboundManager is callsManager with another prefix for its statistics.
 func (b *builder) outboundManager(statPrefix, routes string, filters ...*hcmv3.HttpFilter) *hcmv3.HttpConnectionManager {
-	hcm := b.connectionManager(statPrefix, append(filters, b.sessionFilters()...)...)
+	hcm := b.loggedConnectionManager(statPrefix, append(filters, b.sessionFilters()...)...)
 	// Accept protocol upgrades at the listener level. The routes decide which calls may upgrade.
 	hcm.Http2ProtocolOptions.AllowConnect = true
 	// Raise the stream limit, because a gRPC client uses a single connection and would queue calls that

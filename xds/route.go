@@ -58,3 +58,12 @@ func (c *Config) RouteVirtual(dialed netip.AddrPort, host string, transparent bo
 	}
 	return Routed{To: h.defaultPort()}
 }
+
+// Targets of intercepted connections. See targetsName for how a proxy uses a target.
+const (
+	httpTarget    = "http/"                    // starts every target that selects the HTTP filter chain
+	noGrantTarget = httpTarget + ReasonNoGrant // has no virtual host of its own, so every request gets a 403
+)
+
+// clusterIPsChain is the filter chain for calls to ClusterIPs in a pod that loads ports on demand. See clusterIPsName.
+const clusterIPsChain = podOutbound + "/services"

@@ -25,7 +25,6 @@ import (
 // side. A chunked request has neither problem, because TCP controls its flow and its last chunk marks the half-close.
 const (
 	tunnelProtocol = "ztmesh-tunnel" // the ALPN protocol that selects the callee's filter chain
-	tunnelPath     = "/.well-known/ztmesh/tunnel"
 )
 
 // The headers of a CONNECT request to a gateway and of its response.
