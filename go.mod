@@ -34,7 +34,7 @@ require (
 	github.com/spiffe/go-spiffe/v2 v2.9.0
 	github.com/spiffe/spire-api-sdk v1.15.3
 	github.com/vishvananda/netlink v1.3.1 // the agent uses it to terminate connections
-	github.com/yuin/gopher-lua v1.1.2 // runs xds/form.lua in tests
+	github.com/yuin/gopher-lua v1.1.2 // runs xds/authz_path_normalization.lua in tests
 	go.yaml.in/yaml/v3 v3.0.5 // the successor of the unmaintained gopkg.in/yaml.v3
 	golang.org/x/crypto v0.58.0
 	golang.org/x/net v0.61.0

@@ -1,111 +1,28 @@
 package xds
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"net/netip"
-	"strconv"
 	"strings"
 	"time"
 
 	bootstrapv3 "github.com/envoyproxy/go-control-plane/envoy/config/bootstrap/v3"
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
-	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
 	metricsv3 "github.com/envoyproxy/go-control-plane/envoy/config/metrics/v3"
+	overloadv3 "github.com/envoyproxy/go-control-plane/envoy/config/overload/v3"
 	internallistenerv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/bootstrap/internal_listener/v3"
+	downstreamv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/resource_monitors/downstream_connections/v3"
+	fixedheapv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/resource_monitors/fixed_heap/v3"
 	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
 	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
-	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/structpb"
-	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/ztmesh/ztmesh/identity/names"
 	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
-)
-
-// DefaultMaxConnections is the default limit on a proxy's downstream connections.
-const DefaultMaxConnections = 50_000
-
-// These constants configure a proxy's connections to the control plane. Servers also use them to estimate how
-// long a connecting proxy will wait for its TLS handshake.
-const (
-	// ServerTimeout is the total time that a proxy allows for the TCP and TLS handshakes with a server. It is
-	// longer than the timeout for peers, because a server needs time to accept every connection when the
-	// whole fleet connects at once. A dead server causes this delay only once, because it is ejected after
-	// the first failed attempt (see ejectDeadServers).
-	ServerTimeout = 5 * time.Second
-	// ServerName is the SNI that proxies send when they connect to a server. It is not used for
-	// authentication. The name tells the server that the client is a proxy, which waits for the full
-	// ServerTimeout. A busy server can therefore queue this client's TLS handshake for longer than the
-	// handshakes of other clients, which may time out sooner.
-	ServerName = "proxy.ztmesh"
-	// RetryBase and RetryMax bound the randomized backoff between connection attempts. The first delay is at
-	// most RetryBase, and the upper bound doubles after each attempt until it reaches RetryMax.
-	RetryBase = 250 * time.Millisecond
-	RetryMax  = 3 * time.Second
-)
-
-// BootstrapConfig describes the bootstrap configuration of one proxy. All paths refer to the file system that
-// Envoy sees. This package does not open them.
-type BootstrapConfig struct {
-	TrustDomain string   `yaml:"trustDomain"` // the mesh's trust domain; the control plane's trust domain is this name with the prefix "control."
-	Workload    string   `yaml:"workload"`    // for example "shop/web"; used as node.cluster, which is only informational
-	Instance    Instance `yaml:"instance"`
-	AdminSocket string   `yaml:"adminSocket"` // path of Envoy's admin Unix socket, created with mode 0600
-
-	// AgentSocket and RelaySocket are the paths of the agent's Unix sockets. They are used when
-	// Instance.Secrets is FromAgent. AgentSocket serves SVIDSecret over delta SDS. RelaySocket accepts
-	// plaintext connections and forwards all RPCs to a server.
-	AgentSocket string `yaml:"agentSocket"`
-	RelaySocket string `yaml:"relaySocket"`
-
-	// TerminateSocket is the path of a Unix socket on which Envoy accepts requests to reset its connections (see
-	// TerminateLine and TerminateStalled). Envoy creates the socket with mode 0600. The path may be empty, and must be
-	// empty unless Envoy runs on Linux.
-	TerminateSocket string `yaml:"terminateSocket,omitempty"`
-
-	// PortalSocket is the path of the Unix socket on which the agent of a gateway serves the login pages over HTTP/1.1.
-	// A gateway needs it if Instance.ServesEdge is true. Other proxies do not use it.
-	PortalSocket string `yaml:"portalSocket,omitempty"`
-
-	// Servers lists the node address ("host:port") of every server. It is used when Instance.Secrets is
-	// FromADS. The proxy prefers the first NearServers entries as long as at least one of those servers
-	// responds.
-	Servers     []string `yaml:"servers"`
-	NearServers int      `yaml:"near"`
-	// NodeDir is the directory that contains NodeFile and ControlBundleFile. It is used when Instance.Secrets
-	// is FromADS. Use File to render both files. Envoy watches the directory, so update a file by renaming
-	// its replacement into the directory.
-	NodeDir string `yaml:"nodeDir"`
-
-	// SPIRESocket is the path of the SPIRE agent's Unix socket, or empty if the host has no SPIRE agent.
-	SPIRESocket string `yaml:"spireSocket"`
-
-	// If BindAddress is true, the proxy connects to the control plane and to peers from the instance's
-	// address. Servers and peers then see the correct source address even if the host has several addresses.
-	BindAddress bool `yaml:"bindAddress"`
-	// PublicRoots is the path of a PEM file of root certificates. The proxy uses these roots for any external
-	// server that has no CA of its own configured. If the path is empty, Envoy rejects the clusters of such
-	// servers.
-	PublicRoots string `yaml:"publicRoots"`
-	// MaxConnections limits downstream connections; 0 means DefaultMaxConnections.
-	MaxConnections int64 `yaml:"maxConnections"`
-	// MaxHeap limits Envoy's heap, in bytes; 0 means no limit. As the heap nears the limit, Envoy resets the streams that
-	// buffer the most data, and finally rejects new connections and requests.
-	MaxHeap uint64 `yaml:"maxHeap,omitempty"`
-	// FlushInterval replaces the constant FlushInterval if it is positive. It is meant for tests.
-	FlushInterval time.Duration `yaml:"flushInterval,omitempty"`
-	// If FlushOnAdmin is true, the proxy has no flush timer. It sends its traffic counts whenever a client of the admin
-	// interface reads statistics, which the agent must then do every FlushInterval.
-	FlushOnAdmin bool `yaml:"flushOnAdmin,omitempty"`
-}
-
-// Names of the files in BootstrapConfig.NodeDir.
-const (
-	NodeFile          = "node.json"
-	ControlBundleFile = "control-bundle.json"
 )
 
 // Validate returns an error that lists every missing, invalid or conflicting setting.
@@ -253,15 +170,6 @@ func (c *BootstrapConfig) bindPeers() *bootstrapv3.ClusterManager {
 	}}
 }
 
-// anySourceAddress returns a bind configuration that lets the kernel choose the source address. Only clusters
-// of mesh peers connect from the instance's address. All other clusters use this configuration, because their
-// destinations may be unreachable from that address. For example, an application on loopback accepts
-// connections only from loopback, and the route to an external host may require a different source address.
-func anySourceAddress() *corev3.BindConfig { return &corev3.BindConfig{} }
-
-// nodeMetadata is the key of the node metadata that contains Features.
-const nodeMetadata = "ztmesh"
-
 // byKey maps each node metadata key to the corresponding field of f.
 func (f *Features) byKey() map[string]*bool {
 	return map[string]*bool{
@@ -295,106 +203,6 @@ func FeaturesOf(n *corev3.Node) Features {
 		*on = fields[key].GetBoolValue()
 	}
 	return f
-}
-
-// expressionLimit is the runtime key that limits the compiled size of regular expressions in Envoy. Envoy's
-// default allows expressions of only about 90 characters.
-const (
-	expressionLimit = "re2.max_program_size.error_level"
-	maxExpression   = 1 << 16
-)
-
-// xdsCluster returns the cluster that contains all control plane servers. HTTP/2 pings detect a dead server
-// within 3 s. Each server must present a SPIFFE ID that starts with spiffe://control.<trust domain>/server/.
-func (b *builder) xdsCluster(c *BootstrapConfig) *clusterv3.Cluster {
-	var addresses []*corev3.Address
-	discovery := clusterv3.Cluster_STATIC
-	for _, s := range c.Servers {
-		host, port, _ := splitServer(s) // already checked by Validate
-		if !isAddr(host) {
-			discovery = clusterv3.Cluster_STRICT_DNS
-		}
-		addresses = append(addresses, socketAddress(host, port))
-	}
-	out := staticCluster(XDSCluster, addresses...)
-	out.ConnectTimeout = durationpb.New(ServerTimeout)
-	if len(addresses) > 1 || discovery == clusterv3.Cluster_STRICT_DNS {
-		ejectDeadServers(out)
-	}
-	if c.NearServers > 0 && c.NearServers < len(addresses) {
-		preferFirst(out, c.NearServers)
-	}
-	out.ClusterDiscoveryType = &clusterv3.Cluster_Type{Type: discovery}
-	out.DnsLookupFamily = c.dnsFamily()
-	out.TypedExtensionProtocolOptions = b.httpOptions(http2(&corev3.KeepaliveSettings{
-		Interval: durationpb.New(2 * time.Second),
-		Timeout:  durationpb.New(time.Second),
-	}))
-	if c.BindAddress {
-		out.UpstreamBindConfig = &corev3.BindConfig{SourceAddress: socketAddress(c.Instance.Address, 0).GetSocketAddress()}
-	}
-	tls := upstreamTLS(
-		sdsSecret(NodeSecret, c.fileSource(NodeFile)),
-		sdsSecret(ControlBundleSecret, c.fileSource(ControlBundleFile)),
-		&typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Prefix{
-			Prefix: "spiffe://control." + c.TrustDomain + "/server/",
-		}},
-	)
-	tls.Sni = ServerName
-	out.TransportSocket = b.tlsSocket(tls)
-	return out
-}
-
-// dnsFamily returns the IP families to use when resolving a server name. A proxy with a fixed source address
-// can reach only servers in that address's family. Any other proxy tries both IPv4 and IPv6, because one
-// family may not work.
-func (c *BootstrapConfig) dnsFamily() clusterv3.Cluster_DnsLookupFamily {
-	switch {
-	case !c.BindAddress:
-		return clusterv3.Cluster_ALL
-	case strings.Contains(c.Instance.Address, ":"):
-		return clusterv3.Cluster_V6_ONLY
-	}
-	return clusterv3.Cluster_V4_ONLY
-}
-
-// ejectDeadServers configures Envoy to eject a server temporarily in any of these cases:
-//   - The server is unreachable.
-//   - The connection to the server breaks.
-//   - The server stops responding to pings.
-//   - The server reports twice in a row that it is unavailable.
-//
-// Servers have no other health checks. If every server is ejected, Envoy tries all of them.
-func ejectDeadServers(c *clusterv3.Cluster) {
-	o := outlierDetection()
-	o.ConsecutiveLocalOriginFailure, o.ConsecutiveGatewayFailure = wrapperspb.UInt32(1), wrapperspb.UInt32(2)
-	o.MaxEjectionPercent = wrapperspb.UInt32(100)
-	c.OutlierDetection = o
-	// Lower the panic threshold to 1%, so that Envoy uses ejected servers only if all servers are ejected.
-	// With the default threshold, Envoy would use them again once half of the servers are ejected.
-	c.CommonLbConfig = &clusterv3.Cluster_CommonLbConfig{HealthyPanicThreshold: &typev3.Percent{Value: 1}}
-}
-
-// preferFirst makes Envoy prefer the first n endpoints of a cluster. It moves the remaining endpoints to a
-// lower priority, which Envoy uses only when all preferred endpoints are ejected.
-func preferFirst(c *clusterv3.Cluster, n int) {
-	near := c.LoadAssignment.Endpoints[0]
-	far := &endpointv3.LocalityLbEndpoints{Priority: 1, LbEndpoints: near.LbEndpoints[n:]}
-	near.LbEndpoints = near.LbEndpoints[:n]
-	c.LoadAssignment.Endpoints = append(c.LoadAssignment.Endpoints, far)
-}
-
-// fileSource returns a config source that reads a file in NodeDir. The secrets that protect the ADS stream
-// come from files, because they cannot be delivered over that stream.
-func (c *BootstrapConfig) fileSource(file string) *corev3.ConfigSource {
-	dir := strings.TrimSuffix(c.NodeDir, "/")
-	return &corev3.ConfigSource{
-		ConfigSourceSpecifier: &corev3.ConfigSource_PathConfigSource{PathConfigSource: &corev3.PathConfigSource{
-			Path:             dir + "/" + file,
-			WatchedDirectory: &corev3.WatchedDirectory{Path: dir},
-		}},
-		ResourceApiVersion: corev3.ApiVersion_V3,
-	}
 }
 
 func (c *BootstrapConfig) publicRoots() []*tlsv3.Secret {
@@ -436,15 +244,52 @@ func statsConfig() *metricsv3.StatsConfig {
 	}}
 }
 
-// splitServer parses "host:port", where the host is an IP address or a DNS name.
-func splitServer(s string) (host string, port uint32, err error) {
-	if ap, err := netip.ParseAddrPort(s); err == nil && ap.Port() > 0 {
-		return ap.Addr().String(), uint32(ap.Port()), nil
+const (
+	connectionMonitor = "envoy.resource_monitors.global_downstream_max_connections"
+	heapMonitor       = "envoy.resource_monitors.fixed_heap"
+
+	// ConnectionPressure is the Envoy gauge with the percentage of BootstrapConfig.MaxConnections that is in use.
+	ConnectionPressure = "overload." + connectionMonitor + ".pressure"
+
+	// smallestTracked is the binary logarithm of the fewest buffered bytes for which Envoy may reset a stream. Envoy sorts
+	// streams into eight classes, so the first streams to be reset are those that hold at least 4 MiB.
+	smallestTracked = 15
+)
+
+// overloadManager limits the total number of connections across all listeners.
+func (b *builder) overloadManager(limit int64) *overloadv3.OverloadManager {
+	return &overloadv3.OverloadManager{ResourceMonitors: []*overloadv3.ResourceMonitor{
+		b.resourceMonitor(connectionMonitor, &downstreamv3.DownstreamConnectionsConfig{MaxActiveDownstreamConnections: cmp.Or(limit, DefaultMaxConnections)}),
+	}}
+}
+
+// limitHeap adds the overload actions for BootstrapConfig.MaxHeap.
+func (b *builder) limitHeap(bs *bootstrapv3.Bootstrap, limit uint64) {
+	if limit == 0 {
+		return
 	}
-	host, p, ok := strings.Cut(s, ":")
-	n, perr := strconv.ParseUint(p, 10, 16)
-	if !ok || perr != nil || n == 0 || !names.Host(host) {
-		return "", 0, fmt.Errorf("%q must have the form host:port", s)
+	// By default, Envoy also counts the allocator's caches and fragments. They do not shrink while Envoy rejects all work,
+	// so it might never recover.
+	bs.LayeredRuntime.Layers[0].GetStaticLayer().Fields["envoy.reloadable_features.fixed_heap_use_allocated"] = structpb.NewBoolValue(true)
+	m := bs.OverloadManager
+	m.ResourceMonitors = append(m.ResourceMonitors, b.resourceMonitor(heapMonitor, &fixedheapv3.FixedHeapConfig{MaxHeapSizeBytes: limit}))
+	// The heap must not outgrow a class of streams by much between two measurements.
+	m.RefreshInterval = durationpb.New(min(heaplimit.TimeToFill(limit/8), time.Second))
+	m.BufferFactoryConfig = &overloadv3.BufferFactoryConfig{MinimumAccountToTrackPowerOfTwo: smallestTracked}
+	// Envoy resets streams only when the value of the trigger changes, so the trigger must not saturate below the limit.
+	growing := []*overloadv3.Trigger{{Name: heapMonitor, TriggerOneof: &overloadv3.Trigger_Scaled{
+		Scaled: &overloadv3.ScaledTrigger{ScalingThreshold: heaplimit.ResetStreams, SaturationThreshold: 1},
+	}}}
+	full := []*overloadv3.Trigger{{Name: heapMonitor, TriggerOneof: &overloadv3.Trigger_Threshold{
+		Threshold: &overloadv3.ThresholdTrigger{Value: heaplimit.RejectWork},
+	}}}
+	m.Actions = []*overloadv3.OverloadAction{
+		{Name: "envoy.overload_actions.reset_high_memory_stream", Triggers: growing},
+		{Name: "envoy.overload_actions.stop_accepting_requests", Triggers: full},
+		{Name: "envoy.overload_actions.reject_incoming_connections", Triggers: full},
 	}
-	return host, uint32(n), nil
+}
+
+func (b *builder) resourceMonitor(name string, config proto.Message) *overloadv3.ResourceMonitor {
+	return &overloadv3.ResourceMonitor{Name: name, ConfigType: &overloadv3.ResourceMonitor_TypedConfig{TypedConfig: b.any(config)}}
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // TestExcept covers the cases that the decision scripts miss: Except entries in rules that are grouped by
-// path, a "*" at the maximum depth, and paths that are too long for form.lua to decode.
+// path, a "*" at the maximum depth, and paths that are too long for authz_path_normalization.lua to decode.
 func TestExcept(t *testing.T) {
 	const deep = "/1/2/3/4/5/6/7/8/9/10/11/12/13/14/"
 	grouped := xds.Rule{Grant: "shop/grouped", Callers: byWeb(), Methods: []string{"PUT"}}

@@ -1,5 +1,5 @@
 // Package jwtscan finds the JWTs that an application could read from an Authorization header. It verifies nothing, so
-// its results may only deny a request. Proxies do the same in xds/rbac_block.lua.
+// its results may only deny a request. Proxies do the same in xds/authz_block.lua.
 package jwtscan
 
 import (

@@ -112,8 +112,11 @@ func (c *check) build(dir string) ([]mutant, error) {
 			return nil, err
 		}
 		m := &mutator{source: s, mutants: mutants, edits: map[string][]insertion{}, names: map[string]int{}, seen: map[ast.Expr]bool{}}
-		for _, name := range mutatedFiles()[pkg] {
-			m.mutate(name)
+		for _, file := range mutatedFiles()[pkg] {
+			if err := m.mutate(file); err != nil {
+				return nil, err
+			}
+			name := file.name
 			if err := put(filepath.Join(c.root, pkg, name), write(s.content[name], m.edits[name])); err != nil {
 				return nil, err
 			}

@@ -18,7 +18,7 @@
 // reason. The command fails if an entry in that file matches no mutant, or if the tests catch a listed
 // mutant.
 //
-// Code that has no effect on decisions is not mutated. The files mutate.go and runtime.go list that code.
+// Code that has no effect on decisions is not mutated. The files source.go, mutate.go and runtime.go list that code.
 package main
 
 import (

@@ -14,7 +14,7 @@ import (
 // the same when other code is edited.
 type mutant struct {
 	number int
-	name   string // "xds/rbac_tree.go paths: never: p.Value == \"/\""
+	name   string // "xds/authz_rbac_tree.go paths: never: p.Value == \"/\""
 	line   string
 }
 
@@ -45,9 +45,14 @@ func (m *mutator) wrap(n ast.Node, what, before, after string) {
 		insertion{to, from, to, false, number, after})
 }
 
-// mutate adds the mutants of every function in a file.
-func (m *mutator) mutate(name string) {
+// mutate adds the mutants of the selected functions in a file. It returns an error if the selection is out of date.
+func (m *mutator) mutate(file mutatedFile) error {
+	name := file.name
+	if m.files[name] == nil {
+		return fmt.Errorf("%s has no file %s; update mutatedFiles", m.dir, name)
+	}
 	m.file = name
+	missing := slices.Concat(file.only, file.except)
 	for _, d := range m.files[name].Decls {
 		f, ok := d.(*ast.FuncDecl)
 		if !ok || f.Body == nil {
@@ -61,11 +66,16 @@ func (m *mutator) mutate(name string) {
 			}
 			m.function = recv + "." + m.function
 		}
-		if whySkipped(m.function) != "" {
+		missing = slices.DeleteFunc(missing, func(listed string) bool { return listed == m.function })
+		if !file.selects(m.function) || whySkipped(m.function) != "" {
 			continue
 		}
 		ast.Inspect(f.Body, m.node)
 	}
+	if len(missing) > 0 {
+		return fmt.Errorf("%s/%s does not declare %s; update mutatedFiles", m.dir, name, strings.Join(missing, ", "))
+	}
+	return nil
 }
 
 func (m *mutator) node(n ast.Node) bool {
@@ -166,7 +176,7 @@ func (m *mutator) statements(list []ast.Stmt) {
 				continue
 			}
 		case *ast.AssignStmt:
-			if s.Tok == token.DEFINE || m.file == "canonical.go" || strings.HasPrefix(m.text(m.file, s.Lhs[0]), "b.errs") || m.isRoom(s.Rhs[0]) {
+			if s.Tok == token.DEFINE || m.file == "config_canonical.go" || strings.HasPrefix(m.text(m.file, s.Lhs[0]), "b.errs") || m.isRoom(s.Rhs[0]) {
 				continue
 			}
 		case *ast.IncDecStmt:

@@ -19,13 +19,66 @@ import (
 
 const module = "github.com/ztmesh/ztmesh/"
 
+// mutatedFile selects the functions to mutate in one file. If both lists are empty, it selects all functions. A method
+// is listed as Type.method.
+type mutatedFile struct {
+	name         string
+	only, except []string
+}
+
+// selects reports whether the function is mutated.
+func (f mutatedFile) selects(function string) bool {
+	return (f.only == nil || slices.Contains(f.only, function)) && !slices.Contains(f.except, function)
+}
+
 // mutatedFiles returns the files that compile a spec to Envoy's configuration.
-func mutatedFiles() map[string][]string {
-	return map[string][]string{
-		"controlplane/compile": {"compile.go", "outbound.go", "rules.go"},
+func mutatedFiles() map[string][]mutatedFile {
+	return map[string][]mutatedFile{
+		"controlplane/compile": {{name: "compile.go"}, {name: "outbound.go"}, {name: "rules.go"}},
 		"xds": {
-			"rbac_http.go", "rbac_tree.go", "rbac_matcher.go", "rbac_leaf.go", "rbac_group.go", "rbac_block.go", "rbac_tcp.go", "rbac_segments.go",
-			"rbac_inputs.go", "rbac_chain.go", "rbac_cel.go", "canonical.go", "rbac_gate.go", "jwt.go", "inbound.go", "egress.go", "plaintext.go",
+			{name: "authz_block.go"},
+			{name: "authz_gate.go", except: []string{"builder.addGate", "builder.withGateEntries"}},
+			{name: "authz_jwt.go", except: []string{
+				"LoggedClaim", "Provider.subjectFormat", "builder.issuerInput", "builder.subjectFilters",
+				"loggedPayloads",
+			}},
+			{name: "authz_rbac_conditions.go", except: []string{"builder.isPreflight", "builder.preflightFilter"}},
+			{name: "authz_rbac_http.go", except: []string{"decisionID", "identifyDenial"}},
+			{name: "authz_rbac_paths.go", except: []string{
+				"exceptSegments", "lowering.atOrBelow", "lowering.exceptPredicates", "lowering.excepted",
+			}},
+			{name: "authz_rbac_tcp.go"},
+			{name: "authz_rbac_tree.go", except: []string{
+				"Rule.oversized", "builder.sharedFormChecks", "encodedMatch", "lowering.callers",
+				"lowering.encodedPathsOf", "lowering.oversizedRules", "lowering.pathsOf",
+			}},
+			{name: "config_canonical.go", except: []string{
+				"Destination.equal", "Gateway.canonical", "GatewayIngress.canonical", "KubernetesCall.equal",
+				"SiteRule.canonical", "canonicalEntrances", "equalDestinations", "equalEach", "equalKubernetes",
+			}},
+			{name: "config_names.go", only: []string{"GateKey", "GateKeys", "domainPrefix", "namespacesPrefix", "payloadKey"}},
+			{name: "config_validate_rules.go", only: []string{"metadataExpr", "parseCEL", "useNormalized", "wholeNumber"}},
+			{name: "egress_rbac.go", except: []string{"builder.addSharedEgressPolicies", "builder.ifAccepted"}},
+			{name: "envoy_filters.go", only: []string{
+				"builder.addExtension", "builder.extensionByECDS", "builder.filterConfig", "builder.httpFilterByECDS",
+				"builder.networkFilterByECDS", "denyAllNetwork", "filterChain",
+			}},
+			{name: "envoy_health_check.go", only: []string{"builder.healthFilter", "healthResponder"}},
+			{name: "envoy_listener.go", only: []string{"newListener"}},
+			{name: "envoy_matcher.go", except: []string{
+				"builder.eachAction", "builder.flattenBelow", "builder.withinDepth", "depthOf", "eachBranch",
+			}},
+			{name: "envoy_routes.go", only: []string{"everyPath"}},
+			{name: "inbound_listener.go", except: []string{
+				"builder.closeUnused", "builder.inboundTCPFilters", "builder.servePerConnection",
+				"builder.sharedInboundManager",
+			}},
+			{name: "inbound_nonmesh.go", only: []string{
+				"Inbound.blockedForAll", "Plaintext.conditions", "builder.addTLSInspector", "builder.exceptionMatcher",
+				"builder.exceptionPolicies", "builder.exceptions", "builder.plaintextBlocks", "builder.plaintextChain",
+				"sourcePrincipals",
+			}},
+			{name: "runtime.go", only: []string{"Runtime"}},
 		},
 	}
 }

@@ -1,0 +1,487 @@
+package xds
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	matcherv3 "github.com/cncf/xds/go/xds/type/matcher/v3"
+	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
+	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
+	httpsetstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/set_filter_state/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	networkinputv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/common_inputs/network/v3"
+	"google.golang.org/protobuf/proto"
+)
+
+// Names of policy actions, which appear in logs and responses. The prefixes "grant:" and "block:" are
+// followed by the name of the grant or Block.
+const (
+	ActionDefault = "default-deny" // no rule matched
+	ActionForm    = "form"         // the request is malformed or ambiguous
+	ActionToken   = "token"        // the JWT was issued to a different client, gateway or host
+
+	// ActionIntercepts is the name of the RBAC action that denies plaintext calls from the address of an
+	// instance that intercepts its outbound traffic. Applications on such an instance call services through
+	// their own proxy, so a plaintext call from its address means that a process is bypassing that proxy.
+	ActionIntercepts = "intercepts"
+
+	actionNoBlock = "no-block"
+	actionGrant   = "grant:"
+	actionBlock   = "block:"
+	actionGate    = "gate"
+)
+
+// RBACStatPrefix is the prefix for counters and metadata keys. The policy filter and the shadow filter both
+// use it, as in "zt_enforced_effective_policy_id" and "zt_shadow_effective_policy_id".
+const RBACStatPrefix = "zt_"
+
+// authorityExpr matches a Host header that contains a single host with an optional port. The policy requires
+// this form because route matching treats everything after the last colon as the port and ignores it. An
+// attacker could otherwise hide a second host in the ignored part, and the application might act on that
+// host. The expression also forbids "," and "@", because either character can introduce a second host. A ","
+// joins two headers, and an "@" separates user information from a host. A host may contain colons only if
+// it is an IPv6 address in brackets.
+const authorityExpr = `(?:[^:,@]*|\[[0-9a-fA-F:.]+\])(?::[0-9]*)?`
+
+// policy returns the filter that enforces the rules of an HTTP port.
+func (b *builder) policy(in *Inbound) proto.Message {
+	n := requestInputs(in.Rules)
+	// A header that a rule reads must be protected by the same resource, so that both take effect together.
+	if !b.removesLookalikesEarly() || slices.ContainsFunc(in.Rules, func(r Rule) bool { return r.Headers != nil || r.CEL != "" }) {
+		n = n.withHeaders(in.ProtectedHeaders)
+	}
+	return b.policyChain(n, &httprbacv3.RBAC{Matcher: b.requestMatcher(in, in.Rules), RulesStatPrefix: RBACStatPrefix})
+}
+
+// The shadow method returns the filter that evaluates a port's shadow rules. The filter is a separate ECDS
+// resource, so an error in the shadow rules cannot affect enforcement.
+func (b *builder) shadow(in *Inbound) proto.Message {
+	if in.Shadow == nil {
+		return emptyChain()
+	}
+	return b.policyChain(requestInputs(in.Shadow.Rules), &httprbacv3.RBAC{
+		ShadowMatcher:         b.requestMatcher(in, in.Shadow.Rules),
+		ShadowRulesStatPrefix: RBACStatPrefix,
+	})
+}
+
+// requestMatcher returns a matcher that checks that a request is well-formed and then applies the rules.
+// Upgrade requests are matched against their own rules:
+//
+//	malformed           → DENY form
+//	upgrade: websocket  → rules with Upgrades, then default-deny
+//	upgrade: other      → DENY form
+//	                    → rules without Upgrades, then default-deny
+func (b *builder) requestMatcher(in *Inbound, rules []Rule) *matcherv3.Matcher {
+	var plain, upgrades []Rule
+	for _, r := range rules {
+		if r.Upgrades == nil {
+			plain = append(plain, r)
+		} else {
+			upgrades = append(upgrades, r)
+		}
+	}
+	var m *matcherv3.Matcher
+	if len(in.Upgrades) > 0 {
+		m = b.formChecks(comparePaths(rules), in.EncodedSlashes, b.inboundRules(in, upgrades))
+	} else {
+		m = b.sharedFormChecks(comparePaths(rules), in.EncodedSlashes)
+	}
+	m.OnNoMatch = b.inboundRules(in, plain)
+	return m
+}
+
+// formChecks returns a matcher that denies malformed requests and upgrades, and has no fallback. If the last parameter
+// is not nil, it decides WebSocket upgrades.
+func (b *builder) formChecks(comparesPaths, slashes bool, webSockets *onMatch) *matcherv3.Matcher {
+	form := b.action(ActionForm, rbacv3.RBAC_DENY)
+	validPath := b.hasStoredPath()
+	if !comparesPaths { // see requestInputs
+		validPath = anyOf(b.hasNormalPath(), validPath)
+	}
+	fields := []*fieldMatch{{Predicate: b.malformedWith(validPath, slashes), OnMatch: form}}
+	if webSockets != nil {
+		fields = append(fields, &fieldMatch{
+			Predicate: b.matches(b.headerInput("upgrade"), ignoringCase(equals("websocket"))),
+			OnMatch:   webSockets,
+		})
+	}
+	fields = append(fields, &fieldMatch{Predicate: b.matches(b.headerInput("upgrade"), fullMatch(".+")), OnMatch: form})
+	return matcherList(nil, fields...)
+}
+
+// inboundRules compiles the rules of a port into a matcher. If a path contains encoded slashes, a rule must
+// match both the encoded and the decoded path, because only some applications decode those slashes.
+func (b *builder) inboundRules(in *Inbound, rules []Rule) *onMatch {
+	return b.separateGateways(in, rules, func(rules []Rule) *onMatch {
+		next := b.lower(rules)
+		if !in.EncodedSlashes {
+			return next
+		}
+		return b.matchBothForms(rules, next, func(l *lowering, r *Rule) *onMatch {
+			t := newCallerTree[pathTree](b)
+			t.add(r.Callers, func(p *pathTree) { p.add(r) })
+			return callerMatcher(b, t, l.paths, nil)
+		})
+	})
+}
+
+// matchBothForms returns a matcher that authorizes requests whose paths contain encoded slashes. Such a
+// request is allowed only if a single rule matches its path both before and after the slashes are decoded.
+// Requests without encoded slashes fall through to the matcher in the next parameter.
+//
+// The lowerRule parameter is a function that compiles one rule into a matcher for the undecoded path.
+func (b *builder) matchBothForms(rules []Rule, next *onMatch, lowerRule func(*lowering, *Rule) *onMatch) *onMatch {
+	if !slices.ContainsFunc(rules, func(r Rule) bool { return r.Paths != nil }) {
+		return next
+	}
+	var lowered []*fieldMatch
+	hasSlashes := b.matches(b.filterStateInput(decodedPathStateKey), beginsWith("/"))
+	for i := range rules {
+		r := &rules[i]
+		asSent, decoded := newLowering(b), newLowering(b)
+		decoded.pathKey = decodedPathStateKey
+		t := &pathTree{}
+		t.add(r.onlyPaths())
+		asSent.actions[r.Grant] = decoded.paths(t)
+		lowered = append(lowered, &fieldMatch{Predicate: hasSlashes, OnMatch: lowerRule(asSent, r)})
+	}
+	return asOnMatch(matcherList(next, &fieldMatch{Predicate: hasSlashes, OnMatch: asOnMatch(matcherList(b.action(ActionDefault, rbacv3.RBAC_DENY), lowered...))}))
+}
+
+// onlyPaths returns a copy of r that keeps only the paths and the fields needed to match them.
+func (r *Rule) onlyPaths() *Rule {
+	out := &Rule{Grant: r.Grant, Paths: r.Paths, PathClaims: r.PathClaims}
+	if r.PathClaims != nil {
+		out.Users = &Users{Provider: r.Users.Provider}
+	}
+	return out
+}
+
+// The malformed method returns a predicate that matches malformed requests. These requests are denied before
+// any rule is evaluated. A request with an ambiguous path counts as malformed; authz_path_normalization.lua marks it by storing
+// an empty path.
+func (b *builder) malformed(slashes bool) *predicate {
+	return b.malformedWith(b.hasStoredPath(), slashes)
+}
+
+// malformedWith is like malformed, but takes the predicate that recognizes an unambiguous path.
+func (b *builder) malformedWith(validPath *predicate, slashes bool) *predicate {
+	predicates := []*predicate{
+		not(validPath),
+		not(b.matches(b.headerInput(":authority"), fullMatch(authorityExpr))),
+		b.matches(b.headerInput(":method"), ignoringCase(equals("CONNECT"))),
+		b.matches(b.headerInput(":method"), ignoringCase(equals("TRACE"))),
+	}
+	if !slashes {
+		predicates = append(predicates, b.matches(b.filterStateInput(decodedPathStateKey), beginsWith("/")))
+	}
+	return anyOf(predicates...)
+}
+
+// denyAllHTTP returns the default configuration of a policy filter. It denies all requests, because its
+// action is ALLOW and it has no policies.
+func denyAllHTTP() *httprbacv3.RBAC {
+	return &httprbacv3.RBAC{Rules: &rbacv3.RBAC{Action: rbacv3.RBAC_ALLOW}, RulesStatPrefix: RBACStatPrefix}
+}
+
+// policyChain combines a policy filter with the filters that prepare the policy's inputs. All of these
+// filters form a single resource, so Envoy always updates them together.
+func (b *builder) policyChain(n inputs, rbac *httprbacv3.RBAC) proto.Message {
+	var filters []*corev3.TypedExtensionConfig
+	if len(n.claims) > 0 {
+		filters = append(filters, b.filterConfig("state", n.claimFilter()))
+	}
+	if n.path {
+		filters = append(filters, b.sharedPathFilters(n)...)
+	}
+	if n.preflight {
+		filters = append(filters, b.preflightFilter())
+	}
+	if len(n.headers) > 0 {
+		filters = append(filters, b.filterConfig("headers", b.sharedMessage("lookalikes", strings.Join(n.headers, "\n"), func(*builder) proto.Message {
+			return removeLookalikeHeaders(n.headers)
+		})))
+	}
+	filters = append(filters, b.routeHeaderFilters(n.routeHeaders)...)
+	return filterChain(append(filters, b.filterConfig("rbac", rbac))...)
+}
+
+// tokenChain returns the filters that strip claim headers from a request and then verify its JWT.
+// Verification may set those headers again from the verified claims.
+func (b *builder) tokenChain(in *Inbound) proto.Message {
+	var protected []string
+	if b.removesLookalikesEarly() {
+		protected = in.ProtectedHeaders
+	}
+	filters := []*corev3.TypedExtensionConfig{b.filterConfig("reserved", b.sharedMessage("user headers", strings.Join(protected, "\n"), func(*builder) proto.Message {
+		return removeUserHeaders(protected)
+	}))}
+	if len(b.c.StripHeaders) > 0 {
+		filters = append(filters, b.filterConfig("strip", b.removeClaimHeaders()))
+	}
+	return filterChain(slices.Concat(filters, b.tokenFilters(in), b.userHeaderFilters(in))...)
+}
+
+// removesLookalikesEarly reports whether tokenChain removes the lookalikes of a port's protected headers, which saves a
+// second pass over the headers in the policy. Proxies of earlier releases keep both passes, because Envoy could run the
+// new policy with the old tokenChain for a moment when the servers are upgraded.
+func (b *builder) removesLookalikesEarly() bool { return b.host.CountsTraffic }
+
+// tokenFilters returns the filters that verify a bearer token or a login token.
+func (b *builder) tokenFilters(in *Inbound) []*corev3.TypedExtensionConfig {
+	if len(b.c.Providers)+len(in.Entrances) == 0 {
+		return nil
+	}
+	jwt := b.jwtFilter()
+	var filters []*corev3.TypedExtensionConfig
+	if len(in.Entrances) > 0 {
+		b.verifyLogins(jwt, in)
+		filters = append(filters, b.filterConfig("repeated", b.invalidateRepeatedLogins()))
+	}
+	filters = append(filters, b.filterConfig("jwt", jwt))
+	if others := b.denyUnfitTokens(); others != nil {
+		filters = append(filters, b.filterConfig("client", others))
+	}
+	return append(filters, b.loginFilters(in)...)
+}
+
+// denyAllChain returns a filter that denies all requests. Policy filters use it as their default while their
+// ECDS resource is missing.
+func (b *builder) denyAllChain() proto.Message {
+	return b.sharedMessage("deny all", "", func(b *builder) proto.Message { return b.policyChain(inputs{}, denyAllHTTP()) })
+}
+
+// routeHeaderFilters returns the filters that remove the lookalikes of each route's protected headers. A
+// filter runs only on its own routes, because one service's grants must not remove headers from the calls to
+// another service. Routes with the same protected headers share a filter.
+func (b *builder) routeHeaderFilters(headers map[string][]string) []*corev3.TypedExtensionConfig {
+	routes := map[string][]*predicate{} // by comma-separated list of headers
+	for _, route := range slices.Sorted(maps.Keys(headers)) {
+		list := strings.Join(headers[route], ",")
+		routes[list] = append(routes[list], b.matches(b.filterStateInput(routeStateKey), equals(route)))
+	}
+	var out []*corev3.TypedExtensionConfig
+	for _, list := range slices.Sorted(maps.Keys(routes)) {
+		if list == "" {
+			continue
+		}
+		name, filter := "headers", removeLookalikeHeaders(strings.Split(list, ","))
+		if len(routes) > 1 {
+			name += "/" + strconv.Itoa(len(out))
+			filter = b.skipIf(not(anyOf(routes[list]...)), name, filter)
+		}
+		out = append(out, b.filterConfig(name, filter))
+	}
+	return out
+}
+
+// tokenMetadata is the metadata namespace in which jwt_authn stores verified JWTs.
+const tokenMetadata = "envoy.filters.http.jwt_authn"
+
+// The inputs type describes the filter state that a matcher reads. Earlier filters must copy these values
+// into the filter state, because Envoy's map matchers can look up only plain strings. Map matchers cannot
+// read dynamic metadata, and cannot strip the query from the :path header.
+type inputs struct {
+	path       bool
+	formOnly   bool // whether only the form of the path matters, so that a normalized path needs no copy
+	attributes bool // whether CEL expressions need normalized attributes
+	preflight  bool // whether CORS preflights must be marked
+	segments   int  // number of leading path segments to store
+	tails      map[int]bool
+	claims     map[claimKey]bool
+	pathClaims []segmentClaim
+	headers    []string // headers whose lookalikes must be removed
+	// routeHeaders is like headers, but has a separate list for each route to an external service.
+	routeHeaders map[string][]string
+}
+
+// withHeaders returns a copy of n that also protects the given headers against spoofing. Request headers with
+// lookalike names, such as x_user for x-user, are removed (see removeLookalikeHeaders).
+func (n inputs) withHeaders(headers []string) inputs {
+	n.headers = headers
+	return n
+}
+
+// claimKey identifies one claim of one provider, for example "corp:realm:role". A claim has no key if its
+// path contains characters that are special in Envoy's format strings. Rules that use a claim without a key
+// are evaluated one by one.
+type claimKey string
+
+func newClaimKey(provider string, path []string) (claimKey, bool) {
+	for _, s := range path {
+		if s == "" || strings.Trim(s, claimBytes) != "" {
+			return "", false
+		}
+	}
+	return claimKey(provider + ":" + strings.Join(path, ":")), true
+}
+
+// stateKey returns the filter state key that stores the claim as text. The text is "-" if the JWT lacks the
+// claim. Different values, such as 5 and "5", can have the same text. After looking up a rule by text, the
+// policy therefore also compares the typed value.
+func (k claimKey) stateKey() string { return "zt.claim:" + string(k) }
+
+func (k claimKey) format() string {
+	return "%DYNAMIC_METADATA(" + tokenMetadata + ":" + payloadKey("") + string(k) + ")%"
+}
+
+// inputsOf returns the inputs that the matcher for these rules needs.
+func inputsOf(rules []Rule) inputs {
+	n := inputs{path: true, tails: map[int]bool{}, claims: map[claimKey]bool{}}
+	for i := range rules {
+		for _, p := range rules[i].Paths {
+			if p.Kind == UserPattern {
+				n.pathClaims = append(n.pathClaims, rules[i].segmentClaims(p.Value)...)
+			}
+			n.addPath(p.withoutClaims())
+		}
+		for _, e := range rules[i].Except {
+			for _, p := range e.Paths {
+				n.segments = max(n.segments, len(exceptSegments(p)))
+			}
+		}
+		for _, k := range rules[i].claimKeys() {
+			n.claims[k.key] = true
+		}
+		n.attributes = n.attributes || rules[i].CEL != ""
+		n.preflight = n.preflight || rules[i].Preflight
+	}
+	return n
+}
+
+// requestInputs is like inputsOf, but for a single result of requestMatcher.
+func requestInputs(rules []Rule) inputs {
+	n := inputsOf(rules)
+	n.formOnly = !comparePaths(rules)
+	return n
+}
+
+// comparePaths reports whether any of the rules may depend on the path of a request.
+func comparePaths(rules []Rule) bool {
+	return slices.ContainsFunc(rules, func(r Rule) bool { return r.Paths != nil || len(r.Except) > 0 || r.CEL != "" })
+}
+
+// addPath records which parts of a request path must be stored in the filter state so that the segment trie
+// can match pattern p. These parts are the leading segments and the remainder of the path. A pattern that
+// does not need the trie adds nothing.
+func (n *inputs) addPath(p Path) {
+	if _, ok := p.simple(); ok {
+		return
+	}
+	pat := newPattern(p.Value)
+	n.segments = max(n.segments, len(pat.segments))
+	if !pat.rest || pat.tail != "" {
+		n.tails[len(pat.segments)] = true
+	}
+}
+
+// claimFilter returns a filter that copies claims to the filter state, so that the policy can look up rules
+// by claim value.
+func (n inputs) claimFilter() proto.Message {
+	m := &httpsetstatev3.Config{}
+	for _, k := range slices.Sorted(maps.Keys(n.claims)) {
+		m.OnRequestHeaders = append(m.OnRequestHeaders, filterStateValue(k.stateKey(), k.format()))
+	}
+	return m
+}
+
+// keyedClaim is a claim that serves as a map key for looking up rules.
+type keyedClaim struct {
+	key    claimKey
+	values []string
+}
+
+// claimKeys returns the string claims that serve as map keys for the rule, sorted by key. The result includes
+// at most one multivalued claim, because a map with every combination of values could become huge. If the
+// rule has several multivalued claims, the claim with the most values is chosen. The policy compares the
+// remaining claims after the map lookup.
+func (r *Rule) claimKeys() []keyedClaim {
+	if r.Users == nil {
+		return nil
+	}
+	var keys []keyedClaim
+	for _, c := range r.Users.Claims {
+		if k, ok := newClaimKey(r.Users.Provider, c.Path); ok && c.Kind == StringClaim {
+			keys = append(keys, keyedClaim{k, c.Values})
+		}
+	}
+	slices.SortFunc(keys, func(a, b keyedClaim) int {
+		return cmp.Or(strings.Compare(string(a.key), string(b.key)), slices.Compare(a.values, b.values))
+	})
+	keys = slices.CompactFunc(keys, func(a, b keyedClaim) bool { return a.key == b.key })
+	widest := 0
+	for _, k := range keys {
+		widest = max(widest, len(k.values))
+	}
+	found := false
+	return slices.DeleteFunc(keys, func(k keyedClaim) bool {
+		if len(k.values) == 1 {
+			return false
+		}
+		drop := found || len(k.values) < widest
+		found = found || !drop
+		return drop
+	})
+}
+
+func (b *builder) pathInput() *input { return b.filterStateInput(pathStateKey) }
+
+// claimInput returns an input that reads a claim of a verified JWT from dynamic metadata.
+func (b *builder) claimInput(provider string, path ...string) *input {
+	in := &networkinputv3.DynamicMetadataInput{Filter: tokenMetadata}
+	for _, key := range append([]string{payloadKey(provider)}, path...) {
+		in.Path = append(in.Path, &networkinputv3.DynamicMetadataInput_PathSegment{
+			Segment: &networkinputv3.DynamicMetadataInput_PathSegment_Key{Key: key},
+		})
+	}
+	return b.typedConfig("claim", in)
+}
+
+// DecisionHeader is the response header that contains the decision ID of a denied request.
+const DecisionHeader = "x-ztmesh-decision"
+
+// decisionID returns a response header that contains a new decision ID, which identifies a denial in the
+// decision log. The ID consists of the request's start time in seconds and a UUID. Envoy generates the ID
+// only when it denies a request, and the decision log copies the ID from the response header.
+//
+// Envoy's request ID is not used for this purpose, because callers can choose their own request IDs.
+func decisionID() *corev3.HeaderValueOption {
+	return &corev3.HeaderValueOption{
+		Header:       &corev3.HeaderValue{Key: DecisionHeader, Value: "%START_TIME(%s)%-%UNIQUE_ID%"},
+		AppendAction: corev3.HeaderValueOption_OVERWRITE_IF_EXISTS_OR_ADD,
+	}
+}
+
+// identifyDenial adds a decision ID to 401 responses and to denials by the external authorizer. The
+// authorizer may deny a request with any status code, so its denials are recognized by Envoy's UAEX response
+// flag.
+func identifyDenial() *hcmv3.ResponseMapper {
+	return &hcmv3.ResponseMapper{
+		Filter:       anyFilter(httpStatus(401), responseFlags("UAEX")),
+		HeadersToAdd: []*corev3.HeaderValueOption{decisionID()},
+	}
+}
+
+// explainDenial adds the reason and a decision ID to 403 responses generated by the proxy. For example,
+// "rbac_access_denied_matched_policy[default-deny]" shows the caller that it reached the service but lacks a
+// grant. Callers are authenticated mesh peers, so the reason is not disclosed to outsiders.
+func explainDenial() *hcmv3.LocalReplyConfig {
+	return &hcmv3.LocalReplyConfig{Mappers: []*hcmv3.ResponseMapper{{
+		Filter: &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_StatusCodeFilter{
+			StatusCodeFilter: &accesslogv3.StatusCodeFilter{Comparison: &accesslogv3.ComparisonFilter{
+				Op:    accesslogv3.ComparisonFilter_EQ,
+				Value: &corev3.RuntimeUInt32{DefaultValue: 403, RuntimeKey: "zt.reason_status"},
+			}},
+		}},
+		HeadersToAdd: []*corev3.HeaderValueOption{{
+			Header:       &corev3.HeaderValue{Key: ReasonHeader, Value: "%RESPONSE_CODE_DETAILS%"},
+			AppendAction: corev3.HeaderValueOption_OVERWRITE_IF_EXISTS_OR_ADD,
+		}, decisionID()},
+	}, identifyDenial()}}
+}

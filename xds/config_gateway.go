@@ -1,0 +1,287 @@
+package xds
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+
+	"github.com/ztmesh/ztmesh/identity/names"
+)
+
+// PortalCluster is the static cluster through which a gateway reaches the pages that its agent serves.
+const PortalCluster = "zt_portal"
+
+// GatewayIngress describes the requests that enter the mesh through a gateway. The services are in Config.Destinations,
+// and the providers of bearer tokens are in Config.Providers.
+type GatewayIngress struct {
+	Ports        []PublicPort        `yaml:"ports"`
+	HTTPPort     uint32              `yaml:"httpPort,omitempty"` // for redirects and ACME challenges; 0 if there is none
+	AllAddresses bool                `yaml:"allAddresses,omitempty"`
+	Certificates []PublicCertificate `yaml:"certificates,omitempty"`
+	Sites        []Site              `yaml:"sites,omitempty"`
+	Tunnels      []Tunnel            `yaml:"tunnels,omitempty"`
+	Login        *GatewayLogin       `yaml:"login,omitempty"`
+	// ACMEThumbprint identifies the gateway's ACME account. It is empty while the gateway has no account.
+	ACMEThumbprint string `yaml:"acmeThumbprint,omitempty"`
+	// LoadBalancers has the sorted CIDR ranges of each port that accepts connections only from its load balancers.
+	LoadBalancers map[uint32][]string `yaml:"loadBalancers,omitempty"`
+}
+
+// PublicPort is a port on which a gateway accepts HTTPS connections.
+type PublicPort struct {
+	Port          uint32 `yaml:"port"`
+	ProxyProtocol bool   `yaml:"proxyProtocol,omitempty"`
+	TrustedHops   uint32 `yaml:"trustedHops,omitempty"`
+}
+
+// PublicCertificate is a certificate that a gateway presents on one port.
+type PublicCertificate struct {
+	Name  string   `yaml:"name"` // "credential/corp-wildcard" or "acme/shop.example"; ports may share a name
+	Port  uint32   `yaml:"port"`
+	Hosts []string `yaml:"hosts"` // the server names that select the certificate; an entry may start with "*."
+	// Ready is true if the servers have the certificate. Otherwise, the gateway rejects handshakes for the hosts.
+	Ready bool `yaml:"ready,omitempty"`
+}
+
+// PublicHost is an exact host that a gateway serves.
+type PublicHost struct {
+	Host       string `yaml:"host"`
+	Port       uint32 `yaml:"port"`       // the port on which the gateway listens
+	PublicPort uint32 `yaml:"publicPort"` // the port that clients dial
+}
+
+// GatewayLogin describes the login of people at a gateway.
+type GatewayLogin struct {
+	Provider   string `yaml:"provider"`
+	PublicHost `yaml:",inline"`
+}
+
+// Site is an EdgeRoute as one gateway serves it.
+type Site struct {
+	Route string       `yaml:"route"` // "wiki/wiki"
+	Hosts []PublicHost `yaml:"hosts"`
+	Rules []SiteRule   `yaml:"rules"` // the order is significant
+	// RequestsPerMinute is shared by the rules that have no limit of their own. Zero means no limit.
+	RequestsPerMinute uint32 `yaml:"requestsPerMinute,omitempty"`
+	CORS              *CORS  `yaml:"cors,omitempty"`
+}
+
+// SiteRule handles the requests that match it. Exactly one of Backends and Redirect is set.
+type SiteRule struct {
+	Paths    []Path    `yaml:"paths,omitempty"`   // nil matches all
+	Methods  []string  `yaml:"methods,omitempty"` // nil matches all
+	Headers  []Header  `yaml:"headers,omitempty"`
+	Backends []Backend `yaml:"backends,omitempty"`
+	Redirect *Redirect `yaml:"redirect,omitempty"`
+
+	RequestHeaders    HeaderChanges `yaml:"requestHeaders,omitempty"`
+	ResponseHeaders   HeaderChanges `yaml:"responseHeaders,omitempty"`
+	RequestsPerMinute uint32        `yaml:"requestsPerMinute,omitempty"` // zero selects the Site's limit
+	MaxBodyBytes      uint32        `yaml:"maxBodyBytes,omitempty"`      // zero means no limit
+}
+
+// Backend is the port of a service that receives a share of a rule's requests. If Config.Destinations lacks the port,
+// no grant names the gateway, and the gateway denies those requests.
+type Backend struct {
+	Service string `yaml:"service"` // "wiki/wiki"
+	Port    string `yaml:"port"`    // "http"
+	Weight  uint32 `yaml:"weight"`  // positive
+	// Anonymous is true if a grant may allow a request without a user. Otherwise, the gateway requires a valid token.
+	Anonymous bool `yaml:"anonymous,omitempty"`
+}
+
+// Redirect is a redirect to an https URL.
+type Redirect struct {
+	Host   string `yaml:"host,omitempty"` // empty keeps the host and the port
+	Port   uint32 `yaml:"port,omitempty"`
+	Path   string `yaml:"path,omitempty"` // empty keeps the path
+	Status uint32 `yaml:"status"`
+	// MatchesCleanPath makes the rule ignore repeated slashes and ";" parameters in a request's path.
+	MatchesCleanPath bool `yaml:"matchesCleanPath,omitempty"`
+}
+
+// HeaderChanges lists changes to headers. The names are lowercase, and the values are literal text.
+type HeaderChanges struct {
+	Set    map[string]string `yaml:"set,omitempty"`
+	Add    map[string]string `yaml:"add,omitempty"`
+	Remove []string          `yaml:"remove,omitempty"`
+}
+
+// CORS is the cross-origin policy of a site, with all defaults applied.
+type CORS struct {
+	Origins       []string      `yaml:"origins"` // exact origins, or "*"
+	Methods       []string      `yaml:"methods"`
+	Headers       []string      `yaml:"headers,omitempty"`
+	ExposeHeaders []string      `yaml:"exposeHeaders,omitempty"`
+	Credentials   bool          `yaml:"credentials,omitempty"`
+	MaxAge        time.Duration `yaml:"maxAge"`
+}
+
+// Tunnel is a TCP port in Config.Destinations that clients outside the mesh can reach with CONNECT.
+type Tunnel struct {
+	Service   string `yaml:"service"` // "shop/db"
+	Port      string `yaml:"port"`    // "pg"
+	Anonymous bool   `yaml:"anonymous,omitempty"`
+}
+
+// Entrance is a gateway through which calls reach a port.
+type Entrance struct {
+	Gateway string   `yaml:"gateway"` // "edge/public"
+	IDs     []string `yaml:"ids"`     // the gateway's SPIFFE IDs in the trust domain and its aliases
+	// Hosts lists the hosts whose login tokens the port accepts from this gateway. For an HTTP port, they are the hosts
+	// of the routes that lead to the port, and the port serves them. For a TCP port, they are its services' mesh names.
+	Hosts []string `yaml:"hosts,omitempty"`
+	// IdleHosts lists the hosts of the routes that name the port with the weight 0. The port serves them, but does not
+	// accept their login tokens. They appear only in the port's routes, so a change to them drains no listener.
+	IdleHosts []string `yaml:"idleHosts,omitempty"`
+	// LoginProvider is the provider of the gateway's login, or empty if the gateway has none. Config.Providers lists it.
+	LoginProvider string `yaml:"loginProvider,omitempty"`
+}
+
+// Ingress returns the requests that the proxies accept from outside the mesh, or nil if they accept none.
+func (c *Config) Ingress() *GatewayIngress {
+	if c.Gateway == nil {
+		return nil
+	}
+	return c.Gateway.Ingress
+}
+
+// chain returns the name of the certificate's filter chain.
+func (c *PublicCertificate) chain() string { return PublicRoutes(c.Port) + "/" + c.Name }
+
+var redirectCodes = map[uint32]routev3.RedirectAction_RedirectResponseCode{
+	301: routev3.RedirectAction_MOVED_PERMANENTLY, 302: routev3.RedirectAction_FOUND, 303: routev3.RedirectAction_SEE_OTHER,
+	307: routev3.RedirectAction_TEMPORARY_REDIRECT, 308: routev3.RedirectAction_PERMANENT_REDIRECT,
+}
+
+func (v *validation) ingress(c *Config) {
+	in := c.Ingress()
+	if in == nil {
+		return
+	}
+	v.location = location{"gateway", c.Workload, ""}
+	v.check(len(in.Ports) > 0, "at least one public port is required")
+	v.check(len(c.Inbound)+len(c.Egress)+len(c.TCPCalls) == 0, "a gateway must not serve ports or make calls of its own")
+	v.check(in.HTTPPort < 65536, "HTTP port %d is out of range", in.HTTPPort)
+	v.check(isBase64URL(in.ACMEThumbprint), "ACME thumbprint %q must be in base64url", in.ACMEThumbprint)
+	ports := map[uint32]bool{}
+	for _, p := range in.Ports {
+		v.check(p.Port > 0 && p.Port < 65536, "port %d is out of range", p.Port)
+		v.check(!ports[p.Port] && p.Port != in.HTTPPort, "port %d appears twice", p.Port)
+		ports[p.Port] = true
+		for _, s := range in.LoadBalancers[p.Port] {
+			_, err := netip.ParsePrefix(s)
+			v.checkText(err == nil, "load balancer range %q is not a CIDR range", s)
+		}
+	}
+	certified := map[string]bool{}
+	v.distinct(len(in.Certificates), func(i int) string { return in.Certificates[i].chain() })
+	for _, cert := range in.Certificates {
+		v.check(cert.Name != "" && ports[cert.Port], "certificate %q needs a name and a public port", cert.Name)
+		for _, h := range cert.Hosts {
+			v.checkText(names.Host(strings.TrimPrefix(h, "*.")), "host %q is not a valid DNS name or wildcard", h)
+			v.unique(certified, PublicRoutes(cert.Port)+"/"+h)
+		}
+	}
+	host := func(h PublicHost) {
+		v.checkText(names.Host(h.Host) && ports[h.Port] && h.PublicPort > 0 && h.PublicPort < 65536, "host %q needs a DNS name and valid ports", h.Host)
+	}
+	if in.Login != nil {
+		host(in.Login.PublicHost)
+		v.check(names.Label(in.Login.Provider), "login provider %q must be a DNS label", in.Login.Provider)
+	}
+	for _, t := range in.Tunnels {
+		v.checkText(isRef(t.Service) && names.Label(t.Port), "tunnel to %q has an invalid service or port", t.Service)
+	}
+	served := map[string]bool{}
+	v.distinct(len(in.Sites), func(i int) string { return in.Sites[i].Route })
+	for i := range in.Sites {
+		s := &in.Sites[i]
+		v.location = location{"route", s.Route, ""}
+		v.checkText(isRef(s.Route), "the name must have the form namespace/name")
+		for _, h := range s.Hosts {
+			host(h)
+			v.unique(served, h.Host)
+		}
+		for j := range s.Rules {
+			v.siteRule(&s.Rules[j])
+		}
+	}
+	v.location = location{}
+}
+
+func (v *validation) siteRule(r *SiteRule) {
+	v.check((len(r.Backends) > 0) != (r.Redirect != nil), "a rule must have either backends or a redirect")
+	for _, p := range r.Paths {
+		v.checkText(p.valid(), "path %q is not a canonical path of kind %q", p.Value, string(p.Kind))
+	}
+	for _, m := range r.Methods {
+		v.checkText(names.Token(m), "%q is not a method", m)
+	}
+	for _, h := range r.Headers {
+		v.checkText(names.Token(h.Name) && len(h.Values) > 0, "header %q needs a valid name and a value", h.Name)
+	}
+	for _, to := range r.Backends {
+		v.checkText(isRef(to.Service) && names.Label(to.Port) && to.Weight > 0, "backend %q needs a valid service, port and weight", to.Service)
+	}
+	if r.Redirect != nil {
+		_, known := redirectCodes[r.Redirect.Status]
+		v.check(known, "%d is not the status of a redirect", r.Redirect.Status)
+	}
+	for _, c := range [...]HeaderChanges{r.RequestHeaders, r.ResponseHeaders} {
+		for _, name := range c.names() {
+			v.checkText(names.Token(name) && !strings.EqualFold(name, "host"), "header %q cannot be changed", name)
+		}
+	}
+}
+
+// The names method returns the sorted names of the changed headers.
+func (c HeaderChanges) names() []string {
+	return sortedSet(slices.Concat(slices.Collect(maps.Keys(c.Set)), slices.Collect(maps.Keys(c.Add)), c.Remove))
+}
+
+// isBase64URL reports whether s has only characters of the URL-safe base64 alphabet.
+func isBase64URL(s string) bool {
+	for i := range len(s) {
+		if !alnum(s[i]) && s[i] != '-' && s[i] != '_' {
+			return false
+		}
+	}
+	return true
+}
+
+// entrances checks a port's gateways, and the rules and Blocks of its tunnels.
+func (v *validation) entrances(in *Inbound) {
+	v.distinct(len(in.Entrances), func(i int) string { return in.Entrances[i].Gateway })
+	for _, e := range in.Entrances {
+		v.checkText(isRef(e.Gateway), "gateway %q must have the form namespace/name", e.Gateway)
+		v.checkText(len(e.IDs) > 0, "gateway %s: at least one identity is required", e.Gateway)
+		for _, id := range e.IDs {
+			v.checkText(v.isKnownID(id), "gateway %s: %q is not in a known trust domain", e.Gateway, id)
+		}
+		for _, h := range slices.Concat(e.Hosts, e.IdleHosts) {
+			v.checkText(names.Host(h), "gateway %s: host %q is not a valid DNS name", e.Gateway, h)
+		}
+		v.checkText(e.LoginProvider == "" || v.providerNames[e.LoginProvider], "gateway %s: provider %q is not configured", e.Gateway, e.LoginProvider)
+	}
+	v.check(in.Protocol == TCP || len(in.TunnelRules)+len(in.TunnelBlocks) == 0, "only a TCP port supports tunnels")
+	v.tunnelRules(in.TunnelRules, in)
+	v.distinct(len(in.TunnelBlocks), func(i int) string { return in.TunnelBlocks[i].Name })
+	for i := range in.TunnelBlocks {
+		v.block(&in.TunnelBlocks[i], HTTP) // a tunnel has a user, like an HTTP request
+	}
+}
+
+func (v *validation) tunnelRules(rules []Rule, in *Inbound) {
+	for i := range rules {
+		r := &rules[i]
+		v.rule(r)
+		v.checkText(len(in.gatewayRules(rules[i:i+1])) > 0, "grant %s: a rule for tunnels must name one of the port's gateways", r.Grant)
+		v.checkText(r.Methods == nil && r.Paths == nil && r.Upgrades == nil && r.Except == nil && r.Headers == nil && r.CEL == "" && !r.Preflight,
+			"grant %s: a tunnel does not support methods, paths, upgrades, headers or cel", r.Grant)
+	}
+}

@@ -1,0 +1,561 @@
+package xds
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
+	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
+	grpclogv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/access_loggers/grpc/v3"
+	setstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/set_filter_state/v3"
+	httpsetstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/set_filter_state/v3"
+	httpinspectorv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/http_inspector/v3"
+	tlsinspectorv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/tls_inspector/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	networkstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/set_filter_state/v3"
+	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
+	preservecasev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/http/header_formatters/preserve_case/v3"
+	networkinputv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/common_inputs/network/v3"
+	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
+	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
+	tracingv3 "github.com/envoyproxy/go-control-plane/envoy/type/tracing/v3"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/structpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// The sorter decides which external service, if any, a connection is meant for. It works in two stages:
+//
+//  1. The intake (egress_classifier_intake.go) receives intercepted connections, and the tunnel listener (outbound_connect.go) receives
+//     CONNECT requests. They select a service by what is known before the client sends data, and choose an inspection.
+//  2. An internal listener inspects the first bytes. An SNI overrides the selected service (egress_classifier.go), and
+//     plain HTTP is sorted request by request (egress_classifier.go).
+//
+// Each inspection has its own listener, because only a fixed list of ports can disable a listener filter. Everything that
+// depends on the spec is in ECDS and RDS resources, so no update drains a connection.
+
+// PodOutboundListener is the name of the listener on PodOutboundPort.
+const PodOutboundListener = podOutbound
+
+// sortsEgress is Config.SortsEgress for the proxy that b builds.
+func (b *builder) sortsEgress() bool { return b.c.SortsEgress(b.host.Features) }
+
+// hasIntake reports whether the listeners for intercepted calls can pass connections to the sorter. Unlike sortsEgress,
+// the result does not depend on the routing mode, so changing that mode drains no listener.
+func (b *builder) hasIntake() bool {
+	return b.host.SortsEgress && b.host.InternalListeners && b.routesDialed()
+}
+
+// hasSorter reports whether the proxy has the sorter's internal listeners. The proxies of earlier releases need them
+// only for tunnels that carry connections to external services.
+func (b *builder) hasSorter() bool {
+	return b.hasIntake() || b.host.InternalListeners && len(b.c.Egress)+len(b.c.UngrantedEgress) > 0
+}
+
+// An inspection determines what the sorter reads before it decides. Its value names an internal listener and the
+// cluster that connects to that listener.
+type inspection string
+
+const (
+	inspectNothing inspection = "out/sort/none"
+	// These inspections close a connection whose client sends too little. If they continued, a client could evade the
+	// check by delaying its ClientHello.
+	inspectTLS inspection = "out/sort/tls"
+	inspectWeb inspection = "out/sort/web" // TLS and HTTP
+	// inspectBriefly is inspectWeb for connections whose server may speak first. It continues after briefInspection.
+	inspectBriefly inspection = "out/sort/brief"
+
+	briefInspection = time.Second
+)
+
+// The first stage passes these filter state keys to the second stage, in addition to dialedNameKey and rangeKey.
+const (
+	originKey    = "zt.sort.origin"    // one of the origin constants
+	selectionKey = "zt.sort.selection" // the result of selection.String
+	requestsKey  = "zt.sort.requests"  // the filter chain for plain HTTP: sortedChain, loopChain or DialedHTTP
+	socketKey    = "zt.sort.socket"    // the result of socketFormat
+
+	// The original_dst listener filter restores the addresses of an internal connection from these keys.
+	localAddressKey  = "envoy.filters.listener.original_dst.local_ip"
+	remoteAddressKey = "envoy.filters.listener.original_dst.remote_ip"
+)
+
+// The origins of a sorted connection.
+const (
+	originIntercepted = "intercepted"
+	originNobody      = "nobody" // intercepted at the address Intercepted.Nobody, where no server exists
+	originTunnel      = "tunnel"
+)
+
+// The names of the filter chains that parse plain HTTP. The other chains are named after the protocols that they forward.
+const (
+	sortedChain = "requests" // passes or refuses the requests that match no external service
+	loopChain   = "loop"     // treats all requests like those on EgressPort
+)
+
+// internalCluster returns a cluster that connects to an internal listener and passes on the shared filter state.
+func (b *builder) internalCluster(name, listener string) *clusterv3.Cluster {
+	c := staticCluster(name, internalAddress(listener, ""))
+	c.CircuitBreakers = circuitBreakers(TCP, 0)
+	b.connectInternally(c)
+	return c
+}
+
+// sorterListener returns the internal listener for an inspection.
+func (b *builder) sorterListener(i inspection) *listenerv3.Listener {
+	l := makeInternal(newListener(string(i)))
+	l.TrafficDirection = corev3.TrafficDirection_OUTBOUND
+	l.ListenerFilters = b.restoreDestination()
+	l.AccessLog = append(l.AccessLog, b.deniedConnectionsLog())
+	use := func(chain *listenerv3.FilterChain) *onMatch {
+		l.FilterChains = append(l.FilterChains, chain)
+		return b.useChain(chain.Name)
+	}
+	inspect := func(name string, m proto.Message) {
+		l.ListenerFilters = append(l.ListenerFilters, &listenerv3.ListenerFilter{Name: name, ConfigType: &listenerv3.ListenerFilter_TypedConfig{TypedConfig: b.any(m)}})
+	}
+	chains := use(b.forwardingChain(i, DialedTCP))
+	if i != inspectNothing {
+		l.ListenerFiltersTimeout = durationpb.New(headersTimeout)
+		inspect("envoy.filters.listener.tls_inspector", &tlsinspectorv3.TlsInspector{})
+	}
+	if i == inspectWeb || i == inspectBriefly {
+		inspect("envoy.filters.listener.http_inspector", &httpinspectorv3.HttpInspector{})
+		parsers := map[string]*onMatch{loopChain: use(b.loopingChain(i))}
+		if b.hasIntake() {
+			sorted := b.httpChain(string(i)+"/"+sortedChain, b.sortedRequestsManager())
+			sorted.Filters = append([]*listenerv3.Filter{b.shareRange()}, sorted.Filters...)
+			parsers[sortedChain] = use(sorted)
+		}
+		http := b.byExact(b.filterStateInput(requestsKey), parsers, use(b.forwardingChain(i, DialedHTTP)))
+		chains = b.byPrefix(b.typedConfig("alpn", &networkinputv3.ApplicationProtocolInput{}), map[string]*onMatch{"'h": http}, chains) // 'http/1.1' or 'h2c'
+	}
+	if i != inspectNothing {
+		chains = b.byExact(b.typedConfig("transport", &networkinputv3.TransportProtocolInput{}), map[string]*onMatch{"tls": use(b.forwardingChain(i, DialedTLS))}, chains)
+	}
+	if i == inspectBriefly {
+		l.ListenerFiltersTimeout, l.ContinueOnListenerFiltersTimeout = durationpb.New(briefInspection), true
+	}
+	l.FilterChainMatcher = asMatcher(chains)
+	return l
+}
+
+// forwardingChain returns the filter chain that forwards or closes a connection according to its verdict.
+func (b *builder) forwardingChain(i inspection, protocol string) *listenerv3.FilterChain {
+	proxy := closingProxy()
+	proxy.StatPrefix, proxy.AccessLog = sortStatPrefix, b.accessLog("tcp")
+	proxy.MaxConnectAttempts = wrapperspb.UInt32(2) // see outboundTCPListener
+	if !b.agentCollectsEgress() {                   // nothing else ends a connection that has lost its grant
+		proxy.MaxDownstreamConnectionDuration = durationpb.New(b.c.MaxConnectionAge)
+	}
+	b.logOpenCalls(proxy, stateFormat(sortedServiceKey), stateFormat(socketKey), stateIs(sortedVerdictKey, VerdictGrant))
+	b.countSorted(proxy)
+	b.logSortedConnections(proxy)
+	return &listenerv3.FilterChain{Name: string(i) + "/" + protocol, Filters: []*listenerv3.Filter{
+		b.connectionState(filterStateValue(sortedProtocolKey, protocol)),
+		stateByECDS(verdictName),
+		b.networkFilter("envoy.filters.network.tcp_proxy", proxy),
+	}}
+}
+
+// loopingChain returns the filter chain that hands a connection to the proxy's own HTTP handling.
+func (b *builder) loopingChain(i inspection) *listenerv3.FilterChain {
+	return &listenerv3.FilterChain{Name: string(i) + "/" + loopChain, Filters: []*listenerv3.Filter{
+		b.networkFilter("envoy.filters.network.tcp_proxy", relayProxy(sortLoopCluster)),
+	}}
+}
+
+// relayProxy returns a TCP proxy that forwards to an internal listener, which has the logs and the timeouts.
+func relayProxy(cluster string) *tcpproxyv3.TcpProxy {
+	return &tcpproxyv3.TcpProxy{StatPrefix: sortStatPrefix, ClusterSpecifier: &tcpproxyv3.TcpProxy_Cluster{Cluster: cluster}, IdleTimeout: durationpb.New(0)}
+}
+
+// connectionState returns a network filter that sets filter state for each new connection.
+func (b *builder) connectionState(values ...*setstatev3.FilterStateValue) *listenerv3.Filter {
+	return b.networkFilter("envoy.filters.network.set_filter_state", &networkstatev3.Config{OnNewConnection: values})
+}
+
+// stateByECDS is like connectionState, but the values are in the named ECDS resource. The listener does not start
+// until it has received the resource.
+func stateByECDS(name string) *listenerv3.Filter {
+	return &listenerv3.Filter{Name: name, ConfigType: &listenerv3.Filter_ConfigDiscovery{
+		ConfigDiscovery: &corev3.ExtensionConfigSource{ConfigSource: adsSource(), TypeUrls: []string{typeURL(&networkstatev3.Config{})}},
+	}}
+}
+
+// verdictName is the name of the ECDS resource that decides about a connection after its inspection.
+const verdictName = "out/verdict"
+
+// actionKey is the filter state key that holds the action of the final selection.
+const actionKey = "zt.sort.action"
+
+// verdictValues returns the filter state values that combine the first stage's selection with the SNI, and then
+// configure the TCP proxy. A connection for which they choose no cluster is closed.
+func (b *builder) verdictValues() []*setstatev3.FilterStateValue {
+	const (
+		sni        = "connection.requested_server_name" // in lowercase
+		sniKey     = "zt.sort.sni"                      // set only if the SNI is a plain DNS name
+		lookupKey  = "zt.sort.lookup"                   // like sniKey, but not set in a tunnel
+		addressKey = "zt.sort.address"
+		serverKey  = "zt.sort.server"
+	)
+	var values []*setstatev3.FilterStateValue
+	compute := func(key, expression string) { values = append(values, b.computed(key, expression)) }
+	deny := func(verdict string) string { // returns the expression for a denial that keeps the selected service
+		return "'" + selection{service: "'+" + selected(serviceField) + "+'", kind: kindOther}.deny(verdict).String() + "'"
+	}
+	inTunnel := stateIs(originKey, originTunnel)
+	others := "'" + refuseOther.String() + "'"
+	if !b.refusesOthers() && b.hasIntake() {
+		others = "(" + stateIs(originKey, originIntercepted) + "?'" + passOther.String() + "':" + others + ")"
+	}
+
+	compute(sniKey, plainName(sni))
+	compute(lookupKey, inTunnel+"?'':"+stateText(sniKey))
+	// A tunnel is bound to its host. An intercepted connection with another SNI is meant for another server, which may
+	// share its address with the selected one.
+	sameName := hasState(sniKey) + "&&" + hasState(dialedNameKey) + "&&" + stateText(sniKey) + "==" + stateText(dialedNameKey)
+	compute(selectionKey, sni+"==''||("+sameName+")||!("+selected(kindField)+" in ['"+kindHTTP+"','"+kindTCP+"'])?'':"+
+		inTunnel+"?"+deny(VerdictSNIMismatch)+":"+hasState(rangeKey)+"?"+stateText(rangeKey)+":"+others)
+	values = append(values, b.selectByName(b.interceptedRules(), lookupKey)...)
+	// Another namespace must not be able to stop the calls to a range (see refusingRules).
+	compute(selectionKey, selected(verdictField)+"=='"+VerdictNotAccepted+"'&&"+rangeGranted()+"?"+stateText(rangeKey)+":''")
+	compute(selectionKey, sni+"==''&&"+selected(kindField)+"=='"+kindHTTP+"'&&"+selected(verdictField)+"=='"+VerdictGrant+"'?"+deny(VerdictNotInspectable)+":''")
+
+	compute(sortedVerdictKey, selected(verdictField))
+	compute(sortedServiceKey, selected(serviceField))
+	compute(actionKey, selected(actionField))
+	compute(sortedHostKey, sni+"==''||"+inTunnel+"?"+stateText(dialedNameKey)+":"+stateText(sniKey))
+	return append(values,
+		filterStateValue(sortedAddressKey, "%DOWNSTREAM_LOCAL_ADDRESS%"),
+		// The proxy connects to the name that selected the service. Only an address range uses the dialed address.
+		filterStateValue(addressKey, "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%"),
+		b.computed(serverKey, selected(kindField)+" in ['"+kindHTTP+"','"+kindTCP+"']?"+stateText(sortedHostKey)+":"+
+			selected(kindField)+"=='"+kindAddress+"'?"+stateText(addressKey)+":''"),
+		destinationState(stateFormat(serverKey)),
+		forEnvoy(b.computed("envoy.tcp_proxy.per_connection_idle_timeout_ms", selected(idleField))),
+		forEnvoy(b.computed("envoy.tcp_proxy.cluster", selected(clusterField))),
+	)
+}
+
+// countSorted makes the sorter's TCP proxy count the connections that it does not pass to another destination.
+func (b *builder) countSorted(proxy *tcpproxyv3.TcpProxy) {
+	if !b.host.CountsTraffic {
+		return
+	}
+	only := func(condition string, logs ...*accesslogv3.AccessLog) {
+		for _, l := range logs {
+			l.Filter = allFilters(l.Filter, b.celFilter(condition))
+		}
+	}
+	service := Counted{Action: stateFormat(actionKey), Side: SideExternal, Port: ExternalPort, Peer: stateFormat(sortedServiceKey)}
+	granted, first := stateIs(sortedVerdictKey, VerdictGrant), len(proxy.AccessLog)
+	b.countConnections(proxy, service)
+	only(granted, proxy.AccessLog[first:]...)
+
+	service.Action, service.Details = "", CutDetailsPrefix+stateFormat(actionKey)+"]"
+	denied := b.statsLog(connectionEnded(), maxUnconnected, service.counter(UnconnectedStat))
+	only(hasState(sortedServiceKey)+"&&!("+granted+")", denied)
+	refused := append(b.ungrantedConnectionsLog(), b.statsLog(connectionEnded(), maxUnconnected, Counted{Flags: "NC"}.counter(UnconnectedStat)))
+	only(stateIs(sortedVerdictKey, VerdictRefused), refused...)
+	proxy.AccessLog = append(append(proxy.AccessLog, denied), refused...)
+}
+
+// An external service has no proxy whose gate could end the connections of a caller that has lost access. Neither a
+// filter update nor the removal of a cluster ends a connection. The proxy therefore reports its open connections to
+// external services to the agent, which resets those whose service is no longer listed in the routes' metadata.
+const (
+	// OpenCallsLog is the log_name of the access log (ALS) that reports these connections.
+	OpenCallsLog = "ztmesh.calls"
+
+	openMetadata = "ztmesh.calls"
+	openServices = "services"
+	socketTag    = "socket"
+
+	// socketFormat is the format of the two ends of the application's connection to Envoy.
+	socketFormat = "%DOWNSTREAM_DIRECT_LOCAL_ADDRESS% %DOWNSTREAM_DIRECT_REMOTE_ADDRESS%"
+)
+
+// logOpenCalls makes a TCP proxy report the connections for which a CEL condition is true. The service and the socket
+// are formats.
+func (b *builder) logOpenCalls(proxy *tcpproxyv3.TcpProxy, service, socket, condition string) {
+	if !b.agentCollectsEgress() {
+		return
+	}
+	if proxy.AccessLogOptions == nil {
+		proxy.AccessLogOptions = openConnectionOptions()
+	}
+	proxy.AccessLog = append(proxy.AccessLog, b.grpcLog(allFilters(anyFilter(connectionOpen(), connectionEnded()), b.celFilter(condition)), &grpclogv3.CommonGrpcAccessLogConfig{
+		LogName:             OpenCallsLog,
+		GrpcService:         grpcService(AgentCluster),
+		BufferFlushInterval: durationpb.New(connectionFlush),
+		BufferSizeBytes:     wrapperspb.UInt32(bytesBuffer),
+		CustomTags:          []*tracingv3.CustomTag{customTag(serviceTag, service), customTag(socketTag, socket), customTag(connectionTag, "%CONNECTION_ID%")},
+	}))
+}
+
+// OpenCall describes an entry of the OpenCallsLog. An open connection has an entry at least every OpenCallInterval.
+type OpenCall struct {
+	ID          string // unique within one run of Envoy
+	Service     string // the external service, as namespace/name
+	Local, Peer netip.AddrPort
+	Ended       bool
+}
+
+// OpenCallInterval is the longest time between two entries about a connection in the OpenCallsLog.
+const OpenCallInterval = plaintextInterval
+
+// ReadOpenCall reports whether an entry belongs to the OpenCallsLog. Local and Peer are Envoy's and the application's
+// end of the connection between them. They are invalid if the connection has no socket.
+func ReadOpenCall(common *accesslogdatav3.AccessLogCommon) (OpenCall, bool) {
+	tags := common.GetCustomTags()
+	socket, ok := tags[socketTag]
+	local, peer, _ := strings.Cut(socket, " ")
+	return OpenCall{
+		ID: tags[connectionTag], Service: tags[serviceTag], Local: unmapped(local), Peer: unmapped(peer),
+		Ended: common.GetAccessLogType() == accesslogdatav3.AccessLogType_TcpConnectionEnd,
+	}, ok
+}
+
+// listOpenServices adds the external services to which the workload may keep connections open to the metadata of the
+// OutboundHTTP routes.
+func (b *builder) listOpenServices(rc *routev3.RouteConfiguration) {
+	if !b.agentCollectsEgress() {
+		return
+	}
+	var services []string
+	for i := range b.c.Egress {
+		e := &b.c.Egress[i]
+		if _, blocked := e.blockedBy(b.c); e.allowsConnections() && !blocked {
+			services = append(services, e.Service)
+		}
+	}
+	if rc.Metadata == nil {
+		rc.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{}}
+	}
+	rc.Metadata.FilterMetadata[openMetadata] = &structpb.Struct{Fields: map[string]*structpb.Value{openServices: structpb.NewStringValue(strings.Join(services, " "))}}
+}
+
+// ReadOpenServices returns the external services to which a proxy may keep connections open, given its OutboundHTTP
+// routes. It returns false if the routes have no such list, for example because an older server sent them.
+func ReadOpenServices(routes *anypb.Any) (services []string, ok bool) {
+	metadata, err := metadataOf(routes.GetValue())
+	list := metadata.GetFilterMetadata()[openMetadata]
+	return strings.Fields(list.GetFields()[openServices].GetStringValue()), err == nil && list != nil
+}
+
+// The sorter's connection manager authorizes nothing and changes as little as possible. It forwards the requests for
+// external services to loopListener, which treats them like any other call. A request that it passes to its dialed
+// address therefore never meets a service's routes, clusters or credential.
+const (
+	sortedRoutes       = "out/sort/requests" // RDS
+	sortLoopCluster    = "out/sort/loop"     // connects to loopListener
+	passRequestCluster = "out/sort/pass"     // passCluster for requests
+
+	// These headers keep the client's values while Envoy works with its own.
+	clientUpgradeHeader = "x-ztmesh-upgrade"
+	clientSchemeHeader  = "x-ztmesh-scheme"
+
+	dialedAddressKey = "zt.sort.dialed"
+	bareHostKey      = "zt.sort.host" // the Host without its port
+)
+
+// sortedRequestsManager returns the connection manager that sorts intercepted requests by their Host.
+func (b *builder) sortedRequestsManager() *hcmv3.HttpConnectionManager {
+	hcm := &hcmv3.HttpConnectionManager{
+		StatPrefix:     sortStatPrefix,
+		RouteSpecifier: routesByRDS(sortedRoutes),
+		HttpFilters: []*hcmv3.HttpFilter{
+			b.httpFilter("zt.dialed", &httpsetstatev3.Config{ClearRouteCache: true, OnRequestHeaders: []*setstatev3.FilterStateValue{
+				filterStateValue(dialedAddressKey, "%DOWNSTREAM_LOCAL_ADDRESS%"),
+			}}),
+			b.httpFilter(routeFilter, &httpsetstatev3.Config{}),
+			b.passedReconnectFilter(),
+			b.router(),
+		},
+		UpgradeConfigs:            []*hcmv3.HttpConnectionManager_UpgradeConfig{{UpgradeType: "websocket"}, {UpgradeType: "CONNECT"}},
+		InternalAddressConfig:     noInternalAddresses(),
+		SkipXffAppend:             true,
+		GenerateRequestId:         wrapperspb.Bool(false),
+		ForwardClientCertDetails:  hcmv3.HttpConnectionManager_ALWAYS_FORWARD_ONLY,
+		StreamIdleTimeout:         durationpb.New(0),
+		CommonHttpProtocolOptions: &corev3.HttpProtocolOptions{},
+		Http2ProtocolOptions:      &corev3.Http2ProtocolOptions{AllowConnect: true, MaxConcurrentStreams: wrapperspb.UInt32(DefaultMaxConnections)},
+		AccessLog:                 b.accessLog("http"),
+	}
+	b.listenerWindows(hcm, localStreamWindow, localConnectionWindow)
+	passUnchanged(hcm)
+	http1 := hcm.HttpProtocolOptions
+	http1.HeaderKeyFormat, http1.DefaultHostForHttp_10 = b.preserveCase(), missingHost
+	// Some clients offer TLS on ordinary requests (RFC 2817), and Envoy closes a connection after a declined upgrade.
+	http1.IgnoreHttp_11Upgrade = []*typematcherv3.StringMatcher{{IgnoreCase: true, MatchPattern: &typematcherv3.StringMatcher_Prefix{Prefix: "TLS/"}}}
+	// Envoy forwards only the upgrades that its configuration names, so every upgrade is disguised as a WebSocket.
+	b.addEarlyHeader(hcm, setHeader(clientUpgradeHeader, "%REQ(UPGRADE)%"))
+	b.addEarlyHeader(hcm, &corev3.HeaderValueOption{Header: &corev3.HeaderValue{Key: "upgrade", Value: "websocket"}, AppendAction: corev3.HeaderValueOption_OVERWRITE_IF_EXISTS})
+	b.addEarlyHeader(hcm, setHeader(clientSchemeHeader, "%REQ(X-FORWARDED-PROTO)%"))
+
+	b.countCalls(hcm)
+	b.logSortedRequests(hcm)
+	for _, l := range hcm.AccessLog { // loopListener logs the requests that have no verdict
+		l.Filter = allFilters(l.Filter, b.celFilter(hasState(sortedVerdictKey)))
+	}
+	return hcm
+}
+
+func (b *builder) preserveCase() *corev3.Http1ProtocolOptions_HeaderKeyFormat {
+	return &corev3.Http1ProtocolOptions_HeaderKeyFormat{HeaderFormat: &corev3.Http1ProtocolOptions_HeaderKeyFormat_StatefulFormatter{
+		StatefulFormatter: b.filterConfig("preserve_case", &preservecasev3.PreserveCaseFormatterConfig{ForwardReasonPhrase: true}),
+	}}
+}
+
+// sortedRequestResources builds the routes of sortedRequestsManager and the clusters that only they use.
+func (b *builder) sortedRequestResources() {
+	rc := ignorePort(&routev3.RouteConfiguration{Name: sortedRoutes, RequestHeadersToRemove: []string{clientUpgradeHeader, clientSchemeHeader}})
+	rules := b.interceptedRules()
+	contested := rules.contestedPorts()
+	unnamed := func() []*routev3.Route {
+		nobody := forwardedRequest(sortLoopCluster)
+		nobody.Match.FilterState = []*typematcherv3.FilterStateMatcher{stateEndsWith(originKey, originNobody)}
+		return withTunnels(slices.Concat([]*routev3.Route{nobody}, b.rangeRequests(contested), []*routev3.Route{b.otherRequest()}))
+	}
+	for _, host := range rules.hosts() {
+		var routes []*routev3.Route
+		byPort := rules.matching(host)
+		for _, port := range sortedPorts(byPort) {
+			if r := byPort[port]; r.Protocol != TCP {
+				list := []*routev3.Route{b.serviceRequest(r)}
+				if r.ExplicitOnly { // see refusingRules
+					list = append(b.rangeRequests(contested), list...)
+				}
+				for _, route := range list {
+					route.Match.FilterState = append(route.Match.FilterState, stateEndsWith(dialedAddressKey, ":"+portText(port)))
+				}
+				routes = append(routes, list...)
+			}
+		}
+		if len(routes) > 0 && host != missingHost { // any namespace can declare that host, and Envoy rejects duplicate domains
+			rc.VirtualHosts = append(rc.VirtualHosts, &routev3.VirtualHost{Name: host, Domains: hostDomains(host), Routes: append(routes, unnamed()...)})
+		}
+	}
+	rc.VirtualHosts = append(rc.VirtualHosts,
+		&routev3.VirtualHost{Name: missingHost, Domains: []string{missingHost}, Routes: b.requestsWithoutHost(unnamed())},
+		&routev3.VirtualHost{Name: kindOther, Domains: []string{"*"}, Routes: unnamed()})
+	b.add(sortedRoutes, rc)
+
+	for _, c := range []*clusterv3.Cluster{newPassCluster(passRequestCluster), b.internalCluster(rangeRequestCluster, string(inspectNothing))} {
+		c.ConnectionPoolPerDownstreamConnection = true // NTLM and Negotiate authenticate a connection, and shareRange describes one
+		http1 := http1Options()
+		http1.HeaderKeyFormat = b.preserveCase()
+		c.TypedExtensionProtocolOptions = b.httpOptions(nil, clientProtocol(http1), closeIdleAfter(externalIdleTimeout))
+		b.add(c.Name, c)
+	}
+}
+
+// serviceRequest returns the route for the requests that a rule of an HTTP service matches. If the service lists the
+// dialed port, that port replaces the one in the Host, by which loopListener selects the service.
+func (b *builder) serviceRequest(r sortRule) *routev3.Route {
+	if !r.granted {
+		return b.refusedRequest(VerdictNoGrant, r.Service)
+	}
+	route := forwardedRequest(sortLoopCluster)
+	if r.hasPort(r.port) {
+		route.TypedPerFilterConfig = b.routeState(b.computed(bareHostKey, `re.extract(request.host, '^(.*?)(:[0-9]*)?$', '\\1')`))
+		route.GetRoute().HostRewriteSpecifier = &routev3.RouteAction_HostRewrite{HostRewrite: stateFormat(bareHostKey) + ":" + portText(r.port)}
+	}
+	return route
+}
+
+// sortLoop returns the cluster that carries connections and requests to loopListener.
+func (b *builder) sortLoop() *clusterv3.Cluster {
+	c := b.internalCluster(sortLoopCluster, loopListener)
+	c.TypedExtensionProtocolOptions = b.httpOptions(nil, clientProtocol(http1Options()), closeIdleAfter(time.Minute)) // before the listener closes them
+	return c
+}
+
+// clientProtocol makes a cluster use the HTTP version of each request's client.
+func clientProtocol(http1 *corev3.Http1ProtocolOptions) func(*upstreamhttpv3.HttpProtocolOptions) {
+	http2 := &corev3.Http2ProtocolOptions{AllowConnect: true}
+	setWindows(http2, localStreamWindow, trafficConnectionWindow) // Envoy opens at most 1,024 streams on a connection
+	return func(o *upstreamhttpv3.HttpProtocolOptions) {
+		o.UpstreamProtocolOptions = &upstreamhttpv3.HttpProtocolOptions_UseDownstreamProtocolConfig{
+			UseDownstreamProtocolConfig: &upstreamhttpv3.HttpProtocolOptions_UseDownstreamHttpConfig{HttpProtocolOptions: http1, Http2ProtocolOptions: http2},
+		}
+	}
+}
+
+// otherRequest returns the route for the requests that match no external service.
+func (b *builder) otherRequest() *routev3.Route {
+	if b.refusesOthers() {
+		return b.refusedRequest(VerdictRefused, "")
+	}
+	r := forwardedRequest(passRequestCluster)
+	r.TypedPerFilterConfig = b.routeState(filterStateValue(sortedVerdictKey, VerdictPassed))
+	r.ResponseHeadersToAdd = append(r.ResponseHeadersToAdd, setHeader(flagsHeader, "%RESPONSE_FLAGS%"))
+	return r
+}
+
+// withTunnels precedes each route with a copy for CONNECT requests, because the dialed server may be a proxy.
+func withTunnels(routes []*routev3.Route) (out []*routev3.Route) {
+	for _, r := range routes {
+		tunnel := proto.CloneOf(r)
+		tunnel.Match.PathSpecifier = connectMatch().PathSpecifier
+		out = append(out, tunnel, r)
+	}
+	return out
+}
+
+// requestsWithoutHost returns the routes for HTTP/1.0 requests that have no Host. The dialed name takes its place if it
+// belongs to an HTTP service, whose rules would otherwise be skipped. The given routes handle the other requests.
+func (b *builder) requestsWithoutHost(others []*routev3.Route) []*routev3.Route {
+	named := forwardedRequest(sortLoopCluster)
+	named.Match.FilterState = []*typematcherv3.FilterStateMatcher{stateEndsWith(selectionKey, "|"+kindHTTP)}
+	named.GetRoute().HostRewriteSpecifier = &routev3.RouteAction_HostRewrite{HostRewrite: stateFormat(dialedNameKey) + ":%DOWNSTREAM_LOCAL_PORT%"}
+	for _, other := range others {
+		if action := other.GetRoute(); action != nil {
+			action.HostRewriteSpecifier = &routev3.RouteAction_HostRewrite{HostRewrite: "%DOWNSTREAM_LOCAL_ADDRESS%"}
+		}
+	}
+	return append([]*routev3.Route{named}, others...)
+}
+
+// forwardedRequest returns a route that sends every request to a cluster, with the headers that the client sent.
+func forwardedRequest(cluster string) *routev3.Route {
+	action := &routev3.RouteAction{ClusterSpecifier: &routev3.RouteAction_Cluster{Cluster: cluster}}
+	Limits{}.setTimeouts(action)
+	return &routev3.Route{
+		Name: cluster, Match: everyPath(), Action: &routev3.Route_Route{Route: action},
+		RequestHeadersToRemove: []string{"x-forwarded-proto"},
+		RequestHeadersToAdd: []*corev3.HeaderValueOption{ // Envoy omits an empty header
+			setHeader("upgrade", "%REQ("+clientUpgradeHeader+")%"), setHeader("x-forwarded-proto", "%REQ("+clientSchemeHeader+")%"),
+		},
+	}
+}
+
+// refusedRequest returns a route that denies every request for lack of a grant. The service may be empty.
+func (b *builder) refusedRequest(verdict, service string) *routev3.Route {
+	r := b.noGrant()
+	r.ResponseHeadersToAdd = append(r.ResponseHeadersToAdd, decisionID())
+	r.TypedPerFilterConfig = b.routeState(filterStateValue(sortedVerdictKey, verdict), filterStateValue(sortedServiceKey, cmp.Or(service, "-")))
+	return r
+}
+
+// routeState returns the route settings that make the filter named routeFilter set additional filter state.
+func (b *builder) routeState(values ...*setstatev3.FilterStateValue) map[string]*anypb.Any {
+	return map[string]*anypb.Any{routeFilter: b.any(&httpsetstatev3.Config{OnRequestHeaders: values})}
+}
+
+// stateEndsWith returns a route condition on the end of a filter state value.
+func stateEndsWith(key, suffix string) *typematcherv3.FilterStateMatcher {
+	return &typematcherv3.FilterStateMatcher{Key: key, Matcher: &typematcherv3.FilterStateMatcher_StringMatch{
+		StringMatch: &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Suffix{Suffix: suffix}},
+	}}
+}

@@ -1,0 +1,208 @@
+package xds
+
+import (
+	"net/netip"
+	"strings"
+
+	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
+	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
+	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// externalCluster returns the cluster for an external server that has an exact host name. The cluster uses the forward
+// proxy, if there is one for that host.
+func (b *builder) externalCluster(name string, o externalServer) *clusterv3.Cluster {
+	c := b.directCluster(name, o)
+	if b.c.ForwardProxy.covers(o.host) {
+		b.throughForwardProxy(c, o)
+	}
+	return c
+}
+
+// directCluster returns a cluster that connects directly to an external server. The control plane resolves the
+// server's host name, removes the forbidden addresses, and sends the others to the proxy.
+func (b *builder) directCluster(name string, o externalServer) *clusterv3.Cluster {
+	c := &clusterv3.Cluster{
+		Name:                      name,
+		ClusterDiscoveryType:      &clusterv3.Cluster_Type{Type: clusterv3.Cluster_EDS},
+		EdsClusterConfig:          &clusterv3.Cluster_EdsClusterConfig{EdsConfig: adsSource()},
+		ConnectTimeout:            durationpb.New(hostTimeout),
+		CircuitBreakers:           circuitBreakers(o.protocol, o.maxConnections),
+		UpstreamBindConfig:        anySourceAddress(),
+		UpstreamConnectionOptions: &clusterv3.UpstreamConnectionOptions{TcpKeepalive: tcpKeepalive()},
+	}
+	switch o.protocol {
+	case HTTP:
+		c.TypedExtensionProtocolOptions = b.httpOptions(http1(), b.retryUnsent, closeIdleAfter(externalIdleTimeout))
+	case HTTP2, GRPC:
+		c.TypedExtensionProtocolOptions = b.httpOptions(http2(nil), b.retryUnsent, isolateStreams(localStreamWindow, minServerStreams))
+	case TCP:
+	}
+	if !o.plaintext {
+		c.TransportSocket = b.externalTLS(o)
+	}
+	return c
+}
+
+// externalTLS returns the TLS settings for an external server. The server's certificate must chain to a
+// trusted root and contain the server's exact host name.
+func (b *builder) externalTLS(o externalServer) *corev3.TransportSocket {
+	san := &tlsv3.SubjectAltNameMatcher{
+		SanType: tlsv3.SubjectAltNameMatcher_DNS,
+		Matcher: &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Exact{Exact: o.host}},
+	}
+	sni := o.host
+	if _, err := netip.ParseAddr(o.host); err == nil {
+		san.SanType, sni = tlsv3.SubjectAltNameMatcher_IP_ADDRESS, "" // an SNI cannot be an IP address (RFC 6066, section 3)
+	}
+	validation := &tlsv3.CertificateValidationContext{MatchTypedSubjectAltNames: []*tlsv3.SubjectAltNameMatcher{san}}
+	common := &tlsv3.CommonTlsContext{
+		TlsParams: &tlsv3.TlsParameters{
+			TlsMinimumProtocolVersion: tlsv3.TlsParameters_TLSv1_2,
+			TlsMaximumProtocolVersion: tlsv3.TlsParameters_TLSv1_3,
+		},
+	}
+	if o.ca != "" {
+		validation.TrustedCa = inlineBytes([]byte(o.ca))
+		common.ValidationContextType = &tlsv3.CommonTlsContext_ValidationContext{ValidationContext: validation}
+	} else {
+		// Take the public roots from the secret that the bootstrap configuration defines. Envoy's
+		// system_root_certs option is not used, because Envoy ignores it. If the bootstrap specifies no
+		// public roots file, Envoy rejects the cluster.
+		common.ValidationContextType = &tlsv3.CommonTlsContext_CombinedValidationContext{
+			CombinedValidationContext: &tlsv3.CommonTlsContext_CombinedCertificateValidationContext{
+				DefaultValidationContext:         validation,
+				ValidationContextSdsSecretConfig: sdsSecret(PublicRootsSecret, nil),
+			},
+		}
+	}
+	switch o.protocol {
+	case HTTP:
+		common.AlpnProtocols = []string{"http/1.1"}
+	case HTTP2, GRPC:
+		common.AlpnProtocols = []string{"h2"}
+	case TCP:
+	}
+	context := &tlsv3.UpstreamTlsContext{CommonTlsContext: common, Sni: sni}
+	if isWildcard(o.host) {
+		// The SNI comes from serverNameState, and Envoy then ignores the SAN matcher. The matcher rejects every
+		// certificate if that state is missing. Sessions are not resumed, because resumption skips the verification,
+		// and the session may belong to another host.
+		san.Matcher.MatchPattern = &typematcherv3.StringMatcher_Exact{Exact: missingHost}
+		context.Sni, context.AutoSniSanValidation, context.MaxSessionKeys = "", true, wrapperspb.UInt32(0)
+	}
+	return b.tlsSocket(context)
+}
+
+// externalClusters adds the clusters behind e.requestCluster and e.connectionCluster.
+func (b *builder) externalClusters(e *Egress) {
+	if e.Gateway != nil {
+		b.gatewayClusters(e)
+		return
+	}
+	b.dynamicResources(e)
+	for _, host := range e.hostEntries() {
+		for _, port := range e.ports() {
+			if e.Protocol.IsHTTP() {
+				c := b.serviceCluster(e, e.requestCluster(host, port), e.requestServer(host, port))
+				b.addCredential(c, e)
+				b.add(c.Name, c)
+			}
+			if e.forwardsConnections() {
+				c := b.serviceCluster(e, e.connectionCluster(host, port), e.connectionServer(host, port))
+				b.add(c.Name, c)
+			}
+		}
+	}
+}
+
+// connected returns the external services to which the proxy connects itself, instead of through a gateway.
+func (c *Config) connected() (out []*Egress) {
+	for i := range c.Egress {
+		if c.Egress[i].Gateway == nil {
+			out = append(out, &c.Egress[i])
+		}
+	}
+	for i := range c.Forwarded() {
+		out = append(out, &c.Forwarded()[i].Egress)
+	}
+	return out
+}
+
+// requestServer describes the server behind e.requestCluster.
+func (e *Egress) requestServer(host string, port uint32) externalServer {
+	return externalServer{host: host, port: port, ca: e.CA, plaintext: e.Plaintext, protocol: e.Protocol, maxConnections: e.MaxConnections}
+}
+
+// connectionServer describes the server behind e.connectionCluster.
+func (e *Egress) connectionServer(host string, port uint32) externalServer {
+	o := e.requestServer(host, port)
+	o.protocol, o.plaintext = TCP, e.Plaintext || e.Passthrough
+	return o
+}
+
+// serviceCluster returns the cluster for one host entry and port of an external service.
+func (b *builder) serviceCluster(e *Egress, name string, o externalServer) *clusterv3.Cluster {
+	var c *clusterv3.Cluster
+	if isDynamic(o.host) {
+		c = b.dynamicCluster(e, name, o)
+	} else {
+		c = b.externalCluster(name, o)
+	}
+	b.nameDestination(c, SideExternal, e.Service, ExternalPort)
+	return c
+}
+
+// NewHostAssignment returns the Assignment for an external host. Calls are distributed across the host's
+// addresses. If one address does not respond, the proxy tries the others.
+func NewHostAssignment(cluster string, addresses []netip.Addr, port uint32) *Assignment {
+	group := &endpointv3.LocalityLbEndpoints{}
+	for i := range addresses {
+		ep := lbEndpoint(socketAddress(addresses[i].String(), port))
+		tried := []string{addresses[i].String()}
+		for _, a := range alternatives(addresses, i) {
+			ep.GetEndpoint().AdditionalAddresses = append(ep.GetEndpoint().AdditionalAddresses,
+				&endpointv3.Endpoint_AdditionalAddress{Address: socketAddress(a.String(), port)})
+			tried = append(tried, a.String())
+		}
+		// Put the address list in the hostname. Envoy identifies an endpoint by its first address, and
+		// ignores changes to the additional addresses unless the hostname changes too.
+		ep.GetEndpoint().Hostname = strings.Join(tried, ",")
+		group.LbEndpoints = append(group.LbEndpoints, ep)
+	}
+	cla := &endpointv3.ClusterLoadAssignment{ClusterName: cluster}
+	if len(addresses) > 0 {
+		cla.Endpoints = append(cla.Endpoints, group)
+	}
+	return UniformAssignment(mustResource(cluster, cla))
+}
+
+// The alternatives function returns the fallbacks for addresses[first]. The fallbacks are the subsequent
+// addresses in the list, reordered to alternate between IPv4 and IPv6.
+func alternatives(addresses []netip.Addr, first int) []netip.Addr {
+	var same, other, out []netip.Addr
+	for i := 1; i < len(addresses); i++ {
+		a := addresses[(first+i)%len(addresses)]
+		if a.Is4() == addresses[first].Is4() {
+			same = append(same, a)
+		} else {
+			other = append(other, a)
+		}
+	}
+	for len(out) < hostAddresses-1 && len(same)+len(other) > 0 {
+		if len(other) > 0 {
+			out, other = append(out, other[0]), other[1:]
+		}
+		same, other = other, same
+	}
+	return out
+}
+
+// jwksCluster returns the cluster from which a provider's keys are fetched.
+func (b *builder) jwksCluster(p *Provider) *clusterv3.Cluster {
+	return b.externalCluster(JWKSCluster(p.Name), p.keysServer())
+}

@@ -1,0 +1,276 @@
+package xds
+
+import (
+	_ "embed"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	awsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/common/aws/v3"
+	signingv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/aws_request_signing/v3"
+	injectorv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/credential_injector/v3"
+	codecv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/upstream_codec/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	genericv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/http/injected_credentials/generic/v3"
+	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
+	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
+	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// A credential is added by the upstream filters of the service's cluster. Those filters run after authorization and
+// after the Host rewrite, and again for each retry. They also belong to the same resource as the server's address and
+// TLS settings, so no order of updates can combine a value with another destination.
+
+// The reasons that a proxy reports in a 503 response if it cannot add a credential.
+const (
+	ReasonCredentialMissing     = "credential-missing"     // the proxy has no value
+	ReasonCredentialUnsupported = "credential-unsupported" // the proxy cannot receive a value of this type
+)
+
+// credentialTimeout limits how long a new cluster waits for its credential. It matters only if the agent or the
+// server does not respond, because they send an empty secret for a missing value.
+const credentialTimeout = 5 * time.Second
+
+// addCredential makes a cluster add the service's credential, if it has one, to every request. The cluster must
+// already have its HTTP options.
+func (b *builder) addCredential(c *clusterv3.Cluster, e *Egress) {
+	if e.Credential == nil {
+		return
+	}
+	b.changeHTTPOptions(c, func(o *upstreamhttpv3.HttpProtocolOptions) {
+		o.HttpFilters = append(append(o.HttpFilters, b.credentialFilters(e.Credential)...),
+			b.httpFilter("envoy.filters.http.upstream_codec", &codecv3.UpstreamCodec{}))
+	})
+}
+
+// credentialFilters returns filters that remove the credential's header, add it again if the proxy has a value, and
+// respond with a 503 if the header is then missing.
+//
+// The injector could reject the request itself, but only with a 401. Changing that status would take a response
+// mapper in every listener, and adding one would drain the listener.
+func (b *builder) credentialFilters(c *Credential) []*hcmv3.HttpFilter {
+	if fix := b.cannotHold(c); fix != "" {
+		return []*hcmv3.HttpFilter{b.httpFilter("unsupported", unavailable(ReasonCredentialUnsupported,
+			"the request was not sent, because this proxy cannot add the Credential "+c.Name+"; "+fix))}
+	}
+	header := "authorization"
+	if c.Type == HeaderCredential {
+		header = c.Header
+	}
+	var filters []*hcmv3.HttpFilter
+	if c.Type == AWSCredential {
+		filters = b.signingFilters(c)
+	} else {
+		filters = []*hcmv3.HttpFilter{b.httpFilter("remove", removeHeaders(header)), b.httpFilter("inject", &injectorv3.CredentialInjector{
+			Overwrite: true, AllowRequestWithoutCredential: true,
+			Credential: b.filterConfig("envoy.http.injected_credentials.generic", &genericv3.Generic{
+				Header: header, Credential: sdsSecret(CredentialSecretName(c.Name, c.Binding), b.credentialSource()),
+			}),
+		})}
+	}
+	missing := unavailable(ReasonCredentialMissing, "the request was not sent, because the proxy has no value for the Credential "+c.Name+
+		"; run `ztctl credential list` to see why, or `ztctl credential set "+c.Name+"` to provide a value")
+	present := b.matches(b.headerInput(header), fullMatch(`\C+`))
+	return append(filters, b.httpFilter("missing", b.skipIf(present, "missing", missing)))
+}
+
+// cannotHold returns an empty string if the proxy can receive the credential's value. Otherwise it returns the fix.
+func (b *builder) cannotHold(c *Credential) string {
+	switch {
+	case b.host.Secrets == FromAgent && !b.host.HoldsCredentials:
+		return "upgrade ztagent on this host"
+	case b.host.Secrets != FromAgent && c.Type != HeaderCredential:
+		return "run the proxy with ztagent, or send the service's calls through an egress gateway with `via`"
+	}
+	return ""
+}
+
+// credentialSource returns the config source for the values of credentials.
+func (b *builder) credentialSource() *corev3.ConfigSource {
+	source := b.host.Secrets.source()
+	source.InitialFetchTimeout = durationpb.New(credentialTimeout)
+	return source
+}
+
+// unavailable returns a filter that responds to every request with a 503. The arguments must be printable ASCII.
+func unavailable(reason, message string) proto.Message {
+	return luaFilter(fmt.Sprintf(`function envoy_on_request(handle)
+  handle:respond({[":status"] = "503", [%q] = %q, ["content-type"] = "text/plain"}, %q)
+end
+`, ReasonHeader, reason, message+"\n"))
+}
+
+// credentialRoutes returns the routes of an external service, adapted to the service's credential if it has one.
+func (b *builder) credentialRoutes(e *Egress, routes []*routev3.Route) []*routev3.Route {
+	if e.Credential == nil || e.Credential.Type != AWSCredential {
+		return routes
+	}
+	return signingRoutes(e.Credential, routes)
+}
+
+const credentialSecretPrefix = "credential/"
+
+// CredentialSecretName returns the name of the SDS secret that holds the value of a credential such as "shop/pay".
+func CredentialSecretName(credential, binding string) string {
+	return credentialSecretPrefix + credential + "/" + binding
+}
+
+// IsCredentialSecret reports whether a secret's name is a result of CredentialSecretName.
+func IsCredentialSecret(name string) bool { return strings.HasPrefix(name, credentialSecretPrefix) }
+
+// CredentialSecret returns the secret with the given name, which is a result of CredentialSecretName. The value is
+// the complete value of the header. An empty value makes the proxy respond with status 503.
+//
+// Serve an empty secret for a value that is missing or withdrawn. Envoy keeps using a secret that the server removes,
+// and it accepts no further clusters while it waits for a secret that never arrives.
+//
+// The revision must change whenever the value changes, and it must not be derived from the value. The resource's
+// version is computed from the revision, because Envoy's admin interface displays the version.
+func CredentialSecret(name, revision string, value []byte) *Resource {
+	r := mustResource(name, &tlsv3.Secret{
+		Name: name,
+		Type: &tlsv3.Secret_GenericSecret{GenericSecret: &tlsv3.GenericSecret{Secret: inlineBytes(value)}},
+	})
+	if len(value) > 0 {
+		r.Version = version([]byte(name + "\x00" + revision))
+	}
+	return r
+}
+
+// CredentialOf returns the credential in a result of CredentialSecretName.
+func CredentialOf(secret string) string {
+	name := strings.TrimPrefix(secret, credentialSecretPrefix)
+	return name[:max(0, strings.LastIndexByte(name, '/'))]
+}
+
+// Envoy cannot receive an AWS key by SDS. The agent therefore serves the entire signing filter by ECDS, with the key
+// inside. A watched file would need a writable tmpfs on every host, and Envoy would keep using a key whose file is
+// emptied or removed.
+
+const (
+	// signerInfix separates the secret's name from the AWS service and region in the name of a signing filter.
+	signerInfix = "@aws/"
+	// maxSignedBody is the size of the largest request body that a proxy buffers to sign or decode it.
+	maxSignedBody = 64 << 20
+	// maxKeyFile is Envoy's limit for the data of its file provider. With more data, the provider would silently read
+	// the credentials file in the home directory instead.
+	maxKeyFile = 4096
+
+	payloadHeader = "x-amz-content-sha256"
+	// chunkedHeader marks a request whose body signingScript decodes. A retry has the original body, but the headers of
+	// the previous attempt.
+	chunkedHeader = "x-ztmesh-aws-chunked"
+	// unsignablePath matches a :path that has a signature in its query, or percent-encoding that a server would
+	// normalize before it verifies the signature.
+	unsignablePath = `[^?]*%([a-f].|.[a-f]|2[DE]|3[0-9]|[46][1-9A-F]|[57][0-9A]|5F|7E)\C*|\C*[?&](X-Amz-)?Signature=\C*`
+)
+
+// signingScript removes the parts of a request that depend on the application's own signature.
+//
+//go:embed egress_credentials_aws.lua
+var signingScript string
+
+// AWSKey is an AWS access key. Its fields must not contain spaces or control characters.
+type AWSKey struct {
+	ID, Secret   string
+	SessionToken string // may be empty
+}
+
+// signingFilters returns the filters that replace a request's AWS signature. If the proxy has no key, the request
+// leaves these filters without an Authorization header.
+func (b *builder) signingFilters(c *Credential) []*hcmv3.HttpFilter {
+	needsScript := anyOf(
+		b.matches(b.headerInput(payloadHeader), beginsWith("STREAMING-")),
+		b.matches(b.headerInput(chunkedHeader), equals("true")),
+		b.matches(b.headerInput(":path"), fullMatch(unsignablePath)),
+	)
+	return []*hcmv3.HttpFilter{
+		b.httpFilter("prepare", b.skipIf(not(needsScript), "prepare", luaFilter(signingScript))),
+		b.httpFilter("remove", removeHeaders("authorization", "x-amz-date", "x-amz-security-token", "x-amz-region-set")),
+		{
+			Name: CredentialSecretName(c.Name, c.Binding) + signerInfix + c.AWSService + "/" + c.AWSRegion,
+			ConfigType: &hcmv3.HttpFilter_ConfigDiscovery{ConfigDiscovery: &corev3.ExtensionConfigSource{
+				ConfigSource:  b.credentialSource(),
+				DefaultConfig: b.any(removeHeaders()),
+				TypeUrls:      []string{typeURL(removeHeaders()), typeURL(&signingv3.AwsRequestSigning{})},
+			}},
+		},
+	}
+}
+
+// signingRoutes raises the buffer limit for the requests whose body the proxy must hold. Other requests keep the
+// default limit, because the router also uses the buffer for retries.
+func signingRoutes(c *Credential, routes []*routev3.Route) []*routev3.Route {
+	var out []*routev3.Route
+	for _, r := range routes {
+		buffered := proto.CloneOf(r)
+		buffered.RequestBodyBufferLimit = wrapperspb.UInt64(maxSignedBody)
+		out = append(out, buffered)
+		if acceptsUnsignedPayload(c.AWSService) {
+			buffered.Match.Headers = append(buffered.Match.Headers, headerMatches(payloadHeader, "STREAMING-.*"))
+			out = append(out, r)
+		}
+	}
+	return out
+}
+
+// acceptsUnsignedPayload reports whether an AWS service accepts a signature that does not cover the body.
+func acceptsUnsignedPayload(service string) bool {
+	return slices.Contains([]string{"s3", "s3-object-lambda", "s3-outposts", "s3express"}, service)
+}
+
+// CredentialSecretOf returns the result of CredentialSecretName on which an SDS secret or a signing filter depends.
+func CredentialSecretOf(resource string) string {
+	secret, _, _ := strings.Cut(resource, signerInfix)
+	return secret
+}
+
+// CredentialSigner returns the ECDS resource with the given name, which signs requests with an AWS key. If the key is
+// nil, the proxy responds with status 503. See CredentialSecret for the revision.
+func CredentialSigner(name, revision string, key *AWSKey) (*Resource, error) {
+	filter := removeHeaders()
+	if key != nil {
+		_, scope, _ := strings.Cut(name, signerInfix)
+		service, region, _ := strings.Cut(scope, "/")
+		if service == "" || region == "" {
+			return nil, fmt.Errorf("%q is not the name of a signing filter", name)
+		}
+		filter = &signingv3.AwsRequestSigning{
+			ServiceName: service, Region: region, UseUnsignedPayload: acceptsUnsignedPayload(service), CredentialProvider: key.provider(),
+			// Envoy always signs the host. A load balancer in front of the server may change other headers.
+			MatchIncludedHeaders: []*typematcherv3.StringMatcher{hasPrefix("x-amz"), hasPrefix("content-md5"), hasPrefix("content-type")},
+		}
+	}
+	packed, err := pack(filter)
+	if err != nil {
+		return nil, err
+	}
+	r, err := newResource(name, &corev3.TypedExtensionConfig{Name: name, TypedConfig: packed})
+	if err == nil && key != nil {
+		r.Version = version([]byte(name + "\x00" + revision))
+	}
+	return r, err
+}
+
+// provider returns a credential provider that has only this key, and therefore never queries a metadata service. It
+// prefers the file provider, because Envoy's admin interface displays the key ID of an inline provider.
+func (k *AWSKey) provider() *awsv3.AwsCredentialProvider {
+	p := &awsv3.AwsCredentialProvider{CustomCredentialProviderChain: true}
+	file := "[default]\naws_access_key_id=" + k.ID + "\naws_secret_access_key=" + k.Secret + "\n"
+	if k.SessionToken != "" {
+		file += "aws_session_token=" + k.SessionToken + "\n"
+	}
+	if len(file) > maxKeyFile {
+		p.InlineCredential = &awsv3.InlineCredentialProvider{AccessKeyId: k.ID, SecretAccessKey: k.Secret, SessionToken: k.SessionToken}
+	} else {
+		p.CredentialsFileProvider = &awsv3.CredentialsFileCredentialProvider{Profile: "default", CredentialsDataSource: inlineBytes([]byte(file))}
+	}
+	return p
+}

@@ -1,0 +1,205 @@
+package xds
+
+import (
+	"strconv"
+	"strings"
+	"time"
+
+	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
+	aggregatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/clusters/aggregate/v3"
+	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
+	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
+	"google.golang.org/protobuf/types/known/durationpb"
+)
+
+// Cluster timeouts and intervals.
+const (
+	connectTimeout = 2 * time.Second
+	// tcpConnectTimeout applies to TCP ports of peers. It includes the TLS handshake, which a proxy on a busy
+	// host can delay for seconds. HTTP calls rarely wait for a handshake, because they share connections.
+	tcpConnectTimeout = 5 * time.Second
+
+	healthInterval    = 5 * time.Second // between checks of a healthy endpoint
+	unhealthyInterval = time.Second     // between checks of an unhealthy endpoint; short, so that new grants take effect quickly
+	healthTimeout     = 2 * time.Second
+	appHealthInterval = 2 * time.Second // between a proxy's checks of its own application
+
+	// peerPingInterval is the interval between the HTTP/2 pings that a proxy sends to a connected peer. It is
+	// also the ping timeout. Without pings, nothing would terminate requests to a dead host.
+	peerPingInterval = 5 * time.Second
+
+	// These are the proxy's idle timeouts for upstream HTTP/1.1 connections. Each must be shorter than the
+	// upstream server's own idle timeout. Otherwise a request could be lost if the server closes the
+	// connection just as the proxy reuses it. The timeout for applications is below the 2 s that Gunicorn
+	// uses. The timeout for external servers is below the 5 s that Apache and Node use.
+	appIdleTimeout      = time.Second
+	externalIdleTimeout = 4 * time.Second
+	// http2AppIdleTimeout releases the connections that a burst of requests has opened to an HTTP/2 application.
+	http2AppIdleTimeout = time.Minute
+
+	outlierInterval     = time.Second
+	outlierBaseEjection = 10 * time.Second // multiplied by the number of ejections so far
+	outlierFailures     = 5                // consecutive failures before an ejection
+)
+
+// destinationCluster returns the cluster for one destination. The cluster receives its endpoints through EDS
+// and health checks them. Its TLS settings accept only the callee's identity.
+func (b *builder) destinationCluster(d *Destination) *clusterv3.Cluster {
+	c := &clusterv3.Cluster{
+		Name:                 d.Cluster(),
+		ClusterDiscoveryType: &clusterv3.Cluster_Type{Type: clusterv3.Cluster_EDS},
+		EdsClusterConfig:     &clusterv3.Cluster_EdsClusterConfig{EdsConfig: adsSource()},
+		ConnectTimeout:       durationpb.New(connectTimeout),
+		CircuitBreakers:      circuitBreakers(d.Protocol, 0), // the callee's proxy enforces the port's limit
+		// Envoy calls only healthy instances, unless no instance is healthy. In that case, Envoy tries all of
+		// them. Trying unhealthy instances is safe, because the callee authorizes every request.
+		//
+		// This fallback prevents errors right after a new grant is applied. If the last health check ran
+		// before the callee began to accept this caller's connections, every instance looks unhealthy.
+		// Without the fallback, calls would then get a 503 until the next health check.
+		CommonLbConfig: &clusterv3.Cluster_CommonLbConfig{HealthyPanicThreshold: &typev3.Percent{Value: 1}},
+		// Stop using an endpoint as soon as EDS removes it, even if it still passes health checks.
+		IgnoreHealthOnHostRemoval: true,
+		HealthChecks:              []*corev3.HealthCheck{healthCheck(d)},
+		OutlierDetection:          outlierDetection(),
+		TransportSocket:           b.clientTLS(d),
+		UpstreamConnectionOptions: &clusterv3.UpstreamConnectionOptions{TcpKeepalive: tcpKeepalive()},
+	}
+	if d.Protocol.IsHTTP() {
+		options := http2(&corev3.KeepaliveSettings{Interval: durationpb.New(peerPingInterval), Timeout: durationpb.New(peerPingInterval)})
+		options.GetHttp2ProtocolOptions().AllowConnect = len(d.Upgrades) > 0
+		c.TypedExtensionProtocolOptions = b.httpOptions(options, b.retryPeers, isolateStreams(peerStreamWindow, peerStreams))
+		b.nameHealthChecks(c)
+	} else {
+		c.ConnectTimeout = durationpb.New(tcpConnectTimeout)
+		b.useHealthProtocol(c, d)
+	}
+	if d.PerConnection {
+		b.callPerConnection(c, d)
+	}
+	b.useAffinity(c, d)
+	side := SideCaller
+	if !d.Protocol.IsHTTP() {
+		side = SideTunnel
+	}
+	b.nameDestination(c, side, d.Service, d.Port)
+	return c
+}
+
+func staticCluster(name string, addresses ...*corev3.Address) *clusterv3.Cluster {
+	group := &endpointv3.LocalityLbEndpoints{}
+	for _, a := range addresses {
+		group.LbEndpoints = append(group.LbEndpoints, lbEndpoint(a))
+	}
+	return &clusterv3.Cluster{
+		Name:                 name,
+		ClusterDiscoveryType: &clusterv3.Cluster_Type{Type: clusterv3.Cluster_STATIC},
+		ConnectTimeout:       durationpb.New(connectTimeout),
+		UpstreamBindConfig:   anySourceAddress(),
+		LoadAssignment: &endpointv3.ClusterLoadAssignment{
+			ClusterName: name,
+			Endpoints:   []*endpointv3.LocalityLbEndpoints{group},
+		},
+	}
+}
+
+func lbEndpoint(a *corev3.Address) *endpointv3.LbEndpoint {
+	return &endpointv3.LbEndpoint{HostIdentifier: &endpointv3.LbEndpoint_Endpoint{Endpoint: &endpointv3.Endpoint{Address: a}}}
+}
+
+func http2(keepalive *corev3.KeepaliveSettings) *upstreamhttpv3.HttpProtocolOptions_ExplicitHttpConfig {
+	o := &corev3.Http2ProtocolOptions{ConnectionKeepalive: keepalive}
+	setWindows(o, localStreamWindow, localConnectionWindow)
+	return &upstreamhttpv3.HttpProtocolOptions_ExplicitHttpConfig{
+		ProtocolConfig: &upstreamhttpv3.HttpProtocolOptions_ExplicitHttpConfig_Http2ProtocolOptions{Http2ProtocolOptions: o},
+	}
+}
+
+func (b *builder) httpOptions(explicit *upstreamhttpv3.HttpProtocolOptions_ExplicitHttpConfig, more ...func(*upstreamhttpv3.HttpProtocolOptions)) map[string]*anypb.Any {
+	m := &upstreamhttpv3.HttpProtocolOptions{
+		CommonHttpProtocolOptions: responseLimits(),
+		UpstreamProtocolOptions:   &upstreamhttpv3.HttpProtocolOptions_ExplicitHttpConfig_{ExplicitHttpConfig: explicit},
+	}
+	for _, add := range more {
+		add(m)
+	}
+	return map[string]*anypb.Any{httpOptionsKey: b.any(m)}
+}
+
+const httpOptionsKey = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
+
+// changeHTTPOptions modifies the options that httpOptions has built for a cluster.
+func (b *builder) changeHTTPOptions(c *clusterv3.Cluster, change func(*upstreamhttpv3.HttpProtocolOptions)) {
+	m := &upstreamhttpv3.HttpProtocolOptions{}
+	if err := c.TypedExtensionProtocolOptions[httpOptionsKey].UnmarshalTo(m); err != nil {
+		b.errs = append(b.errs, err)
+		return
+	}
+	change(m)
+	c.TypedExtensionProtocolOptions[httpOptionsKey] = b.any(m)
+}
+
+func http1() *upstreamhttpv3.HttpProtocolOptions_ExplicitHttpConfig {
+	return &upstreamhttpv3.HttpProtocolOptions_ExplicitHttpConfig{
+		ProtocolConfig: &upstreamhttpv3.HttpProtocolOptions_ExplicitHttpConfig_HttpProtocolOptions{
+			HttpProtocolOptions: http1Options(),
+		},
+	}
+}
+
+// A proxy tries the next address of an external host every 300 ms until a connection succeeds (RFC 8305).
+// hostAddresses is the maximum number of addresses to try. hostTimeout is long enough to include the attempt
+// on the last address.
+const (
+	hostAddresses = 8
+	hostTimeout   = 5 * time.Second
+)
+
+// targetAddress converts a target such as "127.0.0.1:8080" or "unix:/path" to an Envoy address. The target
+// must have passed Validate.
+func targetAddress(target string) *corev3.Address {
+	if path, ok := strings.CutPrefix(target, "unix:"); ok {
+		return &corev3.Address{Address: &corev3.Address_Pipe{Pipe: &corev3.Pipe{Path: path}}}
+	}
+	i := strings.LastIndexByte(target, ':')
+	port, _ := strconv.ParseUint(target[i+1:], 10, 16) // already checked by Validate
+	return socketAddress(strings.Trim(target[:i], "[]"), uint32(port))
+}
+
+// anySourceAddress returns a bind configuration that lets the kernel choose the source address. Only clusters
+// of mesh peers connect from the instance's address. All other clusters use this configuration, because their
+// destinations may be unreachable from that address. For example, an application on loopback accepts
+// connections only from loopback, and the route to an external host may require a different source address.
+func anySourceAddress() *corev3.BindConfig { return &corev3.BindConfig{} }
+
+// sameAs returns a new cluster with the given name. The new cluster is an alias for an existing cluster.
+func (b *builder) sameAs(name, cluster string) *clusterv3.Cluster {
+	return &clusterv3.Cluster{
+		Name:           name,
+		ConnectTimeout: durationpb.New(connectTimeout),
+		LbPolicy:       clusterv3.Cluster_CLUSTER_PROVIDED,
+		ClusterDiscoveryType: &clusterv3.Cluster_ClusterType{ClusterType: &clusterv3.Cluster_CustomClusterType{
+			Name: "envoy.clusters.aggregate", TypedConfig: b.any(&aggregatev3.ClusterConfig{Clusters: []string{cluster}}),
+		}},
+	}
+}
+
+// newPassCluster returns a cluster that connects to the dialed address.
+func newPassCluster(name string) *clusterv3.Cluster {
+	return &clusterv3.Cluster{
+		Name:                 name,
+		ClusterDiscoveryType: &clusterv3.Cluster_Type{Type: clusterv3.Cluster_ORIGINAL_DST},
+		LbPolicy:             clusterv3.Cluster_CLUSTER_PROVIDED,
+		ConnectTimeout:       durationpb.New(connectTimeout),
+		UpstreamBindConfig:   anySourceAddress(),
+		CircuitBreakers:      circuitBreakers(TCP, 0),
+	}
+}
+
+func (b *builder) transportSocket(name string, m proto.Message) *corev3.TransportSocket {
+	return &corev3.TransportSocket{Name: name, ConfigType: &corev3.TransportSocket_TypedConfig{TypedConfig: b.any(m)}}
+}

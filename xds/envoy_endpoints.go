@@ -1,0 +1,279 @@
+package xds
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
+	"google.golang.org/protobuf/types/known/structpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// Assignment holds a cluster's endpoints. It has a separate set of endpoint priorities for callers in each
+// zone. An Assignment is immutable.
+type Assignment struct {
+	anyZone *Resource
+	zones   map[string]*Resource // keyed by the caller's zone; has no entry for a zone that contains all or none of the instances
+
+	variants *variants // nil if no endpoint depends on a proxy's EndpointFilter
+}
+
+// UniformAssignment returns an Assignment that serves r to proxies in every zone.
+func UniformAssignment(r *Resource) *Assignment { return &Assignment{anyZone: r} }
+
+// Endpoints returns the endpoints of a cluster for a proxy whose zone is unknown.
+func Endpoints(cluster string, eps []Endpoint) *Resource {
+	return NewAssignment(cluster, eps).ForZone("")
+}
+
+// NewAssignment returns the Assignment for a cluster. If eps is empty, the cluster has no instances. The
+// order of eps is not significant. Addresses must be valid IP addresses, which is checked when an instance
+// registers.
+//
+// Callers prefer instances in their own zone as long as about 71% of those instances are healthy (Envoy's
+// overprovisioning factor of 140). Below that level, a growing share of calls goes to other zones. Callers in
+// a zone without instances distribute calls across all instances by weight.
+func NewAssignment(cluster string, eps []Endpoint) *Assignment {
+	a := newAssignment(cluster, EndpointFilter{}.apply(eps))
+	a.variants = newVariants(cluster, eps)
+	return a
+}
+
+func newAssignment(cluster string, eps []Endpoint) *Assignment {
+	zones := map[string][]Endpoint{}
+	for _, e := range sortedEndpoints(eps) {
+		zones[e.Zone] = append(zones[e.Zone], e)
+	}
+	// Omit the weights if they are all equal.
+	weighted := slices.ContainsFunc(eps, func(e Endpoint) bool { return e.weight() != eps[0].weight() })
+	a := &Assignment{anyZone: loadAssignment(cluster, zones, "", weighted)}
+	if len(zones) > 1 {
+		a.zones = map[string]*Resource{}
+		for zone := range zones {
+			if zone != "" {
+				a.zones[zone] = loadAssignment(cluster, zones, zone, weighted)
+			}
+		}
+	}
+	return a
+}
+
+// ForZone returns the endpoints for a proxy in the given zone. An empty zone means that the proxy's zone is
+// unknown. The proxy has the zero EndpointFilter.
+func (a *Assignment) ForZone(zone string) *Resource {
+	if r := a.zones[zone]; r != nil {
+		return r
+	}
+	return a.anyZone
+}
+
+// Equal reports whether all proxies get the same endpoints from a and b.
+func (a *Assignment) Equal(b *Assignment) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	same := func(x, y *Resource) bool { return x.Version == y.Version }
+	return same(a.anyZone, b.anyZone) && maps.EqualFunc(a.zones, b.zones, same) && a.variants.equal(b.variants)
+}
+
+func (e Endpoint) weight() uint32 { return cmp.Or(e.Weight, DefaultWeight) }
+
+// loadAssignment returns an endpoints resource that prioritizes the instances in callerZone over all others.
+func loadAssignment(cluster string, zones map[string][]Endpoint, callerZone string, weighted bool) *Resource {
+	cla := &endpointv3.ClusterLoadAssignment{ClusterName: cluster}
+	for _, zone := range slices.Sorted(maps.Keys(zones)) {
+		group := &endpointv3.LocalityLbEndpoints{}
+		if zone != "" {
+			group.Locality = &corev3.Locality{Zone: zone}
+		}
+		if callerZone != "" && zone != callerZone {
+			group.Priority = 1
+		}
+		for _, e := range zones[zone] {
+			ep := lbEndpoint(socketAddress(e.Address, e.Port))
+			if e.Permit != "" {
+				ep = plainEndpoint(e)
+			}
+			if e.Proxyless || e.Permit != "" {
+				ep.GetEndpoint().HealthCheckConfig = &endpointv3.Endpoint_HealthCheckConfig{DisableActiveHealthCheck: true}
+			}
+			if weighted {
+				ep.LoadBalancingWeight = wrapperspb.UInt32(e.weight())
+			}
+			group.LbEndpoints = append(group.LbEndpoints, ep)
+		}
+		cla.Endpoints = append(cla.Endpoints, group)
+	}
+	return mustResource(cluster, cla)
+}
+
+func sortedEndpoints(eps []Endpoint) []Endpoint {
+	s := slices.SortedFunc(slices.Values(eps), func(a, b Endpoint) int {
+		return cmp.Or(strings.Compare(a.Zone, b.Zone), strings.Compare(a.Address, b.Address), cmp.Compare(a.Port, b.Port),
+			strings.Compare(a.Group, b.Group), strings.Compare(a.Permit, b.Permit))
+	})
+	return slices.Compact(s)
+}
+
+// Endpoint is one address of a cluster.
+type Endpoint struct {
+	Address string // IP address
+	Port    uint32
+	Zone    string // the instance's zone; empty if unknown
+	Weight  uint32 // relative share of calls; 0 means DefaultWeight
+	// Proxyless is true if the application listens on this address directly. Such an endpoint has no proxy to
+	// respond to health checks.
+	Proxyless bool
+
+	// Group names a set of endpoints that a proxy's EndpointFilter can exclude. It may be empty.
+	Group string
+	// Permit is set for a pod that has no sidecar. Only proxies that hold the named Permit receive the endpoint,
+	// and they call it without TLS, using the given Protocol.
+	Permit   string
+	Protocol Protocol
+	// LastResort is true for an instance that is not ready. A proxy uses such an instance only if the proxy has no
+	// other endpoints.
+	LastResort bool
+}
+
+// DefaultWeight is the load balancing weight of an instance that does not specify one.
+const DefaultWeight = 100
+
+// Names and keys for the endpoints of pods that have no sidecar. See plainGate.
+const (
+	plainPrefix = "out/plain/" // followed by a protocol, names a listener and its cluster and routes
+
+	// Endpoint metadata and filter state keys. Envoy defines the first two.
+	socketMatchKey = "envoy.transport_socket_match"
+	destinationKey = "envoy.filters.listener.original_dst"
+	permitKey      = "zt.permit"
+)
+
+// EndpointFilter selects the endpoints that one proxy may use. The zero value selects all endpoints that need no
+// Permit. Both lists must be sorted.
+//
+// Groups are excluded instead of included, so that a proxy keeps its usual endpoints regardless of whether a new
+// filter or a new Assignment takes effect first.
+type EndpointFilter struct {
+	Permits  []string // the names of the permits that the proxy holds
+	Excluded []string // the values of Endpoint.Group that the proxy must not call
+}
+
+// Equal reports whether two filters have the same lists.
+func (f EndpointFilter) Equal(o EndpointFilter) bool {
+	return slices.Equal(f.Permits, o.Permits) && slices.Equal(f.Excluded, o.Excluded)
+}
+
+// apply returns the endpoints that the filter selects.
+func (f EndpointFilter) apply(eps []Endpoint) []Endpoint {
+	out := slices.DeleteFunc(slices.Clone(eps), func(e Endpoint) bool {
+		return slices.Contains(f.Excluded, e.Group) || e.Permit != "" && !slices.Contains(f.Permits, e.Permit)
+	})
+	if slices.ContainsFunc(out, func(e Endpoint) bool { return !e.LastResort }) {
+		out = slices.DeleteFunc(out, func(e Endpoint) bool { return e.LastResort })
+	}
+	return out
+}
+
+// variants holds the input for the filtered versions of an Assignment. These versions are built on demand, because
+// there are too many possible filters to build them in advance.
+type variants struct {
+	cluster   string
+	endpoints []Endpoint     // sorted
+	relevant  EndpointFilter // all permits and groups that the endpoints name
+}
+
+// newVariants returns nil if no filter can affect the endpoints.
+func newVariants(cluster string, eps []Endpoint) *variants {
+	var permits, groups []string
+	for _, e := range eps {
+		if e.Permit != "" {
+			permits = append(permits, e.Permit)
+		}
+		if e.Group != "" {
+			groups = append(groups, e.Group)
+		}
+	}
+	if permits == nil && groups == nil {
+		return nil
+	}
+	return &variants{cluster: cluster, endpoints: sortedEndpoints(eps), relevant: EndpointFilter{sortedSet(permits), sortedSet(groups)}}
+}
+
+func (v *variants) equal(o *variants) bool {
+	if v == nil || o == nil {
+		return v == o
+	}
+	return slices.Equal(v.endpoints, o.endpoints)
+}
+
+// Relevant returns the part of a filter that can affect the Assignment, and reports whether there is any. Filters
+// with the same relevant part can share one result of Filtered.
+func (a *Assignment) Relevant(f EndpointFilter) (EndpointFilter, bool) {
+	if a.variants == nil {
+		return EndpointFilter{}, false
+	}
+	all := a.variants.relevant
+	f = EndpointFilter{intersection(all.Permits, f.Permits), intersection(all.Excluded, f.Excluded)}
+	return f, f.Permits != nil || f.Excluded != nil
+}
+
+// Filtered builds the Assignment for proxies that have the given filter. Call ForZone on the result.
+func (a *Assignment) Filtered(f EndpointFilter) *Assignment {
+	if a.variants == nil {
+		return a
+	}
+	return newAssignment(a.variants.cluster, f.apply(a.variants.endpoints))
+}
+
+// intersection returns the names that also appear in a sorted list.
+func intersection(names, sorted []string) (out []string) {
+	for _, name := range names {
+		if _, found := slices.BinarySearch(sorted, name); found {
+			out = append(out, name)
+		}
+	}
+	return out
+}
+
+// EndpointFilter returns the filter for the workload's proxy that has the given features and runs at the given
+// addresses.
+func (c *Config) EndpointFilter(f Features, addresses []netip.Addr) EndpointFilter {
+	out := EndpointFilter{Excluded: sortedSet(c.Kubernetes.Excluded)}
+	for _, p := range c.Permits {
+		if f.InternalListeners && slices.ContainsFunc(p.Peers, func(peers netip.Prefix) bool { return slices.ContainsFunc(addresses, peers.Contains) }) {
+			out.Permits = append(out.Permits, p.Name)
+		}
+	}
+	slices.Sort(out.Permits)
+	return out
+}
+
+// plainListener returns the name of the internal listener for pods that speak the given protocol.
+func plainListener(p Protocol) string {
+	if p == GRPC {
+		p = HTTP2
+	}
+	return plainPrefix + string(p)
+}
+
+// plainEndpoint returns the endpoint of a pod that has no sidecar.
+func plainEndpoint(e Endpoint) *endpointv3.LbEndpoint {
+	address := fmt.Sprint(e.Address, ":", e.Port) // only IPv4 pods are recorded
+	out := lbEndpoint(internalAddress(plainListener(e.Protocol), address+"/"+e.Permit))
+	out.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{
+		socketMatchKey: plainSocketMatch(),
+		destinationKey: {Fields: map[string]*structpb.Value{"local": structpb.NewStringValue(address)}},
+		permitKey:      {Fields: map[string]*structpb.Value{"name": structpb.NewStringValue(e.Permit)}},
+	}}
+	return out
+}
+
+func plainSocketMatch() *structpb.Struct {
+	return &structpb.Struct{Fields: map[string]*structpb.Value{"plain": structpb.NewBoolValue(true)}}
+}

@@ -1,0 +1,197 @@
+package xds
+
+import (
+	"strings"
+	"time"
+
+	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	healthcheckv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/health_check/v3"
+	routerv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/router/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
+	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
+	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/structpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// healthCheck returns a health check that requests HealthPath from the peer's proxy. The check uses HTTP/2,
+// like all calls between proxies. The peer's proxy responds to the check itself, so success does not prove
+// that the application can handle ordinary requests.
+func healthCheck(d *Destination) *corev3.HealthCheck {
+	return &corev3.HealthCheck{
+		Timeout:               durationpb.New(healthTimeout),
+		Interval:              durationpb.New(healthInterval),
+		IntervalJitterPercent: 20,
+		UnhealthyThreshold:    wrapperspb.UInt32(2),
+		HealthyThreshold:      wrapperspb.UInt32(1),
+		UnhealthyInterval:     durationpb.New(unhealthyInterval),
+		// These health check intervals apply to clusters that have had no traffic yet. With Envoy's default
+		// interval of one minute, a callee that starts late could stay unusable for up to a minute.
+		NoTrafficInterval:        durationpb.New(unhealthyInterval),
+		NoTrafficHealthyInterval: durationpb.New(2 * healthInterval),
+		HealthChecker: &corev3.HealthCheck_HttpHealthCheck_{HttpHealthCheck: &corev3.HealthCheck_HttpHealthCheck{
+			Host:            d.Host,
+			Path:            HealthPath,
+			CodecClientType: typev3.CodecClientType_HTTP2,
+		}},
+	}
+}
+
+// outlierDetection returns settings that temporarily eject failing instances. An instance fails if it is
+// unreachable, or if its proxy reports that the application is not responding. The application's own error
+// responses do not count as failures, so an application that returns 500 to one caller stays available to
+// other callers. At most half of the instances are ejected.
+func outlierDetection() *clusterv3.OutlierDetection {
+	return &clusterv3.OutlierDetection{
+		Interval:                           durationpb.New(outlierInterval),
+		BaseEjectionTime:                   durationpb.New(outlierBaseEjection),
+		MaxEjectionTime:                    durationpb.New(10 * outlierBaseEjection),
+		MaxEjectionPercent:                 wrapperspb.UInt32(50),
+		SplitExternalLocalOriginErrors:     true,
+		ConsecutiveLocalOriginFailure:      wrapperspb.UInt32(outlierFailures), // no connection or no response
+		ConsecutiveGatewayFailure:          wrapperspb.UInt32(outlierFailures), // 502, 503, 504
+		EnforcingConsecutiveGatewayFailure: wrapperspb.UInt32(100),
+		EnforcingConsecutive_5Xx:           wrapperspb.UInt32(0),
+		EnforcingSuccessRate:               wrapperspb.UInt32(0),
+		EnforcingLocalOriginSuccessRate:    wrapperspb.UInt32(0),
+		// A passing health check does not return an ejected instance to service early. Health checks reach
+		// only the peer's proxy, so they do not show that the application has recovered.
+		SuccessfulActiveHealthCheckUnejectHost: wrapperspb.Bool(false),
+	}
+}
+
+// healthCaller starts the server name (SNI) of the connections that carry a caller's health checks. A callee's gate
+// denies these connections whenever the two proxies disagree about a grant, such as during a change or a Block. The
+// gate runs before any request is read, so only the name shows that the application did not make the call.
+const healthCaller = countingCaller + "zt--health."
+
+// IsHealthServerName reports whether an SNI belongs to a connection for health checks between proxies.
+func IsHealthServerName(sni string) bool {
+	return strings.HasPrefix(sni, healthCaller) || strings.HasPrefix(sni, healthName+".") && !strings.HasSuffix(sni, meshSuffix)
+}
+
+// checkHealthWith makes the health checks of a cluster connect with a copy of the given TLS settings.
+func (b *builder) checkHealthWith(c *clusterv3.Cluster, tls *tlsv3.UpstreamTlsContext) {
+	if b.host.CountsTraffic {
+		tls = proto.CloneOf(tls)
+		tls.Sni = healthCaller + strings.TrimPrefix(tls.Sni, countingCaller)
+	}
+	checks := &structpb.Struct{Fields: map[string]*structpb.Value{"health": structpb.NewBoolValue(true)}}
+	c.TransportSocketMatches = []*clusterv3.Cluster_TransportSocketMatch{{Name: "health", Match: checks, TransportSocket: b.tlsSocket(tls)}}
+	for _, check := range c.HealthChecks {
+		check.TransportSocketMatchCriteria = checks
+	}
+}
+
+// nameHealthChecks gives the health checks of a cluster their own server name. Apart from the name, they use the
+// cluster's current TLS settings.
+func (b *builder) nameHealthChecks(c *clusterv3.Cluster) {
+	if !b.host.CountsTraffic {
+		return
+	}
+	tls := &tlsv3.UpstreamTlsContext{}
+	if err := c.TransportSocket.GetTypedConfig().UnmarshalTo(tls); err != nil {
+		b.errs = append(b.errs, err)
+	}
+	b.checkHealthWith(c, tls)
+}
+
+// healthProtocol is the ALPN protocol for health checks of TCP ports. The checks use the same port as normal
+// traffic, but must not reach the application, which would see clients repeatedly connect and disconnect. The
+// separate protocol lets the callee's proxy recognize the checks and respond to them itself.
+const healthProtocol = "ztmesh-health"
+
+// healthCurve is the only key exchange curve that health checks of TCP ports offer. Offering only this curve
+// keeps health checks away from applications whose listeners were configured by an earlier release. Such a
+// listener does not recognize healthProtocol, so it would forward a health check to the application. It does
+// not support this curve either, so the TLS handshake fails first.
+const healthCurve = "P-384"
+
+// healthIdleTimeout is how long a health check connection stays open after the caller stops sending checks.
+const healthIdleTimeout = time.Minute
+
+// setHealthProtocol configures a client or server TLS context for health checks of TCP ports.
+func setHealthProtocol(tls *tlsv3.CommonTlsContext) {
+	tls.AlpnProtocols, tls.TlsParams.EcdhCurves = []string{healthProtocol}, []string{healthCurve}
+}
+
+// tcpHealthChain returns the filter chain that responds to health checks on a TCP port, as healthFilter does
+// on HTTP ports. Only peers that pass the port's connection gate reach the chain. Any request other than a
+// health check gets a 404 response.
+func (b *builder) tcpHealthChain(in *Inbound) *listenerv3.FilterChain {
+	name := InboundListener(in.Name) + "/health"
+	tls := b.serverContext(in)
+	setHealthProtocol(tls.CommonTlsContext)
+	hcm := &hcmv3.HttpConnectionManager{
+		CodecType:             hcmv3.HttpConnectionManager_HTTP2,
+		StatPrefix:            "health_" + in.Name,
+		HttpFilters:           []*hcmv3.HttpFilter{b.healthFilter(in), b.httpFilter("envoy.filters.http.router", &routerv3.Router{})},
+		RouteSpecifier:        &hcmv3.HttpConnectionManager_RouteConfig{RouteConfig: &routev3.RouteConfiguration{Name: name}},
+		InternalAddressConfig: noInternalAddresses(),
+		RequestHeadersTimeout: durationpb.New(headersTimeout),
+		StreamIdleTimeout:     durationpb.New(headersTimeout),
+		CommonHttpProtocolOptions: &corev3.HttpProtocolOptions{
+			IdleTimeout: durationpb.New(healthIdleTimeout),
+		},
+		Http2ProtocolOptions: &corev3.Http2ProtocolOptions{MaxConcurrentStreams: wrapperspb.UInt32(1)},
+	}
+	return &listenerv3.FilterChain{
+		Name:                          name,
+		FilterChainMatch:              &listenerv3.FilterChainMatch{ApplicationProtocols: []string{healthProtocol}},
+		TransportSocket:               b.tlsSocket(tls),
+		TransportSocketConnectTimeout: durationpb.New(handshakeTimeout),
+		Filters: []*listenerv3.Filter{
+			b.networkFilterByECDS(GateName(b.c.Workload, in.Name), denyAllNetwork()),
+			b.networkFilter("envoy.filters.network.http_connection_manager", hcm),
+		},
+	}
+}
+
+// useHealthProtocol configures a TCP cluster's health checks to use healthProtocol.
+func (b *builder) useHealthProtocol(c *clusterv3.Cluster, d *Destination) {
+	tls := b.clientContext(d)
+	setHealthProtocol(tls.CommonTlsContext)
+	b.checkHealthWith(c, tls)
+}
+
+// healthFilter returns the filter that responds to health checks from peers. It responds with 200, or with
+// 503 while the application reports that it is not ready. An application without a HealthPath is always
+// considered ready.
+//
+// Do not disable the filter on ordinary routes to save CPU time. While the proxy drains, the filter also marks ordinary
+// responses, so that callers stop choosing this instance before their next health check.
+func (b *builder) healthFilter(in *Inbound) *hcmv3.HttpFilter {
+	m := healthResponder()
+	m.ClusterMinHealthyPercentages = map[string]*typev3.Percent{b.checkedCluster(in): {Value: 100}}
+	return b.httpFilter("envoy.filters.http.health_check", m)
+}
+
+// healthResponder returns the configuration of a filter that responds to the requests for HealthPath.
+func healthResponder() *healthcheckv3.HealthCheck {
+	return &healthcheckv3.HealthCheck{
+		PassThroughMode: wrapperspb.Bool(false),
+		Headers: []*routev3.HeaderMatcher{{
+			Name: ":path",
+			HeaderMatchSpecifier: &routev3.HeaderMatcher_StringMatch{StringMatch: &typematcherv3.StringMatcher{
+				MatchPattern: &typematcherv3.StringMatcher_Exact{Exact: HealthPath},
+			}},
+		}, {
+			Name: "upgrade", InvertMatch: true, // upgrade requests must go through the policy
+			HeaderMatchSpecifier: &routev3.HeaderMatcher_PresentMatch{PresentMatch: true},
+		}},
+	}
+}
+
+// checkedCluster returns the name of the cluster that runs the health checks of a port's application.
+func (b *builder) checkedCluster(in *Inbound) string {
+	if b.host.CallerAddress {
+		return AppHealthCluster(in.Name)
+	}
+	return AppCluster(in.Name)
+}

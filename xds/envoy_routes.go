@@ -1,0 +1,107 @@
+package xds
+
+import (
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
+	"google.golang.org/protobuf/types/known/structpb"
+)
+
+func everyPath() *routev3.RouteMatch {
+	return &routev3.RouteMatch{PathSpecifier: &routev3.RouteMatch_Prefix{Prefix: "/"}}
+}
+
+func newOutboundRoutes(name string) *routev3.RouteConfiguration {
+	return ignorePort(&routev3.RouteConfiguration{
+		Name:                    name,
+		ResponseHeadersToRemove: proxyResponseHeaders(),
+		// The callee's proxy would only overwrite this header, so sending it wastes CPU time in both proxies.
+		RequestHeadersToRemove: []string{externalAddress},
+	})
+}
+
+// noGrant returns a route that responds with a 403 explaining that no grant allows the call.
+func (b *builder) noGrant() *routev3.Route {
+	return &routev3.Route{
+		Name:  ReasonNoGrant,
+		Match: everyPath(),
+		Action: &routev3.Route_DirectResponse{DirectResponse: &routev3.DirectResponseAction{
+			Status: 403,
+			Body: &corev3.DataSource{Specifier: &corev3.DataSource_InlineString{
+				InlineString: "no grant lets " + b.c.Workload + " call this\n",
+			}},
+		}},
+		ResponseHeadersToAdd: []*corev3.HeaderValueOption{{
+			Header:       &corev3.HeaderValue{Key: ReasonHeader, Value: ReasonNoGrant},
+			AppendAction: corev3.HeaderValueOption_OVERWRITE_IF_EXISTS_OR_ADD,
+		}},
+	}
+}
+
+// respond returns a route that responds with a text.
+func respond(name string, match *routev3.RouteMatch, status uint32, body string) *routev3.Route {
+	return &routev3.Route{Name: name, Match: match, Action: &routev3.Route_DirectResponse{
+		DirectResponse: &routev3.DirectResponseAction{Status: status, Body: inlineText(body)},
+	}}
+}
+
+// enable makes a route run a filter that is disabled by default.
+func (b *builder) enable(r *routev3.Route, filter string) {
+	setRouteFilter(r, filter, b.any(&routev3.FilterConfig{Config: &anypb.Any{}}))
+}
+
+// disable makes a route skip filters.
+func (b *builder) disable(r *routev3.Route, filters ...string) {
+	for _, name := range filters {
+		setRouteFilter(r, name, b.any(&routev3.FilterConfig{Disabled: true}))
+	}
+}
+
+func setRouteFilter(r *routev3.Route, name string, config *anypb.Any) {
+	if r.TypedPerFilterConfig == nil {
+		r.TypedPerFilterConfig = map[string]*anypb.Any{}
+	}
+	r.TypedPerFilterConfig[name] = config
+}
+
+func setRouteMetadata(r *routev3.Route, key, value string) {
+	if r.Metadata == nil {
+		r.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{IngressMetadata: {Fields: map[string]*structpb.Value{}}}}
+	}
+	r.Metadata.FilterMetadata[IngressMetadata].Fields[key] = structpb.NewStringValue(value)
+}
+
+// routeMetadata returns the format string that reads a value of setRouteMetadata.
+func routeMetadata(key string) string { return "%METADATA(ROUTE:" + IngressMetadata + ":" + key + ")%" }
+
+// metadataOf decodes only the metadata of an encoded RouteConfiguration. Decoding the other fields could
+// double the agent's memory use.
+func metadataOf(routes []byte) (*corev3.Metadata, error) {
+	out := &corev3.Metadata{}
+	for len(routes) > 0 {
+		number, kind, n := protowire.ConsumeTag(routes)
+		if n < 0 {
+			return nil, protowire.ParseError(n)
+		}
+		size := protowire.ConsumeFieldValue(number, kind, routes[n:])
+		if size < 0 {
+			return nil, protowire.ParseError(size)
+		}
+		if number == routeMetadataField {
+			value, _ := protowire.ConsumeBytes(routes[n:])
+			if err := proto.Unmarshal(value, out); err != nil {
+				return nil, err
+			}
+		}
+		routes = routes[n+size:]
+	}
+	return out, nil
+}
+
+// routeStateKey is the filter state key that stores the route name of an outbound call.
+const routeStateKey = "zt.route"
+
+// routeFilter is the name of the filter that stores the route's name in filter state.
+const routeFilter = "envoy.filters.http.set_filter_state"

@@ -1,0 +1,258 @@
+package xds
+
+import (
+	"cmp"
+	_ "embed" // the Lua scripts
+	"fmt"
+	"maps"
+	"math/bits"
+	"slices"
+	"strings"
+	"time"
+
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	corsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/cors/v3"
+	jwtauthnv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/jwt_authn/v3"
+	luav3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/lua/v3"
+	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/emptypb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+)
+
+// ActionCrossSite is the name of the RBAC action with which a gateway denies a request that a page of another origin
+// sent with the user's login.
+const ActionCrossSite = "cross-site"
+
+// EndedLoginsName is the name of the ECDS resource that reads a gateway's login cookies and lists its ended logins.
+const EndedLoginsName = publicPrefix + "logins"
+
+// The names of a gateway's other HTTP filters. See ingressFilters.
+const (
+	responsesFilter = publicPrefix + "responses"
+	corsFilter      = "envoy.filters.http.cors"
+	tokensFilter    = publicPrefix + "tokens"
+	ratesFilter     = publicPrefix + "rates"
+	usersFilter     = publicPrefix + "users"
+	anonymousFilter = publicPrefix + "anonymous"
+	ruleFilter      = publicPrefix + "rule"
+)
+
+const (
+	luaMetadata     = "envoy.filters.http.lua" // also the namespace of the metadata that scripts can read
+	crossSiteHeader = "x-ztmesh-cross-site"    // set by gateway_login_request.lua
+	gatewayLoginJWT = "_login"                 // cannot be the name of a Provider
+	tokenCacheSize  = 10_000                   // for each provider and worker
+)
+
+var (
+	//go:embed gateway_login_request.lua
+	requestScript string
+	//go:embed gateway_login_response.lua
+	responseScript string
+)
+
+// ingressFilters returns the HTTP filters of a public port, in this order:
+//
+//  1. responsesFilter turns denials into responses for outsiders, and protects the login cookies. It denies all
+//     requests while its resource is missing, so that a gateway that is starting fails its health checks.
+//  2. The health check.
+//  3. corsFilter responds to preflights, and adds its headers to the denials of all later filters.
+//  4. EndedLoginsName moves the login cookie to a header, unless the login has ended or belongs to another host. It also
+//     marks the requests that are safe to retry.
+//  5. tokensFilter verifies the login token, or else the bearer token. It denies nothing.
+//  6. ratesFilter counts the request for its user or its address.
+//  7. usersFilter denies a request without a verified token, or anonymousFilter removes an invalid login token. Both
+//     deny cross-site requests.
+//  8. ruleFilter runs the filters that a route brings along, such as its size limit.
+//
+// Filter 3 and the filters from 6 onward run only if a route enables them. The others are on by default, because each
+// setting in a route makes the route table slower to load. A filter that needs an admitted request belongs at the end.
+func (b *builder) ingressFilters() []*hcmv3.HttpFilter {
+	filters := []*hcmv3.HttpFilter{b.httpFilter(corsFilter, &corsv3.Cors{})}
+	for _, name := range []string{EndedLoginsName, tokensFilter, ratesFilter, usersFilter, anonymousFilter} {
+		filters = append(filters, b.httpFilterByECDS(name, b.denyAllChain()))
+	}
+	filters = append(filters, b.httpFilter(ruleFilter, emptyChain()))
+	for _, f := range filters {
+		f.Disabled = f.Name != EndedLoginsName && f.Name != tokensFilter
+	}
+	return slices.Concat([]*hcmv3.HttpFilter{b.httpFilterByECDS(responsesFilter, b.denyAllChain()), b.publicHealthFilter()}, filters, b.sessionFilters())
+}
+
+// admit protects a route to a service's port. Unless anonymous is true, the route requires a user.
+func (b *builder) admit(r *routev3.Route, service, port string, anonymous bool) {
+	if anonymous {
+		b.enable(r, anonymousFilter)
+	} else {
+		b.enable(r, usersFilter)
+	}
+	setRouteMetadata(r, "service", service)
+	setRouteMetadata(r, "port", port)
+}
+
+// ingressFilterResources builds the ECDS resources of ingressFilters.
+func (b *builder) ingressFilterResources() {
+	b.addResource(loginScript(b.c.Workload, "nil"))
+	b.addExtension(responsesFilter, filterChain(b.filterConfig("response", b.responseFilter())))
+	b.addExtension(tokensFilter, filterChain(slices.Insert(b.subjectFilters(), 0, b.filterConfig("jwt", b.ingressJWTFilter()))...))
+	b.addExtension(ratesFilter, b.rateFilters())
+	b.addGatewayLeases()
+
+	crossSite := b.matches(b.headerInput(crossSiteHeader), equals("true"))
+	deny := func(skip *predicate, otherwise string) *corev3.TypedExtensionConfig {
+		return b.filterConfig("rbac", b.skipIf(skip, "rbac", &httprbacv3.RBAC{
+			RulesStatPrefix: RBACStatPrefix,
+			Matcher: matcherList(b.action(otherwise, rbacv3.RBAC_DENY),
+				&fieldMatch{Predicate: crossSite, OnMatch: b.action(ActionCrossSite, rbacv3.RBAC_DENY)}),
+		}))
+	}
+	b.addExtension(usersFilter, filterChain(deny(allOf(b.hasUser(), not(crossSite)), ActionToken)))
+	noToken := not(b.matches(b.headerInput(logintoken.Header), containing(".")))
+	b.addExtension(anonymousFilter, filterChain(
+		deny(not(crossSite), ActionCrossSite),
+		b.filterConfig("token", b.skipIf(anyOf(noToken, b.hasUser()), "token", removeHeaders(logintoken.Header))),
+	))
+}
+
+// hasUser returns a predicate that matches a request with a verified token.
+func (b *builder) hasUser() *predicate {
+	return b.metadataMatch(b.issuerInput(), &typematcherv3.ValueMatcher{MatchPattern: &typematcherv3.ValueMatcher_PresentMatch{PresentMatch: true}})
+}
+
+// ingressJWTFilter returns the filter that identifies the user. It lets invalid tokens pass, because a service with
+// an anonymous grant may have bearer tokens of its own. The callee verifies each token again.
+func (b *builder) ingressJWTFilter() proto.Message {
+	filter := &jwtauthnv3.JwtAuthentication{Providers: map[string]*jwtauthnv3.JwtProvider{}}
+	verify := func(header *routev3.HeaderMatcher, providers map[string]*jwtauthnv3.JwtProvider) {
+		var options []*jwtauthnv3.JwtRequirement
+		for _, name := range slices.Sorted(maps.Keys(providers)) {
+			p := providers[name]
+			p.Forward, p.ClaimToHeaders, p.PayloadInMetadata, p.FailedStatusInMetadata = true, nil, IngressUserKey, ""
+			p.JwtCacheConfig = &jwtauthnv3.JwtCacheConfig{JwtCacheSize: tokenCacheSize}
+			filter.Providers[name] = p
+			options = append(options, &jwtauthnv3.JwtRequirement{RequiresType: &jwtauthnv3.JwtRequirement_ProviderName{ProviderName: name}})
+		}
+		if options == nil {
+			return
+		}
+		need := anyRequirement(append(options, &jwtauthnv3.JwtRequirement{
+			RequiresType: &jwtauthnv3.JwtRequirement_AllowMissingOrFailed{AllowMissingOrFailed: &emptypb.Empty{}},
+		}))
+		tunnels := requirementRule(need)
+		tunnels.Match = connectMatch(header) // a prefix does not match CONNECT
+		filter.Rules = append(filter.Rules, requirementRule(need, header), tunnels)
+	}
+	if login := b.c.Ingress().Login; login != nil {
+		// The script has checked the audience, which would otherwise make this resource depend on the routes.
+		verify(headerPresent(logintoken.Header, true), map[string]*jwtauthnv3.JwtProvider{gatewayLoginJWT: {
+			Issuer: logintoken.Issuer(login.Provider), RequireExpiration: true, ClockSkewSeconds: 1,
+			JwksSourceSpecifier: inlineKeys(cmp.Or(b.c.LoginKeys, emptyKeySet)),
+			FromHeaders:         []*jwtauthnv3.JwtHeader{{Name: logintoken.Header}},
+		}})
+	}
+	bearers := map[string]*jwtauthnv3.JwtProvider{}
+	for i := range b.c.Providers {
+		p := b.jwtProvider(&b.c.Providers[i])
+		if prefetch := p.GetRemoteJwks().GetAsyncFetch(); prefetch != nil {
+			prefetch.FailedRefetchDuration = durationpb.New(b.c.Ingress().keysRetry())
+		}
+		bearers[b.c.Providers[i].Name] = p
+	}
+	verify(isBearerToken(), bearers)
+	return filter
+}
+
+// keysRetry returns the delay after a failed fetch of a provider's keys. Each certificate's filter chain fetches the keys
+// separately, so the delay grows with the number of certificates. Otherwise, a gateway would flood a provider that is
+// failing. The delay does not affect a chain without keys, because a request with a token also starts a fetch.
+func (in *GatewayIngress) keysRetry() time.Duration {
+	const fetchesPerRetry = 8
+	return jwksRetry << bits.Len(uint(len(in.Certificates)/fetchesPerRetry)) // in steps, so that the filter rarely changes
+}
+
+// responseFilter returns the filter that runs gateway_login_response.lua for the few responses that need it.
+func (b *builder) responseFilter() proto.Message {
+	header := func(name string) *input {
+		return b.typedConfig(name, &typematcherv3.HttpResponseHeaderMatchInput{HeaderName: name})
+	}
+	needed := anyOf(
+		b.matches(header(ReasonHeader), fullMatch(`\C*`)),
+		b.matches(header("set-cookie"), ignoringCase(containing(logintoken.Cookie))),
+	)
+	return b.skipIf(not(needed), "response", sharedScript(fmt.Sprintf("local has_login = %t\n", b.c.Ingress().Login != nil)+responseScript))
+}
+
+// sharedScript returns a Lua filter. Envoy instantiates an ECDS filter for each filter chain, so the instances share
+// one virtual machine.
+func sharedScript(script string) *luav3.Lua {
+	return &luav3.Lua{DefaultSourceCode: inlineText(script), ClearRouteCache: wrapperspb.Bool(false), SharedVmId: publicPrefix}
+}
+
+// EndedLogin ends the login tokens that have a key and at most a sequence number.
+type EndedLogin struct {
+	Key      string // a result of logintoken.SessionKey or logintoken.UserKey, or "*" for all tokens
+	Sequence uint64 // see logintoken.SequenceClaim
+}
+
+// EndedLogins returns the EndedLoginsName resource of a gateway, which is written as namespace/name. The order of the
+// list is not significant, and a key may appear more than once.
+func EndedLogins(gateway string, ended []EndedLogin) *Resource {
+	latest := make(map[string]uint64, len(ended))
+	for _, e := range ended {
+		if e.Key == "*" || e.Key != "" && isBase64URL(e.Key) { // no token has any other key
+			latest[e.Key] = max(latest[e.Key], e.Sequence)
+		}
+	}
+	var list strings.Builder
+	for _, key := range slices.Sorted(maps.Keys(latest)) {
+		fmt.Fprintf(&list, "%s=%d ", key, latest[key])
+	}
+	return loginScript(gateway, `"`+list.String()+`"`)
+}
+
+// loginScript returns the EndedLoginsName resource. The list parameter is a Lua expression.
+func loginScript(gateway, list string) *Resource {
+	b := new(builder)
+	script := fmt.Sprintf("local audience, ended_list = %q, %s\n", logintoken.Audience(gateway, ""), list) + requestScript
+	return mustResource(EndedLoginsName, b.filterConfig(EndedLoginsName, filterChain(b.filterConfig(luaMetadata, sharedScript(script)))))
+}
+
+// WithEndedLogins returns a copy of a gateway's resources with a result of EndedLogins. Without that call, the gateway
+// accepts no login token. The method returns r itself for a proxy that has no public ports.
+func (r *Resources) WithEndedLogins(ended *Resource) *Resources {
+	if r.Get(ExtensionType, EndedLoginsName) == nil {
+		return r
+	}
+	return r.withExtension(ended)
+}
+
+// denyServiceWorkers returns the route that keeps an application on the login host from installing a service worker.
+// The worker would see the provider's redirects, and with them the codes for every host of the gateway. Browsers send
+// the header with each request for a worker's script.
+func denyServiceWorkers(loginHost string) *routev3.Route {
+	match := everyPath()
+	match.Headers = []*routev3.HeaderMatcher{headerPresent("service-worker", true), {
+		Name: ":authority", HeaderMatchSpecifier: &routev3.HeaderMatcher_StringMatch{StringMatch: &typematcherv3.StringMatcher{
+			MatchPattern: &typematcherv3.StringMatcher_Prefix{Prefix: loginHost}, IgnoreCase: true,
+		}},
+	}}
+	return respond("service-worker", match, 404, "the login host does not allow service workers\n")
+}
+
+// loginHomeRoute returns the route that leads from the root of a login host without an EdgeRoute to the agent's page.
+func loginHomeRoute() *routev3.Route {
+	return &routev3.Route{
+		Name: "login-home", Match: &routev3.RouteMatch{PathSpecifier: &routev3.RouteMatch_Path{Path: "/"}},
+		Action: &routev3.Route_DirectResponse{DirectResponse: &routev3.DirectResponseAction{Status: 302}},
+		// Unlike a redirect action, this keeps the location relative, which is correct behind any load balancer.
+		ResponseHeadersToAdd: []*corev3.HeaderValueOption{setHeader("location", logintoken.Prefix)},
+	}
+}

@@ -1,0 +1,445 @@
+package xds
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	matcherv3 "github.com/cncf/xds/go/xds/type/matcher/v3"
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	luamatcherv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/string_matcher/lua/v3"
+	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+)
+
+const (
+	// maxJoinedExpr limits the length of an expression that joins paths or values, which keeps it well below maxExpression.
+	maxJoinedExpr = 16 << 10
+	// maxListedRules is the number of rules above which a host gets an index.
+	maxListedRules = 16
+	// maxIndexGrowth limits the size of an index, as a multiple of the size of the routes.
+	maxIndexGrowth = 8
+)
+
+// matchRule returns copies of the routes that match only the requests for a rule.
+func (b *builder) matchRule(r *SiteRule, routes []*routev3.Route) []routeGroup {
+	paths, spelling := r.Paths, exactSpelling
+	if len(paths) == 0 {
+		paths = []Path{{Value: "/", Kind: Rest}}
+	} else if r.Redirect != nil && r.Redirect.MatchesCleanPath {
+		spelling = cleanSpelling
+	}
+	headers := b.ruleConditions(r)
+	exprs, out := spelling.join(paths)
+	for i, expr := range exprs {
+		for _, route := range routes {
+			route = proto.CloneOf(route)
+			route.Match.Headers = append(route.Match.Headers, headers...)
+			if expr != restExpr { // the routes already match every path
+				route.Match.PathSpecifier = pathMatches(expr).PathSpecifier
+			}
+			out[i].routes = append(out[i].routes, route)
+		}
+	}
+	return out
+}
+
+// ruleConditions returns the matchers for a rule's methods and headers.
+func (b *builder) ruleConditions(r *SiteRule) (out []*routev3.HeaderMatcher) {
+	if len(r.Methods) > 0 {
+		out = append(out, b.headerIn(":method", r.Methods))
+	}
+	for _, h := range r.Headers {
+		out = append(out, b.headerIn(h.Name, h.Values))
+	}
+	return out
+}
+
+func pathMatches(expr string) *routev3.RouteMatch {
+	return &routev3.RouteMatch{PathSpecifier: &routev3.RouteMatch_SafeRegex{SafeRegex: &typematcherv3.RegexMatcher{Regex: expr}}}
+}
+
+// portalMatch matches the paths that the gateway's agent serves.
+func portalMatch() *routev3.RouteMatch {
+	return pathMatches(exactSpelling.expr(Path{Value: logintoken.Prefix, Kind: Exact}) + `\C*`)
+}
+
+// restExpr matches nothing, or a slash followed by any bytes.
+const restExpr = `(?:/\C*)?`
+
+// segments returns a path's segments, and reports whether any further segments may follow. A wildcard is "/", which no
+// literal segment can be.
+func (p Path) segments() (segments []string, rest bool) {
+	value := p.Value
+	switch p.Kind {
+	case Pattern:
+		value, rest = strings.CutSuffix(value, "/**")
+	case Rest:
+		value, rest = strings.TrimSuffix(value, "/"), true
+	}
+	segments = strings.Split(value, "/")[1:]
+	for i, s := range segments {
+		if p.Kind == Pattern && s == "*" || p.Kind == OneSegment && i == len(segments)-1 {
+			segments[i] = "/"
+		}
+	}
+	return segments, rest
+}
+
+// A spelling defines which request paths count as a rule's path. In every spelling, each character also matches its
+// percent-encoding, because the callee decodes it (see authz_path_normalization.lua). Otherwise, /%61dmin would escape the rule for /admin
+// and still be authorized as /admin.
+type spelling struct {
+	before, after string // the expressions around each segment
+	wildcard      string // the expression for "*"
+	end           string // follows the last segment
+	rest          string // replaces end if the path ends in "**"
+	anyCase       bool
+	// irregular matches the characters that can hide a path's prefix from the index, apart from the percent sign.
+	irregular string
+}
+
+const (
+	// parametersExpr matches a segment's optional parameters, such as ";v=1".
+	parametersExpr = `(?:(?:;|%3[bB])[^/?]*)?`
+	// wildcardExpr matches a segment that neither is empty nor starts with a semicolon, as the wildcard of a grant does.
+	wildcardExpr = `(?:[^/;%]|%[^/3]|%3[^/bB])[^/]*`
+)
+
+var (
+	exactSpelling = spelling{before: "/", wildcard: wildcardExpr, rest: restExpr}
+	// cleanSpelling ignores repeated slashes and parameters. See Redirect.MatchesCleanPath.
+	cleanSpelling = spelling{before: "(?:/" + parametersExpr + ")*/", after: parametersExpr, wildcard: wildcardExpr, rest: restExpr, irregular: `;|//`}
+)
+
+// expr returns a regular expression for a path without its query.
+func (sp spelling) expr(p Path) string {
+	var expr strings.Builder
+	segments, rest := p.segments()
+	for _, s := range segments {
+		if expr.WriteString(sp.before); s == "/" {
+			expr.WriteString(sp.wildcard)
+			continue
+		}
+		for i := range len(s) {
+			if lower := s[i] | 0x20; sp.anyCase && lower >= 'a' && lower <= 'z' {
+				fmt.Fprintf(&expr, "(?i:%c|%%[%x%x]%x)", lower, lower>>4-2, lower>>4, lower&0xf)
+			} else {
+				fmt.Fprintf(&expr, "(?:%s|%%(?i:%x))", regexp.QuoteMeta(s[i:i+1]), s[i])
+			}
+		}
+		expr.WriteString(sp.after)
+	}
+	if rest {
+		return expr.String() + sp.rest
+	}
+	return expr.String() + sp.end
+}
+
+// join returns as few expressions for the paths as their size allows, and a group without routes for each expression.
+func (sp spelling) join(paths []Path) (exprs []string, groups []routeGroup) {
+	for _, p := range paths {
+		expr, prefix, last := sp.expr(p), literalPrefix(p), len(exprs)-1
+		if sp.anyCase {
+			prefix = strings.ToLower(prefix)
+		}
+		if last < 0 || len(exprs[last])+len(expr) >= maxJoinedExpr {
+			exprs, groups = append(exprs, expr), append(groups, routeGroup{prefixes: []string{prefix}, irregular: sp.irregular})
+		} else {
+			exprs[last], groups[last].prefixes = exprs[last]+"|"+expr, append(groups[last].prefixes, prefix)
+		}
+	}
+	return exprs, groups
+}
+
+// literalPrefix returns the start of a path up to its first wildcard.
+func literalPrefix(p Path) string {
+	segments, _ := p.segments()
+	if i := slices.Index(segments, "/"); i >= 0 {
+		segments = segments[:i]
+	}
+	return "/" + strings.Join(segments, "/")
+}
+
+func headerEquals(name, value string) *routev3.HeaderMatcher {
+	return &routev3.HeaderMatcher{Name: name, HeaderMatchSpecifier: &routev3.HeaderMatcher_StringMatch{StringMatch: exactMatchers(value)[0]}}
+}
+
+// headerIn matches a header that has one of the values, which must be ASCII. A long list needs a script, because Envoy
+// would reject the routes of all namespaces if one expression were too large.
+func (b *builder) headerIn(name string, values []string) *routev3.HeaderMatcher {
+	if len(values) == 1 {
+		return headerEquals(name, values[0])
+	}
+	quoted := make([]string, len(values))
+	for i, v := range values {
+		quoted[i] = regexp.QuoteMeta(v)
+	}
+	if expr := strings.Join(quoted, "|"); len(expr) < maxJoinedExpr {
+		return headerMatches(name, expr)
+	}
+	for i, v := range values {
+		quoted[i] = fmt.Sprintf("[%q] = true", v)
+	}
+	script := "local values = {" + strings.Join(quoted, ", ") + "}\nfunction envoy_match(value) return values[value] == true end\n"
+	return &routev3.HeaderMatcher{Name: name, HeaderMatchSpecifier: &routev3.HeaderMatcher_StringMatch{StringMatch: &typematcherv3.StringMatcher{
+		MatchPattern: &typematcherv3.StringMatcher_Custom{Custom: b.typedConfig("envoy.string_matcher.lua", &luamatcherv3.Lua{SourceCode: inlineText(script)})},
+	}}}
+}
+
+// A routeGroup holds routes that match only paths that start with one of the prefixes after decoding.
+type routeGroup struct {
+	prefixes  []string
+	routes    []*routev3.Route
+	irregular string // if set, the routes can also match the paths in which this expression occurs
+}
+
+// everywhere returns a group that may match any path.
+func everywhere(routes ...*routev3.Route) routeGroup {
+	return routeGroup{prefixes: []string{"/"}, routes: routes}
+}
+
+// matchesAll reports whether the group leaves no request to later groups.
+func (g routeGroup) matchesAll() bool {
+	return slices.ContainsFunc(g.routes, func(r *routev3.Route) bool { return proto.Equal(r.Match, everyPath()) })
+}
+
+// setRoutes gives a virtual host the routes of the groups, in order. Envoy tries routes one by one, so a host with
+// many rules gets an index from each prefix to the routes that can match. Paths with percent-encoding bypass the index,
+// and so do those that a group marks as irregular.
+func (b *builder) setRoutes(host *routev3.VirtualHost, groups []routeGroup) {
+	if last := slices.IndexFunc(groups, routeGroup.matchesAll); last >= 0 {
+		groups = groups[:last+1] // the index would repeat the unreachable routes for each prefix
+	}
+	byPrefix, irregular := map[string][]int{}, []string{"%"}
+	for i, g := range groups {
+		if g.irregular != "" && !slices.Contains(irregular, g.irregular) {
+			irregular = append(irregular, g.irregular)
+		}
+		host.Routes = append(host.Routes, g.routes...)
+		for _, prefix := range g.prefixes {
+			byPrefix[prefix] = append(byPrefix[prefix], i)
+		}
+	}
+	if len(groups) <= maxListedRules {
+		return
+	}
+	lists, sizes, room := map[string][]*routev3.Route{}, make([]int, len(groups)), 0
+	for i, g := range groups {
+		sizes[i] = proto.Size(&routev3.RouteList{Routes: g.routes})
+		room += maxIndexGrowth * sizes[i]
+	}
+	for prefix := range byPrefix {
+		var candidates []int
+		for n := range len(prefix) {
+			candidates = append(candidates, byPrefix[prefix[:n+1]]...)
+		}
+		slices.Sort(candidates)
+		for _, i := range slices.Compact(candidates) {
+			lists[prefix], room = append(lists[prefix], groups[i].routes...), room-sizes[i]
+		}
+		if room < 0 {
+			return
+		}
+	}
+	action := func(m proto.Message) *onMatch {
+		return &onMatch{OnMatch: &matcherv3.Matcher_OnMatch_Action{Action: b.typedConfig("routes", m)}}
+	}
+	index := map[string]*onMatch{}
+	for prefix, routes := range lists {
+		index[prefix] = action(&routev3.RouteList{Routes: routes})
+	}
+	path, bypass := b.headerInput(":path"), `[^?]*(?:`+strings.Join(irregular, "|")+`)\C*`
+	host.Matcher = matcherList(b.byPrefix(path, index, nil),
+		&fieldMatch{Predicate: b.matches(path, fullMatch(bypass)), OnMatch: action(&routev3.RouteList{Routes: host.Routes})})
+	host.Routes = nil
+}
+
+// Many servers read //login, /login;x, /LOGIN and /login/ as /login. Such a request does not match the rule for /login, so
+// it would escape that rule's limits if a later rule forwards it. Changing the match would send it to another backend, and
+// would make the spelling matter to policy.Index.Route. Instead, the later rule gets a copy that also requires another
+// spelling of /login, and that has the stricter limits. Every request therefore keeps its rule.
+
+// maxSpellingGrowth limits the size of those copies, as a multiple of the size of a site's own routes.
+const maxSpellingGrowth = 6
+
+const (
+	anySlashExpr = `(?:/|\\|%(?i:2f|5c))` // a port can accept encoded slashes
+	queryExpr    = `(?:\?\C*)?`
+	// oddPathExpr matches a :path with a repeated slash, an encoded slash or a parameter.
+	oddPathExpr = `[^?]*(?://|;|\\|%(?i:2f|5c|3b))\C*`
+)
+
+// looseSpelling matches a whole :path that some server reads as the rule's path. The path must not end with a slash.
+var looseSpelling = spelling{
+	before: "(?:" + anySlashExpr + parametersExpr + ")*" + anySlashExpr, after: parametersExpr, wildcard: `[^/?]+`, anyCase: true,
+	end: "(?:" + anySlashExpr + parametersExpr + ")*" + queryExpr, rest: `(?:(?:` + anySlashExpr + `|\?)\C*)?`,
+	irregular: `[;\\A-Z]|//`,
+}
+
+// ruleLimits holds the limits that apply to a rule's requests. Zero means no limit.
+type ruleLimits struct {
+	bucket               string
+	perMinute, bodyBytes uint32
+}
+
+func (s *Site) limitsOf(rule *SiteRule) ruleLimits {
+	if rule.RequestsPerMinute == 0 {
+		return ruleLimits{s.Route, s.RequestsPerMinute, rule.MaxBodyBytes}
+	}
+	// Unlike its position, the rule's match survives changes to other rules.
+	bucket := s.Route + "/" + version(fmt.Appendf(nil, "%q %q %q", rule.Paths, rule.Methods, rule.Headers))
+	return ruleLimits{bucket, rule.RequestsPerMinute, rule.MaxBodyBytes}
+}
+
+// tightenedBy returns the stricter of each limit. If the rates are equal, it uses the other bucket.
+func (l ruleLimits) tightenedBy(other ruleLimits) ruleLimits {
+	if other.perMinute > 0 && (l.perMinute == 0 || other.perMinute <= l.perMinute) {
+		l.bucket, l.perMinute = other.bucket, other.perMinute
+	}
+	if other.bodyBytes > 0 && (l.bodyBytes == 0 || other.bodyBytes < l.bodyBytes) {
+		l.bodyBytes = other.bodyBytes
+	}
+	return l
+}
+
+// limitedRule is a rule that forwards requests.
+type limitedRule struct {
+	*SiteRule
+	limits ruleLimits
+	starts []pathStart
+}
+
+// pathStart is the literal start of a path in lowercase, with a final slash.
+type pathStart struct {
+	text string
+	open bool // a wildcard follows
+}
+
+func newLimitedRule(s *Site, rule *SiteRule) limitedRule {
+	r := limitedRule{SiteRule: rule, limits: s.limitsOf(rule)}
+	for _, p := range rule.Paths {
+		segments, rest := p.segments()
+		r.starts = append(r.starts, pathStart{strings.ToLower(strings.TrimSuffix(literalPrefix(p), "/")) + "/", rest || slices.Contains(segments, "/")})
+	}
+	if r.starts == nil {
+		r.starts = []pathStart{{"/", true}}
+	}
+	return r
+}
+
+// mayShare reports whether one rule may match another spelling of the other rule's paths.
+func (r limitedRule) mayShare(other limitedRule) bool {
+	return slices.ContainsFunc(r.starts, func(a pathStart) bool {
+		return slices.ContainsFunc(other.starts, func(b pathStart) bool {
+			return a.text == b.text || a.open && strings.HasPrefix(b.text, a.text) || b.open && strings.HasPrefix(a.text, b.text)
+		})
+	})
+}
+
+// siteRoutes returns the routes of a site's rules.
+func (b *builder) siteRoutes(s *Site) []routeGroup {
+	own, room := make([][]routeGroup, len(s.Rules)), 0
+	for i := range s.Rules {
+		own[i] = b.ruleRoutes(s, &s.Rules[i], s.limitsOf(&s.Rules[i]))
+		room += maxSpellingGrowth * sizeOfGroups(own[i])
+	}
+	copies, fits := b.spellingCopies(s, room)
+	if !fits {
+		copies = b.oddPathCopies(s)
+	}
+	var out []routeGroup
+	for i := range s.Rules {
+		out = append(append(out, copies[i]...), own[i]...)
+	}
+	return out
+}
+
+// spellingCopies returns the routes that must precede each rule. It returns false if they need more than the given number
+// of bytes. Comparisons count too, because their number is also quadratic.
+func (b *builder) spellingCopies(s *Site, room int) (copies [][]routeGroup, fits bool) {
+	copies = make([][]routeGroup, len(s.Rules))
+	var earlier []limitedRule
+	for i := range s.Rules {
+		if s.Rules[i].Redirect != nil {
+			continue
+		}
+		rule := newLimitedRule(s, &s.Rules[i])
+		for _, other := range earlier {
+			limits := rule.limits.tightenedBy(other.limits)
+			if limits == rule.limits {
+				continue
+			}
+			if room -= len(rule.starts) * len(other.starts) / 16; rule.mayShare(other) {
+				groups := b.respelled(other.SiteRule, b.ruleRoutes(s, rule.SiteRule, limits))
+				copies[i], room = append(copies[i], groups...), room-sizeOfGroups(groups)
+			}
+			if room < 0 {
+				return nil, false
+			}
+		}
+		if len(rule.Paths) > 0 {
+			earlier = append(earlier, rule)
+		}
+	}
+	return copies, true
+}
+
+// respelled returns copies of the routes that match only the spellings of a rule's paths, and the rule's conditions.
+func (b *builder) respelled(rule *SiteRule, of []routeGroup) []routeGroup {
+	paths := slices.Clone(rule.Paths)
+	for i := range paths {
+		if paths[i].Kind == Exact || paths[i].Kind == Pattern {
+			paths[i].Value = strings.TrimSuffix(paths[i].Value, "/")
+		}
+	}
+	exprs, out := looseSpelling.join(paths)
+	for i, expr := range exprs {
+		out[i].routes = narrowed(of, append(b.ruleConditions(rule), headerMatches(":path", expr))...)
+	}
+	return out
+}
+
+// oddPathCopies replaces spellingCopies for a site with too many overlapping rules. It gives each rule one copy for all
+// paths with repeated slashes, encoded slashes or parameters, which has the strictest limits of the earlier rules.
+func (b *builder) oddPathCopies(s *Site) [][]routeGroup {
+	copies := make([][]routeGroup, len(s.Rules))
+	var strictest ruleLimits
+	for i := range s.Rules {
+		rule := &s.Rules[i]
+		if rule.Redirect != nil {
+			continue
+		}
+		own := s.limitsOf(rule)
+		if limits := own.tightenedBy(strictest); limits != own {
+			routes := narrowed(b.ruleRoutes(s, rule, limits), headerMatches(":path", oddPathExpr))
+			copies[i] = []routeGroup{{routes: routes, irregular: `;|//|\\`}}
+		}
+		if len(rule.Paths) > 0 {
+			strictest = strictest.tightenedBy(own)
+		}
+	}
+	return copies
+}
+
+// narrowed returns copies of the groups' routes that also require the given headers.
+func narrowed(groups []routeGroup, headers ...*routev3.HeaderMatcher) (out []*routev3.Route) {
+	for _, g := range groups {
+		for _, r := range g.routes {
+			r = proto.CloneOf(r)
+			r.Match.Headers = append(r.Match.Headers, headers...)
+			out = append(out, r)
+		}
+	}
+	return out
+}
+
+func sizeOfGroups(groups []routeGroup) (n int) {
+	for _, g := range groups {
+		n += proto.Size(&routev3.RouteList{Routes: g.routes})
+	}
+	return n
+}

@@ -1,0 +1,317 @@
+package xds
+
+import (
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	bufferv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/buffer/v3"
+	corsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/cors/v3"
+	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
+	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
+	"google.golang.org/protobuf/types/known/anypb"
+	"google.golang.org/protobuf/types/known/structpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+)
+
+// Limits for the requests that a gateway sends to its agent. The rate applies to each client address, which many
+// people may share.
+const (
+	portalRequestsPerMinute = 3000
+	portalMaxBodyBytes      = 128 << 10
+	portalTimeout           = time.Minute
+)
+
+const clientAddress = "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"
+
+// publicRouteResources builds the route configurations of all public ports.
+func (b *builder) publicRouteResources() {
+	in := b.c.Ingress()
+	for _, p := range in.Ports {
+		b.add(PublicRoutes(p.Port), b.publicRoutes(p))
+	}
+	if in.HTTPPort != 0 {
+		b.add(publicHTTP, b.plainHTTPRoutes())
+	}
+}
+
+// publicRoutes returns the routes of a public port. All certificates of the port share them, because a browser sends
+// the requests for several hosts over one connection.
+func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
+	in := b.c.Ingress()
+	rc := ignorePort(&routev3.RouteConfiguration{
+		Name: PublicRoutes(p.Port),
+		// The callee's proxy appends the gateway's address to X-Forwarded-For.
+		RequestHeadersToAdd: []*corev3.HeaderValueOption{
+			setHeader("x-forwarded-for", clientAddress), setHeader("x-real-ip", clientAddress), setHeader("x-forwarded-host", "%REQ(:AUTHORITY)%"),
+			b.gatewayMarker(),
+		},
+		RequestHeadersToRemove:  []string{certificateHeader, externalAddress},
+		ResponseHeadersToRemove: append(proxyResponseHeaders(), HintHeader),
+	})
+	if !b.leasesResponses() { // otherwise, leasesFilter reads the header and then removes it
+		rc.ResponseHeadersToRemove = append(rc.ResponseHeadersToRemove, progressHeader)
+	}
+	certificates := map[string]string{} // by host
+	for _, c := range in.Certificates {
+		for _, host := range c.Hosts {
+			if c.Port == p.Port {
+				certificates[host] = c.Name
+			}
+		}
+	}
+	portal := routeGroup{prefixes: []string{logintoken.Prefix}, routes: []*routev3.Route{b.portalRoute()}}
+	loginOnly := in.Login != nil && in.Login.Port == p.Port
+	for i := range in.Sites {
+		s := &in.Sites[i]
+		host := &routev3.VirtualHost{Name: s.Route}
+		for _, h := range s.Hosts {
+			if h.Port == p.Port {
+				host.Domains = append(host.Domains, hostDomains(h.Host)...)
+				loginOnly = loginOnly && h.Host != in.Login.Host
+			}
+		}
+		if host.Domains == nil {
+			continue
+		}
+		groups := []routeGroup{everywhere(b.misdirected(p, s, certificates)...)}
+		if in.Login != nil && slices.Contains(host.Domains, in.Login.Host) {
+			groups[0].routes = append(groups[0].routes, denyServiceWorkers(in.Login.Host))
+		}
+		groups = b.allowOrigins(host, s.CORS, append(append(groups, b.siteRoutes(s)...), everywhere(notFound())))
+		b.setRoutes(host, slices.Insert(groups, 0, portal))
+		rc.VirtualHosts = append(rc.VirtualHosts, host)
+	}
+	if loginOnly {
+		rc.VirtualHosts = append(rc.VirtualHosts, &routev3.VirtualHost{
+			Name: "login", Domains: hostDomains(in.Login.Host), Routes: []*routev3.Route{b.portalRoute(), loginHomeRoute(), notFound()},
+		})
+	}
+	rc.VirtualHosts = append(rc.VirtualHosts, b.tunnelHosts(in.Tunnels, func(r *routev3.Route, anonymous bool) {
+		d := b.c.destination(r.GetRoute().GetCluster())
+		b.admit(r, d.Service, d.Port, anonymous)
+		if b.holdsLeases() {
+			b.enable(r, tunnelLeaseFilter)
+		}
+		if b.leasesResponses() {
+			b.disable(r, leasesFilter)
+		}
+	})...)
+	rc.VirtualHosts = append(rc.VirtualHosts, &routev3.VirtualHost{Name: "unknown", Domains: []string{"*"}, Routes: []*routev3.Route{notFound()}})
+	return rc
+}
+
+// Replacement returns the resource that a proxy must get instead of the removal of one that it has, or nil if the removal
+// is sufficient. Envoy ignores the removal of a route configuration, so the draining connections of a gateway's former port
+// would keep their last routes for minutes. The status 421 tells a client to use a new connection.
+func Replacement(typeURL, name string) *Resource {
+	if typeURL != RouteType || !strings.HasPrefix(name, publicPrefix) {
+		return nil
+	}
+	return mustResource(name, &routev3.RouteConfiguration{Name: name, VirtualHosts: []*routev3.VirtualHost{{
+		Name: "closed", Domains: []string{"*"},
+		Routes: []*routev3.Route{respond("misdirected", everyPath(), 421, "the gateway no longer listens on this port; use a new connection\n")},
+	}}})
+}
+
+// certificateOf returns the name of the certificate for a host, given the names for exact hosts and wildcards.
+func certificateOf(certificates map[string]string, host string) string {
+	if name, ok := certificates[host]; ok {
+		return name
+	}
+	_, parent, _ := strings.Cut(host, ".")
+	return certificates["*."+parent]
+}
+
+// portalRoute returns the route to the agent's pages. The agent reads and sets the login cookies itself, and no
+// site's CORS policy applies.
+func (b *builder) portalRoute() *routev3.Route {
+	r := respond("portal", portalMatch(),
+		503, "the agent of this gateway cannot serve logins; upgrade ztagent\n")
+	if b.host.ServesEdge {
+		action := &routev3.RouteAction{ClusterSpecifier: &routev3.RouteAction_Cluster{Cluster: PortalCluster}, UpgradeConfigs: noWebSockets()}
+		Limits{Timeout: portalTimeout, IdleTimeout: portalTimeout}.setTimeouts(action)
+		r.Action = &routev3.Route_Route{Route: action}
+		r.RequestHeadersToAdd = []*corev3.HeaderValueOption{setHeader(logintoken.ClientHeader, clientAddress)}
+		b.limitRate(r, r.Name, portalRequestsPerMinute)
+		// The filter of limitSize would log the query of a request that it rejects.
+		b.addRuleFilters(r, []*corev3.TypedExtensionConfig{b.filterConfig("size", &bufferv3.Buffer{MaxRequestBytes: wrapperspb.UInt32(portalMaxBodyBytes)})})
+	}
+	if b.disable(r, responsesFilter, corsFilter, EndedLoginsName, tokensFilter); b.leasesResponses() {
+		b.disable(r, leasesFilter)
+	}
+	return r
+}
+
+func noWebSockets() []*routev3.RouteAction_UpgradeConfig {
+	return []*routev3.RouteAction_UpgradeConfig{{UpgradeType: "websocket", Enabled: wrapperspb.Bool(false)}}
+}
+
+// deadEnd returns a route whose requests a filter must answer. Envoy applies CORS policies and response headers to the
+// responses of filters only if the route forwards requests, so the route names a cluster that does not exist.
+func deadEnd(name string) *routev3.Route {
+	return &routev3.Route{Name: name, Match: everyPath(), Action: &routev3.Route_Route{Route: &routev3.RouteAction{
+		ClusterSpecifier: &routev3.RouteAction_Cluster{Cluster: noCluster},
+	}}}
+}
+
+func notFound() *routev3.Route {
+	return respond("not-found", everyPath(), 404, "no route matches this request\n")
+}
+
+// ruleRoutes returns the routes of one rule, with the given limits.
+func (b *builder) ruleRoutes(s *Site, rule *SiteRule, limits ruleLimits) []routeGroup {
+	actions := b.ruleActions(rule, limits.bodyBytes)
+	for _, r := range actions {
+		r.Name = s.Route
+		r.RequestHeadersToAdd, r.RequestHeadersToRemove = append(r.RequestHeadersToAdd, rule.RequestHeaders.options()...), rule.RequestHeaders.Remove
+		r.ResponseHeadersToAdd, r.ResponseHeadersToRemove = rule.ResponseHeaders.options(), rule.ResponseHeaders.Remove
+		if limits.perMinute > 0 {
+			b.limitRate(r, limits.bucket, limits.perMinute)
+		}
+	}
+	return b.matchRule(rule, actions)
+}
+
+// ruleActions returns the routes for the requests that match a rule.
+//
+// Each backend has its own route instead of a weighted cluster, because backends differ in their timeouts and grants.
+// Envoy compares the same random number with the fraction of every route, so the fractions are cumulative.
+func (b *builder) ruleActions(rule *SiteRule, maxBodyBytes uint32) (out []*routev3.Route) {
+	if to := rule.Redirect; to != nil {
+		return []*routev3.Route{{Match: everyPath(), Action: &routev3.Route_Redirect{Redirect: to.action()}}}
+	}
+	filters := b.limitSize(maxBodyBytes)
+	if changed := rule.RequestHeaders.names(); lookalikeHeaders(changed) != "" {
+		filters = append(filters, b.filterConfig("headers", removeLookalikeHeaders(changed)))
+	}
+	var total, sum uint64
+	for _, to := range rule.Backends {
+		total += uint64(to.Weight)
+	}
+	for _, to := range rule.Backends {
+		sum += uint64(to.Weight)
+		r := b.backendRoute(to, filters)
+		b.admit(r, to.Service, to.Port, to.Anonymous)
+		if sum < total {
+			r.Match.RuntimeFraction = &corev3.RuntimeFractionalPercent{DefaultValue: &typev3.FractionalPercent{
+				Numerator: uint32(sum * 1e6 / total), Denominator: typev3.FractionalPercent_MILLION,
+			}}
+		}
+		out = append(out, r)
+	}
+	return out
+}
+
+// backendRoute returns a route that runs the given filters and forwards every request to a backend. If no grant names
+// the gateway, the route denies every request.
+func (b *builder) backendRoute(to Backend, filters []*corev3.TypedExtensionConfig) *routev3.Route {
+	d := b.c.destination(ClusterName(to.Service, to.Port))
+	if d == nil || !d.Protocol.IsHTTP() {
+		r := deadEnd("")
+		b.addRuleFilters(r, []*corev3.TypedExtensionConfig{b.filterConfig("rbac", &httprbacv3.RBAC{
+			Matcher: asMatcher(b.action(ActionDefault, rbacv3.RBAC_DENY)), RulesStatPrefix: RBACStatPrefix,
+		})})
+		return r
+	}
+	action := d.routeAction(d.Cluster())
+	if len(d.Upgrades) == 0 {
+		action.UpgradeConfigs = noWebSockets()
+	}
+	routes := b.destinationRoutes(d, action)
+	r := routes[len(routes)-1] // gateway_login_request.lua replaces the route for idempotent methods, which would double the table
+	b.addRuleFilters(r, filters)
+	return r
+}
+
+func (r *Redirect) action() *routev3.RedirectAction {
+	action := &routev3.RedirectAction{
+		SchemeRewriteSpecifier: &routev3.RedirectAction_SchemeRedirect{SchemeRedirect: "https"},
+		ResponseCode:           redirectCodes[r.Status],
+		HostRedirect:           r.Host,
+	}
+	if r.Port != 0 && (r.Port != 443 || r.Host == "") {
+		action.PortRedirect = r.Port
+	}
+	if r.Path != "" {
+		action.PathRewriteSpecifier = &routev3.RedirectAction_PathRedirect{PathRedirect: r.Path}
+	}
+	return action
+}
+
+// options returns the headers to set and to add.
+func (c HeaderChanges) options() (out []*corev3.HeaderValueOption) {
+	add := func(values map[string]string, action corev3.HeaderValueOption_HeaderAppendAction) {
+		for _, name := range slices.Sorted(maps.Keys(values)) {
+			h := setHeader(name, literal(values[name]))
+			h.AppendAction, h.KeepEmptyValue = action, true
+			out = append(out, h)
+		}
+	}
+	add(c.Set, corev3.HeaderValueOption_OVERWRITE_IF_EXISTS_OR_ADD)
+	add(c.Add, corev3.HeaderValueOption_APPEND_IF_EXISTS_OR_ADD)
+	return out
+}
+
+// allowOrigins applies a CORS policy, which may be nil, to a virtual host and its routes, and returns the routes. If
+// the policy allows credentials, its origins are also exempt from the cross-site check in gateway_login_request.lua.
+//
+// Envoy's filter ignores the routes that redirect or respond. Those routes therefore add the headers themselves, and
+// preflights have a route of their own.
+func (b *builder) allowOrigins(host *routev3.VirtualHost, c *CORS, groups []routeGroup) []routeGroup {
+	if c == nil {
+		return groups
+	}
+	anyOrigin := slices.Contains(c.Origins, "*")
+	credentials := c.Credentials && !anyOrigin
+	host.TypedPerFilterConfig = map[string]*anypb.Any{corsFilter: b.any(&corsv3.CorsPolicy{
+		AllowOriginStringMatch: exactMatchers(c.Origins...),
+		AllowMethods:           strings.Join(c.Methods, ", "),
+		AllowHeaders:           strings.Join(c.Headers, ", "),
+		ExposeHeaders:          strings.Join(c.ExposeHeaders, ", "),
+		MaxAge:                 strconv.Itoa(int(c.MaxAge / time.Second)),
+		AllowCredentials:       wrapperspb.Bool(credentials),
+
+		ForwardNotMatchingPreflights: wrapperspb.Bool(false),
+	})}
+	host.ResponseHeadersToAdd = HeaderChanges{Add: map[string]string{"vary": "Origin"}}.options()
+	origins := &structpb.Struct{Fields: map[string]*structpb.Value{}}
+	for _, origin := range c.Origins {
+		origins.Fields[origin] = structpb.NewBoolValue(credentials)
+	}
+	host.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{luaMetadata: {
+		Fields: map[string]*structpb.Value{"origins": structpb.NewStructValue(origins)},
+	}}}
+
+	const origin = "request.headers['origin']"
+	allowed := "%CEL(" + origin + " in xds.virtual_host_metadata.filter_metadata['" + luaMetadata + "']['origins'] ? " + origin + " : '')%"
+	if anyOrigin {
+		allowed = "%REQ(ORIGIN)%"
+	}
+	headers := []*corev3.HeaderValueOption{ // Envoy omits the empty ones
+		setHeader("access-control-allow-origin", allowed), setHeader("access-control-expose-headers", literal(strings.Join(c.ExposeHeaders, ", "))),
+	}
+	if credentials {
+		headers = append(headers, setHeader("access-control-allow-credentials", "true"))
+	}
+	for _, g := range groups {
+		for _, r := range g.routes {
+			if r.GetRoute() == nil {
+				r.ResponseHeadersToAdd = append(r.ResponseHeadersToAdd, headers...)
+			}
+		}
+	}
+
+	preflight := deadEnd("preflight")
+	preflight.Match.Headers = []*routev3.HeaderMatcher{
+		headerEquals(":method", "OPTIONS"), headerPresent("origin", true), headerPresent("access-control-request-method", true),
+	}
+	return slices.Insert(groups, 0, everywhere(preflight))
+}

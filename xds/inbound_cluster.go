@@ -1,0 +1,105 @@
+package xds
+
+import (
+	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
+	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// addAppClusters builds the clusters of the application behind a served port.
+func (b *builder) addAppClusters(in *Inbound) {
+	b.add(AppCluster(in.Name), b.appCluster(in))
+	if b.host.CallerAddress {
+		b.add(AppHealthCluster(in.Name), b.appHealthCluster(in))
+	}
+}
+
+// appCluster returns the cluster that carries a port's traffic to the application. Every filter chain that uses
+// the cluster needs dialFilters or dialHTTPFilters.
+func (b *builder) appCluster(in *Inbound) *clusterv3.Cluster {
+	c := staticCluster(AppCluster(in.Name), targetAddress(in.Target))
+	c.CircuitBreakers = circuitBreakers(in.Protocol, in.MaxConnections)
+	if b.showsCallers(in) {
+		dialAsCaller(c)
+	}
+	if !b.host.CallerAddress {
+		c.HealthChecks = appHealthChecks(in)
+	}
+	switch in.Protocol {
+	case HTTP:
+		c.PerConnectionBufferLimitBytes = wrapperspb.UInt32(sharedReadLimit)
+		c.TypedExtensionProtocolOptions = b.httpOptions(http1(), closeIdleAfter(appIdleTimeout))
+	case HTTP2, GRPC:
+		c.TypedExtensionProtocolOptions = b.httpOptions(http2(nil), isolateStreams(localStreamWindow, appStreams(in)), closeIdleAfter(http2AppIdleTimeout))
+	case TCP:
+	}
+	return c
+}
+
+// appStreams returns the number of concurrent streams on an HTTP/2 connection to the application.
+//
+// The application chooses its own windows. In common HTTP/2 servers, such as Go's, one request body that a handler is
+// not reading fills the window of the connection, so requests of different callers must not share one. gRPC libraries
+// return the connection's window at once.
+func appStreams(in *Inbound) uint32 {
+	if in.Protocol == HTTP2 && !in.PerConnection {
+		return 1
+	}
+	return minServerStreams
+}
+
+// appHealthChecks returns the health check of the local application, if the port has one. healthFilter reports
+// the result to peers.
+func appHealthChecks(in *Inbound) []*corev3.HealthCheck {
+	if in.HealthPath == "" {
+		return nil
+	}
+	codec := typev3.CodecClientType_HTTP1
+	if in.Protocol == HTTP2 {
+		codec = typev3.CodecClientType_HTTP2
+	}
+	hc := &corev3.HealthCheck{
+		Timeout:               durationpb.New(healthTimeout),
+		Interval:              durationpb.New(appHealthInterval),
+		UnhealthyThreshold:    wrapperspb.UInt32(2), // applies to timeouts; any response other than 200 marks the application unhealthy immediately
+		HealthyThreshold:      wrapperspb.UInt32(1),
+		NoTrafficInterval:     durationpb.New(appHealthInterval),
+		IntervalJitterPercent: 20,
+		HealthChecker: &corev3.HealthCheck_HttpHealthCheck_{HttpHealthCheck: &corev3.HealthCheck_HttpHealthCheck{
+			Path: in.HealthPath, CodecClientType: codec,
+		}},
+	}
+	if len(in.Hosts) > 0 {
+		hc.GetHttpHealthCheck().Host = in.Hosts[0]
+	}
+	return []*corev3.HealthCheck{hc}
+}
+
+// addSessionClusters builds the variants of an HTTP port's appCluster that separateClients uses.
+func (b *builder) addSessionClusters(in *Inbound) {
+	if !in.Protocol.IsHTTP() {
+		return
+	}
+	b.add(loginCluster(in.Name), b.appClusterCopy(in, loginCluster(in.Name), func(o *upstreamhttpv3.HttpProtocolOptions) {
+		o.CommonHttpProtocolOptions.MaxRequestsPerConnection = wrapperspb.UInt32(1)
+	}))
+	if in.PerConnection {
+		c := b.appClusterCopy(in, perConnectionCluster(in.Name), closeIdleAfter(perConnectionIdleTimeout+perConnectionMargin))
+		c.ConnectionPoolPerDownstreamConnection = true
+		b.add(c.Name, c)
+	}
+}
+
+// appClusterCopy returns a copy of appCluster with another name, changed HTTP options and no health checks.
+func (b *builder) appClusterCopy(in *Inbound, name string, change func(*upstreamhttpv3.HttpProtocolOptions)) *clusterv3.Cluster {
+	c := b.appCluster(in)
+	c.Name, c.HealthChecks = name, nil
+	if c.LoadAssignment != nil {
+		c.LoadAssignment.ClusterName = name
+	}
+	b.changeHTTPOptions(c, change)
+	return c
+}

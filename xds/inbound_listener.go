@@ -1,0 +1,239 @@
+package xds
+
+import (
+	"slices"
+
+	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
+	mutationv3 "github.com/envoyproxy/go-control-plane/envoy/config/common/mutation_rules/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
+	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
+	headermutationv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/header_mutation/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	networkrbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/rbac/v3"
+	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// inboundListener returns the listener for one served port. A connection must first pass mTLS and the
+// connection gate, which checks that the caller's identity may connect. The listener then authorizes each
+// request, or the whole connection on a TCP port.
+func (b *builder) inboundListener(in *Inbound) *listenerv3.Listener {
+	// The connection gate is the first filter, so denied connections never reach an HTTP parser or the health
+	// check. Being first also lets the gate terminate a connection in any state.
+	filters := []*listenerv3.Filter{b.networkFilterByECDS(GateName(b.c.Workload, in.Name), denyAllNetwork())}
+	if in.Protocol.IsHTTP() {
+		filters = append(filters, b.inboundHTTPFilter(in))
+	} else {
+		filters = append(filters, b.networkFilterByECDS(TCPPolicyName(b.c.Workload, in.Name), denyAllTCP()))
+		filters = append(filters, b.inboundTCPFilters(in, true)...)
+	}
+	name := InboundListener(in.Name)
+	l := newListener(name)
+	l.TrafficDirection = corev3.TrafficDirection_INBOUND
+	l.AccessLog = append([]*accesslogv3.AccessLog{b.cutLog()}, b.countRefused(in)...)
+	l.FilterChains = []*listenerv3.FilterChain{{
+		Name:                          name,
+		TransportSocket:               b.serverTLS(in),
+		TransportSocketConnectTimeout: durationpb.New(handshakeTimeout),
+		Filters:                       filters,
+	}}
+	if !in.Protocol.IsHTTP() {
+		l.FilterChains = append(l.FilterChains, b.tcpHealthChain(in))
+	}
+	if b.acceptsTunnels(in) {
+		l.FilterChains = append(l.FilterChains, b.tunnelChain(in))
+	}
+	if b.opensPlaintext(in) {
+		l.FilterChains = append(l.FilterChains, b.plaintextChain(in))
+	}
+	if b.marksPeers() {
+		b.selectByMark(l, in)
+	} else if len(l.FilterChains) > 1 || b.host.CountsTraffic { // Envoy reads the SNI only if the listener has a TLS inspector
+		b.addTLSInspector(l, b.opensPlaintext(in))
+	}
+	return l
+}
+
+// inboundHTTPFilter returns the connection manager that authorizes requests on a port. Its filters run in
+// this order:
+//
+//  1. Caller Blocks, which apply even if other configuration is wrong or missing.
+//  2. The health check, which is available without a rule to every peer that passes the gate. The proxy
+//     responds without calling the application.
+//  3. JWT verification, which identifies the user.
+//  4. User Blocks.
+//  5. Shadow rules, which never deny a request.
+//  6. The policy.
+//  7. Leases and the external authorizer, for requests that the policy allows.
+//  8. The router.
+//
+// No filter changes the path, so the application receives the path that was authorized.
+//
+// All filters except 2 and 8 load their configuration through ECDS, so updates apply to open connections
+// immediately. A change to the listener itself applies only to new connections; open connections keep the old
+// listener until they are drained minutes later. Any logic that denies requests, removes headers or generates
+// responses must therefore be in an ECDS resource or in the routes. Every ECDS filter except 5 denies all
+// requests while its resource is missing.
+func (b *builder) inboundHTTPFilter(in *Inbound) *listenerv3.Filter {
+	w := b.c.Workload
+	filters := []*hcmv3.HttpFilter{
+		b.httpFilterByECDS(BlockName(w, in.Name), b.denyAllChain()),
+		b.healthFilter(in),
+		b.httpFilterByECDS(TokensName(w, in.Name), b.denyAllChain()),
+		b.httpFilterByECDS(UserBlockName(w, in.Name), b.denyAllChain()),
+		b.httpFilterByECDS(ShadowName(w, in.Name), emptyChain()),
+		b.httpFilterByECDS(PolicyName(w, in.Name), b.denyAllChain()),
+	}
+	return b.inboundConnectionManager(in, true, filters)
+}
+
+// inboundConnectionManager returns a connection manager that runs the given filters, then the external
+// authorizer and the router. The gated parameter is true if a gate filter precedes the connection manager.
+// The given access logs are added to the standard access logs.
+func (b *builder) inboundConnectionManager(in *Inbound, gated bool, filters []*hcmv3.HttpFilter, logs ...*accesslogv3.AccessLog) *listenerv3.Filter {
+	filters = append(filters, b.httpFilterByECDS(AuthorizerName(b.c.Workload, in.Name), b.denyAllChain()))
+	hcm := b.sharedInboundManager(in, gated, filters, logs)
+	b.setDefaultHost(hcm, in)
+	return b.networkFilter("envoy.filters.network.http_connection_manager", hcm)
+}
+
+// inboundManager returns the message for inboundConnectionManager, without the default host. Add settings that name
+// the workload to inboundConnectionManager instead, because workloads share the result (see sharedInboundManager).
+func (b *builder) inboundManager(in *Inbound, gated bool, filters []*hcmv3.HttpFilter, logs []*accesslogv3.AccessLog) *hcmv3.HttpConnectionManager {
+	hcm := b.loggedConnectionManager("in_"+in.Name, append(filters, b.dialHTTPFilters(in)...)...)
+	hcm.AccessLog = append(hcm.AccessLog, logs...)
+	if in.Protocol == HTTP {
+		allowWebSockets(hcm)
+	}
+	b.limitConnectionAge(hcm, gated)
+	b.listenerWindows(hcm, peerStreamWindow, peerConnectionWindow)
+	// The connection gate checks a connection only when the client sends data. HTTP/2 pings force even an
+	// idle or read-only client to reply, so the gate can terminate the connection after the client loses
+	// access.
+	hcm.Http2ProtocolOptions.ConnectionKeepalive = &corev3.KeepaliveSettings{
+		Interval: durationpb.New(pingInterval),
+		Timeout:  durationpb.New(pingTimeout),
+	}
+	if !gated && b.marksPeers() {
+		b.liftAgeLimits(hcm)
+	}
+	hcm.LocalReplyConfig = explainDenial()
+	// Envoy uses the first mapper that matches.
+	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, explainMaxConnections(retryHeader()), b.markRetriable())
+	b.reportDeadlines(hcm)
+	hcm.RouteSpecifier = routesByRDS(InboundListener(in.Name))
+	b.countServed(hcm, in)
+	b.servePerConnection(hcm, in, gated)
+	b.logOpenStreams(hcm)
+	if !gated && b.logsOpenStreams() {
+		hcm.AccessLog = append(hcm.AccessLog, b.plaintextLog(openStream()))
+	}
+	return hcm
+}
+
+// inboundTCPFilters returns the filters that connect a TCP client to the application. The gated parameter is
+// true if a gate precedes these filters.
+//
+// The proxy normally waits for the client's first data and checks the gate and the policy. Only then does it
+// connect to the application. If the client disconnects earlier, the application never sees the connection.
+//
+// On a server-first port, the client waits for the application to send data. The proxy therefore connects
+// right after the TLS handshake, which accepts only authorized clients (see Peers).
+func (b *builder) inboundTCPFilters(in *Inbound, gated bool) []*listenerv3.Filter {
+	var filters []*listenerv3.Filter
+	logs, options := b.connectionLog(in), b.connectionLogOptions()
+	if !gated {
+		logs, options = []*accesslogv3.AccessLog{b.plaintextLog(connectionOpen())}, openConnectionOptions()
+	}
+	logs = append(logs, b.allowedConnectionLog())
+	mode := tcpproxyv3.UpstreamConnectMode_ON_DOWNSTREAM_TLS_HANDSHAKE
+	if !in.ServerFirst {
+		mode = tcpproxyv3.UpstreamConnectMode_ON_DOWNSTREAM_DATA
+		filters = append(filters, b.closeUnused())
+	}
+	filters = append(filters, b.dialFilters(in)...)
+	return append(filters, b.networkFilter("envoy.filters.network.tcp_proxy", b.countServedConnections(&tcpproxyv3.TcpProxy{
+		StatPrefix:                      "in_" + in.Name,
+		ClusterSpecifier:                &tcpproxyv3.TcpProxy_Cluster{Cluster: AppCluster(in.Name)},
+		UpstreamConnectMode:             mode,
+		MaxEarlyDataBytes:               wrapperspb.UInt32(bufferLimit),
+		MaxDownstreamConnectionDuration: b.maxTCPDuration(gated),
+		IdleTimeout:                     durationpb.New(in.IdleTimeout),
+		AccessLog:                       append(b.accessLog("tcp"), logs...),
+		AccessLogOptions:                options,
+	}, in)))
+}
+
+// closeUnused returns a filter that closes a connection if the client hangs up without sending any data.
+// Probes, load balancers and shrinking connection pools often hang up this way. Without the filter, Envoy's
+// tcp_proxy would keep both sides open while it waits for data.
+//
+// The filter is a network RBAC filter that denies a connection if request.size is 0. Envoy runs such a filter
+// when the first data arrives or the connection ends, whichever comes first. The size is therefore 0 only if
+// the connection ended without data.
+func (b *builder) closeUnused() *listenerv3.Filter {
+	none, err := parseCEL("request.size == 0")
+	if err != nil {
+		b.errs = append(b.errs, err)
+	}
+	return b.networkFilter("envoy.filters.network.rbac", &networkrbacv3.RBAC{
+		StatPrefix: "zt_unused_",
+		Rules: &rbacv3.RBAC{Action: rbacv3.RBAC_DENY, Policies: map[string]*rbacv3.Policy{unusedPolicy: {
+			Permissions: []*rbacv3.Permission{{Rule: &rbacv3.Permission_Any{Any: true}}},
+			Principals:  []*rbacv3.Principal{{Identifier: &rbacv3.Principal_Any{Any: true}}},
+			Condition:   none,
+		}}},
+	})
+}
+
+// sharedInboundManager is like inboundManager, but workloads with the same port share the work for the access logs and
+// local replies. Those two fields of the result must not be inspected or modified.
+func (b *builder) sharedInboundManager(in *Inbound, gated bool, filters []*hcmv3.HttpFilter, logs []*accesslogv3.AccessLog) *hcmv3.HttpConnectionManager {
+	// Spans name the workload, and the per-connection mode has a filter that precedes the given filters.
+	if b.cache == nil || !gated || len(logs) > 0 || b.c.Tracing != nil || in.PerConnection {
+		return b.inboundManager(in, gated, filters, logs)
+	}
+	name, needed := b.c.anonymousPort(*in)
+	hcm := proto.CloneOf(cachedFor(b, "inbound manager", name, needed, func(b *builder) *hcmv3.HttpConnectionManager {
+		hcm := b.inboundManager(&b.c.Inbound[0], true, nil, nil)
+		hcm.LocalReplyConfig = encoded(hcm.LocalReplyConfig)
+		for i, l := range hcm.AccessLog {
+			hcm.AccessLog[i] = encoded(l)
+		}
+		return hcm
+	}))
+	hcm.HttpFilters = slices.Concat(filters, hcm.HttpFilters)
+	return hcm
+}
+
+// servePerConnection adapts the complete connection manager of a port with PerConnection. The callee takes over the
+// work of the caller's proxy, which may not parse the requests. The gated parameter is true for mesh callers.
+func (b *builder) servePerConnection(hcm *hcmv3.HttpConnectionManager, in *Inbound, gated bool) {
+	if !in.PerConnection {
+		return
+	}
+	hcm.CommonHttpProtocolOptions.IdleTimeout = durationpb.New(perConnectionIdleTimeout)
+	if !gated {
+		return
+	}
+	// The client called without TLS, whereas Envoy would derive "https" from the connection between the proxies.
+	scheme := setHeader("x-forwarded-proto", "http")
+	scheme.AppendAction = corev3.HeaderValueOption_ADD_IF_ABSENT
+	b.addEarlyHeader(hcm, scheme)
+	// Routes cannot remove these headers, because Envoy adds them after the router. The first filter is the last one
+	// to process a response.
+	remove := &headermutationv3.Mutations{}
+	for _, name := range proxyResponseHeaders() {
+		remove.ResponseMutations = append(remove.ResponseMutations, &mutationv3.HeaderMutation{Action: &mutationv3.HeaderMutation_Remove{Remove: name}})
+	}
+	hcm.HttpFilters = append([]*hcmv3.HttpFilter{
+		b.httpFilter("envoy.filters.http.header_mutation", &headermutationv3.HeaderMutation{Mutations: remove}),
+	}, hcm.HttpFilters...)
+	if b.tracksHTTP(in) { // see maxTCPDuration
+		hcm.CommonHttpProtocolOptions.MaxConnectionDuration, hcm.CommonHttpProtocolOptions.MaxStreamDuration = nil, nil
+		b.logHTTPConnections(hcm, in)
+	}
+}

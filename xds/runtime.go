@@ -1,0 +1,78 @@
+package xds
+
+import (
+	"math"
+
+	runtimev3 "github.com/envoyproxy/go-control-plane/envoy/service/runtime/v3"
+	"google.golang.org/protobuf/types/known/structpb"
+)
+
+// Gates is like Runtime, but uses the default sample percentage for the decision log.
+func Gates(closed []string) *Resource { return Runtime(closed, 0) }
+
+// Runtime returns a proxy's runtime layer (RTDS). The layer sets each of the given gate keys to 0, which
+// revokes one caller's access to one port (see GateKey). A caller whose key is absent from the layer keeps
+// its access.
+//
+// The layer also carries Config.SamplePercent. That setting is not placed in a listener's access log, because
+// changing it there would drain the listener's connections.
+//
+// In addition, the layer raises the size limit for regular expressions, because bootstrap configurations from
+// earlier releases leave that limit too low. Proxies receive the layer before the policies that need the
+// higher limit. The layer also disables internalResets.
+func Runtime(closed []string, samplePercent uint32) *Resource {
+	fields := make(map[string]*structpb.Value, len(closed)+2)
+	fields[internalResets] = structpb.NewBoolValue(false)
+	fields[expressionLimit] = structpb.NewNumberValue(maxExpression)
+	if samplePercent != 0 {
+		fields[decisionKey] = structpb.NewNumberValue(float64(samplePercent))
+	}
+	for _, key := range closed {
+		fields[key] = structpb.NewNumberValue(0)
+	}
+	return mustResource(GatesName, &runtimev3.Runtime{Name: GatesName, Layer: &structpb.Struct{Fields: fields}})
+}
+
+// internalResets is the runtime key of the Envoy feature that passes resets through internal listeners. In Envoy 1.40,
+// the feature also turns an orderly close into a reset, which discards the end of a response with "Connection: close".
+const internalResets = "envoy.reloadable_features.enable_send_rst_on_user_space_socket"
+
+// WithSettings adds the workload's access log mode and trace sampling rate to a result of Runtime. These settings
+// are not part of the listeners, because changing a listener drains its connections.
+func (c *Config) WithSettings(layer *Resource) *Resource {
+	if c.AccessLog == "" && c.Tracing == nil {
+		return layer
+	}
+	m := &runtimev3.Runtime{}
+	if err := layer.Body.UnmarshalTo(m); err != nil {
+		panic("xds: " + err.Error())
+	}
+	fields := m.Layer.Fields
+	if c.AccessLog != "" {
+		fields[logAllKey] = structpb.NewNumberValue(0)
+	}
+	if c.AccessLog == LogNothing {
+		fields[logErrorsKey] = structpb.NewNumberValue(0)
+	}
+	if c.Tracing != nil { // Envoy defines these keys
+		fields["tracing.random_sampling"] = structpb.NewStructValue(&structpb.Struct{Fields: map[string]*structpb.Value{
+			"numerator": structpb.NewNumberValue(math.Round(c.tracePercent() * 100)), "denominator": structpb.NewStringValue("TEN_THOUSAND"),
+		}})
+		fields["tracing.opentelemetry.min_flush_spans"] = structpb.NewNumberValue(exportBatch)
+		fields["tracing.opentelemetry.flush_interval_ms"] = structpb.NewNumberValue(float64(exportInterval.Milliseconds()))
+	}
+	return mustResource(layer.Name, m)
+}
+
+// SameSettings reports whether two configurations need the same settings in their runtime layers.
+func (c *Config) SameSettings(o *Config) bool {
+	return c.SamplePercent == o.SamplePercent && c.AccessLog == o.AccessLog && (c.Tracing == nil) == (o.Tracing == nil) && c.tracePercent() == o.tracePercent()
+}
+
+// tracePercent returns the percentage of requests without trace context for which the proxies start a trace.
+func (c *Config) tracePercent() float64 {
+	if c.Tracing == nil || c.Tracing.IsCollector {
+		return 0
+	}
+	return c.Tracing.SamplePercent
+}

@@ -1,0 +1,342 @@
+package xds
+
+import (
+	"net/netip"
+	"strings"
+	"time"
+
+	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
+	celv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/access_loggers/filters/cel/v3"
+	grpclogv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/access_loggers/grpc/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
+	tracingv3 "github.com/envoyproxy/go-control-plane/envoy/type/tracing/v3"
+	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// Settings for the access log (ALS) in which a proxy reports authorization decisions to the control plane.
+const (
+	DecisionLog = "ztmesh.decisions" // the access log's log_name
+
+	// DefaultSamplePercent is the default percentage of allowed requests that proxies log.
+	DefaultSamplePercent = 1
+
+	decisionBuffer = 256 << 10 // maximum unsent bytes; further entries are dropped
+	decisionFlush  = time.Second
+
+	methodTag    = "method"
+	pathTag      = "path" // without the query
+	authorityTag = "authority"
+	detailsTag   = "details"
+	idTag        = "id"
+	upgradeTag   = "upgrade"
+	statusTag    = "status"  // the HTTP status and the gRPC status, separated by a space
+	chainTag     = "chain"   // the name of the filter chain
+	clusterTag   = "cluster" // set only in entries for TCP connections
+)
+
+// rbacMetadata is the metadata namespace for the results of policy filters.
+const rbacMetadata = "envoy.filters.http.rbac"
+
+// decisionLog returns the access log that reports requests to the control plane. The log includes:
+//   - requests that the proxy denied
+//   - requests that shadow rules would have denied
+//   - requests that exceeded a limit
+//   - a sample of all other requests
+//
+// Logging never blocks a request; entries that cannot be sent are dropped.
+//
+// Envoy's HTTP access log would include queries and referrers, which may contain secrets. decisionLog
+// therefore uses the TCP access log and describes the request in custom tags.
+func (b *builder) decisionLog(tags ...*tracingv3.CustomTag) *accesslogv3.AccessLog {
+	const unauthenticated = accesslogv3.GrpcStatusFilter_UNAUTHENTICATED
+	return b.grpcLog(allFilters(
+		&accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_NotHealthCheckFilter{
+			NotHealthCheckFilter: &accesslogv3.NotHealthCheckFilter{},
+		}},
+		anyFilter(
+			// Check the status first, because it is the cheapest way to rule out most requests.
+			allFilters(grpcStatus(unauthenticated, accesslogv3.GrpcStatusFilter_PERMISSION_DENIED), anyFilter(
+				// Log every 401, even if the application sent it. Readers of the log must use the entry's
+				// response code details to tell the proxy's 401 responses from the application's.
+				grpcStatus(unauthenticated),
+				metadataFilter(tokenMetadata, &typematcherv3.ValueMatcher{
+					MatchPattern: &typematcherv3.ValueMatcher_PresentMatch{PresentMatch: true},
+				}, failureKey, "message"),
+				rbacResult(RBACStatPrefix+"enforced_engine_result", "denied"),
+				rbacResult(blockStatPrefix+"enforced_engine_result", "denied"),
+				rbacResult(userBlockStatPrefix+"enforced_engine_result", "denied"),
+				rbacResult(RBACStatPrefix+"enforced_effective_policy_id", ReasonNoGrant),
+				// Log any other 403 that the proxy generated, such as for an unsupported upgrade. This check
+				// comes last because it is the most expensive.
+				b.celFilter(`response.code_details != "`+viaUpstream+`"`),
+			)),
+			// Log requests that exceeded Limits.MaxConnections, and requests that the external authorizer
+			// denied. Match on response flags, because the authorizer may respond with any status.
+			responseFlags("UAEX", "UO"),
+			rbacResult(RBACStatPrefix+"shadow_engine_result", "denied"),
+			// Log a sample of the requests that this proxy's own policy allowed. Outbound calls to other mesh
+			// workloads are not sampled here, because the callee's proxy authorizes and logs them.
+			allFilters(sampled(), rbacResult(RBACStatPrefix+"enforced_engine_result", "allowed")),
+		),
+	), &grpclogv3.CommonGrpcAccessLogConfig{
+		LogName:             DecisionLog,
+		GrpcService:         grpcService(XDSCluster),
+		BufferFlushInterval: durationpb.New(decisionFlush),
+		BufferSizeBytes:     wrapperspb.UInt32(decisionBuffer),
+		CustomTags: append([]*tracingv3.CustomTag{
+			customTag(methodTag, "%REQ(:METHOD)%"),
+			customTag(pathTag, "%PATH(NQ:PATH)%"),
+			customTag(authorityTag, "%REQ(:AUTHORITY)%"),
+			customTag(detailsTag, "%RESPONSE_CODE_DETAILS%"),
+			customTag(idTag, "%RESP("+DecisionHeader+")%"),
+			customTag(upgradeTag, "%REQ(UPGRADE)%"),
+			customTag(statusTag, "%RESPONSE_CODE% %GRPC_STATUS_NUMBER%"),
+			customTag(chainTag, "%FILTER_CHAIN_NAME%"),
+		}, tags...),
+	})
+}
+
+// viaUpstream is the response code details value that Envoy sets when a response came from the upstream
+// server.
+const viaUpstream = "via_upstream"
+
+// allowedConnectionLog returns the access log that reports a sample of allowed TCP connections to the control
+// plane. Connections are logged when they open and then periodically, because some stay open for weeks. For
+// denied connections, see cutLog.
+func (b *builder) allowedConnectionLog() *accesslogv3.AccessLog {
+	return b.grpcLog(allFilters(connectionOpen(), sampled()), &grpclogv3.CommonGrpcAccessLogConfig{
+		LogName:             DecisionLog,
+		GrpcService:         grpcService(XDSCluster),
+		BufferFlushInterval: durationpb.New(decisionFlush),
+		BufferSizeBytes:     wrapperspb.UInt32(decisionBuffer),
+		CustomTags:          []*tracingv3.CustomTag{customTag(clusterTag, "%UPSTREAM_CLUSTER%")},
+	})
+}
+
+// sampled returns a filter that matches a random sample of log entries.
+func sampled() *accesslogv3.AccessLogFilter {
+	return &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_RuntimeFilter{
+		RuntimeFilter: &accesslogv3.RuntimeFilter{
+			RuntimeKey:               decisionKey,
+			PercentSampled:           &typev3.FractionalPercent{Numerator: DefaultSamplePercent, Denominator: typev3.FractionalPercent_HUNDRED},
+			UseIndependentRandomness: true,
+		},
+	}}
+}
+
+func (b *builder) celFilter(expression string) *accesslogv3.AccessLogFilter {
+	return &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_ExtensionFilter{
+		ExtensionFilter: &accesslogv3.ExtensionFilter{
+			Name:       "envoy.access_loggers.extension_filters.cel",
+			ConfigType: &accesslogv3.ExtensionFilter_TypedConfig{TypedConfig: b.any(&celv3.ExpressionFilter{Expression: expression})},
+		},
+	}}
+}
+
+// grpcLog returns a TCP access log that sends its entries to a gRPC access log service (ALS).
+func (b *builder) grpcLog(filter *accesslogv3.AccessLogFilter, common *grpclogv3.CommonGrpcAccessLogConfig) *accesslogv3.AccessLog {
+	common.TransportApiVersion = corev3.ApiVersion_V3
+	return &accesslogv3.AccessLog{
+		Name:       "envoy.access_loggers.tcp_grpc",
+		Filter:     filter,
+		ConfigType: &accesslogv3.AccessLog_TypedConfig{TypedConfig: b.any(&grpclogv3.TcpGrpcAccessLogConfig{CommonConfig: common})},
+	}
+}
+
+func customTag(name, format string) *tracingv3.CustomTag {
+	return &tracingv3.CustomTag{Tag: name, Type: &tracingv3.CustomTag_Value{Value: format}}
+}
+
+// rbacResult returns an access log filter. The filter matches requests for which an RBAC filter has stored
+// the given metadata key and value.
+func rbacResult(key, value string) *accesslogv3.AccessLogFilter {
+	return metadataFilter(rbacMetadata, stringValue(value), key)
+}
+
+// LoggedRequest returns the HTTP request that a decision log entry describes, or nil if the entry describes a
+// TCP connection.
+func LoggedRequest(e *accesslogdatav3.TCPAccessLogEntry) *accesslogdatav3.HTTPAccessLogEntry {
+	common := e.GetCommonProperties()
+	tags := common.GetCustomTags()
+	if _, connection := tags[clusterTag]; connection || len(tags) == 0 {
+		return nil
+	}
+	path := tags[pathTag]
+	if tags[methodTag] == "CONNECT" && path == tunnelPath { // the client of a tunnel sent no path
+		path = ""
+	}
+	return &accesslogdatav3.HTTPAccessLogEntry{
+		CommonProperties: common,
+		Request: &accesslogdatav3.HTTPRequestProperties{
+			RequestMethod: corev3.RequestMethod(corev3.RequestMethod_value[tags[methodTag]]),
+			Path:          path,
+			Authority:     tags[authorityTag],
+			RequestId:     common.GetStreamId(),
+		},
+		Response: &accesslogdatav3.HTTPResponseProperties{ResponseCodeDetails: tags[detailsTag]},
+	}
+}
+
+// InDecisionLog reports whether an entry describes a request in the DecisionLog. Such an entry may have the tags of the
+// EgressLog as well.
+func InDecisionLog(e *accesslogdatav3.TCPAccessLogEntry) bool {
+	_, ok := e.GetCommonProperties().GetCustomTags()[statusTag]
+	return ok
+}
+
+// LoggedMethod returns the HTTP method of an entry returned by LoggedRequest, including methods that Envoy's
+// RequestMethod enum lacks.
+func LoggedMethod(e *accesslogdatav3.HTTPAccessLogEntry) string {
+	if method := e.GetCommonProperties().GetCustomTags()[methodTag]; method != "" {
+		return method
+	}
+	if m := e.GetRequest().GetRequestMethod(); m != corev3.RequestMethod_METHOD_UNSPECIFIED {
+		return m.String()
+	}
+	return ""
+}
+
+// Logged holds the details of a decision log entry that do not fit in Envoy's HTTPAccessLogEntry fields.
+type Logged struct {
+	ID       string // the decision ID; set only if the proxy itself generated a denial response
+	Upgrade  string
+	Outbound bool // the caller's proxy logged the entry
+	Always   bool // the proxy logs every request with this outcome, not just a sample
+	Tunnel   bool // the request opens a tunnel from a gateway to a TCP port
+	// NotFound is true if the application responded with the status 404 or the gRPC status UNIMPLEMENTED.
+	NotFound bool
+	// StillOpen is true if the entry is a periodic report about a request that has not ended.
+	StillOpen bool
+	// Provider and Subject identify the user if the request had a verified JWT, or the JWT of a blocked user.
+	Provider, Subject string
+}
+
+// ReadLogged extracts the additional details from an entry returned by LoggedRequest.
+func ReadLogged(e *accesslogdatav3.HTTPAccessLogEntry) Logged {
+	common := e.GetCommonProperties()
+	tag := func(name string) string { return strings.TrimPrefix(common.GetCustomTags()[name], "-") } // Envoy logs "-" for a missing value
+	status, grpcStatus, _ := strings.Cut(tag(statusTag), " ")
+	out := Logged{
+		Upgrade:  strings.ToLower(tag(upgradeTag)),
+		Outbound: common.GetDownstreamLocalAddress().GetSocketAddress().GetPortValue() == EgressPort,
+		Always:   status == "401" || grpcStatus == "16" || common.GetResponseFlags().GetUpstreamOverflow(),
+	}
+	if chain := tag(chainTag); chain != "" { // connections that were opened before the listener logged this tag do not have the tag
+		out.Outbound = !strings.HasPrefix(chain, InboundListener(""))
+		out.Tunnel = !out.Outbound && strings.HasSuffix(strings.TrimPrefix(chain, InboundListener("")), tunnelChainSuffix)
+		out.Always = out.Always || out.Tunnel
+	}
+	if e.GetResponse().GetResponseCodeDetails() != viaUpstream {
+		out.ID = tag(idTag)
+	} else {
+		out.NotFound = status == "404" || grpcStatus == "12"
+	}
+	out.StillOpen = common.GetAccessLogType() == accesslogdatav3.AccessLogType_DownstreamPeriodic
+	for key, payload := range loggedPayloads(e) {
+		if provider, ok := strings.CutPrefix(key, payloadKey("")); ok {
+			out.Provider, out.Subject = provider, payload.GetStructValue().GetFields()["sub"].GetStringValue()
+		}
+	}
+	return out
+}
+
+// LoggedConnection reports whether a log entry describes a TCP connection that the proxy allowed. If the
+// connection went to an external service, LoggedConnection also returns the name of that service. Otherwise,
+// the name is empty.
+func LoggedConnection(e *accesslogdatav3.TCPAccessLogEntry) (external string, ok bool) {
+	cluster, ok := e.GetCommonProperties().GetCustomTags()[clusterTag]
+	return externalServiceOf(cluster), ok
+}
+
+// externalServiceOf extracts the service name from a cluster name built by ExternalCluster. It returns "" for
+// any other cluster name.
+func externalServiceOf(cluster string) string {
+	rest, external := strings.CutPrefix(cluster, "ext/")
+	if i := strings.LastIndexByte(rest, '/'); external && i >= 0 {
+		return rest[:i]
+	}
+	return ""
+}
+
+// LoggedWithoutGrant returns the dialed address of an entry returned by LoggedRequest. It returns false unless the
+// caller's proxy routed the request by that address and denied it for lack of a grant.
+func LoggedWithoutGrant(e *accesslogdatav3.HTTPAccessLogEntry) (netip.AddrPort, bool) {
+	common := e.GetCommonProperties()
+	if !routesByAddress(common.GetCustomTags()[chainTag]) || e.GetResponse().GetResponseCodeDetails() != "direct_response" {
+		return netip.AddrPort{}, false
+	}
+	local := common.GetDownstreamLocalAddress().GetSocketAddress()
+	address, err := netip.ParseAddr(local.GetAddress())
+	return netip.AddrPortFrom(address.Unmap(), uint16(local.GetPortValue())), err == nil
+}
+
+// routesByAddress reports whether the named filter chain routes HTTP requests by their dialed address.
+func routesByAddress(chain string) bool {
+	return chain == virtualListener+"/http" || chain == podOutbound+"/http" || chain == clusterIPsChain
+}
+
+// Envoy logs a request when the request ends, but a WebSocket, a gRPC stream or a stream of server-sent events can stay
+// open for weeks. Proxies therefore also report the requests that are still running. Otherwise, a caller whose only
+// traffic is such a stream would appear not to need its grant.
+
+const (
+	// longRequestInterval is how often Envoy offers a running request to the access logs. It delays the first report of
+	// a stream, and the termination of a connection whose first request is still running (see logHTTPConnections).
+	longRequestInterval = 3 * time.Second
+
+	// streamRepeatPercent is the chance that a stream is reported again in each later interval, which results in one
+	// report every 20 seconds on average. An access log filter has no state, so it cannot select every nth interval.
+	streamRepeatPercent = 15
+)
+
+// logOpenStreams makes a connection manager report the running requests that its own policy has allowed. The decision
+// log gets the same share of them as of the finished requests. Call it after all other logs are set up.
+func (b *builder) logOpenStreams(hcm *hcmv3.HttpConnectionManager) {
+	if !b.logsOpenStreams() {
+		return
+	}
+	offerLongRequests(hcm)
+	l := b.decisionLog()
+	l.Filter = allFilters(openStream(), anyFilter(sampled(), rbacResult(RBACStatPrefix+"shadow_engine_result", "denied")))
+	hcm.AccessLog = append(hcm.AccessLog, l)
+}
+
+// logsOpenStreams is false for the proxies of earlier releases, whose listeners must not change.
+func (b *builder) logsOpenStreams() bool { return b.host.CountsTraffic }
+
+// offerLongRequests makes a connection manager run its access logs periodically for each running request. The logs
+// that it has so far ignore those entries, because they need exactly one entry for each request.
+func offerLongRequests(hcm *hcmv3.HttpConnectionManager) {
+	if hcm.AccessLogOptions != nil {
+		return
+	}
+	hcm.AccessLogOptions = &hcmv3.HttpConnectionManager_HcmAccessLogOptions{AccessLogFlushInterval: durationpb.New(longRequestInterval)}
+	ended := logType(accesslogdatav3.AccessLogType_DownstreamPeriodic)
+	ended.GetLogTypeFilter().Exclude = true
+	for _, l := range hcm.AccessLog {
+		if l.Filter == nil {
+			l.Filter = ended
+		} else {
+			l.Filter = allFilters(ended, l.Filter)
+		}
+	}
+}
+
+// openStream matches the first periodic entry of an allowed request, and a sample of the later ones.
+func openStream() *accesslogv3.AccessLogFilter {
+	first := &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_DurationFilter{
+		DurationFilter: &accesslogv3.DurationFilter{Comparison: &accesslogv3.ComparisonFilter{
+			Op:    accesslogv3.ComparisonFilter_LE,
+			Value: &corev3.RuntimeUInt32{DefaultValue: uint32((2 * longRequestInterval).Milliseconds()), RuntimeKey: "zt_log.stream.first"},
+		}},
+	}}
+	again := &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_RuntimeFilter{RuntimeFilter: &accesslogv3.RuntimeFilter{
+		RuntimeKey: "zt_log.stream.again", PercentSampled: &typev3.FractionalPercent{Numerator: streamRepeatPercent}, UseIndependentRandomness: true,
+	}}}
+	return allFilters(logType(accesslogdatav3.AccessLogType_DownstreamPeriodic), rbacResult(RBACStatPrefix+"enforced_engine_result", "allowed"), anyFilter(first, again))
+}

@@ -1,0 +1,540 @@
+package xds
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	matcherv3 "github.com/cncf/xds/go/xds/type/matcher/v3"
+	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
+	bootstrapv3 "github.com/envoyproxy/go-control-plane/envoy/config/bootstrap/v3"
+	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	metricsv3 "github.com/envoyproxy/go-control-plane/envoy/config/metrics/v3"
+	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
+	grpclogv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/access_loggers/grpc/v3"
+	otellogv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/access_loggers/open_telemetry/v3"
+	statslogv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/access_loggers/stats/v3"
+	setstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/set_filter_state/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
+	statsinputv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/common_inputs/stats/v3"
+	otelsinkv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/stat_sinks/open_telemetry/v3"
+	internalv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/internal_upstream/v3"
+	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
+	metadatav3 "github.com/envoyproxy/go-control-plane/envoy/type/metadata/v3"
+	tracingv3 "github.com/envoyproxy/go-control-plane/envoy/type/tracing/v3"
+	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
+	commonv1 "go.opentelemetry.io/proto/otlp/common/v1"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// A proxy with Features.CountsTraffic counts requests and connections in access logs that update statistics. Every
+// statistic has a single tag, which ReadCounted parses. One tag costs much less than several, and a histogram also
+// provides the count, so a request updates only one statistic.
+//
+// Agents and servers of other versions read these statistics. To change the meaning of a statistic or the form of its
+// tag, add a statistic with a new name.
+
+// These constants limit the number of statistics in a proxy. Unconnected callers have a separate limit, because they
+// need no grant and could otherwise crowd out the other callers.
+const (
+	maxCounted     = 10_000
+	maxUnconnected = 2_000
+)
+
+// toDestination returns the formats that describe an outbound call by its cluster.
+func toDestination() Counted {
+	field := func(key string) string { return "%CLUSTER_METADATA(" + countMetadata + ":" + key + ")%" }
+	return Counted{Side: Side(field("side")), Port: field("port"), Peer: field("service")}
+}
+
+// statsLog returns an access log that updates the statistics in config.
+//
+// All logs that have the same limit share one scope, which lives as long as any listener uses it. Otherwise, the
+// counts since the last flush would be lost whenever a listener is replaced.
+func (b *builder) statsLog(filter *accesslogv3.AccessLogFilter, limit uint32, config *statslogv3.Config) *accesslogv3.AccessLog {
+	config.StatsScope = &typev3.Scope{
+		Prefix: countPrefix, SharingName: countPrefix, EnableEviction: true,
+		MaxCounters: wrapperspb.UInt32(limit), MaxHistograms: wrapperspb.UInt32(limit),
+	}
+	return &accesslogv3.AccessLog{Name: "envoy.access_loggers.stats", Filter: filter, ConfigType: &accesslogv3.AccessLog_TypedConfig{TypedConfig: b.any(config)}}
+}
+
+// stat returns the statistic that has the given full name and a tag with the formats in c.
+func (c Counted) stat(name string) *statslogv3.Config_Stat {
+	return &statslogv3.Config_Stat{
+		Name: strings.TrimPrefix(name, countPrefix+"."),
+		Tags: []*statslogv3.Config_Tag{{Name: countTagKey, ValueFormat: c.tag()}},
+	}
+}
+
+// compare returns the comparison of an access log filter with a constant.
+func compare(op accesslogv3.ComparisonFilter_Op, value uint32) *accesslogv3.ComparisonFilter {
+	return &accesslogv3.ComparisonFilter{Op: op, Value: &corev3.RuntimeUInt32{DefaultValue: value}}
+}
+
+// proxyOnlyHeaders returns the response headers that an application must not set.
+func (b *builder) proxyOnlyHeaders() []string {
+	headers := []string{ReasonHeader, DecisionHeader, RetryHeader}
+	if b.host.CountsTraffic {
+		headers = append(headers, UncountedHeader)
+	}
+	return headers
+}
+
+// countServed makes a port's connection manager count every request except health checks.
+func (b *builder) countServed(hcm *hcmv3.HttpConnectionManager, in *Inbound) {
+	if !b.host.CountsTraffic {
+		return
+	}
+	markUncounted(hcm, ifCountingCaller) // Envoy omits an empty header
+	noHealthCheck := &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_NotHealthCheckFilter{
+		NotHealthCheckFilter: &accesslogv3.NotHealthCheckFilter{},
+	}}
+	b.countRequests(hcm, Counted{Side: SideCallee, Port: in.Name, Peer: "%DOWNSTREAM_PEER_URI_SAN%"}, noHealthCheck)
+}
+
+// countCalls makes an outbound connection manager count the requests that the callee's proxy may not have counted.
+// The filter only has to exclude ordinary requests cheaply, because the reader of the statistics makes the exact choice.
+func (b *builder) countCalls(hcm *hcmv3.HttpConnectionManager) {
+	if !b.host.CountsTraffic {
+		return
+	}
+	c := toDestination()
+	c.Sent = "%UPSTREAM_PROTOCOL%"
+	b.countRequests(hcm, c, anyFilter(
+		responseFlags(), // any flag
+		grpcStatus(accesslogv3.GrpcStatusFilter_PERMISSION_DENIED, accesslogv3.GrpcStatusFilter_UNAVAILABLE),
+		rbacResult(RBACStatPrefix+"enforced_engine_result", "allowed"), // calls to external services
+	))
+	hcm.AccessLog = append(hcm.AccessLog, b.ungrantedRequestsLog())
+}
+
+// countPlainRequests makes the connection manager that stands in for a missing sidecar count as the sidecar would.
+func (b *builder) countPlainRequests(hcm *hcmv3.HttpConnectionManager) {
+	if b.host.CountsTraffic {
+		markUncounted(hcm, "true")
+		b.countRequests(hcm, toPlainPod())
+	}
+}
+
+// markUncounted adds UncountedHeader to the responses that get RetryHeader.
+func markUncounted(hcm *hcmv3.HttpConnectionManager, format string) {
+	for _, mapper := range hcm.LocalReplyConfig.Mappers {
+		for _, h := range mapper.HeadersToAdd {
+			if h.Header.Key == RetryHeader {
+				mapper.HeadersToAdd = append(mapper.HeadersToAdd, setHeader(UncountedHeader, format))
+			}
+		}
+	}
+}
+
+// countRequests adds the access logs that count the requests that match all filters. Envoy provides a duration in
+// microseconds only if a response has started, so the other requests need a histogram of their own.
+func (b *builder) countRequests(hcm *hcmv3.HttpConnectionManager, c Counted, filters ...*accesslogv3.AccessLogFilter) {
+	c.Action = "%DYNAMIC_METADATA(" + rbacMetadata + ":" + RBACStatPrefix + "enforced_effective_policy_id)%"
+	c.Status, c.GRPCStatus, c.Flags, c.Details = "%RESPONSE_CODE%", "%GRPC_STATUS_NUMBER%", "%RESPONSE_FLAGS%", "%RESPONSE_CODE_DETAILS%"
+	c.Uncounted = "%RESP(" + UncountedHeader + "):1%"
+	add := func(name, duration string, unit statslogv3.Config_Histogram_Unit, filters []*accesslogv3.AccessLogFilter) {
+		filter := filters[0]
+		if len(filters) > 1 {
+			filter = allFilters(filters...)
+		}
+		hcm.AccessLog = append(hcm.AccessLog, b.statsLog(filter, maxCounted, &statslogv3.Config{
+			Histograms: []*statslogv3.Config_Histogram{{Stat: c.stat(name), Unit: unit, ValueFormat: duration}},
+		}))
+	}
+	status := func(op accesslogv3.ComparisonFilter_Op, code uint32) *accesslogv3.AccessLogFilter {
+		return &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_StatusCodeFilter{
+			StatusCodeFilter: &accesslogv3.StatusCodeFilter{Comparison: compare(op, code)},
+		}}
+	}
+	// "100 Continue" is not the start of a response.
+	add(RequestsStat, "%COMMON_DURATION(DS_RX_BEG:DS_TX_BEG:us)%", statslogv3.Config_Histogram_Microseconds,
+		append(slices.Clone(filters), status(accesslogv3.ComparisonFilter_GE, 101)))
+	add(AbandonedStat, "%DURATION%", statslogv3.Config_Histogram_Milliseconds,
+		slices.Insert(filters, 0, status(accesslogv3.ComparisonFilter_LE, 100)))
+}
+
+// The internal listener that stands in for a pod's missing sidecar also counts the pod's traffic. The destination's
+// cluster passes its countMetadata to that listener, which copies the names to filter state, because a request cannot
+// read the metadata of its connection.
+
+// passDestination makes a connection to the internal listener carry the countMetadata of its cluster.
+func (b *builder) passDestination(socket *internalv3.InternalUpstreamTransport) {
+	if b.host.CountsTraffic {
+		socket.PassthroughMetadata = append(socket.PassthroughMetadata, &internalv3.InternalUpstreamTransport_MetadataValueSource{
+			Kind: &metadatav3.MetadataKind{Kind: &metadatav3.MetadataKind_Cluster_{Cluster: &metadatav3.MetadataKind_Cluster{}}}, Name: countMetadata,
+		})
+	}
+}
+
+// keepDestination returns the filter state values that toPlainPod reads.
+func (b *builder) keepDestination() (out []*setstatev3.FilterStateValue) {
+	if !b.host.CountsTraffic {
+		return nil
+	}
+	for _, key := range []string{"service", "port"} {
+		out = append(out, filterStateValue(countMetadata+"."+key, "%DYNAMIC_METADATA("+countMetadata+":"+key+")%"))
+	}
+	return out
+}
+
+// toPlainPod returns the formats that describe a call to a pod without a sidecar.
+func toPlainPod() Counted {
+	field := func(key string) string { return "%FILTER_STATE(" + countMetadata + "." + key + ":PLAIN)%" }
+	return Counted{Side: SidePlain, Port: field("port"), Peer: field("service")}
+}
+
+// Envoy can log only the total bytes of a connection, and a statistic cannot subtract the previous total. A proxy with
+// an agent therefore reports the totals of long connections in an access log (ALS), and the agent computes the
+// differences. A proxy without an agent counts the bytes of a connection when the connection ends.
+const (
+	BytesLog = "ztmesh.bytes" // the access log's log_name
+
+	// BytesLogInterval is the longest time between two entries of a connection.
+	BytesLogInterval = plaintextInterval
+
+	// longConnection is the age from which BytesLog reports a connection. It must be shorter than the time until a
+	// connection's first periodic entry.
+	longConnection = ConnectionLogInterval / 2
+
+	bytesBuffer   = 1 << 20
+	connectionTag = "connection"
+)
+
+// UnverifiedCaller is the Counted.Peer of a caller whose certificate is invalid or has a malformed identity.
+const UnverifiedCaller = "unknown"
+
+// These values of Counted.Details describe connections that did not reach the application.
+const (
+	// DetailsHandshake describes a connection that the TLS handshake rejected.
+	DetailsHandshake = "handshake"
+	// DetailsUnused describes an allowed connection whose client closed it without sending data.
+	DetailsUnused = CutDetailsPrefix + unusedPolicy + "]"
+)
+
+// These constants are CEL expressions about a connection.
+const (
+	isConnected = "has(upstream.local_address)"
+	isDenied    = "has(connection.termination_details) && connection.termination_details.startsWith('" + CutDetailsPrefix + "')"
+)
+
+// checkedCaller is the format of the identity of a caller that may not have passed the gate. A federated trust domain
+// could put any bytes into an identity, and a flush that is not valid UTF-8 cannot be decoded.
+const checkedCaller = "%CEL(!connection.mtls ? '' : connection.uri_san_peer_certificate.matches('^spiffe://[!-~]+$') && " +
+	"size(connection.uri_san_peer_certificate) <= 2048 ? connection.uri_san_peer_certificate : '" + UnverifiedCaller + "')%"
+
+// countServedConnections makes the TCP proxy of a port count its connections.
+func (b *builder) countServedConnections(proxy *tcpproxyv3.TcpProxy, in *Inbound) *tcpproxyv3.TcpProxy {
+	return b.countConnections(proxy, Counted{
+		Action: "%DYNAMIC_METADATA(envoy.filters.network.rbac:" + tcpActionKey + ")%", Side: SideCallee, Port: in.Name, Peer: checkedCaller,
+	})
+}
+
+// tcpActionKey is the metadata key in which the TCP policy stores its action. See nameTCPAction.
+const tcpActionKey = "shadow_effective_policy_id"
+
+// countConnections makes a TCP proxy count all of its connections and their bytes. A connection is counted as soon as
+// it reaches its destination.
+func (b *builder) countConnections(proxy *tcpproxyv3.TcpProxy, c Counted) *tcpproxyv3.TcpProxy {
+	if !b.host.CountsTraffic {
+		return proxy
+	}
+	if proxy.AccessLogOptions == nil {
+		proxy.AccessLogOptions = openConnectionOptions()
+	}
+	proxy.AccessLog = append(proxy.AccessLog, b.connectionCounts(c, connectionEvents{
+		opened:    logType(accesslogdatav3.AccessLogType_TcpUpstreamConnected),
+		periodic:  logType(accesslogdatav3.AccessLogType_TcpPeriodic),
+		ended:     connectionEnded(),
+		connected: b.celFilter(isConnected),
+	})...)
+	return b.countUnconnected(proxy, c)
+}
+
+// connectionEvents holds the access log filters that match the events in the life of a connection.
+type connectionEvents struct {
+	opened, periodic, ended *accesslogv3.AccessLogFilter
+	connected               *accesslogv3.AccessLogFilter // matches every entry of a connection that reached its destination
+}
+
+// connectionCounts returns the access logs that count the connections that reach their destination, and their bytes.
+func (b *builder) connectionCounts(c Counted, events connectionEvents) []*accesslogv3.AccessLog {
+	logs := []*accesslogv3.AccessLog{b.statsLog(events.opened, maxCounted, c.counter(ConnectedStat))}
+	ended := allFilters(events.ended, events.connected)
+	if b.host.Secrets == FromAgent {
+		age := func(op accesslogv3.ComparisonFilter_Op, limit time.Duration) *accesslogv3.AccessLogFilter {
+			return &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_DurationFilter{
+				DurationFilter: &accesslogv3.DurationFilter{Comparison: compare(op, uint32(limit.Milliseconds()))},
+			}}
+		}
+		long := allFilters(age(accesslogv3.ComparisonFilter_GE, longConnection), anyFilter(events.periodic, events.ended), events.connected)
+		logs = append(logs, b.grpcLog(long, &grpclogv3.CommonGrpcAccessLogConfig{
+			LogName:             BytesLog,
+			GrpcService:         grpcService(AgentCluster),
+			BufferFlushInterval: durationpb.New(decisionFlush),
+			BufferSizeBytes:     wrapperspb.UInt32(bytesBuffer),
+			CustomTags:          []*tracingv3.CustomTag{customTag(countTagKey, c.tag()), customTag(connectionTag, "%CONNECTION_ID%")},
+		}))
+		ended = allFilters(age(accesslogv3.ComparisonFilter_LE, longConnection-time.Millisecond), ended)
+	}
+	return append(logs, b.statsLog(ended, maxCounted, &statslogv3.Config{Counters: []*statslogv3.Config_Counter{
+		{Stat: c.stat(RequestBytesStat), ValueFormat: "%BYTES_RECEIVED%"},
+		{Stat: c.stat(ResponseBytesStat), ValueFormat: "%BYTES_SENT%"},
+	}}))
+}
+
+// countUnconnected makes a TCP proxy count the connections that a policy denies or that cannot reach their destination.
+// Both outcomes require a complete TLS handshake, so the caller's identity is verified.
+func (b *builder) countUnconnected(proxy *tcpproxyv3.TcpProxy, c Counted) *tcpproxyv3.TcpProxy {
+	if !b.host.CountsTraffic {
+		return proxy
+	}
+	c.Flags, c.Details = "%RESPONSE_FLAGS%", "%CEL("+isDenied+" ? connection.termination_details : '')%"
+	filter := allFilters(connectionEnded(), anyFilter(responseFlags("UF", "UH", "UO", "URX", "NC", "NR"), b.celFilter(isDenied)), b.celFilter("!"+isConnected))
+	proxy.AccessLog = append(proxy.AccessLog, b.statsLog(filter, maxUnconnected, c.counter(UnconnectedStat)))
+	return proxy
+}
+
+// countRefused returns the listener access logs that count the connections that a port's TLS handshake rejects, and
+// those that the gate of an HTTP port denies. The logs omit a client that sends nothing, such as a TCP probe.
+//
+// Any client can claim to count its own requests. The gate's log therefore only records the claim, and a server checks it.
+func (b *builder) countRefused(in *Inbound) []*accesslogv3.AccessLog {
+	return b.countRefusedOn(InboundListener(in.Name), in.Name, in.Protocol.IsHTTP())
+}
+
+// countRefusedOn is like countRefused, given the name of the filter chain and the format of the port.
+func (b *builder) countRefusedOn(chain, port string, http bool) []*accesslogv3.AccessLog {
+	if !b.host.CountsTraffic {
+		return nil
+	}
+	const (
+		failure = "connection.transport_failure_reason"
+		invalid = "CERTIFICATE_VERIFY_FAILED"
+	)
+	count := func(condition string, c Counted) *accesslogv3.AccessLog {
+		c.Side, c.Port = SideCallee, port
+		filter := b.celFilter(condition + " && xds.filter_chain_name == '" + chain + "'")
+		return b.statsLog(filter, maxUnconnected, c.counter(UnconnectedStat))
+	}
+	var rejected []string
+	for _, code := range []string{"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNSUPPORTED_PROTOCOL", "PEER_DID_NOT_RETURN_A_CERTIFICATE", invalid} {
+		rejected = append(rejected, failure+".contains('"+code+"')")
+	}
+	logs := []*accesslogv3.AccessLog{count(
+		"("+strings.Join(rejected, " || ")+")",
+		Counted{Details: DetailsHandshake, Peer: "%CEL(" + failure + ".contains('" + invalid + "') ? '" + UnverifiedCaller + "' : '')%"},
+	)}
+	if http {
+		logs = append(logs, count(isDenied, Counted{Details: "%CONNECTION_TERMINATION_DETAILS%", Uncounted: ifCountingCaller, Peer: checkedCaller}))
+	}
+	return logs
+}
+
+// counter returns the configuration of an access log that adds 1 to the named counter.
+func (c Counted) counter(name string) *statslogv3.Config {
+	return &statslogv3.Config{Counters: []*statslogv3.Config_Counter{{Stat: c.stat(name), ValueFixed: wrapperspb.UInt64(1)}}}
+}
+
+func logType(t accesslogdatav3.AccessLogType) *accesslogv3.AccessLogFilter {
+	return &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_LogTypeFilter{
+		LogTypeFilter: &accesslogv3.LogTypeFilter{Types: []accesslogdatav3.AccessLogType{t}},
+	}}
+}
+
+// ReadBytesEntry returns the description of the connection in an entry of the BytesLog, and the connection's ID, which
+// is unique within one run of Envoy. It reports whether the entry is valid.
+func ReadBytesEntry(e *accesslogdatav3.TCPAccessLogEntry) (c Counted, id string, ok bool) {
+	tags := e.GetCommonProperties().GetCustomTags()
+	c, ok = ReadCounted(tags[countTagKey])
+	return c, tags[connectionTag], ok
+}
+
+// FlushInterval is how often a proxy sends its traffic counts. A proxy sends nothing while it has no traffic.
+const FlushInterval = 5 * time.Second
+
+const (
+	// evictionInterval is how long a statistic must be idle before Envoy frees it.
+	evictionInterval = 10 * time.Minute
+
+	// pointsPerRequest splits a flush into requests of less than 64 KiB, because Envoy cannot retry larger ones.
+	pointsPerRequest = 64
+
+	// A request that cannot be delivered is retried for about five minutes. Envoy keeps each such request in memory, and
+	// discards new ones while maxPendingFlushes are waiting. That limit leaves room for the cluster's other streams.
+	flushRetries      = 64
+	flushRetryBase    = time.Second
+	flushRetryMax     = 10 * time.Second // each delay is random, so it is half as long on average
+	maxPendingFlushes = 512
+
+	// serverTableSize is the size of the hash table for choosing a server. It must be a prime number.
+	serverTableSize = 251
+)
+
+// latencyBounds holds the upper bounds of the latency buckets in microseconds.
+var latencyBounds = [...]float64{500, 1e3, 2.5e3, 5e3, 1e4, 2.5e4, 5e4, 1e5, 2.5e5, 5e5, 1e6, 2.5e6, 5e6, 1e7, 3e7, 6e7}
+
+// reportTraffic adds the statistics sink that sends the traffic counts to the agent, or to a server if there is no agent.
+func (b *builder) reportTraffic(bs *bootstrapv3.Bootstrap, c *BootstrapConfig) {
+	if !b.host.CountsTraffic {
+		return
+	}
+	if b.reportsCluster() == ReportsCluster {
+		bs.StaticResources.Clusters = append(bs.StaticResources.Clusters, b.oneServerCluster(c))
+	}
+	for _, cluster := range bs.StaticResources.Clusters {
+		if cluster.Name == b.reportsCluster() {
+			cluster.CircuitBreakers = &clusterv3.CircuitBreakers{Thresholds: []*clusterv3.CircuitBreakers_Thresholds{{MaxRetries: wrapperspb.UInt32(maxPendingFlushes)}}}
+		}
+	}
+	bs.StatsSinks = []*metricsv3.StatsSink{{
+		Name: "envoy.stat_sinks.open_telemetry", ConfigType: &metricsv3.StatsSink_TypedConfig{TypedConfig: b.any(b.trafficSink())},
+	}}
+	interval := FlushInterval
+	if c.FlushInterval > 0 {
+		interval = c.FlushInterval
+	}
+	if c.FlushOnAdmin {
+		bs.StatsFlush = &bootstrapv3.Bootstrap_StatsFlushOnAdmin{StatsFlushOnAdmin: true}
+	} else {
+		bs.StatsFlushInterval = durationpb.New(interval)
+	}
+	bs.StatsEviction = &bootstrapv3.Bootstrap_StatsEvictionInterval{StatsEvictionInterval: durationpb.New(interval * (evictionInterval / FlushInterval))}
+
+	keep := bs.StatsConfig.StatsMatcher.GetInclusionList()
+	keep.Patterns = append(keep.Patterns, hasPrefix(countPrefix+"."))
+	bs.StatsConfig.HistogramBucketSettings = []*metricsv3.HistogramBucketSettings{
+		latencyBuckets(RequestsStat, time.Microsecond), latencyBuckets(AbandonedStat, time.Millisecond),
+	}
+}
+
+// reportsCluster returns the name of the cluster that receives the traffic counts and the entries of ungrantedLog. Both
+// must reach the same server. An agent sends both to the server of its relay.
+func (b *builder) reportsCluster() string {
+	if b.host.Secrets == FromAgent {
+		return XDSCluster
+	}
+	return ReportsCluster
+}
+
+// oneServerCluster returns a cluster that sends all requests to the same server as long as that server responds. The
+// instance's ID selects the server. The hash policy has no constant input, so it rewrites a header to that ID.
+func (b *builder) oneServerCluster(c *BootstrapConfig) *clusterv3.Cluster {
+	cluster, hash := b.xdsCluster(c), hashHeader(":authority")
+	cluster.Name, cluster.LoadAssignment.ClusterName = ReportsCluster, ReportsCluster
+	hash.GetHeader().RegexRewrite = &typematcherv3.RegexMatchAndSubstitute{Pattern: &typematcherv3.RegexMatcher{Regex: "^.+$"}, Substitution: c.Instance.ID}
+	b.balanceByHash(cluster, hash)
+	cluster.LbConfig = &clusterv3.Cluster_MaglevLbConfig_{MaglevLbConfig: &clusterv3.Cluster_MaglevLbConfig{TableSize: wrapperspb.UInt64(serverTableSize)}}
+	b.changeHTTPOptions(cluster, closeIdleAfter(time.Minute))
+	return cluster
+}
+
+func (b *builder) trafficSink() *otelsinkv3.SinkConfig {
+	service := grpcService(b.reportsCluster())
+	service.RetryPolicy = &corev3.RetryPolicy{
+		RetryOn:      "connect-failure,refused-stream,reset,unavailable,resource-exhausted",
+		NumRetries:   wrapperspb.UInt32(flushRetries),
+		RetryBackOff: &corev3.BackoffStrategy{BaseInterval: durationpb.New(flushRetryBase), MaxInterval: durationpb.New(flushRetryMax)},
+	}
+	name := b.typedConfig("name", &statsinputv3.StatFullNameMatchInput{})
+	others := &fieldMatch{
+		Predicate: not(anyOf(b.matches(name, beginsWith(countPrefix+".")), b.matches(name, beginsWith(OverflowStats)))),
+		OnMatch:   &onMatch{OnMatch: &matcherv3.Matcher_OnMatch_Action{Action: b.typedConfig("drop", &otelsinkv3.SinkConfig_DropAction{})}},
+	}
+	return &otelsinkv3.SinkConfig{
+		ProtocolSpecifier:        &otelsinkv3.SinkConfig_GrpcService{GrpcService: service},
+		ReportCountersAsDeltas:   true,
+		ReportHistogramsAsDeltas: true,
+		MaxDataPointsPerRequest:  pointsPerRequest,
+		CustomMetricConversions:  matcherList(nil, others),
+	}
+}
+
+// latencyBuckets returns the buckets of a histogram whose values have the given unit.
+//
+// Envoy sorts values into bins with two significant digits, and a bucket includes the whole bin that contains its bound.
+// Each bound is therefore lowered into the preceding bin. Otherwise, 1.09 s would count as at most 1 s.
+func latencyBuckets(name string, unit time.Duration) *metricsv3.HistogramBucketSettings {
+	out := &metricsv3.HistogramBucketSettings{Match: hasPrefix(name), Bins: wrapperspb.UInt32(16)} // Envoy adds bins as needed
+	for _, bound := range latencyBounds {
+		out.Buckets = append(out.Buckets, bound*999/float64(1000*unit/time.Microsecond))
+	}
+	return out
+}
+
+func hasPrefix(prefix string) *typematcherv3.StringMatcher {
+	return &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Prefix{Prefix: prefix}}
+}
+
+// A proxy knows only the services that its workload may call, so its counts cannot name the destination of a call
+// without a grant. The proxy therefore also logs the address and the Host of each such call. The server resolves them
+// to a service, and labels the counts with that service.
+//
+// A tag with the Host would let requests create statistics. The decision log cannot serve either, because its streams
+// stay with one server after the counts have moved to another. An OTLP log sends separate requests, as flushes do.
+
+// ungrantedFlush is how long a proxy collects log entries. The server delays counts that arrive before their entries.
+const ungrantedFlush = 250 * time.Millisecond
+
+// Ungranted describes a request or a connection that the caller's proxy denied because it has no such destination.
+type Ungranted struct {
+	TCP, GRPC bool
+	Tunnel    bool           // a CONNECT request
+	Dialed    netip.AddrPort // valid only if the proxy routed the call by its dialed address
+	Host      string
+}
+
+// ungrantedRequestsLog returns the access log for the requests that select no destination. A CONNECT request may match
+// no route at all, and is then denied by the egress policy.
+func (b *builder) ungrantedRequestsLog() *accesslogv3.AccessLog {
+	const denied = "response.code_details == 'direct_response' || " +
+		"request.method == 'CONNECT' && response.code_details == '" + CutDetailsPrefix + ActionDefault + "]'"
+	// The status is the cheapest way to rule out most requests.
+	filter := allFilters(grpcStatus(accesslogv3.GrpcStatusFilter_PERMISSION_DENIED), b.celFilter(denied))
+	return b.ungrantedLog(filter, "%FILTER_CHAIN_NAME% %DOWNSTREAM_LOCAL_ADDRESS% %GRPC_STATUS_NUMBER% %REQ(:METHOD):8% %REQ(:AUTHORITY):260%")
+}
+
+// ungrantedConnectionsLog returns the access log for the intercepted connections whose address selects no cluster.
+func (b *builder) ungrantedConnectionsLog() []*accesslogv3.AccessLog {
+	if !b.host.CountsTraffic {
+		return nil
+	}
+	return []*accesslogv3.AccessLog{b.ungrantedLog(allFilters(connectionEnded(), responseFlags("NC", "NR")), "%DOWNSTREAM_LOCAL_ADDRESS%")}
+}
+
+func (b *builder) ungrantedLog(filter *accesslogv3.AccessLogFilter, format string) *accesslogv3.AccessLog {
+	return &accesslogv3.AccessLog{
+		Name: "envoy.access_loggers.open_telemetry", Filter: filter,
+		ConfigType: &accesslogv3.AccessLog_TypedConfig{TypedConfig: b.any(&otellogv3.OpenTelemetryAccessLogConfig{
+			GrpcService: grpcService(b.reportsCluster()), BufferFlushInterval: durationpb.New(ungrantedFlush), DisableBuiltinLabels: true,
+			Body: &commonv1.AnyValue{Value: &commonv1.AnyValue_StringValue{StringValue: format}},
+		})},
+	}
+}
+
+// ReadUngranted parses the body of an OTLP log entry, and reports whether the body is valid.
+func ReadUngranted(body string) (u Ungranted, ok bool) {
+	switch fields := strings.SplitN(body, " ", 5); len(fields) {
+	case 1:
+		u.TCP, u.Dialed = true, unmapped(fields[0])
+		return u, u.Dialed.IsValid()
+	case 5:
+		if routesByAddress(fields[0]) {
+			u.Dialed = unmapped(fields[1])
+		}
+		u.GRPC, u.Tunnel, u.Host = strings.TrimPrefix(fields[2], "-") != "", fields[3] == "CONNECT", fields[4]
+		return u, true
+	}
+	return Ungranted{}, false
+}
+
+// unmapped parses an IP address with a port. It returns the zero value for any other text.
+func unmapped(text string) netip.AddrPort {
+	a, _ := netip.ParseAddrPort(text) // an error yields the zero value
+	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
+}
