@@ -27,7 +27,7 @@ test-race test-components: private race = yes
 ##@ Tests
 .PHONY: test test-race build-race test-times
 # Packages start in this order. The longest ones must not start last, and small ones beside them show progress.
-PACKAGES ?= ./internal/util/phrase ./agent ./cmd/ztctl ./xds ./internal/... ./controlplane ./test/... ./deploy/... ./cmd/... ./store/... ./...
+PACKAGES ?= ./internal/util/phrase ./agent ./cmd/ztctl ./test/xds ./xds ./internal/... ./controlplane ./test/... ./deploy/... ./cmd/... ./store/... ./...
 # Many tests wait for elections, expirations, and drains, so more tests run at once than there are cores.
 test: envoy ## Run the tests against a real Envoy; TIER=full runs more random rounds, and SEED picks other cases
 	@echo 'building and running the tests ($(TIER) tier, seed $(or $(SEED),1)); each package is listed when it finishes'

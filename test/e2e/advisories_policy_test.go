@@ -293,7 +293,7 @@ func (s *policyCases) repeated(t *testing.T) {
 		"with a parameter":     {[]string{"x-tenant: red;q=1"}, false},
 		"of a similar name":    {[]string{"x-tenant2: red"}, false},
 		"with underscores":     {[]string{"x_tenant: red"}, false},
-		"and with underscores": {[]string{"x-tenant: red", "x_tenant: blue"}, true}, // x_tenant is removed; see TestHeaders in package xds
+		"and with underscores": {[]string{"x-tenant: red", "x_tenant: blue"}, true}, // x_tenant is removed; see TestHeaders in test/xds
 		"as Connection":        {[]string{"x-tenant: red", "connection: x-tenant"}, false},
 	}
 	inParallel(cases, func(what string, c struct {

@@ -39,7 +39,7 @@ func export(metrics ...*metricsv1.Metric) *collectorv1.ExportMetricsServiceReque
 	return &collectorv1.ExportMetricsServiceRequest{ResourceMetrics: []*metricsv1.ResourceMetrics{{ScopeMetrics: []*metricsv1.ScopeMetrics{{Metrics: metrics}}}}}
 }
 
-// TestRead covers the cases that the tests with real proxies in package xds cannot produce reliably.
+// TestRead covers the cases that the tests with real proxies in test/xds cannot produce reliably.
 func TestRead(t *testing.T) {
 	const ok = "grant:a/g 200  -   via_upstream in http id"
 	type samples = []*ztv1.TrafficSample

@@ -239,7 +239,7 @@ func randomProbe(random *rand.Rand, s *envoyoracle.Spec, g *reqgen.Generator, to
 }
 
 // forwardsNUL reports whether the proxy might copy a claim that contains a NUL byte into a header. In that
-// case, Envoy allows the request but then fails it; see TestClaimsThatFitNoHeader in package xds.
+// case, Envoy allows the request but then fails it; see TestClaimsThatFitNoHeader in test/xds.
 func forwardsNUL(s *envoyoracle.Spec, token policy.Token) bool {
 	p, ok := s.Index.Provider(token.Provider)
 	return ok && len(p.Headers) > 0 && strings.Contains(fmt.Sprint(token.Claims), "\x00")
