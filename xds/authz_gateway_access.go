@@ -18,6 +18,9 @@ import (
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
+// This file authorizes, at the callee, the calls that arrive through an edge gateway. It recognizes the gateway,
+// verifies the user's login token, and describes the user in request headers. The API calls such a gateway an Entrance.
+
 // A gateway has the identity of a workload, but only a rule that lists this identity may allow it. Excluding the
 // Entrances from Callers.Any and Callers.Prefixes is not enough, because Envoy updates a port's gate and policy at
 // different moments. The gate could admit a gateway that the policy does not know yet, or no longer knows.
@@ -28,8 +31,8 @@ import (
 //
 // On a TCP port, gateways have a filter chain and a gate of their own (see tunnelChain).
 const (
-	entranceLabel  = "_gateway." // no service has this name, because it is not a DNS label
-	entranceHeader = "x-ztmesh-gateway"
+	gatewayAccessLabel  = "_gateway." // no service has this name, because it is not a DNS label
+	gatewayAccessHeader = "x-ztmesh-gateway"
 )
 
 // readsServerName reports whether all inbound listeners of the proxy have a TLS inspector.
@@ -38,9 +41,9 @@ func (b *builder) readsServerName() bool { return b.marksPeers() || b.host.Count
 // markedByGateway matches the traffic that has a gateway's mark.
 func (b *builder) markedByGateway() *predicate {
 	if !b.readsServerName() {
-		return b.matches(b.headerInput(entranceHeader), fullMatch(".+"))
+		return b.matches(b.headerInput(gatewayAccessHeader), fullMatch(".+"))
 	}
-	return b.matches(b.typedConfig("sni", &networkinputv3.ServerNameInput{}), containing(entranceLabel))
+	return b.matches(b.typedConfig("sni", &networkinputv3.ServerNameInput{}), containing(gatewayAccessLabel))
 }
 
 // portGate returns the matcher of the gate in a port's main filter chain.
@@ -58,8 +61,8 @@ func (b *builder) portGate(in *Inbound) *onMatch {
 	return asOnMatch(matcherList(b.gateMatcher(workloads), &fieldMatch{Predicate: b.markedByGateway(), OnMatch: b.gateMatcher(gateways)}))
 }
 
-// entranceCallers returns one predicate for each identity of the port's gateways.
-func (b *builder) entranceCallers(in *Inbound) []*predicate {
+// gatewayCallers returns one predicate for each identity of the port's gateways.
+func (b *builder) gatewayCallers(in *Inbound) []*predicate {
 	var out []*predicate
 	for _, e := range in.Entrances {
 		for _, id := range e.IDs {
@@ -76,7 +79,7 @@ func (b *builder) separateGateways(in *Inbound, rules []Rule, lower func([]Rule)
 		return lower(rules)
 	}
 	return asOnMatch(matcherList(lower(rules), &fieldMatch{
-		Predicate: anyOf(append(b.entranceCallers(in), b.markedByGateway())...),
+		Predicate: anyOf(append(b.gatewayCallers(in), b.markedByGateway())...),
 		OnMatch:   lower(in.gatewayRules(rules)),
 	}))
 }
@@ -284,7 +287,7 @@ func (b *builder) userHeaderFilters(in *Inbound) []*corev3.TypedExtensionConfig 
 		return nil
 	}
 	// The protocol comes first, because Envoy cannot evaluate the caller of a plaintext request.
-	fromGateway := allOf(b.matches(b.headerInput(protocolHeader), beginsWith("HTTP/")), anyOf(b.entranceCallers(in)...))
+	fromGateway := allOf(b.matches(b.headerInput(protocolHeader), beginsWith("HTTP/")), anyOf(b.gatewayCallers(in)...))
 	var filters []*corev3.TypedExtensionConfig
 	for i := range b.c.Providers {
 		p := &b.c.Providers[i]

@@ -300,8 +300,8 @@ const (
 	// subjectStateKey is the filter state in which a gateway stores the subject of a bearer token whose provider has a
 	// SubjectClaim. The logs read the filter state, because a log that depended on the providers would change the listener.
 	subjectStateKey = "zt.subject"
-	// ingressSubject formats the subject of the token that a gateway has verified.
-	ingressSubject = "%CEL('" + subjectStateKey + "' in filter_state ? filter_state['" + subjectStateKey + "'] : " +
+	// edgeSubject formats the subject of the token that a gateway has verified.
+	edgeSubject = "%CEL('" + subjectStateKey + "' in filter_state ? filter_state['" + subjectStateKey + "'] : " +
 		"metadata.filter_metadata['" + tokenMetadata + "']['" + IngressUserKey + "']['sub'])%"
 )
 

@@ -46,8 +46,8 @@ import (
 // carries headers, but no payload. Package leasecall describes its contents.
 //
 // A gRPC call gets its lease when the request starts, because it may stream for hours before the response starts. Other
-// requests get one when the response starts, unless the response is already complete (see authz_lease.go). Most of
-// these streams are short, so their calls reach the agent only after a delay (see authz_lease.go). WebSockets and tunnels
+// requests get one when the response starts, unless the response is already complete (see progressFilters). Most of
+// these streams are short, so their calls reach the agent only after a delay (see delayLease). WebSockets and tunnels
 // wait for the agent instead.
 //
 // Without Features.LeasesResponses, no call is delayed, and only WebSockets and event streams get a lease when the

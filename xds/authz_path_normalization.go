@@ -22,7 +22,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// formScript is the Lua script that stores normalized copies of the values that rules compare: the path, with
+// normalizationScript is the Lua script that stores normalized copies of the values that rules compare: the path, with
 // one canonical spelling for each character; the path's segments; and the attributes for CEL expressions. The
 // script stores an empty path if an application could interpret the path ambiguously. The script is embedded
 // in policies, so any change to the file, even to a comment, changes their versions.
@@ -32,7 +32,7 @@ import (
 // because a WebAssembly or dynamic module would have to be shipped for every platform.
 //
 //go:embed authz_path_normalization.lua
-var formScript string
+var normalizationScript string
 
 // normalPath matches a :path that is already normalized. Such a path has no percent-encoding, no "." segment,
 // and no segment that starts with "..".
@@ -55,11 +55,11 @@ func (b *builder) hasStoredPath() *predicate { return b.matches(b.pathInput(), b
 // if the rules need one of its other outputs, such as path segments.
 func (b *builder) pathFilters(n inputs) []*corev3.TypedExtensionConfig {
 	if n.segments > 0 || n.attributes || n.pathClaims != nil {
-		return []*corev3.TypedExtensionConfig{b.filterConfig("form", n.formFilter())}
+		return []*corev3.TypedExtensionConfig{b.filterConfig("form", n.normalizationFilter())}
 	}
 	// A composite filter would match the path only once, but must not be part of a policy (see ownedByRequest).
-	script := b.filterConfig("form", b.skipIf(b.hasNormalPath(), "form", n.formFilter()))
-	if n.formOnly {
+	script := b.filterConfig("form", b.skipIf(b.hasNormalPath(), "form", n.normalizationFilter()))
+	if n.checkOnly {
 		return []*corev3.TypedExtensionConfig{script}
 	}
 	return []*corev3.TypedExtensionConfig{b.filterConfig("path", b.skipIf(not(b.hasNormalPath()), "path", setFilterState(pathStateKey, "%PATH(NQ:PATH)%"))), script}
@@ -76,16 +76,16 @@ func (b *builder) skipIf(p *predicate, name string, filter proto.Message) proto.
 	}
 }
 
-// formFilter returns a Lua filter that normalizes request values before rules are matched against them. Lua
+// normalizationFilter returns a Lua filter that normalizes request values before rules are matched against them. Lua
 // is needed because Envoy's matchers do not decode paths, and Envoy's own path normalization rewrites the
 // request.
-func (n inputs) formFilter() proto.Message {
+func (n inputs) normalizationFilter() proto.Message {
 	var tails []string
 	for _, i := range slices.Sorted(maps.Keys(n.tails)) {
 		tails = append(tails, fmt.Sprintf("[%d] = true", i))
 	}
 	script := fmt.Sprintf("needs = {segments = %d, tails = {%s}, attributes = %t}\n", n.segments, strings.Join(tails, ", "), n.attributes)
-	script += formScript + userPathScript(n.pathClaims)
+	script += normalizationScript + userPathScript(n.pathClaims)
 	return &luav3.Lua{
 		DefaultSourceCode: &corev3.DataSource{Specifier: &corev3.DataSource_InlineString{InlineString: script}},
 		ClearRouteCache:   wrapperspb.Bool(false),
@@ -165,7 +165,7 @@ func (b *builder) sharedPathFilters(n inputs) (out []*corev3.TypedExtensionConfi
 	return out
 }
 
-// userScript extends formScript to record which path segments equal a JWT claim. A script is needed because
+// userScript extends normalizationScript to record which path segments equal a JWT claim. A script is needed because
 // no Envoy matcher compares two inputs, and CEL cannot percent-encode a claim. For the path /users/ada and a
 // JWT from provider corp with sub "ada", the script sets
 //

@@ -22,6 +22,9 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
+// This file compiles the conditions of rules: source addresses, headers, users, claims, time windows and CEL
+// expressions.
+
 // A leaf holds the rules that apply to one combination of caller, path and method. If one of those rules is
 // unconditional, the leaf keeps only that rule, because it allows every request that the others allow.
 // Otherwise, the leaf keeps all of the rules. Where possible, it indexes them in maps by the string claims

@@ -18,6 +18,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// This file builds the RBAC filters of an HTTP port, and the filters that prepare their inputs. The rules themselves
+// are compiled in authz_rbac_tree.go.
+
 // Names of policy actions, which appear in logs and responses. The prefixes "grant:" and "block:" are
 // followed by the name of the grant or Block.
 const (
@@ -88,30 +91,30 @@ func (b *builder) requestMatcher(in *Inbound, rules []Rule) *matcherv3.Matcher {
 	}
 	var m *matcherv3.Matcher
 	if len(in.Upgrades) > 0 {
-		m = b.formChecks(comparePaths(rules), in.EncodedSlashes, b.inboundRules(in, upgrades))
+		m = b.malformedChecks(comparePaths(rules), in.EncodedSlashes, b.inboundRules(in, upgrades))
 	} else {
-		m = b.sharedFormChecks(comparePaths(rules), in.EncodedSlashes)
+		m = b.sharedMalformedChecks(comparePaths(rules), in.EncodedSlashes)
 	}
 	m.OnNoMatch = b.inboundRules(in, plain)
 	return m
 }
 
-// formChecks returns a matcher that denies malformed requests and upgrades, and has no fallback. If the last parameter
+// malformedChecks returns a matcher that denies malformed requests and upgrades, and has no fallback. If the last parameter
 // is not nil, it decides WebSocket upgrades.
-func (b *builder) formChecks(comparesPaths, slashes bool, webSockets *onMatch) *matcherv3.Matcher {
-	form := b.action(ActionForm, rbacv3.RBAC_DENY)
+func (b *builder) malformedChecks(comparesPaths, slashes bool, webSockets *onMatch) *matcherv3.Matcher {
+	denyMalformed := b.action(ActionForm, rbacv3.RBAC_DENY)
 	validPath := b.hasStoredPath()
 	if !comparesPaths { // see requestInputs
 		validPath = anyOf(b.hasNormalPath(), validPath)
 	}
-	fields := []*fieldMatch{{Predicate: b.malformedWith(validPath, slashes), OnMatch: form}}
+	fields := []*fieldMatch{{Predicate: b.malformedWith(validPath, slashes), OnMatch: denyMalformed}}
 	if webSockets != nil {
 		fields = append(fields, &fieldMatch{
 			Predicate: b.matches(b.headerInput("upgrade"), ignoringCase(equals("websocket"))),
 			OnMatch:   webSockets,
 		})
 	}
-	fields = append(fields, &fieldMatch{Predicate: b.matches(b.headerInput("upgrade"), fullMatch(".+")), OnMatch: form})
+	fields = append(fields, &fieldMatch{Predicate: b.matches(b.headerInput("upgrade"), fullMatch(".+")), OnMatch: denyMalformed})
 	return matcherList(nil, fields...)
 }
 
@@ -123,7 +126,7 @@ func (b *builder) inboundRules(in *Inbound, rules []Rule) *onMatch {
 		if !in.EncodedSlashes {
 			return next
 		}
-		return b.matchBothForms(rules, next, func(l *lowering, r *Rule) *onMatch {
+		return b.matchEncodedAndDecoded(rules, next, func(l *lowering, r *Rule) *onMatch {
 			t := newCallerTree[pathTree](b)
 			t.add(r.Callers, func(p *pathTree) { p.add(r) })
 			return callerMatcher(b, t, l.paths, nil)
@@ -131,12 +134,12 @@ func (b *builder) inboundRules(in *Inbound, rules []Rule) *onMatch {
 	})
 }
 
-// matchBothForms returns a matcher that authorizes requests whose paths contain encoded slashes. Such a
+// matchEncodedAndDecoded returns a matcher that authorizes requests whose paths contain encoded slashes. Such a
 // request is allowed only if a single rule matches its path both before and after the slashes are decoded.
 // Requests without encoded slashes fall through to the matcher in the next parameter.
 //
 // The lowerRule parameter is a function that compiles one rule into a matcher for the undecoded path.
-func (b *builder) matchBothForms(rules []Rule, next *onMatch, lowerRule func(*lowering, *Rule) *onMatch) *onMatch {
+func (b *builder) matchEncodedAndDecoded(rules []Rule, next *onMatch, lowerRule func(*lowering, *Rule) *onMatch) *onMatch {
 	if !slices.ContainsFunc(rules, func(r Rule) bool { return r.Paths != nil }) {
 		return next
 	}
@@ -163,8 +166,8 @@ func (r *Rule) onlyPaths() *Rule {
 	return out
 }
 
-// The malformed method returns a predicate that matches malformed requests. These requests are denied before
-// any rule is evaluated. A request with an ambiguous path counts as malformed; authz_path_normalization.lua marks it by storing
+// The malformed method returns a predicate that matches malformed requests. These requests are denied before any rule
+// is evaluated. A request with an ambiguous path counts as malformed; authz_path_normalization.lua marks it by storing
 // an empty path.
 func (b *builder) malformed(slashes bool) *predicate {
 	return b.malformedWith(b.hasStoredPath(), slashes)
@@ -289,7 +292,7 @@ const tokenMetadata = "envoy.filters.http.jwt_authn"
 // read dynamic metadata, and cannot strip the query from the :path header.
 type inputs struct {
 	path       bool
-	formOnly   bool // whether only the form of the path matters, so that a normalized path needs no copy
+	checkOnly  bool // whether the path is only checked for being well formed, so that a normalized path needs no copy
 	attributes bool // whether CEL expressions need normalized attributes
 	preflight  bool // whether CORS preflights must be marked
 	segments   int  // number of leading path segments to store
@@ -358,7 +361,7 @@ func inputsOf(rules []Rule) inputs {
 // requestInputs is like inputsOf, but for a single result of requestMatcher.
 func requestInputs(rules []Rule) inputs {
 	n := inputsOf(rules)
-	n.formOnly = !comparePaths(rules)
+	n.checkOnly = !comparePaths(rules)
 	return n
 }
 

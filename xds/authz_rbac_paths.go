@@ -8,8 +8,11 @@ import (
 	"strings"
 )
 
-// segmentState and tailState return the filter state keys that authz_path_normalization.lua sets for the segment trie. For the
-// path /a/b/c, the values are:
+// This file compiles the paths that a prefix tree cannot match: patterns, exceptions, and lists that many callers
+// share.
+
+// segmentState and tailState return the filter state keys that authz_path_normalization.lua sets for the segment trie.
+// For the path /a/b/c, the values are:
 //
 //	s1 "=a"     s2 "=b"    the n-th segment, if it is not empty
 //	t1 "=/b/c"  t2 "=/c"   everything after the first n segments
@@ -186,8 +189,8 @@ func (l *lowering) atOrBelow(pattern string) *predicate {
 
 // exceptSegments splits an Except path into segments. It returns nil if the path has no "*" segment.
 //
-// The length of the result is the minimum number of request path segments that authz_path_normalization.lua must store. If the
-// script stored fewer, the policy could not compare every segment, and the Except entry would fail to exclude
+// The length of the result is the minimum number of request path segments that authz_path_normalization.lua must store.
+// If the script stored fewer, the policy could not compare every segment, and the Except entry would fail to exclude
 // the request.
 func exceptSegments(pattern string) []string {
 	if segments := strings.Split(pattern, "/")[1:]; slices.Contains(segments, "*") {

@@ -334,23 +334,22 @@ func encodedMatch(m *onMatch) *onMatch {
 	return asOnMatch(encoded(m.GetMatcher()))
 }
 
-// sharedFormChecks is like formChecks for a port that allows no upgrades. Only the OnNoMatch field of the result may be
+// sharedMalformedChecks is like malformedChecks for a port that allows no upgrades. Only the OnNoMatch field of the result may be
 // inspected or modified.
-func (b *builder) sharedFormChecks(comparesPaths, slashes bool) *matcherv3.Matcher {
+func (b *builder) sharedMalformedChecks(comparesPaths, slashes bool) *matcherv3.Matcher {
 	if b.cache == nil {
-		return b.formChecks(comparesPaths, slashes, nil)
+		return b.malformedChecks(comparesPaths, slashes, nil)
 	}
 	// Setting OnNoMatch has the same effect as in the original, because both oneof fields and unknown fields are
 	// encoded last.
 	name := strconv.FormatBool(comparesPaths) + " " + strconv.FormatBool(slashes)
 	return proto.CloneOf(cached(b, "form checks", name, func(b *builder) *matcherv3.Matcher {
-		return encoded(b.formChecks(comparesPaths, slashes, nil))
+		return encoded(b.malformedChecks(comparesPaths, slashes, nil))
 	}))
 }
 
-// This file keeps the matchers of extreme rules within what a server can build and Envoy can parse.
-
 // maxRuleEntries limits the number of comparisons into which the path tree may expand one rule for one caller.
+// The limit keeps the matchers of extreme rules within what a server can build.
 const maxRuleEntries = 1 << 16
 
 // oversized reports whether the path tree would repeat the rule's conditions too often. The tree has a copy of them for each

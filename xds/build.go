@@ -269,7 +269,7 @@ func parts(c *Config) []part {
 			all = append(all, tunnelsPart(port, common))
 		}
 	}
-	return slices.Concat(all, gatewayParts(c.Gateway, common), ingressParts(c, common))
+	return slices.Concat(all, egressGatewayParts(c.Gateway, common), edgeParts(c, common))
 }
 
 // portParts splits the served ports into sections that change independently. For example, changing a grant affects a

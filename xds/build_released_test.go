@@ -33,7 +33,7 @@ func TestReleasedListeners(t *testing.T) {
 		built, err := xds.Build(&conf, xds.Instance{ID: "i", Address: "192.0.2.1", Egress: "127.0.0.1", Secrets: proxy.secrets, Features: proxy.features})
 		check(t, err)
 		for _, r := range built.All() {
-			// The sorter's internal listeners are new, and adding a listener drains nothing.
+			// The classifier's internal listeners are new, and adding a listener drains nothing.
 			if r.Type == xds.ListenerType && !strings.HasPrefix(r.Name, "out/sort/") {
 				fmt.Fprintln(&got, proxy.name, r.Name, r.Version)
 			}

@@ -20,7 +20,7 @@ func (c *Config) canonical() *Config {
 		in.ListedHosts = sortedSet(in.ListedHosts)
 		in.Rules = canonicalRules(in.Rules)
 		in.Blocks, in.Refusals = canonicalBlocks(in.Blocks), canonicalRefusals(in.Refusals)
-		in.Shadow, in.Entrances = in.Shadow.canonical(), canonicalEntrances(in.Entrances)
+		in.Shadow, in.Entrances = in.Shadow.canonical(), canonicalGatewayAccess(in.Entrances)
 		in.TunnelRules, in.TunnelBlocks = canonicalRules(in.TunnelRules), canonicalBlocks(in.TunnelBlocks)
 		in.TunnelProviders = sortedSet(in.TunnelProviders)
 	}
@@ -201,9 +201,9 @@ func canonicalDestinations(list []Destination) []Destination {
 	return out
 }
 
-// canonicalEntrances returns a deep copy of the entrances with every list in canonical order.
-func canonicalEntrances(entrances []Entrance) []Entrance {
-	out := slices.SortedFunc(slices.Values(entrances), func(a, b Entrance) int { return strings.Compare(a.Gateway, b.Gateway) })
+// canonicalGatewayAccess returns a deep copy of the Entrances with every list in canonical order.
+func canonicalGatewayAccess(gatewayAccess []Entrance) []Entrance {
+	out := slices.SortedFunc(slices.Values(gatewayAccess), func(a, b Entrance) int { return strings.Compare(a.Gateway, b.Gateway) })
 	for i := range out {
 		out[i].IDs, out[i].Hosts, out[i].IdleHosts = sortedSet(out[i].IDs), sortedSet(out[i].Hosts), sortedSet(out[i].IdleHosts)
 	}

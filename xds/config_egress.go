@@ -9,6 +9,9 @@ import (
 	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
 )
 
+// This file declares and validates the settings for external services, their credentials, the forward proxy and egress
+// gateways.
+
 // Egress describes one external service. External services have no proxy, so the calling workload's proxy
 // enforces their rules. The rules apply only to calls from the workload that this Config describes.
 type Egress struct {
@@ -275,7 +278,7 @@ func (v *validation) forwardProxy(p *ForwardProxy) {
 	v.location = location{}
 }
 
-func (v *validation) gateway(c *Config) {
+func (v *validation) egressGateway(c *Config) {
 	for i := range c.Egress {
 		if g := c.Egress[i].Gateway; g != nil {
 			v.location = location{"egress", c.Egress[i].Service, ""}

@@ -12,6 +12,9 @@ import (
 	"github.com/ztmesh/ztmesh/identity/names"
 )
 
+// This file declares and validates the settings of an edge gateway, which the API calls its ingress, and the gateway
+// access of a served port.
+
 // PortalCluster is the static cluster through which a gateway reaches the pages that its agent serves.
 const PortalCluster = "zt_portal"
 
@@ -158,7 +161,7 @@ var redirectCodes = map[uint32]routev3.RedirectAction_RedirectResponseCode{
 	307: routev3.RedirectAction_TEMPORARY_REDIRECT, 308: routev3.RedirectAction_PERMANENT_REDIRECT,
 }
 
-func (v *validation) ingress(c *Config) {
+func (v *validation) edgeGateway(c *Config) {
 	in := c.Ingress()
 	if in == nil {
 		return
@@ -254,8 +257,8 @@ func isBase64URL(s string) bool {
 	return true
 }
 
-// entrances checks a port's gateways, and the rules and Blocks of its tunnels.
-func (v *validation) entrances(in *Inbound) {
+// gatewayAccess checks a port's gateways, and the rules and Blocks of its tunnels.
+func (v *validation) gatewayAccess(in *Inbound) {
 	v.distinct(len(in.Entrances), func(i int) string { return in.Entrances[i].Gateway })
 	for _, e := range in.Entrances {
 		v.checkText(isRef(e.Gateway), "gateway %q must have the form namespace/name", e.Gateway)

@@ -6,6 +6,9 @@ import (
 	"slices"
 )
 
+// This file declares and validates the settings for intercepted calls on hosts and in pods, and resolves virtual
+// addresses to their targets.
+
 // Interception modes of a Config.
 const (
 	InterceptOff  = "off"

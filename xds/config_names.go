@@ -277,6 +277,9 @@ const TracingCluster = "tracing"
 // proxies with Features.CallerAddress have this cluster. Other proxies run the checks in AppCluster.
 func AppHealthCluster(port string) string { return AppCluster(port) + "/health" }
 
+// The remaining names identify headers, actions, filter chains, and keys in filter state, metadata and the runtime.
+// Each one is declared here because several layers use it.
+
 // ReasonHeader is the response header that gives the reason for a 403 response.
 const ReasonHeader = "x-ztmesh-reason"
 
@@ -288,15 +291,16 @@ const ReasonNoGrant = "no-grant"
 // the application did not address the call to the proxy's EgressPort.
 const ActionNotAccepted = "not-accepted"
 
+// actionException starts the name of the action that allows a non-mesh caller. The Exception's name follows.
 const actionException = "exception:"
 
 // unusedPolicy is the name of the policy that closes connections whose client never sent
 // anything.
 const unusedPolicy = "unused"
 
-// sortStatPrefix identifies the sorter's proxies and connection managers. They create no spans, and the dot hides them
-// from the agent's count of open calls, because another listener handles each of their calls too.
-const sortStatPrefix = "zt.sort"
+// classifierStatPrefix identifies the classifier's proxies and connection managers. They create no spans, and the dot
+// hides them from the agent's count of open calls, because another listener handles each of their calls too.
+const classifierStatPrefix = "zt.sort"
 
 // meshSuffix ends the server name (SNI) of every handshake between proxies.
 const meshSuffix = ".mesh"
@@ -311,7 +315,7 @@ const tunnelPath = "/.well-known/ztmesh/tunnel"
 // the listener cannot know.
 const missingHost = "no-host.invalid"
 
-// markKey is the filter state that holds a connection's mark.
+// markKey is the filter state that holds the mark of a non-mesh caller's connection (see inbound_nonmesh.go).
 const markKey = "zt.outside"
 
 // The marks of connections.

@@ -564,7 +564,7 @@ func (in *Inbound) gatewayRules(rules []Rule) []Rule {
 	}
 	var out []Rule
 	for _, r := range rules {
-		r.Callers = Callers{IDs: slices.DeleteFunc(slices.Clone(r.Callers.IDs), func(id string) bool { return !in.isEntrance(id) })}
+		r.Callers = Callers{IDs: slices.DeleteFunc(slices.Clone(r.Callers.IDs), func(id string) bool { return !in.isGateway(id) })}
 		if len(r.Callers.IDs) > 0 {
 			out = append(out, r)
 		}
@@ -595,8 +595,8 @@ func (p Path) withoutClaims() Path {
 	return Path{Value: strings.Join(segments, "/"), Kind: Pattern}
 }
 
-// isEntrance reports whether an identity belongs to one of the port's gateways.
-func (in *Inbound) isEntrance(id string) bool {
+// isGateway reports whether an identity belongs to one of the port's gateways.
+func (in *Inbound) isGateway(id string) bool {
 	return slices.ContainsFunc(in.Entrances, func(e Entrance) bool { return slices.Contains(e.IDs, id) })
 }
 
@@ -606,7 +606,7 @@ func (in *Inbound) splitGate() (workloads, gateways []GateEntry) {
 		return in.Gate, nil
 	}
 	for _, g := range in.Gate {
-		if in.isEntrance(g.ID) {
+		if in.isGateway(g.ID) {
 			gateways = append(gateways, g)
 		} else {
 			workloads = append(workloads, g)

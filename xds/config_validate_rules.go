@@ -26,7 +26,7 @@ func (v *validation) policy(in *Inbound) {
 	v.check(in.Protocol.IsHTTP() || !in.EncodedSlashes, "a TCP port does not support encoded slashes in paths")
 	v.upgrades(in.Upgrades, in.Protocol)
 	v.rules(in.Rules, in)
-	v.entrances(in)
+	v.gatewayAccess(in)
 	switch {
 	case in.Shadow == nil:
 	case in.Protocol.IsHTTP():
@@ -369,8 +369,8 @@ func metadataExpr(key string) *exprpb.Expr {
 	return e
 }
 
-// authz_path_normalization.lua stores the normalized request path under these filter state keys. The stored path has no query and
-// uses one canonical spelling for each character.
+// authz_path_normalization.lua stores the normalized request path under these filter state keys. The stored path has no
+// query and uses one canonical spelling for each character.
 const (
 	pathStateKey        = "zt.path"
 	decodedPathStateKey = "zt.open" // the path with its slashes decoded; set only if it contains encoded slashes

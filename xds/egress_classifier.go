@@ -33,12 +33,13 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// The sorter decides which external service, if any, a connection is meant for. It works in two stages:
+// The egress classifier decides which external service, if any, a connection is meant for. It works in two stages:
 //
-//  1. The intake (egress_classifier_intake.go) receives intercepted connections, and the tunnel listener (outbound_connect.go) receives
-//     CONNECT requests. They select a service by what is known before the client sends data, and choose an inspection.
-//  2. An internal listener inspects the first bytes. An SNI overrides the selected service (egress_classifier.go), and
-//     plain HTTP is sorted request by request (egress_classifier.go).
+//  1. A filter chain (egress_classifier_original_dst.go) receives intercepted connections, and the tunnel listener
+//     (outbound_connect.go) receives CONNECT requests. They select a service by what is known before the client sends
+//     data, and choose an inspection.
+//  2. An internal listener inspects the first bytes. An SNI overrides the selected service (see verdictValues), and
+//     plain HTTP is classified request by request (see classifierManager).
 //
 // Each inspection has its own listener, because only a fixed list of ports can disable a listener filter. Everything that
 // depends on the spec is in ECDS and RDS resources, so no update drains a connection.
@@ -46,22 +47,22 @@ import (
 // PodOutboundListener is the name of the listener on PodOutboundPort.
 const PodOutboundListener = podOutbound
 
-// sortsEgress is Config.SortsEgress for the proxy that b builds.
-func (b *builder) sortsEgress() bool { return b.c.SortsEgress(b.host.Features) }
+// classifiesEgress is Config.SortsEgress for the proxy that b builds.
+func (b *builder) classifiesEgress() bool { return b.c.SortsEgress(b.host.Features) }
 
-// hasIntake reports whether the listeners for intercepted calls can pass connections to the sorter. Unlike sortsEgress,
-// the result does not depend on the routing mode, so changing that mode drains no listener.
-func (b *builder) hasIntake() bool {
+// hasFirstStage reports whether the listeners for intercepted calls can pass connections to the classifier. Unlike
+// classifiesEgress, the result does not depend on the routing mode, so changing that mode drains no listener.
+func (b *builder) hasFirstStage() bool {
 	return b.host.SortsEgress && b.host.InternalListeners && b.routesDialed()
 }
 
-// hasSorter reports whether the proxy has the sorter's internal listeners. The proxies of earlier releases need them
-// only for tunnels that carry connections to external services.
-func (b *builder) hasSorter() bool {
-	return b.hasIntake() || b.host.InternalListeners && len(b.c.Egress)+len(b.c.UngrantedEgress) > 0
+// hasClassifier reports whether the proxy has the classifier's internal listeners. The proxies of earlier releases need
+// them only for tunnels that carry connections to external services.
+func (b *builder) hasClassifier() bool {
+	return b.hasFirstStage() || b.host.InternalListeners && len(b.c.Egress)+len(b.c.UngrantedEgress) > 0
 }
 
-// An inspection determines what the sorter reads before it decides. Its value names an internal listener and the
+// An inspection determines what the classifier reads before it decides. Its value names an internal listener and the
 // cluster that connects to that listener.
 type inspection string
 
@@ -81,7 +82,7 @@ const (
 const (
 	originKey    = "zt.sort.origin"    // one of the origin constants
 	selectionKey = "zt.sort.selection" // the result of selection.String
-	requestsKey  = "zt.sort.requests"  // the filter chain for plain HTTP: sortedChain, loopChain or DialedHTTP
+	requestsKey  = "zt.sort.requests"  // the filter chain for plain HTTP: classifiedChain, loopChain or DialedHTTP
 	socketKey    = "zt.sort.socket"    // the result of socketFormat
 
 	// The original_dst listener filter restores the addresses of an internal connection from these keys.
@@ -89,7 +90,7 @@ const (
 	remoteAddressKey = "envoy.filters.listener.original_dst.remote_ip"
 )
 
-// The origins of a sorted connection.
+// The origins of a classified connection.
 const (
 	originIntercepted = "intercepted"
 	originNobody      = "nobody" // intercepted at the address Intercepted.Nobody, where no server exists
@@ -98,8 +99,8 @@ const (
 
 // The names of the filter chains that parse plain HTTP. The other chains are named after the protocols that they forward.
 const (
-	sortedChain = "requests" // passes or refuses the requests that match no external service
-	loopChain   = "loop"     // treats all requests like those on EgressPort
+	classifiedChain = "requests" // passes or refuses the requests that match no external service
+	loopChain       = "loop"     // treats all requests like those on EgressPort
 )
 
 // internalCluster returns a cluster that connects to an internal listener and passes on the shared filter state.
@@ -110,8 +111,8 @@ func (b *builder) internalCluster(name, listener string) *clusterv3.Cluster {
 	return c
 }
 
-// sorterListener returns the internal listener for an inspection.
-func (b *builder) sorterListener(i inspection) *listenerv3.Listener {
+// classifierListener returns the internal listener for an inspection.
+func (b *builder) classifierListener(i inspection) *listenerv3.Listener {
 	l := makeInternal(newListener(string(i)))
 	l.TrafficDirection = corev3.TrafficDirection_OUTBOUND
 	l.ListenerFilters = b.restoreDestination()
@@ -131,10 +132,10 @@ func (b *builder) sorterListener(i inspection) *listenerv3.Listener {
 	if i == inspectWeb || i == inspectBriefly {
 		inspect("envoy.filters.listener.http_inspector", &httpinspectorv3.HttpInspector{})
 		parsers := map[string]*onMatch{loopChain: use(b.loopingChain(i))}
-		if b.hasIntake() {
-			sorted := b.httpChain(string(i)+"/"+sortedChain, b.sortedRequestsManager())
+		if b.hasFirstStage() {
+			sorted := b.httpChain(string(i)+"/"+classifiedChain, b.classifierManager())
 			sorted.Filters = append([]*listenerv3.Filter{b.shareRange()}, sorted.Filters...)
-			parsers[sortedChain] = use(sorted)
+			parsers[classifiedChain] = use(sorted)
 		}
 		http := b.byExact(b.filterStateInput(requestsKey), parsers, use(b.forwardingChain(i, DialedHTTP)))
 		chains = b.byPrefix(b.typedConfig("alpn", &networkinputv3.ApplicationProtocolInput{}), map[string]*onMatch{"'h": http}, chains) // 'http/1.1' or 'h2c'
@@ -152,16 +153,16 @@ func (b *builder) sorterListener(i inspection) *listenerv3.Listener {
 // forwardingChain returns the filter chain that forwards or closes a connection according to its verdict.
 func (b *builder) forwardingChain(i inspection, protocol string) *listenerv3.FilterChain {
 	proxy := closingProxy()
-	proxy.StatPrefix, proxy.AccessLog = sortStatPrefix, b.accessLog("tcp")
+	proxy.StatPrefix, proxy.AccessLog = classifierStatPrefix, b.accessLog("tcp")
 	proxy.MaxConnectAttempts = wrapperspb.UInt32(2) // see outboundTCPListener
 	if !b.agentCollectsEgress() {                   // nothing else ends a connection that has lost its grant
 		proxy.MaxDownstreamConnectionDuration = durationpb.New(b.c.MaxConnectionAge)
 	}
-	b.logOpenCalls(proxy, stateFormat(sortedServiceKey), stateFormat(socketKey), stateIs(sortedVerdictKey, VerdictGrant))
-	b.countSorted(proxy)
-	b.logSortedConnections(proxy)
+	b.logOpenCalls(proxy, stateFormat(classifiedServiceKey), stateFormat(socketKey), stateIs(classifiedVerdictKey, VerdictGrant))
+	b.countClassified(proxy)
+	b.logClassifiedConnections(proxy)
 	return &listenerv3.FilterChain{Name: string(i) + "/" + protocol, Filters: []*listenerv3.Filter{
-		b.connectionState(filterStateValue(sortedProtocolKey, protocol)),
+		b.connectionState(filterStateValue(classifiedProtocolKey, protocol)),
 		stateByECDS(verdictName),
 		b.networkFilter("envoy.filters.network.tcp_proxy", proxy),
 	}}
@@ -170,13 +171,13 @@ func (b *builder) forwardingChain(i inspection, protocol string) *listenerv3.Fil
 // loopingChain returns the filter chain that hands a connection to the proxy's own HTTP handling.
 func (b *builder) loopingChain(i inspection) *listenerv3.FilterChain {
 	return &listenerv3.FilterChain{Name: string(i) + "/" + loopChain, Filters: []*listenerv3.Filter{
-		b.networkFilter("envoy.filters.network.tcp_proxy", relayProxy(sortLoopCluster)),
+		b.networkFilter("envoy.filters.network.tcp_proxy", relayProxy(classifierLoopCluster)),
 	}}
 }
 
 // relayProxy returns a TCP proxy that forwards to an internal listener, which has the logs and the timeouts.
 func relayProxy(cluster string) *tcpproxyv3.TcpProxy {
-	return &tcpproxyv3.TcpProxy{StatPrefix: sortStatPrefix, ClusterSpecifier: &tcpproxyv3.TcpProxy_Cluster{Cluster: cluster}, IdleTimeout: durationpb.New(0)}
+	return &tcpproxyv3.TcpProxy{StatPrefix: classifierStatPrefix, ClusterSpecifier: &tcpproxyv3.TcpProxy_Cluster{Cluster: cluster}, IdleTimeout: durationpb.New(0)}
 }
 
 // connectionState returns a network filter that sets filter state for each new connection.
@@ -215,7 +216,7 @@ func (b *builder) verdictValues() []*setstatev3.FilterStateValue {
 	}
 	inTunnel := stateIs(originKey, originTunnel)
 	others := "'" + refuseOther.String() + "'"
-	if !b.refusesOthers() && b.hasIntake() {
+	if !b.refusesOthers() && b.hasFirstStage() {
 		others = "(" + stateIs(originKey, originIntercepted) + "?'" + passOther.String() + "':" + others + ")"
 	}
 
@@ -231,15 +232,15 @@ func (b *builder) verdictValues() []*setstatev3.FilterStateValue {
 	compute(selectionKey, selected(verdictField)+"=='"+VerdictNotAccepted+"'&&"+rangeGranted()+"?"+stateText(rangeKey)+":''")
 	compute(selectionKey, sni+"==''&&"+selected(kindField)+"=='"+kindHTTP+"'&&"+selected(verdictField)+"=='"+VerdictGrant+"'?"+deny(VerdictNotInspectable)+":''")
 
-	compute(sortedVerdictKey, selected(verdictField))
-	compute(sortedServiceKey, selected(serviceField))
+	compute(classifiedVerdictKey, selected(verdictField))
+	compute(classifiedServiceKey, selected(serviceField))
 	compute(actionKey, selected(actionField))
-	compute(sortedHostKey, sni+"==''||"+inTunnel+"?"+stateText(dialedNameKey)+":"+stateText(sniKey))
+	compute(classifiedHostKey, sni+"==''||"+inTunnel+"?"+stateText(dialedNameKey)+":"+stateText(sniKey))
 	return append(values,
-		filterStateValue(sortedAddressKey, "%DOWNSTREAM_LOCAL_ADDRESS%"),
+		filterStateValue(classifiedAddressKey, "%DOWNSTREAM_LOCAL_ADDRESS%"),
 		// The proxy connects to the name that selected the service. Only an address range uses the dialed address.
 		filterStateValue(addressKey, "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%"),
-		b.computed(serverKey, selected(kindField)+" in ['"+kindHTTP+"','"+kindTCP+"']?"+stateText(sortedHostKey)+":"+
+		b.computed(serverKey, selected(kindField)+" in ['"+kindHTTP+"','"+kindTCP+"']?"+stateText(classifiedHostKey)+":"+
 			selected(kindField)+"=='"+kindAddress+"'?"+stateText(addressKey)+":''"),
 		destinationState(stateFormat(serverKey)),
 		forEnvoy(b.computed("envoy.tcp_proxy.per_connection_idle_timeout_ms", selected(idleField))),
@@ -247,8 +248,8 @@ func (b *builder) verdictValues() []*setstatev3.FilterStateValue {
 	)
 }
 
-// countSorted makes the sorter's TCP proxy count the connections that it does not pass to another destination.
-func (b *builder) countSorted(proxy *tcpproxyv3.TcpProxy) {
+// countClassified makes the classifier's TCP proxy count the connections that it does not pass to another destination.
+func (b *builder) countClassified(proxy *tcpproxyv3.TcpProxy) {
 	if !b.host.CountsTraffic {
 		return
 	}
@@ -257,16 +258,16 @@ func (b *builder) countSorted(proxy *tcpproxyv3.TcpProxy) {
 			l.Filter = allFilters(l.Filter, b.celFilter(condition))
 		}
 	}
-	service := Counted{Action: stateFormat(actionKey), Side: SideExternal, Port: ExternalPort, Peer: stateFormat(sortedServiceKey)}
-	granted, first := stateIs(sortedVerdictKey, VerdictGrant), len(proxy.AccessLog)
+	service := Counted{Action: stateFormat(actionKey), Side: SideExternal, Port: ExternalPort, Peer: stateFormat(classifiedServiceKey)}
+	granted, first := stateIs(classifiedVerdictKey, VerdictGrant), len(proxy.AccessLog)
 	b.countConnections(proxy, service)
 	only(granted, proxy.AccessLog[first:]...)
 
 	service.Action, service.Details = "", CutDetailsPrefix+stateFormat(actionKey)+"]"
 	denied := b.statsLog(connectionEnded(), maxUnconnected, service.counter(UnconnectedStat))
-	only(hasState(sortedServiceKey)+"&&!("+granted+")", denied)
+	only(hasState(classifiedServiceKey)+"&&!("+granted+")", denied)
 	refused := append(b.ungrantedConnectionsLog(), b.statsLog(connectionEnded(), maxUnconnected, Counted{Flags: "NC"}.counter(UnconnectedStat)))
-	only(stateIs(sortedVerdictKey, VerdictRefused), refused...)
+	only(stateIs(classifiedVerdictKey, VerdictRefused), refused...)
 	proxy.AccessLog = append(append(proxy.AccessLog, denied), refused...)
 }
 
@@ -353,13 +354,13 @@ func ReadOpenServices(routes *anypb.Any) (services []string, ok bool) {
 	return strings.Fields(list.GetFields()[openServices].GetStringValue()), err == nil && list != nil
 }
 
-// The sorter's connection manager authorizes nothing and changes as little as possible. It forwards the requests for
+// The classifier's connection manager authorizes nothing and changes as little as possible. It forwards the requests for
 // external services to loopListener, which treats them like any other call. A request that it passes to its dialed
 // address therefore never meets a service's routes, clusters or credential.
 const (
-	sortedRoutes       = "out/sort/requests" // RDS
-	sortLoopCluster    = "out/sort/loop"     // connects to loopListener
-	passRequestCluster = "out/sort/pass"     // passCluster for requests
+	classifierRoutes      = "out/sort/requests" // RDS
+	classifierLoopCluster = "out/sort/loop"     // connects to loopListener
+	passRequestCluster    = "out/sort/pass"     // passCluster for requests
 
 	// These headers keep the client's values while Envoy works with its own.
 	clientUpgradeHeader = "x-ztmesh-upgrade"
@@ -369,11 +370,11 @@ const (
 	bareHostKey      = "zt.sort.host" // the Host without its port
 )
 
-// sortedRequestsManager returns the connection manager that sorts intercepted requests by their Host.
-func (b *builder) sortedRequestsManager() *hcmv3.HttpConnectionManager {
+// classifierManager returns the connection manager that classifies intercepted requests by their Host.
+func (b *builder) classifierManager() *hcmv3.HttpConnectionManager {
 	hcm := &hcmv3.HttpConnectionManager{
-		StatPrefix:     sortStatPrefix,
-		RouteSpecifier: routesByRDS(sortedRoutes),
+		StatPrefix:     classifierStatPrefix,
+		RouteSpecifier: routesByRDS(classifierRoutes),
 		HttpFilters: []*hcmv3.HttpFilter{
 			b.httpFilter("zt.dialed", &httpsetstatev3.Config{ClearRouteCache: true, OnRequestHeaders: []*setstatev3.FilterStateValue{
 				filterStateValue(dialedAddressKey, "%DOWNSTREAM_LOCAL_ADDRESS%"),
@@ -404,9 +405,9 @@ func (b *builder) sortedRequestsManager() *hcmv3.HttpConnectionManager {
 	b.addEarlyHeader(hcm, setHeader(clientSchemeHeader, "%REQ(X-FORWARDED-PROTO)%"))
 
 	b.countCalls(hcm)
-	b.logSortedRequests(hcm)
+	b.logClassifiedRequests(hcm)
 	for _, l := range hcm.AccessLog { // loopListener logs the requests that have no verdict
-		l.Filter = allFilters(l.Filter, b.celFilter(hasState(sortedVerdictKey)))
+		l.Filter = allFilters(l.Filter, b.celFilter(hasState(classifiedVerdictKey)))
 	}
 	return hcm
 }
@@ -417,13 +418,13 @@ func (b *builder) preserveCase() *corev3.Http1ProtocolOptions_HeaderKeyFormat {
 	}}
 }
 
-// sortedRequestResources builds the routes of sortedRequestsManager and the clusters that only they use.
-func (b *builder) sortedRequestResources() {
-	rc := ignorePort(&routev3.RouteConfiguration{Name: sortedRoutes, RequestHeadersToRemove: []string{clientUpgradeHeader, clientSchemeHeader}})
+// classifierRequestResources builds the routes of classifierManager and the clusters that only they use.
+func (b *builder) classifierRequestResources() {
+	rc := ignorePort(&routev3.RouteConfiguration{Name: classifierRoutes, RequestHeadersToRemove: []string{clientUpgradeHeader, clientSchemeHeader}})
 	rules := b.interceptedRules()
 	contested := rules.contestedPorts()
 	unnamed := func() []*routev3.Route {
-		nobody := forwardedRequest(sortLoopCluster)
+		nobody := forwardedRequest(classifierLoopCluster)
 		nobody.Match.FilterState = []*typematcherv3.FilterStateMatcher{stateEndsWith(originKey, originNobody)}
 		return withTunnels(slices.Concat([]*routev3.Route{nobody}, b.rangeRequests(contested), []*routev3.Route{b.otherRequest()}))
 	}
@@ -449,7 +450,7 @@ func (b *builder) sortedRequestResources() {
 	rc.VirtualHosts = append(rc.VirtualHosts,
 		&routev3.VirtualHost{Name: missingHost, Domains: []string{missingHost}, Routes: b.requestsWithoutHost(unnamed())},
 		&routev3.VirtualHost{Name: kindOther, Domains: []string{"*"}, Routes: unnamed()})
-	b.add(sortedRoutes, rc)
+	b.add(classifierRoutes, rc)
 
 	for _, c := range []*clusterv3.Cluster{newPassCluster(passRequestCluster), b.internalCluster(rangeRequestCluster, string(inspectNothing))} {
 		c.ConnectionPoolPerDownstreamConnection = true // NTLM and Negotiate authenticate a connection, and shareRange describes one
@@ -462,11 +463,11 @@ func (b *builder) sortedRequestResources() {
 
 // serviceRequest returns the route for the requests that a rule of an HTTP service matches. If the service lists the
 // dialed port, that port replaces the one in the Host, by which loopListener selects the service.
-func (b *builder) serviceRequest(r sortRule) *routev3.Route {
+func (b *builder) serviceRequest(r classifierRule) *routev3.Route {
 	if !r.granted {
 		return b.refusedRequest(VerdictNoGrant, r.Service)
 	}
-	route := forwardedRequest(sortLoopCluster)
+	route := forwardedRequest(classifierLoopCluster)
 	if r.hasPort(r.port) {
 		route.TypedPerFilterConfig = b.routeState(b.computed(bareHostKey, `re.extract(request.host, '^(.*?)(:[0-9]*)?$', '\\1')`))
 		route.GetRoute().HostRewriteSpecifier = &routev3.RouteAction_HostRewrite{HostRewrite: stateFormat(bareHostKey) + ":" + portText(r.port)}
@@ -474,9 +475,9 @@ func (b *builder) serviceRequest(r sortRule) *routev3.Route {
 	return route
 }
 
-// sortLoop returns the cluster that carries connections and requests to loopListener.
-func (b *builder) sortLoop() *clusterv3.Cluster {
-	c := b.internalCluster(sortLoopCluster, loopListener)
+// classifierLoop returns the cluster that carries connections and requests to loopListener.
+func (b *builder) classifierLoop() *clusterv3.Cluster {
+	c := b.internalCluster(classifierLoopCluster, loopListener)
 	c.TypedExtensionProtocolOptions = b.httpOptions(nil, clientProtocol(http1Options()), closeIdleAfter(time.Minute)) // before the listener closes them
 	return c
 }
@@ -498,7 +499,7 @@ func (b *builder) otherRequest() *routev3.Route {
 		return b.refusedRequest(VerdictRefused, "")
 	}
 	r := forwardedRequest(passRequestCluster)
-	r.TypedPerFilterConfig = b.routeState(filterStateValue(sortedVerdictKey, VerdictPassed))
+	r.TypedPerFilterConfig = b.routeState(filterStateValue(classifiedVerdictKey, VerdictPassed))
 	r.ResponseHeadersToAdd = append(r.ResponseHeadersToAdd, setHeader(flagsHeader, "%RESPONSE_FLAGS%"))
 	return r
 }
@@ -516,7 +517,7 @@ func withTunnels(routes []*routev3.Route) (out []*routev3.Route) {
 // requestsWithoutHost returns the routes for HTTP/1.0 requests that have no Host. The dialed name takes its place if it
 // belongs to an HTTP service, whose rules would otherwise be skipped. The given routes handle the other requests.
 func (b *builder) requestsWithoutHost(others []*routev3.Route) []*routev3.Route {
-	named := forwardedRequest(sortLoopCluster)
+	named := forwardedRequest(classifierLoopCluster)
 	named.Match.FilterState = []*typematcherv3.FilterStateMatcher{stateEndsWith(selectionKey, "|"+kindHTTP)}
 	named.GetRoute().HostRewriteSpecifier = &routev3.RouteAction_HostRewrite{HostRewrite: stateFormat(dialedNameKey) + ":%DOWNSTREAM_LOCAL_PORT%"}
 	for _, other := range others {
@@ -544,7 +545,7 @@ func forwardedRequest(cluster string) *routev3.Route {
 func (b *builder) refusedRequest(verdict, service string) *routev3.Route {
 	r := b.noGrant()
 	r.ResponseHeadersToAdd = append(r.ResponseHeadersToAdd, decisionID())
-	r.TypedPerFilterConfig = b.routeState(filterStateValue(sortedVerdictKey, verdict), filterStateValue(sortedServiceKey, cmp.Or(service, "-")))
+	r.TypedPerFilterConfig = b.routeState(filterStateValue(classifiedVerdictKey, verdict), filterStateValue(classifiedServiceKey, cmp.Or(service, "-")))
 	return r
 }
 

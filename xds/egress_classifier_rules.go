@@ -14,7 +14,7 @@ import (
 // VerdictForbidden is the verdict about a call to a reserved address in the address range of an external service.
 const VerdictForbidden = "forbidden-address"
 
-// A selection is the sorter's decision about the connections to one destination. It travels as one filter state value.
+// A selection is the classifier's decision about the connections to one destination. It travels as one filter state value.
 type selection struct {
 	verdict    string
 	service    string
@@ -67,8 +67,8 @@ var (
 	refuseOther = selection{verdict: VerdictRefused, kind: kindOther}
 )
 
-// sortRule is one host entry and port of an external service.
-type sortRule struct {
+// classifierRule is one host entry and port of an external service.
+type classifierRule struct {
 	*Egress
 	host    string // an entry of Egress.Hosts, or "" for a service that has addresses
 	port    uint32 // one of the service's ports, or defaultHTTPPort
@@ -76,12 +76,12 @@ type sortRule struct {
 }
 
 // serverFirst reports whether the server sends data first on the rule's port. A service can have ports of both kinds.
-func (r sortRule) serverFirst() bool {
+func (r classifierRule) serverFirst() bool {
 	return r.ServerFirst || r.Protocol == TCP && wellknown.ServerFirst(r.port)
 }
 
 // selection returns the decision about the connections that r matches.
-func (r sortRule) selection(c *Config) selection {
+func (r classifierRule) selection(c *Config) selection {
 	s := selection{verdict: VerdictGrant, service: r.Service, action: actionGrant + r.ConnectionGrant, inspection: inspectNothing, kind: kindTCP}
 	if r.host == "" {
 		s.kind = kindAddress
@@ -122,29 +122,29 @@ func (e *Egress) allowsConnections() bool {
 
 // serviceRules returns a rule without a host or port for each external service, in ascending order of precedence. A
 // service with ExplicitOnly is omitted unless explicit is true.
-func (c *Config) serviceRules(explicit bool) (out []sortRule) {
+func (c *Config) serviceRules(explicit bool) (out []classifierRule) {
 	for i := range c.UngrantedEgress {
-		out = append(out, sortRule{Egress: &c.UngrantedEgress[i]})
+		out = append(out, classifierRule{Egress: &c.UngrantedEgress[i]})
 	}
 	for i := range c.Egress {
 		if e := &c.Egress[i]; explicit || !e.ExplicitOnly {
-			out = append(out, sortRule{Egress: e, granted: true})
+			out = append(out, classifierRule{Egress: e, granted: true})
 		}
 	}
 	return out
 }
 
 // hostRules holds the rules for hosts, by host entry and port.
-type hostRules map[string]map[uint32]sortRule
+type hostRules map[string]map[uint32]classifierRule
 
 // newHostRules returns the rules for the hosts of the given services. The hosts of an HTTP service also have a rule for
 // defaultHTTPPort, unless another service lists that port.
-func newHostRules(services []sortRule) hostRules {
+func newHostRules(services []classifierRule) hostRules {
 	out := hostRules{}
 	for _, r := range services {
 		for _, r.host = range r.Hosts {
 			if out[r.host] == nil {
-				out[r.host] = map[uint32]sortRule{}
+				out[r.host] = map[uint32]classifierRule{}
 			}
 			for _, r.port = range r.ports() {
 				out[r.host][r.port] = r
@@ -161,7 +161,7 @@ func newHostRules(services []sortRule) hostRules {
 // interceptedRules returns the rules for the hosts of intercepted calls.
 func (b *builder) interceptedRules() hostRules {
 	switch {
-	case !b.sortsEgress():
+	case !b.classifiesEgress():
 		return nil
 	case b.refusesOthers():
 		return b.c.refusingRules()
@@ -181,7 +181,7 @@ func (c *Config) refusingRules() hostRules {
 		for port, r := range all[host] {
 			if _, ok := accepted[port]; !ok && r.ExplicitOnly {
 				if out[host] == nil {
-					out[host] = map[uint32]sortRule{}
+					out[host] = map[uint32]classifierRule{}
 				}
 				out[host][port] = r
 			}
@@ -190,7 +190,7 @@ func (c *Config) refusingRules() hostRules {
 	return out
 }
 
-// refusesOthers reports whether the sorter denies the intercepted calls that match no external service.
+// refusesOthers reports whether the classifier denies the intercepted calls that match no external service.
 func (b *builder) refusesOthers() bool {
 	return b.c.Interception.RefuseOthers && (b.host.Pod || b.c.Interception.Mode == InterceptAll)
 }
@@ -209,8 +209,8 @@ func (h hostRules) hosts() []string {
 // matching returns the rules that apply to a host entry, by port. They include the rules of the wildcards that cover
 // the entry, for the ports that no more specific entry has. An HTTP service that lists defaultHTTPPort precedes one
 // that does not.
-func (h hostRules) matching(host string) map[uint32]sortRule {
-	out := map[uint32]sortRule{}
+func (h hostRules) matching(host string) map[uint32]classifierRule {
+	out := map[uint32]classifierRule{}
 	add := func(entry string) {
 		for port, r := range h[entry] {
 			if other, ok := out[port]; !ok || !other.hasPort(port) && r.hasPort(port) && r.Protocol != TCP && !r.ExplicitOnly {
@@ -227,9 +227,9 @@ func (h hostRules) matching(host string) map[uint32]sortRule {
 	return out
 }
 
-// addressRule is a set of address ranges of one size. Its sortRule has no port.
+// addressRule is a set of address ranges of one size. Its classifierRule has no port.
 type addressRule struct {
-	sortRule
+	classifierRule
 	ranges    []netip.Prefix
 	forbidden bool
 }
@@ -237,7 +237,7 @@ type addressRule struct {
 // selection returns the decision about the connections to one of the service's ports.
 func (r addressRule) selection(c *Config, port uint32) selection {
 	r.port = port
-	s := r.sortRule.selection(c)
+	s := r.classifierRule.selection(c)
 	if r.forbidden {
 		return s.deny(VerdictForbidden)
 	}
@@ -258,7 +258,7 @@ func (c *Config) addressRules() (out []addressRule) {
 			bySize[p.Bits()] = append(bySize[p.Bits()], p)
 		}
 		for _, ranges := range bySize {
-			listed = append(listed, addressRule{sortRule: r, ranges: ranges})
+			listed = append(listed, addressRule{classifierRule: r, ranges: ranges})
 		}
 	}
 	slices.SortStableFunc(listed, func(a, b addressRule) int { return a.ranges[0].Bits() - b.ranges[0].Bits() })
@@ -269,7 +269,7 @@ func (c *Config) addressRules() (out []addressRule) {
 		}
 		add := func(ranges []netip.Prefix, forbidden bool) {
 			for _, p := range ranges {
-				out = append(out, addressRule{r.sortRule, []netip.Prefix{p}, forbidden})
+				out = append(out, addressRule{r.classifierRule, []netip.Prefix{p}, forbidden})
 			}
 		}
 		reserved := overlaps(r.ranges, forbidden)

@@ -101,7 +101,7 @@ func (b *builder) externalTLS(o externalServer) *corev3.TransportSocket {
 // externalClusters adds the clusters behind e.requestCluster and e.connectionCluster.
 func (b *builder) externalClusters(e *Egress) {
 	if e.Gateway != nil {
-		b.gatewayClusters(e)
+		b.egressGatewayClusters(e)
 		return
 	}
 	b.dynamicResources(e)

@@ -31,6 +31,9 @@ import (
 	"github.com/ztmesh/ztmesh/identity/names"
 )
 
+// This file builds both sides of an egress gateway: the clusters and routes with which a caller reaches it, and the
+// gateway's own listeners for requests and tunnels. The edge gateway is in the gateway_ files.
+
 // gatewayServerName returns the start of the SNI for one kind of connection to a service.
 func gatewayServerName(kind, service string) string {
 	namespace, name, _ := strings.Cut(service, "/")
@@ -73,15 +76,15 @@ func GatewayCluster(service, gateway string, tunnels bool) string {
 	return ExternalCluster(service, gatewayMark+name+"."+namespace)
 }
 
-// gatewayParts returns the parts of a gateway's configuration. The common parameter holds the settings that all parts
+// egressGatewayParts returns the parts of a gateway's configuration. The common parameter holds the settings that all parts
 // share. The listeners do not depend on the services, so that no namespace can drain the connections of another.
-func gatewayParts(g *Gateway, common Config) []part {
+func egressGatewayParts(g *Gateway, common Config) []part {
 	if g == nil || g.Egress == nil {
 		return nil
 	}
 	listeners, policy := common, common
 	listeners.Gateway, policy.Gateway = &Gateway{Egress: &GatewayEgress{Port: g.Egress.Port}}, &Gateway{Egress: g.Egress}
-	all := []part{{"gateway listeners", &listeners, (*builder).gatewayListeners}, {"gateway policy", &policy, (*builder).gatewayPolicy}}
+	all := []part{{"gateway listeners", &listeners, (*builder).egressGatewayListeners}, {"gateway policy", &policy, (*builder).egressGatewayPolicy}}
 	for _, s := range g.Egress.Services {
 		clusters := common
 		clusters.Egress = []Egress{s.destination()}
@@ -98,18 +101,18 @@ const ReasonNoGateway = "no-gateway"
 // the SNI names each connection's destination, which only filter state can set.
 const toGatewayListener = "out/gateway"
 
-// gatewayClusters replaces the direct clusters of a service that has a Gateway. It adds the cluster that gatewayRoutes
+// egressGatewayClusters replaces the direct clusters of a service that has a Gateway. It adds the cluster that egressGatewayRoutes
 // selects, and the clusters behind e.connectionCluster.
-func (b *builder) gatewayClusters(e *Egress) {
+func (b *builder) egressGatewayClusters(e *Egress) {
 	usable := e.Gateway.Problem == ""
 	if usable && e.Protocol.IsHTTP() {
-		c := b.gatewayCluster(e, HTTP2, requestsName)
+		c := b.egressGatewayCluster(e, HTTP2, requestsName)
 		b.add(c.Name, c)
 	}
 	if !e.forwardsConnections() {
 		return
 	}
-	tunnels := b.gatewayCluster(e, TCP, healthName)
+	tunnels := b.egressGatewayCluster(e, TCP, healthName)
 	if usable && b.host.InternalListeners {
 		b.add(tunnels.Name, tunnels)
 		b.addToGatewayListener()
@@ -129,9 +132,9 @@ func (b *builder) gatewayClusters(e *Egress) {
 	}
 }
 
-// gatewayCluster returns a cluster of the gateway's instances. It has the settings of any callee's cluster. The kind
+// egressGatewayCluster returns a cluster of the gateway's instances. It has the settings of any callee's cluster. The kind
 // selects the SNI.
-func (b *builder) gatewayCluster(e *Egress, protocol Protocol, kind string) *clusterv3.Cluster {
+func (b *builder) egressGatewayCluster(e *Egress, protocol Protocol, kind string) *clusterv3.Cluster {
 	c := b.destinationCluster(&Destination{Service: e.Service, Port: ExternalPort, ID: e.Gateway.ID, Protocol: protocol, Host: gatewayServerName(kind, e.Service)})
 	c.Name = GatewayCluster(e.Service, e.Gateway.Name, protocol == TCP)
 	c.TransportSocketMatches, c.HealthChecks[0].TransportSocketMatchCriteria = nil, nil // the SNI already marks health checks
@@ -158,8 +161,8 @@ func (b *builder) addToGatewayListener() {
 	b.addListener(l, 0, true)
 }
 
-// gatewayRoutes redirects the request routes of a service that has a Gateway to that gateway, and returns them.
-func (b *builder) gatewayRoutes(e *Egress, routes []*routev3.Route) []*routev3.Route {
+// egressGatewayRoutes redirects the request routes of a service that has a Gateway to that gateway, and returns them.
+func (b *builder) egressGatewayRoutes(e *Egress, routes []*routev3.Route) []*routev3.Route {
 	if e.Gateway.Problem != "" {
 		route := b.noGrant()
 		route.GetDirectResponse().Body = &corev3.DataSource{Specifier: &corev3.DataSource_InlineString{
@@ -200,14 +203,14 @@ const (
 	gatewayPortKey = "zt.gateway.port" // see GatewayPortOf
 )
 
-// gatewayListeners builds the listener of an egress gateway, and the internal listeners behind it. As on a served port,
+// egressGatewayListeners builds the listener of an egress gateway, and the internal listeners behind it. As on a served port,
 // a connection must pass mTLS and the gate. The SNI selects the gate and the filter chain.
-func (b *builder) gatewayListeners() {
+func (b *builder) egressGatewayListeners() {
 	name := InboundListener(EgressGatewayPort)
 	l := newListener(name)
 	l.TrafficDirection = corev3.TrafficDirection_INBOUND
 	b.addTLSInspector(l, false)
-	l.AccessLog = append([]*accesslogv3.AccessLog{b.cutLog()}, b.countRefusedOn(name, stateFormat(gatewayPortKey), true)...)
+	l.AccessLog = append([]*accesslogv3.AccessLog{b.terminationLog()}, b.countRefusedOn(name, stateFormat(gatewayPortKey), true)...)
 	chain := func(name string, protocol Protocol, filters ...*listenerv3.Filter) *onMatch {
 		l.FilterChains = append(l.FilterChains, &listenerv3.FilterChain{
 			Name:                          name,
@@ -220,14 +223,14 @@ func (b *builder) gatewayListeners() {
 		})
 		return b.useChain(name)
 	}
-	requests := chain(name, HTTP2, b.gatewayRequestFilter())
-	tunnels := chain(name+tunnelPortSuffix, TCP, b.gatewayTunnelFilters()...)
+	requests := chain(name, HTTP2, b.egressGatewayRequestFilter())
+	tunnels := chain(name+tunnelPortSuffix, TCP, b.egressGatewayTunnelFilters()...)
 	l.FilterChainMatcher = asMatcher(b.byPrefix(b.typedConfig("sni", &networkinputv3.ServerNameInput{}), map[string]*onMatch{tunnelName + ".": tunnels}, requests))
 	if b.host.Pod {
 		withoutSocket(l)
 	}
 	b.addListener(l, b.c.Gateway.Egress.Port, false)
-	b.gatewayTunnelListeners()
+	b.egressGatewayTunnelListeners()
 }
 
 // gatewayPortState returns the filter state values that do what GatewayPortOf does.
@@ -246,15 +249,15 @@ func gatewayLabel(i int) string {
 	return stateText(gatewayNameKey) + ".split('.')[" + strconv.Itoa(i) + "]"
 }
 
-// gatewayPolicy builds everything that depends on an egress gateway's services, apart from their clusters.
-func (b *builder) gatewayPolicy() {
-	b.addExtension(GateName(b.c.Workload, EgressGatewayPort), b.gatewayGate())
-	b.gatewayRequestResources()
-	b.gatewayTunnelResources()
+// egressGatewayPolicy builds everything that depends on an egress gateway's services, apart from their clusters.
+func (b *builder) egressGatewayPolicy() {
+	b.addExtension(GateName(b.c.Workload, EgressGatewayPort), b.egressGatewayGate())
+	b.egressGatewayRequestResources()
+	b.egressGatewayTunnelResources()
 }
 
-// gatewayGate returns the filter that applies the gate of the port that a connection has selected.
-func (b *builder) gatewayGate() proto.Message {
+// egressGatewayGate returns the filter that applies the gate of the port that a connection has selected.
+func (b *builder) egressGatewayGate() proto.Message {
 	gates := map[string]*onMatch{}
 	for _, s := range b.c.Forwarded() {
 		gates[s.Service], gates[s.Service+tunnelPortSuffix] = b.gateMatcher(s.RequestGate), b.gateMatcher(s.TunnelGate)
@@ -266,8 +269,8 @@ func (b *builder) gatewayGate() proto.Message {
 // it. Callers cannot set this header, and it is removed before the request leaves the gateway.
 const gatewayPortHeader = "x-ztmesh-service"
 
-// gatewayRequestFilter returns the connection manager that authorizes and forwards the requests for external services.
-func (b *builder) gatewayRequestFilter() *listenerv3.Filter {
+// egressGatewayRequestFilter returns the connection manager that authorizes and forwards the requests for external services.
+func (b *builder) egressGatewayRequestFilter() *listenerv3.Filter {
 	w := b.c.Workload
 	hcm := b.loggedConnectionManager("in_"+EgressGatewayPort,
 		b.httpFilter("envoy.filters.http.health_check", healthResponder()),
@@ -293,12 +296,12 @@ func (b *builder) gatewayRequestFilter() *listenerv3.Filter {
 	return b.networkFilter("envoy.filters.network.http_connection_manager", hcm)
 }
 
-// gatewayRequestResources builds the routes and the policies behind gatewayRequestFilter. Each service has a virtual
+// egressGatewayRequestResources builds the routes and the policies behind egressGatewayRequestFilter. Each service has a virtual
 // host of its own, whose routes match only that service's hosts and ports. The policy has this structure:
 //
-//	route = ext/shop/pay  → Blocks, form and rules of the service, as on a served port
+//	route = ext/shop/pay  → Blocks, malformed requests and rules of the service, as on a served port
 //	otherwise             → DENY host
-func (b *builder) gatewayRequestResources() {
+func (b *builder) egressGatewayRequestResources() {
 	rc := &routev3.RouteConfiguration{Name: InboundListener(EgressGatewayPort), VhostHeader: gatewayPortHeader, RequestHeadersToRemove: []string{gatewayPortHeader}}
 	rules, shadows, headers := map[string]*onMatch{}, map[string]*onMatch{}, map[string][]string{}
 	var allRules, shadowRules []Rule
@@ -417,8 +420,8 @@ const (
 	actionTag = "action"
 )
 
-// gatewayTunnelFilters returns the filters of the first stage that follow the gate.
-func (b *builder) gatewayTunnelFilters() []*listenerv3.Filter {
+// egressGatewayTunnelFilters returns the filters of the first stage that follow the gate.
+func (b *builder) egressGatewayTunnelFilters() []*listenerv3.Filter {
 	host, port := stateText(gatewayHostKey), gatewayLabel(3)
 	state := &networkstatev3.Config{
 		OnNewConnection: []*setstatev3.FilterStateValue{
@@ -446,8 +449,8 @@ func (b *builder) gatewayTunnelFilters() []*listenerv3.Filter {
 	}
 }
 
-// gatewayTunnelListeners builds the listeners of the second stage and the clusters that connect to them.
-func (b *builder) gatewayTunnelListeners() {
+// egressGatewayTunnelListeners builds the listeners of the second stage and the clusters that connect to them.
+func (b *builder) egressGatewayTunnelListeners() {
 	for _, name := range []string{forwardUninspected, forwardInspected} {
 		l := b.tunnelListener(name, b.forwardingProxy())
 		filters := []*listenerv3.Filter{stateByECDS(tunnelVerdictName)}
@@ -511,9 +514,9 @@ func ReadForwardedConnection(common *accesslogdatav3.AccessLogCommon) (Forwarded
 	}, ok
 }
 
-// gatewayTunnelResources builds the ECDS resources of both stages. The verdict selects the destination in the same way
-// as a caller's sorter does, but only among the hosts, addresses and ports of the service that the caller has named.
-func (b *builder) gatewayTunnelResources() {
+// egressGatewayTunnelResources builds the ECDS resources of both stages. The verdict selects the destination in the same way
+// as a caller's classifier does, but only among the hosts, addresses and ports of the service that the caller has named.
+func (b *builder) egressGatewayTunnelResources() {
 	const sni, sniKey, addressKey = "connection.requested_server_name", "zt.gateway.sni", "zt.gateway.address"
 	values := []*setstatev3.FilterStateValue{
 		filterStateValue(gatewayActionKey, ActionDefault),
@@ -532,7 +535,7 @@ func (b *builder) gatewayTunnelResources() {
 		if s.Passthrough && !s.ServerFirst && len(s.Hosts) > 0 {
 			inspected = append(inspected, lookupEntry{port, forwardInspected})
 			for _, number := range s.Ports {
-				if (sortRule{Egress: &s.Egress, port: number}).serverFirst() {
+				if (classifierRule{Egress: &s.Egress, port: number}).serverFirst() {
 					uninspected = append(uninspected, stateIs(gatewayPortKey, port)+"&&"+gatewayLabel(3)+"=='"+strconv.Itoa(int(number))+"'")
 				}
 			}

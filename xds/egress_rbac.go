@@ -12,6 +12,8 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
+// This file builds the filters with which a caller's proxy authorizes requests to external services.
+
 // ActionMesh is the name of the action that allows an outbound call to another workload in the mesh. The
 // callee's proxy authorizes such calls.
 const ActionMesh = "mesh"
@@ -105,21 +107,21 @@ func (b *builder) externalRules(e *Egress, rules []Rule) *onMatch {
 	for i := range rules {
 		t.add(&rules[i])
 	}
-	form := b.action(ActionForm, rbacv3.RBAC_DENY)
+	denyMalformed := b.action(ActionForm, rbacv3.RBAC_DENY)
 	next := l.paths(t)
 	if next == nil {
 		next = b.action(ActionDefault, rbacv3.RBAC_DENY)
 	}
 	if e.EncodedSlashes {
-		next = b.matchBothForms(rules, next, func(l *lowering, r *Rule) *onMatch {
+		next = b.matchEncodedAndDecoded(rules, next, func(l *lowering, r *Rule) *onMatch {
 			t := &pathTree{}
 			t.add(r)
 			return l.paths(t)
 		})
 	}
 	return asOnMatch(matcherList(next,
-		&fieldMatch{Predicate: b.malformed(e.EncodedSlashes), OnMatch: form},
-		&fieldMatch{Predicate: b.matches(b.headerInput("upgrade"), fullMatch(".+")), OnMatch: form},
+		&fieldMatch{Predicate: b.malformed(e.EncodedSlashes), OnMatch: denyMalformed},
+		&fieldMatch{Predicate: b.matches(b.headerInput("upgrade"), fullMatch(".+")), OnMatch: denyMalformed},
 	))
 }
 

@@ -138,7 +138,7 @@ func (b *builder) externalRoutes(h hostEntry, port uint32) []*routev3.Route {
 		}
 	}
 	if e.Gateway != nil {
-		return b.gatewayRoutes(e, routes)
+		return b.egressGatewayRoutes(e, routes)
 	}
 	return b.credentialRoutes(e, routes)
 }

@@ -19,6 +19,9 @@ import (
 	"github.com/ztmesh/ztmesh/identity/names"
 )
 
+// This file tells Envoy where its resources come from: the ADS and SDS config sources, and the cluster for the control
+// plane.
+
 // adsSource returns the config source for the ADS stream. It has no initial fetch timeout, so that Envoy
 // never starts with a partial configuration.
 func adsSource() *corev3.ConfigSource {

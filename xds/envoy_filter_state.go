@@ -13,6 +13,8 @@ import (
 	celformatterv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/formatter/cel/v3"
 )
 
+// This file holds the helpers that set and read filter state, including lookup tables in CEL.
+
 // setFilterState returns a filter that sets a filter state key. The format parameter gives the value in
 // Envoy's access log format syntax.
 func setFilterState(key, format string) *httpsetstatev3.Config {
@@ -32,8 +34,8 @@ func filterStateValue(key, format string) *setfilterstatev3.FilterStateValue {
 	}
 }
 
-// The sorter is a sequence of filter state values, each of which a CEL expression computes from the earlier ones.
-// Envoy's matchers cannot take its place, because they belong to a listener or run only after data has arrived.
+// The egress classifier is a sequence of filter state values, each of which a CEL expression computes from the earlier
+// ones. Envoy's matchers cannot take its place, because they belong to a listener or run only after data has arrived.
 
 // computed is like celState, but the expression may use CEL's string functions.
 func (b *builder) computed(key, expression string) *setfilterstatev3.FilterStateValue {

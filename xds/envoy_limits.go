@@ -17,6 +17,9 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
+// This file holds the limits on traffic: timeouts, circuit breakers, HTTP/2 flow control and the maximum connection
+// age.
+
 // ReasonMaxConnections is the reason reported in a 503 response when Limits.MaxConnections is exceeded.
 const ReasonMaxConnections = "max-connections"
 

@@ -23,6 +23,9 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
+// This file holds the helpers for all listeners, including internal listeners and the tunnels that clusters open
+// through them.
+
 // newListener returns a listener without an address. Prepared.ForInstance adds the address.
 //
 // SO_REUSEPORT is disabled on the listener. With that option, two proxies that run as the same user could

@@ -9,6 +9,9 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 )
 
+// This file names the traffic statistics and their tags, which clusters and TLS settings carry. The access logs that
+// update the statistics are in telemetry_stats.go.
+
 // These constants are the names of the statistics that count traffic.
 const (
 	// RequestsStat is a histogram of the microseconds until the response starts.

@@ -17,6 +17,8 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
+// This file builds the mTLS transport sockets, and the SDS secrets that they use.
+
 // tls13 returns parameters that require TLS 1.3, for both clients and servers. By default, Envoy offers only
 // TLS 1.2 as a client.
 func tls13() *tlsv3.TlsParameters {

@@ -26,12 +26,12 @@ import (
 )
 
 // A gateway's public listeners contain only ports and certificates. Everything that a namespace can change is in the
-// routes (gateway_routes.go), so that no namespace can drain the connections of another. The filters (ingressFilters)
+// routes (gateway_routes.go), so that no namespace can drain the connections of another. The filters (edgeFilters)
 // are ECDS resources that do not depend on the routes. Each route enables the optional filters that it needs.
 
-// ingressParts returns the parts for a gateway's public ports. The common parameter holds the settings that all parts
+// edgeParts returns the parts for a gateway's public ports. The common parameter holds the settings that all parts
 // share.
-func ingressParts(c *Config, common Config) []part {
+func edgeParts(c *Config, common Config) []part {
 	in := c.Ingress()
 	if in == nil {
 		return nil
@@ -48,7 +48,7 @@ func ingressParts(c *Config, common Config) []part {
 		{"public listeners", with(common, GatewayIngress{
 			Ports: in.Ports, HTTPPort: in.HTTPPort, AllAddresses: in.AllAddresses, Certificates: in.Certificates, LoadBalancers: in.LoadBalancers,
 		}), (*builder).publicListeners},
-		{"public filters", filters, (*builder).ingressFilterResources},
+		{"public filters", filters, (*builder).edgeFilterResources},
 		{"public routes", routes, (*builder).publicRouteResources},
 	}
 	for i := range c.Destinations {
@@ -62,7 +62,7 @@ func ingressParts(c *Config, common Config) []part {
 // backendCluster builds the cluster through which a gateway reaches the only destination of a part.
 func (b *builder) backendCluster() {
 	d := &b.c.Destinations[0]
-	b.add(d.Cluster(), b.entranceCluster(d))
+	b.add(d.Cluster(), b.gatewayAccessCluster(d))
 }
 
 // destination returns the destination of a cluster in a canonical configuration, or nil if no grant allows calling it.
@@ -210,7 +210,7 @@ func (b *builder) publicTLS(certificate string) *corev3.TransportSocket {
 
 // httpsManager returns the connection manager for the connections that use a certificate.
 func (b *builder) httpsManager(p PublicPort, certificate string) *hcmv3.HttpConnectionManager {
-	hcm := b.publicManager(p, PublicRoutes(p.Port), b.ingressFilters()...)
+	hcm := b.publicManager(p, PublicRoutes(p.Port), b.edgeFilters()...)
 	hcm.SchemeHeaderTransformation = &corev3.SchemeHeaderTransformation{ // also sets X-Forwarded-Proto
 		Transformation: &corev3.SchemeHeaderTransformation_SchemeToOverwrite{SchemeToOverwrite: "https"},
 	}
@@ -225,9 +225,9 @@ func (b *builder) httpsManager(p PublicPort, certificate string) *hcmv3.HttpConn
 		Body:   inlineText("the service is unavailable\n"),
 	}})
 	b.reportDeadlines(hcm)
-	hcm.AccessLog = append(hcm.AccessLog, b.ingressDecisionLog())
+	hcm.AccessLog = append(hcm.AccessLog, b.edgeDecisionLog())
 	b.reportShedRequests(hcm)
-	b.countIngress(hcm)
+	b.countEdgeRequests(hcm)
 	b.leaseAtGateway(hcm)
 	return hcm
 }
@@ -237,7 +237,7 @@ func (b *builder) httpsManager(p PublicPort, certificate string) *hcmv3.HttpConn
 func (b *builder) publicManager(p PublicPort, routes string, filters ...*hcmv3.HttpFilter) *hcmv3.HttpConnectionManager {
 	hcm := b.loggedConnectionManager("edge_"+strconv.FormatUint(uint64(p.Port), 10), filters...)
 	hcm.RouteSpecifier = routesByRDS(routes)
-	hcm.AccessLog = b.ingressAccessLog()
+	hcm.AccessLog = b.edgeAccessLog()
 	hcm.RequestHeadersTimeout, hcm.MaxRequestHeadersKb = durationpb.New(publicHeadersTimeout), wrapperspb.UInt32(publicHeadersKiB)
 	hcm.CommonHttpProtocolOptions.MaxHeadersCount = wrapperspb.UInt32(publicHeaders)
 	hcm.Http2ProtocolOptions.MaxConcurrentStreams = wrapperspb.UInt32(publicStreams)
@@ -329,8 +329,8 @@ func (b *builder) plainHTTPRoutes() *routev3.RouteConfiguration {
 	return rc
 }
 
-// entranceCluster returns the cluster with which a gateway calls a destination.
-func (b *builder) entranceCluster(d *Destination) *clusterv3.Cluster {
+// gatewayAccessCluster returns the cluster with which a gateway calls a destination.
+func (b *builder) gatewayAccessCluster(d *Destination) *clusterv3.Cluster {
 	c := b.destinationCluster(d)
 	if !d.Protocol.IsHTTP() {
 		b.carryTunnels(c, d)
@@ -357,9 +357,9 @@ func (b *builder) entranceCluster(d *Destination) *clusterv3.Cluster {
 }
 
 // EntranceServerName returns the SNI with which a gateway must connect to an HTTP port of the given host.
-func EntranceServerName(host string) string { return entranceLabel + host }
+func EntranceServerName(host string) string { return gatewayAccessLabel + host }
 
 // gatewayMarker returns the header that a gateway must add to every request that it forwards.
 func (b *builder) gatewayMarker() *corev3.HeaderValueOption {
-	return setHeader(entranceHeader, b.c.Workload)
+	return setHeader(gatewayAccessHeader, b.c.Workload)
 }

@@ -20,25 +20,25 @@ const (
 // subjectTag is the tag of the DecisionLog that has the value of subjectStateKey.
 const subjectTag = "subject"
 
-// ingressAccessLog returns the access log of a public port. Like every access log, it has no queries, cookies or tokens.
-func (b *builder) ingressAccessLog() []*accesslogv3.AccessLog {
+// edgeAccessLog returns the access log of a public port. Like every access log, it has no queries, cookies or tokens.
+func (b *builder) edgeAccessLog() []*accesslogv3.AccessLog {
 	return b.accessLogWith("http", map[string]string{
 		"client": clientAddress,
 		"route":  "%ROUTE_NAME%",
-		"user":   ingressSubject,
+		"user":   edgeSubject,
 	})
 }
 
-// deniedByIngress matches the requests that the gateway itself denied.
-func deniedByIngress() *accesslogv3.AccessLogFilter {
+// deniedByEdge matches the requests that the gateway itself denied.
+func deniedByEdge() *accesslogv3.AccessLogFilter {
 	return rbacResult(RBACStatPrefix+"enforced_engine_result", "denied")
 }
 
-// ingressDecisionLog returns the log of the gateway's own denials. The callee logs the requests that reach it.
-func (b *builder) ingressDecisionLog() *accesslogv3.AccessLog {
+// edgeDecisionLog returns the log of the gateway's own denials. The callee logs the requests that reach it.
+func (b *builder) edgeDecisionLog() *accesslogv3.AccessLog {
 	log := b.decisionLog(customTag(backendServiceTag, routeMetadata("service")), customTag(backendPortTag, routeMetadata("port")),
 		customTag(subjectTag, "%FILTER_STATE("+subjectStateKey+":PLAIN)%"))
-	log.Filter = deniedByIngress()
+	log.Filter = deniedByEdge()
 	return log
 }
 
@@ -67,16 +67,16 @@ func ReadIngressDenial(common *accesslogdatav3.AccessLogCommon) (IngressDenial, 
 	}, true
 }
 
-// countIngress makes a gateway count the requests for services that their proxies may not have counted, as countCalls
+// countEdgeRequests makes a gateway count the requests for services that their proxies may not have counted, as countCalls
 // does. The route names the service, because Envoy selects no cluster for a request that a filter answers.
-func (b *builder) countIngress(hcm *hcmv3.HttpConnectionManager) {
+func (b *builder) countEdgeRequests(hcm *hcmv3.HttpConnectionManager) {
 	if !b.host.CountsTraffic {
 		return
 	}
 	c := Counted{Side: SideCaller, Peer: routeMetadata("service"), Port: routeMetadata("port"), Sent: "%UPSTREAM_PROTOCOL%"}
 	b.countRequests(hcm, c, anyFilter(
 		responseFlags(), // any flag, including the rate limit's
-		deniedByIngress(),
+		deniedByEdge(),
 		httpStatus(413),
 		grpcStatus(accesslogv3.GrpcStatusFilter_PERMISSION_DENIED, accesslogv3.GrpcStatusFilter_UNAVAILABLE, accesslogv3.GrpcStatusFilter_RESOURCE_EXHAUSTED),
 	), b.celFilter("'service' in xds.route_metadata.filter_metadata['"+IngressMetadata+"']"))

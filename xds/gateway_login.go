@@ -27,6 +27,9 @@ import (
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
+// This file builds the HTTP filters of an edge gateway, which read login cookies, verify tokens and deny cross-site
+// requests.
+
 // ActionCrossSite is the name of the RBAC action with which a gateway denies a request that a page of another origin
 // sent with the user's login.
 const ActionCrossSite = "cross-site"
@@ -34,7 +37,7 @@ const ActionCrossSite = "cross-site"
 // EndedLoginsName is the name of the ECDS resource that reads a gateway's login cookies and lists its ended logins.
 const EndedLoginsName = publicPrefix + "logins"
 
-// The names of a gateway's other HTTP filters. See ingressFilters.
+// The names of a gateway's other HTTP filters. See edgeFilters.
 const (
 	responsesFilter = publicPrefix + "responses"
 	corsFilter      = "envoy.filters.http.cors"
@@ -59,7 +62,7 @@ var (
 	responseScript string
 )
 
-// ingressFilters returns the HTTP filters of a public port, in this order:
+// edgeFilters returns the HTTP filters of a public port, in this order:
 //
 //  1. responsesFilter turns denials into responses for outsiders, and protects the login cookies. It denies all
 //     requests while its resource is missing, so that a gateway that is starting fails its health checks.
@@ -75,7 +78,7 @@ var (
 //
 // Filter 3 and the filters from 6 onward run only if a route enables them. The others are on by default, because each
 // setting in a route makes the route table slower to load. A filter that needs an admitted request belongs at the end.
-func (b *builder) ingressFilters() []*hcmv3.HttpFilter {
+func (b *builder) edgeFilters() []*hcmv3.HttpFilter {
 	filters := []*hcmv3.HttpFilter{b.httpFilter(corsFilter, &corsv3.Cors{})}
 	for _, name := range []string{EndedLoginsName, tokensFilter, ratesFilter, usersFilter, anonymousFilter} {
 		filters = append(filters, b.httpFilterByECDS(name, b.denyAllChain()))
@@ -98,11 +101,11 @@ func (b *builder) admit(r *routev3.Route, service, port string, anonymous bool) 
 	setRouteMetadata(r, "port", port)
 }
 
-// ingressFilterResources builds the ECDS resources of ingressFilters.
-func (b *builder) ingressFilterResources() {
+// edgeFilterResources builds the ECDS resources of edgeFilters.
+func (b *builder) edgeFilterResources() {
 	b.addResource(loginScript(b.c.Workload, "nil"))
 	b.addExtension(responsesFilter, filterChain(b.filterConfig("response", b.responseFilter())))
-	b.addExtension(tokensFilter, filterChain(slices.Insert(b.subjectFilters(), 0, b.filterConfig("jwt", b.ingressJWTFilter()))...))
+	b.addExtension(tokensFilter, filterChain(slices.Insert(b.subjectFilters(), 0, b.filterConfig("jwt", b.edgeJWTFilter()))...))
 	b.addExtension(ratesFilter, b.rateFilters())
 	b.addGatewayLeases()
 
@@ -127,9 +130,9 @@ func (b *builder) hasUser() *predicate {
 	return b.metadataMatch(b.issuerInput(), &typematcherv3.ValueMatcher{MatchPattern: &typematcherv3.ValueMatcher_PresentMatch{PresentMatch: true}})
 }
 
-// ingressJWTFilter returns the filter that identifies the user. It lets invalid tokens pass, because a service with
+// edgeJWTFilter returns the filter that identifies the user. It lets invalid tokens pass, because a service with
 // an anonymous grant may have bearer tokens of its own. The callee verifies each token again.
-func (b *builder) ingressJWTFilter() proto.Message {
+func (b *builder) edgeJWTFilter() proto.Message {
 	filter := &jwtauthnv3.JwtAuthentication{Providers: map[string]*jwtauthnv3.JwtProvider{}}
 	verify := func(header *routev3.HeaderMatcher, providers map[string]*jwtauthnv3.JwtProvider) {
 		var options []*jwtauthnv3.JwtRequirement

@@ -15,6 +15,9 @@ import (
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
+// This file compiles the rules of an edge gateway's sites into route matches, including the matches for other spellings
+// of a path.
+
 const (
 	// maxJoinedExpr limits the length of an expression that joins paths or values, which keeps it well below maxExpression.
 	maxJoinedExpr = 16 << 10
@@ -90,8 +93,8 @@ func (p Path) segments() (segments []string, rest bool) {
 }
 
 // A spelling defines which request paths count as a rule's path. In every spelling, each character also matches its
-// percent-encoding, because the callee decodes it (see authz_path_normalization.lua). Otherwise, /%61dmin would escape the rule for /admin
-// and still be authorized as /admin.
+// percent-encoding, because the callee decodes it (see authz_path_normalization.lua). Otherwise, /%61dmin would escape
+// the rule for /admin and still be authorized as /admin.
 type spelling struct {
 	before, after string // the expressions around each segment
 	wildcard      string // the expression for "*"

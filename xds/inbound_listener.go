@@ -33,7 +33,7 @@ func (b *builder) inboundListener(in *Inbound) *listenerv3.Listener {
 	name := InboundListener(in.Name)
 	l := newListener(name)
 	l.TrafficDirection = corev3.TrafficDirection_INBOUND
-	l.AccessLog = append([]*accesslogv3.AccessLog{b.cutLog()}, b.countRefused(in)...)
+	l.AccessLog = append([]*accesslogv3.AccessLog{b.terminationLog()}, b.countRefused(in)...)
 	l.FilterChains = []*listenerv3.FilterChain{{
 		Name:                          name,
 		TransportSocket:               b.serverTLS(in),

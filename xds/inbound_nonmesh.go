@@ -112,12 +112,12 @@ func (b *builder) selectByMark(l *listenerv3.Listener, in *Inbound) {
 	l.AccessLog = append(l.AccessLog, b.refusedLog(in)...)
 }
 
-// outsideTCPFilters returns the filters that connect a marked TCP client to the application. The proxy connects
+// nonMeshTCPFilters returns the filters that connect a marked TCP client to the application. The proxy connects
 // without waiting for the client's data, because the mark has already authorized the client.
 //
 // The agent learns of the connection from the ConnectionLog, and terminates the connection when the marks no longer
 // allow its address (see ReadMarks). Without such an agent, the maximum connection age applies.
-func (b *builder) outsideTCPFilters(in *Inbound) []*listenerv3.Filter {
+func (b *builder) nonMeshTCPFilters(in *Inbound) []*listenerv3.Filter {
 	logs := []*accesslogv3.AccessLog{b.plaintextLog(connectionOpen()), b.allowedConnectionLog()}
 	return append(b.dialFilters(in), b.networkFilter("envoy.filters.network.tcp_proxy", b.countServedConnections(&tcpproxyv3.TcpProxy{
 		StatPrefix:                      "in_" + in.Name,
@@ -166,7 +166,7 @@ func (b *builder) plaintextChain(in *Inbound) *listenerv3.FilterChain {
 	}
 	w := b.c.Workload
 	if !in.Protocol.IsHTTP() && b.marksPeers() {
-		chain.Filters = b.outsideTCPFilters(in)
+		chain.Filters = b.nonMeshTCPFilters(in)
 		return chain
 	}
 	if !in.Protocol.IsHTTP() {
@@ -213,14 +213,14 @@ func (b *builder) exceptions(in *Inbound) proto.Message {
 // instance sends its calls through its own proxy, so a plaintext request from its address must have bypassed
 // that proxy.
 func (b *builder) exceptionMatcher(in *Inbound) *onMatch {
-	form := b.action(ActionForm, rbacv3.RBAC_DENY)
+	denyMalformed := b.action(ActionForm, rbacv3.RBAC_DENY)
 	unlisted := []*predicate{b.matches(b.headerInput("upgrade"), fullMatch(".+"))}
 	for _, u := range in.Upgrades {
 		unlisted = append(unlisted, not(b.matches(b.headerInput("upgrade"), ignoringCase(equals(u)))))
 	}
 	fields := []*fieldMatch{
-		{Predicate: b.malformed(in.EncodedSlashes), OnMatch: form},
-		{Predicate: allOf(unlisted...), OnMatch: form},
+		{Predicate: b.malformed(in.EncodedSlashes), OnMatch: denyMalformed},
+		{Predicate: allOf(unlisted...), OnMatch: denyMalformed},
 	}
 	for _, r := range in.Refusals {
 		if r.Block == "" {

@@ -24,7 +24,7 @@ func (b *builder) inboundRoutes(in *Inbound) *routev3.RouteConfiguration {
 	return ignorePort(&routev3.RouteConfiguration{
 		Name:                    InboundListener(in.Name),
 		ResponseHeadersToRemove: b.proxyOnlyHeaders(),
-		RequestHeadersToRemove:  append(overrideHeaders(), externalAddress, protocolHeader, logintoken.Header, entranceHeader),
+		RequestHeadersToRemove:  append(overrideHeaders(), externalAddress, protocolHeader, logintoken.Header, gatewayAccessHeader),
 		VirtualHosts:            b.virtualHosts(in),
 	})
 }
@@ -60,7 +60,7 @@ func (b *builder) virtualHosts(in *Inbound) []*routev3.VirtualHost {
 	if b.acceptsAnyHost(in) {
 		return []*routev3.VirtualHost{known}
 	}
-	hosts := sortedSet(slices.Concat(in.Hosts, in.KubernetesHosts, in.ListedHosts, in.entranceHosts()))
+	hosts := sortedSet(slices.Concat(in.Hosts, in.KubernetesHosts, in.ListedHosts, in.gatewayHosts()))
 	known.Domains = hostDomains(slices.DeleteFunc(hosts, func(h string) bool { return h == names.AnyAddress })...)
 	others := &routev3.VirtualHost{Name: in.Name + "/address", Domains: []string{"*"}}
 	switch {
@@ -122,8 +122,8 @@ func (b *builder) setDefaultHost(hcm *hcmv3.HttpConnectionManager, in *Inbound) 
 	hcm.HttpProtocolOptions.DefaultHostForHttp_10 = host
 }
 
-// entranceHosts returns the hosts of all gateways of the port.
-func (in *Inbound) entranceHosts() []string {
+// gatewayHosts returns the hosts of all gateways of the port.
+func (in *Inbound) gatewayHosts() []string {
 	var hosts []string
 	for _, e := range in.Entrances {
 		hosts = slices.Concat(hosts, e.Hosts, e.IdleHosts)

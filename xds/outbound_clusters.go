@@ -23,6 +23,9 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
+// This file builds the clusters for mesh destinations and for the trace collector, and marks clusters for on-demand
+// loading.
+
 // plannedCluster describes a cluster that leads to a mesh destination.
 type plannedCluster struct {
 	name      string

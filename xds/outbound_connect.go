@@ -32,7 +32,7 @@ const (
 
 // forwardTunnels adds the route to the tunnel listener to the given virtual hosts, and returns them.
 func (b *builder) forwardTunnels(hosts []*routev3.VirtualHost) []*routev3.VirtualHost {
-	if !b.hasSorter() {
+	if !b.hasClassifier() {
 		return hosts
 	}
 	for _, host := range hosts {
@@ -61,7 +61,7 @@ func (b *builder) addTunnelListener() {
 	const host = "request.host.lowerAscii().split(':')[0]"
 	address := b.computed(tunnelAddressKey, "request.host.startsWith('[')?request.host.split(']')[0].substring(1):"+host)
 	address.FactoryKey = "envoy.network.ip" // leaves the key unset for a name
-	hcm := b.outboundManager(sortStatPrefix, tunnelsName,
+	hcm := b.outboundManager(classifierStatPrefix, tunnelsName,
 		b.httpFilter("zt.authority", &httpsetstatev3.Config{ClearRouteCache: true, OnRequestHeaders: []*setstatev3.FilterStateValue{
 			address, shared(b.computed(dialedNameKey, plainName(host))),
 		}}),
@@ -72,7 +72,7 @@ func (b *builder) addTunnelListener() {
 	hcm.DelayedCloseTimeout = durationpb.New(0) // the listener on EgressPort delays the end of the tunnel already
 	hcm.UpgradeConfigs = []*hcmv3.HttpConnectionManager_UpgradeConfig{{UpgradeType: "CONNECT"}}
 	hcm.LocalReplyConfig.Mappers = append(b.explainTunnelDenials(), hcm.LocalReplyConfig.Mappers...)
-	b.logSortedRequests(hcm)
+	b.logClassifiedRequests(hcm)
 	b.addListener(makeInternal(b.callsListener(tunnelsName, hcm)), 0, true)
 
 	c := b.internalCluster(tunnelsName, tunnelsName)
@@ -82,7 +82,7 @@ func (b *builder) addTunnelListener() {
 
 // explainTunnelDenials returns the response mappers that tell a client why its tunnel was denied.
 func (b *builder) explainTunnelDenials() (out []*hcmv3.ResponseMapper) {
-	service := stateFormat(sortedServiceKey)
+	service := stateFormat(classifiedServiceKey)
 	for _, d := range []struct{ verdict, reason, text string }{
 		{VerdictNotInspectable, VerdictNotInspectable, "the proxy cannot inspect a tunnel to %REQ(:AUTHORITY)%, and the service " + service +
 			" allows this workload only requests that the proxy can inspect; use an http:// URL, to which the proxy adds TLS, " +
@@ -93,7 +93,7 @@ func (b *builder) explainTunnelDenials() (out []*hcmv3.ResponseMapper) {
 		{VerdictBlock, "%RESPONSE_CODE_DETAILS%", "a Block denies the calls to " + service + "; the header " + ReasonHeader + " names the Block"},
 	} {
 		out = append(out, &hcmv3.ResponseMapper{
-			Filter:             b.celFilter(stateIs(sortedVerdictKey, d.verdict)),
+			Filter:             b.celFilter(stateIs(classifiedVerdictKey, d.verdict)),
 			HeadersToAdd:       []*corev3.HeaderValueOption{setHeader(ReasonHeader, d.reason), decisionID()},
 			BodyFormatOverride: filterStateValue("", d.text+"\n").GetFormatString(),
 		})
@@ -122,7 +122,7 @@ func (b *builder) tunnelRoutes() *routev3.RouteConfiguration {
 			inRange.Ranges = append(inRange.Ranges, &xcorev3.CidrRange{AddressPrefix: p.Addr().String(), PrefixLen: wrapperspb.UInt32(uint32(max(p.Bits(), 0)))})
 		}
 		for _, r.port = range r.ports() {
-			routes = append(routes, b.tunnelRoute(r.sortRule, r.selection(b.c, r.port), &typematcherv3.FilterStateMatcher{
+			routes = append(routes, b.tunnelRoute(r.classifierRule, r.selection(b.c, r.port), &typematcherv3.FilterStateMatcher{
 				Key: tunnelAddressKey, Matcher: &typematcherv3.FilterStateMatcher_AddressMatch{AddressMatch: inRange},
 			}))
 		}
@@ -132,7 +132,7 @@ func (b *builder) tunnelRoutes() *routev3.RouteConfiguration {
 }
 
 // tunnelRoute returns the route for the tunnels to the port of a rule whose destination matches.
-func (b *builder) tunnelRoute(r sortRule, s selection, destination *typematcherv3.FilterStateMatcher) *routev3.Route {
+func (b *builder) tunnelRoute(r classifierRule, s selection, destination *typematcherv3.FilterStateMatcher) *routev3.Route {
 	// A tunnel to a port without TLS may carry plain requests, which the proxy can inspect.
 	plain := s.verdict == VerdictNotInspectable && (r.Plaintext || !r.hasPort(r.port))
 	var route *routev3.Route
@@ -140,10 +140,10 @@ func (b *builder) tunnelRoute(r sortRule, s selection, destination *typematcherv
 	case s.verdict == VerdictGrant || plain:
 		route = b.openTunnel(r, s)
 	case s.verdict == VerdictNoGrant:
-		route = b.ungrantedTunnel(filterStateValue(sortedVerdictKey, s.verdict), filterStateValue(sortedServiceKey, s.service))
+		route = b.ungrantedTunnel(filterStateValue(classifiedVerdictKey, s.verdict), filterStateValue(classifiedServiceKey, s.service))
 	default:
 		route = tunnel(r.namingCluster())
-		route.TypedPerFilterConfig = b.routeState(filterStateValue(sortedVerdictKey, s.verdict), filterStateValue(sortedServiceKey, s.service))
+		route.TypedPerFilterConfig = b.routeState(filterStateValue(classifiedVerdictKey, s.verdict), filterStateValue(classifiedServiceKey, s.service))
 		b.setTunnelPolicy(route, s.action, rbacv3.RBAC_DENY)
 	}
 	route.Match.Headers, route.Match.FilterState = []*routev3.HeaderMatcher{authorityPort(r.port)}, []*typematcherv3.FilterStateMatcher{destination}
@@ -152,7 +152,7 @@ func (b *builder) tunnelRoute(r sortRule, s selection, destination *typematcherv
 
 // namingCluster returns the cluster of a route that denies every tunnel. The cluster receives no connection, but it
 // names the service in the traffic counts.
-func (r sortRule) namingCluster() string {
+func (r classifierRule) namingCluster() string {
 	switch {
 	case r.forwardsConnections():
 		return r.connectionCluster(r.host, r.Port)
@@ -164,8 +164,8 @@ func (r sortRule) namingCluster() string {
 	return string(inspectNothing) // the service has no cluster
 }
 
-// openTunnel returns a route that opens a tunnel to the sorter's second stage.
-func (b *builder) openTunnel(r sortRule, s selection) *routev3.Route {
+// openTunnel returns a route that opens a tunnel to the classifier's second stage.
+func (b *builder) openTunnel(r classifierRule, s selection) *routev3.Route {
 	local := "0.0.0.0:" + portText(r.port) // only the port has a meaning
 	if s.kind == kindAddress {
 		local = "%REQ(:AUTHORITY)%"

@@ -19,6 +19,9 @@ import (
 	"github.com/ztmesh/ztmesh/identity/names"
 )
 
+// This file builds the listeners for intercepted calls on a host, and the metadata that passes interception settings to
+// the agent.
+
 // hostsText returns the names of all services with their virtual addresses, in the format of /etc/hosts.
 func (c *Config) hostsText() string {
 	var out strings.Builder
@@ -74,19 +77,19 @@ func (b *builder) interceptedCalls() {
 		}
 	}
 	passes := b.c.Interception.Mode == InterceptAll && !b.c.Interception.RefuseOthers
-	if !b.host.Pod && (passes || b.hasIntake()) { // podResources adds the cluster for a pod
+	if !b.host.Pod && (passes || b.hasFirstStage()) { // podResources adds the cluster for a pod
 		b.add(passCluster, newPassCluster(passCluster))
 	}
-	if !passes && !b.sortsEgress() {
+	if !passes && !b.classifiesEgress() {
 		return
 	}
 	l := b.originalListener(otherListener, &tcpproxyv3.TcpProxy{
 		ClusterSpecifier: &tcpproxyv3.TcpProxy_Cluster{Cluster: passCluster},
 		IdleTimeout:      durationpb.New(0),
 	})
-	if b.hasIntake() {
+	if b.hasFirstStage() {
 		l.FilterChains = nil
-		b.addIntake(l)
+		b.addFirstStage(l)
 	}
 	b.addListener(l, b.freePort(otherPort), true)
 }
@@ -247,7 +250,7 @@ func (b *builder) openHostsMetadata(m *corev3.Metadata, length int) []byte {
 
 // These metadata keys pass the settings for traffic that leaves the mesh to agents with Features.SortsEgress.
 const (
-	interceptExternal = "external" // present only if the proxy sorts egress
+	interceptExternal = "external" // present only if the proxy classifies egress
 	interceptUDP      = "udp"      // present only if other UDP traffic is refused
 
 	externalHosts     = "hosts"
@@ -279,7 +282,7 @@ func (b *builder) addExternalMetadata(fields map[string]*structpb.Value) {
 	if i := &b.c.Interception; b.host.SortsEgress && i.RefuseUDP {
 		fields[interceptUDP] = words(i.UDPDestinations)
 	}
-	if !b.sortsEgress() {
+	if !b.classifiesEgress() {
 		return
 	}
 	services := &structpb.ListValue{}

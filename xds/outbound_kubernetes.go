@@ -14,6 +14,9 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
+// This file builds the catch-all listeners of a pod, and the listeners and routes for Kubernetes Services. See
+// PodOutboundPort for the design.
+
 // intercepted returns the Services whose calls the proxy intercepts.
 func (b *builder) intercepted() Kubernetes {
 	if !b.host.Pod || b.c.Interception.Mode == InterceptOff {
@@ -106,8 +109,8 @@ func (b *builder) otherCalls(k Kubernetes) *listenerv3.Filter {
 func (b *builder) otherTargets(k Kubernetes, denied string, choose func(format string) *setstatev3.FilterStateValue) []*setstatev3.FilterStateValue {
 	const dialedIP, perExpression = "zt.dialed_ip", 500
 	others := passCluster
-	if b.sortsEgress() {
-		others = intakeName
+	if b.classifiesEgress() {
+		others = firstStageName
 	} else if b.c.Interception.RefuseOthers {
 		others = noCluster
 	}
@@ -130,7 +133,7 @@ func (b *builder) otherTargets(k Kubernetes, denied string, choose func(format s
 		instead(noCluster, withPort, k.TCP...)
 	}
 	own := []string{fmt.Sprint("127.0.0.1:", PodOutboundPort)}
-	if b.hasIntake() {
+	if b.hasFirstStage() {
 		own = append(own, fmt.Sprint("[::1]:", PodOutboundPort))
 	}
 	instead(noCluster, true, own...) // otherwise a direct connection to this listener would loop

@@ -150,7 +150,7 @@ func (b *builder) outboundResources() {
 	if b.routesDialed() {
 		b.dialedResources()
 	}
-	b.sorterResources()
+	b.classifierResources()
 	if b.catalogs.destinations == nil { // see addCatalogClusters
 		for _, p := range b.destinationClusters() {
 			b.addSharedCluster(p.name, p.to, func(b *builder) { b.add(p.name, b.plannedCluster(p)) })
@@ -189,24 +189,24 @@ func (b *builder) freePort(first uint32) uint32 {
 	return first
 }
 
-// sorterResources builds the sorter, apart from the filter chains that deliver intercepted connections to it.
-func (b *builder) sorterResources() {
-	if !b.hasSorter() {
+// classifierResources builds the classifier, apart from the filter chains that deliver intercepted connections to it.
+func (b *builder) classifierResources() {
+	if !b.hasClassifier() {
 		return
 	}
 	inspections := []inspection{inspectNothing, inspectTLS, inspectWeb}
-	if b.hasIntake() {
+	if b.hasFirstStage() {
 		inspections = append(inspections, inspectBriefly)
-		b.addExtension(intakeName, &networkstatev3.Config{OnNewConnection: b.intakeValues()})
-		b.sortedRequestResources()
+		b.addExtension(firstStageName, &networkstatev3.Config{OnNewConnection: b.firstStageValues()})
+		b.classifierRequestResources()
 	}
 	for _, i := range inspections {
 		b.addSharedListener(string(i), func(b *builder) {
-			b.addListener(b.sorterListener(i), 0, true)
+			b.addListener(b.classifierListener(i), 0, true)
 			b.add(string(i), b.internalCluster(string(i), string(i)))
 		})
 	}
-	b.add(sortLoopCluster, b.sortLoop())
+	b.add(classifierLoopCluster, b.classifierLoop())
 	b.addExtension(verdictName, &networkstatev3.Config{OnNewConnection: b.verdictValues()})
 	b.tunnelResources()
 }

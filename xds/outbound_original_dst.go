@@ -28,9 +28,9 @@ import (
 //	out/targets  virtual addresses or ClusterIPs, and the default; changes with the spec
 //	out/peers    instance addresses; changes with the instances
 //
-// A target that starts with httpTarget selects the HTTP filter chain, whose routes have a virtual host for each
-// such target. The target intakeName selects the sorter (see egress_classifier.go). Any other target is a cluster, to which the
-// TCP filter chain forwards the connection.
+// A target that starts with httpTarget selects the HTTP filter chain, whose routes have a virtual host for each such
+// target. The target firstStageName selects the classifier (see egress_classifier.go). Any other target is a cluster,
+// to which the TCP filter chain forwards the connection.
 //
 // The filters, the routes and the clusters are separate resources, so the listener never changes, and no
 // update drains its connections.
@@ -83,8 +83,8 @@ func (b *builder) dialedListener(name string, proxy *tcpproxyv3.TcpProxy) *liste
 	if b.listsClusterIPs() {
 		chains[clusterIPTarget] = b.addClusterIPChain(l)
 	}
-	if b.hasIntake() {
-		chains[intakeName] = b.addIntake(l)
+	if b.hasFirstStage() {
+		chains[firstStageName] = b.addFirstStage(l)
 	}
 	l.FilterChainMatcher = asMatcher(b.byPrefix(b.filterStateInput(targetKey), chains, b.useChain(name)))
 	return l

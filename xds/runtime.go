@@ -7,6 +7,8 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 )
 
+// This file builds the runtime layer (RTDS), which closes gates and sets sampling rates without changing a listener.
+
 // Gates is like Runtime, but uses the default sample percentage for the decision log.
 func Gates(closed []string) *Resource { return Runtime(closed, 0) }
 

@@ -119,7 +119,7 @@ func (b *builder) failedConnection() *accesslogv3.AccessLogFilter {
 func (b *builder) loggedConnectionManager(statPrefix string, filters ...*hcmv3.HttpFilter) *hcmv3.HttpConnectionManager {
 	hcm := b.connectionManager(statPrefix, filters...)
 	hcm.AccessLog = append(b.accessLog("http"), b.decisionLog())
-	if statPrefix != plainStatPrefix && statPrefix != sortStatPrefix {
+	if statPrefix != plainStatPrefix && statPrefix != classifierStatPrefix {
 		b.trace(hcm, strings.HasPrefix(statPrefix, "in_"))
 	}
 	return hcm

@@ -170,21 +170,21 @@ const (
 	//   - The peer closed the connection.
 	CutByAgent = "ztmesh_caller_not_admitted"
 
-	cutBuffer = 16 << 10 // maximum unsent bytes; further entries are dropped
-	cutFlush  = 100 * time.Millisecond
+	terminationBuffer = 16 << 10 // maximum unsent bytes; further entries are dropped
+	terminationFlush  = 100 * time.Millisecond
 )
 
-// cutLog returns an access log that reports terminated connections to the control plane. It logs one entry
+// terminationLog returns an access log that reports terminated connections to the control plane. It logs one entry
 // whenever a gate or a TCP port's policy terminates a connection. It omits all other connections, including
 // those closed by the closeUnused filter.
-func (b *builder) cutLog() *accesslogv3.AccessLog {
+func (b *builder) terminationLog() *accesslogv3.AccessLog {
 	cut := `connection.termination_details.startsWith("` + CutDetailsPrefix + `")` +
 		` && connection.termination_details != "` + CutDetailsPrefix + unusedPolicy + `]"`
 	return b.grpcLog(b.celFilter(cut), &grpclogv3.CommonGrpcAccessLogConfig{
 		LogName:             CutLog,
 		GrpcService:         grpcService(XDSCluster),
-		BufferFlushInterval: durationpb.New(cutFlush),
-		BufferSizeBytes:     wrapperspb.UInt32(cutBuffer),
+		BufferFlushInterval: durationpb.New(terminationFlush),
+		BufferSizeBytes:     wrapperspb.UInt32(terminationBuffer),
 	})
 }
 

@@ -107,7 +107,7 @@ const viaUpstream = "via_upstream"
 
 // allowedConnectionLog returns the access log that reports a sample of allowed TCP connections to the control
 // plane. Connections are logged when they open and then periodically, because some stay open for weeks. For
-// denied connections, see cutLog.
+// denied connections, see terminationLog.
 func (b *builder) allowedConnectionLog() *accesslogv3.AccessLog {
 	return b.grpcLog(allFilters(connectionOpen(), sampled()), &grpclogv3.CommonGrpcAccessLogConfig{
 		LogName:             DecisionLog,

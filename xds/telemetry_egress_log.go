@@ -28,15 +28,15 @@ import (
 // answers and sends the servers a summary of limited size. A proxy without such an agent reports to the servers.
 const EgressLog = "ztmesh.egress"
 
-// These filter state keys describe a sorted connection or request to the EgressLog. Their values are strings (see
+// These filter state keys describe a classified connection or request to the EgressLog. Their values are strings (see
 // filterStateValue). Only the verdict is required.
 const (
-	sortedVerdictKey  = "zt.egress.verdict"  // one of the Verdict constants
-	sortedServiceKey  = "zt.egress.service"  // the external service, as namespace/name
-	sortedHostKey     = "zt.egress.host"     // the name, optionally with a port; default: the SNI or the Host header
-	sortedAddressKey  = "zt.egress.address"  // the dialed address, optionally with a port; default: the local address
-	sortedPortKey     = "zt.egress.port"     // the dialed port; default: the port of the address, or else of the name
-	sortedProtocolKey = "zt.egress.protocol" // DialedTLS, DialedHTTP or DialedTCP; default: derived from the entry
+	classifiedVerdictKey  = "zt.egress.verdict"  // one of the Verdict constants
+	classifiedServiceKey  = "zt.egress.service"  // the external service, as namespace/name
+	classifiedHostKey     = "zt.egress.host"     // the name, optionally with a port; default: the SNI or the Host header
+	classifiedAddressKey  = "zt.egress.address"  // the dialed address, optionally with a port; default: the local address
+	classifiedPortKey     = "zt.egress.port"     // the dialed port; default: the port of the address, or else of the name
+	classifiedProtocolKey = "zt.egress.protocol" // DialedTLS, DialedHTTP or DialedTCP; default: derived from the entry
 )
 
 // The verdicts about calls that leave the mesh. They do not name a Grant or Block, so that listeners do not depend on
@@ -70,9 +70,9 @@ const (
 	sniTag      = "sni"
 )
 
-// logSortedConnections makes a TCP proxy report the connections with VerdictGrant or VerdictPassed when they start
+// logClassifiedConnections makes a TCP proxy report the connections with VerdictGrant or VerdictPassed when they start
 // and then once a minute. Call it after the proxy's other logs are set up.
-func (b *builder) logSortedConnections(proxy *tcpproxyv3.TcpProxy) {
+func (b *builder) logClassifiedConnections(proxy *tcpproxyv3.TcpProxy) {
 	if proxy.AccessLogOptions == nil {
 		proxy.AccessLogOptions = openConnectionOptions()
 	}
@@ -89,19 +89,19 @@ func (b *builder) deniedConnectionsLog() *accesslogv3.AccessLog {
 	return b.egressLog(b.hasVerdict(false))
 }
 
-// logSortedRequests makes a connection manager report the requests that have a verdict. Denied requests stay in the
+// logClassifiedRequests makes a connection manager report the requests that have a verdict. Denied requests stay in the
 // decision log, because they have a decision ID.
-func (b *builder) logSortedRequests(hcm *hcmv3.HttpConnectionManager) {
+func (b *builder) logClassifiedRequests(hcm *hcmv3.HttpConnectionManager) {
 	plain := b.decisionLog()
 	hcm.AccessLog = append(slices.DeleteFunc(hcm.AccessLog, func(l *accesslogv3.AccessLog) bool { return proto.Equal(l, plain) }),
-		b.decisionLog(sortedTags()...),
+		b.decisionLog(classifiedTags()...),
 		b.egressLog(b.hasVerdict(true), customTag(authorityTag, "%REQ(:AUTHORITY)%"), customTag(methodTag, "%REQ(:METHOD)%")))
 }
 
 // hasVerdict matches the entries with a verdict that forwards the call, or those with a verdict that denies it.
 func (b *builder) hasVerdict(forwarded bool) *accesslogv3.AccessLogFilter {
 	return b.celFilter(fmt.Sprintf(`'%[1]s' in filter_state && (filter_state['%[1]s'] in [b'%s', b'%s']) == %t`,
-		sortedVerdictKey, VerdictGrant, VerdictPassed, forwarded))
+		classifiedVerdictKey, VerdictGrant, VerdictPassed, forwarded))
 }
 
 func (b *builder) egressLog(filter *accesslogv3.AccessLogFilter, tags ...*tracingv3.CustomTag) *accesslogv3.AccessLog {
@@ -114,7 +114,7 @@ func (b *builder) egressLog(filter *accesslogv3.AccessLogFilter, tags ...*tracin
 		GrpcService:         grpcService(cluster),
 		BufferFlushInterval: durationpb.New(flush),
 		BufferSizeBytes:     wrapperspb.UInt32(decisionBuffer),
-		CustomTags:          append(sortedTags(), tags...),
+		CustomTags:          append(classifiedTags(), tags...),
 	})
 }
 
@@ -123,11 +123,11 @@ func (b *builder) agentCollectsEgress() bool {
 	return b.host.SortsEgress && b.host.Secrets == FromAgent
 }
 
-func sortedTags() []*tracingv3.CustomTag {
+func classifiedTags() []*tracingv3.CustomTag {
 	state := func(tag, key string) *tracingv3.CustomTag { return customTag(tag, "%FILTER_STATE("+key+":PLAIN)%") }
 	return []*tracingv3.CustomTag{
-		state(verdictTag, sortedVerdictKey), state(serviceTag, sortedServiceKey), state(hostTag, sortedHostKey),
-		state(addressTag, sortedAddressKey), state(dialedTag, sortedPortKey), state(protocolTag, sortedProtocolKey),
+		state(verdictTag, classifiedVerdictKey), state(serviceTag, classifiedServiceKey), state(hostTag, classifiedHostKey),
+		state(addressTag, classifiedAddressKey), state(dialedTag, classifiedPortKey), state(protocolTag, classifiedProtocolKey),
 		customTag(sniTag, "%REQUESTED_SERVER_NAME%"),
 	}
 }
@@ -237,9 +237,9 @@ func (o Outgoing) Entry(count uint32) *accesslogdatav3.TCPAccessLogEntry {
 
 // These constants limit the entries of each class in an OutgoingCounts.
 const (
-	maxNamedOutgoing   = 256
-	maxUnnamedOutgoing = 64
-	maxOutgoingPerHost = 32 // one entry for each port and method
+	maxNamedEgress   = 256
+	maxUnnamedEgress = 64
+	maxEgressPerHost = 32 // one entry for each port and method
 )
 
 // OutgoingCounts counts a bounded number of distinct calls that leave the mesh. Each verdict has separate limits for
@@ -249,11 +249,11 @@ const (
 // The zero value is ready to use. An OutgoingCounts is not safe for concurrent use.
 type OutgoingCounts struct {
 	counts map[Outgoing]uint32
-	used   map[outgoingClass]int
+	used   map[egressClass]int
 }
 
-// outgoingClass identifies the entries that share a limit. The limit applies to one server if host or address is set.
-type outgoingClass struct {
+// egressClass identifies the entries that share a limit. The limit applies to one server if host or address is set.
+type egressClass struct {
 	verdict                string
 	named, udp, onlyReport bool
 	host                   string
@@ -263,15 +263,15 @@ type outgoingClass struct {
 // Add counts calls. It returns false if they need a new entry and their class is full.
 func (c *OutgoingCounts) Add(o Outgoing, count uint32) bool {
 	if c.counts == nil {
-		c.counts, c.used = map[Outgoing]uint32{}, map[outgoingClass]int{}
+		c.counts, c.used = map[Outgoing]uint32{}, map[egressClass]int{}
 	}
 	if _, known := c.counts[o]; !known {
-		class := outgoingClass{verdict: o.Verdict, named: o.Host != "", udp: o.Protocol == DialedUDP, onlyReport: o.StillOpen}
-		server, limit := class, maxNamedOutgoing
+		class := egressClass{verdict: o.Verdict, named: o.Host != "", udp: o.Protocol == DialedUDP, onlyReport: o.StillOpen}
+		server, limit := class, maxNamedEgress
 		if server.host = o.Host; !class.named {
-			server.address, limit = o.Address, maxUnnamedOutgoing
+			server.address, limit = o.Address, maxUnnamedEgress
 		}
-		if c.used[class] >= limit || c.used[server] >= maxOutgoingPerHost {
+		if c.used[class] >= limit || c.used[server] >= maxEgressPerHost {
 			return false
 		}
 		if c.used[class]++; server != class {

@@ -21,8 +21,8 @@ const maxPath = 64 << 10
 // applications would read it. ok is false if the request must be denied because an application could
 // interpret the path differently than the rules do.
 //
-// readPath mirrors authz_path_normalization.lua in package xds. Envoy itself rejects fragments and, over HTTP/1.1, bytes that are not
-// visible ASCII.
+// readPath mirrors authz_path_normalization.lua in package xds. Envoy itself rejects fragments and, over HTTP/1.1,
+// bytes that are not visible ASCII.
 //
 //	/%7Ebob/caf%c3%a9/{x}  → /~bob/caf%C3%A9/%7Bx%7D
 //	/a%2fb                 → /a%2Fb, decoded /a/b

@@ -46,19 +46,19 @@ func acceptDialedAddresses(t *testing.T, r *xds.Resources) {
 	}
 }
 
-// sorter is a proxy that sorts the calls of shop/web.
-type sorter struct {
+// classifier is a proxy that classifies the calls of shop/web.
+type classifier struct {
 	*proxy
 	counts *counts
 }
 
-// newSorter starts a proxy for the given services. The servers map has the address of each cluster's server.
-func newSorter(t *testing.T, conf *xds.Config, pod bool, servers map[string]netip.AddrPort) *sorter {
+// newClassifier starts a proxy for the given services. The servers map has the address of each cluster's server.
+func newClassifier(t *testing.T, conf *xds.Config, pod bool, servers map[string]netip.AddrPort) *classifier {
 	t.Helper()
 	p := newPKI(t)
 	c := newControl(t, p)
-	c.sorts, c.transparent, c.pod = true, true, pod
-	s := &sorter{counts: c.countTraffic()}
+	c.classifies, c.transparent, c.pod = true, true, pod
+	s := &classifier{counts: c.countTraffic()}
 	built, err := xds.Build(conf, xds.Instance{ID: "i", Address: "192.0.2.1", Egress: "127.0.0.1", Secrets: xds.FromAgent})
 	check(t, err)
 	for name := range (*built)[xds.ClusterType] { // Envoy requests only the endpoints that it needs
@@ -73,13 +73,13 @@ func newSorter(t *testing.T, conf *xds.Config, pod bool, servers map[string]neti
 }
 
 // update applies the proxy's changed configuration.
-func (s *sorter) update() {
+func (s *classifier) update() {
 	s.t.Helper()
 	s.apply(s.build(s.conf).All()...)
 }
 
 // resolve tells the proxy the names of addresses, given as pairs of an address with a port and a name.
-func (s *sorter) resolve(pairs ...string) {
+func (s *classifier) resolve(pairs ...string) {
 	s.t.Helper()
 	var list []xds.DialedName
 	for i := 0; i < len(pairs); i += 2 {
@@ -88,7 +88,7 @@ func (s *sorter) resolve(pairs ...string) {
 	s.apply(xds.DialedNames(list))
 }
 
-func (s *sorter) connect(port uint32) net.Conn {
+func (s *classifier) connect(port uint32) net.Conn {
 	s.t.Helper()
 	conn, err := net.Dial("tcp", s.address(port))
 	check(s.t, err)
@@ -98,7 +98,7 @@ func (s *sorter) connect(port uint32) net.Conn {
 }
 
 // intercepted opens a connection that appears to have been redirected from an address.
-func (s *sorter) intercepted(dialed string) net.Conn {
+func (s *classifier) intercepted(dialed string) net.Conn {
 	s.t.Helper()
 	to := netip.MustParseAddrPort(dialed)
 	port := uint32(xds.InterceptionPorts()[1])
@@ -122,7 +122,7 @@ type bufferedConn struct {
 func (c bufferedConn) Read(p []byte) (int, error) { return c.r.Read(p) }
 
 // tunnel sends a CONNECT request. It returns the tunnel, or else the denial.
-func (s *sorter) tunnel(authority string) (net.Conn, answer) {
+func (s *classifier) tunnel(authority string) (net.Conn, answer) {
 	s.t.Helper()
 	conn := s.connect(xds.EgressPort)
 	fmt.Fprintf(conn, "CONNECT %s HTTP/1.1\r\nHost: %[1]s\r\n\r\n", authority)
@@ -138,13 +138,13 @@ func (s *sorter) tunnel(authority string) (net.Conn, answer) {
 }
 
 // eventually repeats a call until it has the wanted outcome, because Envoy's workers apply an update after its ACK.
-func (s *sorter) eventually(what, want string, call func() string) {
+func (s *classifier) eventually(what, want string, call func() string) {
 	s.t.Helper()
 	poll.Wait(s.t, patience, what, poll.Equal(want, call))
 }
 
 // awaitRecord waits until the proxy has reported a call such as "passed  a.example:443 tls".
-func (s *sorter) awaitRecord(want string, repeat ...func()) {
+func (s *classifier) awaitRecord(want string, repeat ...func()) {
 	s.t.Helper()
 	called := time.Now()
 	s.eventually("the egress log", want, func() string {
@@ -183,7 +183,7 @@ func (s *sorter) awaitRecord(want string, repeat ...func()) {
 }
 
 // awaitOpenCall waits until the proxy has reported that a client's connection belongs to a service.
-func (s *sorter) awaitOpenCall(conn net.Conn, service string) {
+func (s *classifier) awaitOpenCall(conn net.Conn, service string) {
 	s.t.Helper()
 	s.eventually("the open call", service, func() string {
 		s.c.mu.Lock()

@@ -31,9 +31,9 @@ const (
 	sslRequest    = "\x00\x00\x00\x08\x04\xd2\x16\x2f" // the start of a PostgreSQL connection
 )
 
-// sortedServices returns a configuration with every kind of external service, and the servers behind its clusters. The
+// classifiedServices returns a configuration with every kind of external service, and the servers behind its clusters. The
 // connections of a service reach a server that responds with the service's name.
-func sortedServices(t *testing.T) (*xds.Config, map[string]netip.AddrPort) {
+func classifiedServices(t *testing.T) (*xds.Config, map[string]netip.AddrPort) {
 	t.Helper()
 	conf := xdstest.WebConfig()
 	conf.Destinations, conf.TCPCalls, conf.ByAddress = nil, nil, true
@@ -67,9 +67,9 @@ func sortedServices(t *testing.T) (*xds.Config, map[string]netip.AddrPort) {
 // TestSortRefusing checks intercepted calls and tunnels of a workload that refuses other destinations.
 func TestSortRefusing(t *testing.T) {
 	t.Parallel()
-	conf, servers := sortedServices(t)
+	conf, servers := classifiedServices(t)
 	addRequestServices(t, conf, servers)
-	s := newSorter(t, conf, false, servers)
+	s := newClassifier(t, conf, false, servers)
 	s.resolve("192.0.2.5:5432", "db.example", "[2001:db8::5]:5432", "db.example", "192.0.2.6:3306", "mysql.example",
 		"192.0.2.7:443", "files.example", "192.0.2.8:80", "pay.example")
 	s.eventually("the dialed names", "mysql", func() string { return reached(s.intercepted("192.0.2.6:3306")) })
@@ -163,7 +163,7 @@ func TestSortRefusing(t *testing.T) {
 	checkSharedHost(t, s)
 	checkTunnels(t, s)
 	checkDownloads(t, s)
-	checkSortedUpdates(t, s)
+	checkClassifierUpdates(t, s)
 }
 
 // addRequestServices adds a gRPC service, and three HTTP services that share a host. The latter respond with their port.
@@ -181,7 +181,7 @@ func addRequestServices(t *testing.T, conf *xds.Config, servers map[string]netip
 }
 
 // checkSharedHost checks that a listed port selects its own service, whatever port the Host has.
-func checkSharedHost(t *testing.T, s *sorter) {
+func checkSharedHost(t *testing.T, s *classifier) {
 	t.Helper()
 	for _, address := range []string{"192.0.2.99", nobodyAddress} {
 		for _, port := range []string{"80", "443", "8444"} {
@@ -207,7 +207,7 @@ func checkSharedHost(t *testing.T, s *sorter) {
 }
 
 // checkGRPC checks that intercepted gRPC calls receive their messages and their status, which is in the trailers.
-func checkGRPC(t *testing.T, s *sorter, dialed, authority string) {
+func checkGRPC(t *testing.T, s *classifier, dialed, authority string) {
 	t.Helper()
 	conns := make(chan net.Conn, 1)
 	conns <- s.intercepted(dialed)
@@ -237,7 +237,7 @@ func checkGRPC(t *testing.T, s *sorter, dialed, authority string) {
 	}
 }
 
-func checkTunnels(t *testing.T, s *sorter) {
+func checkTunnels(t *testing.T, s *classifier) {
 	t.Helper()
 	for _, tt := range []struct {
 		authority string
@@ -289,7 +289,7 @@ func checkTunnels(t *testing.T, s *sorter) {
 }
 
 // checkDownloads checks that a client receives all data although the server closes its connection long before.
-func checkDownloads(t *testing.T, s *sorter) {
+func checkDownloads(t *testing.T, s *classifier) {
 	t.Helper()
 	const size = 6 << 20 // more than the buffers of one hop
 	server := newRawServer(t, "127.0.0.1:0", func(conn net.Conn) { _, _ = conn.Write(append([]byte("file\n"), make([]byte, size)...)) })
@@ -307,8 +307,8 @@ func checkDownloads(t *testing.T, s *sorter) {
 	}
 }
 
-// checkSortedUpdates checks that an update keeps open connections, and that the agent learns which ones to terminate.
-func checkSortedUpdates(t *testing.T, s *sorter) {
+// checkClassifierUpdates checks that an update keeps open connections, and that the agent learns which ones to terminate.
+func checkClassifierUpdates(t *testing.T, s *classifier) {
 	t.Helper()
 	intercepted := s.intercepted("192.0.2.5:5432")
 	tunneled, _ := s.tunnel("db.example:5432")
@@ -346,7 +346,7 @@ func checkSortedUpdates(t *testing.T, s *sorter) {
 // TestSortPassing checks a pod that passes other destinations.
 func TestSortPassing(t *testing.T) {
 	t.Parallel()
-	conf, servers := sortedServices(t)
+	conf, servers := classifiedServices(t)
 	conf.Interception.RefuseOthers = false
 	other := loopback(t)
 	// The services use the ports of these servers, which cannot have privileged ports.
@@ -370,7 +370,7 @@ func TestSortPassing(t *testing.T) {
 	}))
 	conf.Egress[3].Ports = []uint32{port, uint32(web.Port()), uint32(rpc.Port()), uint32(joined.Port())}
 	servers[fmt.Sprint("ext/shop/pay/pay.example:", web.Port())] = servers["ext/shop/pay/pay.example"]
-	s := newSorter(t, conf, true, servers)
+	s := newClassifier(t, conf, true, servers)
 
 	for sni, want := range map[string]string{
 		"files.example": "files", "other.example": "other", "foreign.example": "other", "": "other", "secret.example": "other",
@@ -456,7 +456,7 @@ func TestSortAddresses(t *testing.T) {
 	)
 	conf.UngrantedEgress = []xds.Egress{{Service: "shop/admin", Hosts: []string{"admin.db.localhost"}, Port: uint32(wild.Port()), Protocol: xds.TCP}}
 	conf.Interception = xds.Interception{Mode: xds.InterceptAll, RefuseOthers: true, Virtual: "240.77.0.0/16"}
-	s := newSorter(t, conf, false, nil)
+	s := newClassifier(t, conf, false, nil)
 
 	s.eventually("an address that an Exception allows", "range", func() string { return reached(s.intercepted(allowed.String())) })
 	for _, address := range []string{"127.0.0.1", "::1"} {
@@ -486,7 +486,7 @@ func TestSortAddresses(t *testing.T) {
 // TestSortSharedAddress checks calls to an address range that contains the servers of services with hosts.
 func TestSortSharedAddress(t *testing.T) {
 	t.Parallel()
-	conf, servers := sortedServices(t)
+	conf, servers := classifiedServices(t)
 	address := loopback(t)
 	raw, web, rpc := newNamedServer(t, "range", address+":0", false), newPlainServer(t, address+":0", echo()), newPlainServer(t, address+":0", healthServer())
 	ports := []uint32{uint32(raw.Port()), uint32(web.Port()), uint32(rpc.Port())}
@@ -501,7 +501,7 @@ func TestSortSharedAddress(t *testing.T) {
 	})
 	servers[fmt.Sprint("ext/shop/pay/pay.example:", web.Port())] = servers["ext/shop/pay/pay.example"]
 	servers[fmt.Sprint("ext/shop/files/files.example:", raw.Port(), "+raw")] = servers["ext/shop/files/files.example+raw"]
-	s := newSorter(t, conf, false, servers)
+	s := newClassifier(t, conf, false, servers)
 
 	ungranted := fmt.Sprint("198.51.100.3:", web.Port())
 	var conn net.Conn

@@ -24,14 +24,14 @@ import (
 func TestLateHealthCheckIsNotReported(t *testing.T) {
 	t.Parallel()
 	const checker, stranger = "127.0.0.21", "127.0.0.22"
-	o := newOutsideProxy(t, time.Hour)
-	conn := o.from(checker, outsideGreeter)
+	o := newNonMeshProxy(t, time.Hour)
+	conn := o.from(checker, nonMeshGreeter)
 	time.Sleep(time.Second) // the delay is the fault
 	_, _ = io.Copy(io.Discard, tls.Client(conn, &tls.Config{
 		ServerName: xdstest.OrdersHost, NextProtos: []string{"ztmesh-health"}, CurvePreferences: []tls.CurveID{tls.CurveP384}, InsecureSkipVerify: true,
 	}))
 	_ = conn.Close()
-	_, _ = io.Copy(io.Discard, tls.Client(o.from(stranger, outsideTLS), &tls.Config{InsecureSkipVerify: true}))
+	_, _ = io.Copy(io.Discard, tls.Client(o.from(stranger, nonMeshTLS), &tls.Config{InsecureSkipVerify: true}))
 	o.waitRefused(stranger, "secure", xds.SentTLS)
 	o.c.mu.Lock()
 	defer o.c.mu.Unlock()

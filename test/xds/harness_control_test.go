@@ -91,9 +91,9 @@ type control struct {
 	stop        func() // stops the server
 	publicRoots string // PEM: the root certificates on the proxies' hosts
 
-	// If sorts is set, proxies have the features of an agent that intercepts calls to external services.
-	sorts  bool
-	counts *counts // if set, proxies have Features.CountsTraffic
+	// If classifies is set, proxies have the features of an agent that intercepts calls to external services.
+	classifies bool
+	counts     *counts // if set, proxies have Features.CountsTraffic
 
 	mu      sync.Mutex // guards the fields below
 	nodes   map[string]map[string]map[string]*xds.Resource

@@ -70,7 +70,7 @@ func startProxy(t *testing.T, p *pki, c *control, conf *xds.Config, secrets xds.
 	t.Helper()
 	address := loopback(t)
 	in := xds.Instance{ID: "i-" + strings.ReplaceAll(conf.Workload, "/", "-"), Address: address, Egress: address, Secrets: secrets, Features: xds.Features{InternalListeners: true, Transparent: c.transparent, Pod: c.pod, CountsTraffic: c.transparent || c.counts != nil}}
-	if c.sorts {
+	if c.classifies {
 		in.SortsEgress, in.Intercepts = true, !c.pod
 	}
 	in.ServesEdge = c.portal != ""
@@ -148,7 +148,7 @@ func (p *proxy) build(conf *xds.Config) *xds.Resources {
 	r, err := xds.Build(conf, p.in)
 	check(p.t, err)
 	check(p.t, xdscheck.Consistent(r))
-	if p.c.sorts {
+	if p.c.classifies {
 		acceptDialedAddresses(p.t, r)
 	}
 	return r

@@ -19,13 +19,13 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// The ports of an outsideProxy.
+// The ports of an nonMeshProxy.
 const (
-	outsideHTTP    = 8080 // allows WebSockets
-	outsideGRPC    = 9090
-	outsideTCP     = 7000 // the application sends a greeting and then echoes
-	outsideGreeter = 7001 // like outsideTCP, but declared as server-first
-	outsideTLS     = 7002 // the application terminates TLS and then behaves like bulkReply
+	nonMeshHTTP    = 8080 // allows WebSockets
+	nonMeshGRPC    = 9090
+	nonMeshTCP     = 7000 // the application sends a greeting and then echoes
+	nonMeshGreeter = 7001 // like nonMeshTCP, but declared as server-first
+	nonMeshTLS     = 7002 // the application terminates TLS and then behaves like bulkReply
 )
 
 // bulk is larger than all buffers between an application and its caller.
@@ -46,15 +46,15 @@ func (slowWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// outsideProxy is a proxy with Features.Transparent and a port of every kind.
-type outsideProxy struct {
+// nonMeshProxy is a proxy with Features.Transparent and a port of every kind.
+type nonMeshProxy struct {
 	*proxy
 	app       *tcpApp
 	resources *xds.Resources
 }
 
-// newOutsideProxy starts a proxy whose ports have no Exception.
-func newOutsideProxy(t *testing.T, maxAge time.Duration) *outsideProxy {
+// newNonMeshProxy starts a proxy whose ports have no Exception.
+func newNonMeshProxy(t *testing.T, maxAge time.Duration) *nonMeshProxy {
 	t.Helper()
 	p := newPKI(t)
 	c := newControl(t, p)
@@ -72,17 +72,17 @@ func newOutsideProxy(t *testing.T, maxAge time.Duration) *outsideProxy {
 	conf.MaxConnectionAge, conf.Federated = maxAge, []string{"partner.example"}
 	conf.Inbound[0].Upgrades, conf.Inbound[1].Target = []string{"websocket"}, newApp(t)
 	greeter, secure := conf.Inbound[2], conf.Inbound[2]
-	greeter.Name, greeter.Port, greeter.ServerFirst = "greeter", outsideGreeter, true
-	secure.Name, secure.Port, secure.Target = "secure", outsideTLS, l.Addr().String()
+	greeter.Name, greeter.Port, greeter.ServerFirst = "greeter", nonMeshGreeter, true
+	secure.Name, secure.Port, secure.Target = "secure", nonMeshTLS, l.Addr().String()
 	conf.Inbound = append(conf.Inbound, greeter, secure)
 	c.set("i-shop-orders", xds.Peers(conf, "greeter", p.bundle()))
-	o := &outsideProxy{proxy: startProxy(t, p, c, conf, xds.FromAgent), app: app}
+	o := &nonMeshProxy{proxy: startProxy(t, p, c, conf, xds.FromAgent), app: app}
 	o.resources = o.build(conf)
 	return o
 }
 
 // change edits every port and applies the result. It fails the test if a port's listener changes.
-func (o *outsideProxy) change(edit func(*xds.Inbound)) {
+func (o *nonMeshProxy) change(edit func(*xds.Inbound)) {
 	o.t.Helper()
 	for i := range o.conf.Inbound {
 		edit(&o.conf.Inbound[i])
@@ -102,7 +102,7 @@ func (o *outsideProxy) change(edit func(*xds.Inbound)) {
 }
 
 // from connects to a port from a loopback address.
-func (o *outsideProxy) from(address string, port uint32) net.Conn {
+func (o *nonMeshProxy) from(address string, port uint32) net.Conn {
 	o.t.Helper()
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(address)}}
 	conn, err := d.DialContext(o.t.Context(), "tcp", o.address(port))
@@ -113,7 +113,7 @@ func (o *outsideProxy) from(address string, port uint32) net.Conn {
 }
 
 // greeted sends text to a TCP port and returns the connection if the application replies, or nil.
-func (o *outsideProxy) greeted(address string, port uint32, text string) net.Conn {
+func (o *nonMeshProxy) greeted(address string, port uint32, text string) net.Conn {
 	conn := o.from(address, port)
 	_, _ = io.WriteString(conn, text)
 	got := make([]byte, len("hello\n"+text))
@@ -126,8 +126,8 @@ func (o *outsideProxy) greeted(address string, port uint32, text string) net.Con
 const openWebSocket = "GET /ws HTTP/1.1\r\nHost: " + xdstest.OrdersHost + "\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
 
 // webSocket returns an upgraded connection, or nil.
-func (o *outsideProxy) webSocket(address string) net.Conn {
-	conn := o.from(address, outsideHTTP)
+func (o *nonMeshProxy) webSocket(address string) net.Conn {
+	conn := o.from(address, nonMeshHTTP)
 	if exchange(conn, openWebSocket).status != http.StatusSwitchingProtocols {
 		return nil
 	}
@@ -135,14 +135,14 @@ func (o *outsideProxy) webSocket(address string) net.Conn {
 }
 
 // waitWebSocket waits until an address is allowed, and returns a WebSocket from that address.
-func (o *outsideProxy) waitWebSocket(address string) (conn net.Conn) {
+func (o *nonMeshProxy) waitWebSocket(address string) (conn net.Conn) {
 	o.t.Helper()
 	o.until(func() bool { conn = o.webSocket(address); return conn != nil })
 	return conn
 }
 
 // handshake starts TLS with the certificate of shop/web, and returns the server's identity.
-func (o *outsideProxy) handshake(conn net.Conn, serverName string) (*tls.Conn, string) {
+func (o *nonMeshProxy) handshake(conn net.Conn, serverName string) (*tls.Conn, string) {
 	c := tls.Client(conn, &tls.Config{
 		ServerName: serverName, InsecureSkipVerify: true, Certificates: []tls.Certificate{*o.p.svid(o.t, id("shop/web")).TLS()},
 	})
@@ -174,7 +174,7 @@ func waitClosed(t *testing.T, why string, conn net.Conn) {
 // refused and logged.
 func TestOutsideProtocols(t *testing.T) {
 	t.Parallel()
-	o := newOutsideProxy(t, time.Hour)
+	o := newNonMeshProxy(t, time.Hour)
 	const allowed, blocked, intercepting, proxyless, stranger = "127.9.0.1", "127.9.0.2", "127.9.0.3", "127.9.0.4", "127.8.0.1"
 	o.change(func(in *xds.Inbound) {
 		xdstest.AllowPlaintext(time.Now().Add(time.Hour), "127.9.0.0/20", "2001:db8::/64")(in)
@@ -184,11 +184,11 @@ func TestOutsideProtocols(t *testing.T) {
 	})
 
 	for _, address := range []string{blocked, intercepting, stranger} {
-		silent := o.from(address, outsideGreeter)
-		if o.greeted(address, outsideTCP, "select") != nil || o.greeted(address, outsideGreeter, "select") != nil || o.webSocket(address) != nil {
+		silent := o.from(address, nonMeshGreeter)
+		if o.greeted(address, nonMeshTCP, "select") != nil || o.greeted(address, nonMeshGreeter, "select") != nil || o.webSocket(address) != nil {
 			t.Errorf("%s is allowed", address)
 		}
-		if _, server := o.handshake(o.from(address, outsideTLS), "shop.example"); server != id("shop/orders") {
+		if _, server := o.handshake(o.from(address, nonMeshTLS), "shop.example"); server != id("shop/orders") {
 			t.Errorf("TLS from %s reaches %q", address, server)
 		}
 		_ = silent.Close()
@@ -196,31 +196,31 @@ func TestOutsideProtocols(t *testing.T) {
 	if n := o.app.accepted.Load(); n > 0 {
 		t.Errorf("the application got %d connections from callers that are not allowed", n)
 	}
-	_, _ = io.Copy(io.Discard, tls.Client(o.from(stranger, outsideTLS), &tls.Config{InsecureSkipVerify: true}))
+	_, _ = io.Copy(io.Discard, tls.Client(o.from(stranger, nonMeshTLS), &tls.Config{InsecureSkipVerify: true}))
 	o.waitRefused(stranger, "tcp", xds.SentPlaintext)
 	o.waitRefused(stranger, "greeter", xds.SentNothing)
 	o.waitRefused(stranger, "secure", xds.SentTLS)
 
 	o.waitWebSocket(allowed)
-	o.until(func() bool { return o.greeted(allowed, outsideTCP, "select") != nil })
-	o.until(func() bool { return o.greeted(allowed, outsideGreeter, "") != nil })
-	if o.greeted(allowed, outsideTCP, "x") == nil || o.greeted(proxyless, outsideTCP, "select") == nil {
+	o.until(func() bool { return o.greeted(allowed, nonMeshTCP, "select") != nil })
+	o.until(func() bool { return o.greeted(allowed, nonMeshGreeter, "") != nil })
+	if o.greeted(allowed, nonMeshTCP, "x") == nil || o.greeted(proxyless, nonMeshTCP, "select") == nil {
 		t.Error("a TCP caller is not served")
 	}
 	large := "GET / HTTP/1.1\r\nHost: " + xdstest.OrdersHost + "\r\nCookie: " + strings.Repeat("c", 200<<10) + "\r\n\r\n"
-	if got := exchange(o.from(allowed, outsideHTTP), large); got.status != 200 {
+	if got := exchange(o.from(allowed, nonMeshHTTP), large); got.status != 200 {
 		t.Errorf("large headers: status %d", got.status)
 	}
 	h2c := &http.Protocols{}
 	h2c.SetUnencryptedHTTP2(true)
-	client := &http.Client{Transport: &http.Transport{Protocols: h2c, Dial: func(_, _ string) (net.Conn, error) { return o.from(allowed, outsideGRPC), nil }}}
+	client := &http.Client{Transport: &http.Transport{Protocols: h2c, Dial: func(_, _ string) (net.Conn, error) { return o.from(allowed, nonMeshGRPC), nil }}}
 	o.until(func() bool {
 		resp, err := client.Post("http://"+xdstest.GRPCHost+"/pkg.S/M", "application/grpc", nil)
 		check(t, err)
 		body, _ := io.ReadAll(resp.Body)
 		return bytes.HasPrefix(body, []byte("POST /pkg.S/M HTTP/2.0"))
 	})
-	for _, port := range []uint32{outsideGRPC, outsideTCP} {
+	for _, port := range []uint32{nonMeshGRPC, nonMeshTCP} {
 		o.until(func() bool { count, _ := o.c.plaintextCalls(port); return count > 0 })
 	}
 
@@ -232,7 +232,7 @@ func TestOutsideProtocols(t *testing.T) {
 		var conn *tls.Conn
 		o.until(func() bool {
 			var server string
-			conn, server = o.handshake(o.from(allowed, outsideTLS), "")
+			conn, server = o.handshake(o.from(allowed, nonMeshTLS), "")
 			return server == id("shop/application")
 		})
 		check(t, ask(conn))
@@ -242,15 +242,15 @@ func TestOutsideProtocols(t *testing.T) {
 	}
 	serverFor := func(address, name, want string) {
 		t.Helper()
-		o.until(func() bool { _, got := o.handshake(o.from(address, outsideTLS), name); return got == id(want) })
+		o.until(func() bool { _, got := o.handshake(o.from(address, nonMeshTLS), name); return got == id(want) })
 	}
 	serverFor(allowed, "www.mesh.example", "shop/application")
 	serverFor(allowed, xdstest.OrdersHost, "shop/orders")
 	serverFor(proxyless, "", "shop/orders")
 
 	// A mesh handshake that starts after the listener has stopped waiting still succeeds.
-	unmarked := o.from(stranger, outsideGreeter)
-	o.greeted(allowed, outsideGreeter, "") // returns when the same wait has ended for a later connection
+	unmarked := o.from(stranger, nonMeshGreeter)
+	o.greeted(allowed, nonMeshGreeter, "") // returns when the same wait has ended for a later connection
 	if _, server := o.handshake(unmarked, xdstest.OrdersHost); server != id("shop/orders") {
 		t.Errorf("a late handshake reaches %q", server)
 	}
@@ -271,7 +271,7 @@ func TestOutsideProtocols(t *testing.T) {
 // regardless of the maximum connection age.
 func TestOutsideLifetime(t *testing.T) {
 	t.Parallel()
-	o := newOutsideProxy(t, time.Second)
+	o := newNonMeshProxy(t, time.Second)
 	const kept, blocked, dropped, expiring = "127.9.0.1", "127.9.0.2", "127.9.1.1", "127.9.2.1"
 	future := time.Now().Add(time.Hour)
 	o.change(xdstest.AllowPlaintext(future, "127.9.0.0/16"))
@@ -280,7 +280,7 @@ func TestOutsideLifetime(t *testing.T) {
 		streams[address] = o.waitWebSocket(address)
 	}
 	// Each request causes a check, and so many checks must not disturb the checks of other streams.
-	busy := o.from(kept, outsideHTTP)
+	busy := o.from(kept, nonMeshHTTP)
 	for i := range 1200 {
 		if got := exchange(busy, get("GET", xdstest.OrdersHost, xds.HealthPath)); got.status != 200 {
 			t.Fatalf("request %d: %+v", i, got)
@@ -317,7 +317,7 @@ func TestUnservedPort(t *testing.T) {
 	c.transparent, c.pod = true, true
 	conf := xdstest.GreeterConfig("")
 	conf.Inbound = nil
-	o := &outsideProxy{proxy: startProxy(t, p, c, conf, xds.FromAgent)}
+	o := &nonMeshProxy{proxy: startProxy(t, p, c, conf, xds.FromAgent)}
 	waitClosed(t, "not served", o.from("127.8.0.1", xds.PodInboundPort))
 	o.waitRefused("127.8.0.1", strconv.Itoa(xds.PodInboundPort), xds.SentUnserved)
 }

@@ -49,12 +49,12 @@ func mutatedFiles() map[string][]mutatedFile {
 			}},
 			{name: "authz_rbac_tcp.go"},
 			{name: "authz_rbac_tree.go", except: []string{
-				"Rule.oversized", "builder.sharedFormChecks", "encodedMatch", "lowering.callers",
+				"Rule.oversized", "builder.sharedMalformedChecks", "encodedMatch", "lowering.callers",
 				"lowering.encodedPathsOf", "lowering.oversizedRules", "lowering.pathsOf",
 			}},
 			{name: "config_canonical.go", except: []string{
 				"Destination.equal", "Gateway.canonical", "GatewayIngress.canonical", "KubernetesCall.equal",
-				"SiteRule.canonical", "canonicalEntrances", "equalDestinations", "equalEach", "equalKubernetes",
+				"SiteRule.canonical", "canonicalGatewayAccess", "equalDestinations", "equalEach", "equalKubernetes",
 			}},
 			{name: "config_names.go", only: []string{"GateKey", "GateKeys", "domainPrefix", "namespacesPrefix", "payloadKey"}},
 			{name: "config_validate_rules.go", only: []string{"metadataExpr", "parseCEL", "useNormalized", "wholeNumber"}},

@@ -16,16 +16,20 @@ import (
 	"github.com/ztmesh/ztmesh/identity/names"
 )
 
-// intakeName is the name of the ECDS resource that contains the sorter's first stage for intercepted connections. It is
-// also the target that selects that stage (see dialedListener).
-const intakeName = "out/intake"
+// This file holds the egress classifier's first stage, which selects an external service by the dialed address and
+// port.
 
-// namedPorts lists the standard ports on which clients start with HTTP or TLS. The sorter inspects the connections to
+// firstStageName is the name of the ECDS resource that contains the classifier's first stage for intercepted
+// connections. It is also the target that selects that stage (see dialedListener).
+const firstStageName = "out/intake"
+
+// namedPorts lists the standard ports on which clients start with HTTP or TLS. The classifier inspects the connections to
 // these ports even if it passes them, so that they are recorded by name.
 var namedPorts = []uint32{80, 443, 465, 636, 853, 993, 995, 5671, 6380, 6443, 8080, 8443, 8883, 9093}
 
-// addIntake adds the filter chain that passes connections to the sorter, and returns the action that selects the chain.
-func (b *builder) addIntake(l *listenerv3.Listener) *onMatch {
+// addFirstStage adds the filter chain that passes connections to the classifier, and returns the action that selects
+// the chain.
+func (b *builder) addFirstStage(l *listenerv3.Listener) *onMatch {
 	names := targetFilter(DialedNamesName)
 	source := b.extensionByECDS(&listenerstatev3.Config{}, typeURL(&listenerstatev3.Config{}))
 	source.ConfigSource = agentSource()
@@ -35,15 +39,15 @@ func (b *builder) addIntake(l *listenerv3.Listener) *onMatch {
 	proxy := relayProxy(noCluster)
 	proxy.StatPrefix = "out_tcp"
 	chain := &listenerv3.FilterChain{Name: l.Name + "/sort", Filters: []*listenerv3.Filter{
-		stateByECDS(intakeName), b.networkFilter("envoy.filters.network.tcp_proxy", proxy),
+		stateByECDS(firstStageName), b.networkFilter("envoy.filters.network.tcp_proxy", proxy),
 	}}
 	l.FilterChains = append(l.FilterChains, chain)
 	return b.useChain(chain.Name)
 }
 
-// intakeValues returns the filter state values that select a service by the dialed address and the dialed name, and
+// firstStageValues returns the filter state values that select a service by the dialed address and the dialed name, and
 // then choose the inspection.
-func (b *builder) intakeValues() []*setstatev3.FilterStateValue {
+func (b *builder) firstStageValues() []*setstatev3.FilterStateValue {
 	const inspectionKey = "zt.sort.inspection"
 	rules, others := b.interceptedRules(), passOther
 	if b.refusesOthers() {
@@ -56,7 +60,7 @@ func (b *builder) intakeValues() []*setstatev3.FilterStateValue {
 
 	set(originKey, originIntercepted)
 	set(selectionKey, others.String())
-	if !b.host.Pod && b.sortsEgress() {
+	if !b.host.Pod && b.classifiesEgress() {
 		compute(originKey, "destination.address.startsWith('"+b.c.nobody().String()+":')?'"+originNobody+"':''")
 		compute(selectionKey, atNobody+"?'"+refuseOther.String()+"':''")
 		if hosts := rules.onlyTCPHosts(); len(hosts) > 0 {
@@ -74,16 +78,17 @@ func (b *builder) intakeValues() []*setstatev3.FilterStateValue {
 	compute(inspectionKey, atNobody+"&&destination.port in ["+rules.sharedPorts()+"]?'':"+selected(inspectionField))
 
 	contested := rules.contestedPorts()
-	if b.sortsEgress() {
+	if b.classifiesEgress() {
 		values = append(values, b.matchRanges(contested)...)
 	}
-	// If the dialed name belongs to an HTTP service, the sorter waits for the SNI or Host of a slow client even in a range.
+	// If the dialed name belongs to an HTTP service, the classifier waits for the SNI or Host of a slow client even in a
+	// range.
 	compute(inspectionKey, rangeGranted()+"&&"+selected(inspectionField)+"!='"+string(inspectWeb)+"'?"+fieldOf(rangeKey, inspectionField)+":''")
 	values = append(values, b.selectRange())
 
 	set(requestsKey, DialedHTTP)
 	if b.refusesOthers() {
-		set(requestsKey, sortedChain)
+		set(requestsKey, classifiedChain)
 	} else if len(requests) > 0 {
 		compute(requestsKey, byDialedPort(requests))
 	}
@@ -91,13 +96,13 @@ func (b *builder) intakeValues() []*setstatev3.FilterStateValue {
 	parsed := map[uint32]string{}
 	for port, byHost := range contested {
 		if byHost {
-			parsed[port] = sortedChain
+			parsed[port] = classifiedChain
 		}
 	}
 	if len(parsed) > 0 {
 		compute(requestsKey, rangeGranted()+"?"+byDialedPort(parsed)+":''")
 	}
-	compute(requestsKey, atNobody+"?'"+sortedChain+"':''")
+	compute(requestsKey, atNobody+"?'"+classifiedChain+"':''")
 
 	for _, key := range []string{originKey, selectionKey, requestsKey, dialedNameKey, rangeKey} {
 		values = append(values, shared(b.computed(key, stateText(key))))
@@ -125,26 +130,29 @@ func (b *builder) portDefaults(rules hostRules) (byDefault inspection, inspectio
 	if b.refusesOthers() {
 		// A slow client must not lose a connection that its first bytes would have authorized.
 		for port, list := range rules.byPort() {
-			awaited := slices.ContainsFunc(list, func(r sortRule) bool { i := r.selection(b.c).inspection; return i == inspectTLS || i == inspectWeb })
-			if awaited && !slices.ContainsFunc(list, func(r sortRule) bool { return r.serverFirst() }) {
+			awaited := slices.ContainsFunc(list, func(r classifierRule) bool {
+				i := r.selection(b.c).inspection
+				return i == inspectTLS || i == inspectWeb
+			})
+			if awaited && !slices.ContainsFunc(list, func(r classifierRule) bool { return r.serverFirst() }) {
 				inspections[port] = string(inspectWeb)
 			}
 		}
 		return inspectBriefly, inspections, requests
 	}
-	if !b.sortsEgress() {
+	if !b.classifiesEgress() {
 		return inspectNothing, inspections, requests
 	}
 	for _, port := range namedPorts {
 		inspections[port] = string(inspectBriefly)
 	}
 	if b.host.Pod {
-		requests[defaultHTTPPort] = sortedChain
+		requests[defaultHTTPPort] = classifiedChain
 	}
 	for port, list := range rules.byPort() {
 		for _, r := range list {
 			if r.Protocol != TCP {
-				inspections[port], requests[port] = string(inspectBriefly), sortedChain
+				inspections[port], requests[port] = string(inspectBriefly), classifiedChain
 			} else if r.Passthrough && !r.serverFirst() {
 				inspections[port] = string(inspectBriefly)
 			}
@@ -154,8 +162,8 @@ func (b *builder) portDefaults(rules hostRules) (byDefault inspection, inspectio
 }
 
 // byPort returns the rules by port, in no particular order.
-func (h hostRules) byPort() map[uint32][]sortRule {
-	out := map[uint32][]sortRule{}
+func (h hostRules) byPort() map[uint32][]classifierRule {
+	out := map[uint32][]classifierRule{}
 	for _, rules := range h {
 		for port, r := range rules {
 			out[port] = append(out[port], r)
@@ -168,7 +176,9 @@ func (h hostRules) byPort() map[uint32][]sortRule {
 func (h hostRules) onlyTCPHosts() map[uint32]string {
 	out := map[uint32]string{}
 	for port, rules := range h.byPort() {
-		rules = slices.DeleteFunc(rules, func(r sortRule) bool { return r.Protocol != TCP || !r.granted || r.ExplicitOnly || isWildcard(r.host) })
+		rules = slices.DeleteFunc(rules, func(r classifierRule) bool {
+			return r.Protocol != TCP || !r.granted || r.ExplicitOnly || isWildcard(r.host)
+		})
 		if len(rules) == 1 {
 			out[port] = rules[0].host
 		}
@@ -180,7 +190,7 @@ func (h hostRules) onlyTCPHosts() map[uint32]string {
 func (h hostRules) sharedPorts() string {
 	var out []string
 	for port, rules := range h.byPort() {
-		if len(slices.DeleteFunc(rules, func(r sortRule) bool { return !r.granted || r.ExplicitOnly })) > 1 {
+		if len(slices.DeleteFunc(rules, func(r classifierRule) bool { return !r.granted || r.ExplicitOnly })) > 1 {
 			out = append(out, portText(port))
 		}
 	}
@@ -188,12 +198,12 @@ func (h hostRules) sharedPorts() string {
 	return strings.Join(out, ",")
 }
 
-// nobodyTargets returns the targets that send the connections to Nobody to the sorter, for the ports that external
+// nobodyTargets returns the targets that send the connections to Nobody to the classifier, for the ports that external
 // services list. On other ports, Nobody receives only HTTP.
 func (b *builder) nobodyTargets() (out []lookupEntry) {
 	for port, rules := range b.interceptedRules().byPort() {
-		if slices.ContainsFunc(rules, func(r sortRule) bool { return r.hasPort(port) }) {
-			out = append(out, lookupEntry{netip.AddrPortFrom(b.c.nobody(), uint16(port)).String(), intakeName})
+		if slices.ContainsFunc(rules, func(r classifierRule) bool { return r.hasPort(port) }) {
+			out = append(out, lookupEntry{netip.AddrPortFrom(b.c.nobody(), uint16(port)).String(), firstStageName})
 		}
 	}
 	return out
@@ -274,12 +284,12 @@ func (b *builder) matchRanges(contested map[uint32]bool) (values []*setstatev3.F
 	return values
 }
 
-// An address range can contain the servers of services that have hosts. On the ports of those services, the sorter
+// An address range can contain the servers of services that have hosts. On the ports of those services, the classifier
 // therefore inspects the connections to a range, which receives only the calls whose SNI or Host selects no service.
 const (
 	rangeKey = "zt.sort.range" // the selection by the dialed address; not set if no range matches
 
-	// rangeRequestCluster turns sorted requests back into a connection, which the listener for inspectNothing forwards.
+	// rangeRequestCluster turns classified requests back into a connection, which the listener for inspectNothing forwards.
 	rangeRequestCluster = "out/sort/range"
 )
 
@@ -306,7 +316,7 @@ func (h hostRules) contestedPorts() map[uint32]bool {
 func (b *builder) shareRange() *listenerv3.Filter {
 	value := func(key, expression string) *setstatev3.FilterStateValue {
 		v := b.computed(key, rangeGranted()+"?"+expression+":''")
-		v.SharedWithUpstream = setstatev3.FilterStateValue_ONCE // not hashable, which would split the pools of sortLoopCluster
+		v.SharedWithUpstream = setstatev3.FilterStateValue_ONCE // not hashable, which would split the pools of classifierLoopCluster
 		return v
 	}
 	values := []*setstatev3.FilterStateValue{forEnvoy(value(localAddressKey, "destination.address"))}
