@@ -20,4 +20,29 @@
 //   - Every message is validated before it is marshaled.
 //
 // All functions are safe for concurrent use, and their results are immutable.
+//
+// # Layers
+//
+// A file's prefix names its layer. A file may use only its own layer and the layers that precede it in this list,
+// which TestXDSLayers in test/repo enforces:
+//
+//	config_     the input types, their validation and canonical form, and the names that several layers share
+//	envoy_      the builder, its caches, and the Envoy settings that all directions of traffic share
+//	authz_      authorization: gates, RBAC policies, Blocks, JWTs, path normalization and leases
+//	telemetry_  access logs, statistics and tracing, and the functions that read the log entries
+//	inbound_    the ports that a workload serves, including calls from non-mesh callers
+//	egress_     calls to external services: their classification, credentials, and the egress gateway
+//	outbound_   the listeners, routes and clusters for all of a workload's calls, including intercepted calls
+//	gateway_    the edge gateway, which accepts requests from clients outside the mesh
+//
+// The entry points have no prefix and may use every layer: build.go builds a proxy's resources, bootstrap.go builds
+// its bootstrap configuration, and runtime.go builds its runtime layer. To follow a Config to Envoy, start with the
+// functions parts and portParts in build.go. If a lower layer needs a name from a higher one, move the name to
+// config_names.go.
+//
+// A Lua script is named after the file that embeds it. Its text determines resource versions, so even a changed
+// comment updates every proxy. Some of these comments therefore use earlier file names: form.lua is
+// authz_path_normalization.lua, hosttable.go is outbound_routes.go, and retry.go is envoy_retry.go.
+//
+// The tests in this directory need no Envoy. The tests that run the resources in Envoy are in test/xds.
 package xds
