@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"weak"
 
 	setstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/set_filter_state/v3"
@@ -210,21 +211,12 @@ type catalog[T any] struct {
 
 // A memo holds the values that have been built from a catalog's list.
 type memo struct {
-	lock   mutex // held while a value is built, so that concurrent builds wait for it instead of repeating the work
+	lock   sync.Mutex // held while a value is built, so that concurrent builds wait for it instead of repeating the work
 	values map[cacheKey]any
 }
 
 // maxVariants limits the values in a memo. A value has one variant for each combination of host features and settings.
 const maxVariants = 256
-
-// mutex is a lock. The repository's import rules keep sync out of this package.
-type mutex chan struct{}
-
-func newMutex() mutex { return make(mutex, 1) }
-
-func (m mutex) Lock() { m <- struct{}{} }
-
-func (m mutex) Unlock() { <-m }
 
 // remember returns the memo's value for a key. If there is none, it calls the build function, and keeps a valid result.
 func remember[T any](m *memo, key cacheKey, build func() (value T, valid bool)) T {
@@ -245,13 +237,13 @@ func remember[T any](m *memo, key cacheKey, build func() (value T, valid bool)) 
 
 // recentCatalogs holds the catalogs to which a new list is compared, starting with the most recently used.
 type recentCatalogs[T any] struct {
-	lock mutex
+	lock sync.Mutex
 	all  [8]weak.Pointer[catalog[T]]
 }
 
 // findCatalog returns the catalog of a list. Only lists with the same kind and group can share a catalog.
 func findCatalog[T any](c *Cache, kind, group string, list T, equal func(a, b T) bool) *catalog[T] {
-	recent := cached(&builder{cache: c}, kind, group, func(*builder) *recentCatalogs[T] { return &recentCatalogs[T]{lock: newMutex()} })
+	recent := cached(&builder{cache: c}, kind, group, func(*builder) *recentCatalogs[T] { return new(recentCatalogs[T]) })
 	recent.lock.Lock()
 	defer recent.lock.Unlock()
 	var found *catalog[T]
@@ -260,7 +252,7 @@ func findCatalog[T any](c *Cache, kind, group string, list T, equal func(a, b T)
 		return found != nil && equal(found.list, list)
 	})
 	if at < 0 {
-		found, at = &catalog[T]{list, memo{newMutex(), map[cacheKey]any{}}}, len(recent.all)-1
+		found, at = &catalog[T]{list, memo{values: map[cacheKey]any{}}}, len(recent.all)-1
 	}
 	copy(recent.all[1:], recent.all[:at])
 	recent.all[0] = weak.Make(found)

@@ -28,6 +28,9 @@ type row struct {
 	// pure marks packages that always produce the same output for the same input. They must not use the
 	// clock, random numbers, goroutines, the network or the disk.
 	pure bool
+	// mutex lets a pure package use sync.Mutex, and nothing else in package sync, to guard a cache that does not
+	// affect its output.
+	mutex bool
 	// harness marks packages that run the product for tests or demos. They may import anything.
 	harness bool
 }
@@ -83,7 +86,7 @@ var table = map[string]row{
 	"internal/people":                  {},
 	"internal/net/tunnelconn":          {},
 	"cmd/ztctl/internal/gatewayclient": {imports: []string{"internal/disk/files", "internal/wire/logintoken", "internal/disk/privatefile", "internal/net/tunnelconn", "internal/util/wait", "internal/net/webclient", "xds"}},
-	"xds":                              {pure: true, imports: []string{"identity/names", "internal/wire/heaplimit", "internal/wire/leasecall", "internal/wire/logintoken", "internal/net/egressaddr", "internal/net/wellknown"}},
+	"xds":                              {pure: true, mutex: true, imports: []string{"identity/names", "internal/wire/heaplimit", "internal/wire/leasecall", "internal/wire/logintoken", "internal/net/egressaddr", "internal/net/wellknown"}},
 	"internal/wire/leasecall":          {pure: true, imports: []string{"internal/wire/logintoken"}},
 	"xds/serve":                        {imports: []string{"internal/wire/xdswire", "internal/util/wait", "xds"}},
 	"internal/wire/xdswire":            {imports: []string{"xds"}},
@@ -427,11 +430,15 @@ func violations(name string, src []byte) ([]string, error) {
 				}
 			}
 		}
-		if rules.pure && isImpure(imported) {
+		if rules.mutex && imported == "sync" {
+			for _, name := range usesOf(file, spec, "sync", func(name string) bool { return name != "Mutex" }) {
+				report("uses sync.%s, but %s may use only sync.Mutex", name, from)
+			}
+		} else if rules.pure && isImpure(imported) {
 			report("imports %s, but %s is pure", imported, from)
 		}
 		if rules.pure && imported == "time" {
-			for _, call := range clockUses(file, spec) {
+			for _, call := range usesOf(file, spec, "time", func(name string) bool { return slices.Contains(clock, name) }) {
 				report("uses time.%s, but %s is pure", call, from)
 			}
 		}
@@ -480,9 +487,9 @@ func isImpure(imported string) bool {
 	})
 }
 
-// clockUses returns the functions listed in clock that file uses. spec is the file's import of package time.
-func clockUses(file *ast.File, spec *ast.ImportSpec) []string {
-	name := "time"
+// usesOf returns the forbidden names that file uses from one package. spec is the file's import of that package, and
+// name is the package's own name.
+func usesOf(file *ast.File, spec *ast.ImportSpec, name string, forbidden func(string) bool) []string {
 	if spec.Name != nil {
 		name = spec.Name.Name
 	}
@@ -492,7 +499,7 @@ func clockUses(file *ast.File, spec *ast.ImportSpec) []string {
 	var uses []string
 	ast.Inspect(file, func(n ast.Node) bool {
 		if s, ok := n.(*ast.SelectorExpr); ok {
-			if x, ok := s.X.(*ast.Ident); ok && x.Name == name && slices.Contains(clock, s.Sel.Name) {
+			if x, ok := s.X.(*ast.Ident); ok && x.Name == name && forbidden(s.Sel.Name) {
 				uses = append(uses, s.Sel.Name)
 			}
 		}
@@ -535,9 +542,9 @@ func TestViolations(t *testing.T) {
 		},
 		{
 			name: "a sub-package does not lend its rights to the package above",
-			file: "xds/names.go",
+			file: "xds/config_names.go",
 			src:  importing(module + "/xds/serve"),
-			want: []string{"xds/names.go: xds may not import xds/serve (see the table in imports_test.go)"},
+			want: []string{"xds/config_names.go: xds may not import xds/serve (see the table in imports_test.go)"},
 		},
 		{
 			name: "a package below a row is bound by it",
@@ -610,6 +617,26 @@ func TestViolations(t *testing.T) {
 			file: "controlplane/policy/decide.go",
 			src:  "package policy\nimport clock \"time\"\nvar since = clock.Since",
 			want: []string{"controlplane/policy/decide.go: uses time.Since, but controlplane/policy is pure"},
+		},
+		{
+			name: "a mutex in xds",
+			file: "xds/envoy_cache.go",
+			src:  "package xds\nimport \"sync\"\nvar a sync.Mutex",
+		},
+		{
+			name: "other parts of sync in xds",
+			file: "xds/envoy_cache.go",
+			src:  "package xds\nimport (\"sync\"; _ \"sync/atomic\")\nvar a sync.WaitGroup",
+			want: []string{
+				"xds/envoy_cache.go: imports sync/atomic, but xds is pure",
+				"xds/envoy_cache.go: uses sync.WaitGroup, but xds may use only sync.Mutex",
+			},
+		},
+		{
+			name: "a mutex in another pure package",
+			file: "controlplane/policy/decide.go",
+			src:  "package policy\nimport \"sync\"\nvar a sync.Mutex",
+			want: []string{"controlplane/policy/decide.go: imports sync, but controlplane/policy is pure"},
 		},
 		{
 			name: "a goroutine in a pure package",
