@@ -138,7 +138,7 @@ func (p *Prepared) addPart(all *builder, name string, build func(*builder)) {
 		b := &builder{host: p.host, cache: p.cache, catalogs: p.catalogs, out: Resources{}}
 		build(b)
 		all.errs = append(all.errs, b.errs...)
-		built = builtPart{b.out.All(), b.listeners}
+		built = builtPart{b.out.All(), b.listeners, b.stored}
 		p.parts[name] = built
 	}
 	p.listeners = append(p.listeners, built.listeners...)

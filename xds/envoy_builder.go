@@ -25,6 +25,7 @@ type builder struct {
 	listeners []*unboundListener // in the order in which they were added
 	out       Resources          // everything except listeners
 	errs      []error
+	stored    any // keeps the clusterStore of the added clusters alive
 }
 
 // addListener validates and adds a listener that has no address yet. It returns the added unboundListener,
@@ -173,6 +174,7 @@ type part struct {
 type builtPart struct {
 	resources []*Resource
 	listeners []*unboundListener
+	stored    any // see builder.stored
 }
 
 // marksPeers reports whether the proxy's listeners select their plaintext chain by a mark.

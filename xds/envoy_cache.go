@@ -103,7 +103,7 @@ func (b *builder) addShared(kind, name string, needed *Config, build func(*build
 	}
 	result := cachedFor(b, kind, name, needed, func(b *builder) builtPart {
 		build(b)
-		return builtPart{b.out.All(), b.listeners}
+		return builtPart{b.out.All(), b.listeners, b.stored}
 	})
 	for _, r := range result.resources {
 		b.addResource(r)
@@ -123,18 +123,6 @@ func (c *Config) withoutOwnFields(identified bool) *Config {
 		out.Workload, out.ID = "", ""
 	}
 	return &out
-}
-
-// addSharedCluster adds the named cluster of a destination, which the build function adds to the builder that it receives.
-func (b *builder) addSharedCluster(name string, d *Destination, build func(*builder)) {
-	needed := b.c.withoutOwnFields(b.c.SPIRE) // the name of a SPIRE certificate is the workload's identity
-	needed.Destinations = []Destination{*d}
-	for _, t := range b.c.TCPCalls {
-		if t.Service == d.Service && t.Port == d.Port {
-			needed.TCPCalls = append(needed.TCPCalls, t)
-		}
-	}
-	b.addShared("cluster", name, needed, build)
 }
 
 // addSharedListener adds a listener that does not depend on the workload's ports and grants.

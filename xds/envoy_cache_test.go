@@ -335,3 +335,18 @@ func TestSharedMetadata(t *testing.T) {
 		t.Errorf("got %v, want %v", routes[0].Metadata, routes[1].Metadata)
 	}
 }
+
+// TestCacheSeparatesGateways checks that a gateway, which loads no cluster on demand, does not share the clusters of
+// other workloads with the same destinations.
+func TestCacheSeparatesGateways(t *testing.T) {
+	cache, in := xds.NewCache(new(sync.Mutex)), xdstest.Instance
+	in.Secrets, in.Features = xds.FromAgent, allFeatures()
+	caller, err := cache.Prepare(xdstest.WebConfig(), in.HostFeatures())
+	check(t, err)
+	gateway := xdstest.WebConfig()
+	gateway.Gateway = new(xds.Gateway)
+	_, err = withoutCache(gateway, in)
+	check(t, err)
+	check(t, sameWithCache(cache, gateway, in))
+	runtime.KeepAlive(caller)
+}

@@ -77,6 +77,9 @@ func (b *builder) clusterSettings() *Config {
 	if b.c.SPIRE && b.host.SPIRE { // the name of a SPIRE certificate is the workload's identity
 		out.SPIRE, out.ID = true, b.c.ID
 	}
+	if b.c.Gateway != nil { // see loadsOnDemand
+		out.Gateway = new(Gateway)
+	}
 	return out
 }
 
@@ -87,12 +90,15 @@ type clusterCatalog = catalog[*memo]
 // clusterList is the only value in a clusterCatalog.
 type clusterList struct {
 	byName map[string]*Resource
-	store  *catalog[clusterStore] // keeps the store alive
+	stored any // see builder.stored
 }
 
-// A clusterStore holds the clusters with the same clusterSettings and host features. It lets catalogs share the
-// clusters that they have in common. The lock of the store's own catalog guards the map.
-type clusterStore map[clusterKey]*storedCluster
+// A clusterStore holds the clusters with the same clusterSettings and host features. It lets all lists of destinations,
+// short or long, share the clusters that they have in common. The lock of the store's own catalog guards the fields.
+type clusterStore struct {
+	byKey   map[clusterKey]*storedCluster
+	longest int // the length of the longest list
+}
 
 type clusterKey struct {
 	name              string
@@ -131,9 +137,11 @@ func (b *builder) addClusterList(source *memo, calls []TCPCall, plan func(*build
 	list := remember(&k.memo, cacheKey{}, func() (clusterList, bool) {
 		c.Destinations, c.Kubernetes = b.c.Destinations, b.c.Kubernetes
 		own := &builder{c: c, host: b.host, cache: b.cache}
-		list := own.listClusters(plan(own))
+		planned := plan(own)
+		own.out = Resources{ClusterType: make(map[string]*Resource, len(planned))}
+		own.addClusters(planned)
 		b.errs = append(b.errs, own.errs...)
-		return list, len(own.errs) == 0
+		return clusterList{own.out[ClusterType], own.stored}, len(own.errs) == 0
 	})
 	others := b.out[ClusterType]
 	b.out[ClusterType] = maps.Clone(list.byName) // faster than adding each cluster
@@ -143,30 +151,47 @@ func (b *builder) addClusterList(source *memo, calls []TCPCall, plan func(*build
 	return k
 }
 
-// listClusters builds those of the planned clusters that no other catalog has, and returns all of them.
-func (b *builder) listClusters(planned []plannedCluster) clusterList {
-	group := fmt.Sprint(settingsKey(b.clusterSettings()), b.host)
-	store := findCatalog(b.cache, "cluster store", group, clusterStore{}, func(_, _ clusterStore) bool { return true })
-	store.lock.Lock()
-	defer store.lock.Unlock()
-	if len(store.list) > max(maxStoredClusters, 4*len(planned)) {
-		clear(store.list)
+// addClusters adds the planned clusters. With a Cache, it builds only the clusters that the clusterStore lacks.
+//
+// A stored cluster is built from only the settings that identify it, so TestCache fails if a cluster reads another one.
+func (b *builder) addClusters(planned []plannedCluster) {
+	if b.cache == nil || len(planned) == 0 {
+		for _, p := range planned {
+			b.add(p.name, b.plannedCluster(p))
+		}
+		return
 	}
-	b.out = Resources{ClusterType: make(map[string]*Resource, len(planned))}
+	c := b.clusterSettings()
+	store := findCatalog(b.cache, "cluster store", fmt.Sprint(settingsKey(c), b.host), new(clusterStore), func(_, _ *clusterStore) bool { return true })
+	c.TCPCalls, c.Permits = b.c.TCPCalls, b.c.Permits
+	own := &builder{c: c, host: b.host, cache: b.cache, out: b.out}
 	for _, p := range planned {
-		to := *p.to
-		to.Aliases, to.ServiceNames = nil, nil // they differ between namespaces, and no cluster depends on them
-		key := clusterKey{p.name, b.c.hasTCPCall(&to), !p.byAddress && !b.alwaysAllowsPlainPods() && b.c.hasPermit(&to)}
-		if s := store.list[key]; s != nil && s.host == p.host && s.byAddress == p.byAddress && s.to.equal(&to) {
-			b.addResource(s.resource)
-			continue
-		}
-		p.to = new(to)
-		if b.add(p.name, b.plannedCluster(p)); len(b.errs) == 0 {
-			store.list[key] = &storedCluster{p, b.out[ClusterType][p.name]}
-		}
+		own.addStoredCluster(store, p, len(planned))
 	}
-	return clusterList{b.out[ClusterType], store}
+	b.errs, b.stored = append(b.errs, own.errs...), store
+}
+
+// addStoredCluster adds one cluster of a list with the given length. It locks the store for only this cluster, so that a
+// long list does not delay the builds of other workloads.
+func (b *builder) addStoredCluster(k *catalog[*clusterStore], p plannedCluster, length int) {
+	to := *p.to
+	to.Aliases, to.ServiceNames = nil, nil // they differ between namespaces, and no cluster depends on them
+	key := clusterKey{p.name, b.c.hasTCPCall(&to), !p.byAddress && !b.alwaysAllowsPlainPods() && b.c.hasPermit(&to)}
+	k.lock.Lock()
+	defer k.lock.Unlock()
+	store := k.list
+	if s := store.byKey[key]; s != nil && s.host == p.host && s.byAddress == p.byAddress && s.to.equal(&to) {
+		b.addResource(s.resource)
+		return
+	}
+	store.longest = max(store.longest, length)
+	if store.byKey == nil || len(store.byKey) > max(maxStoredClusters, 4*store.longest) {
+		store.byKey = map[clusterKey]*storedCluster{}
+	}
+	p.to = new(to)
+	if b.add(p.name, b.plannedCluster(p)); len(b.errs) == 0 {
+		store.byKey[key] = &storedCluster{p, b.out[ClusterType][p.name]}
+	}
 }
 
 // hasPermit reports whether Config.Permits covers a destination.

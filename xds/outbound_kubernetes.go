@@ -39,9 +39,7 @@ func (b *builder) podResources() {
 	b.add(passCluster, newPassCluster(passCluster))
 	b.addListener(b.podOutboundListener(k), PodOutboundPort, true)
 	if b.catalogs.kubernetes == nil { // see addCatalogClusters
-		for _, p := range b.kubernetesClusters() {
-			b.add(p.name, b.plannedCluster(p))
-		}
+		b.addClusters(b.kubernetesClusters())
 	}
 	listed := 0
 	for i := range k.Calls {

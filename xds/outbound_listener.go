@@ -152,9 +152,7 @@ func (b *builder) outboundResources() {
 	}
 	b.classifierResources()
 	if b.catalogs.destinations == nil { // see addCatalogClusters
-		for _, p := range b.destinationClusters() {
-			b.addSharedCluster(p.name, p.to, func(b *builder) { b.add(p.name, b.plannedCluster(p)) })
-		}
+		b.addClusters(b.destinationClusters())
 	}
 	type target struct {
 		cluster string
