@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // missingAddressError is returned when the configured address is not assigned to this host.
@@ -54,7 +56,7 @@ func (a *Agent) waitForAddress(ctx context.Context, r record) error {
 		if n%60 == 0 { // log every 30 seconds
 			a.log.Error("waiting for the address", "error", &missingAddressError{r.Address})
 		}
-		if err := sleep(ctx, firstRetry); err != nil {
+		if err := wait.Sleep(ctx, firstRetry); err != nil {
 			return err
 		}
 	}

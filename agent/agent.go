@@ -29,6 +29,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/relay"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -203,7 +204,7 @@ func (a *Agent) Ready() <-chan struct{} { return a.ready }
 // becomeReady waits for Envoy and the interception rules, and then closes a.ready.
 func (a *Agent) becomeReady(ctx context.Context) error {
 	for a.cfg.Envoy.Path != "" && !a.envoy.serves(ctx) {
-		if err := sleep(ctx, readyPoll); err != nil {
+		if err := wait.Sleep(ctx, readyPoll); err != nil {
 			return err
 		}
 	}

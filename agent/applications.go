@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
@@ -21,6 +20,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/workloadapi"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -103,7 +103,7 @@ func (s *applications) serve(ctx context.Context, l net.Listener) error {
 		if first {
 			s.agent.log.Error("the Workload API is unavailable until its socket can be created", "error", err)
 		}
-		if err := sleep(ctx, diskCheck); err != nil {
+		if err := wait.Sleep(ctx, diskCheck); err != nil {
 			return err
 		}
 	}
@@ -131,7 +131,7 @@ func (s *applications) syncTrust(ctx context.Context) error {
 			return ctx.Err()
 		case <-s.check:
 			s.updateTrust(ctx)
-		case <-time.After(trustInterval/2 + rand.N(trustInterval)):
+		case <-time.After(wait.Jitter(3*trustInterval/2, 2.0/3)):
 			if s.Streaming() {
 				s.updateTrust(ctx)
 			}
@@ -161,7 +161,7 @@ func (s *applications) updateTrust(ctx context.Context) {
 	called := time.Now()
 	s.updating.Lock()
 	defer s.updating.Unlock()
-	if last := s.lastAsked(); last.After(called) || sleep(ctx, time.Until(last.Add(trustPause))) != nil {
+	if last := s.lastAsked(); last.After(called) || wait.Sleep(ctx, time.Until(last.Add(trustPause))) != nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, trustTimeout)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
 	"github.com/ztmesh/ztmesh/internal/util/broadcast"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -62,7 +63,7 @@ func (t *appTracker) run(ctx context.Context) error {
 				interval = quickAppPoll
 			}
 		}
-		if err := sleep(ctx, interval); err != nil {
+		if err := wait.Sleep(ctx, interval); err != nil {
 			return err
 		}
 	}

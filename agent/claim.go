@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/nodeheader"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -115,7 +116,7 @@ func (a *Agent) compareRegistration(headers metadata.MD) error {
 		return nil
 	}
 	a.claim.disputed.Store(true)
-	signal(a.claim.check)
+	wait.Wake(a.claim.check)
 	if theirs.GetProxyless() != in.Proxyless {
 		return errWrongMode
 	}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -60,7 +61,7 @@ func (t *connectionTracker) queueReportLocked(at ends, c connection, end time.Ti
 		StartTime: timestamppb.New(c.started), Duration: durationpb.New(max(0, end.Sub(c.started))),
 		ConnectionTerminationDetails: xds.CutByAgent,
 	}})
-	signal(t.hasReport)
+	wait.Wake(t.hasReport)
 }
 
 // The report method sends queued termination reports until ctx is canceled. Reports that cannot be sent stay
@@ -72,9 +73,10 @@ func (t *connectionTracker) report(ctx context.Context, send func(context.Contex
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		wait := reportInterval
+		backoff := wait.Backoff{First: reportInterval, Max: maxConfirm}
+		pause := backoff.Next()
 		for {
-			if sleepAbout(ctx, wait) != nil {
+			if wait.Sleep(ctx, wait.Jitter(pause, 0.5)) != nil {
 				return ctx.Err()
 			}
 			t.mu.Lock()
@@ -92,8 +94,8 @@ func (t *connectionTracker) report(ctx context.Context, send func(context.Contex
 			entries = append(entries, t.unreported...)
 			t.unreported = entries[max(0, len(entries)-maxUnreported):]
 			t.mu.Unlock()
-			wait = min(2*wait, maxConfirm)
-			t.log.Debug("closed connections are not reported yet", "error", err, "again_in", wait)
+			pause = backoff.Next()
+			t.log.Debug("closed connections are not reported yet", "error", err, "again_in", pause)
 		}
 	}
 }

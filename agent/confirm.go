@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -40,39 +40,40 @@ const (
 // agent to that server.
 func (a *Agent) confirm(ctx context.Context) error {
 	var next redirection
-	wait := firstConfirm
+	pause := firstConfirm
 	for ctx.Err() == nil {
 		if a.instance.Load().Proxyless != a.cfg.Proxyless { // wait until the servers know whether the instance has a proxy
-			_ = sleepAbout(ctx, firstConfirm)
+			_ = wait.Sleep(ctx, wait.Jitter(firstConfirm, 0.5))
 			continue
 		}
 		started := a.now()
 		redirect, err := a.confirmRound(ctx, next.server)
 		if status.Code(err) == codes.PermissionDenied && a.applications != nil {
-			signal(a.applications.check)
+			wait.Wake(a.applications.check)
 		}
 		if status.Code(err) == codes.PermissionDenied && a.cfg.inPod() {
 			a.askRenewal() // the renewal re-enrolls the pod
 		}
 		if a.noteConflict(err) {
-			wait = min(wait, maxConflictRetry)
+			pause = min(pause, maxConflictRetry)
 		}
 		if a.now().Sub(started) >= stableConfirm {
-			wait = firstConfirm
+			pause = firstConfirm
 		}
 		if next.follow(redirect) {
 			continue
 		}
 		if err != nil {
-			a.log.Debug("no server asks for the state of the envoy", "error", err, "again_in", wait)
+			a.log.Debug("no server asks for the state of the envoy", "error", err, "again_in", pause)
 		}
 		if !a.now().Before(a.instance.Load().SVID.NotAfter()) {
-			wait = min(wait, maxExpired)
+			pause = min(pause, maxExpired)
 		}
-		if a.pauseConfirm(ctx, wait) != nil {
+		if a.pauseConfirm(ctx, pause) != nil {
 			break
 		}
-		wait = min(2*wait, maxConfirm)
+		// The backoff continues from the last pause, because the limits above may have shortened that pause.
+		pause = wait.Backoff{First: pause, Max: maxConfirm}.Delay(2)
 	}
 	return nil
 }
@@ -81,10 +82,10 @@ func (a *Agent) confirm(ctx context.Context) error {
 // early if Envoy accepts a configuration, because a server is then reachable again.
 func (a *Agent) pauseConfirm(ctx context.Context, pause time.Duration) error {
 	changed := a.relay.Changed()
-	if err := sleepAbout(ctx, min(pause, maxExpired)); err != nil || pause <= maxExpired {
+	if err := wait.Sleep(ctx, wait.Jitter(min(pause, maxExpired), 0.5)); err != nil || pause <= maxExpired {
 		return err
 	}
-	return sleepUnless(ctx, rand.N(pause-maxExpired), changed)
+	return wait.SleepUnless(ctx, wait.Jitter(pause-maxExpired, 1), changed)
 }
 
 // The redirection type records where a server redirected the agent. The target is the server that Envoy's ADS
@@ -148,7 +149,7 @@ func (a *Agent) confirmTo(ctx context.Context, c *nodeclient.Client, server stri
 			}
 			if first {
 				for _, retry := range a.retryRenewals {
-					signal(retry)
+					wait.Wake(retry)
 				}
 			}
 			if request.Elsewhere != "" {

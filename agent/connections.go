@@ -15,6 +15,7 @@ import (
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/service/accesslog/v3"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -154,7 +155,7 @@ func (t *connectionTracker) record(p *accesslogdatav3.AccessLogCommon) {
 			t.closedGates = nil
 		}
 		t.open[at] = entry
-		signal(t.hasOpen)
+		wait.Wake(t.hasOpen)
 	}
 }
 
@@ -189,15 +190,6 @@ func (t *connectionTracker) rememberClosedLocked(at ends, started, now time.Time
 	}
 }
 
-// The signal function sends on channel c without blocking. The channel has a buffer of one, so the function
-// does nothing if a signal is already pending.
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 func addrPort(a *corev3.Address) (netip.AddrPort, bool) {
 	s := a.GetSocketAddress()
 	ip, err := netip.ParseAddr(s.GetAddress())
@@ -215,7 +207,7 @@ func (t *connectionTracker) run(ctx context.Context) error {
 				return ctx.Err()
 			}
 		}
-		if sleep(ctx, gateInterval) != nil {
+		if wait.Sleep(ctx, gateInterval) != nil {
 			return ctx.Err()
 		}
 		if err := t.enforceGates(ctx); errors.Is(err, errNotPermitted) && !warned {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -273,7 +274,7 @@ func TestReportedCuts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// The channel must be created inside the synctest bubble.
 		c.hasReport = make(chan struct{}, 1)
-		signal(c.hasReport)
+		wait.Wake(c.hasReport)
 		calls := 0
 		err := c.report(ctx, func(_ context.Context, all []*accesslogdatav3.TCPAccessLogEntry) error {
 			if calls++; calls < 3 {

@@ -18,6 +18,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
 	"github.com/ztmesh/ztmesh/internal/preflight"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 const (
@@ -160,7 +161,7 @@ func (k *disk) fail(err error) {
 // run retries failed writes until ctx is canceled.
 func (k *disk) run(ctx context.Context) error {
 	defer k.write(nil) // the last chance to save
-	for sleep(ctx, diskCheck) == nil {
+	for wait.Sleep(ctx, diskCheck) == nil {
 		if free, err := (files.OS{}).Free(k.String()); k.status() != nil || err == nil && free < preflight.RoomBytes {
 			k.check()
 		}

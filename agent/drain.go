@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -54,7 +55,7 @@ func (a *Agent) drain(ctx context.Context) {
 	a.log.Info("draining: running requests and connections may finish", "within", a.cfg.DrainTimeout.String(), "accepting_for", notice.String())
 	waiting, stop := context.WithDeadline(ctx, end.Add(-lastRequests))
 	defer stop()
-	_ = sleep(waiting, notice)
+	_ = wait.Sleep(waiting, notice)
 	remaining, err := a.envoy.activity(ctx)
 	if err == nil {
 		remaining = a.waitForActivity(waiting, remaining)
@@ -66,7 +67,7 @@ func (a *Agent) drain(ctx context.Context) {
 	}
 	closing, stop := context.WithTimeout(ctx, lastRequests)
 	defer stop()
-	for sleep(closing, drainPoll) == nil {
+	for wait.Sleep(closing, drainPoll) == nil {
 		if now, err := a.envoy.activity(closing); err != nil || now.requests == 0 {
 			break
 		}
@@ -102,7 +103,7 @@ func (a *Agent) leave(ctx context.Context) {
 // The original ones can never outnumber the lowest total observed so far, so the method uses that lowest
 // total as the remaining count.
 func (a *Agent) waitForActivity(ctx context.Context, left activity) activity {
-	for logged := time.Now(); left.any() && sleep(ctx, drainPoll) == nil; {
+	for logged := time.Now(); left.any() && wait.Sleep(ctx, drainPoll) == nil; {
 		now, err := a.envoy.activity(ctx)
 		if ctx.Err() != nil {
 			break

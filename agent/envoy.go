@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"regexp"
@@ -16,6 +15,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 const (
@@ -49,7 +50,8 @@ func newSupervisor(cfg Config) (*supervisor, error) {
 // run restarts Envoy whenever it exits, until ctx is canceled. It returns after the last process has exited.
 // The prepare function runs before each start and returns the arguments for the bootstrap configuration.
 func (s *supervisor) run(ctx context.Context, prepare func() ([]string, error)) {
-	for wait := firstRestart; ; wait = min(2*wait, maxRestart) {
+	backoff := wait.Backoff{First: firstRestart, Max: maxRestart}
+	for {
 		started := s.now()
 		bootstrap, err := prepare()
 		if err == nil {
@@ -62,11 +64,12 @@ func (s *supervisor) run(ctx context.Context, prepare func() ([]string, error)) 
 			return
 		}
 		if s.now().Sub(started) >= stableRun {
-			wait = firstRestart
+			backoff.Reset()
 		}
 		s.restarts.Add(1)
-		s.log.Error("envoy ended", "error", err, "restart_in", wait)
-		if sleep(ctx, wait) != nil {
+		pause := backoff.Next()
+		s.log.Error("envoy ended", "error", err, "restart_in", pause)
+		if wait.Sleep(ctx, pause) != nil {
 			return
 		}
 	}
@@ -197,20 +200,3 @@ func (s *supervisor) args() []string {
 	}
 	return args
 }
-
-// sleep waits for d. If ctx is canceled first, it returns ctx.Err().
-func sleep(ctx context.Context, d time.Duration) error { return sleepUnless(ctx, d, nil) }
-
-// sleepUnless is like sleep, but returns early if it receives from the wake channel.
-func sleepUnless(ctx context.Context, d time.Duration, wake <-chan struct{}) error {
-	select {
-	case <-ctx.Done():
-	case <-wake:
-	case <-time.After(d):
-	}
-	return ctx.Err()
-}
-
-// sleepAbout sleeps for a random duration between d/2 and d, so that agents do not all reconnect at the same
-// time after losing a server.
-func sleepAbout(ctx context.Context, d time.Duration) error { return sleep(ctx, d/2+rand.N(d/2+1)) }

@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 )
 
@@ -18,7 +19,7 @@ const flushPoll = 10 * time.Millisecond
 
 // flushPeriodically makes Envoy send its traffic counts at regular intervals, until ctx is canceled.
 func (c *adminClient) flushPeriodically(ctx context.Context) error {
-	for sleep(ctx, trafficstats.FlushInterval) == nil {
+	for wait.Sleep(ctx, trafficstats.FlushInterval) == nil {
 		ctx, cancel := context.WithTimeout(ctx, adminTimeout)
 		// Text readouts are the cheapest statistics to search. After a failure, the next flush includes the counts.
 		_, _ = c.get(ctx, "/stats?type=TextReadouts&filter="+url.QueryEscape("^$"))
@@ -44,7 +45,7 @@ func (c *adminClient) flush(ctx context.Context) error {
 		if same++; same == 3 {
 			return nil
 		}
-		if err := sleep(ctx, flushPoll); err != nil {
+		if err := wait.Sleep(ctx, flushPoll); err != nil {
 			return err
 		}
 	}

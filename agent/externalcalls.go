@@ -92,7 +92,7 @@ func (e *externalCalls) configure(to *xds.Intercepted, redirect func([]netip.Add
 	if e.book.Configure(to) {
 		e.endWait()
 		e.lookedUp, e.endWait = context.WithTimeout(context.Background(), externalWait)
-		signal(e.changed)
+		wait.Wake(e.changed)
 	}
 	e.mu.Unlock()
 	e.publish()
@@ -167,7 +167,7 @@ func (e *externalCalls) run(ctx context.Context) error {
 	var saving sync.WaitGroup
 	defer saving.Wait()
 	saving.Go(func() {
-		for saved := uint64(0); wait.For(ctx, time.After(lookInterval)) == nil; {
+		for saved := uint64(0); wait.Sleep(ctx, lookInterval) == nil; {
 			if version := e.book.Version(); version != saved {
 				saved = version
 				e.save()
@@ -180,10 +180,7 @@ func (e *externalCalls) run(ctx context.Context) error {
 	}
 	for {
 		e.lookUpAll(ctx)
-		select {
-		case <-e.changed:
-		case <-time.After(interval):
-		case <-ctx.Done():
+		if wait.SleepUnless(ctx, interval, e.changed) != nil {
 			return nil
 		}
 	}

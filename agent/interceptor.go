@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -81,7 +82,7 @@ func (a *Agent) newInterceptor(in *instance, source accepted) (*interceptor, err
 		ready: make(chan struct{}), envoy: a.envoy, supervised: a.supervisor != nil, wake: make(chan struct{}, 1),
 	}
 	if i.supervised {
-		a.supervisor.exited = func() { signal(i.wake) }
+		a.supervisor.exited = func() { wait.Wake(i.wake) }
 	}
 	if i.base, err = a.baseRules(in.Workload); err != nil {
 		return nil, err
@@ -146,7 +147,8 @@ func (i *interceptor) run(ctx context.Context) error {
 			}
 		}
 		defer i.stop()
-		for wait, logged := firstLook, ""; ; wait = min(2*wait, lookInterval) {
+		backoff := wait.Backoff{First: firstLook, Max: lookInterval}
+		for logged := ""; ; {
 			changed, moved := i.accepted.Changed(), i.apps.next()
 			err := i.update(ctx)
 			if i.failed.Store(err != nil); err == nil {
@@ -157,11 +159,11 @@ func (i *interceptor) run(ctx context.Context) error {
 			}
 			select {
 			case <-changed:
-				wait = firstLook / 2
+				backoff.Reset()
 			case <-i.wake:
-				wait = firstLook / 2
+				backoff.Reset()
 			case <-moved:
-			case <-time.After(wait):
+			case <-time.After(backoff.Next()):
 			case <-ctx.Done():
 				return nil
 			}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -52,7 +53,7 @@ func (i *interceptor) placeListeners(ctx context.Context, listeners []*discovery
 			return nil, err
 		}
 	}
-	signal(i.wake)
+	wait.Wake(i.wake)
 	return out, nil
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
 	"github.com/ztmesh/ztmesh/internal/net/bearer"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // metricsRetry is how often the agent tries to open the metrics port while the host lacks the configured address.
@@ -57,7 +58,7 @@ func (a *Agent) startMetrics() (stop func(), err error) {
 // serveMetrics serves the metrics on l until ctx is canceled. If l is nil, it first waits until it can open the port.
 func (a *Agent) serveMetrics(ctx context.Context, l net.Listener) {
 	for l == nil {
-		if sleep(ctx, metricsRetry) != nil {
+		if wait.Sleep(ctx, metricsRetry) != nil {
 			return
 		}
 		l, _ = metrics.Listen(a.cfg.MetricsListen) // startMetrics has logged the error

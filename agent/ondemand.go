@@ -3,6 +3,8 @@ package agent
 import (
 	"context"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 const (
@@ -23,7 +25,7 @@ func (a *Agent) loadCluster(ctx context.Context, name string) bool {
 	defer cancel()
 	for {
 		active, _ := a.envoy.versions(ctx, "dynamic_active_clusters", "cluster") // on an error, try again
-		if _, loaded := active[name]; loaded || sleepAbout(ctx, loadPollInterval) != nil {
+		if _, loaded := active[name]; loaded || wait.Sleep(ctx, wait.Jitter(loadPollInterval, 0.5)) != nil {
 			return loaded
 		}
 	}

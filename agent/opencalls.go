@@ -10,6 +10,7 @@ import (
 
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -59,7 +60,7 @@ func (o *openCalls) record(entry *accesslogdatav3.AccessLogCommon) bool {
 	case call.Ended, !call.Peer.IsValid(), !isOpen && len(o.open) >= maxConnections:
 	default:
 		o.open[at] = openCall{id: call.ID, service: call.Service, lastEntry: o.now()}
-		signal(o.opened)
+		wait.Wake(o.opened)
 	}
 	return true
 }
@@ -73,7 +74,7 @@ func (o *openCalls) run(ctx context.Context) error {
 			return ctx.Err()
 		}
 		for remaining := true; remaining; {
-			if err := sleep(ctx, gateInterval); err != nil {
+			if err := wait.Sleep(ctx, gateInterval); err != nil {
 				return err
 			}
 			remaining = o.check(ctx)

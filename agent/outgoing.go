@@ -10,6 +10,7 @@ import (
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -56,7 +57,7 @@ func (c *outgoingCalls) record(e *accesslogdatav3.TCPAccessLogEntry) bool {
 // while and do not count packets, so a destination counts at most once in each intercept.RefusedTime.
 func (c *outgoingCalls) watchUDP(ctx context.Context, refused func() []netip.AddrPort) error {
 	counted := map[netip.AddrPort]time.Time{}
-	for sleep(ctx, udpInterval) == nil {
+	for wait.Sleep(ctx, udpInterval) == nil {
 		for _, to := range refused() {
 			if at, known := counted[to]; !known || time.Since(at) > intercept.RefusedTime {
 				counted[to] = time.Now()
@@ -85,7 +86,7 @@ func (c *outgoingCalls) add(o xds.Outgoing, count uint32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.counts.Add(o, count) && !(o.Forwarded() && c.reported[o]) {
-		signal(c.urgent)
+		wait.Wake(c.urgent)
 	}
 }
 

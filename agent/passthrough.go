@@ -9,6 +9,8 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // handoverTime is how long a pod stays ready after the passthrough has given its port to Envoy.
@@ -42,7 +44,7 @@ func (p *passthrough) start(address string, destination func(*net.TCPConn) (neti
 			conn, err := l.Accept()
 			if err == nil {
 				go forwardConnection(ctx, conn.(*net.TCPConn), destination)
-			} else if errors.Is(err, net.ErrClosed) || sleep(ctx, readyPoll) != nil { // other errors, such as a lack of descriptors, are temporary
+			} else if errors.Is(err, net.ErrClosed) || wait.Sleep(ctx, readyPoll) != nil { // other errors, such as a lack of descriptors, are temporary
 				return
 			}
 		}

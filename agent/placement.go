@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -59,7 +60,7 @@ func (a *Agent) configured(r record) record {
 // control plane whenever the placement changes. It runs until ctx is canceled. No other task waits for the
 // registration, so the agent can serve without the control plane.
 func (a *Agent) syncPlacement(ctx context.Context) error {
-	wait := firstRetry
+	backoff := wait.Backoff{First: firstRetry, Max: maxRetry}
 	var ignored time.Time // when the servers last ignored a setting
 	for {
 		pause := placementCheck
@@ -70,17 +71,18 @@ func (a *Agent) syncPlacement(ctx context.Context) error {
 		}
 		switch {
 		case err == nil:
-			wait = firstRetry
+			backoff.Reset()
 		case a.noteConflict(err):
-			pause, wait = maxConflictRetry, firstRetry
+			pause = maxConflictRetry
+			backoff.Reset()
 		default:
-			pause, wait = wait, min(2*wait, maxRetry)
+			pause = backoff.Next()
 			if a.connection.Load() != nil && status.Code(err) == codes.Unavailable { // a server is reachable, and asks for patience
 				pause = min(pause, maxConflictRetry)
 			}
 			a.logPlacementError(err, pause)
 		}
-		if err := sleepUnless(ctx, pause, a.claim.check); err != nil {
+		if err := wait.SleepUnless(ctx, pause, a.claim.check); err != nil {
 			return err
 		}
 	}

@@ -8,13 +8,13 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
 	"github.com/ztmesh/ztmesh/agent/names"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -65,10 +65,7 @@ func (p *podEgress) run(ctx context.Context) error {
 			logged = err.Error()
 			p.log.Error("DNS queries, other UDP packets or IPv6 connections may leave the pod although the Workload sets otherDestinations: refuse", "error", err)
 		}
-		select {
-		case <-changed:
-		case <-time.After(intercept.PodAllowanceTime / 6):
-		case <-ctx.Done():
+		if wait.SleepUnless(ctx, intercept.PodAllowanceTime/6, changed) != nil {
 			return nil
 		}
 	}

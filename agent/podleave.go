@@ -10,6 +10,7 @@ import (
 	"os"
 
 	"github.com/ztmesh/ztmesh/agent/pod"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // LeavePod takes a pod's proxy out of load balancing, without contacting the control plane. The proxy,
@@ -23,7 +24,7 @@ func LeavePod(ctx context.Context, dataDir string) error {
 	if err := envoy.post(ctx, "/healthcheck/fail"); err != nil {
 		return err
 	}
-	return sleep(ctx, pod.Notice)
+	return wait.Sleep(ctx, pod.Notice)
 }
 
 // applicationCalls returns the number of requests and connections that Envoy has passed to the applications.

@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -82,7 +82,7 @@ func (w workloadWait) run(ctx context.Context) error {
 		if rejected {
 			pause = min(max(time.Since(began), minFindPause), rejectedPause)
 		}
-		if err := sleep(ctx, pause-rand.N(pause/4)); err != nil {
+		if err := wait.Sleep(ctx, wait.Jitter(pause, 0.25)); err != nil {
 			return err
 		}
 	}

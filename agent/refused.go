@@ -9,6 +9,7 @@ import (
 
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -48,7 +49,7 @@ func (c *refusedCallers) record(e *accesslogdatav3.TCPAccessLogEntry) bool {
 		c.perAddress[r.Address]++
 	}
 	c.counts[r] += min(count, math.MaxUint32-c.counts[r])
-	signal(c.pending)
+	wait.Wake(c.pending)
 	return true
 }
 
@@ -82,22 +83,22 @@ func reportCounts(
 	ctx context.Context, c entryCounter, pending <-chan struct{}, tick <-chan time.Time,
 	send func(context.Context, []*accesslogdatav3.TCPAccessLogEntry) error,
 ) error {
-	for wait := reportInterval; ; {
+	backoff := wait.Backoff{First: reportInterval, Max: maxConfirm, Jitter: 0.5}
+	for {
 		select {
 		case <-pending:
 		case <-tick:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		if err := sleepAbout(ctx, wait); err != nil {
+		if err := wait.Sleep(ctx, backoff.Next()); err != nil {
 			return err
 		}
 		entries := c.take()
 		if len(entries) == 0 || send(ctx, entries) == nil {
-			wait = reportInterval
+			backoff.Reset()
 			continue
 		}
-		wait = min(2*wait, maxConfirm)
 		for _, e := range entries {
 			c.record(e)
 		}

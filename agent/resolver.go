@@ -110,7 +110,7 @@ func listenDNS() ([]*names.Listener, intercept.DNSPorts, error) {
 // hold renews the lease until ctx is canceled, and then closes it.
 func (r *resolver) hold(ctx context.Context, lease *intercept.Lease) {
 	defer lease.Close()
-	for wait.For(ctx, time.After(intercept.RenewInterval)) == nil {
+	for wait.Sleep(ctx, intercept.RenewInterval) == nil {
 		if err := lease.Renew(); err != nil {
 			r.failures.Do(func() {
 				r.log.Error("mesh names may not resolve, because a loopback connection of the agent failed; make sure that the firewall permits loopback traffic", "error", err)
@@ -142,7 +142,7 @@ func (r *resolver) keepSaved(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() {
-		for wait.For(ctx, time.After(lookInterval)) == nil {
+		for wait.Sleep(ctx, lookInterval) == nil {
 			load()
 		}
 	})

@@ -14,6 +14,8 @@ import (
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // Run restores the nftables rules and the virtual address route whenever another process modifies or removes
@@ -46,10 +48,7 @@ func (t *Table) restore(ctx context.Context) {
 			return
 		}
 		t.log.Error("cannot restore the interception rules; retrying every second", "error", err)
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Second):
-		}
+		_ = wait.Sleep(ctx, time.Second) // the loop checks ctx
 	}
 }
 

@@ -75,7 +75,7 @@ func (p *Proxy) serveUDP(ctx context.Context, c *net.UDPConn, limit *limiter) {
 	for ctx.Err() == nil {
 		n, client, err := c.ReadFromUDPAddrPort(buffer)
 		if err != nil {
-			_ = wait.For(ctx, time.After(socketRetry))
+			_ = wait.Sleep(ctx, socketRetry)
 			continue
 		}
 		query := parse(bytes.Clone(buffer[:n]))
@@ -160,7 +160,7 @@ func (p *Proxy) serveTCP(ctx context.Context, l net.Listener, limit *limiter) {
 	for ctx.Err() == nil {
 		c, err := l.Accept()
 		if err != nil {
-			_ = wait.For(ctx, time.After(socketRetry))
+			_ = wait.Sleep(ctx, socketRetry)
 			continue
 		}
 		ctx, done := limit.start(ctx)

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/internal/net/reach"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -113,19 +114,18 @@ func (c *Client) Retry(ctx context.Context, onRetry func(err error, pause time.D
 
 // retry implements Retry for any function that contacts the servers.
 func retry(ctx context.Context, onRetry func(err error, pause time.Duration), call func() error) error {
-	for wait := firstRetry; ; wait = min(2*wait, maxRetry) {
+	backoff := wait.Backoff{First: firstRetry, Max: maxRetry}
+	for {
 		err := call()
 		if _, refused := errors.AsType[*RefusedError](err); err == nil || refused {
 			return err
 		}
-		pause := max(wait, requestedDelay(err))
+		pause := max(backoff.Next(), requestedDelay(err))
 		if ctx.Err() == nil && onRetry != nil {
 			onRetry(err, pause)
 		}
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, pause) != nil {
 			return fmt.Errorf("%w (%w)", err, ctx.Err())
-		case <-time.After(pause):
 		}
 	}
 }

@@ -37,7 +37,7 @@ func IdleHandler(calls func(context.Context) (uint64, error)) http.Handler {
 		ctx, cancel := context.WithTimeout(r.Context(), min(time.Duration(seconds)*time.Second, MaxIdleWait))
 		defer cancel()
 		seen, since := counter.get(ctx), time.Now()
-		for wait.For(ctx, time.After(idlePoll)) == nil {
+		for wait.Sleep(ctx, idlePoll) == nil {
 			if now := counter.get(ctx); now != seen {
 				seen, since = now, time.Now()
 			} else if time.Since(since) >= Notice {

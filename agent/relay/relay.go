@@ -21,6 +21,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/internal/disk/files"
 	"github.com/ztmesh/ztmesh/internal/util/broadcast"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 const (
@@ -356,9 +357,7 @@ func (r *Relay) logUnusable(err error) {
 func (r *Relay) keepConfirming(ctx context.Context) error {
 	for last := (*stream)(nil); ; {
 		interval := r.store.interval()
-		select {
-		case <-time.After(interval):
-		case <-ctx.Done():
+		if wait.Sleep(ctx, interval) != nil {
 			return nil
 		}
 		s, complete, settled := r.liveStream()
@@ -381,14 +380,10 @@ func (r *Relay) keepConfirming(ctx context.Context) error {
 
 // keepRetrying stores the configuration soon after a full or read-only disk accepts writes again.
 func (r *Relay) keepRetrying(ctx context.Context) error {
-	for {
-		select {
-		case <-time.After(retryInterval):
-			_ = r.store.retry() // the store has logged the failure
-		case <-ctx.Done():
-			return nil
-		}
+	for wait.Sleep(ctx, retryInterval) == nil {
+		_ = r.store.retry() // the store has logged the failure
 	}
+	return nil
 }
 
 type roundTripperFunc func(*http.Request) (*http.Response, error)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/internal/net/reach"
 	"github.com/ztmesh/ztmesh/internal/util/broadcast"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -55,7 +55,8 @@ type server struct {
 // at the same time.
 func (u *upstream) run(ctx context.Context) error {
 	lost := "" // address of the last server
-	for pause := xds.RetryBase; ctx.Err() == nil; pause = min(2*pause, xds.RetryMax) {
+	backoff := wait.Backoff{First: xds.RetryBase, Max: xds.RetryMax, Jitter: 1}
+	for ctx.Err() == nil {
 		s, err := u.connect(ctx, lost)
 		u.set(s, err)
 		if err == nil {
@@ -68,13 +69,10 @@ func (u *upstream) run(ctx context.Context) error {
 			s.close()
 			lost = s.address
 			if time.Since(connected) >= stable {
-				pause = xds.RetryBase
+				backoff.Reset()
 			}
 		}
-		select {
-		case <-time.After(rand.N(pause)):
-		case <-ctx.Done():
-		}
+		_ = wait.Sleep(ctx, backoff.Next()) // the loop checks ctx
 	}
 	return nil
 }

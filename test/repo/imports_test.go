@@ -201,10 +201,10 @@ var table = map[string]row{
 	// The programs.
 	"agent/pod":         {imports: []string{"internal/util/wait"}},
 	"agent/cni":         {imports: []string{"agent/pod", "internal/disk/privatefile"}},
-	"agent/intercept":   {},
+	"agent/intercept":   {imports: []string{"internal/util/wait"}},
 	"agent/names":       {imports: []string{"internal/util/wait"}},
-	"agent/nodeclient":  {imports: []string{"identity", "internal/disk/privatefile", "internal/net/reach", "xds"}},
-	"agent/relay":       {imports: []string{"agent/nodeclient", "internal/util/broadcast", "internal/disk/files", "internal/net/reach", "internal/wire/xdswire", "xds"}},
+	"agent/nodeclient":  {imports: []string{"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait", "xds"}},
+	"agent/relay":       {imports: []string{"agent/nodeclient", "internal/util/broadcast", "internal/util/wait", "internal/disk/files", "internal/net/reach", "internal/wire/xdswire", "xds"}},
 	"agent/workloadapi": {imports: []string{"identity", "internal/util/broadcast"}},
 	"agent": {imports: []string{
 		"internal/util/fair", "internal/wire/heaplimit", "internal/net/jwtscan", "internal/wire/leasecall", "internal/wire/logintoken",

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/internal/util/broadcast"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -95,7 +96,7 @@ func (h *Holder) Run(ctx context.Context) error {
 	h.tasks.Go(func() { h.watch(ctx) })
 	for ctx.Err() == nil {
 		changed := h.changed.Next()
-		pause(ctx, h.expire(), changed)
+		_ = wait.SleepUnless(ctx, h.expire(), changed)
 	}
 	return nil
 }
@@ -116,15 +117,6 @@ func (h *Holder) await(ctx context.Context, condition func() bool) bool {
 		case <-ctx.Done():
 			return false
 		}
-	}
-}
-
-// pause waits for d, or until ctx is canceled or the wake channel is closed.
-func pause(ctx context.Context, d time.Duration, wake <-chan struct{}) {
-	select {
-	case <-ctx.Done():
-	case <-wake:
-	case <-time.After(d):
 	}
 }
 

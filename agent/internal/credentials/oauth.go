@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"slices"
@@ -17,6 +16,7 @@ import (
 	"golang.org/x/oauth2/clientcredentials"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -95,20 +95,22 @@ func (h *Holder) refresh(ctx context.Context, credential string, s *source) {
 	for name, v := range s.client.GetParameters() {
 		config.EndpointParams.Set(name, v)
 	}
-	for retry := firstRetry; ctx.Err() == nil; {
+	backoff := wait.Backoff{First: firstRetry, Max: maxRetry}
+	for ctx.Err() == nil {
 		token, err := h.fetch(ctx, config, s.client)
 		h.update(func() {
 			if ctx.Err() == nil {
 				h.record(credential, s, token, err)
 			}
 		})
-		wait := retry
-		if retry = min(2*retry, maxRetry); err == nil {
-			wait, retry = max(remaining(token.expires)*2/3, firstRetry), firstRetry
+		delay := backoff.Next()
+		if err == nil {
+			delay = max(remaining(token.expires)*2/3, firstRetry)
+			backoff.Reset()
 		}
 		// The instances of a workload must not all refresh at the same time.
-		for next := time.Now().Add(wait - rand.N(wait/4)); remaining(next) > 0 && ctx.Err() == nil; {
-			pause(ctx, min(remaining(next), maxRetry), nil)
+		for next := time.Now().Add(wait.Jitter(delay, 0.25)); remaining(next) > 0 && ctx.Err() == nil; {
+			_ = wait.Sleep(ctx, min(remaining(next), maxRetry))
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -97,7 +98,7 @@ func (h *Holder) serve(stream grpc.ServerStream, s *subscription) error {
 
 // prepare calls Config.Prepare until it succeeds or ctx is canceled. Meanwhile, Envoy gets an empty value.
 func (h *Holder) prepare(ctx context.Context, stream grpc.ServerStream, s *subscription) {
-	for ; ctx.Err() == nil; pause(ctx, patience, nil) {
+	for ; ctx.Err() == nil; _ = wait.Sleep(ctx, patience) {
 		err := h.cfg.Prepare(ctx)
 		if err == nil {
 			h.update(func() { s.problem = "" })

@@ -3,7 +3,6 @@ package credentials
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -33,15 +33,17 @@ var errMoved = errors.New("the proxy's configuration now comes from another serv
 
 // watch keeps a WatchCredentials stream open until ctx is canceled.
 func (h *Holder) watch(ctx context.Context) {
-	for wait := xds.RetryBase; ctx.Err() == nil; wait = min(2*wait, xds.RetryMax) {
-		started := time.Now()
+	backoff := wait.Backoff{First: xds.RetryBase, Max: xds.RetryMax, Jitter: 0.5}
+	for ctx.Err() == nil {
+		started, delay := time.Now(), backoff.Next()
 		if h.watchRound(ctx) {
 			continue
 		}
 		if time.Since(started) >= stableWatch {
-			wait = xds.RetryBase
+			backoff.Reset()
+			delay = backoff.Next()
 		}
-		pause(ctx, wait/2+rand.N(wait/2), nil)
+		_ = wait.Sleep(ctx, delay)
 	}
 }
 
@@ -51,7 +53,7 @@ func (h *Holder) watchRound(running context.Context) (moved bool) {
 	ctx, cancel := context.WithCancelCause(running)
 	defer cancel(nil)
 	go func(preferred string) {
-		for ; ctx.Err() == nil; pause(ctx, followInterval, nil) {
+		for ; ctx.Err() == nil; _ = wait.Sleep(ctx, followInterval) {
 			if now := h.cfg.Preferred(); now != "" && now != preferred {
 				cancel(errMoved)
 			}
@@ -146,8 +148,8 @@ func (h *Holder) report(ctx context.Context, stream ztv1.NodeService_WatchCreden
 				return // Recv returns the reason
 			}
 			last = next
-			pause(ctx, reportInterval, nil)
+			_ = wait.Sleep(ctx, reportInterval)
 		}
-		pause(ctx, time.Hour, changed)
+		_ = wait.SleepUnless(ctx, time.Hour, changed)
 	}
 }

@@ -24,6 +24,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
@@ -92,12 +93,8 @@ func (h *Holder) Process(call extprocv3.ExternalProcessor_ProcessServer) error {
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
 	s := &stream{holder: h, call: call, request: r, waiting: !first.GetObservabilityMode()}
-	if !s.waiting {
-		select {
-		case <-call.Context().Done():
-			return nil
-		case <-time.After(unaryTime):
-		}
+	if !s.waiting && wait.Sleep(call.Context(), unaryTime) != nil {
+		return nil
 	}
 	return s.hold()
 }

@@ -3,7 +3,6 @@ package leases
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -46,7 +45,7 @@ func (h *Holder) Run(ctx context.Context) error {
 		if last = server; server == "" && ctx.Err() == nil && !h.setOffline(true) {
 			h.cfg.Logger.Warn("no server verifies the open streams; they continue until their tokens or grants expire", "error", err)
 		}
-		_ = wait.For(ctx, time.After(retryPause/2+rand.N(retryPause/2)-time.Since(started))) // the loop checks ctx
+		_ = wait.Sleep(ctx, wait.Jitter(retryPause, 0.5)-time.Since(started)) // the loop checks ctx
 	}
 	return nil
 }
@@ -156,7 +155,7 @@ func (h *Holder) send(ctx context.Context, call edgev1.LeaseService_HoldLeasesCl
 		case <-ctx.Done():
 			return
 		}
-		if call.Send(h.nextBatch()) != nil || wait.For(ctx, time.After(batchPause)) != nil {
+		if call.Send(h.nextBatch()) != nil || wait.Sleep(ctx, batchPause) != nil {
 			return // Recv returns the reason
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -41,10 +42,8 @@ func (g *Guard) Run(ctx context.Context) error {
 		if used <= threshold || !g.shed(ctx, used, xds.TerminateStalled(float64(used-threshold)/float64(used)), "stalled connections") {
 			g.thinCrowds(ctx, used)
 		}
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, heaplimit.TimeToFill(max(threshold-min(used, threshold), g.Limit/8))) != nil {
 			return nil
-		case <-time.After(heaplimit.TimeToFill(max(threshold-min(used, threshold), g.Limit/8))):
 		}
 	}
 }

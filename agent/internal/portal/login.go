@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
 )
@@ -89,10 +90,7 @@ func (p *Portal) returnIfLoggedIn(r *request, target string) bool {
 		}, link{Text: "Try again", URL: target})
 		return true
 	}
-	select {
-	case <-time.After(time.Duration(returns-1) * returnPause):
-	case <-r.Context().Done():
-	}
+	_ = wait.Sleep(r.Context(), time.Duration(returns-1)*returnPause) // fails only if the client has disconnected
 	r.redirect(target)
 	return true
 }

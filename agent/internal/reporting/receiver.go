@@ -103,7 +103,7 @@ func (r *Receiver) isNew(id uint64) bool {
 func (r *Receiver) Drain(ctx context.Context) {
 	for {
 		idle := r.active.Load() == 0
-		if wait.For(ctx, time.After(settleTime)) != nil || idle && r.active.Load() == 0 {
+		if wait.Sleep(ctx, settleTime) != nil || idle && r.active.Load() == 0 {
 			return
 		}
 	}

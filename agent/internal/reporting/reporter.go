@@ -81,11 +81,10 @@ func (r *Reporter) Connected(server string, conn grpc.ClientConnInterface) (end 
 // Run sends the queued counts periodically until ctx is canceled. The delays are randomized, so that agents that start
 // together do not report together.
 func (r *Reporter) Run(ctx context.Context) error {
-	delay := rand.N(r.cfg.Interval)
-	for wait.For(ctx, time.After(delay)) == nil {
+	delay := wait.Jitter(r.cfg.Interval, 1)
+	for wait.Sleep(ctx, delay) == nil {
 		r.round(ctx)
-		interval := r.backlog.interval()
-		delay = interval - rand.N(interval/10)
+		delay = wait.Jitter(r.backlog.interval(), 0.1)
 	}
 	return nil
 }

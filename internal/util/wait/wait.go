@@ -20,6 +20,15 @@ func SleepUnless(ctx context.Context, d time.Duration, wake <-chan struct{}) err
 	return ctx.Err()
 }
 
+// Wake sends on a channel that has a buffer of one, unless a value is already pending. It never blocks. The receiver
+// therefore wakes once for any number of calls.
+func Wake(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
 // For waits until ch delivers a value or is closed. If ctx is done first, it returns ctx.Err().
 func For[T any](ctx context.Context, ch <-chan T) error {
 	select {
