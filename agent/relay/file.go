@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
-	"path/filepath"
 
 	"github.com/ztmesh/ztmesh/internal/disk/files"
 )
@@ -152,35 +151,30 @@ func appendRecord(to []byte, kind byte, body []byte) []byte {
 // replaceRecords atomically replaces the file at path with a new file, whose records the write callback
 // supplies. If replaceRecords returns an error, the renamed result reports whether the new file may
 // nevertheless have replaced the old file.
-func replaceRecords(system files.System, path string, write func(add func(kind byte, body []byte) error) error) (r *recordFile, renamed bool, err error) {
-	unfinished := path + files.UnfinishedSuffix
-	f, err := system.Create(unfinished)
-	if err != nil {
+func replaceRecords(system files.System, path string, write func(add func(kind byte, body []byte)) error) (r *recordFile, renamed bool, err error) {
+	content := []byte(fileMagic)
+	if err := write(func(kind byte, body []byte) { content = appendRecord(content, kind, body) }); err != nil {
 		return nil, false, err
 	}
-	r = &recordFile{file: f, size: int64(len(fileMagic))}
-	out := bufio.NewWriterSize(io.NewOffsetWriter(f, 0), 64<<10)
-	_, _ = out.WriteString(fileMagic) // Flush returns the error
-	err = write(func(kind byte, body []byte) error {
-		n, err := out.Write(appendRecord(nil, kind, body))
-		r.size += int64(n)
-		return err
-	})
-	if err == nil {
-		err = out.Flush()
+	watcher := &renameWatcher{System: system}
+	if err := files.Replace(watcher, path, content); err != nil {
+		_ = system.Remove(path + files.UnfinishedSuffix) // frees space on a full disk
+		return nil, watcher.called, err
 	}
-	if err == nil {
-		err = f.Sync()
-	}
-	if err == nil {
-		renamed = true
-		if err = system.Rename(unfinished, path); err == nil {
-			err = system.SyncDir(filepath.Dir(path))
-		}
-	}
+	f, err := system.Open(path)
 	if err != nil {
-		_ = system.Remove(unfinished) // frees space on a full disk
-		return nil, renamed, errors.Join(err, f.Close())
+		return nil, true, err
 	}
-	return r, true, nil
+	return &recordFile{file: f, size: int64(len(content))}, true, nil
+}
+
+// renameWatcher is a file system that records whether its Rename method was called.
+type renameWatcher struct {
+	files.System
+	called bool
+}
+
+func (w *renameWatcher) Rename(from, to string) error {
+	w.called = true
+	return w.System.Rename(from, to)
 }

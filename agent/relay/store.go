@@ -113,23 +113,19 @@ func (s *store) load(instance string) (err error) {
 
 // rewrite replaces the file with a compacted copy. The caller must hold s.writing.
 func (s *store) rewrite() {
-	next, renamed, err := replaceRecords(s.system, s.path, func(add func(byte, []byte) error) error {
+	next, renamed, err := replaceRecords(s.system, s.path, func(add func(byte, []byte)) error {
 		body, err := json.Marshal(s.confirmation)
 		if err != nil {
 			return err
 		}
-		if err := add(confirmationRecord, body); err != nil {
-			return err
-		}
+		add(confirmationRecord, body)
 		for typeURL := range s.types {
 			for some := range slices.Chunk(s.all(typeURL), perRecord) {
 				kind, body, err := encodeChange(&discoveryv3.DeltaDiscoveryResponse{TypeUrl: typeURL, Resources: some}, true)
 				if err != nil {
 					return err
 				}
-				if err := add(kind, body); err != nil {
-					return err
-				}
+				add(kind, body)
 			}
 		}
 		return nil
