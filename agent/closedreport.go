@@ -21,9 +21,10 @@ const (
 	maxUnreported = 10_000 // entries queued for a server; the oldest are dropped first
 	maxEntries    = 1_000  // entries per message
 	// reportInterval is how long the agent collects terminated connections before it reports them as a batch.
-	// After a failed report, the delay grows, up to maxConfirm.
-	reportInterval = time.Second
-	reportTimeout  = 10 * time.Second
+	// After a failed report, the delay grows, up to maxReportInterval.
+	reportInterval    = time.Second
+	maxReportInterval = 30 * time.Second
+	reportTimeout     = 10 * time.Second
 )
 
 // recordTermination removes a connection that the agent has terminated and queues a report for it. It does
@@ -64,40 +65,26 @@ func (t *connectionTracker) queueReportLocked(at ends, c connection, end time.Ti
 	wait.Wake(t.hasReport)
 }
 
-// The report method sends queued termination reports until ctx is canceled. Reports that cannot be sent stay
-// in the queue.
-func (t *connectionTracker) report(ctx context.Context, send func(context.Context, []*accesslogdatav3.TCPAccessLogEntry) error) error {
-	for {
-		select {
-		case <-t.hasReport:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-		backoff := wait.Backoff{First: reportInterval, Max: maxConfirm}
-		pause := backoff.Next()
-		for {
-			if wait.Sleep(ctx, wait.Jitter(pause, 0.5)) != nil {
-				return ctx.Err()
-			}
-			t.mu.Lock()
-			entries := t.unreported
-			t.unreported = nil
-			t.mu.Unlock()
-			if len(entries) == 0 { // already sent in an earlier batch
-				break
-			}
-			err := send(ctx, entries)
-			if err == nil {
-				break
-			}
-			t.mu.Lock()
-			entries = append(entries, t.unreported...)
-			t.unreported = entries[max(0, len(entries)-maxUnreported):]
-			t.mu.Unlock()
-			pause = backoff.Next()
-			t.log.Debug("closed connections are not reported yet", "error", err, "again_in", pause)
-		}
-	}
+// take returns the queued reports and empties the queue.
+func (t *connectionTracker) take() []*accesslogdatav3.TCPAccessLogEntry {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	entries := t.unreported
+	t.unreported = nil
+	return entries
+}
+
+// The report method sends queued termination reports until ctx is canceled. Reports that cannot be sent return to the
+// front of the queue.
+func (t *connectionTracker) report(ctx context.Context, send sender) error {
+	return reportCounts(ctx, t.hasReport, nil, t.take, send, func(entries []*accesslogdatav3.TCPAccessLogEntry, err error, pause time.Duration) {
+		t.log.Debug("closed connections are not reported yet", "error", err, "again_in", pause)
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		entries = append(entries, t.unreported...)
+		t.unreported = entries[max(0, len(entries)-maxUnreported):]
+		wait.Wake(t.hasReport)
+	})
 }
 
 // reportClosed sends entries to the first server that accepts them.

@@ -199,24 +199,15 @@ func addrPort(a *corev3.Address) (netip.AddrPort, bool) {
 // run enforces closed gates until ctx is canceled.
 func (t *connectionTracker) run(ctx context.Context) error {
 	warned := false // whether errNotPermitted has been logged
-	for {
-		if !t.hasConnections() {
-			select {
-			case <-t.hasOpen:
-			case <-ctx.Done():
-				return ctx.Err()
-			}
-		}
-		if wait.Sleep(ctx, gateInterval) != nil {
-			return ctx.Err()
-		}
+	return pollWhileOpen(ctx, t.hasOpen, func(ctx context.Context) bool {
 		if err := t.enforceGates(ctx); errors.Is(err, errNotPermitted) && !warned {
 			warned = true
 			t.log.Warn("cannot terminate the silent connections of callers that lost access; restart Envoy with the agent's current bootstrap configuration", "error", err)
 		} else if err != nil && !errors.Is(err, errNotPermitted) {
 			t.log.Debug("closed gates not read", "error", err)
 		}
-	}
+		return t.hasConnections()
+	})
 }
 
 var (
@@ -284,6 +275,17 @@ func (t *connectionTracker) hasConnections() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.open) > 0
+}
+
+// pollWhileOpen calls check once in each gateInterval, until ctx is canceled. When check reports that no connections
+// remain, pollWhileOpen pauses until it receives a signal on the opened channel.
+func pollWhileOpen(ctx context.Context, opened <-chan struct{}, check func(context.Context) (remaining bool)) error {
+	for wait.For(ctx, opened) == nil {
+		for remaining := true; remaining && wait.Sleep(ctx, gateInterval) == nil; {
+			remaining = check(ctx)
+		}
+	}
+	return ctx.Err()
 }
 
 // The forget method stops tracking a connection. The c parameter is the caller's earlier copy of the

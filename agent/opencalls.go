@@ -66,21 +66,7 @@ func (o *openCalls) record(entry *accesslogdatav3.AccessLogCommon) bool {
 }
 
 // run checks the open connections until ctx is canceled.
-func (o *openCalls) run(ctx context.Context) error {
-	for {
-		select {
-		case <-o.opened:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-		for remaining := true; remaining; {
-			if err := wait.Sleep(ctx, gateInterval); err != nil {
-				return err
-			}
-			remaining = o.check(ctx)
-		}
-	}
-}
+func (o *openCalls) run(ctx context.Context) error { return pollWhileOpen(ctx, o.opened, o.check) }
 
 // check terminates the connections that two consecutive checks have found to be no longer allowed. One check is not
 // enough, because Envoy can use a new grant before the agent has seen it accept the grant. The result reports whether

@@ -105,8 +105,8 @@ func (c *outgoingCalls) take() (entries []*accesslogdatav3.TCPAccessLogEntry) {
 }
 
 // report sends reports until ctx is canceled.
-func (c *outgoingCalls) report(ctx context.Context, send func(context.Context, []*accesslogdatav3.TCPAccessLogEntry) error) error {
+func (c *outgoingCalls) report(ctx context.Context, send sender) error {
 	routine := time.NewTicker(routineInterval)
 	defer routine.Stop()
-	return reportCounts(ctx, c, c.urgent, routine.C, send)
+	return reportCounts(ctx, c.urgent, routine.C, c.take, send, countAgain(c.record))
 }

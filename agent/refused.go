@@ -67,40 +67,50 @@ func (c *refusedCallers) take() []*accesslogdatav3.TCPAccessLogEntry {
 }
 
 // report sends reports until ctx is canceled.
-func (c *refusedCallers) report(ctx context.Context, send func(context.Context, []*accesslogdatav3.TCPAccessLogEntry) error) error {
-	return reportCounts(ctx, c, c.pending, nil, send)
+func (c *refusedCallers) report(ctx context.Context, send sender) error {
+	return reportCounts(ctx, c.pending, nil, c.take, send, countAgain(c.record))
 }
 
-// entryCounter summarizes the entries of an access log.
-type entryCounter interface {
-	record(*accesslogdatav3.TCPAccessLogEntry) bool
-	take() []*accesslogdatav3.TCPAccessLogEntry
+// A sender delivers access log entries to a server.
+type sender = func(context.Context, []*accesslogdatav3.TCPAccessLogEntry) error
+
+// A requeuer takes back the entries of a failed report. The pause is the longest delay before the next report.
+type requeuer func(entries []*accesslogdatav3.TCPAccessLogEntry, err error, pause time.Duration)
+
+// countAgain returns a requeuer that passes each entry to a counter's record method.
+func countAgain(record func(*accesslogdatav3.TCPAccessLogEntry) bool) requeuer {
+	return func(entries []*accesslogdatav3.TCPAccessLogEntry, _ error, _ time.Duration) {
+		for _, e := range entries {
+			record(e)
+		}
+	}
 }
 
-// reportCounts sends a counter's summary shortly after each signal or tick, until ctx is canceled. The entries of a
-// failed report are counted again.
+// reportCounts sends the entries that take returns, shortly after each signal or tick, until ctx is canceled. The delay
+// grows while reports fail.
 func reportCounts(
-	ctx context.Context, c entryCounter, pending <-chan struct{}, tick <-chan time.Time,
-	send func(context.Context, []*accesslogdatav3.TCPAccessLogEntry) error,
+	ctx context.Context, pending <-chan struct{}, tick <-chan time.Time,
+	take func() []*accesslogdatav3.TCPAccessLogEntry, send sender, requeue requeuer,
 ) error {
-	backoff := wait.Backoff{First: reportInterval, Max: maxConfirm, Jitter: 0.5}
-	for {
+	backoff := wait.Backoff{First: reportInterval, Max: maxReportInterval}
+	for pause := backoff.Next(); ; {
 		select {
 		case <-pending:
 		case <-tick:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		if err := wait.Sleep(ctx, backoff.Next()); err != nil {
+		if err := wait.Sleep(ctx, wait.Jitter(pause, 0.5)); err != nil {
 			return err
 		}
-		entries := c.take()
-		if len(entries) == 0 || send(ctx, entries) == nil {
-			backoff.Reset()
-			continue
+		if entries := take(); len(entries) > 0 {
+			if err := send(ctx, entries); err != nil {
+				pause = backoff.Next()
+				requeue(entries, err, pause)
+				continue
+			}
 		}
-		for _, e := range entries {
-			c.record(e)
-		}
+		backoff.Reset()
+		pause = backoff.Next()
 	}
 }
