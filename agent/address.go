@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
@@ -51,7 +52,7 @@ func localAddresses() []string {
 
 // waitForAddress waits until this host has the IP address that the operator configured for the instance.
 // During boot, the agent may start before the address is assigned.
-func (a *Agent) waitForAddress(ctx context.Context, r record) error {
+func (a *Agent) waitForAddress(ctx context.Context, r datadir.Record) error {
 	for n := 0; r.BindAddress && !isLocal(r.Address); n++ {
 		if n%60 == 0 { // log every 30 seconds
 			a.log.Error("waiting for the address", "error", &missingAddressError{r.Address})
@@ -112,4 +113,14 @@ func routeSource(ctx context.Context, network, server string) (netip.Addr, error
 	defer conn.Close()
 	from, err := netip.ParseAddrPort(conn.LocalAddr().String())
 	return from.Addr().Unmap(), err
+}
+
+// bindAddress returns the source address for connections to servers, or "" to let the kernel choose. It
+// returns "" if no address was configured, or if the configured address is not currently assigned to this
+// host.
+func bindAddress(r datadir.Record) string {
+	if r.BindAddress && isLocal(r.Address) {
+		return r.Address
+	}
+	return ""
 }

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
 	"github.com/ztmesh/ztmesh/agent/internal/lookups"
 	"github.com/ztmesh/ztmesh/agent/internal/memory"
@@ -40,15 +41,22 @@ const deregisterTimeout = 10 * time.Second
 // readyPoll is the interval between readiness checks while Envoy is starting.
 const readyPoll = 100 * time.Millisecond
 
+var (
+	// ErrNotEnrolled is returned when a data directory contains no instance.
+	ErrNotEnrolled = datadir.ErrNotEnrolled
+	// ErrRunning is returned when another agent is using the data directory.
+	ErrRunning = datadir.ErrRunning
+)
+
 // Agent manages the certificates and the proxy of one workload instance.
 type Agent struct {
 	cfg Config
-	dir *disk
+	dir *datadir.Disk
 	log *slog.Logger
 	now func() time.Time
 
 	// The instance field is nil until Run has loaded or enrolled the instance.
-	instance atomic.Pointer[instance]
+	instance atomic.Pointer[datadir.Instance]
 	// The updating mutex serializes updates to the instance state. It stays locked during the related
 	// requests to servers. As a result, updates reach memory, the files and the served secrets in the same
 	// order.
@@ -84,7 +92,7 @@ type Agent struct {
 	// queries the instance's state. The field is nil if no server is connected.
 	connection atomic.Pointer[grpc.ClientConnInterface]
 	envoy      *adminClient
-	runtime    *runtimeFiles
+	runtime    *datadir.RuntimeFiles
 	supervisor *supervisor            // nil unless the agent runs Envoy
 	fallback   atomic.Pointer[string] // the server to try first; see noteServer
 	// retryRenewals has one channel for each certificate renewer. A signal on a channel makes its renewer
@@ -123,10 +131,10 @@ func New(cfg Config) (*Agent, error) {
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
-	runtime := &runtimeFiles{data: dir(cfg.DataDir), log: cfg.Logger}
+	runtime := datadir.NewRuntimeFiles(datadir.Dir(cfg.DataDir), cfg.Logger)
 	a := &Agent{
-		cfg: cfg, claim: newClaim(), dir: newDisk(dir(cfg.DataDir), cfg.Logger, cfg.Now), log: cfg.Logger, now: cfg.Now,
-		runtime: runtime, envoy: newAdminClient(runtime, adminSocket), ready: make(chan struct{}), renewNow: make(chan chan<- error, 1),
+		cfg: cfg, claim: newClaim(), dir: datadir.NewDisk(datadir.Dir(cfg.DataDir), cfg.Logger, cfg.Now), log: cfg.Logger, now: cfg.Now,
+		runtime: runtime, envoy: newAdminClient(runtime, datadir.AdminSocket), ready: make(chan struct{}), renewNow: make(chan chan<- error, 1),
 	}
 	a.external, a.outgoing = a.newExternalCalls(), newOutgoingCalls(a.lookups.Name)
 	a.prepareReports()
@@ -145,16 +153,16 @@ func (a *Agent) Run(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := a.dir.create(); err != nil {
+	if err := a.dir.Create(); err != nil {
 		return fmt.Errorf("data-dir: %w", err)
 	}
-	lock, err := a.dir.lock()
+	lock, err := a.dir.Lock()
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
-	a.runtime.removeSpare()
-	defer a.runtime.removeSpare()
+	a.runtime.RemoveSpare()
+	defer a.runtime.RemoveSpare()
 	a.external.restore()
 	if a.cfg.inPod() {
 		stop, err := a.startSidecar()
@@ -193,7 +201,7 @@ func (a *Agent) clear() error {
 	if err := StopIntercepting(a.cfg.DataDir, a.log); err != nil && !errors.Is(err, ErrNotIntercepting) {
 		return err
 	}
-	return a.dir.clear()
+	return a.dir.Clear()
 }
 
 // Ready returns a channel that is closed when the instance is ready. The instance is ready once Envoy serves
@@ -222,7 +230,7 @@ func (a *Agent) becomeReady(ctx context.Context) error {
 
 // loadOrEnroll sets a.instance, either by loading it from the data directory or by enrolling.
 func (a *Agent) loadOrEnroll(ctx context.Context) error {
-	in, err := a.dir.load()
+	in, err := a.dir.Load()
 	if errors.Is(err, ErrNotEnrolled) {
 		if a.cfg.awaitsWorkload() {
 			return a.newWorkloadWait().run(ctx)
@@ -235,11 +243,11 @@ func (a *Agent) loadOrEnroll(ctx context.Context) error {
 	if err := a.checkConfig(in); err != nil {
 		return err
 	}
-	if err := a.waitForAddress(ctx, a.configured(in.record)); err != nil {
+	if err := a.waitForAddress(ctx, a.configured(in.Record)); err != nil {
 		return err
 	}
-	if !in.expired(a.now()) {
-		a.warnAboutHost(ctx, a.configured(in.record))
+	if !in.Expired(a.now()) {
+		a.warnAboutHost(ctx, a.configured(in.Record))
 		a.instance.Store(in)
 		return nil
 	}
@@ -248,7 +256,7 @@ func (a *Agent) loadOrEnroll(ctx context.Context) error {
 
 // checkConfig returns an error if the configured workload differs from the workload that the instance
 // enrolled with.
-func (a *Agent) checkConfig(in *instance) error {
+func (a *Agent) checkConfig(in *datadir.Instance) error {
 	if a.cfg.Workload != "" && a.cfg.Workload != in.Workload {
 		return fmt.Errorf("%s: this data directory was enrolled with workload %s, not %s; deregister the instance first, or use a different data directory",
 			a.dir, in.Workload, a.cfg.Workload)
@@ -261,7 +269,7 @@ func (a *Agent) checkConfig(in *instance) error {
 func (a *Agent) serve(ctx context.Context) error {
 	in := a.instance.Load()
 	a.canTerminate, a.memoryGuard = canTerminate(terminateConnection), a.newMemoryGuard()
-	a.dir.check()
+	a.dir.Check()
 	if err := a.trackApps(in); err != nil {
 		return err
 	}
@@ -271,7 +279,7 @@ func (a *Agent) serve(ctx context.Context) error {
 		return err
 	}
 	a.relay = relay.New(relay.Config{
-		Instance: in.Instance, Path: a.dir.accepted(), Client: a.relayClient, Lifetime: a.svidLifetime, Logger: a.log, Now: a.now,
+		Instance: in.Instance, Path: a.dir.AcceptedFile(), Client: a.relayClient, Lifetime: a.svidLifetime, Logger: a.log, Now: a.now,
 		Local: http.HandlerFunc(a.serveStatus), Listeners: a.placeListeners, Handlers: map[string]http.Handler{reporting.ExportPath: a.receiver},
 		OnDemand: a.cfg.OnDemand, Preload: a.cfg.Preload,
 	})
@@ -292,19 +300,19 @@ func (a *Agent) serve(ctx context.Context) error {
 		if a.applications, err = a.newApplications(in); err != nil {
 			return err
 		}
-		if applications, err = listenApplications(a.cfg.WorkloadAPI); err != nil && !isDiskProblem(err) {
+		if applications, err = listenApplications(a.cfg.WorkloadAPI); err != nil && !datadir.IsFullOrReadOnly(err) {
 			return err
 		}
 	}
-	sds, err := a.runtime.listen(sdsSocket)
+	sds, err := a.runtime.Listen(datadir.SDSSocket)
 	if err != nil {
 		return err
 	}
-	xds, err := a.runtime.listen(xdsSocket)
+	xds, err := a.runtime.Listen(datadir.XDSSocket)
 	if err != nil {
 		return errors.Join(err, sds.Close())
 	}
-	portal, err := a.runtime.listen(portalSocket)
+	portal, err := a.runtime.Listen(datadir.PortalSocket)
 	if err == nil {
 		defer portal.Close()
 	}
@@ -314,8 +322,8 @@ func (a *Agent) serve(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(err, sds.Close(), xds.Close())
 	}
-	a.log.Info("serving", "instance", in.Instance, "workload", in.Workload, "address", a.configured(in.record).Address,
-		"egress_address", a.configured(in.record).EgressAddress, "svid_not_after", in.SVID.NotAfter(), "node_not_after", in.Node.NotAfter())
+	a.log.Info("serving", "instance", in.Instance, "workload", in.Workload, "address", a.configured(in.Record).Address,
+		"egress_address", a.configured(in.Record).EgressAddress, "svid_not_after", in.SVID.NotAfter(), "node_not_after", in.Node.NotAfter())
 	a.restoreReports()
 	defer a.saveReports()
 	a.prepared.Store(true)
@@ -362,7 +370,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 	}
 	run(serving, connections.run)
 	run(serving, connections.calls.run)
-	run(serving, a.dir.run)
+	run(serving, a.dir.Run)
 	run(serving, func(ctx context.Context) error { return a.newPortal().Serve(ctx, ownListener{portal}) })
 	run(serving, a.secrets.credentials.Run)
 	run(serving, a.secrets.leases.Run)
@@ -425,7 +433,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 }
 
 // servers returns the servers announced by the control plane, followed by the configured servers.
-func (a *Agent) servers(in *instance) []string {
+func (a *Agent) servers(in *datadir.Instance) []string {
 	out := slices.Clone(in.Servers)
 	for _, s := range a.cfg.Servers {
 		if !slices.Contains(out, s) {
@@ -436,12 +444,12 @@ func (a *Agent) servers(in *instance) []string {
 }
 
 // client returns a client that authenticates to the servers as the instance.
-func (a *Agent) client(in *instance) (*nodeclient.Client, error) {
-	config, err := in.clientTLS(a.now)
+func (a *Agent) client(in *datadir.Instance) (*nodeclient.Client, error) {
+	config, err := in.ClientTLS(a.now)
 	if err != nil {
 		return nil, err
 	}
-	return &nodeclient.Client{Servers: a.fallbackFirst(a.servers(in)), From: in.bindAddress(), TLS: config, Headers: a.headers(in)}, nil
+	return &nodeclient.Client{Servers: a.fallbackFirst(a.servers(in)), From: bindAddress(in.Record), TLS: config, Headers: a.headers(in)}, nil
 }
 
 // features returns the capabilities of this agent and its proxy.
@@ -506,11 +514,11 @@ func Deregister(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	in, err := a.dir.load()
+	in, err := a.dir.Load()
 	if err != nil {
 		return err
 	}
-	lock, err := a.dir.lock()
+	lock, err := a.dir.Lock()
 	if err != nil {
 		return err
 	}

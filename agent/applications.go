@@ -18,8 +18,10 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/workloadapi"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/preflight"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -52,7 +54,7 @@ type applications struct {
 
 // newApplications returns the Workload API server for an instance, initialized with the trust bundles stored
 // on disk.
-func (a *Agent) newApplications(in *instance) (*applications, error) {
+func (a *Agent) newApplications(in *datadir.Instance) (*applications, error) {
 	intercepted, interceptErr := userIDs("intercept", a.cfg.Intercept...)
 	named, userErr := userIDs("user", a.cfg.User)
 	if err := errors.Join(interceptErr, userErr); err != nil {
@@ -61,7 +63,7 @@ func (a *Agent) newApplications(in *instance) (*applications, error) {
 	users := slices.Concat([]uint32{uint32(os.Geteuid())}, intercepted, named)
 	namespace, name, _ := strings.Cut(in.Workload, "/")
 	s := &applications{agent: a, check: make(chan struct{}, 1), trust: &ztv1.GetTrustResponse{}}
-	raw, err := os.ReadFile(a.dir.trust())
+	raw, err := os.ReadFile(a.dir.TrustFile())
 	if err == nil {
 		err = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(raw, s.trust)
 	}
@@ -103,7 +105,7 @@ func (s *applications) serve(ctx context.Context, l net.Listener) error {
 		if first {
 			s.agent.log.Error("the Workload API is unavailable until its socket can be created", "error", err)
 		}
-		if err := wait.Sleep(ctx, diskCheck); err != nil {
+		if err := wait.Sleep(ctx, datadir.RetryInterval); err != nil {
 			return err
 		}
 	}
@@ -198,7 +200,7 @@ func (s *applications) updateTrust(ctx context.Context) {
 		s.agent.log.Warn("trust not saved", "error", err)
 		return
 	}
-	s.agent.dir.writeFile(s.agent.dir.trust(), raw)
+	s.agent.dir.WriteFile(s.agent.dir.TrustFile(), raw)
 }
 
 // The forget method discards all cached authorization decisions after the policy has changed to the given
@@ -236,14 +238,14 @@ func listenApplications(path string) (net.Listener, error) {
 	const fix = "set workload-api to an unused path in a directory that the agent's user can write to"
 	if info, err := os.Lstat(path); err == nil {
 		if info.Mode().Type() != fs.ModeSocket {
-			return nil, settingError("workload-api", fmt.Errorf("%s exists and is not a socket", path), fix)
+			return nil, preflight.SettingError("workload-api", fmt.Errorf("%s exists and is not a socket", path), fix)
 		}
 		if conn, err := net.Dial("unix", path); err == nil {
 			conn.Close()
 			return nil, fmt.Errorf("workload-api: another process is listening on %s; give each workload its own socket", path)
 		}
 		if err := os.Remove(path); err != nil {
-			return nil, settingError("workload-api", err, fix)
+			return nil, preflight.SettingError("workload-api", err, fix)
 		}
 	}
 	dir := filepath.Dir(path)
@@ -252,12 +254,12 @@ func listenApplications(path string) (net.Listener, error) {
 			err = os.Chmod(dir, 0o755) // overrides the umask
 		}
 		if err != nil {
-			return nil, settingError("workload-api", err, fix)
+			return nil, preflight.SettingError("workload-api", err, fix)
 		}
 	}
 	l, err := net.Listen("unix", path)
 	if err != nil {
-		return nil, settingError("workload-api", err, fix)
+		return nil, preflight.SettingError("workload-api", err, fix)
 	}
 	if err := os.Chmod(path, 0o666); err != nil { // callers are authorized by their peer credentials
 		return nil, errors.Join(err, l.Close())

@@ -3,36 +3,37 @@ package agent
 import (
 	"path/filepath"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
 // prepareEnvoy prepares the start of an Envoy process, and returns the arguments that give the process its
 // bootstrap configuration. The state of the disk may have changed since the previous start.
-func (a *Agent) prepareEnvoy(in *instance) ([]string, error) {
-	raw, err := a.bootstrap(in, a.runtime.claimSocket)
+func (a *Agent) prepareEnvoy(in *datadir.Instance) ([]string, error) {
+	raw, err := a.bootstrap(in, a.runtime.ClaimSocket)
 	if err != nil {
 		return nil, err
 	}
-	if a.dir.writeFile(a.dir.bootstrap(), raw) {
-		return []string{"-c", a.dir.bootstrap()}, nil
+	if a.dir.WriteFile(a.dir.BootstrapFile(), raw) {
+		return []string{"-c", a.dir.BootstrapFile()}, nil
 	}
 	return []string{"--config-yaml", string(raw)}, nil // the configuration contains no secrets
 }
 
 // writeBootstrap writes the bootstrap configuration for an Envoy that the agent does not run. If the agent's
 // sockets have moved to the spare directory, the configuration and Envoy's own sockets move with them.
-func (a *Agent) writeBootstrap(in *instance) error {
-	place := filepath.Dir(a.runtime.path(xdsSocket))
+func (a *Agent) writeBootstrap(in *datadir.Instance) error {
+	place := filepath.Dir(a.runtime.Path(datadir.XDSSocket))
 	raw, err := a.bootstrap(in, func(name string) (string, error) { return filepath.Join(place, name), nil })
 	if err != nil {
 		return err
 	}
 	if place == a.cfg.DataDir {
-		a.dir.writeFile(a.dir.bootstrap(), raw)
+		a.dir.WriteFile(a.dir.BootstrapFile(), raw)
 		return nil
 	}
-	path := filepath.Join(place, bootstrapFile)
+	path := filepath.Join(place, datadir.BootstrapName)
 	if !a.cfg.Proxyless {
 		a.log.Error("the agent's sockets have moved; restart Envoy with this bootstrap configuration", "file", path)
 	}
@@ -41,16 +42,16 @@ func (a *Agent) writeBootstrap(in *instance) error {
 
 // The bootstrap method returns Envoy's bootstrap configuration. The socketPath function chooses the path of each socket
 // that Envoy creates.
-func (a *Agent) bootstrap(in *instance, socketPath func(name string) (string, error)) ([]byte, error) {
-	admin, err := socketPath(adminSocket)
+func (a *Agent) bootstrap(in *datadir.Instance, socketPath func(name string) (string, error)) ([]byte, error) {
+	admin, err := socketPath(datadir.AdminSocket)
 	var terminate string
 	if err == nil && (a.terminatesThroughEnvoy() || a.memoryGuard != nil) {
-		terminate, err = socketPath(terminateSocket)
+		terminate, err = socketPath(datadir.TerminateSocket)
 	}
 	if err != nil {
 		return nil, err
 	}
-	at := a.configured(in.record)
+	at := a.configured(in.Record)
 	return xds.Bootstrap(xds.BootstrapConfig{
 		TrustDomain: in.TrustDomain,
 		Workload:    in.Workload,
@@ -59,9 +60,9 @@ func (a *Agent) bootstrap(in *instance, socketPath func(name string) (string, er
 		},
 		AdminSocket:     admin,
 		TerminateSocket: terminate,
-		AgentSocket:     a.runtime.path(sdsSocket),
-		RelaySocket:     a.runtime.path(xdsSocket),
-		PortalSocket:    a.runtime.path(portalSocket),
+		AgentSocket:     a.runtime.Path(datadir.SDSSocket),
+		RelaySocket:     a.runtime.Path(datadir.XDSSocket),
+		PortalSocket:    a.runtime.Path(datadir.PortalSocket),
 		BindAddress:     at.BindAddress,
 		PublicRoots:     a.cfg.PublicRoots,
 		SPIRESocket:     a.cfg.SPIRESocket,

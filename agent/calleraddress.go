@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -21,7 +22,7 @@ const callerCheckTimeout = 5 * time.Second
 
 // trackApps sets a.apps if the applications on a host with interception can see their callers' addresses.
 // In a pod, startSidecar has already set the field.
-func (a *Agent) trackApps(in *instance) error {
+func (a *Agent) trackApps(in *datadir.Instance) error {
 	// A container sees the bridge's address anyway. Without Docker's userland proxy, it is reachable only through
 	// Docker's own redirect, which the rules for callers' addresses would override.
 	if len(a.cfg.Intercept) == 0 {
@@ -34,7 +35,7 @@ func (a *Agent) trackApps(in *instance) error {
 	if err != nil {
 		return err
 	}
-	address, err := netip.ParseAddr(a.configured(in.record).Address)
+	address, err := netip.ParseAddr(a.configured(in.Record).Address)
 	if err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/nodeheader"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -41,11 +42,11 @@ type claim struct {
 func newClaim() *claim { return &claim{session: rand.Text(), check: make(chan struct{}, 1)} }
 
 // The headers method returns the request headers that describe this machine to the servers.
-func (a *Agent) headers(in *instance) map[string]string {
+func (a *Agent) headers(in *datadir.Instance) map[string]string {
 	a.claim.mu.Lock()
 	out := map[string]string{nodeheader.Session: nodeheader.WithTenure(a.claim.session, a.claim.tenure)}
 	a.claim.mu.Unlock()
-	if address := a.configured(in.record).Address; address != "" && isLocal(address) {
+	if address := a.configured(in.Record).Address; address != "" && isLocal(address) {
 		out[nodeheader.Address] = address
 	}
 	return out

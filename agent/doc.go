@@ -25,7 +25,7 @@
 //	reserve           disk space for replacing the other files while the disk is full
 //
 // If the sockets cannot be created in the data directory, they are in a private directory on another file
-// system (see runtimeFiles).
+// system (see datadir.RuntimeFiles).
 //
 // Invariants:
 //   - The instance ID and key are written to disk before the join token is sent. An agent that crashes at any

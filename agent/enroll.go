@@ -8,6 +8,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
@@ -36,7 +37,7 @@ func (a *Agent) enrollNew(ctx context.Context, workload string) error {
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	if err := a.checkHost(ctx, record{Workload: workload}); err != nil {
+	if err := a.checkHost(ctx, datadir.Record{Workload: workload}); err != nil {
 		return err
 	}
 	var token identity.Token
@@ -46,11 +47,11 @@ func (a *Agent) enrollNew(ctx context.Context, workload string) error {
 			return err
 		}
 	}
-	pending, err := nodeclient.PendingInstance(a.dir.enrolling(), workload)
+	pending, err := nodeclient.PendingInstance(a.dir.EnrollingFile(), workload)
 	if err != nil {
 		return err
 	}
-	r := a.configured(record{
+	r := a.configured(datadir.Record{
 		Instance: pending.ID, Workload: workload, EgressAddress: a.cfg.EgressAddress,
 		ServerList: nodeclient.ServerList{Servers: a.cfg.Servers},
 	})
@@ -69,9 +70,9 @@ func (a *Agent) enrollNew(ctx context.Context, workload string) error {
 //
 // Enrollment requires attestation or an unused join token. If neither is available, enrollAgain returns
 // ErrNoToken.
-func (a *Agent) enrollAgain(ctx context.Context, in *instance) (err error) {
+func (a *Agent) enrollAgain(ctx context.Context, in *datadir.Instance) (err error) {
 	defer func() { err = a.explainExpiredRoot(in, err) }()
-	if in.expired(a.now()) {
+	if in.Expired(a.now()) {
 		err := a.comeBack(ctx, in)
 		if _, refused := errors.AsType[*nodeclient.RefusedError](err); !refused && !errors.Is(err, errOtherProof) {
 			return err
@@ -83,11 +84,11 @@ func (a *Agent) enrollAgain(ctx context.Context, in *instance) (err error) {
 		return err
 	}
 	if a.secrets == nil && token.ID != "" { // the agent is starting and is about to use a join token
-		if err := a.checkHost(ctx, in.record); err != nil {
+		if err := a.checkHost(ctx, in.Record); err != nil {
 			return err
 		}
 	}
-	r := a.configured(in.record)
+	r := a.configured(in.Record)
 	r.Servers, r.Near = a.servers(in), 0
 	if r.Address == "" { // reuse the address saved by the previous version of the agent
 		r.Address = in.Address
@@ -95,18 +96,14 @@ func (a *Agent) enrollAgain(ctx context.Context, in *instance) (err error) {
 	return a.enroll(ctx, token, in.Node.Key, r)
 }
 
-// The expired method reports whether the node certificate has expired. An instance cannot use an expired
-// certificate to authenticate to servers.
-func (in *instance) expired(now time.Time) bool { return !now.Before(in.Node.NotAfter()) }
-
 // unusedToken returns the join token from the configured token file, for enrolling the instance again. It
 // returns ErrNoToken if no token is available or the instance has already redeemed the token. If the instance
 // can re-enroll by attestation, it needs no token, so the result is a zero token and no error.
-func (a *Agent) unusedToken(ctx context.Context, in *instance) (identity.Token, error) {
+func (a *Agent) unusedToken(ctx context.Context, in *datadir.Instance) (identity.Token, error) {
 	noToken := fmt.Errorf("instance %s of %s was deregistered, or its certificate expired on %s: %w; run \"ztctl token create --workload %s\"",
 		in.Instance, in.Workload, in.Node.NotAfter().UTC().Format(time.RFC3339), ErrNoToken, in.Workload)
 	switch {
-	case a.cfg.Attest.Method != "" && in.expired(a.now()), a.cfg.inPod(): // a running pod always belongs to the mesh
+	case a.cfg.Attest.Method != "" && in.Expired(a.now()), a.cfg.inPod(): // a running pod always belongs to the mesh
 		return identity.Token{}, nil
 	case a.cfg.Attest.Method != "": // a deregistered instance must not re-enroll automatically
 		return identity.Token{}, noToken
@@ -124,14 +121,14 @@ func (a *Agent) unusedToken(ctx context.Context, in *instance) (identity.Token, 
 }
 
 // enroll registers r with a join token or attestation data, and activates the resulting certificates.
-func (a *Agent) enroll(ctx context.Context, token identity.Token, nodeKey identity.PrivateKey, r record) error {
+func (a *Agent) enroll(ctx context.Context, token identity.Token, nodeKey identity.PrivateKey, r datadir.Record) error {
 	svidKey, err := identity.NewKey()
 	if err != nil {
 		return err
 	}
 	failpoint.Hit("agent.enrol.ask")
 	req := nodeclient.Request{
-		Token: token, Servers: r.Servers, From: r.bindAddress(),
+		Token: token, Servers: r.Servers, From: bindAddress(r),
 		Instance: nodeclient.Instance{ID: r.Instance, Key: nodeKey}, SVIDKey: svidKey,
 		Workload: r.Workload, TrustDomain: r.TrustDomain,
 		Address: r.Address, DialAddress: r.DialAddress, EgressAddress: r.EgressAddress, Zone: r.Zone, Weight: r.Weight,
@@ -153,12 +150,12 @@ func (a *Agent) enroll(ctx context.Context, token identity.Token, nodeKey identi
 	r.ServerList, r.Token, r.Intercepts = enrolled.ServerList, token.ID, enrolled.Intercepts
 	r.Proxyless = false // registered later, as part of the placement
 	failpoint.Hit("agent.enrol.answered")
-	if err := a.replace(&instance{r, enrolled.Certificates}); err != nil {
+	if err := a.replace(&datadir.Instance{Record: r, Certificates: enrolled.Certificates}); err != nil {
 		return err
 	}
 	failpoint.Hit("agent.enrol.saved")
 	a.log.Info("enrolled", "instance", r.Instance, "workload", r.Workload, "address", r.Address, "token", token.ID, "evidence", a.cfg.Attest.Method)
-	a.dir.finishEnrollment()
+	a.dir.FinishEnrollment()
 	return nil
 }
 
@@ -171,7 +168,7 @@ func (a *Agent) pins() (out []identity.Pin, err error) {
 	var roots []*x509.Certificate
 	if in := a.instance.Load(); in != nil { // the file is outdated if the disk is not writable
 		roots = in.Roots
-	} else if text, err := os.ReadFile(a.dir.roots()); err == nil {
+	} else if text, err := os.ReadFile(a.dir.RootsFile()); err == nil {
 		if roots, err = identity.ParsePEM(text); err != nil && a.cfg.inPod() {
 			return nil, err
 		}

@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/preflight"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
@@ -42,7 +43,7 @@ type supervisor struct {
 func newSupervisor(cfg Config) (*supervisor, error) {
 	binary, err := exec.LookPath(cfg.Envoy.Path)
 	if err != nil {
-		return nil, settingError("envoy", err, envoyFix+"; to start Envoy yourself, set no-envoy")
+		return nil, preflight.SettingError("envoy", err, envoyFix+"; to start Envoy yourself, set no-envoy")
 	}
 	return &supervisor{cfg: cfg, binary: binary, log: cfg.Logger, now: cfg.Now}, nil
 }

@@ -7,6 +7,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 )
 
 // processAttributes returns attributes that start Envoy in its own process group, so that Ctrl-C reaches only
@@ -73,7 +75,7 @@ func (s *supervisor) inaccessible() string {
 	}{
 		{s.binary, unix.X_OK},
 		{s.cfg.DataDir, unix.W_OK | unix.X_OK},
-		{dir(s.cfg.DataDir).bootstrap(), unix.R_OK},
+		{datadir.Dir(s.cfg.DataDir).BootstrapFile(), unix.R_OK},
 		{s.cfg.PublicRoots, unix.R_OK},
 		{s.cfg.SPIRESocket, unix.W_OK},
 	} {

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -33,11 +34,11 @@ type adminClient struct{ http *http.Client }
 
 // newAdminClient returns a client for the named socket. It locates the socket for each request, because the
 // socket may move when Envoy restarts.
-func newAdminClient(files *runtimeFiles, socket string) *adminClient {
+func newAdminClient(files *datadir.RuntimeFiles, socket string) *adminClient {
 	return &adminClient{&http.Client{Transport: &http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			var d net.Dialer
-			return d.DialContext(ctx, "unix", files.path(socket))
+			return d.DialContext(ctx, "unix", files.Path(socket))
 		},
 		DisableKeepAlives: true,
 	}}}

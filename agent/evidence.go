@@ -13,6 +13,7 @@ import (
 
 	"github.com/spiffe/go-spiffe/v2/workloadapi"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/identity"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -131,8 +132,8 @@ var errOtherProof = errors.New("no server in the cluster is responding")
 // If no server responds, comeBack retries. However, the stored server addresses may belong to a cluster that
 // no longer exists. comeBack therefore gives up with errOtherProof as soon as the instance has another way to
 // enroll, namely a new join token or attestation.
-func (a *Agent) comeBack(ctx context.Context, in *instance) error {
-	if !in.trustsValidRoot(a.now()) {
+func (a *Agent) comeBack(ctx context.Context, in *datadir.Instance) error {
+	if !in.TrustsValidRoot(a.now()) {
 		return fmt.Errorf("renew expired certificates: %w with a root that this instance trusts", errOtherProof)
 	}
 	svidKey, err := identity.NewKey()
@@ -178,7 +179,7 @@ func (a *Agent) comeBack(ctx context.Context, in *instance) error {
 		return fmt.Errorf("renew expired certificates: %w", err)
 	}
 	next := *in
-	if next.Certificates, err = in.Renewed(resp.Certificates, in.subject(), in.Node.Key, svidKey, a.now()); err != nil {
+	if next.Certificates, err = in.Renewed(resp.Certificates, in.Subject(), in.Node.Key, svidKey, a.now()); err != nil {
 		return fmt.Errorf("renew expired certificates: invalid server response: %w", err)
 	}
 	next.ServerList = in.Updated(resp)

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/lookups"
 	"github.com/ztmesh/ztmesh/agent/names"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
@@ -40,7 +41,7 @@ type externalCalls struct {
 	dialed   *dialedNames
 	lookup   func(ctx context.Context, network, host string) ([]netip.Addr, error)
 	pod      bool
-	dir      *disk
+	dir      *datadir.Disk
 	log      *slog.Logger
 	now      func() time.Time
 	changed  chan struct{} // signaled when the services change
@@ -71,7 +72,7 @@ func (a *Agent) newExternalCalls() *externalCalls {
 // restore loads the addresses of the agent's previous run, because applications may still use them.
 func (e *externalCalls) restore() {
 	var saved map[string][]lookups.Sighting
-	if raw, err := os.ReadFile(e.dir.externalAddresses()); err == nil && json.Unmarshal(raw, &saved) == nil {
+	if raw, err := os.ReadFile(e.dir.ExternalAddressesFile()); err == nil && json.Unmarshal(raw, &saved) == nil {
 		e.book.Restore(saved)
 	}
 }
@@ -79,9 +80,9 @@ func (e *externalCalls) restore() {
 // save stores the addresses for restore.
 func (e *externalCalls) save() {
 	if sightings := e.book.Sightings(); len(sightings) > 0 {
-		_ = e.dir.saveJSON(e.dir.externalAddresses(), sightings) // the value can always be encoded
+		_ = e.dir.SaveJSON(e.dir.ExternalAddressesFile(), sightings) // the value can always be encoded
 	} else {
-		e.dir.writeFile(e.dir.externalAddresses(), nil)
+		e.dir.WriteFile(e.dir.ExternalAddressesFile(), nil)
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -59,7 +60,7 @@ type interceptor struct {
 	becomeReady sync.Once
 	served      atomic.Pointer[map[uint16]uint16] // applied.Served, for other goroutines
 	failed      atomic.Bool                       // whether the last periodic update failed
-	dir         *disk                             // stores the rules for the next boot
+	dir         *datadir.Disk                     // stores the rules for the next boot
 	log         *slog.Logger
 
 	updating sync.Mutex            // guards the following fields
@@ -72,8 +73,8 @@ type interceptor struct {
 }
 
 // newInterceptor opens the interceptor's sockets. It does not load any rules.
-func (a *Agent) newInterceptor(in *instance, source accepted) (*interceptor, error) {
-	egress, err := netip.ParseAddr(a.configured(in.record).EgressAddress)
+func (a *Agent) newInterceptor(in *datadir.Instance, source accepted) (*interceptor, error) {
+	egress, err := netip.ParseAddr(a.configured(in.Record).EgressAddress)
 	if err != nil {
 		return nil, err
 	}
@@ -214,7 +215,7 @@ func (i *interceptor) update(ctx context.Context) error {
 	i.becomeReady.Do(func() { close(i.ready) })
 	i.applied = rules
 	i.served.Store(&rules.Served)
-	return i.dir.saveJSON(i.dir.interception(), rules)
+	return i.dir.SaveJSON(i.dir.InterceptionFile(), rules)
 }
 
 // resume loads the rules of the agent's previous run while there is no configuration. The kernel may have lost
@@ -299,7 +300,7 @@ var ErrNotIntercepting = errors.New("this agent has no saved interception rules;
 
 // InterceptionRules returns the rules most recently loaded by the agent that uses dataDir.
 func InterceptionRules(dataDir string) (intercept.Rules, error) {
-	file := dir(dataDir).interception()
+	file := datadir.Dir(dataDir).InterceptionFile()
 	raw, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return intercept.Rules{}, fmt.Errorf("%s: %w", dataDir, ErrNotIntercepting)
@@ -327,7 +328,7 @@ func StopIntercepting(dataDir string, log *slog.Logger) error {
 		if err := t.Remove(r.Workload); err != nil {
 			return err
 		}
-		return os.Remove(dir(dataDir).interception()) // otherwise the next boot would reload the rules
+		return os.Remove(datadir.Dir(dataDir).InterceptionFile()) // otherwise the next boot would reload the rules
 	})
 }
 

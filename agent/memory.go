@@ -10,6 +10,7 @@ import (
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/memory"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -19,7 +20,7 @@ func (a *Agent) newMemoryGuard() *memory.Guard {
 	if a.supervisor == nil || a.cfg.Envoy.MaxHeap == 0 || runtime.GOOS != "linux" {
 		return nil
 	}
-	client := newAdminClient(a.runtime, terminateSocket).http
+	client := newAdminClient(a.runtime, datadir.TerminateSocket).http
 	return &memory.Guard{
 		Limit: a.cfg.Envoy.MaxHeap, PID: func() int { return int(a.supervisor.pid.Load()) }, Admin: a.envoy.get, Logger: a.log,
 		MaxConnections: xds.DefaultMaxConnections,
@@ -36,7 +37,7 @@ func (a *Agent) shedCloser() func(context.Context, []*accesslogdatav3.TCPAccessL
 	if a.memoryGuard == nil {
 		return nil
 	}
-	client := newAdminClient(a.runtime, terminateSocket).http
+	client := newAdminClient(a.runtime, datadir.TerminateSocket).http
 	return func(ctx context.Context, entries []*accesslogdatav3.TCPAccessLogEntry) {
 		var lines []string
 		for _, e := range entries {

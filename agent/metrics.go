@@ -44,7 +44,7 @@ func (a *Agent) startMetrics() (stop func(), err error) {
 	}
 	l, err := metrics.Listen(a.cfg.MetricsListen)
 	// At boot, an enrolled agent starts before the host has its addresses, and the proxy must not wait for them.
-	if _, statErr := os.Stat(a.dir.record()); statErr == nil && errors.Is(err, syscall.EADDRNOTAVAIL) {
+	if _, statErr := os.Stat(a.dir.RecordFile()); statErr == nil && errors.Is(err, syscall.EADDRNOTAVAIL) {
 		a.log.Warn("the metrics are not served until this host has the address in metrics-listen", "error", err)
 	} else if err != nil {
 		return nil, fmt.Errorf("metrics-listen: %w", err)
@@ -93,7 +93,7 @@ func (a *Agent) metricsState(started time.Time) metrics.State {
 	_, storeErr := a.relay.StoreFailure()
 	out.Instance = &metrics.Instance{
 		SVID: in.SVID.Leaf(), Node: in.Node.Leaf(), SVIDRenewal: &a.svidRenewals, NodeRenewal: &a.nodeRenewals, Roots: in.Roots,
-		DiskWritable: storeErr == nil && a.dir.status() == nil,
+		DiskWritable: storeErr == nil && a.dir.Status() == nil,
 	}
 	if a.cfg.Proxyless {
 		return out

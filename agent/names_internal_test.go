@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/identity"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -53,8 +54,8 @@ func TestServerNames(t *testing.T) {
 	} {
 		// Each request gets its own listener, because gRPC tries twice and the second handshake may arrive late.
 		address, names := recordServerNames(t)
-		a.instance.Store(&instance{
-			record:       record{TrustDomain: "shop.example", ServerList: nodeclient.ServerList{Servers: []string{address}}},
+		a.instance.Store(&datadir.Instance{
+			Record:       datadir.Record{TrustDomain: "shop.example", ServerList: nodeclient.ServerList{Servers: []string{address}}},
 			Certificates: nodeclient.Certificates{Node: pair, Roots: []*x509.Certificate{cert}},
 		})
 		if err := c.do(t.Context()); err == nil {

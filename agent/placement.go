@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -40,9 +41,9 @@ var errIgnored = errors.New("the servers are too old to record a change of the i
 // The configured method returns a copy of record r, updated with the addresses, zone and other placement
 // settings from the agent's configuration. If the configuration omits a setting, the copy keeps the value
 // that was last requested from the servers or registered with them.
-func (a *Agent) configured(r record) record {
+func (a *Agent) configured(r datadir.Record) datadir.Record {
 	if r.Requested != nil {
-		r.placement, r.Requested = *r.Requested, nil
+		r.Placement, r.Requested = *r.Requested, nil
 	}
 	if a.cfg.Address != "" {
 		r.Address, r.BindAddress = nodeclient.CanonicalIP(a.cfg.Address), true
@@ -105,8 +106,8 @@ func (a *Agent) updatePlacement(ctx context.Context, all bool) error {
 	ctx, cancel := context.WithTimeout(ctx, placementTimeout)
 	defer cancel()
 	in := a.instance.Load()
-	want := a.configured(in.record)
-	p, egress := want.placement, want.EgressAddress
+	want := a.configured(in.Record)
+	p, egress := want.Placement, want.EgressAddress
 	if !p.BindAddress {
 		p.Address = sourceAddress(ctx, in.Address, a.servers(in))
 	} else if !isLocal(p.Address) {
@@ -116,7 +117,7 @@ func (a *Agent) updatePlacement(ctx context.Context, all bool) error {
 		p.Intercepts, p.Proxyless, egress = in.Intercepts, in.Proxyless, in.EgressAddress
 	}
 	disputed := a.claim.disputed.Swap(false)
-	if !disputed && in.Requested == nil && p.registered() == in.registered() && egress == in.EgressAddress {
+	if !disputed && in.Requested == nil && p.Registered() == in.Registered() && egress == in.EgressAddress {
 		return nil
 	}
 	a.updating.Lock()
@@ -128,37 +129,26 @@ func (a *Agent) updatePlacement(ctx context.Context, all bool) error {
 	return err
 }
 
-// registered returns the part of p that the control plane stores.
-func (p placement) registered() placement {
-	p.BindAddress = false
-	return p
-}
-
-// sameAddress reports whether two placements have the same listening address and the same dial address.
-func (p placement) sameAddress(other placement) bool {
-	return p.Address == other.Address && p.DialAddress == other.DialAddress
-}
-
 // The register method sends the instance's placement and egress address to the servers. It saves the placement
 // to disk first, so that a restarted agent can repeat the request if the response was lost. Set the disputed
 // parameter if the servers' addresses may differ from the agent's record. The caller must hold a.updating.
-func (a *Agent) register(ctx context.Context, p placement, egress string, disputed bool) error {
+func (a *Agent) register(ctx context.Context, p datadir.Placement, egress string, disputed bool) error {
 	in := a.instance.Load()
-	moved := disputed || !p.sameAddress(in.placement) || in.Requested != nil && !p.sameAddress(*in.Requested)
+	moved := disputed || !p.SameAddress(in.Placement) || in.Requested != nil && !p.SameAddress(*in.Requested)
 	a.saveRequested(p)
 	resp, err := a.callPlace(ctx, in, p, egress, moved)
 	if _, refused := errors.AsType[*nodeclient.RefusedError](err); refused || errors.Is(err, errOldServer) {
-		a.saveRequested(in.placement) // a later start must not request p again
+		a.saveRequested(in.Placement) // a later start must not request p again
 	}
 	if err != nil {
 		return err
 	}
-	if !p.sameAddress(in.placement) {
+	if !p.SameAddress(in.Placement) {
 		a.startTenure()
 	}
 	next := *in
 	next.ServerList = in.Updated(resp)
-	next.placement, next.Requested = p, nil
+	next.Placement, next.Requested = p, nil
 	next.Intercepts, next.Proxyless, next.EgressAddress = resp.Intercepts, resp.Proxyless, cmp.Or(resp.EgressAddress, in.EgressAddress)
 	a.log.Info("placed", "address", cmp.Or(p.DialAddress, p.Address), "zone", p.Zone, "weight", p.Weight, "intercepts", resp.Intercepts,
 		"egress_address", next.EgressAddress)
@@ -172,21 +162,21 @@ func (a *Agent) register(ctx context.Context, p placement, egress string, disput
 }
 
 // saveRequested records that p has been requested. The caller must hold a.updating.
-func (a *Agent) saveRequested(p placement) {
+func (a *Agent) saveRequested(p datadir.Placement) {
 	next := *a.instance.Load()
 	if next.Requested != nil && *next.Requested == p {
 		return
 	}
 	next.Requested = &p
 	a.instance.Store(&next)
-	if err := a.dir.saveRecord(next.record); err != nil {
+	if err := a.dir.SaveRecord(next.Record); err != nil {
 		a.log.Error("cannot encode the requested placement", "error", err)
 	}
 }
 
 // callPlace asks the servers to register placement p. The request includes addresses only if they have
 // changed, because older servers do not support the address fields.
-func (a *Agent) callPlace(ctx context.Context, in *instance, p placement, egress string, moved bool) (*ztv1.PlaceResponse, error) {
+func (a *Agent) callPlace(ctx context.Context, in *datadir.Instance, p datadir.Placement, egress string, moved bool) (*ztv1.PlaceResponse, error) {
 	req := &ztv1.PlaceRequest{Zone: p.Zone, Weight: p.Weight, Intercepts: &p.Intercepts, Proxyless: &p.Proxyless, EgressAddress: egress}
 	if moved {
 		req.Address, req.DialAddress = p.Address, p.DialAddress

@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"os"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/pod"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
@@ -17,8 +18,8 @@ import (
 // identified by dataDir, starts to fail its health checks but keeps serving. LeavePod then waits for callers
 // to switch to other instances. It does nothing in a pod that has not enrolled.
 func LeavePod(ctx context.Context, dataDir string) error {
-	envoy := newAdminClient(findRuntimeFiles(dir(dataDir)), adminSocket)
-	if _, err := os.Stat(dir(dataDir).record()); errors.Is(err, fs.ErrNotExist) && !envoy.serves(ctx) {
+	envoy := newAdminClient(datadir.FindRuntimeFiles(datadir.Dir(dataDir)), datadir.AdminSocket)
+	if _, err := os.Stat(datadir.Dir(dataDir).RecordFile()); errors.Is(err, fs.ErrNotExist) && !envoy.serves(ctx) {
 		return nil
 	}
 	if err := envoy.post(ctx, "/healthcheck/fail"); err != nil {

@@ -6,9 +6,6 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/portal"
 )
 
-// portalSocket is the socket on which the agent serves a gateway's login pages.
-const portalSocket = "portal.sock"
-
 // newPortal returns the login pages. Every agent has them, because it learns whether its workload is a gateway only after
 // Envoy has started. Only a gateway's proxy sends requests to them, and the servers reject the calls of other agents.
 func (a *Agent) newPortal() *portal.Portal {

@@ -9,6 +9,7 @@ import (
 	"os"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/internal/preflight"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -17,27 +18,18 @@ const (
 	// defaultEgress is the egress address that the servers assign if the agent requests none.
 	defaultEgress = "127.0.0.1"
 
-	envoyFix   = preflight.GetEnvoy + " and install it on the PATH as envoy, or set envoy to the path of a supported Envoy executable"
-	egressFix  = "each agent on a host needs its own egress address, so set egress-address to an unused loopback address, such as 127.0.0.2"
-	dataDirFix = "free some space, make the directory writable for the agent's user, or set data-dir to another directory"
+	envoyFix  = preflight.GetEnvoy + " and install it on the PATH as envoy, or set envoy to the path of a supported Envoy executable"
+	egressFix = "each agent on a host needs its own egress address, so set egress-address to an unused loopback address, such as 127.0.0.2"
 )
-
-// settingError adds the name of a setting and a fix to err. It returns nil if err is nil.
-func settingError(setting string, err error, fix string) error {
-	if err == nil {
-		return nil
-	}
-	return fmt.Errorf("%s: %w; %s", setting, err, fix)
-}
 
 // checkHost returns every problem that would keep the instance r from serving on this host. The agent calls
 // checkHost before it enrolls, so that a mistake does not consume the join token.
 //
 // The ports that the workload serves are not checked, because only an enrolled instance receives them.
-func (a *Agent) checkHost(ctx context.Context, r record) error {
+func (a *Agent) checkHost(ctx context.Context, r datadir.Record) error {
 	egress := cmp.Or(a.configured(r).EgressAddress, defaultEgress)
 	err := errors.Join(
-		settingError("data-dir", preflight.Room(a.cfg.DataDir), dataDirFix),
+		a.dir.CheckRoom(),
 		a.checkEnvoy(ctx), a.checkEgress(egress), a.checkInterception(r.Workload), a.checkWorkloadAPI(),
 	)
 	if err == nil || a.cfg.Attest.Method != "" {
@@ -48,7 +40,7 @@ func (a *Agent) checkHost(ctx context.Context, r record) error {
 
 // warnAboutHost logs the problems that Envoy will have on this host. An enrolled agent starts despite these
 // problems, because Envoy may still serve a part of its configuration.
-func (a *Agent) warnAboutHost(ctx context.Context, r record) {
+func (a *Agent) warnAboutHost(ctx context.Context, r datadir.Record) {
 	err := errors.Join(a.checkEnvoy(ctx), a.checkEgress(r.EgressAddress))
 	if err != nil && ctx.Err() == nil {
 		a.log.Error("Envoy may reject its configuration", "error", err)
@@ -60,16 +52,16 @@ func (a *Agent) checkEnvoy(ctx context.Context) error {
 	if a.supervisor == nil {
 		return nil
 	}
-	errs := []error{settingError("envoy", preflight.Envoy(ctx, a.supervisor.binary, a.supervisor.runToEnd), envoyFix)}
+	errs := []error{preflight.SettingError("envoy", preflight.Envoy(ctx, a.supervisor.binary, a.supervisor.runToEnd), envoyFix)}
 	if file := a.cfg.PublicRoots; file != "" {
 		text, err := os.ReadFile(file)
 		if err == nil && !bytes.Contains(text, []byte("CERTIFICATE-----")) {
 			err = fmt.Errorf("%s contains no certificate", file)
 		}
-		errs = append(errs, settingError("public-roots", err, "set public-roots to a PEM file with CA certificates"))
+		errs = append(errs, preflight.SettingError("public-roots", err, "set public-roots to a PEM file with CA certificates"))
 	}
 	if a.cfg.SPIRESocket != "" {
-		errs = append(errs, settingError("spire-socket", preflight.SocketPath(a.cfg.SPIRESocket), "move the SPIRE agent's socket"))
+		errs = append(errs, preflight.SettingError("spire-socket", preflight.SocketPath(a.cfg.SPIRESocket), "move the SPIRE agent's socket"))
 	}
 	return errors.Join(errs...)
 }
@@ -80,7 +72,7 @@ func (a *Agent) checkEgress(address string) error {
 	if a.supervisor != nil { // an external Envoy may already be running
 		err = preflight.Ports(address, xds.EgressPort)
 	}
-	return settingError("egress-address", err, egressFix)
+	return preflight.SettingError("egress-address", err, egressFix)
 }
 
 // checkInterception checks that the kernel would accept the workload's interception rules.

@@ -42,7 +42,7 @@ func TestReleasedFiles(t *testing.T) {
 	check(err)
 	a.now = func() time.Time { return time.Date(2026, 12, 29, 3, 4, 0, 0, time.UTC) }
 
-	in, err := a.dir.load()
+	in, err := a.dir.Load()
 	check(err)
 	if id, _ := identity.URI(in.SVID.Leaf()); id != "spiffe://shop.example/ns/shop/sa/orders" || string(identity.EncodePEM(in.Roots)) != string(files["roots.pem"]) {
 		t.Errorf("the instance has the identity %q and %d roots", id, len(in.Roots))
@@ -54,7 +54,7 @@ func TestReleasedFiles(t *testing.T) {
 	a.instance.Store(in)
 	applications, err := a.newApplications(in)
 	check(err)
-	pending, err := nodeclient.PendingInstance(a.dir.enrolling(), "shop/batch")
+	pending, err := nodeclient.PendingInstance(a.dir.EnrollingFile(), "shop/batch")
 	check(err)
 	key, err := pending.Key.PEM()
 	check(err)
@@ -67,7 +67,7 @@ func TestReleasedFiles(t *testing.T) {
 		return inObject && !want.IsValid()
 	}
 	for name, loaded := range map[string]any{
-		"agent.json":              in.record,
+		"agent.json":              in.Record,
 		"enrolling.json":          map[string]string{"instance": pending.ID, "workload": "shop/batch", "key": string(key.Reveal())},
 		"external-addresses.json": external.book.Sightings(),
 		"interception.json":       rules,

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
@@ -86,8 +87,8 @@ func (a *Agent) lifetimes() *ztv1.Lifetimes {
 // which instances still depend on an old root, so both certificates must switch to a new root together.
 func (a *Agent) renewSVID(ctx context.Context) (*identity.KeyPair, error) {
 	all := a.replaceAll.Load()
-	pair, err := a.renewBoth(ctx, all || a.instance.Load().hasOldRoot())
-	if err == nil && !all && a.instance.Load().hasOldRoot() { // the response revealed a new signing root
+	pair, err := a.renewBoth(ctx, all || a.instance.Load().HasOldRoot())
+	if err == nil && !all && a.instance.Load().HasOldRoot() { // the response revealed a new signing root
 		pair, err = a.renewBoth(ctx, true)
 	}
 	if err == nil && all {
@@ -96,9 +97,6 @@ func (a *Agent) renewSVID(ctx context.Context) (*identity.KeyPair, error) {
 	a.followRenewal(ctx, err)
 	return pair, err
 }
-
-// hasOldRoot reports whether the node certificate was signed by a root other than the current signing root.
-func (in *instance) hasOldRoot() bool { return in.Node.Leaf().CheckSignatureFrom(in.Roots[0]) != nil }
 
 // renewBoth requests a workload certificate for a new key. If the node parameter is true, it also requests a
 // node certificate for the existing node key.
@@ -144,7 +142,7 @@ func (a *Agent) renew(ctx context.Context, req *ztv1.RenewRequest, nodeKey, svid
 	a.updating.Lock()
 	defer a.updating.Unlock()
 	in := a.instance.Load()
-	if in.expired(a.now()) {
+	if in.Expired(a.now()) {
 		return a.enrollAgain(ctx, in)
 	}
 	c, err := a.client(in)
@@ -169,7 +167,7 @@ func (a *Agent) renew(ctx context.Context, req *ztv1.RenewRequest, nodeKey, svid
 		return fmt.Errorf("renew: %w", err)
 	}
 	next := *in
-	if next.Certificates, err = in.Renewed(resp.Certificates, in.subject(), nodeKey, svidKey, a.now()); err != nil {
+	if next.Certificates, err = in.Renewed(resp.Certificates, in.Subject(), nodeKey, svidKey, a.now()); err != nil {
 		return fmt.Errorf("renew: invalid server response: %w", err)
 	}
 	next.ServerList = in.Updated(resp)
@@ -183,9 +181,9 @@ func (a *Agent) renew(ctx context.Context, req *ztv1.RenewRequest, nodeKey, svid
 //
 // If the files cannot be written, the older files still work after a restart, because an agent never changes its
 // node key, and each certificate is saved in the same file as its key.
-func (a *Agent) replace(in *instance) error {
+func (a *Agent) replace(in *datadir.Instance) error {
 	a.instance.Store(in)
-	a.apps.setInstance(a.configured(in.record).Address)
+	a.apps.setInstance(a.configured(in.Record).Address)
 	if a.secrets != nil { // nil during the first enrollment
 		if err := a.secrets.publish(in); err != nil {
 			return err
@@ -194,5 +192,5 @@ func (a *Agent) replace(in *instance) error {
 	if a.applications != nil {
 		a.applications.publish()
 	}
-	return a.dir.save(in)
+	return a.dir.Save(in)
 }

@@ -1,21 +1,15 @@
 package agent
 
 import (
-	"crypto/x509"
 	"fmt"
-	"slices"
 	"time"
-)
 
-// trustsValidRoot reports whether any of the instance's roots is still valid. Without a valid root, the agent
-// cannot verify a server until it gets a new join token or root ID.
-func (in *instance) trustsValidRoot(now time.Time) bool {
-	return slices.ContainsFunc(in.Roots, func(r *x509.Certificate) bool { return now.Before(r.NotAfter) })
-}
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+)
 
 // explainExpiredRoot adds instructions to the error of a failed re-enrollment if the signing root that the
 // instance last saw has expired. It returns other errors, and nil, unchanged.
-func (a *Agent) explainExpiredRoot(in *instance, err error) error {
+func (a *Agent) explainExpiredRoot(in *datadir.Instance, err error) error {
 	end := in.Roots[0].NotAfter
 	if err == nil || a.now().Before(end) {
 		return err

@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"os"
 	"time"
 
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/service/accesslog/v3"
 	"google.golang.org/grpc"
 
 	"github.com/ztmesh/ztmesh/agent/internal/credentials"
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/xds"
@@ -42,7 +42,7 @@ func newSecretServer(instance string, values *credentials.Holder, log *slog.Logg
 }
 
 // publish replaces the served certificates. Only changed secrets are sent to Envoy.
-func (s *secretServer) publish(in *instance) error {
+func (s *secretServer) publish(in *datadir.Instance) error {
 	svidKey, err := in.SVID.Key.PEM()
 	if err != nil {
 		return err
@@ -76,23 +76,6 @@ func (s *secretServer) serve(ctx context.Context, l net.Listener, connections *c
 		return fmt.Errorf("serve secrets: %w", err)
 	}
 	return nil
-}
-
-// listenUnix listens on a Unix socket that only its owner can open. It replaces any existing socket, which is
-// safe because the caller has locked the data directory.
-func listenUnix(path string) (*net.UnixListener, error) {
-	if err := removeIfExists(path); err != nil {
-		return nil, err
-	}
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
-	if err != nil {
-		return nil, fmt.Errorf("listen for connections from Envoy: %w", err)
-	}
-	// Until the mode is set, only peerCredentials restricts access.
-	if err := os.Chmod(path, 0o600); err != nil {
-		return nil, errors.Join(err, l.Close())
-	}
-	return l, nil
 }
 
 // ownListener is a listener that accepts only the peers allowed by peerCredentials.

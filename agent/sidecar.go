@@ -47,8 +47,8 @@ func (a *Agent) startSidecar() (stop func(), err error) {
 	// its registration. Also delete the stored Envoy configuration, because the pod's new address may
 	// previously have belonged to a peer. A stored listener would then mistake connections to this pod for
 	// calls to that peer.
-	if in, err := a.dir.load(); err == nil && in.Address != a.cfg.Address {
-		if err := errors.Join(removeIfExists(a.dir.accepted()), removeIfExists(a.dir.record())); err != nil {
+	if in, err := a.dir.Load(); err == nil && in.Address != a.cfg.Address {
+		if err := a.dir.Unenroll(); err != nil {
 			return nil, err
 		}
 	}

@@ -6,12 +6,12 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"fmt"
-	"net"
 	"net/http"
 	"path/filepath"
 	"slices"
 	"time"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/relay"
 	"github.com/ztmesh/ztmesh/identity"
 )
@@ -44,6 +44,10 @@ type Status struct {
 	Credentials []CredentialStatus `json:"credentials,omitempty"`
 }
 
+// DiskStatus describes why a running agent cannot write to its data directory. It has the fields Error, Since and
+// Unsaved, which lists the files whose current content exists only in memory.
+type DiskStatus = datadir.DiskStatus
+
 // Outage describes how long an instance can keep serving without the control plane.
 type Outage struct {
 	// ServesUntil is the expiration time of the workload certificate. No new connections can be established
@@ -72,14 +76,14 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
-	runtime := findRuntimeFiles(dir(abs))
-	running := runtime.isServing()
+	runtime := datadir.FindRuntimeFiles(datadir.Dir(abs))
+	running := runtime.IsServing()
 	out := &Status{}
 	if running {
 		out = liveStatus(ctx, runtime)
 	}
 	if live := out; live.Disk == nil { // the files are up to date
-		in, err := dir(abs).load()
+		in, err := datadir.Dir(abs).Load()
 		if err != nil {
 			return nil, err
 		}
@@ -87,7 +91,7 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 		out.Credentials = live.Credentials
 	}
 	if out.Running = running; running {
-		out.Configuration, _ = relay.ReadStatus(ctx, runtime.path(xdsSocket)) // older agents have no relay
+		out.Configuration, _ = relay.ReadStatus(ctx, runtime.Path(datadir.XDSSocket)) // older agents have no relay
 		out.Outage = &Outage{ServesUntil: out.SVID.NotAfter, SecondsLeft: out.SVID.SecondsLeft}
 		if c := out.Configuration; c != nil {
 			out.Outage.StartsUntil = startsUntil(c.StoredUntil, out.SVID.NotAfter, out.Node.NotAfter)
@@ -103,31 +107,31 @@ func startsUntil(stored, svid, node time.Time) time.Time {
 }
 
 // statusOf returns the parts of the status that do not depend on a running agent.
-func statusOf(in *instance, runtime *runtimeFiles, now time.Time) *Status {
+func statusOf(in *datadir.Instance, runtime *datadir.RuntimeFiles, now time.Time) *Status {
 	return &Status{
-		Instance: in.Instance, Workload: in.Workload, ID: in.subject().WorkloadID(), TrustDomain: in.TrustDomain,
+		Instance: in.Instance, Workload: in.Workload, ID: in.Subject().WorkloadID(), TrustDomain: in.TrustDomain,
 		Address: in.Address, EgressAddress: in.EgressAddress, Servers: in.Servers, Zone: in.Zone, Weight: in.Weight,
 		SVID: certificateStatus(in.SVID, now), Node: certificateStatus(in.Node, now),
-		Bootstrap: runtime.path(bootstrapFile), AdminSocket: runtime.path(adminSocket),
+		Bootstrap: runtime.Path(datadir.BootstrapName), AdminSocket: runtime.Path(datadir.AdminSocket),
 	}
 }
 
 // serveStatus responds with the status of the instance in the agent's memory.
 func (a *Agent) serveStatus(w http.ResponseWriter, _ *http.Request) {
 	out := statusOf(a.instance.Load(), a.runtime, a.now())
-	out.Disk, out.Credentials = a.dir.status(), a.credentialStatus()
+	out.Disk, out.Credentials = a.dir.Status(), a.credentialStatus()
 	if since, err := a.relay.StoreFailure(); err != nil {
 		out.Disk = cmp.Or(out.Disk, &DiskStatus{Error: err.Error(), Since: since})
-		out.Disk.Unsaved = append(out.Disk.Unsaved, filepath.Base(a.dir.accepted()))
+		out.Disk.Unsaved = append(out.Disk.Unsaved, filepath.Base(a.dir.AcceptedFile()))
 	}
 	_ = json.NewEncoder(w).Encode(out) // fails only if the client has disconnected
 }
 
 // liveStatus returns the status in a running agent's memory. The status is empty if the agent does not respond to the
 // query.
-func liveStatus(ctx context.Context, runtime *runtimeFiles) *Status {
+func liveStatus(ctx context.Context, runtime *datadir.RuntimeFiles) *Status {
 	var out Status
-	raw, err := newAdminClient(runtime, xdsSocket).get(ctx, relay.LocalPath)
+	raw, err := newAdminClient(runtime, datadir.XDSSocket).get(ctx, relay.LocalPath)
 	if err != nil || json.Unmarshal(raw, &out) != nil {
 		return &Status{}
 	}
@@ -136,18 +140,6 @@ func liveStatus(ctx context.Context, runtime *runtimeFiles) *Status {
 
 // statusTimeout limits how long ReadStatus waits for a running agent to respond.
 const statusTimeout = 2 * time.Second
-
-// isServing reports whether an agent is running, by checking whether the SDS socket accepts connections. It
-// does not test the data directory's lock instead, because holding that lock even briefly could prevent an
-// agent from starting.
-func (r *runtimeFiles) isServing() bool {
-	conn, err := net.Dial("unix", r.path(sdsSocket))
-	if err != nil {
-		return false
-	}
-	_ = conn.Close() // nothing was written, so the error is irrelevant
-	return true
-}
 
 func certificateStatus(p *identity.KeyPair, now time.Time) CertificateStatus {
 	return CertificateStatus{

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -24,12 +25,12 @@ func (a *Agent) terminatesThroughEnvoy() bool {
 // terminator returns the function that terminates Envoy's connections on this host.
 func (a *Agent) terminator() terminator {
 	if a.terminatesThroughEnvoy() {
-		return throughEnvoy(newAdminClient(a.runtime, terminateSocket).http)
+		return throughEnvoy(newAdminClient(a.runtime, datadir.TerminateSocket).http)
 	}
 	return oneByOne(a.terminateInbound)
 }
 
-// throughEnvoy returns a terminator that needs no capability. The client must connect to Envoy's terminateSocket.
+// throughEnvoy returns a terminator that needs no capability. The client must connect to Envoy's datadir.TerminateSocket.
 func throughEnvoy(client *http.Client) terminator {
 	return func(ctx context.Context, all []ends) (terminated []ends, err error) {
 		for some := range slices.Chunk(all, terminateBatch) {
@@ -54,7 +55,7 @@ func throughEnvoy(client *http.Client) terminator {
 	}
 }
 
-// postLines sends a request to Envoy's terminateSocket and returns the body of the response.
+// postLines sends a request to Envoy's datadir.TerminateSocket and returns the body of the response.
 func postLines(ctx context.Context, client *http.Client, lines string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, adminTimeout)
 	defer cancel()

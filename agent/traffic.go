@@ -100,7 +100,7 @@ func (a *Agent) sendLastReports(ctx context.Context) {
 func (a *Agent) saveReports() {
 	saved, err := a.reporter.Save()
 	if err == nil && saved != nil {
-		err = privatefile.Write(a.dir.unreported(), saved)
+		err = privatefile.Write(a.dir.UnreportedFile(), saved)
 	}
 	if err != nil {
 		a.log.Warn("traffic counts are lost, because they could be neither reported nor saved", "error", err)
@@ -110,11 +110,11 @@ func (a *Agent) saveReports() {
 // restoreReports queues the counts that the agent's previous run has saved. It removes the file first, because the next
 // run must not send the counts again.
 func (a *Agent) restoreReports() {
-	saved, err := privatefile.Read(a.dir.unreported())
+	saved, err := privatefile.Read(a.dir.UnreportedFile())
 	if errors.Is(err, fs.ErrNotExist) {
 		return
 	}
-	if err = errors.Join(err, os.Remove(a.dir.unreported())); err == nil {
+	if err = errors.Join(err, os.Remove(a.dir.UnreportedFile())); err == nil {
 		err = a.reporter.Restore(saved)
 	}
 	if err != nil {

@@ -89,3 +89,11 @@ func SocketPath(path string) error {
 	}
 	return nil
 }
+
+// SettingError adds the name of a setting and a fix to err. It returns nil if err is nil.
+func SettingError(setting string, err error, fix string) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%s: %w; %s", setting, err, fix)
+}

@@ -1,4 +1,4 @@
-package agent
+package datadir
 
 import (
 	"bytes"
@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// diskCheck is how often the agent checks the free space and retries failed writes.
-	diskCheck = 2 * time.Second
+	// RetryInterval is how often the agent checks the free space and retries failed writes.
+	RetryInterval = 2 * time.Second
 	// diskReminder is how often the agent repeats its log message while it cannot write.
 	diskReminder = 10 * time.Minute
 )
@@ -35,10 +35,10 @@ type DiskStatus struct {
 	Unsaved []string  `json:"unsaved,omitempty"` // files whose current content exists only in memory
 }
 
-// The disk type writes the files in an agent's data directory. A failed write does not stop the agent, which
+// Disk writes the files in an agent's data directory. A failed write does not stop the agent, which
 // works from memory. The file keeps its previous content, and the write is retried until it succeeds.
-type disk struct {
-	dir
+type Disk struct {
+	Dir
 	log *slog.Logger
 	now func() time.Time
 
@@ -49,36 +49,37 @@ type disk struct {
 	logged  time.Time         // when err was last logged
 }
 
-func newDisk(d dir, log *slog.Logger, now func() time.Time) *disk {
-	return &disk{dir: d, log: log, now: now, pending: map[string][]byte{}}
+// NewDisk returns the writer for a data directory.
+func NewDisk(d Dir, log *slog.Logger, now func() time.Time) *Disk {
+	return &Disk{Dir: d, log: log, now: now, pending: map[string][]byte{}}
 }
 
-// isDiskProblem reports whether err means that a file system is full or read-only.
-func isDiskProblem(err error) bool { return files.IsFull(err) || errors.Is(err, syscall.EROFS) }
+// IsFullOrReadOnly reports whether err means that a file system is full or read-only.
+func IsFullOrReadOnly(err error) bool { return files.IsFull(err) || errors.Is(err, syscall.EROFS) }
 
 // String returns the path of the data directory.
-func (k *disk) String() string { return string(k.dir) }
+func (k *Disk) String() string { return string(k.Dir) }
 
-// save writes the instance to disk. It returns an error only if the instance cannot be encoded.
-func (k *disk) save(in *instance) error {
+// Save writes the instance to disk. It returns an error only if the instance cannot be encoded.
+func (k *Disk) Save(in *Instance) error {
 	svid, svidErr := in.SVID.PEM()
 	node, nodeErr := in.Node.PEM()
-	r, recordErr := encodeJSON(in.record)
+	r, recordErr := encodeJSON(in.Record)
 	if err := errors.Join(svidErr, nodeErr, recordErr); err != nil {
 		return err
 	}
-	k.write(map[string][]byte{k.roots(): identity.EncodePEM(in.Roots), k.svid(): svid.Reveal(), k.node(): node.Reveal(), k.record(): r})
+	k.write(map[string][]byte{k.RootsFile(): identity.EncodePEM(in.Roots), k.svidFile(): svid.Reveal(), k.nodeFile(): node.Reveal(), k.RecordFile(): r})
 	return nil
 }
 
-// saveRecord is like save, but writes only the instance's registration.
-func (k *disk) saveRecord(r record) error { return k.saveJSON(k.record(), r) }
+// SaveRecord is like save, but writes only the instance's registration.
+func (k *Disk) SaveRecord(r Record) error { return k.SaveJSON(k.RecordFile(), r) }
 
-// saveJSON writes a value to a file. It returns an error only if the value cannot be encoded.
-func (k *disk) saveJSON(path string, value any) error {
+// SaveJSON writes a value to a file. It returns an error only if the value cannot be encoded.
+func (k *Disk) SaveJSON(path string, value any) error {
 	raw, err := encodeJSON(value)
 	if err == nil {
-		k.writeFile(path, raw)
+		k.WriteFile(path, raw)
 	}
 	return err
 }
@@ -88,25 +89,25 @@ func encodeJSON(value any) ([]byte, error) {
 	return append(raw, '\n'), err
 }
 
-// finishEnrollment removes the pending enrollment as soon as the instance is saved. Until then, a restarted
+// FinishEnrollment removes the pending enrollment as soon as the instance is saved. Until then, a restarted
 // agent needs that file to repeat the enrollment with the same join token.
-func (k *disk) finishEnrollment() { k.writeFile(k.enrolling(), nil) }
+func (k *Disk) FinishEnrollment() { k.WriteFile(k.EnrollingFile(), nil) }
 
-// writeFile replaces a file's content, and reports whether the content is now on disk.
-func (k *disk) writeFile(path string, content []byte) (saved bool) {
+// WriteFile replaces a file's content, and reports whether the content is now on disk.
+func (k *Disk) WriteFile(path string, content []byte) (saved bool) {
 	return !slices.Contains(k.write(map[string][]byte{path: content}), path)
 }
 
 // write replaces the contents of files, and returns the paths of all files that are not saved yet.
-func (k *disk) write(contents map[string][]byte) (unsaved []string) {
+func (k *Disk) write(contents map[string][]byte) (unsaved []string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	maps.Copy(k.pending, contents)
 	// The instance's files are written in this order, and none is written before its predecessors, because
 	// agent.json marks the directory as complete.
-	ordered := []string{k.roots(), k.svid(), k.node(), k.record(), k.enrolling()}
+	ordered := []string{k.RootsFile(), k.svidFile(), k.nodeFile(), k.RecordFile(), k.EnrollingFile()}
 	for _, path := range ordered {
-		if _, ok := k.pending[path]; ok && path == k.node() {
+		if _, ok := k.pending[path]; ok && path == k.nodeFile() {
 			failpoint.Hit("agent.state.half")
 		}
 		if !k.flush(path) {
@@ -123,7 +124,7 @@ func (k *disk) write(contents map[string][]byte) (unsaved []string) {
 
 // flush writes a file's pending content, and reports whether the file is up to date. The caller must hold
 // k.mu.
-func (k *disk) flush(path string) bool {
+func (k *Disk) flush(path string) bool {
 	content, ok := k.pending[path]
 	if !ok {
 		return true
@@ -136,7 +137,7 @@ func (k *disk) flush(path string) bool {
 	}
 	if err != nil {
 		k.fail(err)
-		if content == nil || !files.IsFull(err) || replaceFromReserve(k.reserve(), path, content) != nil {
+		if content == nil || !files.IsFull(err) || replaceFromReserve(k.reserveFile(), path, content) != nil {
 			return false
 		}
 	}
@@ -145,7 +146,7 @@ func (k *disk) flush(path string) bool {
 }
 
 // fail records and logs that the directory is not writable. The caller must hold k.mu.
-func (k *disk) fail(err error) {
+func (k *Disk) fail(err error) {
 	now := k.now()
 	if k.err == nil {
 		k.since, k.logged = now, time.Time{}
@@ -158,25 +159,25 @@ func (k *disk) fail(err error) {
 	}
 }
 
-// run retries failed writes until ctx is canceled.
-func (k *disk) run(ctx context.Context) error {
+// Run retries failed writes until ctx is canceled.
+func (k *Disk) Run(ctx context.Context) error {
 	defer k.write(nil) // the last chance to save
-	for wait.Sleep(ctx, diskCheck) == nil {
-		if free, err := (files.OS{}).Free(k.String()); k.status() != nil || err == nil && free < preflight.RoomBytes {
-			k.check()
+	for wait.Sleep(ctx, RetryInterval) == nil {
+		if free, err := (files.OS{}).Free(k.String()); k.Status() != nil || err == nil && free < preflight.RoomBytes {
+			k.Check()
 		}
 	}
 	return nil
 }
 
-// check writes any unsaved files, and then tests whether the directory is writable.
-func (k *disk) check() {
+// Check writes any unsaved files, and then tests whether the directory is writable.
+func (k *Disk) Check() {
 	k.write(nil)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	err := preflight.Room(k.String())
 	if err == nil {
-		err = createReserve(k.reserve())
+		err = createReserve(k.reserveFile())
 	}
 	if err != nil {
 		k.fail(err)
@@ -186,8 +187,8 @@ func (k *disk) check() {
 	}
 }
 
-// status returns nil if the directory is writable and all files are saved.
-func (k *disk) status() *DiskStatus {
+// Status returns nil if the directory is writable and all files are saved.
+func (k *Disk) Status() *DiskStatus {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.err == nil {

@@ -1,4 +1,4 @@
-package agent
+package datadir
 
 import (
 	"errors"
@@ -10,35 +10,41 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+
+	"github.com/ztmesh/ztmesh/internal/preflight"
 )
 
 // These are the names of the files that the agent and Envoy need only while they run.
 const (
-	sdsSocket       = "sds.sock"
-	xdsSocket       = "xds.sock"
-	adminSocket     = "envoy-admin.sock"
-	terminateSocket = "envoy-reset.sock"
-	bootstrapFile   = "bootstrap.json"
+	SDSSocket       = "sds.sock"
+	XDSSocket       = "xds.sock"
+	AdminSocket     = "envoy-admin.sock"
+	TerminateSocket = "envoy-reset.sock"
+	PortalSocket    = "portal.sock" // serves a gateway's login pages
+	BootstrapName   = "bootstrap.json"
 )
 
 // spareParents lists the directories in which the agent tries to create its spare directory.
 var spareParents = []string{"/dev/shm", "/run", "/tmp"}
 
-// The runtimeFiles type locates the sockets and the bootstrap configuration. They are normally in the data
+// RuntimeFiles locates the sockets and the bootstrap configuration. They are normally in the data
 // directory. If the data directory is read-only or has no free inodes, they move to a private spare directory
 // on another file system. Abstract sockets would need no file system, but they have no permissions, so every
 // user could control Envoy's admin interface.
-type runtimeFiles struct {
-	data dir
+type RuntimeFiles struct {
+	data Dir
 	log  *slog.Logger
 
 	mu    sync.Mutex // guards spare
 	spare string     // empty if there is no spare directory
 }
 
-// findRuntimeFiles locates the files of an agent that runs in another process.
-func findRuntimeFiles(d dir) *runtimeFiles {
-	r := &runtimeFiles{data: d}
+// NewRuntimeFiles returns the files of the agent that runs in this process.
+func NewRuntimeFiles(d Dir, log *slog.Logger) *RuntimeFiles { return &RuntimeFiles{data: d, log: log} }
+
+// FindRuntimeFiles locates the files of an agent that runs in another process.
+func FindRuntimeFiles(d Dir) *RuntimeFiles {
+	r := &RuntimeFiles{data: d}
 	owners := []uint32{0, uint32(os.Geteuid())}
 	if lock, err := lstat(d.lockFile()); err == nil {
 		owners = append(owners, lock.Uid)
@@ -57,13 +63,13 @@ func lstat(path string) (*syscall.Stat_t, error) {
 // sparePattern returns the pattern for the name of the spare directory. The name identifies the data directory
 // by its inode, because containers may use the same path for different directories. The name ends with a
 // random number, so that other users cannot take the name first.
-func (r *runtimeFiles) sparePattern() (string, error) {
+func (r *RuntimeFiles) sparePattern() (string, error) {
 	st, err := lstat(string(r.data) + "/.")
 	return fmt.Sprintf("ztagent-%x-%x-*", st.Dev, st.Ino), err
 }
 
 // spareDirs returns the data directory's spare directories that belong to one of the given Unix users.
-func (r *runtimeFiles) spareDirs(owners ...uint32) (found []string) {
+func (r *RuntimeFiles) spareDirs(owners ...uint32) (found []string) {
 	pattern, err := r.sparePattern()
 	if err != nil {
 		return nil
@@ -79,16 +85,16 @@ func (r *runtimeFiles) spareDirs(owners ...uint32) (found []string) {
 	return found
 }
 
-// removeSpare removes the spare directory, including any that a killed agent left behind. The caller must have
+// RemoveSpare removes the spare directory, including any that a killed agent left behind. The caller must have
 // locked the data directory.
-func (r *runtimeFiles) removeSpare() {
+func (r *RuntimeFiles) RemoveSpare() {
 	for _, path := range r.spareDirs(uint32(os.Geteuid())) {
 		os.RemoveAll(path)
 	}
 }
 
-// path returns the current location of the named file.
-func (r *runtimeFiles) path(name string) string {
+// Path returns the current location of the named file.
+func (r *RuntimeFiles) Path(name string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.spare != "" {
@@ -100,7 +106,7 @@ func (r *runtimeFiles) path(name string) string {
 }
 
 // sparePath returns the path of the named file in the spare directory, which it creates if necessary.
-func (r *runtimeFiles) sparePath(name string) (string, error) {
+func (r *RuntimeFiles) sparePath(name string) (string, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.spare != "" {
@@ -121,26 +127,55 @@ func (r *runtimeFiles) sparePath(name string) (string, error) {
 	return "", errors.Join(errs...)
 }
 
-// listen listens on the named socket. A socket that has moved to the spare directory stays there.
-func (r *runtimeFiles) listen(name string) (*net.UnixListener, error) {
-	l, err := listenUnix(r.path(name))
+// Listen listens on the named socket. A socket that has moved to the spare directory stays there.
+func (r *RuntimeFiles) Listen(name string) (*net.UnixListener, error) {
+	l, err := listenUnix(r.Path(name))
 	if err == nil {
 		return l, nil
 	}
 	path, spareErr := r.sparePath(name)
 	if spareErr != nil {
-		return nil, settingError("data-dir", errors.Join(err, spareErr), dataDirFix)
+		return nil, preflight.SettingError("data-dir", errors.Join(err, spareErr), dataDirFix)
 	}
 	return listenUnix(path)
 }
 
-// claimSocket returns a path at which the next Envoy process can create the named socket. It leaves an
+// ClaimSocket returns a path at which the next Envoy process can create the named socket. It leaves an
 // unused socket at the path, which holds an inode until Envoy replaces the socket.
-func (r *runtimeFiles) claimSocket(name string) (string, error) {
-	l, err := r.listen(name)
+func (r *RuntimeFiles) ClaimSocket(name string) (string, error) {
+	l, err := r.Listen(name)
 	if err != nil {
 		return "", err
 	}
 	l.SetUnlinkOnClose(false)
-	return r.path(name), l.Close()
+	return r.Path(name), l.Close()
+}
+
+// IsServing reports whether an agent is running, by checking whether the SDS socket accepts connections. It
+// does not test the data directory's lock instead, because holding that lock even briefly could prevent an
+// agent from starting.
+func (r *RuntimeFiles) IsServing() bool {
+	conn, err := net.Dial("unix", r.Path(SDSSocket))
+	if err != nil {
+		return false
+	}
+	_ = conn.Close() // nothing was written, so the error is irrelevant
+	return true
+}
+
+// listenUnix listens on a Unix socket that only its owner can open. It replaces any existing socket, which is
+// safe because the caller has locked the data directory.
+func listenUnix(path string) (*net.UnixListener, error) {
+	if err := removeIfExists(path); err != nil {
+		return nil, err
+	}
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
+	if err != nil {
+		return nil, fmt.Errorf("listen for connections from Envoy: %w", err)
+	}
+	// Until the mode is set, only the agent's check of peer credentials restricts access.
+	if err := os.Chmod(path, 0o600); err != nil {
+		return nil, errors.Join(err, l.Close())
+	}
+	return l, nil
 }

@@ -1,4 +1,4 @@
-package agent
+package datadir
 
 import (
 	"os"
@@ -15,7 +15,7 @@ func TestFolderMode(t *testing.T) {
 		t.Fatal(err)
 	}
 	for path, want := range map[string]os.FileMode{shared: 0o755, filepath.Join(shared, "ztagent"): 0o700} {
-		if err := dir(path).create(); err != nil {
+		if err := Dir(path).Create(); err != nil {
 			t.Fatal(err)
 		}
 		if info, err := os.Stat(path); err != nil || info.Mode().Perm() != want {
@@ -25,7 +25,7 @@ func TestFolderMode(t *testing.T) {
 	if err := os.Chmod(shared, 0o777); err != nil {
 		t.Fatal(err)
 	}
-	if err := dir(shared).create(); err == nil {
+	if err := Dir(shared).Create(); err == nil {
 		t.Error("a directory that everybody may write to was accepted")
 	}
 }
