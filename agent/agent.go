@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
 	"github.com/ztmesh/ztmesh/agent/internal/lookups"
 	"github.com/ztmesh/ztmesh/agent/internal/memory"
@@ -91,9 +92,9 @@ type Agent struct {
 	// The connection field holds the gRPC connection that carries the Confirm stream, on which a server
 	// queries the instance's state. The field is nil if no server is connected.
 	connection atomic.Pointer[grpc.ClientConnInterface]
-	envoy      *adminClient
+	envoy      *envoyproc.Admin
 	runtime    *datadir.RuntimeFiles
-	supervisor *supervisor            // nil unless the agent runs Envoy
+	supervisor *envoyproc.Supervisor  // nil unless the agent runs Envoy
 	fallback   atomic.Pointer[string] // the server to try first; see noteServer
 	// retryRenewals has one channel for each certificate renewer. A signal on a channel makes its renewer
 	// retry a failed renewal. The slice needs no lock, because it is complete before the agent first contacts
@@ -134,7 +135,7 @@ func New(cfg Config) (*Agent, error) {
 	runtime := datadir.NewRuntimeFiles(datadir.Dir(cfg.DataDir), cfg.Logger)
 	a := &Agent{
 		cfg: cfg, claim: newClaim(), dir: datadir.NewDisk(datadir.Dir(cfg.DataDir), cfg.Logger, cfg.Now), log: cfg.Logger, now: cfg.Now,
-		runtime: runtime, envoy: newAdminClient(runtime, datadir.AdminSocket), ready: make(chan struct{}), renewNow: make(chan chan<- error, 1),
+		runtime: runtime, envoy: envoyproc.NewAdmin(runtime, datadir.AdminSocket), ready: make(chan struct{}), renewNow: make(chan chan<- error, 1),
 	}
 	a.external, a.outgoing = a.newExternalCalls(), newOutgoingCalls(a.lookups.Name)
 	a.prepareReports()
@@ -149,7 +150,7 @@ func New(cfg Config) (*Agent, error) {
 func (a *Agent) Run(ctx context.Context) error {
 	if a.cfg.Envoy.Path != "" {
 		var err error
-		if a.supervisor, err = newSupervisor(a.cfg); err != nil {
+		if a.supervisor, err = envoyproc.NewSupervisor(a.cfg.supervisorOptions()); err != nil {
 			return err
 		}
 	}
@@ -211,7 +212,7 @@ func (a *Agent) Ready() <-chan struct{} { return a.ready }
 
 // becomeReady waits for Envoy and the interception rules, and then closes a.ready.
 func (a *Agent) becomeReady(ctx context.Context) error {
-	for a.cfg.Envoy.Path != "" && !a.envoy.serves(ctx) {
+	for a.cfg.Envoy.Path != "" && !a.envoy.Serves(ctx) {
 		if err := wait.Sleep(ctx, readyPoll); err != nil {
 			return err
 		}
@@ -343,7 +344,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 	g, gctx := errgroup.WithContext(ctx)
 	in := a.instance.Load()
 	connections := newConnectionTracker(&connectionTracker{
-		workload: in.Workload, readClosedGates: a.envoy.closedGates, terminate: a.terminator(), log: a.log, now: a.now,
+		workload: in.Workload, readClosedGates: a.envoy.ClosedGates, terminate: a.terminator(), log: a.log, now: a.now,
 		revoked: a.newExceptionReader(in.Workload).revoked, countBytes: a.bytesCounter(), recordEgress: a.recordEgress,
 		calls: a.newOpenCalls(), closeShed: a.shedCloser(),
 	})
@@ -356,7 +357,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 		envoyRunning.Add(1)
 		g.Go(func() error {
 			defer envoyRunning.Done()
-			a.supervisor.run(working, func() ([]string, error) { return a.prepareEnvoy(in) })
+			a.supervisor.Run(working, func() ([]string, error) { return a.prepareEnvoy(in) })
 			return nil
 		})
 	}
@@ -382,7 +383,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 		run(serving, a.apps.run)
 	}
 	if a.supervisor != nil {
-		run(working, a.envoy.flushPeriodically)
+		run(working, a.envoy.FlushPeriodically)
 	}
 	if a.memoryGuard != nil {
 		run(working, a.memoryGuard.Run)

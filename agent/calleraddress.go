@@ -125,7 +125,7 @@ func (a *Agent) applicationHosts(ctx context.Context, cluster string, traffic []
 	var checked []*ztv1.HostReading
 	if a.apps != nil {
 		var err error
-		if checked, err = a.envoy.hosts(ctx, xds.AppHealthCluster(strings.TrimPrefix(cluster, xds.AppCluster("")))); err != nil {
+		if checked, err = a.envoy.Hosts(ctx, xds.AppHealthCluster(strings.TrimPrefix(cluster, xds.AppCluster("")))); err != nil {
 			return nil, err
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/memory"
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
 	"github.com/ztmesh/ztmesh/agent/pod"
@@ -226,6 +227,14 @@ func (c Config) withDefaults() Config {
 		c.Now = time.Now
 	}
 	return c
+}
+
+func (c Config) supervisorOptions() envoyproc.Options {
+	e := c.Envoy
+	return envoyproc.Options{
+		Path: e.Path, Concurrency: e.Concurrency, MaxHeap: e.MaxHeap, LogLevel: e.LogLevel, Output: e.Output, Grace: e.Grace,
+		DataDir: c.DataDir, PublicRoots: c.PublicRoots, SPIRESocket: c.SPIRESocket, Logger: c.Logger, Now: c.Now,
+	}
 }
 
 // isWorkload reports whether s has the form "namespace/name". The control plane validates the two names.

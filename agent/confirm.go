@@ -188,7 +188,7 @@ func (a *Agent) respond(ctx context.Context, request *ztv1.ConfirmResponse) *ztv
 	if a.cfg.Proxyless {
 		return a.applications.forget(request.Ask)
 	}
-	reply := a.envoy.configInUse(ctx, a.relay.Withheld())
+	reply := a.envoy.ConfigInUse(ctx, a.relay.Withheld())
 	if a.syncInterception(ctx) != nil {
 		delete(reply.Digests, xds.ListenerType) // traffic does not reach the listeners as configured
 	}

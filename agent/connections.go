@@ -11,10 +11,10 @@ import (
 	"sync"
 	"time"
 
-	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/service/accesslog/v3"
 
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -119,8 +119,8 @@ func (t *connectionTracker) StreamAccessLogs(stream accesslogv3.AccessLogService
 // record updates the tracker from an access log entry. It ignores TLS connections whose peer has no
 // identity.
 func (t *connectionTracker) record(p *accesslogdatav3.AccessLogCommon) {
-	peer, ok1 := addrPort(p.GetDownstreamDirectRemoteAddress())
-	local, ok2 := addrPort(p.GetDownstreamLocalAddress())
+	peer, ok1 := envoyproc.AddrPort(p.GetDownstreamDirectRemoteAddress())
+	local, ok2 := envoyproc.AddrPort(p.GetDownstreamLocalAddress())
 	sans := p.GetTlsProperties().GetPeerCertificateProperties().GetSubjectAltName()
 	logged, ok3 := xds.ReadConnectionEntry(p)
 	caller := "" // for a caller outside the mesh
@@ -137,9 +137,9 @@ func (t *connectionTracker) record(p *accesslogdatav3.AccessLogCommon) {
 		port: logged.Port, caller: caller, gate: xds.GateKey(t.workload, logged.Port, caller),
 		started: logged.Opened, lastEntry: t.now(), interval: logged.Interval,
 	}
-	if app, ok := addrPort(p.GetUpstreamRemoteAddress()); ok && !logged.HTTP {
+	if app, ok := envoyproc.AddrPort(p.GetUpstreamRemoteAddress()); ok && !logged.HTTP {
 		entry.app.peer = app
-		entry.app.local, _ = addrPort(p.GetUpstreamLocalAddress())
+		entry.app.local, _ = envoyproc.AddrPort(p.GetUpstreamLocalAddress())
 	}
 	if logged.Ended {
 		t.recordEndLocked(at, entry, p)
@@ -188,12 +188,6 @@ func (t *connectionTracker) rememberClosedLocked(at ends, started, now time.Time
 	if len(t.closed) < maxClosed && started.After(t.closed[at].started) {
 		t.closed[at] = closedConnection{started, now}
 	}
-}
-
-func addrPort(a *corev3.Address) (netip.AddrPort, bool) {
-	s := a.GetSocketAddress()
-	ip, err := netip.ParseAddr(s.GetAddress())
-	return netip.AddrPortFrom(ip.Unmap(), uint16(s.GetPortValue())), err == nil && s.GetPortValue() < 1<<16
 }
 
 // run enforces closed gates until ctx is canceled.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/internal/credentials"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
 	"github.com/ztmesh/ztmesh/internal/net/webclient"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -78,11 +79,11 @@ func (a *Agent) limitEnvoyLog(ctx context.Context) error {
 	if a.supervisor == nil || level != "debug" && level != "trace" {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, adminTimeout)
+	ctx, cancel := context.WithTimeout(ctx, envoyproc.AdminTimeout)
 	defer cancel()
-	err := a.envoy.post(ctx, "/logging?level=info")
+	err := a.envoy.Post(ctx, "/logging?level=info")
 	if err == nil {
-		err = a.envoy.post(ctx, "/logging?paths="+strings.Join(quietComponents, ":"+level+",")+":"+level)
+		err = a.envoy.Post(ctx, "/logging?paths="+strings.Join(quietComponents, ":"+level+",")+":"+level)
 	}
 	if err != nil {
 		return fmt.Errorf("the value is withheld, because Envoy would log it: %w; set envoy-log-level to info", err)

@@ -2,14 +2,10 @@ package agent
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
-	"net/url"
-	"strings"
 	"sync"
 	"time"
 
-	"github.com/ztmesh/ztmesh/internal/util/phrase"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -40,9 +36,9 @@ func (a *Agent) drain(ctx context.Context) {
 	var leaving sync.WaitGroup
 	defer leaving.Wait()
 	leaving.Go(func() { a.leave(ctx) })
-	before, err := a.envoy.activity(ctx)
+	before, err := a.envoy.Activity(ctx)
 	if err == nil {
-		err = a.envoy.post(ctx, "/healthcheck/fail")
+		err = a.envoy.Post(ctx, "/healthcheck/fail")
 	}
 	if err != nil {
 		a.log.Warn("envoy not drained", "error", err)
@@ -56,10 +52,10 @@ func (a *Agent) drain(ctx context.Context) {
 	waiting, stop := context.WithDeadline(ctx, end.Add(-lastRequests))
 	defer stop()
 	_ = wait.Sleep(waiting, notice)
-	remaining, err := a.envoy.activity(ctx)
+	remaining, err := a.envoy.Activity(ctx)
 	if err == nil {
 		remaining = a.waitForActivity(waiting, remaining)
-		err = a.envoy.post(ctx, "/drain_listeners")
+		err = a.envoy.Post(ctx, "/drain_listeners")
 	}
 	if err != nil {
 		a.log.Warn("envoy ended before it was drained", "error", err)
@@ -68,11 +64,11 @@ func (a *Agent) drain(ctx context.Context) {
 	closing, stop := context.WithTimeout(ctx, lastRequests)
 	defer stop()
 	for wait.Sleep(closing, drainPoll) == nil {
-		if now, err := a.envoy.activity(closing); err != nil || now.requests == 0 {
+		if now, err := a.envoy.Activity(closing); err != nil || now.Requests == 0 {
 			break
 		}
 	}
-	if remaining.any() {
+	if remaining.Any() {
 		a.log.Warn("not finished in time, and closed", "left", remaining.String())
 	}
 }
@@ -102,66 +98,20 @@ func (a *Agent) leave(ctx context.Context) {
 // Envoy reports only totals, so the method cannot tell the original requests and connections from new ones.
 // The original ones can never outnumber the lowest total observed so far, so the method uses that lowest
 // total as the remaining count.
-func (a *Agent) waitForActivity(ctx context.Context, left activity) activity {
-	for logged := time.Now(); left.any() && wait.Sleep(ctx, drainPoll) == nil; {
-		now, err := a.envoy.activity(ctx)
+func (a *Agent) waitForActivity(ctx context.Context, left envoyproc.Activity) envoyproc.Activity {
+	for logged := time.Now(); left.Any() && wait.Sleep(ctx, drainPoll) == nil; {
+		now, err := a.envoy.Activity(ctx)
 		if ctx.Err() != nil {
 			break
 		}
 		if err != nil { // Envoy has exited
-			return activity{}
+			return envoyproc.Activity{}
 		}
-		left.requests, left.connections = min(left.requests, now.requests), min(left.connections, now.connections)
-		if left.any() && time.Since(logged) >= drainLogInterval {
+		left.Requests, left.Connections = min(left.Requests, now.Requests), min(left.Connections, now.Connections)
+		if left.Any() && time.Since(logged) >= drainLogInterval {
 			logged = time.Now()
 			a.log.Info("waiting for running requests and connections", "left", left.String())
 		}
 	}
 	return left
-}
-
-// The activity type counts the connections and requests that Envoy is serving.
-type activity struct {
-	requests    int // including upgraded requests, such as WebSockets
-	connections int // connections to TCP ports
-	open        int // connections to all ports
-}
-
-func (a activity) any() bool { return a.requests+a.connections > 0 }
-
-func (a activity) String() string {
-	return phrase.Count(a.requests, "request", "requests") + " and " + phrase.Count(a.connections, "connection", "connections")
-}
-
-// activity returns Envoy's current request and connection counts.
-func (c *adminClient) activity(ctx context.Context) (activity, error) {
-	const filter = `^(http\.[^.]+\.downstream_(rq|cx)_active|listener\..+_[0-9]+\.downstream_cx_active)$`
-	body, err := c.get(ctx, "/stats?format=json&type=Gauges&filter="+url.QueryEscape(filter))
-	if err != nil {
-		return activity{}, err
-	}
-	var response struct {
-		Stats []struct {
-			Name  string `json:"name"`
-			Value int    `json:"value"`
-		} `json:"stats"`
-	}
-	if err := json.Unmarshal(body, &response); err != nil {
-		return activity{}, fmt.Errorf("parse Envoy statistics: %w", err)
-	}
-	var now activity
-	for _, s := range response.Stats {
-		switch {
-		case strings.HasPrefix(s.Name, "http.admin."), strings.Contains(s.Name, ".worker_"): // per-worker values are already included in the listener's total
-		case strings.HasPrefix(s.Name, "listener."):
-			now.open += s.Value
-			now.connections += s.Value
-		case strings.HasSuffix(s.Name, "_rq_active"):
-			now.requests += s.Value
-		default:
-			now.connections -= s.Value // exclude HTTP connections, which may be idle
-		}
-	}
-	now.connections = max(0, now.connections) // the gauges are not read atomically
-	return now, nil
 }

@@ -10,6 +10,7 @@ import (
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -120,7 +121,7 @@ func (i *interceptor) fixedTargets() (targets []netip.AddrPort) {
 		}
 		for _, locality := range cluster.GetLoadAssignment().GetEndpoints() {
 			for _, e := range locality.GetLbEndpoints() {
-				if at, ok := addrPort(e.GetEndpoint().GetAddress()); ok {
+				if at, ok := envoyproc.AddrPort(e.GetEndpoint().GetAddress()); ok {
 					targets = append(targets, at)
 				}
 			}

@@ -22,6 +22,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -51,7 +52,7 @@ type interceptor struct {
 	table       *intercept.Table
 	resolver    *resolver
 	external    *externalCalls
-	envoy       *adminClient
+	envoy       *envoyproc.Admin
 	supervised  bool          // Envoy starts and stops with the agent
 	wake        chan struct{} // signaled when Envoy's listeners may have changed
 	nominal     sync.Map      // maps the name of each relayed internal listener to the port that the servers gave it
@@ -83,7 +84,7 @@ func (a *Agent) newInterceptor(in *datadir.Instance, source accepted) (*intercep
 		ready: make(chan struct{}), envoy: a.envoy, supervised: a.supervisor != nil, wake: make(chan struct{}, 1),
 	}
 	if i.supervised {
-		a.supervisor.exited = func() { wait.Wake(i.wake) }
+		a.supervisor.OnExit(func() { wait.Wake(i.wake) })
 	}
 	if i.base, err = a.baseRules(in.Workload); err != nil {
 		return nil, err

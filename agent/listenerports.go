@@ -11,9 +11,8 @@ import (
 
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -28,7 +27,7 @@ import (
 // placeListeners returns copies of the listeners in which the internal listeners have free ports. A listener that
 // Envoy already has keeps its port, so that an update interrupts no traffic.
 func (i *interceptor) placeListeners(ctx context.Context, listeners []*discoveryv3.Resource) ([]*discoveryv3.Resource, error) {
-	active, _ := i.envoy.listenersByName(ctx) // on error, every listener gets a new port
+	active, _ := i.envoy.ListenersByName(ctx) // on error, every listener gets a new port
 	ports := portPicker{avoid: i.isApplicationPort}
 	defer ports.release()
 	out := slices.Clone(listeners)
@@ -37,7 +36,7 @@ func (i *interceptor) placeListeners(ctx context.Context, listeners []*discovery
 		if resource.GetResource().UnmarshalTo(&l) != nil || !isInternal(&l) {
 			continue
 		}
-		nominal, _ := addrPort(l.Address)
+		nominal, _ := envoyproc.AddrPort(l.Address)
 		i.nominal.Store(l.Name, nominal.Port())
 		var port uint16
 		var err error
@@ -49,7 +48,7 @@ func (i *interceptor) placeListeners(ctx context.Context, listeners []*discovery
 		if err := xds.MoveListener(&l, port, hasIPv6Loopback()); err != nil {
 			return nil, err
 		}
-		if out[n], err = withListener(resource, &l); err != nil {
+		if out[n], err = envoyproc.WithListener(resource, &l); err != nil {
 			return nil, err
 		}
 	}
@@ -57,16 +56,9 @@ func (i *interceptor) placeListeners(ctx context.Context, listeners []*discovery
 	return out, nil
 }
 
-// withListener returns a copy of a resource that contains the given listener.
-func withListener(resource *discoveryv3.Resource, l *listenerv3.Listener) (*discoveryv3.Resource, error) {
-	out := proto.CloneOf(resource)
-	out.Resource = &anypb.Any{}
-	return out, anypb.MarshalFrom(out.Resource, l, proto.MarshalOptions{Deterministic: true})
-}
-
 // isInternal reports whether only redirected connections reach a listener.
 func isInternal(l *listenerv3.Listener) bool {
-	at, ok := addrPort(l.GetAddress())
+	at, ok := envoyproc.AddrPort(l.GetAddress())
 	return ok && (l.Name == xds.VirtualListener || l.Name == xds.OtherListener || isInbound(l.Name) && at.Addr().IsUnspecified())
 }
 
@@ -121,7 +113,7 @@ type envoyPorts struct {
 // readEnvoyPorts queries Envoy's active listeners. If Envoy is not running, the result has no listeners. If Envoy is
 // only slow to respond, its listeners count as unchanged.
 func (i *interceptor) readEnvoyPorts(ctx context.Context) envoyPorts {
-	byName, err := i.envoy.listenersByName(ctx)
+	byName, err := i.envoy.ListenersByName(ctx)
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		byName = i.ports.byName
 	}
@@ -147,7 +139,7 @@ func (i *interceptor) nominalPort(listener string) uint16 {
 	}
 	var l listenerv3.Listener // an external Envoy has received the listener from an earlier run of the agent
 	_ = i.accepted.Resource(xds.ListenerType, listener).GetResource().UnmarshalTo(&l)
-	at, _ := addrPort(l.Address)
+	at, _ := envoyproc.AddrPort(l.Address)
 	return at.Port()
 }
 

@@ -10,7 +10,7 @@ import (
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 
-	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/memory"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -20,12 +20,12 @@ func (a *Agent) newMemoryGuard() *memory.Guard {
 	if a.supervisor == nil || a.cfg.Envoy.MaxHeap == 0 || runtime.GOOS != "linux" {
 		return nil
 	}
-	client := newAdminClient(a.runtime, datadir.TerminateSocket).http
+	resetter := envoyproc.NewResetter(a.runtime)
 	return &memory.Guard{
-		Limit: a.cfg.Envoy.MaxHeap, PID: func() int { return int(a.supervisor.pid.Load()) }, Admin: a.envoy.get, Logger: a.log,
+		Limit: a.cfg.Envoy.MaxHeap, PID: a.supervisor.PID, Admin: a.envoy.Get, Logger: a.log,
 		MaxConnections: xds.DefaultMaxConnections,
 		Reset: func(ctx context.Context, selection string) (int, error) {
-			lines, err := postLines(ctx, client, selection)
+			lines, err := resetter.Reset(ctx, selection)
 			return len(slices.Collect(strings.Lines(lines))), err
 		},
 	}
@@ -37,7 +37,7 @@ func (a *Agent) shedCloser() func(context.Context, []*accesslogdatav3.TCPAccessL
 	if a.memoryGuard == nil {
 		return nil
 	}
-	client := newAdminClient(a.runtime, datadir.TerminateSocket).http
+	resetter := envoyproc.NewResetter(a.runtime)
 	return func(ctx context.Context, entries []*accesslogdatav3.TCPAccessLogEntry) {
 		var lines []string
 		for _, e := range entries {
@@ -48,7 +48,7 @@ func (a *Agent) shedCloser() func(context.Context, []*accesslogdatav3.TCPAccessL
 		if lines == nil {
 			return
 		}
-		if _, err := postLines(ctx, client, strings.Join(lines, "\n")); err != nil && ctx.Err() == nil {
+		if _, err := resetter.Reset(ctx, strings.Join(lines, "\n")); err != nil && ctx.Err() == nil {
 			a.log.Warn("clients whose requests Envoy has reset must wait for the idle timeout", "connections", len(lines), "error", err)
 		}
 	}
@@ -64,7 +64,7 @@ func (a *Agent) limitSendQueues(listeners []*discoveryv3.Resource) (out []*disco
 	for n, resource := range listeners {
 		var l listenerv3.Listener
 		if resource.GetResource().UnmarshalTo(&l) == nil && memory.LimitSendQueues(&l) {
-			if out[n], err = withListener(resource, &l); err != nil {
+			if out[n], err = envoyproc.WithListener(resource, &l); err != nil {
 				return nil, err
 			}
 		}

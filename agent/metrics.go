@@ -26,7 +26,7 @@ func (a *Agent) metricsHandler() *metrics.Handler {
 		State: func() metrics.State { return a.metricsState(started) }, Traffic: &a.traffic, TokenFile: a.cfg.MetricsTokenFile, Logger: a.log,
 	}
 	if !a.cfg.Proxyless {
-		cfg.Envoy = a.envoy.get
+		cfg.Envoy = a.envoy.Get
 	}
 	return metrics.NewHandler(cfg)
 }
@@ -102,7 +102,7 @@ func (a *Agent) metricsState(started time.Time) metrics.State {
 	p.Credentials, p.Leases = a.secrets.credentials.Status(), a.secrets.leases.Status()
 	p.StartsUntil = startsUntil(p.Config.StoredUntil, in.SVID.NotAfter(), in.Node.NotAfter())
 	if a.supervisor != nil {
-		p.Supervised, p.Restarts = true, a.supervisor.restarts.Load()
+		p.Supervised, p.Restarts = true, a.supervisor.Restarts()
 	}
 	if p.MaxHeap = a.cfg.Envoy.MaxHeap; a.memoryGuard != nil {
 		p.ShedConnections = a.memoryGuard.Resets()

@@ -11,7 +11,7 @@ const (
 	// loadPollInterval is how often the agent checks whether Envoy has finished loading a cluster.
 	loadPollInterval = 50 * time.Millisecond
 	// loadTimeout is how long "ztctl why" waits for a cluster to load. It must be longer than the health check timeout and
-	// shorter than adminTimeout.
+	// shorter than envoyproc.AdminTimeout.
 	loadTimeout = 3 * time.Second
 )
 
@@ -24,8 +24,7 @@ func (a *Agent) loadCluster(ctx context.Context, name string) bool {
 	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
 	defer cancel()
 	for {
-		active, _ := a.envoy.versions(ctx, "dynamic_active_clusters", "cluster") // on an error, try again
-		if _, loaded := active[name]; loaded || wait.Sleep(ctx, wait.Jitter(loadPollInterval, 0.5)) != nil {
+		if loaded := a.envoy.HasCluster(ctx, name); loaded || wait.Sleep(ctx, wait.Jitter(loadPollInterval, 0.5)) != nil {
 			return loaded
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/names"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
@@ -122,7 +123,7 @@ func (p *podEgress) sync(ctx context.Context) bool {
 // sidecarReady reports whether the pod's application may start. If the pod has a Workload, the application's first
 // packet must already be subject to the spec.
 func (a *Agent) sidecarReady(ctx context.Context) bool {
-	return a.passthrough.replacesEnvoy() || a.envoy.serves(ctx) && a.prepared.Load() && (a.podEgress.applied.Load() || a.podEgress.sync(ctx))
+	return a.passthrough.replacesEnvoy() || a.envoy.Serves(ctx) && a.prepared.Load() && (a.podEgress.applied.Load() || a.podEgress.sync(ctx))
 }
 
 // placeListeners returns the listeners with a copy of the pod's outbound listener that also accepts IPv6 connections.
@@ -136,7 +137,7 @@ func (p *podEgress) placeListeners(listeners []*discoveryv3.Resource) ([]*discov
 	if err == nil {
 		xds.AddIPv6Loopback(&l)
 		listeners = slices.Clone(listeners)
-		listeners[n], err = withListener(listeners[n], &l)
+		listeners[n], err = envoyproc.WithListener(listeners[n], &l)
 	}
 	return listeners, err
 }

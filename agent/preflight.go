@@ -18,7 +18,6 @@ const (
 	// defaultEgress is the egress address that the servers assign if the agent requests none.
 	defaultEgress = "127.0.0.1"
 
-	envoyFix  = preflight.GetEnvoy + " and install it on the PATH as envoy, or set envoy to the path of a supported Envoy executable"
 	egressFix = "each agent on a host needs its own egress address, so set egress-address to an unused loopback address, such as 127.0.0.2"
 )
 
@@ -52,7 +51,7 @@ func (a *Agent) checkEnvoy(ctx context.Context) error {
 	if a.supervisor == nil {
 		return nil
 	}
-	errs := []error{preflight.SettingError("envoy", preflight.Envoy(ctx, a.supervisor.binary, a.supervisor.runToEnd), envoyFix)}
+	errs := []error{a.supervisor.CheckExecutable(ctx)}
 	if file := a.cfg.PublicRoots; file != "" {
 		text, err := os.ReadFile(file)
 		if err == nil && !bytes.Contains(text, []byte("CERTIFICATE-----")) {

@@ -2,20 +2,17 @@ package agent
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
-	"net/url"
-	"regexp"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -23,7 +20,6 @@ import (
 // Limits on the size and duration of one ProxyReading.
 const (
 	maxClusters = 16
-	maxHosts    = 20
 	// applicationTimeout limits how long an application may take to accept a connection.
 	applicationTimeout = time.Second
 )
@@ -31,7 +27,7 @@ const (
 // The reading method returns the state of the given Envoy clusters. For a cluster that points to a local
 // application, the result also shows whether the application accepts connections.
 func (a *Agent) reading(ctx context.Context, clusters []string) *ztv1.ProxyReading {
-	ctx, cancel := context.WithTimeout(ctx, adminTimeout)
+	ctx, cancel := context.WithTimeout(ctx, envoyproc.AdminTimeout)
 	defer cancel()
 	out := &ztv1.ProxyReading{Now: timestamppb.New(a.now()), SvidNotAfter: timestamppb.New(a.instance.Load().SVID.NotAfter())}
 	for _, name := range clusters[:min(len(clusters), maxClusters)] {
@@ -46,7 +42,7 @@ func (a *Agent) reading(ctx context.Context, clusters []string) *ztv1.ProxyReadi
 		if !a.loadCluster(ctx, name) {
 			continue // the server reports the health of an omitted cluster as unknown
 		}
-		hosts, err := a.envoy.hosts(ctx, name)
+		hosts, err := a.envoy.Hosts(ctx, name)
 		if err == nil && strings.HasPrefix(name, xds.AppCluster("")) {
 			hosts, err = a.applicationHosts(ctx, name, hosts)
 		}
@@ -75,80 +71,6 @@ func (a *Agent) rulesProblem(ctx context.Context) string {
 		return "another program has changed them, and the agent has not restored them"
 	}
 	return ""
-}
-
-// hosts returns a cluster's hosts and their health as reported by Envoy.
-func (c *adminClient) hosts(ctx context.Context, cluster string) ([]*ztv1.HostReading, error) {
-	body, err := c.get(ctx, "/clusters?format=json&filter="+url.QueryEscape("^"+regexp.QuoteMeta(cluster)+"$"))
-	if err != nil {
-		return nil, err
-	}
-	var response struct {
-		Clusters []struct {
-			Hosts []hostStatus `json:"host_statuses"`
-		} `json:"cluster_statuses"`
-	}
-	if err := json.Unmarshal(body, &response); err != nil {
-		return nil, err
-	}
-	var out []*ztv1.HostReading
-	for _, cluster := range response.Clusters {
-		for _, h := range cluster.Hosts[:min(len(cluster.Hosts), maxHosts-len(out))] {
-			out = append(out, h.reading())
-		}
-	}
-	return out, nil
-}
-
-// hostStatus is a subset of envoy.admin.v3.HostStatus.
-type hostStatus struct {
-	Address struct {
-		Socket struct {
-			Address string `json:"address"`
-			Port    uint16 `json:"port_value"`
-		} `json:"socket_address"`
-		Pipe struct {
-			Path string `json:"path"`
-		} `json:"pipe"`
-	} `json:"address"`
-	Stats []struct {
-		Name  string `json:"name"`
-		Value string `json:"value"` // a 64-bit integer; omitted if 0
-	} `json:"stats"`
-	Health struct {
-		Unhealthy bool `json:"failed_active_health_check"`
-		Ejected   bool `json:"failed_outlier_check"`
-	} `json:"health_status"`
-}
-
-func (h *hostStatus) reading() *ztv1.HostReading {
-	out := &ztv1.HostReading{Address: h.Address.Pipe.Path, Unhealthy: h.Health.Unhealthy, Ejected: h.Health.Ejected}
-	if s := h.Address.Socket; s.Address != "" {
-		out.Address = net.JoinHostPort(s.Address, strconv.Itoa(int(s.Port)))
-	}
-	var unreachable, started, succeeded, active uint64
-	for _, s := range h.Stats {
-		n, _ := strconv.ParseUint(s.Value, 10, 64) // an omitted value is 0
-		switch s.Name {
-		case "rq_success":
-			out.Requests += n
-			succeeded = n
-		case "rq_error":
-			out.Requests += n
-			out.Errors = n
-		case "cx_connect_fail":
-			unreachable = n
-		case "rq_total":
-			started = n
-		case "rq_active":
-			active = n
-		}
-	}
-	out.Unsuccessful = started - min(started, succeeded+active) // an open stream can be both successful and active
-	// Omit the requests that failed to connect, because the application may have recovered since then.
-	unreachable = min(unreachable, out.Errors)
-	out.Requests, out.Errors = out.Requests-unreachable, out.Errors-unreachable
-	return out
 }
 
 // connectError tests whether an application accepts connections at a loopback address or a Unix socket. It

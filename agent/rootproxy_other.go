@@ -2,8 +2,5 @@
 
 package agent
 
-// joinRootProxyGroup and groupOfRootProxies do nothing, because interception is supported only on Linux.
-
-func joinRootProxyGroup() {}
-
+// groupOfRootProxies returns 0, because interception is supported only on Linux.
 func groupOfRootProxies() uint32 { return 0 }

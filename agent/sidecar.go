@@ -59,7 +59,7 @@ func (a *Agent) startSidecar() (stop func(), err error) {
 	mux := http.NewServeMux()
 	failed := func(probe string, err error) { a.log.Info("probe failed", "probe", probe, "error", err) }
 	mux.Handle("/", a.cfg.Probes.HandlerWithDialer(a.cfg.Address, a.dialApplication, a.sidecarReady, failed))
-	mux.Handle("GET "+pod.IdlePath+"{seconds}", pod.IdleHandler(a.envoy.applicationCalls))
+	mux.Handle("GET "+pod.IdlePath+"{seconds}", pod.IdleHandler(a.envoy.ApplicationCalls))
 	mux.Handle("GET "+metrics.Path, a.metricsHandler())
 	server := &http.Server{
 		ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 5 * time.Second, MaxHeaderBytes: 4 << 10,

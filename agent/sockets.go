@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"maps"
 	"net/netip"
 	"os"
 	"slices"
@@ -72,17 +71,11 @@ func (a *Agent) protection(ctx context.Context) (func(netip.AddrPort) bool, erro
 	var own []netip.AddrPort
 	var err error
 	if !a.cfg.Proxyless {
-		if own, err = a.envoy.listenerAddresses(ctx); err != nil {
+		if own, err = a.envoy.ListenerAddresses(ctx); err != nil {
 			return nil, fmt.Errorf("the agent cannot query Envoy: %w", err)
 		}
 	}
 	return func(at netip.AddrPort) bool {
 		return slices.Contains(own, at) || a.servesMetricsAt(at) || a.interceptor != nil && a.interceptor.redirects(at.Port())
 	}, nil
-}
-
-// listenerAddresses returns the addresses that Envoy listens on.
-func (c *adminClient) listenerAddresses(ctx context.Context) ([]netip.AddrPort, error) {
-	byName, err := c.listenersByName(ctx)
-	return slices.Concat(slices.Collect(maps.Values(byName))...), err
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/relay"
 	"github.com/ztmesh/ztmesh/identity"
 )
@@ -131,7 +132,7 @@ func (a *Agent) serveStatus(w http.ResponseWriter, _ *http.Request) {
 // query.
 func liveStatus(ctx context.Context, runtime *datadir.RuntimeFiles) *Status {
 	var out Status
-	raw, err := newAdminClient(runtime, datadir.XDSSocket).get(ctx, relay.LocalPath)
+	raw, err := envoyproc.NewAdmin(runtime, datadir.XDSSocket).Get(ctx, relay.LocalPath)
 	if err != nil || json.Unmarshal(raw, &out) != nil {
 		return &Status{}
 	}

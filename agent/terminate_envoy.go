@@ -3,13 +3,11 @@ package agent
 import (
 	"context"
 	"fmt"
-	"io"
-	"net/http"
 	"runtime"
 	"slices"
 	"strings"
 
-	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -25,13 +23,13 @@ func (a *Agent) terminatesThroughEnvoy() bool {
 // terminator returns the function that terminates Envoy's connections on this host.
 func (a *Agent) terminator() terminator {
 	if a.terminatesThroughEnvoy() {
-		return throughEnvoy(newAdminClient(a.runtime, datadir.TerminateSocket).http)
+		return throughEnvoy(envoyproc.NewResetter(a.runtime))
 	}
 	return oneByOne(a.terminateInbound)
 }
 
-// throughEnvoy returns a terminator that needs no capability. The client must connect to Envoy's datadir.TerminateSocket.
-func throughEnvoy(client *http.Client) terminator {
+// throughEnvoy returns a terminator that needs no capability.
+func throughEnvoy(resetter envoyproc.Resetter) terminator {
 	return func(ctx context.Context, all []ends) (terminated []ends, err error) {
 		for some := range slices.Chunk(all, terminateBatch) {
 			byLine := map[string]ends{}
@@ -41,7 +39,7 @@ func throughEnvoy(client *http.Client) terminator {
 				byLine[line] = at
 				request.WriteString(line + "\n")
 			}
-			response, err := postLines(ctx, client, request.String())
+			response, err := resetter.Reset(ctx, request.String())
 			if err != nil {
 				return terminated, fmt.Errorf("%w: ask Envoy to terminate connections: %w", errNotPermitted, err)
 			}
@@ -53,24 +51,4 @@ func throughEnvoy(client *http.Client) terminator {
 		}
 		return terminated, nil
 	}
-}
-
-// postLines sends a request to Envoy's datadir.TerminateSocket and returns the body of the response.
-func postLines(ctx context.Context, client *http.Client, lines string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, adminTimeout)
-	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://envoy/", strings.NewReader(lines))
-	if err != nil {
-		return "", err
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return "", err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("status %s; Envoy's log has the cause", resp.Status)
-	}
-	body, err := io.ReadAll(resp.Body)
-	return string(body), err
 }

@@ -75,7 +75,7 @@ func (a *Agent) flushLastCounts(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, lastFlushTimeout)
 	defer cancel()
-	if err := a.envoy.flush(ctx); err != nil {
+	if err := a.envoy.Flush(ctx); err != nil {
 		a.log.Debug("Envoy did not send its last traffic counts", "error", err)
 	}
 }

@@ -209,8 +209,11 @@ var table = map[string]row{
 	"agent/internal/datadir": {imports: []string{
 		"agent/nodeclient", "identity", "internal/disk/files", "internal/disk/privatefile", "internal/failpoint", "internal/preflight", "internal/util/wait", "xds",
 	}},
+	"agent/internal/envoyproc": {imports: []string{
+		"agent/internal/datadir", "internal/preflight", "internal/util/phrase", "internal/util/wait", "internal/wire/trafficstats", "xds",
+	}},
 	"agent": {imports: []string{
-		"agent/internal/datadir",
+		"agent/internal/datadir", "agent/internal/envoyproc",
 		"internal/util/fair", "internal/wire/heaplimit", "internal/net/jwtscan", "internal/wire/leasecall", "internal/wire/logintoken",
 		"agent/intercept", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi", "identity", "internal/net/bearer", "internal/util/broadcast", "internal/failpoint", "internal/disk/files", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/net/egressaddr", "internal/util/phrase", "internal/preflight", "internal/disk/privatefile", "internal/net/reach", "internal/disk/textfile", "internal/wire/trafficstats", "internal/version", "internal/util/wait", "internal/net/webclient", "xds", "xds/serve",
 	}},

@@ -1,4 +1,4 @@
-package agent
+package envoyproc
 
 import (
 	"encoding/json"

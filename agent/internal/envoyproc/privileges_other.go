@@ -1,6 +1,6 @@
 //go:build !linux
 
-package agent
+package envoyproc
 
 import "syscall"
 
@@ -12,4 +12,8 @@ func processAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setp
 func onMainThread() bool { return false }
 
 // dropPrivileges does nothing, because capabilities exist only on Linux.
-func (*supervisor) dropPrivileges() error { return nil }
+func (*Supervisor) dropPrivileges() error { return nil }
+
+// joinRootProxyGroup does nothing, because interception is supported only on Linux.
+
+func joinRootProxyGroup() {}

@@ -1,4 +1,6 @@
-package agent
+// Package envoyproc runs the Envoy process and queries it. A Supervisor starts Envoy without the agent's privileges and
+// restarts it. An Admin reads and changes Envoy's state through the admin interface, and a Resetter resets connections.
+package envoyproc
 
 import (
 	"context"
@@ -28,29 +30,67 @@ const (
 	stableRun = time.Minute
 )
 
-// supervisor keeps an Envoy process running.
-type supervisor struct {
-	cfg    Config
-	binary string
-	log    *slog.Logger
-	now    func() time.Time
-	exited func() // if set, called each time Envoy has exited
+const envoyFix = preflight.GetEnvoy + " and install it on the PATH as envoy, or set envoy to the path of a supported Envoy executable"
+
+// RootProxyGroup is the primary Unix group of an Envoy that runs as root. The interception rules send a proxy's local
+// calls to the callee's proxy, and the group tells these calls apart from root's other connections, such as health
+// checks. Neither distributions nor systemd allocate this number, and containers usually map it.
+const RootProxyGroup = 65530
+
+// Options configures a Supervisor.
+type Options struct {
+	Path        string        // the executable's path, or a name to look up in PATH
+	Concurrency int           // worker threads; 0 means one per CPU
+	MaxHeap     uint64        // only logged, because the bootstrap configuration sets the limit
+	LogLevel    string        // Envoy's log level
+	Output      io.Writer     // receives Envoy's log and access log; nil discards them
+	Grace       time.Duration // delay between SIGTERM and SIGKILL
+
+	// Envoy must still be able to use these paths after it has lost the agent's privileges.
+	DataDir, PublicRoots, SPIRESocket string
+
+	Logger *slog.Logger
+	Now    func() time.Time
+}
+
+// Supervisor keeps an Envoy process running.
+type Supervisor struct {
+	options Options
+	binary  string
+	log     *slog.Logger
+	now     func() time.Time
+	exited  func() // if set, called each time Envoy has exited
 	// restarts counts the times that Envoy has exited or failed to start while the agent was running.
 	restarts atomic.Uint64
 	pid      atomic.Int64 // of the most recent process
 }
 
-func newSupervisor(cfg Config) (*supervisor, error) {
-	binary, err := exec.LookPath(cfg.Envoy.Path)
+// NewSupervisor returns an error if it cannot find the executable. It does not start Envoy.
+func NewSupervisor(o Options) (*Supervisor, error) {
+	binary, err := exec.LookPath(o.Path)
 	if err != nil {
 		return nil, preflight.SettingError("envoy", err, envoyFix+"; to start Envoy yourself, set no-envoy")
 	}
-	return &supervisor{cfg: cfg, binary: binary, log: cfg.Logger, now: cfg.Now}, nil
+	return &Supervisor{options: o, binary: binary, log: o.Logger, now: o.Now}, nil
 }
 
-// run restarts Envoy whenever it exits, until ctx is canceled. It returns after the last process has exited.
+// CheckExecutable returns an error that includes a fix unless the executable is a supported version of Envoy.
+func (s *Supervisor) CheckExecutable(ctx context.Context) error {
+	return preflight.SettingError("envoy", preflight.Envoy(ctx, s.binary, s.runToEnd), envoyFix)
+}
+
+// OnExit sets the function that is called each time Envoy has exited. It must be called before Run.
+func (s *Supervisor) OnExit(f func()) { s.exited = f }
+
+// Restarts returns how often Envoy has exited or failed to start while the agent was running.
+func (s *Supervisor) Restarts() uint64 { return s.restarts.Load() }
+
+// PID returns the ID of the most recent Envoy process, or 0 before the first start.
+func (s *Supervisor) PID() int { return int(s.pid.Load()) }
+
+// Run restarts Envoy whenever it exits, until ctx is canceled. It returns after the last process has exited.
 // The prepare function runs before each start and returns the arguments for the bootstrap configuration.
-func (s *supervisor) run(ctx context.Context, prepare func() ([]string, error)) {
+func (s *Supervisor) Run(ctx context.Context, prepare func() ([]string, error)) {
 	backoff := wait.Backoff{First: firstRestart, Max: maxRestart}
 	for {
 		started := s.now()
@@ -78,16 +118,16 @@ func (s *supervisor) run(ctx context.Context, prepare func() ([]string, error)) 
 
 // runOnce runs Envoy and returns an error that describes how it exited. If ctx is canceled, runOnce sends
 // SIGTERM, kills the process after the grace period, and returns nil.
-func (s *supervisor) runOnce(ctx context.Context, bootstrap []string) error {
+func (s *Supervisor) runOnce(ctx context.Context, bootstrap []string) error {
 	cmd := exec.Command(s.binary, append(bootstrap, s.args()...)...)
-	cmd.Stdout, cmd.Stderr = s.cfg.Envoy.Output, s.cfg.Envoy.Output
+	cmd.Stdout, cmd.Stderr = s.options.Output, s.options.Output
 	cmd.WaitDelay = time.Second
 	exited, err := s.start(cmd)
 	if err != nil {
 		return err
 	}
 	s.pid.Store(int64(cmd.Process.Pid))
-	s.log.Info("envoy started", "pid", cmd.Process.Pid, "max_heap_bytes", s.cfg.Envoy.MaxHeap)
+	s.log.Info("envoy started", "pid", cmd.Process.Pid, "max_heap_bytes", s.options.MaxHeap)
 	select {
 	case err := <-exited:
 		if err == nil {
@@ -97,7 +137,7 @@ func (s *supervisor) runOnce(ctx context.Context, bootstrap []string) error {
 	case <-ctx.Done():
 	}
 	_ = cmd.Process.Signal(syscall.SIGTERM) // the process may have just exited
-	grace := time.NewTimer(s.cfg.Envoy.Grace)
+	grace := time.NewTimer(s.options.Grace)
 	defer grace.Stop()
 	select {
 	case <-exited: // The exit status is irrelevant after SIGTERM.
@@ -110,7 +150,7 @@ func (s *supervisor) runOnce(ctx context.Context, bootstrap []string) error {
 }
 
 // start starts cmd without the agent's privileges. The returned channel delivers the result of cmd.Wait.
-func (s *supervisor) start(cmd *exec.Cmd) (<-chan error, error) {
+func (s *Supervisor) start(cmd *exec.Cmd) (<-chan error, error) {
 	cmd.Env = envoyEnvironment(cmd.Path)
 	cmd.SysProcAttr = processAttributes()
 	started, exited := make(chan error, 1), make(chan error, 1)
@@ -158,7 +198,7 @@ func isScript(path string) bool {
 }
 
 // runToEnd is like cmd.Run, but runs cmd without the agent's privileges.
-func (s *supervisor) runToEnd(cmd *exec.Cmd) error {
+func (s *Supervisor) runToEnd(cmd *exec.Cmd) error {
 	exited, err := s.start(cmd)
 	if err != nil {
 		return err
@@ -187,17 +227,17 @@ func onOwnThread(f func()) {
 // The args method returns Envoy's command-line arguments. They disable hot restart, so that proxies share no
 // memory, need no base ID, and can run on one host in any number. They also shorten the access log's flush
 // interval from ten seconds to one, so that an operator can see promptly why a request was denied.
-func (s *supervisor) args() []string {
+func (s *Supervisor) args() []string {
 	args := []string{
-		"--disable-hot-restart", "--log-level", s.cfg.Envoy.LogLevel,
+		"--disable-hot-restart", "--log-level", s.options.LogLevel,
 		"--file-flush-interval-msec", "1000",
 	}
-	if slices.Contains([]string{"info", "warning", "error"}, s.cfg.Envoy.LogLevel) {
+	if slices.Contains([]string{"info", "warning", "error"}, s.options.LogLevel) {
 		// Envoy 1.40 logs an error with the path and query of each request that exceeds maxBodyBytes.
 		args = append(args, "--component-log-level", "http:critical")
 	}
-	if s.cfg.Envoy.Concurrency > 0 {
-		args = append(args, "--concurrency", strconv.Itoa(s.cfg.Envoy.Concurrency))
+	if s.options.Concurrency > 0 {
+		args = append(args, "--concurrency", strconv.Itoa(s.options.Concurrency))
 	}
 	return args
 }

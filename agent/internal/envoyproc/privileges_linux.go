@@ -1,4 +1,4 @@
-package agent
+package envoyproc
 
 import (
 	"errors"
@@ -27,7 +27,7 @@ func onMainThread() bool { return unix.Gettid() == unix.Getpid() }
 //
 // The thread keeps CAP_NET_BIND_SERVICE if it has that capability, because the spec can add a listener on a
 // port below 1024 at any time. It keeps CAP_DAC_OVERRIDE only if Envoy could not reach its files otherwise.
-func (s *supervisor) dropPrivileges() error {
+func (s *Supervisor) dropPrivileges() error {
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var held [2]unix.CapUserData // the second element holds the capabilities from number 32 on
 	if err := unix.Capget(&header, &held[0]); err != nil {
@@ -68,20 +68,28 @@ func (s *supervisor) dropPrivileges() error {
 }
 
 // inaccessible returns a path that Envoy needs but that the calling thread may not use, or "" if there is none.
-func (s *supervisor) inaccessible() string {
+func (s *Supervisor) inaccessible() string {
 	for _, need := range []struct {
 		path string
 		mode uint32
 	}{
 		{s.binary, unix.X_OK},
-		{s.cfg.DataDir, unix.W_OK | unix.X_OK},
-		{datadir.Dir(s.cfg.DataDir).BootstrapFile(), unix.R_OK},
-		{s.cfg.PublicRoots, unix.R_OK},
-		{s.cfg.SPIRESocket, unix.W_OK},
+		{s.options.DataDir, unix.W_OK | unix.X_OK},
+		{datadir.Dir(s.options.DataDir).BootstrapFile(), unix.R_OK},
+		{s.options.PublicRoots, unix.R_OK},
+		{s.options.SPIRESocket, unix.W_OK},
 	} {
 		if errors.Is(unix.Faccessat(unix.AT_FDCWD, need.path, need.mode, unix.AT_EACCESS), unix.EACCES) {
 			return need.path
 		}
 	}
 	return ""
+}
+
+// joinRootProxyGroup moves the calling thread to RootProxyGroup if the agent runs as root.
+func joinRootProxyGroup() {
+	if os.Getuid() == 0 {
+		// unix.Setresgid would change every thread. On error, Envoy keeps root's group, which package hostnet detects.
+		_, _, _ = unix.RawSyscall(unix.SYS_SETRESGID, RootProxyGroup, RootProxyGroup, RootProxyGroup)
+	}
 }

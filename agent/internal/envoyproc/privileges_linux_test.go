@@ -1,4 +1,4 @@
-package agent
+package envoyproc
 
 import (
 	"log/slog"
@@ -29,7 +29,7 @@ func TestEnvoyPrivileges(t *testing.T) {
 		return string(status)
 	}
 	before := field(ownStatus(), "CapEff")
-	s := &supervisor{cfg: Config{DataDir: t.TempDir()}, binary: "/bin/cat", log: slog.New(slog.DiscardHandler)}
+	s := &Supervisor{options: Options{DataDir: t.TempDir()}, binary: "/bin/cat", log: slog.New(slog.DiscardHandler)}
 	var child strings.Builder
 	cmd := exec.Command(s.binary, "/proc/self/status")
 	cmd.Stdout = &child
@@ -55,7 +55,7 @@ func TestEnvoyEnvironment(t *testing.T) {
 	for name := range want {
 		t.Setenv(name, "value")
 	}
-	s := &supervisor{cfg: Config{DataDir: t.TempDir()}, binary: "/usr/bin/env", log: slog.New(slog.DiscardHandler)}
+	s := &Supervisor{options: Options{DataDir: t.TempDir()}, binary: "/usr/bin/env", log: slog.New(slog.DiscardHandler)}
 	out := &strings.Builder{}
 	cmd := exec.Command(s.binary)
 	cmd.Stdout = out
