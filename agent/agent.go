@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/agent/internal/connections"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
@@ -75,8 +76,8 @@ type Agent struct {
 	// lookups holds the names that the applications have recently resolved.
 	lookups  lookups.Recent
 	external *externalCalls
-	outgoing *outgoingCalls // counts the calls that leave the mesh
-	failures connectFailures
+	// monitor follows Envoy's connections. It is nil until runTasks is called.
+	monitor *connections.Monitor
 	// podEgress is nil unless the agent runs in a pod.
 	podEgress *podEgress
 	// confinement is nil unless the agent runs in a pod.
@@ -107,7 +108,7 @@ type Agent struct {
 	replaceAll atomic.Bool
 	// memoryGuard is nil unless the agent runs Envoy on Linux.
 	memoryGuard *memory.Guard
-	// canTerminate reports whether the kernel permits this process to terminate Envoy's connections.
+	// connections.KernelCanTerminate reports whether the kernel permits this process to terminate Envoy's connections.
 	canTerminate bool
 	claim        *claim
 	ready        chan struct{} // closed when the instance is ready to serve
@@ -137,7 +138,7 @@ func New(cfg Config) (*Agent, error) {
 		cfg: cfg, claim: newClaim(), dir: datadir.NewDisk(datadir.Dir(cfg.DataDir), cfg.Logger, cfg.Now), log: cfg.Logger, now: cfg.Now,
 		runtime: runtime, envoy: envoyproc.NewAdmin(runtime, datadir.AdminSocket), ready: make(chan struct{}), renewNow: make(chan chan<- error, 1),
 	}
-	a.external, a.outgoing = a.newExternalCalls(), newOutgoingCalls(a.lookups.Name)
+	a.external = a.newExternalCalls()
 	a.prepareReports()
 	return a, nil
 }
@@ -269,7 +270,7 @@ func (a *Agent) checkConfig(in *datadir.Instance) error {
 // canceled.
 func (a *Agent) serve(ctx context.Context) error {
 	in := a.instance.Load()
-	a.canTerminate, a.memoryGuard = canTerminate(terminateConnection), a.newMemoryGuard()
+	a.canTerminate, a.memoryGuard = connections.KernelCanTerminate(), a.newMemoryGuard()
 	a.dir.Check()
 	if err := a.trackApps(in); err != nil {
 		return err
@@ -343,13 +344,9 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 	defer stopWorking()
 	g, gctx := errgroup.WithContext(ctx)
 	in := a.instance.Load()
-	connections := newConnectionTracker(&connectionTracker{
-		workload: in.Workload, readClosedGates: a.envoy.ClosedGates, terminate: a.terminator(), log: a.log, now: a.now,
-		revoked: a.newExceptionReader(in.Workload).revoked, countBytes: a.bytesCounter(), recordEgress: a.recordEgress,
-		calls: a.newOpenCalls(), closeShed: a.shedCloser(),
-	})
+	a.monitor = a.newMonitor(in)
 	g.Go(func() error {
-		return a.secrets.serve(serving, sds, connections, &dialServer{apps: a.apps, names: a.external.dialed})
+		return a.secrets.serve(serving, sds, a.monitor, &dialServer{apps: a.apps, names: a.external.dialed})
 	})
 	g.Go(func() error { return a.relay.Serve(serving, a.receiver.Listener(ownListener{xds})) })
 	var envoyRunning sync.WaitGroup
@@ -369,8 +366,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 			return nil
 		})
 	}
-	run(serving, connections.run)
-	run(serving, connections.calls.run)
+	run(serving, a.monitor.Enforce)
 	run(serving, a.dir.Run)
 	run(serving, func(ctx context.Context) error { return a.newPortal().Serve(ctx, ownListener{portal}) })
 	run(serving, a.secrets.credentials.Run)
@@ -390,7 +386,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 	}
 	if a.interceptor != nil {
 		run(serving, a.interceptor.run)
-		run(working, func(ctx context.Context) error { return a.outgoing.watchUDP(ctx, a.interceptor.table.RefusedUDP) })
+		run(working, func(ctx context.Context) error { return a.monitor.WatchUDP(ctx, a.interceptor.table.RefusedUDP) })
 	}
 	if a.podEgress != nil {
 		run(serving, a.podEgress.run)
@@ -407,9 +403,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 	run(working, a.syncPlacement)
 	run(working, a.confirm)
 	run(working, a.reporter.Run)
-	run(working, func(ctx context.Context) error { return connections.report(ctx, a.reportClosed) })
-	run(working, func(ctx context.Context) error { return connections.refused.report(ctx, a.reportClosed) })
-	run(working, func(ctx context.Context) error { return a.outgoing.report(ctx, a.reportClosed) })
+	run(working, func(ctx context.Context) error { return a.monitor.Report(ctx, a.reportConnections) })
 	g.Go(func() error {
 		defer stopServing()
 		<-gctx.Done()

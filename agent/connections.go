@@ -2,292 +2,49 @@ package agent
 
 import (
 	"context"
-	"errors"
-	"io"
-	"log/slog"
-	"maps"
 	"net/netip"
-	"strings"
-	"sync"
-	"time"
+	"runtime"
 
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
-	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/service/accesslog/v3"
 
+	"github.com/ztmesh/ztmesh/agent/internal/connections"
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
-	"github.com/ztmesh/ztmesh/internal/util/wait"
-	"github.com/ztmesh/ztmesh/xds"
 )
 
-// gateInterval is how often the agent checks whether the caller of any open connection has lost access.
-const gateInterval = time.Second
-
-const (
-	// maxConnections limits how many open connections are tracked. It exceeds Envoy's own limit
-	// (xds.DefaultMaxConnections).
-	maxConnections = 100_000
-	// The tracker remembers up to maxClosed recently closed connections, so that a late log entry cannot mark
-	// a closed connection as open again. To make room at that limit, the tracker forgets the closed
-	// connections that have had no log entry for the lateEntries duration.
-	maxClosed   = 4096
-	lateEntries = 5 * time.Second
-)
-
-// The ends type holds the local and remote addresses of a TCP connection.
-type ends struct{ peer, local netip.AddrPort }
-
-// connection is an open inbound connection to Envoy.
-type connection struct {
-	port      string    // the name of the served port
-	caller    string    // SPIFFE ID; empty if an Exception allowed the connection
-	gate      string    // Envoy runtime key of the gate that admits the caller
-	started   time.Time // by Envoy's clock; distinguishes connections with the same endpoints
-	lastEntry time.Time
-	interval  time.Duration // the longest time between two log entries
-	app       ends          // Envoy's connection to the application; zero if unknown
-}
-
-// closedConnection is a recently closed connection.
-type closedConnection struct{ started, lastEntry time.Time }
-
-// connectionTracker terminates inbound TCP connections whose caller has lost access. It learns about open
-// connections from Envoy's access log.
-//
-// Envoy's connection gate terminates such a connection as soon as the peer sends data. The tracker is needed
-// for peers that only receive data, because they never trigger the gate. An ext_authz filter is not used for
-// this purpose, because every connection would then have to wait for the agent.
-type connectionTracker struct {
-	accesslogv3.UnimplementedAccessLogServiceServer
-
-	workload string
-	// readClosedGates returns the runtime keys of Envoy's closed gates.
-	readClosedGates func(context.Context) (map[string]bool, error)
-	terminate       terminator
-	log             *slog.Logger
-	now             func() time.Time
-	// The revoked function reports whether an address outside the mesh has lost its access to a port.
-	revoked func(port string, address netip.Addr, now time.Time) bool
-	refused *refusedCallers // receives the entries for refused connections, which arrive on the same socket
-	// The countBytes function, which may be nil, receives each entry and reports whether the entry belongs to xds.BytesLog.
-	countBytes func(*accesslogdatav3.TCPAccessLogEntry) bool
-	// The recordEgress function, which may be nil, does the same for xds.EgressLog and xds.FailureLog.
-	recordEgress func(*accesslogdatav3.TCPAccessLogEntry) bool
-	// The closeShed function, which may be nil, receives each batch of entries (see xds.ReadShedConnection).
-	closeShed func(context.Context, []*accesslogdatav3.TCPAccessLogEntry)
-	calls     *openCalls // receives the entries of xds.OpenCallsLog; may be nil
-
-	mu          sync.Mutex // guards the following fields
-	open        map[ends]connection
-	closed      map[ends]closedConnection
-	closedGates map[string]bool // the last result of readClosedGates
-	unreported  []*accesslogdatav3.TCPAccessLogEntry
-	hasOpen     chan struct{} // signaled when a connection opens
-	hasReport   chan struct{} // signaled when a report is queued
-}
-
-func newConnectionTracker(t *connectionTracker) *connectionTracker {
-	t.refused = newRefusedCallers()
-	t.open, t.closed = map[ends]connection{}, map[ends]closedConnection{}
-	t.hasOpen, t.hasReport = make(chan struct{}, 1), make(chan struct{}, 1)
-	return t
-}
-
-// StreamAccessLogs receives Envoy's access log over the agent's private Unix socket.
-func (t *connectionTracker) StreamAccessLogs(stream accesslogv3.AccessLogService_StreamAccessLogsServer) error {
-	for {
-		m, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return stream.SendAndClose(&accesslogv3.StreamAccessLogsResponse{})
-		}
-		if err != nil {
-			return err
-		}
-		if t.closeShed != nil {
-			t.closeShed(stream.Context(), m.GetTcpLogs().GetLogEntry())
-		}
-		for _, entry := range m.GetTcpLogs().GetLogEntry() {
-			if t.calls.record(entry.GetCommonProperties()) {
-				continue
-			}
-			if counted := t.countBytes != nil && t.countBytes(entry) || t.recordEgress != nil && t.recordEgress(entry); !counted && !t.refused.record(entry) {
-				t.record(entry.GetCommonProperties())
-			}
-		}
-	}
-}
-
-// record updates the tracker from an access log entry. It ignores TLS connections whose peer has no
-// identity.
-func (t *connectionTracker) record(p *accesslogdatav3.AccessLogCommon) {
-	peer, ok1 := envoyproc.AddrPort(p.GetDownstreamDirectRemoteAddress())
-	local, ok2 := envoyproc.AddrPort(p.GetDownstreamLocalAddress())
-	sans := p.GetTlsProperties().GetPeerCertificateProperties().GetSubjectAltName()
-	logged, ok3 := xds.ReadConnectionEntry(p)
-	caller := "" // for a caller outside the mesh
-	if len(sans) == 1 {
-		caller = sans[0].GetUri()
-	}
-	if !ok1 || !ok2 || !ok3 || caller == "" && p.GetTlsProperties() != nil {
-		return
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	at := ends{peer, local}
-	entry := connection{
-		port: logged.Port, caller: caller, gate: xds.GateKey(t.workload, logged.Port, caller),
-		started: logged.Opened, lastEntry: t.now(), interval: logged.Interval,
-	}
-	if app, ok := envoyproc.AddrPort(p.GetUpstreamRemoteAddress()); ok && !logged.HTTP {
-		entry.app.peer = app
-		entry.app.local, _ = envoyproc.AddrPort(p.GetUpstreamLocalAddress())
-	}
-	if logged.Ended {
-		t.recordEndLocked(at, entry, p)
-		return
-	}
-	known, isOpen := t.open[at]
-	switch {
-	case isOpen && known.started.After(entry.started): // late entry for an earlier connection
-	case !entry.started.After(t.closed[at].started): // late entry for a closed connection
-	case !isOpen && len(t.open) >= maxConnections:
-	default:
-		if len(t.open) == 0 { // closedGates is stale, because it is not refreshed while no connection is open
-			t.closedGates = nil
-		}
-		t.open[at] = entry
-		wait.Wake(t.hasOpen)
-	}
-}
-
-// recordEndLocked handles the final log entry of a connection, and stops tracking the connection. The caller
-// must hold t.mu.
-//
-// Log entries can arrive out of order, because each Envoy thread has its own log stream and broken streams
-// are replaced. The method therefore remembers the connection as closed, in case its earlier entries arrive
-// late. If a newer connection already uses the same addresses, the method keeps tracking the newer
-// connection.
-func (t *connectionTracker) recordEndLocked(at ends, last connection, p *accesslogdatav3.AccessLogCommon) {
-	t.rememberClosedLocked(at, last.started, last.lastEntry)
-	known, isOpen := t.open[at]
-	if !isOpen || known.started.After(last.started) {
-		return
-	}
-	delete(t.open, at)
-	// Report the connection if its caller has lost access. Skip it if Envoy's connection gate terminated it,
-	// because Envoy reports those connections itself.
-	if t.closedGates[known.gate] && !strings.HasPrefix(p.GetConnectionTerminationDetails(), xds.CutDetailsPrefix) {
-		t.queueReportLocked(at, known, known.started.Add(p.GetDuration().AsDuration()))
-	}
-}
-
-// rememberClosedLocked records that a connection has closed. The caller must hold mu.
-func (t *connectionTracker) rememberClosedLocked(at ends, started, now time.Time) {
-	if len(t.closed) >= maxClosed {
-		maps.DeleteFunc(t.closed, func(_ ends, c closedConnection) bool { return now.Sub(c.lastEntry) > lateEntries })
-	}
-	if len(t.closed) < maxClosed && started.After(t.closed[at].started) {
-		t.closed[at] = closedConnection{started, now}
-	}
-}
-
-// run enforces closed gates until ctx is canceled.
-func (t *connectionTracker) run(ctx context.Context) error {
-	warned := false // whether errNotPermitted has been logged
-	return pollWhileOpen(ctx, t.hasOpen, func(ctx context.Context) bool {
-		if err := t.enforceGates(ctx); errors.Is(err, errNotPermitted) && !warned {
-			warned = true
-			t.log.Warn("cannot terminate the silent connections of callers that lost access; restart Envoy with the agent's current bootstrap configuration", "error", err)
-		} else if err != nil && !errors.Is(err, errNotPermitted) {
-			t.log.Debug("closed gates not read", "error", err)
-		}
-		return t.hasConnections()
+// newMonitor returns the receiver of Envoy's access logs.
+func (a *Agent) newMonitor(in *datadir.Instance) *connections.Monitor {
+	return connections.NewMonitor(connections.Options{
+		Workload: in.Workload, Resource: a.relay.Resource, ClosedGates: a.envoy.ClosedGates, Terminate: a.terminator(),
+		NameOf: a.lookups.Name, CountBytes: a.bytesCounter(), CloseShed: a.shedCloser(), Logger: a.log, Now: a.now,
 	})
 }
 
-var (
-	// errNotPermitted is returned when the kernel or Envoy does not let this process terminate connections.
-	errNotPermitted = errors.New("not permitted")
-	// errNoConnection is returned when the connection to terminate does not exist.
-	errNoConnection = errors.New("the connection is already closed")
-)
+// terminatesThroughEnvoy reports whether the agent asks Envoy to terminate connections, instead of the kernel. In a
+// pod, Envoy logs a connection's original destination, which the kernel cannot use to find the socket.
+func (a *Agent) terminatesThroughEnvoy() bool {
+	return runtime.GOOS == "linux" && (!a.canTerminate || a.cfg.inPod())
+}
 
-// enforceGates terminates every connection whose gate is closed or whose Exception has ended.
-func (t *connectionTracker) enforceGates(ctx context.Context) error {
-	all := t.snapshot()
-	if len(all) == 0 {
-		return nil
+// terminator returns the function that terminates Envoy's connections on this host.
+func (a *Agent) terminator() connections.Terminator {
+	if a.terminatesThroughEnvoy() {
+		return connections.ThroughEnvoy(envoyproc.NewResetter(a.runtime))
 	}
-	closedGates, err := t.readClosedGates(ctx)
+	return connections.ThroughKernel(func(logged netip.AddrPort) netip.AddrPort {
+		if a.interceptor != nil {
+			return a.interceptor.actualAddress(logged)
+		}
+		return logged
+	})
+}
+
+// reportConnections sends the monitor's reports to the servers.
+func (a *Agent) reportConnections(ctx context.Context, entries []*accesslogdatav3.TCPAccessLogEntry) error {
+	in := a.instance.Load()
+	c, err := a.client(in)
 	if err != nil {
 		return err
 	}
-	t.mu.Lock()
-	t.closedGates = closedGates
-	t.mu.Unlock()
-	var revoked []ends
-	for at, c := range all {
-		switch {
-		case !t.isOpen(at, c): // closed since the snapshot; a new connection may have reused the endpoints
-		case closedGates[c.gate], t.lostException(at, c):
-			revoked = append(revoked, at)
-		case t.now().Sub(c.lastEntry) > 3*c.interval:
-			t.forget(at, c) // Envoy logged the end of the connection while the agent was not listening
-		}
-	}
-	terminated, err := t.terminate(ctx, revoked)
-	var apps []ends
-	for _, at := range terminated {
-		c := all[at]
-		t.log.Info("silent connection cut: its caller is no longer admitted", "caller", c.caller, "peer", at.peer, "local", at.local)
-		t.recordTermination(at, c)
-		if c.app.local.IsValid() {
-			apps = append(apps, c.app)
-		}
-	}
-	// Envoy normally closes the application's side itself. It may miss the reset if it has stopped reading from
-	// the caller, for example because the application does not read either.
-	_, appErr := t.terminate(ctx, apps)
-	return errors.Join(err, appErr)
-}
-
-func (t *connectionTracker) isOpen(at ends, c connection) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	known, ok := t.open[at]
-	return ok && known.started.Equal(c.started)
-}
-
-// snapshot returns a copy of the open connections.
-func (t *connectionTracker) snapshot() map[ends]connection {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return maps.Clone(t.open)
-}
-
-// hasConnections reports whether any connection is open.
-func (t *connectionTracker) hasConnections() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return len(t.open) > 0
-}
-
-// pollWhileOpen calls check once in each gateInterval, until ctx is canceled. When check reports that no connections
-// remain, pollWhileOpen pauses until it receives a signal on the opened channel.
-func pollWhileOpen(ctx context.Context, opened <-chan struct{}, check func(context.Context) (remaining bool)) error {
-	for wait.For(ctx, opened) == nil {
-		for remaining := true; remaining && wait.Sleep(ctx, gateInterval) == nil; {
-			remaining = check(ctx)
-		}
-	}
-	return ctx.Err()
-}
-
-// The forget method stops tracking a connection. The c parameter is the caller's earlier copy of the
-// connection's state. If a log entry has changed the state since that copy was made, the method does nothing.
-func (t *connectionTracker) forget(at ends, c connection) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.open[at] == c {
-		delete(t.open, at)
-	}
+	return connections.Send(ctx, c, in.Instance, entries)
 }

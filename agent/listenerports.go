@@ -200,11 +200,3 @@ func (a *Agent) syncInterception(ctx context.Context) error {
 	defer a.external.settle(ctx)
 	return a.interceptor.update(ctx)
 }
-
-// terminateInbound terminates a connection that Envoy's access log has reported.
-func (a *Agent) terminateInbound(local, peer netip.AddrPort) error {
-	if a.interceptor != nil {
-		local = a.interceptor.actualAddress(local)
-	}
-	return terminateConnection(local, peer)
-}

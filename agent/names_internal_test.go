@@ -50,7 +50,7 @@ func TestServerNames(t *testing.T) {
 		{"renew", identity.RenewalServerName, func(ctx context.Context) error {
 			return a.renew(ctx, &ztv1.RenewRequest{}, key, key)
 		}},
-		{"report", xds.ServerName, func(ctx context.Context) error { return a.reportClosed(ctx, nil) }},
+		{"report", xds.ServerName, func(ctx context.Context) error { return a.reportConnections(ctx, nil) }},
 	} {
 		// Each request gets its own listener, because gRPC tries twice and the second handshake may arrive late.
 		address, names := recordServerNames(t)

@@ -36,7 +36,7 @@ func (a *Agent) reading(ctx context.Context, clusters []string) *ztv1.ProxyReadi
 			continue
 		}
 		if q, ok := xds.ParseFailureQuery(name); ok {
-			out.Clusters = append(out.Clusters, &ztv1.ClusterReading{Name: name, Failure: a.failures.latest(q, a.now())})
+			out.Clusters = append(out.Clusters, &ztv1.ClusterReading{Name: name, Failure: a.monitor.LatestFailure(q)})
 			continue
 		}
 		if !a.loadCluster(ctx, name) {

@@ -8,9 +8,9 @@ import (
 	"net"
 	"time"
 
-	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/service/accesslog/v3"
 	"google.golang.org/grpc"
 
+	"github.com/ztmesh/ztmesh/agent/internal/connections"
 	"github.com/ztmesh/ztmesh/agent/internal/credentials"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
@@ -61,10 +61,10 @@ func (s *secretServer) publish(in *datadir.Instance) error {
 
 // serve serves certificates on l until ctx is canceled. On the same socket, it receives Envoy's access log,
 // holds leases and serves the resources of a dialServer.
-func (s *secretServer) serve(ctx context.Context, l net.Listener, connections *connectionTracker, dials *dialServer) error {
+func (s *secretServer) serve(ctx context.Context, l net.Listener, monitor *connections.Monitor, dials *dialServer) error {
 	server := grpc.NewServer(grpc.Creds(peerCredentials()), grpc.ConnectionTimeout(10*time.Second), grpc.StreamInterceptor(s.credentials.Intercept))
 	s.fleet.RegisterSecrets(server)
-	accesslogv3.RegisterAccessLogServiceServer(server, connections)
+	monitor.Register(server)
 	dials.register(server)
 	s.leases.Register(server)
 	stop := context.AfterFunc(ctx, func() {

@@ -1,4 +1,4 @@
-package agent
+package connections
 
 import (
 	"context"
@@ -62,7 +62,7 @@ func TestConnections(t *testing.T) {
 	var cut []uint16
 	var closed map[string]bool
 	var cutError error
-	c := newConnectionTracker(&connectionTracker{
+	c := newInboundTracker(&inboundTracker{
 		workload: "feed/prices", log: slog.New(slog.DiscardHandler), now: func() time.Time { return now },
 		readClosedGates: func(context.Context) (map[string]bool, error) { return closed, nil },
 		revoked:         func(port string, _ netip.Addr, _ time.Time) bool { return port == "feed" && closed != nil },
@@ -85,9 +85,9 @@ func TestConnections(t *testing.T) {
 	other := logEntry(5, web, connStart)
 	other.UpstreamCluster = "svc/shop/orders/http" // not one of the workload's ports
 	c.record(other)
-	outside := logEntry(6, web, connStart)
-	outside.TlsProperties = nil
-	c.record(outside)
+	nonMesh := logEntry(6, web, connStart)
+	nonMesh.TlsProperties = nil
+	c.record(nonMesh)
 	c.record(logEntry(7, "", connStart)) // TLS without an identity
 	if err := enforce(); err != nil || cut != nil {
 		t.Fatalf("no gate is closed, but ports %v were cut, %v", cut, err)
@@ -139,12 +139,12 @@ func withTimes(started, lasted int64, p *accesslogdatav3.AccessLogCommon) *acces
 
 // newTestTracker returns a tracker whose gates are closed for the callers listed in closed. Every attempt to
 // terminate a connection increments *cuts and returns cutError.
-func newTestTracker(now *time.Time, cuts *int, cutError error, closed ...string) *connectionTracker {
+func newTestTracker(now *time.Time, cuts *int, cutError error, closed ...string) *inboundTracker {
 	shut := map[string]bool{}
 	for _, caller := range closed {
 		shut[xds.GateKey("feed/prices", "feed", caller)] = true
 	}
-	return newConnectionTracker(&connectionTracker{
+	return newInboundTracker(&inboundTracker{
 		workload: "feed/prices", log: slog.New(slog.DiscardHandler), now: func() time.Time { return *now },
 		readClosedGates: func(context.Context) (map[string]bool, error) { return shut, nil },
 		terminate:       oneByOne(func(_, _ netip.AddrPort) error { *cuts++; return cutError }),

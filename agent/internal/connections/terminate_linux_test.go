@@ -1,6 +1,6 @@
 //go:build system
 
-package agent
+package connections
 
 import (
 	"errors"

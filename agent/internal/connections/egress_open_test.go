@@ -1,4 +1,4 @@
-package agent
+package connections
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 func TestOpenCalls(t *testing.T) {
 	allowed, known := []string{"shop/db"}, true
 	var terminated []uint16
-	o := &openCalls{
+	o := &egressTracker{
 		allowed: func() ([]string, bool) { return allowed, known },
 		terminate: func(_ context.Context, all []ends) ([]ends, error) {
 			for _, at := range all {

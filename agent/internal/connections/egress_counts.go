@@ -1,4 +1,4 @@
-package agent
+package connections
 
 import (
 	"context"
@@ -21,9 +21,9 @@ const routineInterval = 30 * time.Second
 // udpInterval is how often the agent reads the destinations of refused UDP packets from its rules.
 const udpInterval = 2 * time.Second
 
-// outgoingCalls counts the calls that leave the mesh or try to, and reports the counts to the servers. Denied calls and
+// egressCounts counts the calls that leave the mesh or try to, and reports the counts to the servers. Denied calls and
 // new destinations are reported within about one reportInterval.
-type outgoingCalls struct {
+type egressCounts struct {
 	nameOf func(netip.Addr) string // returns the name that an application resolved to the address, or ""
 	urgent chan struct{}           // signaled when a denied call or a new destination is counted
 
@@ -32,20 +32,15 @@ type outgoingCalls struct {
 	reported map[xds.Outgoing]bool // the calls that have been reported lately
 }
 
-// maxReported limits outgoingCalls.reported.
+// maxReported limits egressCounts.reported.
 const maxReported = 4096
 
-func newOutgoingCalls(nameOf func(netip.Addr) string) *outgoingCalls {
-	return &outgoingCalls{nameOf: nameOf, urgent: make(chan struct{}, 1), reported: map[xds.Outgoing]bool{}}
-}
-
-// recordEgress reads an entry of Envoy's access log, and reports whether the entry describes a call that leaves the mesh.
-func (a *Agent) recordEgress(e *accesslogdatav3.TCPAccessLogEntry) bool {
-	return a.outgoing.record(e) || a.failures.record(e, a.now())
+func newEgressCounts(nameOf func(netip.Addr) string) *egressCounts {
+	return &egressCounts{nameOf: nameOf, urgent: make(chan struct{}, 1), reported: map[xds.Outgoing]bool{}}
 }
 
 // record counts an entry of Envoy's access log, and reports whether the entry belongs to xds.EgressLog.
-func (c *outgoingCalls) record(e *accesslogdatav3.TCPAccessLogEntry) bool {
+func (c *egressCounts) record(e *accesslogdatav3.TCPAccessLogEntry) bool {
 	o, count := xds.ReadOutgoing(e.GetCommonProperties())
 	if count > 0 {
 		c.add(o, count)
@@ -55,7 +50,7 @@ func (c *outgoingCalls) record(e *accesslogdatav3.TCPAccessLogEntry) bool {
 
 // watchUDP counts the destinations of refused UDP packets until ctx is canceled. The rules list a destination for a
 // while and do not count packets, so a destination counts at most once in each intercept.RefusedTime.
-func (c *outgoingCalls) watchUDP(ctx context.Context, refused func() []netip.AddrPort) error {
+func (c *egressCounts) watchUDP(ctx context.Context, refused func() []netip.AddrPort) error {
 	counted := map[netip.AddrPort]time.Time{}
 	for wait.Sleep(ctx, udpInterval) == nil {
 		for _, to := range refused() {
@@ -69,11 +64,11 @@ func (c *outgoingCalls) watchUDP(ctx context.Context, refused func() []netip.Add
 	return ctx.Err()
 }
 
-func (c *outgoingCalls) refusedUDP(to netip.AddrPort) {
+func (c *egressCounts) refusedUDP(to netip.AddrPort) {
 	c.add(xds.Outgoing{Verdict: xds.VerdictRefused, Address: to.Addr().Unmap(), Port: to.Port(), Protocol: xds.DialedUDP}, 1)
 }
 
-func (c *outgoingCalls) add(o xds.Outgoing, count uint32) {
+func (c *egressCounts) add(o xds.Outgoing, count uint32) {
 	// A client whose TLS handshake or request has no name has dialed the address itself.
 	if o.Host == "" && o.Service == "" && o.Protocol != xds.DialedTLS && o.Method == "" {
 		o.Host = xds.ParseDialed(c.nameOf(o.Address)).Host
@@ -91,7 +86,7 @@ func (c *outgoingCalls) add(o xds.Outgoing, count uint32) {
 }
 
 // take returns the entries of the next report and resets the counts.
-func (c *outgoingCalls) take() (entries []*accesslogdatav3.TCPAccessLogEntry) {
+func (c *egressCounts) take() (entries []*accesslogdatav3.TCPAccessLogEntry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.reported) >= maxReported {
@@ -105,7 +100,7 @@ func (c *outgoingCalls) take() (entries []*accesslogdatav3.TCPAccessLogEntry) {
 }
 
 // report sends reports until ctx is canceled.
-func (c *outgoingCalls) report(ctx context.Context, send sender) error {
+func (c *egressCounts) report(ctx context.Context, send Sender) error {
 	routine := time.NewTicker(routineInterval)
 	defer routine.Stop()
 	return reportCounts(ctx, c.urgent, routine.C, c.take, send, countAgain(c.record))

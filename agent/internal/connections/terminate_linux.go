@@ -1,4 +1,4 @@
-package agent
+package connections
 
 import (
 	"encoding/binary"

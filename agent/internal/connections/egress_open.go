@@ -1,4 +1,4 @@
-package agent
+package connections
 
 import (
 	"context"
@@ -22,12 +22,12 @@ type openCall struct {
 	suspect   bool // the previous check did not find the service among the allowed ones
 }
 
-// openCalls terminates the connections to external services that the workload may no longer call. It learns about them
+// egressTracker terminates the connections to external services that the workload may no longer call. It learns about them
 // from Envoy's xds.OpenCallsLog.
-type openCalls struct {
+type egressTracker struct {
 	// The allowed function returns the services to which connections may stay open, or false if they are unknown.
 	allowed   func() ([]string, bool)
-	terminate terminator
+	terminate Terminator
 	log       *slog.Logger
 	now       func() time.Time
 	opened    chan struct{} // signaled when a connection opens
@@ -36,19 +36,19 @@ type openCalls struct {
 	open map[ends]openCall
 }
 
-func (a *Agent) newOpenCalls() *openCalls {
-	return &openCalls{
+func newEgressTracker(o Options) *egressTracker {
+	return &egressTracker{
 		allowed: func() ([]string, bool) {
-			return xds.ReadOpenServices(a.relay.Resource(xds.RouteType, xds.OutboundHTTP).GetResource())
+			return xds.ReadOpenServices(o.Resource(xds.RouteType, xds.OutboundHTTP).GetResource())
 		},
-		terminate: a.terminator(), log: a.log, now: a.now, opened: make(chan struct{}, 1), open: map[ends]openCall{},
+		terminate: o.Terminate, log: o.Logger, now: o.Now, opened: make(chan struct{}, 1), open: map[ends]openCall{},
 	}
 }
 
 // record processes an access log entry, and reports whether the entry belongs to xds.OpenCallsLog.
-func (o *openCalls) record(entry *accesslogdatav3.AccessLogCommon) bool {
+func (o *egressTracker) record(entry *accesslogdatav3.AccessLogCommon) bool {
 	call, ok := xds.ReadOpenCall(entry)
-	if o == nil || !ok {
+	if !ok {
 		return false
 	}
 	o.mu.Lock()
@@ -66,12 +66,12 @@ func (o *openCalls) record(entry *accesslogdatav3.AccessLogCommon) bool {
 }
 
 // run checks the open connections until ctx is canceled.
-func (o *openCalls) run(ctx context.Context) error { return pollWhileOpen(ctx, o.opened, o.check) }
+func (o *egressTracker) run(ctx context.Context) error { return pollWhileOpen(ctx, o.opened, o.check) }
 
 // check terminates the connections that two consecutive checks have found to be no longer allowed. One check is not
 // enough, because Envoy can use a new grant before the agent has seen it accept the grant. The result reports whether
 // any connections remain.
-func (o *openCalls) check(ctx context.Context) (remaining bool) {
+func (o *egressTracker) check(ctx context.Context) (remaining bool) {
 	allowed, known := o.allowed()
 	revoked := map[ends]string{}
 	o.mu.Lock()

@@ -1,17 +1,61 @@
-package agent
+package connections
 
 import (
 	"context"
+	"log/slog"
 	"math"
 	"net/netip"
 	"sync"
 	"time"
 
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
+	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
+
+// nonMeshGrace is how long a new connection from outside the mesh is exempt from checks. Envoy may use an Exception
+// shortly before the agent learns that Envoy has accepted it.
+const nonMeshGrace = time.Second
+
+// lostException reports whether a connection comes from outside the mesh and is no longer allowed.
+func (t *inboundTracker) lostException(at ends, c connection) bool {
+	now := t.now()
+	return c.caller == "" && now.Sub(c.started) > nonMeshGrace && t.revoked(c.port, at.peer.Addr(), now)
+}
+
+// exceptionReader decides whether TCP connections from outside the mesh may stay open. It reads the Exceptions from
+// the configuration that Envoy has accepted, so it also works without a server. It is not safe for concurrent use.
+type exceptionReader struct {
+	workload string
+	resource func(typeURL, name string) *discoveryv3.Resource
+	log      *slog.Logger
+
+	byPort map[string]decodedMarks
+}
+
+// decodedMarks is one version of a port's xds.MarksName resource.
+type decodedMarks struct {
+	version string
+	marks   *xds.Marks
+}
+
+// revoked reports whether an address has lost its access to a port. If the agent does not have the port's resource,
+// the last version that it read applies. A resource that cannot be decoded allows no address.
+func (r *exceptionReader) revoked(port string, address netip.Addr, now time.Time) bool {
+	known := r.byPort[port]
+	if res := r.resource(xds.ExtensionType, xds.MarksName(r.workload, port)); res != nil && res.Version != known.version {
+		marks, err := xds.ReadMarks(res.Resource)
+		if err != nil {
+			r.log.Warn("cannot read the Exceptions of a port, so its connections from outside the mesh are terminated", "port", port, "error", err)
+			marks = &xds.Marks{}
+		}
+		known = decodedMarks{res.Version, marks}
+		r.byPort[port] = known
+	}
+	return known.marks != nil && !known.marks.Keeps(address, now)
+}
 
 // These constants limit each report of refused callers, so that a scanner cannot flood the servers or hide other
 // callers. A caller that does not fit into a report is reported when it tries again.
@@ -67,50 +111,6 @@ func (c *refusedCallers) take() []*accesslogdatav3.TCPAccessLogEntry {
 }
 
 // report sends reports until ctx is canceled.
-func (c *refusedCallers) report(ctx context.Context, send sender) error {
+func (c *refusedCallers) report(ctx context.Context, send Sender) error {
 	return reportCounts(ctx, c.pending, nil, c.take, send, countAgain(c.record))
-}
-
-// A sender delivers access log entries to a server.
-type sender = func(context.Context, []*accesslogdatav3.TCPAccessLogEntry) error
-
-// A requeuer takes back the entries of a failed report. The pause is the longest delay before the next report.
-type requeuer func(entries []*accesslogdatav3.TCPAccessLogEntry, err error, pause time.Duration)
-
-// countAgain returns a requeuer that passes each entry to a counter's record method.
-func countAgain(record func(*accesslogdatav3.TCPAccessLogEntry) bool) requeuer {
-	return func(entries []*accesslogdatav3.TCPAccessLogEntry, _ error, _ time.Duration) {
-		for _, e := range entries {
-			record(e)
-		}
-	}
-}
-
-// reportCounts sends the entries that take returns, shortly after each signal or tick, until ctx is canceled. The delay
-// grows while reports fail.
-func reportCounts(
-	ctx context.Context, pending <-chan struct{}, tick <-chan time.Time,
-	take func() []*accesslogdatav3.TCPAccessLogEntry, send sender, requeue requeuer,
-) error {
-	backoff := wait.Backoff{First: reportInterval, Max: maxReportInterval}
-	for pause := backoff.Next(); ; {
-		select {
-		case <-pending:
-		case <-tick:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-		if err := wait.Sleep(ctx, wait.Jitter(pause, 0.5)); err != nil {
-			return err
-		}
-		if entries := take(); len(entries) > 0 {
-			if err := send(ctx, entries); err != nil {
-				pause = backoff.Next()
-				requeue(entries, err, pause)
-				continue
-			}
-		}
-		backoff.Reset()
-		pause = backoff.Next()
-	}
 }

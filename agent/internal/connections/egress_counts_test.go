@@ -1,0 +1,43 @@
+package connections
+
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+// TestOutgoingCalls checks that the agent names and merges destinations, and hurries only to report news.
+func TestOutgoingCalls(t *testing.T) {
+	one, two := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
+	c := newEgressCounts(func(netip.Addr) string { return "db.example" })
+	passed := func(address netip.Addr, protocol string) xds.Outgoing {
+		return xds.Outgoing{Verdict: xds.VerdictPassed, Address: address, Port: 5432, Protocol: protocol}
+	}
+	for _, o := range []xds.Outgoing{passed(one, xds.DialedTCP), passed(two, xds.DialedTCP), passed(one, xds.DialedTLS)} {
+		c.record(o.Entry(1))
+	}
+	c.refusedUDP(netip.AddrPortFrom(one, 123))
+	got := map[xds.Outgoing]uint32{}
+	for _, e := range c.take() {
+		o, count := xds.ReadOutgoing(e.CommonProperties)
+		got[o] = count
+	}
+	want := map[xds.Outgoing]uint32{
+		{Verdict: xds.VerdictPassed, Host: "db.example", Port: 5432, Protocol: xds.DialedTCP}: 2,
+		passed(one, xds.DialedTLS): 1,
+		{Verdict: xds.VerdictRefused, Host: "db.example", Address: one, Port: 123, Protocol: xds.DialedUDP}: 1,
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("report (-want +got):\n%s", diff)
+	}
+	<-c.urgent
+	if c.record(passed(two, xds.DialedTCP).Entry(1)); len(c.urgent) > 0 {
+		t.Error("a passed call to a known destination is urgent")
+	}
+	if c.refusedUDP(netip.AddrPortFrom(one, 123)); len(c.urgent) == 0 {
+		t.Error("a denial is not urgent")
+	}
+}

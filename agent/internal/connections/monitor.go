@@ -1,0 +1,142 @@
+// Package connections follows Envoy's connections through its access logs. It terminates the connections that have lost
+// their permission. It also reports terminated connections, refused non-mesh callers and egress calls to the servers.
+//
+// The entry point is Monitor.
+package connections
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net/netip"
+	"time"
+
+	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
+	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/service/accesslog/v3"
+	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+// Options configures a Monitor.
+type Options struct {
+	Workload string // namespace/name
+	// Resource returns a resource of the configuration that Envoy has accepted, or nil.
+	Resource func(typeURL, name string) *discoveryv3.Resource
+	// ClosedGates returns the runtime keys of Envoy's closed gates.
+	ClosedGates func(context.Context) (map[string]bool, error)
+	Terminate   Terminator
+	// NameOf returns the name that an application resolved to an address, or "".
+	NameOf func(netip.Addr) string
+	// CountBytes receives each entry, and reports whether the entry belongs to xds.BytesLog.
+	CountBytes func(*accesslogdatav3.TCPAccessLogEntry) bool
+	// CloseShed, which may be nil, receives each batch of entries (see xds.ReadShedConnection).
+	CloseShed func(context.Context, []*accesslogdatav3.TCPAccessLogEntry)
+	Logger    *slog.Logger
+	Now       func() time.Time
+}
+
+// A Monitor receives Envoy's access logs, and passes each entry to the part that handles the entry's log.
+type Monitor struct {
+	accesslogv3.UnimplementedAccessLogServiceServer
+	options Options
+
+	inbound      *inboundTracker
+	refused      *refusedCallers
+	egressOpen   *egressTracker
+	egressCounts *egressCounts
+	failures     connectFailures
+}
+
+// NewMonitor returns a monitor that knows no connections.
+func NewMonitor(o Options) *Monitor {
+	exceptions := &exceptionReader{workload: o.Workload, resource: o.Resource, log: o.Logger, byPort: map[string]decodedMarks{}}
+	return &Monitor{
+		options: o, refused: newRefusedCallers(), egressOpen: newEgressTracker(o), egressCounts: newEgressCounts(o.NameOf),
+		inbound: newInboundTracker(&inboundTracker{
+			workload: o.Workload, readClosedGates: o.ClosedGates, terminate: o.Terminate, revoked: exceptions.revoked, log: o.Logger, now: o.Now,
+		}),
+	}
+}
+
+// Register adds the access log service to the gRPC server on the agent's private Unix socket.
+func (m *Monitor) Register(server *grpc.Server) {
+	accesslogv3.RegisterAccessLogServiceServer(server, m)
+}
+
+// StreamAccessLogs implements Envoy's access log service.
+func (m *Monitor) StreamAccessLogs(stream accesslogv3.AccessLogService_StreamAccessLogsServer) error {
+	for {
+		message, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return stream.SendAndClose(&accesslogv3.StreamAccessLogsResponse{})
+		}
+		if err != nil {
+			return err
+		}
+		entries := message.GetTcpLogs().GetLogEntry()
+		if m.options.CloseShed != nil {
+			m.options.CloseShed(stream.Context(), entries)
+		}
+		for _, e := range entries {
+			m.record(e)
+		}
+	}
+}
+
+// record passes an entry to each part in turn, until one part recognizes the entry.
+func (m *Monitor) record(e *accesslogdatav3.TCPAccessLogEntry) {
+	switch {
+	case m.egressOpen.record(e.GetCommonProperties()):
+	case m.options.CountBytes(e):
+	case m.egressCounts.record(e):
+	case m.failures.record(e, m.options.Now()):
+	case m.refused.record(e):
+	default:
+		m.inbound.record(e.GetCommonProperties())
+	}
+}
+
+// Enforce terminates the inbound and egress connections that have lost their permission, until ctx is canceled.
+func (m *Monitor) Enforce(ctx context.Context) error {
+	var g errgroup.Group
+	g.Go(func() error { return m.inbound.run(ctx) })
+	g.Go(func() error { return m.egressOpen.run(ctx) })
+	return g.Wait()
+}
+
+// Report sends reports of terminated connections, refused callers and egress calls, until ctx is canceled.
+func (m *Monitor) Report(ctx context.Context, send Sender) error {
+	var g errgroup.Group
+	g.Go(func() error { return m.inbound.report(ctx, send) })
+	g.Go(func() error { return m.refused.report(ctx, send) })
+	g.Go(func() error { return m.egressCounts.report(ctx, send) })
+	return g.Wait()
+}
+
+// WatchUDP adds the destinations of refused UDP packets to the reports, until ctx is canceled. The refused function
+// lists the recent destinations.
+func (m *Monitor) WatchUDP(ctx context.Context, refused func() []netip.AddrPort) error {
+	return m.egressCounts.watchUDP(ctx, refused)
+}
+
+// LatestFailure returns Envoy's most recent failure to connect to an external service that the query selects, or nil.
+func (m *Monitor) LatestFailure(q xds.FailureQuery) *ztv1.ConnectFailure {
+	return m.failures.latest(q, m.options.Now())
+}
+
+// pollWhileOpen calls check once in each gateInterval, until ctx is canceled. When check reports that no connections
+// remain, pollWhileOpen pauses until it receives a signal on the opened channel.
+func pollWhileOpen(ctx context.Context, opened <-chan struct{}, check func(context.Context) (remaining bool)) error {
+	for wait.For(ctx, opened) == nil {
+		for remaining := true; remaining && wait.Sleep(ctx, gateInterval) == nil; {
+			remaining = check(ctx)
+		}
+	}
+	return ctx.Err()
+}
