@@ -23,8 +23,8 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/connections"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
+	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
-	"github.com/ztmesh/ztmesh/agent/internal/lookups"
 	"github.com/ztmesh/ztmesh/agent/internal/memory"
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
 	"github.com/ztmesh/ztmesh/agent/internal/reporting"
@@ -69,25 +69,16 @@ type Agent struct {
 	receiver *reporting.Receiver
 	reporter *reporting.Reporter
 	// interceptor is nil unless Config.Intercept is set.
-	interceptor *interceptor
+	interceptor *hostnet.Interceptor
 	// apps is nil unless the interception rules can show callers' addresses to the applications.
-	apps     *appTracker
-	resolver *resolver // nil unless the agent intercepts connections
-	// lookups holds the names that the applications have recently resolved.
-	lookups  lookups.Recent
-	external *externalCalls
+	apps     *hostnet.AppTracker
+	resolver *hostnet.Resolver // nil unless the agent intercepts connections
+	external *hostnet.ExternalHosts
 	// monitor follows Envoy's connections. It is nil until runTasks is called.
 	monitor *connections.Monitor
-	// podEgress is nil unless the agent runs in a pod.
-	podEgress *podEgress
-	// confinement is nil unless the agent runs in a pod.
-	confinement *confinement
-	// podResolvers is the result of readPodResolvers.
-	podResolvers []netip.Addr
-	// passthrough forwards a pod's outbound connections while no Workload selects the pod.
-	passthrough passthrough
-	// socketLoadBalancing is true if the pod's network plugin replaces ClusterIPs before Envoy sees them.
-	socketLoadBalancing bool
+	// pod and hostnet.PodEgress are nil unless the agent runs in a pod.
+	pod       *hostnet.Pod
+	podEgress *hostnet.PodEgress
 	// applications is nil unless Config.WorkloadAPI is set.
 	applications *applications
 	// The connection field holds the gRPC connection that carries the Confirm stream, on which a server
@@ -138,7 +129,7 @@ func New(cfg Config) (*Agent, error) {
 		cfg: cfg, claim: newClaim(), dir: datadir.NewDisk(datadir.Dir(cfg.DataDir), cfg.Logger, cfg.Now), log: cfg.Logger, now: cfg.Now,
 		runtime: runtime, envoy: envoyproc.NewAdmin(runtime, datadir.AdminSocket), ready: make(chan struct{}), renewNow: make(chan chan<- error, 1),
 	}
-	a.external = a.newExternalCalls()
+	a.external = hostnet.NewExternalHosts(hostnet.ExternalOptions{Pod: cfg.inPod(), Disk: a.dir, Logger: a.log, Now: a.now})
 	a.prepareReports()
 	return a, nil
 }
@@ -165,7 +156,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer lock.Close()
 	a.runtime.RemoveSpare()
 	defer a.runtime.RemoveSpare()
-	a.external.restore()
+	a.external.Restore()
 	if a.cfg.inPod() {
 		stop, err := a.startSidecar()
 		if err != nil {
@@ -220,7 +211,7 @@ func (a *Agent) becomeReady(ctx context.Context) error {
 	}
 	if a.interceptor != nil && a.cfg.Envoy.Path != "" {
 		select {
-		case <-a.interceptor.ready:
+		case <-a.interceptor.Ready():
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -286,11 +277,11 @@ func (a *Agent) serve(ctx context.Context) error {
 		OnDemand: a.cfg.OnDemand, Preload: a.cfg.Preload,
 	})
 	if a.cfg.inPod() {
-		a.podEgress = a.newPodEgress(a.relay)
+		a.podEgress = hostnet.NewPodEgress(a.pod, a.relay, a.external)
 	}
 	if a.cfg.intercepts() {
 		var err error
-		if a.interceptor, err = a.newInterceptor(in, a.relay); err != nil {
+		if a.interceptor, err = a.newInterceptor(in); err != nil {
 			return err
 		}
 	} else if err := StopIntercepting(a.cfg.DataDir, a.log); err != nil && !errors.Is(err, ErrNotIntercepting) {
@@ -346,7 +337,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 	in := a.instance.Load()
 	a.monitor = a.newMonitor(in)
 	g.Go(func() error {
-		return a.secrets.serve(serving, sds, a.monitor, &dialServer{apps: a.apps, names: a.external.dialed})
+		return a.secrets.serve(serving, sds, a.monitor, hostnet.NewDialServer(a.apps, a.external))
 	})
 	g.Go(func() error { return a.relay.Serve(serving, a.receiver.Listener(ownListener{xds})) })
 	var envoyRunning sync.WaitGroup
@@ -376,7 +367,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 		run(working, a.applications.syncTrust)
 	}
 	if a.apps != nil {
-		run(serving, a.apps.run)
+		run(serving, a.apps.Run)
 	}
 	if a.supervisor != nil {
 		run(working, a.envoy.FlushPeriodically)
@@ -385,14 +376,14 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 		run(working, a.memoryGuard.Run)
 	}
 	if a.interceptor != nil {
-		run(serving, a.interceptor.run)
-		run(working, func(ctx context.Context) error { return a.monitor.WatchUDP(ctx, a.interceptor.table.RefusedUDP) })
+		run(serving, a.interceptor.Run)
+		run(working, func(ctx context.Context) error { return a.monitor.WatchUDP(ctx, a.interceptor.RefusedUDP) })
 	}
 	if a.podEgress != nil {
-		run(serving, a.podEgress.run)
+		run(serving, a.podEgress.Run)
 	}
 	if a.interceptor != nil || a.podEgress != nil {
-		run(working, a.external.run)
+		run(working, a.external.Run)
 	}
 	renewers := []*identity.Renewer{a.renewer("svid", in.SVID, a.renewSVID, &a.svidRenewals), a.renewer("node", in.Node, a.renewNode, &a.nodeRenewals)}
 	renewers[0].Asked = a.renewNow
@@ -453,7 +444,7 @@ func (a *Agent) features() xds.Features {
 		CutsSilent:        a.canTerminate || a.terminatesThroughEnvoy(),
 		InternalListeners: true, Intercepts: a.cfg.intercepts(), SPIRE: a.cfg.SPIRESocket != "", Pod: a.cfg.inPod(),
 		Transparent: true, CallerAddress: a.apps != nil, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true,
-		ServesEdge: true, SocketLoadBalancing: a.socketLoadBalancing, OnDemand: a.cfg.OnDemand, IsolatesStreams: true,
+		ServesEdge: true, SocketLoadBalancing: a.pod != nil && a.pod.SocketLoadBalancing(), OnDemand: a.cfg.OnDemand, IsolatesStreams: true,
 		LeasesResponses: true,
 	}
 }

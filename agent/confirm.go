@@ -139,7 +139,7 @@ func (a *Agent) confirmTo(ctx context.Context, c *nodeclient.Client, server stri
 		}
 		if headers != nil {
 			a.noteServer(server)
-			a.podEgress.admitted()
+			a.podEgress.Admitted()
 			defer a.reporter.Connected(server, conn)()
 		}
 		for first := true; ; first = false {

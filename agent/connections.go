@@ -16,7 +16,7 @@ import (
 func (a *Agent) newMonitor(in *datadir.Instance) *connections.Monitor {
 	return connections.NewMonitor(connections.Options{
 		Workload: in.Workload, Resource: a.relay.Resource, ClosedGates: a.envoy.ClosedGates, Terminate: a.terminator(),
-		NameOf: a.lookups.Name, CountBytes: a.bytesCounter(), CloseShed: a.shedCloser(), Logger: a.log, Now: a.now,
+		NameOf: a.external.NameOf, CountBytes: a.bytesCounter(), CloseShed: a.shedCloser(), Logger: a.log, Now: a.now,
 	})
 }
 
@@ -33,7 +33,7 @@ func (a *Agent) terminator() connections.Terminator {
 	}
 	return connections.ThroughKernel(func(logged netip.AddrPort) netip.AddrPort {
 		if a.interceptor != nil {
-			return a.interceptor.actualAddress(logged)
+			return a.interceptor.ActualAddress(logged)
 		}
 		return logged
 	})

@@ -118,9 +118,9 @@ func (a *Agent) interception() metrics.Interception {
 		return metrics.Active
 	case a.interceptor == nil:
 		return metrics.Off
-	case a.interceptor.failed.Load():
+	case a.interceptor.Failed():
 		return metrics.Failed
-	case a.interceptor.served.Load() == nil:
+	case !a.interceptor.Loaded():
 		return metrics.Pending
 	}
 	return metrics.Active

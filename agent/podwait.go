@@ -3,13 +3,11 @@ package agent
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
-	"github.com/ztmesh/ztmesh/xds"
 )
 
 const (
@@ -40,12 +38,12 @@ type workloadWait struct {
 
 func (a *Agent) newWorkloadWait() workloadWait {
 	return workloadWait{
-		find: a.findWorkload, enroll: a.enrollNew, confine: a.confinement.set,
+		find: a.findWorkload, enroll: a.enrollNew, confine: a.pod.Confine,
 		warn: func(err error) { a.log.Warn("this pod cannot join the mesh yet", "error", err) },
 		start: func() error {
 			a.log.Warn("no Workload selects this pod, so the pod starts without access to the mesh",
 				"hint", "run \"kubectl describe pod\" to see what to add; the pod then joins the mesh without a restart")
-			return a.passthrough.start(fmt.Sprint("127.0.0.1:", xds.PodOutboundPort), a.confinement.destination)
+			return a.pod.StartPassthrough()
 		},
 	}
 }

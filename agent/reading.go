@@ -65,9 +65,9 @@ func (a *Agent) rulesProblem(ctx context.Context) string {
 	case a.interceptor == nil:
 	case err != nil:
 		return err.Error()
-	case a.interceptor.served.Load() == nil:
+	case !a.interceptor.Loaded():
 		return "the agent has not loaded them yet"
-	case a.interceptor.table.Damaged():
+	case a.interceptor.Damaged():
 		return "another program has changed them, and the agent has not restored them"
 	}
 	return ""
@@ -94,4 +94,38 @@ func connectError(ctx context.Context, address string) string {
 		return number.Error()
 	}
 	return "no response within " + applicationTimeout.String()
+}
+
+// applicationHosts returns the state of the application behind a cluster named xds.AppCluster. If Envoy checks the
+// application's health in a separate cluster, the result combines both clusters into one host.
+func (a *Agent) applicationHosts(ctx context.Context, cluster string, traffic []*ztv1.HostReading) ([]*ztv1.HostReading, error) {
+	var checked []*ztv1.HostReading
+	if a.apps != nil {
+		var err error
+		if checked, err = a.envoy.Hosts(ctx, xds.AppHealthCluster(strings.TrimPrefix(cluster, xds.AppCluster("")))); err != nil {
+			return nil, err
+		}
+	}
+	if len(checked) != 1 {
+		for _, h := range traffic {
+			h.Refused = connectError(ctx, h.Address)
+		}
+		return traffic, nil
+	}
+	application := checked[0]
+	application.Requests, application.Errors = 0, 0
+	for _, h := range traffic { // one host for each recent caller
+		application.Requests, application.Errors = application.Requests+h.Requests, application.Errors+h.Errors
+	}
+	at, err := netip.ParseAddrPort(application.Address)
+	direct, listening, showsCallers := a.apps.Application(at.Port())
+	if err != nil || !showsCallers {
+		application.Refused = connectError(ctx, application.Address)
+		return checked, nil
+	}
+	application.Address = netip.AddrPortFrom(direct, at.Port()).String()
+	if !listening {
+		application.Refused = syscall.ECONNREFUSED.Error()
+	}
+	return checked, nil
 }

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"encoding/json"
 	"log/slog"
 	"os"
@@ -49,8 +50,13 @@ func TestReleasedFiles(t *testing.T) {
 	}
 	rules, err := InterceptionRules(dataDir)
 	check(err)
-	external := a.newExternalCalls()
-	external.restore()
+	a.external.Restore()
+	check(os.Remove(a.dir.ExternalAddressesFile()))
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	check(a.external.Run(canceled)) // saves the restored addresses
+	sightings, err := os.ReadFile(a.dir.ExternalAddressesFile())
+	check(err)
 	a.instance.Store(in)
 	applications, err := a.newApplications(in)
 	check(err)
@@ -69,7 +75,7 @@ func TestReleasedFiles(t *testing.T) {
 	for name, loaded := range map[string]any{
 		"agent.json":              in.Record,
 		"enrolling.json":          map[string]string{"instance": pending.ID, "workload": "shop/batch", "key": string(key.Reveal())},
-		"external-addresses.json": external.book.Sightings(),
+		"external-addresses.json": json.RawMessage(sightings),
 		"interception.json":       rules,
 		"trust.json":              json.RawMessage(trust),
 	} {

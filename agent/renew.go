@@ -183,7 +183,7 @@ func (a *Agent) renew(ctx context.Context, req *ztv1.RenewRequest, nodeKey, svid
 // node key, and each certificate is saved in the same file as its key.
 func (a *Agent) replace(in *datadir.Instance) error {
 	a.instance.Store(in)
-	a.apps.setInstance(a.configured(in.Record).Address)
+	a.apps.SetInstance(a.configured(in.Record).Address)
 	if a.secrets != nil { // nil during the first enrollment
 		if err := a.secrets.publish(in); err != nil {
 			return err

@@ -13,6 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/connections"
 	"github.com/ztmesh/ztmesh/agent/internal/credentials"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/xds"
@@ -60,12 +61,12 @@ func (s *secretServer) publish(in *datadir.Instance) error {
 }
 
 // serve serves certificates on l until ctx is canceled. On the same socket, it receives Envoy's access log,
-// holds leases and serves the resources of a dialServer.
-func (s *secretServer) serve(ctx context.Context, l net.Listener, monitor *connections.Monitor, dials *dialServer) error {
+// holds leases and serves the resources of a hostnet.DialServer.
+func (s *secretServer) serve(ctx context.Context, l net.Listener, monitor *connections.Monitor, dials *hostnet.DialServer) error {
 	server := grpc.NewServer(grpc.Creds(peerCredentials()), grpc.ConnectionTimeout(10*time.Second), grpc.StreamInterceptor(s.credentials.Intercept))
 	s.fleet.RegisterSecrets(server)
 	monitor.Register(server)
-	dials.register(server)
+	dials.Register(server)
 	s.leases.Register(server)
 	stop := context.AfterFunc(ctx, func() {
 		s.fleet.Close()

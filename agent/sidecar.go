@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"syscall"
+	"net/netip"
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
+	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/agent/pod"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
@@ -18,7 +20,8 @@ import (
 
 // PodRules are the nftables rules for pods with a sidecar. They are the same in every pod.
 var PodRules = intercept.Pod{
-	Sidecar: pod.User, Outbound: xds.PodOutboundPort, Inbound: xds.PodInboundPort, Open: pod.ProbePort, CallerSource: callerSource,
+	Sidecar: pod.User, Outbound: xds.PodOutboundPort, Inbound: xds.PodInboundPort, Open: pod.ProbePort,
+	CallerSource: netip.MustParseAddr(xds.CallerSource),
 }
 
 // inPod reports whether the agent runs as a pod's sidecar.
@@ -36,13 +39,10 @@ func (a *Agent) podToken(ctx context.Context) (*ztv1.PodToken, error) {
 // startSidecar verifies that the pod's rules are loaded, and then serves the kubelet's probes and the
 // metrics until stop is called.
 func (a *Agent) startSidecar() (stop func(), err error) {
-	if err := checkPodRules(a.cfg.Address); err != nil {
+	if a.pod, err = hostnet.NewPod(a.cfg.Address, a.log); err != nil {
 		return nil, err
 	}
-	a.socketLoadBalancing = detectSocketLoadBalancing(a.log)
-	a.podResolvers = a.readPodResolvers()
-	a.confinement = &confinement{announce: intercept.ConfinePod, log: a.log}
-	a.trackPodApps()
+	a.apps = hostnet.TrackPodApps(a.cfg.Address, a.log)
 	// If a pod's network was recreated with a new address, the pod must enroll as a new instance, so delete
 	// its registration. Also delete the stored Envoy configuration, because the pod's new address may
 	// previously have belonged to a peer. A stored listener would then mistake connections to this pod for
@@ -58,7 +58,7 @@ func (a *Agent) startSidecar() (stop func(), err error) {
 	}
 	mux := http.NewServeMux()
 	failed := func(probe string, err error) { a.log.Info("probe failed", "probe", probe, "error", err) }
-	mux.Handle("/", a.cfg.Probes.HandlerWithDialer(a.cfg.Address, a.dialApplication, a.sidecarReady, failed))
+	mux.Handle("/", a.cfg.Probes.HandlerWithDialer(a.cfg.Address, a.apps.Dial, a.sidecarReady, failed))
 	mux.Handle("GET "+pod.IdlePath+"{seconds}", pod.IdleHandler(a.envoy.ApplicationCalls))
 	mux.Handle("GET "+metrics.Path, a.metricsHandler())
 	server := &http.Server{
@@ -68,29 +68,24 @@ func (a *Agent) startSidecar() (stop func(), err error) {
 	go server.Serve(l) //nolint:errcheck // a failure shows up as failed probes
 	return func() {
 		server.Close()
-		a.passthrough.stop()
+		a.pod.Close()
 	}, nil
 }
 
-// checkPodRules verifies that the pod's nftables rules are loaded, so that applications cannot start without
-// interception.
-//
-// checkPodRules does not read the rules, because that would require a Linux capability. Instead, it opens a
-// test listener and connects to it. Without the rules, the connection succeeds. With the rules, the
-// connection is redirected to Envoy's port and refused, because Envoy is not running yet.
-func checkPodRules(address string) error {
-	l, err := net.Listen("tcp", net.JoinHostPort(address, "0"))
-	if err != nil {
-		return err
+// sidecarReady reports whether the pod's application may start. If the pod has a Workload, the application's first
+// packet must already be subject to the spec.
+func (a *Agent) sidecarReady(ctx context.Context) bool {
+	return a.pod.ReplacesEnvoy() || a.envoy.Serves(ctx) && a.prepared.Load() && a.podEgress.Ready(ctx)
+}
+
+// followRenewal confines an enrolled pod that has lost its Workload, given the result of a renewal. The servers send
+// such a pod no more configuration, so its Envoy would keep passing whatever the Workload last permitted.
+func (a *Agent) followRenewal(ctx context.Context, err error) {
+	if err == nil {
+		a.podEgress.Admitted()
+	} else if _, refused := errors.AsType[*nodeclient.RefusedError](err); refused && a.podEgress != nil {
+		if found, err := a.findWorkload(ctx); err == nil && found.Workload != a.instance.Load().Workload {
+			a.podEgress.Rejected(found.Refuse)
+		}
 	}
-	defer l.Close()
-	conn, err := net.DialTimeout("tcp", l.Addr().String(), 5*time.Second)
-	if errors.Is(err, syscall.ECONNREFUSED) {
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("check this pod's interception rules: %w", err)
-	}
-	conn.Close()
-	return errors.New("this pod's connections are not redirected through Envoy; check that ztmesh-cni is running on the node, then delete the pod")
 }

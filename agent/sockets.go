@@ -9,11 +9,15 @@ import (
 	"os"
 	"slices"
 
+	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // maxSockets is the maximum number of sockets that an agent reports.
 const maxSockets = 256
+
+// Socket is a listening TCP socket. Its fields are the Address and the UID of the Unix user that opened the socket.
+type Socket = hostnet.Socket
 
 // Network describes a network namespace and its listening sockets.
 type Network struct {
@@ -23,7 +27,7 @@ type Network struct {
 
 // ownNetwork returns the network namespace of this process.
 func ownNetwork() (Network, error) {
-	sockets, err := listeningSockets()
+	sockets, err := hostnet.ListeningSockets()
 	n := Network{Sockets: sockets}
 	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // on error, the ID stays empty
 	if namespace, err := os.Readlink("/proc/self/ns/net"); err == nil && len(boot) > 0 {
@@ -39,7 +43,7 @@ func ownNetwork() (Network, error) {
 func (a *Agent) hostSockets(ctx context.Context) *ztv1.HostSockets {
 	if a.cfg.inPod() {
 		// A pod redirects all inbound connections to Envoy and cannot start without its rules.
-		return &ztv1.HostSockets{LoopbackOnly: a.apps.loopbackOnly()}
+		return &ztv1.HostSockets{LoopbackOnly: a.apps.LoopbackOnly()}
 	}
 	network, err := a.cfg.Network()
 	if err != nil {
@@ -49,7 +53,7 @@ func (a *Agent) hostSockets(ctx context.Context) *ztv1.HostSockets {
 	if err != nil {
 		return &ztv1.HostSockets{Error: err.Error()}
 	}
-	out := &ztv1.HostSockets{Network: network.ID, LoopbackOnly: a.apps.loopbackOnly()}
+	out := &ztv1.HostSockets{Network: network.ID, LoopbackOnly: a.apps.LoopbackOnly()}
 	seen := map[netip.AddrPort]bool{} // with SO_REUSEPORT, each worker has its own socket
 	for _, s := range network.Sockets {
 		if s.Address.Addr().IsLoopback() || seen[s.Address] {
@@ -76,6 +80,6 @@ func (a *Agent) protection(ctx context.Context) (func(netip.AddrPort) bool, erro
 		}
 	}
 	return func(at netip.AddrPort) bool {
-		return slices.Contains(own, at) || a.servesMetricsAt(at) || a.interceptor != nil && a.interceptor.redirects(at.Port())
+		return slices.Contains(own, at) || a.servesMetricsAt(at) || a.interceptor != nil && a.interceptor.Redirects(at.Port())
 	}, nil
 }

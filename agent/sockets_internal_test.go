@@ -15,7 +15,7 @@ func TestOwnNetwork(t *testing.T) {
 	}
 	defer l.Close()
 	n, err := ownNetwork()
-	want := Socket{netip.MustParseAddrPort(l.Addr().String()), uint32(os.Getuid())}
+	want := Socket{Address: netip.MustParseAddrPort(l.Addr().String()), UID: uint32(os.Getuid())}
 	if err != nil || n.ID == "" || !slices.Contains(n.Sockets, want) {
 		t.Errorf("no %v, or no id, in %v: %v", want, n, err)
 	}

@@ -215,8 +215,11 @@ var table = map[string]row{
 	"agent/internal/connections": {imports: []string{
 		"agent/intercept", "agent/internal/envoyproc", "agent/nodeclient", "internal/util/phrase", "internal/util/wait", "xds",
 	}},
+	"agent/internal/hostnet": {imports: []string{
+		"agent/intercept", "agent/internal/datadir", "agent/internal/envoyproc", "agent/internal/lookups", "agent/names", "internal/util/broadcast", "internal/util/wait", "xds",
+	}},
 	"agent": {imports: []string{
-		"agent/internal/datadir", "agent/internal/envoyproc", "agent/internal/connections",
+		"agent/internal/datadir", "agent/internal/envoyproc", "agent/internal/connections", "agent/internal/hostnet",
 		"internal/util/fair", "internal/wire/heaplimit", "internal/net/jwtscan", "internal/wire/leasecall", "internal/wire/logintoken",
 		"agent/intercept", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi", "identity", "internal/net/bearer", "internal/util/broadcast", "internal/failpoint", "internal/disk/files", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/net/egressaddr", "internal/util/phrase", "internal/preflight", "internal/disk/privatefile", "internal/net/reach", "internal/disk/textfile", "internal/wire/trafficstats", "internal/version", "internal/util/wait", "internal/net/webclient", "xds", "xds/serve",
 	}},
@@ -330,7 +333,7 @@ type place struct {
 var places = []place{
 	{dependency: "k8s.io/", rows: []string{"controlplane/kubernetes"}},
 	{dependency: "github.com/hashicorp/raft", rows: []string{"store", "store/disk"}},
-	{dependency: "github.com/vishvananda/netlink", rows: []string{"agent", "agent/intercept", "agent/internal/connections"}},
+	{dependency: "github.com/vishvananda/netlink", rows: []string{"agent/intercept", "agent/internal/connections", "agent/internal/hostnet"}},
 	{dependency: "github.com/anishathalye/porcupine", rows: []string{"store"}},
 	{dependency: "github.com/envoyproxy/go-control-plane/pkg/server", rows: []string{"xds/serve"}},
 	{dependency: "github.com/hashicorp/go-immutable-radix", rows: []string{"internal/util/radix"}},

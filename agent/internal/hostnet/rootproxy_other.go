@@ -1,6 +1,6 @@
 //go:build !linux
 
-package agent
+package hostnet
 
 // groupOfRootProxies returns 0, because interception is supported only on Linux.
 func groupOfRootProxies() uint32 { return 0 }

@@ -1,4 +1,4 @@
-package agent
+package hostnet
 
 import (
 	"context"
@@ -15,6 +15,9 @@ import (
 
 // handoverTime is how long a pod stays ready after the passthrough has given its port to Envoy.
 const handoverTime = 30 * time.Second
+
+// acceptRetry is the pause after the passthrough has failed to accept a connection.
+const acceptRetry = 100 * time.Millisecond
 
 // passthrough forwards the outbound connections of a pod that has no Workload to their original destinations. The
 // pod's rules redirect these connections to Envoy's port, but Envoy cannot run without an identity. A forwarded
@@ -44,7 +47,7 @@ func (p *passthrough) start(address string, destination func(*net.TCPConn) (neti
 			conn, err := l.Accept()
 			if err == nil {
 				go forwardConnection(ctx, conn.(*net.TCPConn), destination)
-			} else if errors.Is(err, net.ErrClosed) || wait.Sleep(ctx, readyPoll) != nil { // other errors, such as a lack of descriptors, are temporary
+			} else if errors.Is(err, net.ErrClosed) || wait.Sleep(ctx, acceptRetry) != nil { // other errors, such as a lack of descriptors, are temporary
 				return
 			}
 		}

@@ -1,4 +1,4 @@
-package agent
+package hostnet
 
 import (
 	"context"
@@ -14,16 +14,15 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
-	"github.com/ztmesh/ztmesh/agent/names"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// podEgress applies the settings for traffic that leaves the mesh to a pod. It is the sidecar's counterpart of the
+// PodEgress applies the settings for traffic that leaves the mesh to a pod. It is the sidecar's counterpart of the
 // interceptor.
-type podEgress struct {
-	accepted    accepted
-	external    *externalCalls
+type PodEgress struct {
+	accepted    Accepted
+	external    *ExternalHosts
 	confinement *confinement
 	ipv6        bool // the pod has IPv6, and its rules can redirect IPv6 connections
 	// resolvers lists the pod's DNS servers. It is nil if their queries cannot be told from those to other servers.
@@ -40,24 +39,16 @@ type podEgress struct {
 	release   bool // the next update ends the confinement
 }
 
-func (a *Agent) newPodEgress(source accepted) *podEgress {
-	return &podEgress{
-		accepted: source, external: a.external, ipv6: hasIPv6Loopback() && intercept.CheckPodEgress() == nil, log: a.log,
-		announce: intercept.PodEgress.Announce, onRefuse: a.passthrough.stop, resolvers: a.podResolvers, confinement: a.confinement,
+// NewPodEgress returns the component that applies Envoy's configuration to the pod's rules.
+func NewPodEgress(pod *Pod, source Accepted, external *ExternalHosts) *PodEgress {
+	return &PodEgress{
+		accepted: source, external: external, ipv6: hasIPv6Loopback() && intercept.CheckPodEgress() == nil, log: pod.log,
+		announce: intercept.PodEgress.Announce, onRefuse: pod.passthrough.stop, resolvers: pod.resolvers, confinement: pod.confinement,
 	}
 }
 
-// readPodResolvers returns the servers in the pod's resolv.conf, which reflects its dnsPolicy and dnsConfig. Call it only
-// once, when the sidecar starts, because the pod's other containers may be able to edit that file.
-func (a *Agent) readPodResolvers() []netip.Addr {
-	if a.socketLoadBalancing { // the rules see the addresses of the DNS service's pods, which the sidecar does not know
-		return nil
-	}
-	return names.HostResolvers()
-}
-
-// run keeps the pod's rules in sync with Envoy's configuration until ctx is canceled.
-func (p *podEgress) run(ctx context.Context) error {
+// Run keeps the pod's rules in sync with Envoy's configuration until ctx is canceled.
+func (p *PodEgress) Run(ctx context.Context) error {
 	for logged := ""; ; {
 		changed := p.accepted.Changed()
 		if err := p.update(); err == nil {
@@ -73,7 +64,7 @@ func (p *podEgress) run(ctx context.Context) error {
 }
 
 // update applies the accepted configuration.
-func (p *podEgress) update() error {
+func (p *PodEgress) update() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	routes := p.accepted.Resource(xds.RouteType, xds.OutboundHTTP)
@@ -109,8 +100,8 @@ func (p *podEgress) update() error {
 	return err
 }
 
-// sync returns when the accepted configuration has taken effect, and reports whether there is such a configuration.
-func (p *podEgress) sync(ctx context.Context) bool {
+// Sync returns when the accepted configuration has taken effect, and reports whether there is such a configuration.
+func (p *PodEgress) Sync(ctx context.Context) bool {
 	if p.accepted.Resource(xds.RouteType, xds.OutboundHTTP) == nil {
 		return false
 	}
@@ -120,14 +111,11 @@ func (p *podEgress) sync(ctx context.Context) bool {
 	return true
 }
 
-// sidecarReady reports whether the pod's application may start. If the pod has a Workload, the application's first
-// packet must already be subject to the spec.
-func (a *Agent) sidecarReady(ctx context.Context) bool {
-	return a.passthrough.replacesEnvoy() || a.envoy.Serves(ctx) && a.prepared.Load() && (a.podEgress.applied.Load() || a.podEgress.sync(ctx))
-}
+// Ready reports whether a configuration has taken effect. If none has, it first tries to apply the accepted one.
+func (p *PodEgress) Ready(ctx context.Context) bool { return p.applied.Load() || p.Sync(ctx) }
 
-// placeListeners returns the listeners with a copy of the pod's outbound listener that also accepts IPv6 connections.
-func (p *podEgress) placeListeners(listeners []*discoveryv3.Resource) ([]*discoveryv3.Resource, error) {
+// PlaceListeners returns the listeners with a copy of the pod's outbound listener that also accepts IPv6 connections.
+func (p *PodEgress) PlaceListeners(listeners []*discoveryv3.Resource) ([]*discoveryv3.Resource, error) {
 	n := slices.IndexFunc(listeners, func(r *discoveryv3.Resource) bool { return r.GetName() == xds.PodOutboundListener })
 	var l listenerv3.Listener
 	if n < 0 || !p.ipv6 || listeners[n].GetResource() == nil {
@@ -140,4 +128,24 @@ func (p *podEgress) placeListeners(listeners []*discoveryv3.Resource) ([]*discov
 		listeners[n], err = envoyproc.WithListener(listeners[n], &l)
 	}
 	return listeners, err
+}
+
+// Admitted ends the pod's confinement as soon as its Workload's settings are in effect. Call it when a server has accepted
+// the instance. It does nothing if p is nil, as it is outside a pod.
+func (p *PodEgress) Admitted() {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	p.release = true
+	p.mu.Unlock()
+	_ = p.update() // run logs the error
+}
+
+// Rejected applies the Mesh's setting to a pod that has lost its Workload.
+func (p *PodEgress) Rejected(refuse bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.release = false
+	p.confinement.set(refuse)
 }

@@ -1,4 +1,4 @@
-package agent
+package hostnet
 
 import (
 	"context"
@@ -23,12 +23,12 @@ import (
 // dnsLogInterval limits how often the resolver logs a problem that can occur for every query.
 const dnsLogInterval = 10 * time.Second
 
-// A resolver handles the DNS queries that the interception rules redirect.
+// A Resolver handles the DNS queries that the interception rules redirect.
 //
 // It runs for as long as the agent does. Until Envoy has a configuration, it serves the names that were saved with
 // the interception rules. Applications can therefore start after a reboot even if the agent is still waiting for its
 // address or for a server.
-type resolver struct {
+type Resolver struct {
 	names   *names.Server
 	log     *slog.Logger
 	dataDir string
@@ -44,22 +44,26 @@ type resolver struct {
 	refusals, failures rate.Sometimes
 }
 
-// startResolver sets a.resolver and serves DNS until the returned function is called. It does nothing unless the
-// agent intercepts connections.
-func (a *Agent) startResolver(ctx context.Context) (stop func(), err error) {
-	if !a.cfg.intercepts() {
-		return func() {}, nil
-	}
-	r := &resolver{
-		names: &names.Server{Upstream: names.HostConfig}, log: a.log, dataDir: a.cfg.DataDir, supervised: a.supervisor != nil,
+// ResolverOptions configures a resolver.
+type ResolverOptions struct {
+	DataDir    string // holds the rules of the agent's previous run
+	Supervised bool   // Envoy starts and stops with the agent
+	External   *ExternalHosts
+	Logger     *slog.Logger
+}
+
+// StartResolver serves DNS until the stop function is called.
+func StartResolver(ctx context.Context, o ResolverOptions) (r *Resolver, stop func(), err error) {
+	r = &Resolver{
+		names: &names.Server{Upstream: names.HostConfig}, log: o.Logger, dataDir: o.DataDir, supervised: o.Supervised,
 		refusals: rate.Sometimes{First: 10, Interval: dnsLogInterval}, failures: rate.Sometimes{Interval: dnsLogInterval},
 	}
 	workload := &names.Proxy{
-		Names: r.names, Destination: r.destination, Control: intercept.ExemptQuery, Resolved: a.external.resolved, StandIn: a.external.standIn,
+		Names: r.names, Destination: r.destination, Control: intercept.ExemptQuery, Resolved: o.External.resolved, StandIn: o.External.standIn,
 		Allow: r.allow,
 	}
 	host := &names.Proxy{
-		Names: r.names, Destination: r.destination, Control: intercept.ExemptQuery, Resolved: a.external.resolved, StandIn: a.external.standIn,
+		Names: r.names, Destination: r.destination, Control: intercept.ExemptQuery, Resolved: o.External.resolved, StandIn: o.External.standIn,
 		Host: &names.Host{OtherAgents: r.otherAgents, Resolvers: names.HostResolvers},
 	}
 	var lease intercept.Lease
@@ -70,10 +74,9 @@ func (a *Agent) startResolver(ctx context.Context) (stop func(), err error) {
 			l.Close()
 		}
 		lease.Close()
-		return nil, fmt.Errorf("intercept: %w; make sure that the loopback interface is up and that the firewall permits its traffic", err)
+		return nil, nil, fmt.Errorf("intercept: %w; make sure that the loopback interface is up and that the firewall permits its traffic", err)
 	}
 	r.agent.Store(&intercept.DNSAgent{Workload: workloadPorts, Host: hostPorts, Lease: lease.Ports()})
-	a.resolver = r
 
 	// Applications resolve names while Envoy drains, so the resolver outlives ctx. The lease ends before the
 	// listeners close, so that no query is redirected to a closed port.
@@ -87,7 +90,7 @@ func (a *Agent) startResolver(ctx context.Context) (stop func(), err error) {
 		r.hold(leasing, &lease)
 	})
 	r.stopSaved = r.keepSaved(ctx)
-	return func() {
+	return r, func() {
 		r.stopSaved()
 		stopLeasing()
 		all.Wait()
@@ -108,7 +111,7 @@ func listenDNS() ([]*names.Listener, intercept.DNSPorts, error) {
 }
 
 // hold renews the lease until ctx is canceled, and then closes it.
-func (r *resolver) hold(ctx context.Context, lease *intercept.Lease) {
+func (r *Resolver) hold(ctx context.Context, lease *intercept.Lease) {
 	defer lease.Close()
 	for wait.Sleep(ctx, intercept.RenewInterval) == nil {
 		if err := lease.Renew(); err != nil {
@@ -125,7 +128,7 @@ func (r *resolver) hold(ctx context.Context, lease *intercept.Lease) {
 
 // keepSaved loads the rules of the agent's previous run, and keeps their DNS part current until the returned
 // function is called.
-func (r *resolver) keepSaved(ctx context.Context) (stop func()) {
+func (r *Resolver) keepSaved(ctx context.Context) (stop func()) {
 	var applied intercept.Rules
 	load := func() {
 		saved, err := r.savedRules()
@@ -142,7 +145,7 @@ func (r *resolver) keepSaved(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() {
-		for wait.Sleep(ctx, lookInterval) == nil {
+		for wait.Sleep(ctx, checkInterval) == nil {
 			load()
 		}
 	})
@@ -154,8 +157,8 @@ func (r *resolver) keepSaved(ctx context.Context) (stop func()) {
 
 // savedRules makes the resolver serve the names of the agent's previous run, and returns that run's rules with the
 // resolver's ports. The rules keep their redirects to an external Envoy, which may still be serving.
-func (r *resolver) savedRules() (intercept.Rules, error) {
-	saved, err := InterceptionRules(r.dataDir)
+func (r *Resolver) savedRules() (intercept.Rules, error) {
+	saved, err := SavedRules(r.dataDir)
 	if err == nil {
 		// An unknown name gets no address, because it may belong to a service that is newer than the saved names.
 		err = r.set(saved.DNS, netip.Addr{})
@@ -167,14 +170,14 @@ func (r *resolver) savedRules() (intercept.Rules, error) {
 }
 
 // configure makes the resolver use a configuration that Envoy has accepted.
-func (r *resolver) configure(to *xds.Intercepted) error {
+func (r *Resolver) configure(to *xds.Intercepted) error {
 	if !to.Calls {
 		return r.set(nil, netip.Addr{})
 	}
 	return r.set(&intercept.DNS{Hosts: to.Hosts, Restricted: to.Refuse, Servers: to.DNSServers}, to.Nobody)
 }
 
-func (r *resolver) set(settings *intercept.DNS, unknown netip.Addr) error {
+func (r *Resolver) set(settings *intercept.DNS, unknown netip.Addr) error {
 	r.settings.Store(settings)
 	if settings == nil {
 		return r.names.SetHosts("", unknown)
@@ -183,7 +186,7 @@ func (r *resolver) set(settings *intercept.DNS, unknown netip.Addr) error {
 }
 
 // rules returns the DNS part of the interception rules. The result follows changes to the host's resolvers.
-func (r *resolver) rules() *intercept.DNS {
+func (r *Resolver) rules() *intercept.DNS {
 	settings := r.settings.Load()
 	if settings == nil {
 		return nil
@@ -193,18 +196,8 @@ func (r *resolver) rules() *intercept.DNS {
 	return &rules
 }
 
-// withoutFixedResolver converts rules that an earlier release has saved. Those rules redirect DNS queries to a fixed
-// port, on which no agent listens anymore.
-func withoutFixedResolver(saved intercept.Rules) intercept.Rules {
-	if saved.Resolver.IsValid() {
-		saved.Resolver, saved.Resolver6 = netip.AddrPort{}, 0
-		saved.DNS = &intercept.DNS{HostUsers: names.HostUsers(), Resolvers: names.HostResolvers(), Restricted: saved.Other6 != 0}
-	}
-	return saved
-}
-
 // destination implements names.Proxy.Destination.
-func (r *resolver) destination(network string, client, local netip.AddrPort) netip.AddrPort {
+func (r *Resolver) destination(network string, client, local netip.AddrPort) netip.AddrPort {
 	server, err := intercept.OriginalDestination(network, client, local)
 	if err != nil {
 		r.failures.Do(func() {
@@ -216,7 +209,7 @@ func (r *resolver) destination(network string, client, local netip.AddrPort) net
 }
 
 // allow reports whether the workload may query a server, and logs the fix if it may not.
-func (r *resolver) allow(server netip.Addr) bool {
+func (r *Resolver) allow(server netip.Addr) bool {
 	s := r.settings.Load()
 	if s == nil || !s.Restricted || slices.Contains(s.Servers, server) || slices.Contains(names.HostResolvers(), server) {
 		return true
@@ -229,7 +222,7 @@ func (r *resolver) allow(server netip.Addr) bool {
 }
 
 // otherAgents implements names.Host.OtherAgents.
-func (r *resolver) otherAgents() (running []netip.AddrPort, complete bool) {
+func (r *Resolver) otherAgents() (running []netip.AddrPort, complete bool) {
 	running, complete = intercept.DNSAgents()
 	own := r.agent.Load().Host.IPv4
 	return slices.DeleteFunc(running, func(a netip.AddrPort) bool { return a.Port() == own }), complete

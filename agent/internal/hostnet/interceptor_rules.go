@@ -1,7 +1,6 @@
-package agent
+package hostnet
 
 import (
-	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -14,9 +13,24 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
+// rules returns the rules for a configuration.
+func (i *Interceptor) rules(to *xds.Intercepted) intercept.Rules {
+	r := i.base
+	if !to.Calls {
+		r.Users = nil
+	}
+	r.Virtual, r.Isolation, r.DNS = to.Virtual, i.isolation(to), i.resolver.rules()
+	i.setTargets(&r, to)
+	r.Datagrams = datagrams(to)
+	r.Excepted = i.exceptedPorts(to)
+	r.Applications = addressesOnly(to.Served, i.applied.Applications)
+	i.apps.addTo(&r)
+	return r
+}
+
 // setTargets sets the redirect targets of the rules to the ports on which Envoy is actually listening. A listener
 // that Envoy lacks keeps its nominal port and is marked as down, because another program may be using that port.
-func (i *interceptor) setTargets(r *intercept.Rules, to *xds.Intercepted) {
+func (i *Interceptor) setTargets(r *intercept.Rules, to *xds.Intercepted) {
 	target := func(listener string, address netip.Addr, nominal uint16) netip.AddrPort {
 		at, ok := i.ports.outbound(listener, netip.AddrPortFrom(address, nominal))
 		if !ok && !slices.Contains(r.Down, at) {
@@ -95,7 +109,7 @@ func datagrams(to *xds.Intercepted) *intercept.Datagrams {
 }
 
 // isolation returns the settings that keep the host's other workloads away from the application.
-func (i *interceptor) isolation(to *xds.Intercepted) *intercept.Isolation {
+func (i *Interceptor) isolation(to *xds.Intercepted) *intercept.Isolation {
 	if !to.ByAddress {
 		return nil
 	}
@@ -113,7 +127,7 @@ func (i *interceptor) isolation(to *xds.Intercepted) *intercept.Isolation {
 }
 
 // fixedTargets returns the fixed TCP addresses at which Envoy reaches the application.
-func (i *interceptor) fixedTargets() (targets []netip.AddrPort) {
+func (i *Interceptor) fixedTargets() (targets []netip.AddrPort) {
 	for _, resource := range i.accepted.Resources(xds.ClusterType) {
 		var cluster clusterv3.Cluster
 		if !strings.HasPrefix(resource.Name, xds.AppCluster("")) || resource.GetResource().UnmarshalTo(&cluster) != nil {
@@ -137,29 +151,61 @@ func mayListenElsewhere(target netip.AddrPort) bool {
 	if a := target.Addr(); a == netip.IPv6Loopback() || a == netip.AddrFrom4([4]byte{127, 0, 0, 1}) {
 		return true
 	}
-	sockets, err := listeningSockets()
+	sockets, err := ListeningSockets()
 	return err != nil || slices.ContainsFunc(sockets, func(s Socket) bool {
 		return s.Address.Port() == target.Port() && !s.Address.Addr().IsLoopback()
 	})
 }
 
-// intercepts reports whether the agent redirects connections through Envoy.
-func (c Config) intercepts() bool { return len(c.Intercept) > 0 || c.hasContainers() }
-
-func (c Config) hasContainers() bool { return len(c.InterceptInterfaces)+len(c.InterceptSubnets) > 0 }
-
-// The containers method returns the selection of the workload's containers, or nil if the workload has none.
-func (c Config) containers() (*intercept.Containers, error) {
-	if !c.hasContainers() {
-		return nil, nil
-	}
-	out := &intercept.Containers{Interfaces: c.InterceptInterfaces}
-	for _, text := range c.InterceptSubnets {
-		subnet, err := netip.ParsePrefix(text)
-		if err != nil {
-			return nil, fmt.Errorf("subnet %q must be a CIDR range, such as 172.18.0.0/16", text)
+// exceptedPorts returns the served ports that have a plaintext Exception, in ascending order.
+func (i *Interceptor) exceptedPorts(to *xds.Intercepted) []uint16 {
+	var ports []uint16
+	for listener := range i.ports.byName {
+		name, inbound := strings.CutPrefix(listener, xds.InboundListener(""))
+		if !inbound || !xds.HasMarks(i.accepted.Resource(xds.ExtensionType, xds.MarksName(i.base.Workload, name)).GetResource()) {
+			continue
 		}
-		out.Subnets = append(out.Subnets, subnet)
+		nominal := i.nominalPort(listener)
+		for served, p := range to.Served {
+			if p == nominal {
+				ports = append(ports, served)
+			}
+		}
 	}
-	return out, out.Check()
+	slices.Sort(ports)
+	return ports
+}
+
+// addressesOnly finds applications that listen only on a specific IPv4 address of this host, and returns a
+// map from port to address. The map is needed when Envoy connects to applications over loopback, because the
+// interception rules must then redirect those connections to these addresses. When applications see their
+// callers' addresses, AppTracker does this job instead.
+//
+// The "before" parameter is the map that the previous call returned. A port on which nothing is listening keeps
+// the address that it had in the previous map.
+func addressesOnly(ports map[uint16]uint16, before map[uint16]netip.Addr) map[uint16]netip.Addr {
+	if len(ports) == 0 {
+		return nil
+	}
+	found, onLoopback := map[uint16]netip.Addr{}, map[uint16]bool{}
+	for port, address := range before {
+		if _, served := ports[port]; served {
+			found[port] = address
+		}
+	}
+	sockets, _ := ListeningSockets() // on error, keep the previous addresses
+	for _, s := range sockets {
+		if _, served := ports[s.Address.Port()]; !served {
+			continue
+		}
+		if a := s.Address.Addr(); a.IsUnspecified() || a.IsLoopback() {
+			onLoopback[s.Address.Port()] = true
+		} else if a.Is4() {
+			found[s.Address.Port()] = a
+		}
+	}
+	for port := range onLoopback {
+		delete(found, port)
+	}
+	return found
 }

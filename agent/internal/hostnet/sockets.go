@@ -1,4 +1,4 @@
-package agent
+package hostnet
 
 import (
 	"bufio"
@@ -12,48 +12,14 @@ import (
 	"strings"
 )
 
-// addressesOnly finds applications that listen only on a specific IPv4 address of this host, and returns a
-// map from port to address. The map is needed when Envoy connects to applications over loopback, because the
-// interception rules must then redirect those connections to these addresses. When applications see their
-// callers' addresses, appTracker does this job instead.
-//
-// The "before" parameter is the map that the previous call returned. A port on which nothing is listening keeps
-// the address that it had in the previous map.
-func addressesOnly(ports map[uint16]uint16, before map[uint16]netip.Addr) map[uint16]netip.Addr {
-	if len(ports) == 0 {
-		return nil
-	}
-	found, onLoopback := map[uint16]netip.Addr{}, map[uint16]bool{}
-	for port, address := range before {
-		if _, served := ports[port]; served {
-			found[port] = address
-		}
-	}
-	sockets, _ := listeningSockets() // on error, keep the previous addresses
-	for _, s := range sockets {
-		if _, served := ports[s.Address.Port()]; !served {
-			continue
-		}
-		if a := s.Address.Addr(); a.IsUnspecified() || a.IsLoopback() {
-			onLoopback[s.Address.Port()] = true
-		} else if a.Is4() {
-			found[s.Address.Port()] = a
-		}
-	}
-	for port := range onLoopback {
-		delete(found, port)
-	}
-	return found
-}
-
 // Socket is a listening TCP socket.
 type Socket struct {
 	Address netip.AddrPort
 	UID     uint32 // the Unix user that opened the socket
 }
 
-// listeningSockets returns the listening TCP sockets in this network namespace. It works only on Linux.
-func listeningSockets() ([]Socket, error) {
+// ListeningSockets returns the listening TCP sockets in this network namespace. It works only on Linux.
+func ListeningSockets() ([]Socket, error) {
 	v4, err := readSockets("/proc/net/tcp")
 	v6, err6 := readSockets("/proc/net/tcp6")
 	if errors.Is(err6, fs.ErrNotExist) { // no IPv6

@@ -1,4 +1,4 @@
-package agent
+package hostnet
 
 import (
 	"context"
@@ -31,12 +31,13 @@ const (
 	externalWait = 2 * time.Second
 )
 
-// externalCalls lets applications call external services by their real names. It learns the addresses of the
+// ExternalHosts lets applications call external services by their real names. It learns the addresses of the
 // services' hosts, and passes them to the interception rules and to Envoy.
 //
 // The addresses come from the DNS responses that applications receive, and from the agent's own lookups. The latter
 // cover /etc/hosts, name caches, and applications that resolved a name before the agent knew the service.
-type externalCalls struct {
+type ExternalHosts struct {
+	recent   lookups.Recent // the names that the applications have recently resolved
 	book     *lookups.Book
 	dialed   *dialedNames
 	lookup   func(ctx context.Context, network, host string) ([]netip.Addr, error)
@@ -55,30 +56,43 @@ type externalCalls struct {
 	endWait   context.CancelFunc           // ends lookedUp
 }
 
-func (a *Agent) newExternalCalls() *externalCalls {
+// ExternalOptions configures the tracking of external hosts.
+type ExternalOptions struct {
+	Pod    bool          // the agent is a sidecar, so it does not see the application's lookups
+	Disk   *datadir.Disk // stores the addresses for the agent's next run
+	Logger *slog.Logger
+	Now    func() time.Time
+}
+
+// NewExternalHosts returns a tracker that knows no services.
+func NewExternalHosts(o ExternalOptions) *ExternalHosts {
 	var dialer net.Dialer
-	if !a.cfg.inPod() {
+	if !o.Pod {
 		dialer.Control = intercept.ExemptQuery
 	}
-	e := &externalCalls{
-		book: lookups.NewBook(&a.lookups), dialed: newDialedNames(a.log), lookup: (&net.Resolver{PreferGo: true, Dial: dialer.DialContext}).LookupNetIP,
-		pod: a.cfg.inPod(), dir: a.dir, log: a.log, now: a.now, changed: make(chan struct{}, 1), failures: rate.Sometimes{Interval: dnsLogInterval},
+	e := &ExternalHosts{
+		dialed: newDialedNames(o.Logger), lookup: (&net.Resolver{PreferGo: true, Dial: dialer.DialContext}).LookupNetIP,
+		pod: o.Pod, dir: o.Disk, log: o.Logger, now: o.Now, changed: make(chan struct{}, 1), failures: rate.Sometimes{Interval: dnsLogInterval},
 	}
+	e.book = lookups.NewBook(&e.recent)
 	e.lookedUp, e.endWait = context.WithCancel(context.Background())
 	e.endWait()
 	return e
 }
 
-// restore loads the addresses of the agent's previous run, because applications may still use them.
-func (e *externalCalls) restore() {
+// NameOf returns the name that an application has recently resolved to an address, or "".
+func (e *ExternalHosts) NameOf(address netip.Addr) string { return e.recent.Name(address) }
+
+// Restore loads the addresses of the agent's previous run, because applications may still use them.
+func (e *ExternalHosts) Restore() {
 	var saved map[string][]lookups.Sighting
 	if raw, err := os.ReadFile(e.dir.ExternalAddressesFile()); err == nil && json.Unmarshal(raw, &saved) == nil {
 		e.book.Restore(saved)
 	}
 }
 
-// save stores the addresses for restore.
-func (e *externalCalls) save() {
+// save stores the addresses for Restore.
+func (e *ExternalHosts) save() {
 	if sightings := e.book.Sightings(); len(sightings) > 0 {
 		_ = e.dir.SaveJSON(e.dir.ExternalAddressesFile(), sightings) // the value can always be encoded
 	} else {
@@ -87,7 +101,7 @@ func (e *externalCalls) save() {
 }
 
 // configure sets the services, and the function that updates the interception rules. Both arguments may be nil.
-func (e *externalCalls) configure(to *xds.Intercepted, redirect func([]netip.AddrPort) error) {
+func (e *ExternalHosts) configure(to *xds.Intercepted, redirect func([]netip.AddrPort) error) {
 	e.mu.Lock()
 	e.redirect = redirect
 	if e.book.Configure(to) {
@@ -100,7 +114,7 @@ func (e *externalCalls) configure(to *xds.Intercepted, redirect func([]netip.Add
 }
 
 // publish passes the book's routes to the interception rules and to Envoy. It returns when the rules have them.
-func (e *externalCalls) publish() {
+func (e *ExternalHosts) publish() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	version := e.book.Version()
@@ -122,20 +136,20 @@ func (e *externalCalls) publish() {
 }
 
 // redirected returns the addresses whose connections the interception rules redirect.
-func (e *externalCalls) redirected() []netip.AddrPort {
+func (e *ExternalHosts) redirected() []netip.AddrPort {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.addresses
 }
 
 // resolved implements names.Proxy.Resolved.
-func (e *externalCalls) resolved(ctx context.Context, l names.Lookup) {
+func (e *ExternalHosts) resolved(ctx context.Context, l names.Lookup) {
 	e.book.Resolved(l.Name, l.Addresses, e.now())
 	e.prepare(ctx, l.Name)
 }
 
 // standIn implements names.Proxy.StandIn.
-func (e *externalCalls) standIn(ctx context.Context, name string, searched bool) netip.Addr {
+func (e *ExternalHosts) standIn(ctx context.Context, name string, searched bool) netip.Addr {
 	address := e.book.StandIn(name, searched, e.now())
 	if address.IsValid() {
 		e.prepare(ctx, name)
@@ -145,7 +159,7 @@ func (e *externalCalls) standIn(ctx context.Context, name string, searched bool)
 
 // prepare returns when an application can connect to the addresses of a name. A response for another name also waits
 // if it has changed the routes, because its addresses may have belonged to a service.
-func (e *externalCalls) prepare(ctx context.Context, name string) {
+func (e *ExternalHosts) prepare(ctx context.Context, name string) {
 	before := e.dialed.version()
 	if e.publish(); e.book.NeedsName(name) || e.dialed.version() != before {
 		e.dialed.await(ctx)
@@ -153,7 +167,7 @@ func (e *externalCalls) prepare(ctx context.Context, name string) {
 }
 
 // settle waits briefly until calls to the current services work without a further DNS query.
-func (e *externalCalls) settle(ctx context.Context) {
+func (e *ExternalHosts) settle(ctx context.Context) {
 	e.mu.Lock()
 	lookedUp := e.lookedUp
 	e.mu.Unlock()
@@ -162,13 +176,13 @@ func (e *externalCalls) settle(ctx context.Context) {
 	}
 }
 
-// run looks up the exact hosts and saves the addresses until ctx is canceled.
-func (e *externalCalls) run(ctx context.Context) error {
+// Run looks up the exact hosts and saves the addresses until ctx is canceled.
+func (e *ExternalHosts) Run(ctx context.Context) error {
 	defer e.save()
 	var saving sync.WaitGroup
 	defer saving.Wait()
 	saving.Go(func() {
-		for saved := uint64(0); wait.Sleep(ctx, lookInterval) == nil; {
+		for saved := uint64(0); wait.Sleep(ctx, checkInterval) == nil; {
 			if version := e.book.Version(); version != saved {
 				saved = version
 				e.save()
@@ -188,7 +202,7 @@ func (e *externalCalls) run(ctx context.Context) error {
 }
 
 // lookUpAll looks up each exact host once. A failure changes nothing, so the last addresses outlast a DNS outage.
-func (e *externalCalls) lookUpAll(ctx context.Context) {
+func (e *ExternalHosts) lookUpAll(ctx context.Context) {
 	e.mu.Lock()
 	hosts, done := e.book.Exact(e.pod), e.endWait // every connection of a pod reaches Envoy, which needs only the names for TCP
 	e.mu.Unlock()

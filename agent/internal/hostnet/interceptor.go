@@ -1,18 +1,13 @@
-package agent
+package hostnet
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net/netip"
-	"os"
-	"os/user"
 	"reflect"
 	"runtime/debug"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,31 +22,31 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// lookInterval is how often the agent checks which addresses the applications listen on.
-const lookInterval = 2 * time.Second
+// checkInterval is how often the agent checks which addresses the applications listen on.
+const checkInterval = 2 * time.Second
 
-// firstLook replaces lookInterval after a change, because a new listener takes a moment to become active. The
+// firstCheck replaces checkInterval after a change, because a new listener takes a moment to become active. The
 // interval then doubles with each check.
-const firstLook = 20 * time.Millisecond
+const firstCheck = 20 * time.Millisecond
 
 // The accepted interface provides the configuration that Envoy has accepted.
-type accepted interface {
+type Accepted interface {
 	Resource(typeURL, name string) *discoveryv3.Resource
 	Resources(typeURL string) []*discoveryv3.Resource
 	Changed() <-chan struct{}
 }
 
-// The interceptor type redirects applications' connections through Envoy, and their DNS queries to the
+// Interceptor redirects applications' connections through Envoy, and their DNS queries to the
 // resolver. The applications need no changes. The redirect rules are derived from the configuration that Envoy has
 // accepted.
-type interceptor struct {
+type Interceptor struct {
 	base        intercept.Rules // the parts of the rules that do not depend on the configuration
 	egress      netip.Addr
-	accepted    accepted
-	apps        *appTracker // may be nil
+	accepted    Accepted
+	apps        *AppTracker // may be nil
 	table       *intercept.Table
-	resolver    *resolver
-	external    *externalCalls
+	resolver    *Resolver
+	external    *ExternalHosts
 	envoy       *envoyproc.Admin
 	supervised  bool          // Envoy starts and stops with the agent
 	wake        chan struct{} // signaled when Envoy's listeners may have changed
@@ -73,73 +68,41 @@ type interceptor struct {
 	applied  intercept.Rules
 }
 
-// newInterceptor opens the interceptor's sockets. It does not load any rules.
-func (a *Agent) newInterceptor(in *datadir.Instance, source accepted) (*interceptor, error) {
-	egress, err := netip.ParseAddr(a.configured(in.Record).EgressAddress)
+// InterceptorOptions configures an interceptor.
+type InterceptorOptions struct {
+	Base       intercept.Rules // the parts of the rules that do not depend on Envoy's configuration
+	Egress     netip.Addr      // the address of Envoy's outbound listeners
+	Accepted   Accepted
+	Apps       *AppTracker // nil if the rules cannot show callers' addresses
+	Resolver   *Resolver
+	External   *ExternalHosts
+	Envoy      *envoyproc.Admin
+	Supervisor *envoyproc.Supervisor // nil unless the agent runs Envoy; must not be running yet
+	Disk       *datadir.Disk         // stores the rules for the next boot
+	Logger     *slog.Logger
+}
+
+// NewInterceptor opens the interceptor's sockets, and takes the rules over from the resolver. It does not load any rules.
+func NewInterceptor(o InterceptorOptions) (*Interceptor, error) {
+	table, err := intercept.Open(o.Logger)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("intercept: %w", err)
 	}
-	i := &interceptor{
-		egress: egress, accepted: source, apps: a.apps, resolver: a.resolver, external: a.external, dir: a.dir, log: a.log,
-		ready: make(chan struct{}), envoy: a.envoy, supervised: a.supervisor != nil, wake: make(chan struct{}, 1),
+	i := &Interceptor{
+		base: o.Base, egress: o.Egress, accepted: o.Accepted, apps: o.Apps, table: table, resolver: o.Resolver, external: o.External,
+		envoy: o.Envoy, supervised: o.Supervisor != nil, dir: o.Disk, log: o.Logger, ready: make(chan struct{}), wake: make(chan struct{}, 1),
 	}
 	if i.supervised {
-		a.supervisor.OnExit(func() { wait.Wake(i.wake) })
-	}
-	if i.base, err = a.baseRules(in.Workload); err != nil {
-		return nil, err
-	}
-	if i.table, err = intercept.Open(a.log); err != nil {
-		return nil, fmt.Errorf("intercept: %w", err)
+		o.Supervisor.OnExit(func() { wait.Wake(i.wake) })
 	}
 	i.resolver.stopSaved()
 	return i, nil
 }
 
-// proxyGroup is the primary Unix group of agents that share a host but run as different users.
-const proxyGroup = "ztagent"
-
-// baseRules returns the interception rules that follow from the agent's own settings.
-func (a *Agent) baseRules(workload string) (intercept.Rules, error) {
-	users, err := userIDs("intercept", a.cfg.Intercept...)
-	rules := intercept.Rules{Workload: workload, Users: users, Exempt: []uint32{uint32(os.Getuid())}}
-	rules.EnvoyUsers = rules.Exempt
-	if a.supervisor == nil { // the agent's sockets also admit an Envoy that runs as root
-		rules.EnvoyUsers = append([]uint32{0}, rules.Exempt...)
-	}
-	if err == nil {
-		rules.Containers, err = a.cfg.containers()
-	}
-	if group, err := user.LookupGroup(proxyGroup); err == nil {
-		if id, err := strconv.ParseUint(group.Gid, 10, 32); err == nil {
-			rules.ProxyGroups = []uint32{uint32(id)}
-		}
-	}
-	return rules, err
-}
-
-// userIDs returns the UIDs of the Unix users in a setting, which are given by name or UID. It skips empty names.
-func userIDs(setting string, users ...string) (ids []uint32, err error) {
-	for _, name := range users {
-		if name == "" {
-			continue
-		}
-		if u, err := user.Lookup(name); err == nil {
-			name = u.Uid
-		}
-		id, err := strconv.ParseUint(name, 10, 32)
-		if err != nil {
-			return nil, fmt.Errorf("%s: no Unix user %q exists on this host; create the user, or set %[1]s to the application's user", setting, name)
-		}
-		ids = append(ids, uint32(id))
-	}
-	return ids, nil
-}
-
-// The run method keeps the interception rules in sync with Envoy's configuration until ctx is canceled. The
+// Run keeps the interception rules in sync with Envoy's configuration until ctx is canceled. The
 // rules stay in the kernel afterward, so that connections fail while Envoy is down instead of bypassing
 // Envoy.
-func (i *interceptor) run(ctx context.Context) error {
+func (i *Interceptor) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return i.table.Run(ctx) })
 	g.Go(func() error {
@@ -149,7 +112,7 @@ func (i *interceptor) run(ctx context.Context) error {
 			}
 		}
 		defer i.stop()
-		backoff := wait.Backoff{First: firstLook, Max: lookInterval}
+		backoff := wait.Backoff{First: firstCheck, Max: checkInterval}
 		for logged := ""; ; {
 			changed, moved := i.accepted.Changed(), i.apps.next()
 			err := i.update(ctx)
@@ -176,7 +139,7 @@ func (i *interceptor) run(ctx context.Context) error {
 
 // stop ends the updates. If Envoy stops with the agent, it also withdraws the redirects to Envoy's ports, which
 // other programs may then use.
-func (i *interceptor) stop() {
+func (i *Interceptor) stop() {
 	i.updating.Lock()
 	defer i.updating.Unlock()
 	if i.supervised && i.applied.Workload != "" {
@@ -187,8 +150,14 @@ func (i *interceptor) stop() {
 	i.table.Close()
 }
 
+// Sync returns when the rules match Envoy's current configuration and listeners.
+func (i *Interceptor) Sync(ctx context.Context) error {
+	defer i.external.settle(ctx)
+	return i.update(ctx)
+}
+
 // update applies the accepted configuration to Envoy's current listeners.
-func (i *interceptor) update(ctx context.Context) error {
+func (i *Interceptor) update(ctx context.Context) error {
 	i.updating.Lock()
 	defer i.updating.Unlock()
 	routes := i.accepted.Resource(xds.RouteType, xds.OutboundHTTP)
@@ -222,7 +191,7 @@ func (i *interceptor) update(ctx context.Context) error {
 // resume loads the rules of the agent's previous run while there is no configuration. The kernel may have lost
 // these rules, or may still redirect connections to the ports of the previous Envoy. An external Envoy may still
 // be serving, so its redirects are kept.
-func (i *interceptor) resume() error {
+func (i *Interceptor) resume() error {
 	if i.served.Load() != nil { // this run has had a configuration
 		return nil
 	}
@@ -240,7 +209,7 @@ func (i *interceptor) resume() error {
 }
 
 // readRoutes reads the interception settings from the route configuration, if that has changed.
-func (i *interceptor) readRoutes(routes *discoveryv3.Resource) error {
+func (i *Interceptor) readRoutes(routes *discoveryv3.Resource) error {
 	if routes == i.routes {
 		return nil
 	}
@@ -263,7 +232,7 @@ func (i *interceptor) readRoutes(routes *discoveryv3.Resource) error {
 }
 
 // readPeers reads the instance addresses that the workload may call, if they have changed.
-func (i *interceptor) readPeers() error {
+func (i *Interceptor) readPeers() error {
 	dialed := i.accepted.Resource(xds.ExtensionType, xds.PeersName)
 	if dialed == i.dialed {
 		return nil
@@ -275,73 +244,24 @@ func (i *interceptor) readPeers() error {
 	return err
 }
 
-// rules returns the rules for a configuration.
-func (i *interceptor) rules(to *xds.Intercepted) intercept.Rules {
-	r := i.base
-	if !to.Calls {
-		r.Users = nil
-	}
-	r.Virtual, r.Isolation, r.DNS = to.Virtual, i.isolation(to), i.resolver.rules()
-	i.setTargets(&r, to)
-	r.Datagrams = datagrams(to)
-	r.Excepted = i.exceptedPorts(to)
-	r.Applications = addressesOnly(to.Served, i.applied.Applications)
-	i.apps.addTo(&r)
-	return r
-}
+// Ready returns a channel that is closed once the first rules are applied, or the servers prove to be too old for
+// interception.
+func (i *Interceptor) Ready() <-chan struct{} { return i.ready }
 
-// redirects reports whether the loaded rules redirect inbound connections on a port to Envoy.
-func (i *interceptor) redirects(port uint16) bool {
+// Loaded reports whether the interceptor has loaded rules for a configuration that Envoy has accepted.
+func (i *Interceptor) Loaded() bool { return i.served.Load() != nil }
+
+// Failed reports whether the last periodic update of the rules failed.
+func (i *Interceptor) Failed() bool { return i.failed.Load() }
+
+// Damaged reports whether another program has changed the rules, and they have not been restored yet.
+func (i *Interceptor) Damaged() bool { return i.table.Damaged() }
+
+// RefusedUDP returns the destinations of the UDP packets that the rules have refused recently.
+func (i *Interceptor) RefusedUDP() []netip.AddrPort { return i.table.RefusedUDP() }
+
+// Redirects reports whether the loaded rules redirect inbound connections on a port to Envoy.
+func (i *Interceptor) Redirects(port uint16) bool {
 	served := i.served.Load()
 	return served != nil && (*served)[port] != 0
-}
-
-// ErrNotIntercepting is returned when a data directory contains no saved interception rules.
-var ErrNotIntercepting = errors.New("this agent has no saved interception rules; run it with --intercept first")
-
-// InterceptionRules returns the rules most recently loaded by the agent that uses dataDir.
-func InterceptionRules(dataDir string) (intercept.Rules, error) {
-	file := datadir.Dir(dataDir).InterceptionFile()
-	raw, err := os.ReadFile(file)
-	if errors.Is(err, fs.ErrNotExist) {
-		return intercept.Rules{}, fmt.Errorf("%s: %w", dataDir, ErrNotIntercepting)
-	}
-	var rules intercept.Rules
-	if err == nil {
-		err = json.Unmarshal(raw, &rules)
-	}
-	if err != nil {
-		return intercept.Rules{}, fmt.Errorf("%s: %w", file, err)
-	}
-	return withoutFixedResolver(rules), nil
-}
-
-// LoadInterception loads the interception rules saved in dataDir into the kernel. The rules reject connections
-// until an agent has found out on which ports Envoy listens.
-func LoadInterception(dataDir string, log *slog.Logger) error {
-	return withRules(dataDir, log, func(t *intercept.Table, r intercept.Rules) error { return t.Apply(r.WithoutEnvoy()) })
-}
-
-// StopIntercepting unloads an agent's interception rules from the kernel. It identifies the rules from the
-// copy saved in dataDir. Unloading them terminates every connection that was redirected through Envoy.
-func StopIntercepting(dataDir string, log *slog.Logger) error {
-	return withRules(dataDir, log, func(t *intercept.Table, r intercept.Rules) error {
-		if err := t.Remove(r.Workload); err != nil {
-			return err
-		}
-		return os.Remove(datadir.Dir(dataDir).InterceptionFile()) // otherwise the next boot would reload the rules
-	})
-}
-
-func withRules(dataDir string, log *slog.Logger, do func(*intercept.Table, intercept.Rules) error) error {
-	rules, err := InterceptionRules(dataDir)
-	if err != nil {
-		return err
-	}
-	table, err := intercept.Open(log)
-	if err != nil {
-		return err
-	}
-	defer table.Close()
-	return do(table, rules)
 }

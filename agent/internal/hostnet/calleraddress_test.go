@@ -1,23 +1,17 @@
-package agent
+package hostnet
 
 import (
-	"fmt"
 	"log/slog"
-	"net"
 	"net/netip"
-	"os"
-	"slices"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
 // trackerWith returns the tracker of an instance whose host has the given listeners on port 80. A listener that
 // ends in "!" belongs to a user outside the workload.
-func trackerWith(instance, listeners string) *appTracker {
+func trackerWith(instance, listeners string) *AppTracker {
 	const application, stranger = 2001, 2002
 	t := newAppTracker(netip.MustParseAddr(instance), []uint32{application}, slog.New(slog.DiscardHandler))
 	t.list = func() (out []Socket, _ error) {
@@ -65,7 +59,7 @@ func TestAppAddresses(t *testing.T) {
 func TestAppAddressFollowsInstance(t *testing.T) {
 	apps := trackerWith("10.0.0.5", "0.0.0.0")
 	changed := apps.next()
-	apps.setInstance("10.0.0.6")
+	apps.SetInstance("10.0.0.6")
 	select {
 	case <-changed:
 	default:
@@ -95,27 +89,4 @@ func TestProbesReachWhatEnvoyReaches(t *testing.T) {
 			t.Errorf("Envoy requests %q: the probe dials %s, want %s", requested, got, want)
 		}
 	}
-}
-
-func TestAcceptingSockets(t *testing.T) {
-	var all []Socket
-	for range 200 { // more than one datagram from the kernel holds
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { l.Close() })
-		all = append(all, Socket{Address: netip.MustParseAddrPort(l.Addr().String()), UID: uint32(os.Getuid())})
-	}
-	// The kernel may skip a socket if another program closes one between two datagrams.
-	poll.Wait(t, time.Minute, "all sockets to be listed", func() error {
-		got, err := acceptingSockets()
-		if err != nil {
-			return poll.Abort(err)
-		}
-		if missing := slices.DeleteFunc(slices.Clone(all), func(s Socket) bool { return slices.Contains(got, s) }); len(missing) > 0 {
-			return fmt.Errorf("no %v in %v", missing, got)
-		}
-		return nil
-	})
 }

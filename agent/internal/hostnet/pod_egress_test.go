@@ -1,4 +1,4 @@
-package agent
+package hostnet
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -20,26 +21,25 @@ import (
 type acceptedRoutes struct{ routes *discoveryv3.Resource }
 
 func (a *acceptedRoutes) Resource(string, string) *discoveryv3.Resource { return a.routes }
-func (*acceptedRoutes) Resources(string) []*discoveryv3.Resource        { return nil }
-func (*acceptedRoutes) Changed() <-chan struct{}                        { return nil }
+
+func (*acceptedRoutes) Resources(string) []*discoveryv3.Resource { return nil }
+
+func (*acceptedRoutes) Changed() <-chan struct{} { return nil }
 
 // TestPodEgress runs a sidecar's egress tasks with the rules of an older CNI plugin.
 func TestPodEgress(t *testing.T) {
 	t.Parallel()
-	a, err := New(Config{DataDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	a.external.pod = true
-	a.external.lookup = func(_ context.Context, _, host string) ([]netip.Addr, error) {
+	log := slog.New(slog.DiscardHandler)
+	external := NewExternalHosts(ExternalOptions{Pod: true, Disk: datadir.NewDisk(datadir.Dir(t.TempDir()), log, time.Now), Logger: log, Now: time.Now})
+	external.lookup = func(_ context.Context, _, host string) ([]netip.Addr, error) {
 		if host != "db.example." {
 			t.Errorf("the sidecar looked up %s, which is not a TCP host", host)
 		}
 		return []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.7")}, nil
 	}
 	source := &acceptedRoutes{}
-	p := &podEgress{accepted: source, external: a.external, log: a.log, announce: func(_, _ intercept.PodEgress) error { return intercept.ErrOldPodRules }}
-	if p.sync(t.Context()) {
+	p := &PodEgress{accepted: source, external: external, log: log, announce: func(_, _ intercept.PodEgress) error { return intercept.ErrOldPodRules }}
+	if p.Sync(t.Context()) {
 		t.Error("the pod is ready without a configuration")
 	}
 
@@ -69,11 +69,11 @@ func TestPodEgress(t *testing.T) {
 	if got, want := fmt.Sprint(p.announced.DNS), "&{[10.96.0.10] [10.0.0.54]}"; got != want {
 		t.Errorf("the sidecar announced the DNS servers %s, want %s", got, want)
 	}
-	a.external.lookUpAll(t.Context())
-	if !p.sync(t.Context()) {
+	external.lookUpAll(t.Context())
+	if !p.Sync(t.Context()) {
 		t.Error("older rules keep the pod from becoming ready")
 	}
-	if got, want := fmt.Sprint(a.external.dialed.hosts), "[{192.0.2.7:5432 db.example}]"; got != want {
+	if got, want := fmt.Sprint(external.dialed.hosts), "[{192.0.2.7:5432 db.example}]"; got != want {
 		t.Errorf("Envoy receives the names %s, want %s", got, want)
 	}
 
@@ -81,7 +81,7 @@ func TestPodEgress(t *testing.T) {
 	for want, ipv6 := range []bool{false, true} {
 		p.ipv6 = ipv6
 		var l listenerv3.Listener
-		placed, err := p.placeListeners(listeners)
+		placed, err := p.PlaceListeners(listeners)
 		if err != nil || placed[0].GetResource().UnmarshalTo(&l) != nil || len(l.AdditionalAddresses) != want {
 			t.Errorf("with IPv6 %t, the listener has the additional addresses %v (%v)", ipv6, l.AdditionalAddresses, err)
 		}

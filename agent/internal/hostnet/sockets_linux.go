@@ -1,4 +1,4 @@
-package agent
+package hostnet
 
 import (
 	"bytes"
@@ -14,7 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// acceptingSockets is like listeningSockets, but lists a dual-stack socket once for each IP family. It is cheap
+// acceptingSockets is like ListeningSockets, but lists a dual-stack socket once for each IP family. It is cheap
 // enough to call many times per second, because the kernel skips all sockets that are not listening.
 func acceptingSockets() ([]Socket, error) {
 	v4, err4 := querySockets(unix.AF_INET)
@@ -23,7 +23,7 @@ func acceptingSockets() ([]Socket, error) {
 		return append(v4, v6...), nil
 	}
 	// The kernel lacks sock_diag. The /proc files do not show IPV6_V6ONLY, so assume the default.
-	sockets, err := listeningSockets()
+	sockets, err := ListeningSockets()
 	for _, s := range sockets {
 		if s.Address.Addr() == netip.IPv6Unspecified() {
 			sockets = append(sockets, s.onIPv4())
@@ -117,4 +117,22 @@ func callerDialer() *net.Dialer {
 			return errors.Join(err, bindErr)
 		},
 	}
+}
+
+// originalDestination returns the IPv4 address and port that the client of a redirected connection dialed.
+func originalDestination(conn *net.TCPConn) (netip.AddrPort, error) {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	// Package unix has no getter for a sockaddr_in, but the first field of an IPv6Mreq has the same size.
+	var result *unix.IPv6Mreq
+	var optionErr error
+	err = raw.Control(func(fd uintptr) {
+		result, optionErr = unix.GetsockoptIPv6Mreq(int(fd), unix.SOL_IP, unix.SO_ORIGINAL_DST)
+	})
+	if err := errors.Join(err, optionErr); err != nil {
+		return netip.AddrPort{}, err
+	}
+	return netip.AddrPortFrom(netip.AddrFrom4([4]byte(result.Multiaddr[4:8])), binary.BigEndian.Uint16(result.Multiaddr[2:4])), nil
 }

@@ -1,4 +1,4 @@
-package agent
+package hostnet
 
 import (
 	"context"
@@ -17,16 +17,16 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// This file keeps Envoy's internal listeners off the ports that applications use. An internal listener is one that
+// The interceptor keeps Envoy's internal listeners off the ports that applications use. An internal listener is one that
 // only redirected connections reach. The servers give it a nominal port, and the agent replaces that port with a
 // free port of the host's ephemeral range while it relays the listener to Envoy.
 //
 // The servers cannot simply send port 0. Envoy hands the socket of a draining listener to any new listener with
 // the same configured address, so two served ports could end up sharing one socket.
 
-// placeListeners returns copies of the listeners in which the internal listeners have free ports. A listener that
+// PlaceListeners returns copies of the listeners in which the internal listeners have free ports. A listener that
 // Envoy already has keeps its port, so that an update interrupts no traffic.
-func (i *interceptor) placeListeners(ctx context.Context, listeners []*discoveryv3.Resource) ([]*discoveryv3.Resource, error) {
+func (i *Interceptor) PlaceListeners(ctx context.Context, listeners []*discoveryv3.Resource) ([]*discoveryv3.Resource, error) {
 	active, _ := i.envoy.ListenersByName(ctx) // on error, every listener gets a new port
 	ports := portPicker{avoid: i.isApplicationPort}
 	defer ports.release()
@@ -63,7 +63,7 @@ func isInternal(l *listenerv3.Listener) bool {
 }
 
 // isApplicationPort reports whether the workload is known to use a port.
-func (i *interceptor) isApplicationPort(port uint16) bool {
+func (i *Interceptor) isApplicationPort(port uint16) bool {
 	_, served := i.listenerOf.Load(port)
 	return served
 }
@@ -112,7 +112,7 @@ type envoyPorts struct {
 
 // readEnvoyPorts queries Envoy's active listeners. If Envoy is not running, the result has no listeners. If Envoy is
 // only slow to respond, its listeners count as unchanged.
-func (i *interceptor) readEnvoyPorts(ctx context.Context) envoyPorts {
+func (i *Interceptor) readEnvoyPorts(ctx context.Context) envoyPorts {
 	byName, err := i.envoy.ListenersByName(ctx)
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		byName = i.ports.byName
@@ -132,7 +132,7 @@ func (i *interceptor) readEnvoyPorts(ctx context.Context) envoyPorts {
 }
 
 // nominalPort returns the port that the servers gave to a listener, or 0 if the listener is unknown.
-func (i *interceptor) nominalPort(listener string) uint16 {
+func (i *Interceptor) nominalPort(listener string) uint16 {
 	// The relay does not store an update in which Envoy rejected any listener, although Envoy runs the others.
 	if port, ok := i.nominal.Load(listener); ok {
 		return port.(uint16)
@@ -143,9 +143,9 @@ func (i *interceptor) nominalPort(listener string) uint16 {
 	return at.Port()
 }
 
-// actualAddress returns the local address of the socket of an inbound connection. Envoy's access log gives the
+// ActualAddress returns the local address of the socket of an inbound connection. Envoy's access log gives the
 // address that the client dialed.
-func (i *interceptor) actualAddress(dialed netip.AddrPort) netip.AddrPort {
+func (i *Interceptor) ActualAddress(dialed netip.AddrPort) netip.AddrPort {
 	if port, ok := i.listenerOf.Load(dialed.Port()); ok && port != uint16(0) {
 		return netip.AddrPortFrom(dialed.Addr(), port.(uint16))
 	}
@@ -172,31 +172,4 @@ func (p envoyPorts) explicit() (all []netip.AddrPort) {
 	}
 	slices.SortFunc(all, netip.AddrPort.Compare)
 	return all
-}
-
-// placeListeners adapts the listeners that the relay sends to Envoy.
-func (a *Agent) placeListeners(ctx context.Context, listeners []*discoveryv3.Resource) ([]*discoveryv3.Resource, error) {
-	listeners, err := a.limitSendQueues(listeners)
-	switch {
-	case err != nil:
-		return nil, err
-	case a.interceptor != nil:
-		return a.interceptor.placeListeners(ctx, listeners)
-	case a.podEgress != nil:
-		a.passthrough.release() // as late as possible, because connections are refused until Envoy listens
-		return a.podEgress.placeListeners(listeners)
-	}
-	return listeners, nil
-}
-
-// syncInterception returns when the interception rules match Envoy's current configuration and listeners.
-func (a *Agent) syncInterception(ctx context.Context) error {
-	if a.podEgress != nil {
-		a.podEgress.sync(ctx)
-	}
-	if a.interceptor == nil {
-		return nil
-	}
-	defer a.external.settle(ctx)
-	return a.interceptor.update(ctx)
 }

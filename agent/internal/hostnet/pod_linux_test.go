@@ -1,4 +1,4 @@
-package agent
+package hostnet
 
 import (
 	"log/slog"

@@ -1,0 +1,146 @@
+package hostnet
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/names"
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+// Pod is the network of the pod in which the agent runs as a sidecar.
+type Pod struct {
+	log *slog.Logger
+	// socketLoadBalancing is true if the pod's network plugin replaces ClusterIPs before Envoy sees them.
+	socketLoadBalancing bool
+	// resolvers lists the servers in the pod's resolv.conf, which reflects its dnsPolicy and dnsConfig. The file is read
+	// only once, because the pod's other containers may be able to edit it.
+	resolvers   []netip.Addr
+	confinement *confinement
+	passthrough passthrough
+}
+
+// NewPod examines the network of the pod that has the given address. It returns an error unless the pod's rules are
+// loaded. Call it only once, before Envoy and the application start.
+func NewPod(address string, log *slog.Logger) (*Pod, error) {
+	if err := checkPodRules(address); err != nil {
+		return nil, err
+	}
+	p := &Pod{log: log, socketLoadBalancing: detectSocketLoadBalancing(log), confinement: &confinement{announce: intercept.ConfinePod, log: log}}
+	// With socket load balancing, the rules see the addresses of the DNS service's pods, which the sidecar does not know.
+	if !p.socketLoadBalancing {
+		p.resolvers = names.HostResolvers()
+	}
+	return p, nil
+}
+
+// SocketLoadBalancing reports whether the pod's network plugin replaces ClusterIPs before Envoy sees them.
+func (p *Pod) SocketLoadBalancing() bool { return p.socketLoadBalancing }
+
+// Confine sets whether the pod's outbound traffic is refused because the pod has no Workload.
+func (p *Pod) Confine(confined bool) { p.confinement.set(confined) }
+
+// StartPassthrough forwards the pod's outbound connections in Envoy's place, unless the pod is confined.
+func (p *Pod) StartPassthrough() error {
+	return p.passthrough.start(fmt.Sprint("127.0.0.1:", xds.PodOutboundPort), p.confinement.destination)
+}
+
+// ReplacesEnvoy reports whether the passthrough makes the pod ready although Envoy is not.
+func (p *Pod) ReplacesEnvoy() bool { return p.passthrough.replacesEnvoy() }
+
+// ReleasePort frees the passthrough's port for Envoy. Established connections stay open.
+func (p *Pod) ReleasePort() { p.passthrough.release() }
+
+// Close stops the passthrough and terminates its connections.
+func (p *Pod) Close() { p.passthrough.stop() }
+
+// checkPodRules verifies that the pod's nftables rules are loaded, so that applications cannot start without
+// interception.
+//
+// checkPodRules does not read the rules, because that would require a Linux capability. Instead, it opens a
+// test listener and connects to it. Without the rules, the connection succeeds. With the rules, the
+// connection is redirected to Envoy's port and refused, because Envoy is not running yet.
+func checkPodRules(address string) error {
+	l, err := net.Listen("tcp", net.JoinHostPort(address, "0"))
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	conn, err := net.DialTimeout("tcp", l.Addr().String(), 5*time.Second)
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("check this pod's interception rules: %w", err)
+	}
+	conn.Close()
+	return errors.New("this pod's connections are not redirected through Envoy; check that ztmesh-cni is running on the node, then delete the pod")
+}
+
+// detectSocketLoadBalancing reports whether the pod's network plugin replaces ClusterIPs before the interception rules
+// see a connection, and logs the fix. The check uses the Service of the Kubernetes API, which every cluster has.
+//
+// The sidecar starts anyway, because calls to a pod's address are still authorized and encrypted if the mesh routes
+// by address.
+func detectSocketLoadBalancing(log *slog.Logger) bool {
+	service, err := netip.ParseAddrPort(net.JoinHostPort(os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")))
+	actual := service
+	if err == nil {
+		actual, err = intercept.ActualDestination(service)
+	}
+	if err != nil {
+		log.Debug("cannot check for socket load balancing", "error", err)
+		return false
+	}
+	if actual != service {
+		log.Warn("the network plugin replaces ClusterIPs before the sidecar sees them, so calls to Services may fail or bypass the mesh",
+			"service", service, "replacement", actual,
+			"hint", "with Cilium, set socketLB.hostNamespaceOnly=true; with Calico, set bpfConnectTimeLoadBalancing=Disabled; see docs/operations/managed-kubernetes.md")
+	}
+	return actual != service
+}
+
+// confinement refuses the outbound traffic of a pod without a Workload, if the Mesh lists the pod's namespace in
+// refuseWithoutWorkload. The pod's rules keep the setting while the sidecar restarts.
+type confinement struct {
+	announce func(confined bool) error // intercept.ConfinePod
+	log      *slog.Logger
+
+	mu       sync.Mutex // guards the following fields
+	confined bool
+	failed   bool // the last announcement failed
+}
+
+// set confines or releases the pod.
+func (c *confinement) set(confined bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	err := c.announce(confined)
+	switch {
+	case err != nil && !c.failed:
+		c.log.Error("the pod's rules did not follow refuseWithoutWorkload in the Mesh", "refuse", confined, "error", err)
+	case confined && !c.confined:
+		c.log.Warn("refusing all outbound traffic, because this pod has no Workload and the Mesh lists its namespace in refuseWithoutWorkload",
+			"hint", "run \"kubectl describe pod\" to see what to add")
+	}
+	c.confined, c.failed = confined, err != nil
+}
+
+// destination is originalDestination for the passthrough. It fails while the pod is confined, because older rules
+// cannot refuse the connections themselves.
+func (c *confinement) destination(conn *net.TCPConn) (netip.AddrPort, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.confined {
+		return netip.AddrPort{}, errors.New("the pod has no Workload")
+	}
+	return originalDestination(conn)
+}

@@ -1,0 +1,19 @@
+//go:build !linux
+
+package hostnet
+
+import (
+	"errors"
+	"net"
+	"net/netip"
+)
+
+// acceptingSockets and callerDialer are never used, because interception is supported only on Linux.
+
+func acceptingSockets() ([]Socket, error) { return ListeningSockets() }
+
+func callerDialer() *net.Dialer { return &net.Dialer{} }
+
+func originalDestination(*net.TCPConn) (netip.AddrPort, error) {
+	return netip.AddrPort{}, errors.ErrUnsupported
+}
