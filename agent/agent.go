@@ -5,20 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/netip"
 	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/agent/internal/connections"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
@@ -28,17 +24,10 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/memory"
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
 	"github.com/ztmesh/ztmesh/agent/internal/reporting"
-	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/agent/relay"
 	"github.com/ztmesh/ztmesh/identity"
-	"github.com/ztmesh/ztmesh/internal/failpoint"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
-	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
-	"github.com/ztmesh/ztmesh/xds"
 )
-
-// deregisterTimeout limits how long a stopping agent may take to deregister its instance.
-const deregisterTimeout = 10 * time.Second
 
 // readyPoll is the interval between readiness checks while Envoy is starting.
 const readyPoll = 100 * time.Millisecond
@@ -76,7 +65,7 @@ type Agent struct {
 	external *hostnet.ExternalHosts
 	// monitor follows Envoy's connections. It is nil until runTasks is called.
 	monitor *connections.Monitor
-	// pod and hostnet.PodEgress are nil unless the agent runs in a pod.
+	// pod and podEgress are nil unless the agent runs in a pod.
 	pod       *hostnet.Pod
 	podEgress *hostnet.PodEgress
 	// applications is nil unless Config.WorkloadAPI is set.
@@ -99,7 +88,7 @@ type Agent struct {
 	replaceAll atomic.Bool
 	// memoryGuard is nil unless the agent runs Envoy on Linux.
 	memoryGuard *memory.Guard
-	// connections.KernelCanTerminate reports whether the kernel permits this process to terminate Envoy's connections.
+	// canTerminate reports whether the kernel permits this process to terminate Envoy's connections.
 	canTerminate bool
 	claim        *claim
 	ready        chan struct{} // closed when the instance is ready to serve
@@ -189,14 +178,6 @@ func (a *Agent) Run(ctx context.Context) error {
 	return nil
 }
 
-// clear removes a deregistered instance's files and interception rules.
-func (a *Agent) clear() error {
-	if err := StopIntercepting(a.cfg.DataDir, a.log); err != nil && !errors.Is(err, ErrNotIntercepting) {
-		return err
-	}
-	return a.dir.Clear()
-}
-
 // Ready returns a channel that is closed when the instance is ready. The instance is ready once Envoy serves
 // its first configuration and any interception rules are loaded. If the agent does not run Envoy, the
 // instance is ready as soon as the agent serves certificates.
@@ -218,42 +199,6 @@ func (a *Agent) becomeReady(ctx context.Context) error {
 		_ = a.syncInterception(ctx) // the interceptor logs the error
 	}
 	close(a.ready)
-	return nil
-}
-
-// loadOrEnroll sets a.instance, either by loading it from the data directory or by enrolling.
-func (a *Agent) loadOrEnroll(ctx context.Context) error {
-	in, err := a.dir.Load()
-	if errors.Is(err, ErrNotEnrolled) {
-		if a.cfg.awaitsWorkload() {
-			return a.newWorkloadWait().run(ctx)
-		}
-		return a.enrollNew(ctx, a.cfg.Workload)
-	}
-	if err != nil {
-		return err
-	}
-	if err := a.checkConfig(in); err != nil {
-		return err
-	}
-	if err := a.waitForAddress(ctx, a.configured(in.Record)); err != nil {
-		return err
-	}
-	if !in.Expired(a.now()) {
-		a.warnAboutHost(ctx, a.configured(in.Record))
-		a.instance.Store(in)
-		return nil
-	}
-	return a.enrollAgain(ctx, in)
-}
-
-// checkConfig returns an error if the configured workload differs from the workload that the instance
-// enrolled with.
-func (a *Agent) checkConfig(in *datadir.Instance) error {
-	if a.cfg.Workload != "" && a.cfg.Workload != in.Workload {
-		return fmt.Errorf("%s: this data directory was enrolled with workload %s, not %s; deregister the instance first, or use a different data directory",
-			a.dir, in.Workload, a.cfg.Workload)
-	}
 	return nil
 }
 
@@ -416,102 +361,4 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 		return nil
 	})
 	return g.Wait()
-}
-
-// servers returns the servers announced by the control plane, followed by the configured servers.
-func (a *Agent) servers(in *datadir.Instance) []string {
-	out := slices.Clone(in.Servers)
-	for _, s := range a.cfg.Servers {
-		if !slices.Contains(out, s) {
-			out = append(out, s)
-		}
-	}
-	return out
-}
-
-// client returns a client that authenticates to the servers as the instance.
-func (a *Agent) client(in *datadir.Instance) (*nodeclient.Client, error) {
-	config, err := in.ClientTLS(a.now)
-	if err != nil {
-		return nil, err
-	}
-	return &nodeclient.Client{Servers: a.fallbackFirst(a.servers(in)), From: bindAddress(in.Record), TLS: config, Headers: a.headers(in)}, nil
-}
-
-// features returns the capabilities of this agent and its proxy.
-func (a *Agent) features() xds.Features {
-	return xds.Features{
-		CutsSilent:        a.canTerminate || a.terminatesThroughEnvoy(),
-		InternalListeners: true, Intercepts: a.cfg.intercepts(), SPIRE: a.cfg.SPIRESocket != "", Pod: a.cfg.inPod(),
-		Transparent: true, CallerAddress: a.apps != nil, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true,
-		ServesEdge: true, SocketLoadBalancing: a.pod != nil && a.pod.SocketLoadBalancing(), OnDemand: a.cfg.OnDemand, IsolatesStreams: true,
-		LeasesResponses: true,
-	}
-}
-
-// relayClient returns the control plane client that the relay uses. The client tries servers in the
-// instance's zone first. The order is otherwise random, which spreads the agents across the servers.
-func (a *Agent) relayClient() (*nodeclient.Client, error) {
-	in := a.instance.Load()
-	c, err := a.client(in)
-	if err != nil {
-		return nil, err
-	}
-	c.Servers = a.servers(in) // the relay dials the servers concurrently, so outdated addresses delay it only briefly
-	for _, part := range [][]string{c.Servers[:in.Near], c.Servers[in.Near:len(in.Servers)]} {
-		rand.Shuffle(len(part), func(i, j int) { part[i], part[j] = part[j], part[i] })
-	}
-	return c, nil
-}
-
-// svidLifetime returns the total validity period of the workload certificate.
-func (a *Agent) svidLifetime() time.Duration {
-	leaf := a.instance.Load().SVID.Leaf()
-	return leaf.NotAfter.Sub(leaf.NotBefore)
-}
-
-// deregister removes the instance from the control plane.
-func (a *Agent) deregister(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, deregisterTimeout)
-	defer cancel()
-	a.updating.Lock()
-	defer a.updating.Unlock()
-	in := a.instance.Load()
-	c, err := a.client(in)
-	if err != nil {
-		return err
-	}
-	if err := c.Call(ctx, func(ctx context.Context, node ztv1.NodeServiceClient) error {
-		_, err := node.Deregister(ctx, &ztv1.DeregisterRequest{})
-		return err
-	}); err != nil && status.Code(err) != codes.NotFound { // NotFound: already deregistered
-		return fmt.Errorf("deregister: %w", err)
-	}
-	failpoint.Hit("agent.deregister.agreed")
-	a.log.Info("deregistered", "instance", in.Instance, "workload", in.Workload)
-	return nil
-}
-
-// Deregister removes an instance from the control plane and deletes the instance's files in cfg.DataDir. It
-// returns ErrRunning if an agent is using the directory, and ErrNotEnrolled if the directory contains no
-// instance.
-func Deregister(ctx context.Context, cfg Config) error {
-	a, err := New(cfg)
-	if err != nil {
-		return err
-	}
-	in, err := a.dir.Load()
-	if err != nil {
-		return err
-	}
-	lock, err := a.dir.Lock()
-	if err != nil {
-		return err
-	}
-	defer lock.Close()
-	a.instance.Store(in)
-	if err := a.deregister(ctx); err != nil {
-		return err
-	}
-	return a.clear()
 }

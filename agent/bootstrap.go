@@ -70,3 +70,14 @@ func (a *Agent) bootstrap(in *datadir.Instance, socketPath func(name string) (st
 		FlushOnAdmin:    a.supervisor != nil, // an external Envoy's admin socket may be closed to the agent
 	})
 }
+
+// features returns the capabilities of this agent and its proxy.
+func (a *Agent) features() xds.Features {
+	return xds.Features{
+		CutsSilent:        a.canTerminate || a.terminatesThroughEnvoy(),
+		InternalListeners: true, Intercepts: a.cfg.intercepts(), SPIRE: a.cfg.SPIRESocket != "", Pod: a.cfg.inPod(),
+		Transparent: true, CallerAddress: a.apps != nil, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true,
+		ServesEdge: true, SocketLoadBalancing: a.pod != nil && a.pod.SocketLoadBalancing(), OnDemand: a.cfg.OnDemand, IsolatesStreams: true,
+		LeasesResponses: true,
+	}
+}

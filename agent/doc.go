@@ -5,6 +5,51 @@
 // Unix socket that serves certificates over SDS, and the Envoy process. It does not interpret listeners,
 // clusters or policies. Package relay forwards Envoy's xDS requests to the control plane.
 //
+// The entry points, which cmd/ztagent uses, are New, Run, Deregister and ReadStatus. To see how the parts start and
+// stop, read Run, serve and runTasks in agent.go.
+//
+// # Files
+//
+// This package holds the lifecycle and the enrollment, and connects the other packages:
+//
+//	Lifecycle    agent.go, config.go, preflight.go, bootstrap.go, drain.go, deregister.go
+//	Identity     enroll.go, attestation*.go, renew.go; sds.go and peercred_*.go serve the certificates to Envoy
+//	Servers      servers.go chooses a server; confirm.go responds to its queries
+//	Placement    placement.go and address.go register the address; claim.go detects copies of an instance
+//	Network      interception.go on a host; sidecar*.go in a pod
+//	Features     connections.go, credentials.go, loginportal.go, memory.go, workloadapi.go
+//	Diagnostics  status.go, metrics.go, trafficcounts.go, listeningsockets.go; upstreamhealth.go for "ztctl why"
+//
+// A test file is named after the file that it tests. The e2e_ files test one feature across a real server, agents and
+// proxies, and harness_test.go starts them.
+//
+// # Packages
+//
+// Each of these four packages may import only the ones before it:
+//
+//	internal/datadir      the data directory: the stored instance, the lock, the sockets and full disks
+//	internal/envoyproc    the Envoy process, its privileges and its admin interface
+//	internal/connections  the termination of revoked connections, and the reports from Envoy's access logs
+//	internal/hostnet      the interception rules, DNS and caller addresses of a host or pod
+//
+// The other packages implement one mechanism each:
+//
+//	nodeclient            calls the servers
+//	relay                 forwards xDS, stores the accepted configuration, and loads clusters on demand
+//	intercept             loads nftables rules into the kernel
+//	names                 responds to DNS queries and forwards them
+//	pod, cni              the sidecar's probes and the CNI plugin
+//	workloadapi           the SPIFFE Workload API
+//	internal/credentials  the values that Envoy adds to requests for external services
+//	internal/leases       ends open streams that have lost their permission
+//	internal/lookups      the addresses that external hosts have resolved to
+//	internal/memory       limits Envoy's memory
+//	internal/metrics      the instance's Prometheus metrics
+//	internal/portal       a gateway's login pages
+//	internal/reporting    sends traffic counts to the servers
+//
+// # Data directory
+//
 // The data directory has mode 0700 and contains these files, each with mode 0600:
 //
 //	agent.json        the registered instance; written last to mark the directory as complete
@@ -27,7 +72,8 @@
 // If the sockets cannot be created in the data directory, they are in a private directory on another file
 // system (see datadir.RuntimeFiles).
 //
-// Invariants:
+// # Invariants
+//
 //   - The instance ID and key are written to disk before the join token is sent. An agent that crashes at any
 //     point therefore enrolls again as the same instance.
 //   - The node key never changes during the life of the instance. Each workload certificate has a new key.
@@ -40,6 +86,4 @@
 //   - A failed write never stops an enrolled agent, and leaves the file's previous content intact. Each key is
 //     stored in one file with its certificate, so the files on disk always allow a restart.
 //   - An Envoy process never outlives the Run call that started it.
-//
-// The entry points, which cmd/ztagent uses, are New, Run, Deregister and ReadStatus.
 package agent

@@ -12,11 +12,49 @@ import (
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/failpoint"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // ErrNoToken is returned when an instance needs a join token, but the token is missing or has already been
 // used.
 var ErrNoToken = errors.New("a new join token is required")
+
+// loadOrEnroll sets a.instance, either by loading it from the data directory or by enrolling.
+func (a *Agent) loadOrEnroll(ctx context.Context) error {
+	in, err := a.dir.Load()
+	if errors.Is(err, ErrNotEnrolled) {
+		if a.cfg.awaitsWorkload() {
+			return a.newWorkloadWait().run(ctx)
+		}
+		return a.enrollNew(ctx, a.cfg.Workload)
+	}
+	if err != nil {
+		return err
+	}
+	if err := a.checkConfig(in); err != nil {
+		return err
+	}
+	if err := a.waitForAddress(ctx, a.configured(in.Record)); err != nil {
+		return err
+	}
+	if !in.Expired(a.now()) {
+		a.warnAboutHost(ctx, a.configured(in.Record))
+		a.instance.Store(in)
+		return nil
+	}
+	return a.enrollAgain(ctx, in)
+}
+
+// checkConfig returns an error if the configured workload differs from the workload that the instance
+// enrolled with.
+func (a *Agent) checkConfig(in *datadir.Instance) error {
+	if a.cfg.Workload != "" && a.cfg.Workload != in.Workload {
+		return fmt.Errorf("%s: this data directory was enrolled with workload %s, not %s; deregister the instance first, or use a different data directory",
+			a.dir, in.Workload, a.cfg.Workload)
+	}
+	return nil
+}
 
 // enrollNew enrolls a new instance of a workload.
 func (a *Agent) enrollNew(ctx context.Context, workload string) error {
@@ -190,4 +228,95 @@ func (a *Agent) pins() (out []identity.Pin, err error) {
 		out = append(out, pin)
 	}
 	return append(out, stored...), nil
+}
+
+// errOtherProof is returned by the comeBack method if no server responds and the instance has another way to
+// enroll, namely a new join token or attestation. The caller should then enroll the instance again.
+var errOtherProof = errors.New("no server in the cluster is responding")
+
+// comeBack requests new certificates for an instance whose node certificate has expired. The instance
+// authenticates by signing the request with the expired certificate's key. Servers accept this request only
+// for a limited time after the expiration. The Mesh's returnWithin field sets that limit.
+//
+// If no server responds, comeBack retries. However, the stored server addresses may belong to a cluster that
+// no longer exists. comeBack therefore gives up with errOtherProof as soon as the instance has another way to
+// enroll, namely a new join token or attestation.
+func (a *Agent) comeBack(ctx context.Context, in *datadir.Instance) error {
+	if !in.TrustsValidRoot(a.now()) {
+		return fmt.Errorf("renew expired certificates: %w with a root that this instance trusts", errOtherProof)
+	}
+	svidKey, err := identity.NewKey()
+	if err != nil {
+		return err
+	}
+	req := &ztv1.ReturnRequest{Instance: in.Instance}
+	if req.NodeCsr, err = identity.NewCSR(in.Node.Key); err != nil {
+		return err
+	}
+	if req.SvidCsr, err = identity.NewCSR(svidKey); err != nil {
+		return err
+	}
+	claim := identity.KeyClaim{Purpose: "return", Cluster: in.TrustDomain, Workload: in.Workload, Instance: in.Instance}
+	if claim.NodeKey, err = identity.KeyHash(in.Node.Key.Public()); err != nil {
+		return err
+	}
+	c, err := a.client(in)
+	if err != nil {
+		return err
+	}
+	c.TLS.ServerName, c.TLS.GetClientCertificate = xds.ServerName, nil // do not present the expired certificate
+	var resp *ztv1.ReturnResponse
+	waiting, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	err = c.Retry(waiting, func(err error, pause time.Duration) {
+		a.warnUnreachable(err, pause)
+		if _, err := a.unusedToken(waiting, in); err == nil {
+			stop(errOtherProof)
+		}
+	}, func(ctx context.Context, node ztv1.NodeServiceClient) (err error) {
+		claim.SignedAt = a.now()
+		if req.Proof, err = nodeclient.Prove(claim, in.Node.TLS()); err != nil {
+			return err
+		}
+		resp, err = node.Return(ctx, req)
+		return err
+	})
+	if errors.Is(context.Cause(waiting), errOtherProof) {
+		return fmt.Errorf("renew expired certificates: %w: %w", errOtherProof, err)
+	}
+	if err != nil {
+		return fmt.Errorf("renew expired certificates: %w", err)
+	}
+	next := *in
+	if next.Certificates, err = in.Renewed(resp.Certificates, in.Subject(), in.Node.Key, svidKey, a.now()); err != nil {
+		return fmt.Errorf("renew expired certificates: invalid server response: %w", err)
+	}
+	next.ServerList = in.Updated(resp)
+	if err := a.replace(&next); err != nil {
+		return err
+	}
+	a.log.Info("returned", "instance", in.Instance, "workload", in.Workload, "away_since", in.Node.NotAfter())
+	return nil
+}
+
+func (a *Agent) warnUnreachable(err error, pause time.Duration) {
+	a.log.Warn("no server enrols now", "error", err, "retry_in", pause)
+}
+
+// explainExpiredRoot adds instructions to the error of a failed re-enrollment if the signing root that the
+// instance last saw has expired. It returns other errors, and nil, unchanged.
+func (a *Agent) explainExpiredRoot(in *datadir.Instance, err error) error {
+	end := in.Roots[0].NotAfter
+	if err == nil || a.now().Before(end) {
+		return err
+	}
+	fix := "put a new join token in the agent's token file"
+	switch {
+	case a.cfg.inPod():
+		fix = "delete this pod, so that its replacement receives the new root's ID"
+	case a.cfg.Attest.Method != "":
+		fix = "set \"cluster\" to the new root's ID and restart the agent"
+	}
+	return fmt.Errorf("the cluster's root certificate expired at %s; if the cluster has no new root yet, replace the root with \"ztd recover\" "+
+		"(docs/operations/ca.md), and then %s: %w", end.UTC().Format(time.RFC3339), fix, err)
 }

@@ -194,3 +194,9 @@ func (a *Agent) replace(in *datadir.Instance) error {
 	}
 	return a.dir.Save(in)
 }
+
+// svidLifetime returns the total validity period of the workload certificate.
+func (a *Agent) svidLifetime() time.Duration {
+	leaf := a.instance.Load().SVID.Leaf()
+	return leaf.NotAfter.Sub(leaf.NotBefore)
+}

@@ -4,16 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
-	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/agent/pod"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -78,14 +82,16 @@ func (a *Agent) sidecarReady(ctx context.Context) bool {
 	return a.pod.ReplacesEnvoy() || a.envoy.Serves(ctx) && a.prepared.Load() && a.podEgress.Ready(ctx)
 }
 
-// followRenewal confines an enrolled pod that has lost its Workload, given the result of a renewal. The servers send
-// such a pod no more configuration, so its Envoy would keep passing whatever the Workload last permitted.
-func (a *Agent) followRenewal(ctx context.Context, err error) {
-	if err == nil {
-		a.podEgress.Admitted()
-	} else if _, refused := errors.AsType[*nodeclient.RefusedError](err); refused && a.podEgress != nil {
-		if found, err := a.findWorkload(ctx); err == nil && found.Workload != a.instance.Load().Workload {
-			a.podEgress.Rejected(found.Refuse)
-		}
+// LeavePod takes a pod's proxy out of load balancing, without contacting the control plane. The proxy,
+// identified by dataDir, starts to fail its health checks but keeps serving. LeavePod then waits for callers
+// to switch to other instances. It does nothing in a pod that has not enrolled.
+func LeavePod(ctx context.Context, dataDir string) error {
+	envoy := envoyproc.NewAdmin(datadir.FindRuntimeFiles(datadir.Dir(dataDir)), datadir.AdminSocket)
+	if _, err := os.Stat(datadir.Dir(dataDir).RecordFile()); errors.Is(err, fs.ErrNotExist) && !envoy.Serves(ctx) {
+		return nil
 	}
+	if err := envoy.Post(ctx, "/healthcheck/fail"); err != nil {
+		return err
+	}
+	return wait.Sleep(ctx, pod.Notice)
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"log/slog"
 	"net/netip"
+	"syscall"
 )
 
 // A Table maintains one workload's rules in the kernel. It works only on Linux.
@@ -17,16 +18,23 @@ func Open(*slog.Logger) (*Table, error) {
 	return nil, errors.New("interception is supported only on Linux; on this system, configure applications to connect to Envoy's listener directly")
 }
 
-func (*Table) Apply(Rules) error         { return nil }
-func (*Table) Try(Rules) error           { return nil }
+func (*Table) Apply(Rules) error { return nil }
+
+func (*Table) Try(Rules) error { return nil }
+
 func (*Table) Run(context.Context) error { return nil }
-func (*Table) Remove(string) error       { return nil }
-func (*Table) EndWithProcess() error     { return nil }
-func (*Table) Close()                    {}
-func (*Table) Damaged() bool             { return false }
+
+func (*Table) Remove(string) error { return nil }
+
+func (*Table) EndWithProcess() error { return nil }
+
+func (*Table) Close() {}
+
+func (*Table) Damaged() bool { return false }
 
 func (*Table) SetExternal([]netip.AddrPort) error { return nil }
-func (*Table) RefusedUDP() []netip.AddrPort       { return nil }
+
+func (*Table) RefusedUDP() []netip.AddrPort { return nil }
 
 // String returns an nft comment stating that interception requires Linux.
 func (Rules) String() string { return "# interception is supported only on Linux\n" }
@@ -44,3 +52,14 @@ func (p Pod) CheckLoaded(namespace string) error { return p.Load(namespace) }
 
 // ActualDestination returns its argument, because only Linux balances connections at the socket.
 func ActualDestination(to netip.AddrPort) (netip.AddrPort, error) { return to, nil }
+
+// OriginalDestination returns an error, because conntrack is available only on Linux.
+func OriginalDestination(string, netip.AddrPort, netip.AddrPort) (netip.AddrPort, error) {
+	return netip.AddrPort{}, errors.ErrUnsupported
+}
+
+// ExemptQuery does nothing, because queries are redirected only on Linux.
+func ExemptQuery(string, string, syscall.RawConn) error { return nil }
+
+// DNSAgents returns no agents, because queries are redirected only on Linux.
+func DNSAgents() (running []netip.AddrPort, complete bool) { return nil, true }

@@ -15,5 +15,4 @@ func onMainThread() bool { return false }
 func (*Supervisor) dropPrivileges() error { return nil }
 
 // joinRootProxyGroup does nothing, because interception is supported only on Linux.
-
 func joinRootProxyGroup() {}

@@ -13,6 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/reporting"
 	"github.com/ztmesh/ztmesh/agent/relay"
 	"github.com/ztmesh/ztmesh/internal/version"
+	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 )
 
 // State describes an agent's health. It contains no traffic data.
@@ -146,5 +147,16 @@ func (p *Proxy) writeCredentials(out output) {
 	}
 	for _, state := range []string{"current", "outdated", "missing"} {
 		out.gauge("credentials", "The credentials that the proxy needs, by the state of their values.", count[state], "state", state)
+	}
+}
+
+// writeLeases names no service or user, because these metrics do not require the token.
+func (p *Proxy) writeLeases(out output) {
+	for _, kind := range leasecall.Kinds() {
+		out.gauge("leases", "The open streams that the agent can end.", float64(p.Leases.Open[kind]), "kind", kind)
+	}
+	out.gauge("leases_unverified", "The open streams that no connected server has evaluated.", float64(p.Leases.Unverified))
+	for _, cause := range leasecall.Causes() {
+		out.counter("leases_ended_total", "Open streams that the agent ended because they lost their authorization.", p.Leases.Ended[cause], "cause", cause)
 	}
 }

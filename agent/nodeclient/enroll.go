@@ -2,9 +2,12 @@ package nodeclient
 
 import (
 	"context"
+	"crypto"
+	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
@@ -12,6 +15,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/identity"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -212,4 +216,39 @@ func CanonicalIP(s string) string {
 		return ip.Unmap().String()
 	}
 	return s
+}
+
+// Prove signs a claim with a certificate's private key.
+func Prove(claim identity.KeyClaim, by *tls.Certificate) (*ztv1.KeyProof, error) {
+	key, ok := by.PrivateKey.(crypto.Signer)
+	if !ok {
+		return nil, errors.New("the certificate's private key does not support signing")
+	}
+	signature, err := claim.Sign(key)
+	if err != nil {
+		return nil, err
+	}
+	return &ztv1.KeyProof{Chain: by.Certificate, SignedAt: timestamppb.New(claim.SignedAt), Signature: signature}, nil
+}
+
+// FindWorkload asks a random server which workload selects a pod. It sends the pod's token only to a server that
+// presents a pinned root, and does not retry.
+func FindWorkload(ctx context.Context, servers []string, pins []identity.Pin, token *ztv1.PodToken, now func() time.Time) (resp *ztv1.FindWorkloadResponse, err error) {
+	c := &Client{Servers: slices.Clone(servers)}
+	rand.Shuffle(len(c.Servers), func(i, j int) { c.Servers[i], c.Servers[j] = c.Servers[j], c.Servers[i] })
+	err = &RefusedError{identity.ErrNoTrust}
+	for _, pin := range pins {
+		if c.TLS, err = identity.PinnedClientConfig(pin, now); err != nil {
+			return nil, err
+		}
+		c.TLS.ServerName = xds.ServerName // servers rate-limit this connection like a proxy's
+		err = c.Call(ctx, func(ctx context.Context, node ztv1.NodeServiceClient) (err error) {
+			resp, err = node.FindWorkload(ctx, &ztv1.FindWorkloadRequest{Token: token})
+			return err
+		})
+		if _, other := errors.AsType[*untrustedError](err); !other {
+			break
+		}
+	}
+	return resp, err
 }

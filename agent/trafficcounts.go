@@ -5,11 +5,9 @@ import (
 	"errors"
 	"io/fs"
 	"os"
-	"slices"
 	"time"
 
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
-	"google.golang.org/grpc"
 
 	"github.com/ztmesh/ztmesh/agent/internal/reporting"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
@@ -47,25 +45,6 @@ func (a *Agent) bytesCounter() func(*accesslogdatav3.TCPAccessLogEntry) bool {
 		}
 		return ok
 	}
-}
-
-// reportServers returns the servers that can receive traffic reports. The relay's server comes first, because the relay
-// is the quickest to detect a dead server.
-func (a *Agent) reportServers() []string {
-	servers := a.fallbackFirst(a.servers(a.instance.Load()))
-	if current := a.relay.Server(); current != "" {
-		return slices.Insert(servers, 0, current)
-	}
-	return servers
-}
-
-// connect opens a connection to a server for the duration of the use function.
-func (a *Agent) connect(ctx context.Context, server string, use func(context.Context, grpc.ClientConnInterface) error) error {
-	c, err := a.client(a.instance.Load())
-	if err != nil {
-		return err
-	}
-	return c.Connect(ctx, server, use)
 }
 
 // flushLastCounts makes an Envoy that the agent is about to stop send its remaining counts.

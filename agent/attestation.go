@@ -4,20 +4,18 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spiffe/go-spiffe/v2/workloadapi"
 
-	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/disk/textfile"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
-	"github.com/ztmesh/ztmesh/xds"
 )
 
 // Attestation configures how this machine authenticates when it enrolls without a join token.
@@ -121,75 +119,15 @@ func (a *Agent) proveBySPIRE(ctx context.Context, claim identity.KeyClaim) (*ztv
 	return nil, fmt.Errorf("the SPIRE agent did not issue a certificate for %s to this process", claim.Workload)
 }
 
-// errOtherProof is returned by the comeBack method if no server responds and the instance has another way to
-// enroll, namely a new join token or attestation. The caller should then enroll the instance again.
-var errOtherProof = errors.New("no server in the cluster is responding")
-
-// comeBack requests new certificates for an instance whose node certificate has expired. The instance
-// authenticates by signing the request with the expired certificate's key. Servers accept this request only
-// for a limited time after the expiration. The Mesh's returnWithin field sets that limit.
-//
-// If no server responds, comeBack retries. However, the stored server addresses may belong to a cluster that
-// no longer exists. comeBack therefore gives up with errOtherProof as soon as the instance has another way to
-// enroll, namely a new join token or attestation.
-func (a *Agent) comeBack(ctx context.Context, in *datadir.Instance) error {
-	if !in.TrustsValidRoot(a.now()) {
-		return fmt.Errorf("renew expired certificates: %w with a root that this instance trusts", errOtherProof)
-	}
-	svidKey, err := identity.NewKey()
+// readProviderToken reads an identity provider's JWT from a file. Its errors never include the token.
+func readProviderToken(ctx context.Context, path string) (string, error) {
+	text, err := wait.Until(ctx, func() ([]byte, error) { return textfile.Read(path) })
 	if err != nil {
-		return err
+		return "", err
 	}
-	req := &ztv1.ReturnRequest{Instance: in.Instance}
-	if req.NodeCsr, err = identity.NewCSR(in.Node.Key); err != nil {
-		return err
+	token := strings.TrimSpace(string(text))
+	if strings.Count(token, ".") != 2 {
+		return "", fmt.Errorf("%s does not contain a JSON Web Token", path)
 	}
-	if req.SvidCsr, err = identity.NewCSR(svidKey); err != nil {
-		return err
-	}
-	claim := identity.KeyClaim{Purpose: "return", Cluster: in.TrustDomain, Workload: in.Workload, Instance: in.Instance}
-	if claim.NodeKey, err = identity.KeyHash(in.Node.Key.Public()); err != nil {
-		return err
-	}
-	c, err := a.client(in)
-	if err != nil {
-		return err
-	}
-	c.TLS.ServerName, c.TLS.GetClientCertificate = xds.ServerName, nil // do not present the expired certificate
-	var resp *ztv1.ReturnResponse
-	waiting, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-	err = c.Retry(waiting, func(err error, pause time.Duration) {
-		a.warnUnreachable(err, pause)
-		if _, err := a.unusedToken(waiting, in); err == nil {
-			stop(errOtherProof)
-		}
-	}, func(ctx context.Context, node ztv1.NodeServiceClient) (err error) {
-		claim.SignedAt = a.now()
-		if req.Proof, err = nodeclient.Prove(claim, in.Node.TLS()); err != nil {
-			return err
-		}
-		resp, err = node.Return(ctx, req)
-		return err
-	})
-	if errors.Is(context.Cause(waiting), errOtherProof) {
-		return fmt.Errorf("renew expired certificates: %w: %w", errOtherProof, err)
-	}
-	if err != nil {
-		return fmt.Errorf("renew expired certificates: %w", err)
-	}
-	next := *in
-	if next.Certificates, err = in.Renewed(resp.Certificates, in.Subject(), in.Node.Key, svidKey, a.now()); err != nil {
-		return fmt.Errorf("renew expired certificates: invalid server response: %w", err)
-	}
-	next.ServerList = in.Updated(resp)
-	if err := a.replace(&next); err != nil {
-		return err
-	}
-	a.log.Info("returned", "instance", in.Instance, "workload", in.Workload, "away_since", in.Node.NotAfter())
-	return nil
-}
-
-func (a *Agent) warnUnreachable(err error, pause time.Duration) {
-	a.log.Warn("no server enrols now", "error", err, "retry_in", pause)
+	return token, nil
 }

@@ -13,7 +13,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -208,28 +207,6 @@ func (s *applications) updateTrust(ctx context.Context) {
 func (s *applications) forget(revision uint64) *ztv1.ConfirmRequest {
 	s.Forget(revision)
 	return &ztv1.ConfirmRequest{Ask: revision}
-}
-
-// The call method sends a request to the server that the agent's Confirm stream is connected to. If there is
-// no such connection, or that server is unavailable, the method tries all servers in turn.
-func (a *Agent) call(ctx context.Context, call func(context.Context, ztv1.NodeServiceClient) error) error {
-	if conn := a.connection.Load(); conn != nil {
-		err := call(ctx, ztv1.NewNodeServiceClient(*conn))
-		if code := status.Code(err); code != codes.Unavailable && code != codes.Canceled || ctx.Err() != nil {
-			return err
-		}
-	}
-	c, err := a.client(a.instance.Load())
-	if err != nil {
-		return err
-	}
-	return c.Call(ctx, call)
-}
-
-// connected makes conn the preferred connection for requests until the returned function is called.
-func (a *Agent) connected(conn grpc.ClientConnInterface) (end func()) {
-	a.connection.Store(&conn)
-	return func() { a.connection.CompareAndSwap(&conn, nil) }
 }
 
 // listenApplications listens on a Unix socket that every user on the host can open. It replaces a stale

@@ -46,8 +46,10 @@ func (sameUser) ClientHandshake(context.Context, string, net.Conn) (net.Conn, cr
 func (sameUser) Info() credentials.ProtocolInfo {
 	return credentials.ProtocolInfo{SecurityProtocol: "peercred"}
 }
+
 func (s sameUser) Clone() credentials.TransportCredentials { return s }
-func (sameUser) OverrideServerName(string) error           { return nil }
+
+func (sameUser) OverrideServerName(string) error { return nil }
 
 type peerInfo struct{ credentials.CommonAuthInfo }
 

@@ -98,3 +98,15 @@ func (a *Agent) findWorkload(ctx context.Context) (*ztv1.FindWorkloadResponse, e
 	}
 	return nodeclient.FindWorkload(ctx, a.cfg.Servers, pins, token, a.now)
 }
+
+// followRenewal confines an enrolled pod that has lost its Workload, given the result of a renewal. The servers send
+// such a pod no more configuration, so its Envoy would keep passing whatever the Workload last permitted.
+func (a *Agent) followRenewal(ctx context.Context, err error) {
+	if err == nil {
+		a.podEgress.Admitted()
+	} else if _, refused := errors.AsType[*nodeclient.RefusedError](err); refused && a.podEgress != nil {
+		if found, err := a.findWorkload(ctx); err == nil && found.Workload != a.instance.Load().Workload {
+			a.podEgress.Rejected(found.Refuse)
+		}
+	}
+}

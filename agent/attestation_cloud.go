@@ -13,9 +13,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
-	"github.com/ztmesh/ztmesh/internal/disk/textfile"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
-	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 const (
@@ -125,17 +123,4 @@ func (e *metadataError) Error() string {
 		text += fmt.Sprintf(": %q", e.description)
 	}
 	return text
-}
-
-// readProviderToken reads an identity provider's JWT from a file. Its errors never include the token.
-func readProviderToken(ctx context.Context, path string) (string, error) {
-	text, err := wait.Until(ctx, func() ([]byte, error) { return textfile.Read(path) })
-	if err != nil {
-		return "", err
-	}
-	token := strings.TrimSpace(string(text))
-	if strings.Count(token, ".") != 2 {
-		return "", fmt.Errorf("%s does not contain a JSON Web Token", path)
-	}
-	return token, nil
 }
