@@ -68,8 +68,8 @@ type Agent struct {
 	// pod and podEgress are nil unless the agent runs in a pod.
 	pod       *hostnet.Pod
 	podEgress *hostnet.PodEgress
-	// applications is nil unless Config.WorkloadAPI is set.
-	applications *applications
+	// workloadAPI is nil unless Config.WorkloadAPI is set.
+	workloadAPI *workloadAPI
 	// The connection field holds the gRPC connection that carries the Confirm stream, on which a server
 	// queries the instance's state. The field is nil if no server is connected.
 	connection atomic.Pointer[grpc.ClientConnInterface]
@@ -232,13 +232,13 @@ func (a *Agent) serve(ctx context.Context) error {
 	} else if err := StopIntercepting(a.cfg.DataDir, a.log); err != nil && !errors.Is(err, ErrNotIntercepting) {
 		a.log.Error("connections are still intercepted as configured before", "error", err)
 	}
-	var applications net.Listener
+	var workloadAPI net.Listener
 	if a.cfg.WorkloadAPI != "" {
 		var err error
-		if a.applications, err = a.newApplications(in); err != nil {
+		if a.workloadAPI, err = a.newWorkloadAPI(in); err != nil {
 			return err
 		}
-		if applications, err = listenApplications(a.cfg.WorkloadAPI); err != nil && !datadir.IsFullOrReadOnly(err) {
+		if workloadAPI, err = listenWorkloadAPI(a.cfg.WorkloadAPI); err != nil && !datadir.IsFullOrReadOnly(err) {
 			return err
 		}
 	}
@@ -265,11 +265,11 @@ func (a *Agent) serve(ctx context.Context) error {
 	a.restoreReports()
 	defer a.saveReports()
 	a.prepared.Store(true)
-	return a.runTasks(ctx, sds, xds, portal, applications)
+	return a.runTasks(ctx, sds, xds, portal, workloadAPI)
 }
 
 // runTasks runs the tasks of an enrolled instance until ctx is canceled or a task fails.
-func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net.Listener) error {
+func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.Listener) error {
 	// Shutdown has two stages, and each stage has its own context that outlives ctx. Envoy and background tasks
 	// such as certificate renewal use the context named "working", which ends when Envoy has drained. The
 	// agent's sockets use the context named "serving", which ends later, after the last traffic report and any
@@ -307,9 +307,9 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, applications net
 	run(serving, func(ctx context.Context) error { return a.newPortal().Serve(ctx, ownListener{portal}) })
 	run(serving, a.secrets.credentials.Run)
 	run(serving, a.secrets.leases.Run)
-	if a.applications != nil {
-		run(serving, func(ctx context.Context) error { return a.applications.serve(ctx, applications) })
-		run(working, a.applications.syncTrust)
+	if a.workloadAPI != nil {
+		run(serving, func(ctx context.Context) error { return a.workloadAPI.serve(ctx, workloadAPI) })
+		run(working, a.workloadAPI.syncTrust)
 	}
 	if a.apps != nil {
 		run(serving, a.apps.Run)

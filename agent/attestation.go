@@ -60,8 +60,8 @@ func (t Attestation) check(c Config, check func(ok bool, setting, format string,
 	}
 }
 
-// evidence returns the attestation data that identifies the machine this instance runs on.
-func (a *Agent) evidence(ctx context.Context, claim identity.KeyClaim) (*ztv1.Evidence, error) {
+// attestationData returns the attestation data that identifies the machine this instance runs on.
+func (a *Agent) attestationData(ctx context.Context, claim identity.KeyClaim) (*ztv1.Evidence, error) {
 	claim.User = a.cfg.User
 	if claim.User == "" && len(a.cfg.Intercept) == 1 {
 		claim.User = a.cfg.Intercept[0]

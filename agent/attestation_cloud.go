@@ -38,20 +38,20 @@ func (a *Agent) metadata() metadataService {
 // awsDocument returns the signed AWS instance identity document. It uses version 2 of the instance metadata
 // service (IMDSv2), because some AWS accounts disable version 1.
 func (m metadataService) awsDocument(ctx context.Context) (string, error) {
-	session, err := m.ask(ctx, http.MethodPut, "/latest/api/token", "X-aws-ec2-metadata-token-ttl-seconds", "60")
+	session, err := m.request(ctx, http.MethodPut, "/latest/api/token", "X-aws-ec2-metadata-token-ttl-seconds", "60")
 	if errors.Is(err, context.DeadlineExceeded) {
 		return "", fmt.Errorf("%w; if the agent runs in a container, raise the instance's metadata hop limit to 2", err)
 	}
 	if err != nil {
 		return "", err
 	}
-	return m.ask(ctx, http.MethodGet, "/latest/dynamic/instance-identity/rsa2048", "X-aws-ec2-metadata-token", session)
+	return m.request(ctx, http.MethodGet, "/latest/dynamic/instance-identity/rsa2048", "X-aws-ec2-metadata-token", session)
 }
 
 // gcpToken returns an identity token that includes the project and instance claims.
 func (m metadataService) gcpToken(ctx context.Context, audience string) (string, error) {
 	query := url.Values{"audience": {audience}, "format": {"full"}}
-	return m.ask(ctx, http.MethodGet, "/computeMetadata/v1/instance/service-accounts/default/identity?"+query.Encode(), "Metadata-Flavor", "Google")
+	return m.request(ctx, http.MethodGet, "/computeMetadata/v1/instance/service-accounts/default/identity?"+query.Encode(), "Metadata-Flavor", "Google")
 }
 
 // azureToken returns an access token for the machine's managed identity. The client ID may be empty unless the
@@ -61,7 +61,7 @@ func (m metadataService) azureToken(ctx context.Context, audience, clientID stri
 	if clientID != "" {
 		query.Set("client_id", clientID)
 	}
-	text, err := m.ask(ctx, http.MethodGet, "/metadata/identity/oauth2/token?"+query.Encode(), "Metadata", "true")
+	text, err := m.request(ctx, http.MethodGet, "/metadata/identity/oauth2/token?"+query.Encode(), "Metadata", "true")
 	if e, ok := errors.AsType[*metadataError](err); ok && e.status == http.StatusBadRequest {
 		// Azure uses this status for mistakes in the configuration, and other statuses for temporary failures.
 		return "", nodeclient.Permanent(fmt.Errorf("%w; check that the machine has a managed identity and that attest-audience "+
@@ -79,9 +79,9 @@ func (m metadataService) azureToken(ctx context.Context, audience, clientID stri
 	return answer.Token, nil
 }
 
-// The ask method sends a request with one header to the metadata service and returns the response body. The
+// request sends a request with one header to the metadata service and returns the response body. The
 // response is secret, so the method ignores HTTP proxy settings and does not follow redirects.
-func (m metadataService) ask(ctx context.Context, method, path, header, value string) (string, error) {
+func (m metadataService) request(ctx context.Context, method, path, header, value string) (string, error) {
 	req, err := http.NewRequestWithContext(ctx, method, m.url+path, nil)
 	if err != nil {
 		return "", err

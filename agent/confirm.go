@@ -48,8 +48,8 @@ func (a *Agent) confirm(ctx context.Context) error {
 		}
 		started := a.now()
 		redirect, err := a.confirmRound(ctx, next.server)
-		if status.Code(err) == codes.PermissionDenied && a.applications != nil {
-			wait.Wake(a.applications.check)
+		if status.Code(err) == codes.PermissionDenied && a.workloadAPI != nil {
+			wait.Wake(a.workloadAPI.check)
 		}
 		if status.Code(err) == codes.PermissionDenied && a.cfg.inPod() {
 			a.askRenewal() // the renewal re-enrolls the pod
@@ -177,7 +177,7 @@ func (a *Agent) respond(ctx context.Context, request *ztv1.ConfirmResponse) *ztv
 		return &ztv1.ConfirmRequest{Reading: &ztv1.ProxyReading{Error: "the instance is proxyless and has no Envoy"}}
 	}
 	if len(request.Clusters) > 0 {
-		return &ztv1.ConfirmRequest{Reading: a.reading(ctx, request.Clusters)}
+		return &ztv1.ConfirmRequest{Reading: a.upstreamHealth(ctx, request.Clusters)}
 	}
 	if request.Lifetimes {
 		return &ztv1.ConfirmRequest{Lifetimes: a.lifetimes()}
@@ -186,7 +186,7 @@ func (a *Agent) respond(ctx context.Context, request *ztv1.ConfirmResponse) *ztv
 		return &ztv1.ConfirmRequest{Sockets: a.hostSockets(ctx)}
 	}
 	if a.cfg.Proxyless {
-		return a.applications.forget(request.Ask)
+		return a.workloadAPI.forget(request.Ask)
 	}
 	reply := a.envoy.ConfigInUse(ctx, a.relay.Withheld())
 	if a.syncInterception(ctx) != nil {

@@ -111,8 +111,8 @@ func (a *Agent) enrollNew(ctx context.Context, workload string) error {
 func (a *Agent) enrollAgain(ctx context.Context, in *datadir.Instance) (err error) {
 	defer func() { err = a.explainExpiredRoot(in, err) }()
 	if in.Expired(a.now()) {
-		err := a.comeBack(ctx, in)
-		if _, refused := errors.AsType[*nodeclient.RefusedError](err); !refused && !errors.Is(err, errOtherProof) {
+		err := a.renewExpired(ctx, in)
+		if _, refused := errors.AsType[*nodeclient.RefusedError](err); !refused && !errors.Is(err, errMustEnroll) {
 			return err
 		}
 		a.log.Info("the old key does not suffice to return", "error", err)
@@ -175,7 +175,7 @@ func (a *Agent) enroll(ctx context.Context, token identity.Token, nodeKey identi
 		OnRetry:    a.warnUnreachable,
 	}
 	if a.cfg.Attest.Method != "" {
-		req.Evidence = a.evidence
+		req.Evidence = a.attestationData
 		if req.Pins, err = a.pins(); err != nil {
 			return err
 		}
@@ -230,20 +230,20 @@ func (a *Agent) pins() (out []identity.Pin, err error) {
 	return append(out, stored...), nil
 }
 
-// errOtherProof is returned by the comeBack method if no server responds and the instance has another way to
+// errMustEnroll is returned by the renewExpired method if no server responds and the instance has another way to
 // enroll, namely a new join token or attestation. The caller should then enroll the instance again.
-var errOtherProof = errors.New("no server in the cluster is responding")
+var errMustEnroll = errors.New("no server in the cluster is responding")
 
-// comeBack requests new certificates for an instance whose node certificate has expired. The instance
+// renewExpired requests new certificates for an instance whose node certificate has expired. The instance
 // authenticates by signing the request with the expired certificate's key. Servers accept this request only
 // for a limited time after the expiration. The Mesh's returnWithin field sets that limit.
 //
-// If no server responds, comeBack retries. However, the stored server addresses may belong to a cluster that
-// no longer exists. comeBack therefore gives up with errOtherProof as soon as the instance has another way to
+// If no server responds, renewExpired retries. However, the stored server addresses may belong to a cluster that
+// no longer exists. renewExpired therefore gives up with errMustEnroll as soon as the instance has another way to
 // enroll, namely a new join token or attestation.
-func (a *Agent) comeBack(ctx context.Context, in *datadir.Instance) error {
+func (a *Agent) renewExpired(ctx context.Context, in *datadir.Instance) error {
 	if !in.TrustsValidRoot(a.now()) {
-		return fmt.Errorf("renew expired certificates: %w with a root that this instance trusts", errOtherProof)
+		return fmt.Errorf("renew expired certificates: %w with a root that this instance trusts", errMustEnroll)
 	}
 	svidKey, err := identity.NewKey()
 	if err != nil {
@@ -271,7 +271,7 @@ func (a *Agent) comeBack(ctx context.Context, in *datadir.Instance) error {
 	err = c.Retry(waiting, func(err error, pause time.Duration) {
 		a.warnUnreachable(err, pause)
 		if _, err := a.unusedToken(waiting, in); err == nil {
-			stop(errOtherProof)
+			stop(errMustEnroll)
 		}
 	}, func(ctx context.Context, node ztv1.NodeServiceClient) (err error) {
 		claim.SignedAt = a.now()
@@ -281,8 +281,8 @@ func (a *Agent) comeBack(ctx context.Context, in *datadir.Instance) error {
 		resp, err = node.Return(ctx, req)
 		return err
 	})
-	if errors.Is(context.Cause(waiting), errOtherProof) {
-		return fmt.Errorf("renew expired certificates: %w: %w", errOtherProof, err)
+	if errors.Is(context.Cause(waiting), errMustEnroll) {
+		return fmt.Errorf("renew expired certificates: %w: %w", errMustEnroll, err)
 	}
 	if err != nil {
 		return fmt.Errorf("renew expired certificates: %w", err)

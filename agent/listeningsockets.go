@@ -49,7 +49,7 @@ func (a *Agent) hostSockets(ctx context.Context) *ztv1.HostSockets {
 	if err != nil {
 		return &ztv1.HostSockets{Error: fmt.Sprintf("the agent cannot list the host's sockets: %v", err)}
 	}
-	protected, err := a.protection(ctx)
+	protected, err := a.protectedAddresses(ctx)
 	if err != nil {
 		return &ztv1.HostSockets{Error: err.Error()}
 	}
@@ -68,10 +68,10 @@ func (a *Agent) hostSockets(ctx context.Context) *ztv1.HostSockets {
 	return out
 }
 
-// The protection method returns a predicate on local addresses. The predicate reports whether Envoy handles
+// protectedAddresses returns a predicate on local addresses. The predicate reports whether Envoy handles
 // the connections that other hosts open to the address. The agent's metrics port also counts as protected,
 // because it does not lead to an application and has its own access control.
-func (a *Agent) protection(ctx context.Context) (func(netip.AddrPort) bool, error) {
+func (a *Agent) protectedAddresses(ctx context.Context) (func(netip.AddrPort) bool, error) {
 	var own []netip.AddrPort
 	var err error
 	if !a.cfg.Proxyless {

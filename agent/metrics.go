@@ -98,7 +98,7 @@ func (a *Agent) metricsState(started time.Time) metrics.State {
 	if a.cfg.Proxyless {
 		return out
 	}
-	p := &metrics.Proxy{Config: a.relay.Status(), Confirmed: a.relay.Confirmed(), Interception: a.interception(), Reports: a.reporter.Status()}
+	p := &metrics.Proxy{Config: a.relay.Status(), Confirmed: a.relay.Confirmed(), Interception: a.interceptionState(), Reports: a.reporter.Status()}
 	p.Credentials, p.Leases = a.secrets.credentials.Status(), a.secrets.leases.Status()
 	p.StartsUntil = startsUntil(p.Config.StoredUntil, in.SVID.NotAfter(), in.Node.NotAfter())
 	if a.supervisor != nil {
@@ -111,8 +111,8 @@ func (a *Agent) metricsState(started time.Time) metrics.State {
 	return out
 }
 
-// The interception method returns the state of the interception rules.
-func (a *Agent) interception() metrics.Interception {
+// interceptionState returns the state of the interception rules.
+func (a *Agent) interceptionState() metrics.Interception {
 	switch {
 	case a.cfg.inPod(): // a sidecar does not start without its rules
 		return metrics.Active

@@ -100,7 +100,7 @@ func (a *Agent) checkWorkloadAPI() error {
 		return nil
 	}
 	_, userErr := userIDs("user", a.cfg.User)
-	l, err := listenApplications(a.cfg.WorkloadAPI)
+	l, err := listenWorkloadAPI(a.cfg.WorkloadAPI)
 	if err == nil {
 		err = l.Close()
 	}

@@ -58,7 +58,7 @@ func TestReleasedFiles(t *testing.T) {
 	sightings, err := os.ReadFile(a.dir.ExternalAddressesFile())
 	check(err)
 	a.instance.Store(in)
-	applications, err := a.newApplications(in)
+	applications, err := a.newWorkloadAPI(in)
 	check(err)
 	pending, err := nodeclient.PendingInstance(a.dir.EnrollingFile(), "shop/batch")
 	check(err)

@@ -189,8 +189,8 @@ func (a *Agent) replace(in *datadir.Instance) error {
 			return err
 		}
 	}
-	if a.applications != nil {
-		a.applications.publish()
+	if a.workloadAPI != nil {
+		a.workloadAPI.publish()
 	}
 	return a.dir.Save(in)
 }

@@ -25,9 +25,9 @@ const (
 	applicationTimeout = time.Second
 )
 
-// The reading method returns the state of the given Envoy clusters. For a cluster that points to a local
+// upstreamHealth returns the state of the given Envoy clusters. For a cluster that points to a local
 // application, the result also shows whether the application accepts connections.
-func (a *Agent) reading(ctx context.Context, clusters []string) *ztv1.ProxyReading {
+func (a *Agent) upstreamHealth(ctx context.Context, clusters []string) *ztv1.ProxyReading {
 	ctx, cancel := context.WithTimeout(ctx, envoyproc.AdminTimeout)
 	defer cancel()
 	out := &ztv1.ProxyReading{Now: timestamppb.New(a.now()), SvidNotAfter: timestamppb.New(a.instance.Load().SVID.NotAfter())}

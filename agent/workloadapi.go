@@ -38,8 +38,8 @@ const (
 	trustTimeout = 10 * time.Second
 )
 
-// The applications type serves the SPIFFE Workload API to the instance's applications.
-type applications struct {
+// workloadAPI serves the SPIFFE Workload API to the instance's applications.
+type workloadAPI struct {
 	*workloadapi.Server
 	agent *Agent
 	check chan struct{} // buffered; signals that the trust bundles may have changed
@@ -51,9 +51,9 @@ type applications struct {
 	trust *ztv1.GetTrustResponse
 }
 
-// newApplications returns the Workload API server for an instance, initialized with the trust bundles stored
+// newWorkloadAPI returns the Workload API server for an instance, initialized with the trust bundles stored
 // on disk.
-func (a *Agent) newApplications(in *datadir.Instance) (*applications, error) {
+func (a *Agent) newWorkloadAPI(in *datadir.Instance) (*workloadAPI, error) {
 	intercepted, interceptErr := userIDs("intercept", a.cfg.Intercept...)
 	named, userErr := userIDs("user", a.cfg.User)
 	if err := errors.Join(interceptErr, userErr); err != nil {
@@ -61,7 +61,7 @@ func (a *Agent) newApplications(in *datadir.Instance) (*applications, error) {
 	}
 	users := slices.Concat([]uint32{uint32(os.Geteuid())}, intercepted, named)
 	namespace, name, _ := strings.Cut(in.Workload, "/")
-	s := &applications{agent: a, check: make(chan struct{}, 1), trust: &ztv1.GetTrustResponse{}}
+	s := &workloadAPI{agent: a, check: make(chan struct{}, 1), trust: &ztv1.GetTrustResponse{}}
 	raw, err := os.ReadFile(a.dir.TrustFile())
 	if err == nil {
 		err = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(raw, s.trust)
@@ -95,10 +95,10 @@ func (a *Agent) newApplications(in *datadir.Instance) (*applications, error) {
 // serve serves the Workload API on l until ctx is canceled. If l is nil, the socket's file system is full or
 // read-only. The socket cannot move, because applications depend on its path, so serve waits until it can
 // create the socket. The proxy works in the meantime.
-func (s *applications) serve(ctx context.Context, l net.Listener) error {
+func (s *workloadAPI) serve(ctx context.Context, l net.Listener) error {
 	for first := true; l == nil; first = false {
 		var err error
-		if l, err = listenApplications(s.agent.cfg.WorkloadAPI); err == nil {
+		if l, err = listenWorkloadAPI(s.agent.cfg.WorkloadAPI); err == nil {
 			break
 		}
 		if first {
@@ -112,7 +112,7 @@ func (s *applications) serve(ctx context.Context, l net.Listener) error {
 }
 
 // publish makes the instance's certificate and the trust bundles available to applications.
-func (s *applications) publish() {
+func (s *workloadAPI) publish() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	in := s.agent.instance.Load()
@@ -125,7 +125,7 @@ func (s *applications) publish() {
 }
 
 // syncTrust keeps the trust bundles up to date until ctx is canceled.
-func (s *applications) syncTrust(ctx context.Context) error {
+func (s *workloadAPI) syncTrust(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
@@ -140,14 +140,14 @@ func (s *applications) syncTrust(ctx context.Context) error {
 	}
 }
 
-func (s *applications) lastAsked() time.Time {
+func (s *workloadAPI) lastAsked() time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.asked
 }
 
 // beforeCall refreshes the trust bundles if they have not been requested recently.
-func (s *applications) beforeCall(ctx context.Context) {
+func (s *workloadAPI) beforeCall(ctx context.Context) {
 	if time.Since(s.lastAsked()) >= 2*trustInterval {
 		ctx, cancel := context.WithTimeout(ctx, firstCall)
 		defer cancel()
@@ -158,7 +158,7 @@ func (s *applications) beforeCall(ctx context.Context) {
 // updateTrust fetches the trust bundles from the servers. Concurrent calls share one request. If the servers
 // deny the request, the workload has lost its identity, so the Workload API withholds credentials from
 // applications until a later request succeeds.
-func (s *applications) updateTrust(ctx context.Context) {
+func (s *workloadAPI) updateTrust(ctx context.Context) {
 	called := time.Now()
 	s.updating.Lock()
 	defer s.updating.Unlock()
@@ -204,14 +204,14 @@ func (s *applications) updateTrust(ctx context.Context) {
 
 // The forget method discards all cached authorization decisions after the policy has changed to the given
 // revision. It returns the confirmation to send to the server. Only proxyless instances use this method.
-func (s *applications) forget(revision uint64) *ztv1.ConfirmRequest {
+func (s *workloadAPI) forget(revision uint64) *ztv1.ConfirmRequest {
 	s.Forget(revision)
 	return &ztv1.ConfirmRequest{Ask: revision}
 }
 
-// listenApplications listens on a Unix socket that every user on the host can open. It replaces a stale
+// listenWorkloadAPI listens on a Unix socket that every user on the host can open. It replaces a stale
 // socket left by a previous agent.
-func listenApplications(path string) (net.Listener, error) {
+func listenWorkloadAPI(path string) (net.Listener, error) {
 	const fix = "set workload-api to an unused path in a directory that the agent's user can write to"
 	if info, err := os.Lstat(path); err == nil {
 		if info.Mode().Type() != fs.ModeSocket {

@@ -199,13 +199,13 @@ var table = map[string]row{
 	}},
 
 	// The programs.
-	"agent/pod":         {imports: []string{"internal/util/wait"}},
-	"agent/cni":         {imports: []string{"agent/pod", "internal/disk/privatefile"}},
-	"agent/intercept":   {imports: []string{"internal/util/wait"}},
-	"agent/names":       {imports: []string{"internal/util/wait"}},
-	"agent/nodeclient":  {imports: []string{"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait", "xds"}},
-	"agent/relay":       {imports: []string{"agent/nodeclient", "internal/util/broadcast", "internal/util/wait", "internal/disk/files", "internal/net/reach", "internal/wire/xdswire", "xds"}},
-	"agent/workloadapi": {imports: []string{"identity", "internal/util/broadcast"}},
+	"agent/pod":              {imports: []string{"internal/util/wait"}},
+	"agent/cni":              {imports: []string{"agent/pod", "internal/disk/privatefile"}},
+	"agent/intercept":        {imports: []string{"internal/util/wait"}},
+	"agent/names":            {imports: []string{"internal/util/wait"}},
+	"agent/nodeclient":       {imports: []string{"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait", "xds"}},
+	"agent/relay":            {imports: []string{"agent/nodeclient", "internal/util/broadcast", "internal/util/wait", "internal/disk/files", "internal/net/reach", "internal/wire/xdswire", "xds"}},
+	"agent/workloadapi":      {imports: []string{"identity", "internal/util/broadcast"}},
 	"agent/internal/lookups": {imports: []string{"xds"}},
 	"agent/internal/datadir": {imports: []string{
 		"agent/nodeclient", "identity", "internal/disk/files", "internal/disk/privatefile", "internal/failpoint", "internal/preflight", "internal/util/wait", "xds",

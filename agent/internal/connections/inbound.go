@@ -64,7 +64,7 @@ type inboundTracker struct {
 	terminate       Terminator
 	log             *slog.Logger
 	now             func() time.Time
-	// The revoked function reports whether an address outside the mesh has lost its access to a port.
+	// The revoked function reports whether a non-mesh caller's address has lost its access to a port.
 	revoked func(port string, address netip.Addr, now time.Time) bool
 
 	mu          sync.Mutex // guards the following fields
@@ -89,7 +89,7 @@ func (t *inboundTracker) record(p *accesslogdatav3.AccessLogCommon) {
 	local, ok2 := envoyproc.AddrPort(p.GetDownstreamLocalAddress())
 	sans := p.GetTlsProperties().GetPeerCertificateProperties().GetSubjectAltName()
 	logged, ok3 := xds.ReadConnectionEntry(p)
-	caller := "" // for a caller outside the mesh
+	caller := "" // for a non-mesh caller
 	if len(sans) == 1 {
 		caller = sans[0].GetUri()
 	}

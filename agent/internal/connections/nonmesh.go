@@ -15,17 +15,17 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// nonMeshGrace is how long a new connection from outside the mesh is exempt from checks. Envoy may use an Exception
+// nonMeshGrace is how long a new non-mesh connection is exempt from checks. Envoy may use an Exception
 // shortly before the agent learns that Envoy has accepted it.
 const nonMeshGrace = time.Second
 
-// lostException reports whether a connection comes from outside the mesh and is no longer allowed.
+// lostException reports whether a connection comes from a non-mesh caller and is no longer allowed.
 func (t *inboundTracker) lostException(at ends, c connection) bool {
 	now := t.now()
 	return c.caller == "" && now.Sub(c.started) > nonMeshGrace && t.revoked(c.port, at.peer.Addr(), now)
 }
 
-// exceptionReader decides whether TCP connections from outside the mesh may stay open. It reads the Exceptions from
+// exceptionReader decides whether the TCP connections of non-mesh callers may stay open. It reads the Exceptions from
 // the configuration that Envoy has accepted, so it also works without a server. It is not safe for concurrent use.
 type exceptionReader struct {
 	workload string
@@ -64,7 +64,7 @@ const (
 	maxRefusedPerAddress = 4
 )
 
-// refusedCallers counts the connections that Envoy has refused because their caller is outside the mesh, and reports
+// refusedCallers counts the connections that Envoy has refused because their caller is not in the mesh, and reports
 // the counts to the servers about once per reportInterval.
 type refusedCallers struct {
 	pending chan struct{} // signaled when a connection is counted

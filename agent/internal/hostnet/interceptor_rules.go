@@ -48,7 +48,7 @@ func (i *Interceptor) setTargets(r *intercept.Rules, to *xds.Intercepted) {
 	if to.All {
 		r.Other = target(xds.OtherListener, i.egress, to.Other)
 	}
-	// Unless the proxy sorts egress, it lacks the listener if it refuses other destinations, so connections are rejected.
+	// Unless the proxy classifies egress, it lacks the listener if it refuses other destinations, so connections are rejected.
 	if to.Refuse || to.All && to.Sorts {
 		r.Other6, r.PassOther6 = target(xds.OtherListener, netip.IPv6Loopback(), to.Other).Port(), !to.Refuse
 	}

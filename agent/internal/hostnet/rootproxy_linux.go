@@ -9,8 +9,8 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// groupOfRootProxies returns envoyproc.RootProxyGroup if the agent runs as root and every proxy on the host that runs as root
-// has that group. Otherwise, it returns 0. An external Envoy or the Envoy of an older agent lacks the group.
+// groupOfRootProxies returns envoyproc.RootProxyGroup if the agent runs as root and every proxy on the host that runs
+// as root has that group. Otherwise, it returns 0. An external Envoy or the Envoy of an older agent lacks the group.
 func groupOfRootProxies() uint32 {
 	if os.Getuid() != 0 {
 		return 0
