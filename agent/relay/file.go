@@ -157,21 +157,29 @@ func appendRecord(to []byte, kind byte, body []byte) []byte {
 // replaceRecords atomically replaces the file at path with a new file, whose records the write callback
 // supplies. If replaceRecords returns an error, the renamed result reports whether the new file may
 // nevertheless have replaced the old file.
-func replaceRecords(system files.System, path string, write func(add func(kind byte, body []byte)) error) (r *recordFile, renamed bool, err error) {
-	content := []byte(fileMagic)
-	if err := write(func(kind byte, body []byte) { content = appendRecord(content, kind, body) }); err != nil {
-		return nil, false, err
-	}
+func replaceRecords(system files.System, path string, write func(add func(kind byte, body []byte) error) error) (r *recordFile, renamed bool, err error) {
+	r = &recordFile{size: int64(len(fileMagic))}
 	watcher := &renameWatcher{System: system}
-	if err := files.Replace(watcher, path, content); err != nil {
+	err = files.ReplaceWith(watcher, path, func(f files.File) error {
+		out := bufio.NewWriterSize(io.NewOffsetWriter(f, 0), 64<<10)
+		_, _ = out.WriteString(fileMagic) // Flush returns the error
+		if err := write(func(kind byte, body []byte) error {
+			n, err := out.Write(appendRecord(nil, kind, body))
+			r.size += int64(n)
+			return err
+		}); err != nil {
+			return err
+		}
+		return out.Flush()
+	})
+	if err != nil {
 		_ = system.Remove(path + files.UnfinishedSuffix) // frees space on a full disk
 		return nil, watcher.called, err
 	}
-	f, err := system.Open(path)
-	if err != nil {
+	if r.file, err = system.Open(path); err != nil {
 		return nil, true, err
 	}
-	return &recordFile{file: f, size: int64(len(content))}, true, nil
+	return r, true, nil
 }
 
 // renameWatcher is a file system that records whether its Rename method was called.

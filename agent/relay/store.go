@@ -113,19 +113,23 @@ func (s *store) load(instance string) (err error) {
 
 // rewrite replaces the file with a compacted copy. The caller must hold s.writing.
 func (s *store) rewrite() {
-	next, renamed, err := replaceRecords(s.system, s.path, func(add func(byte, []byte)) error {
+	next, renamed, err := replaceRecords(s.system, s.path, func(add func(byte, []byte) error) error {
 		body, err := json.Marshal(s.confirmation)
 		if err != nil {
 			return err
 		}
-		add(confirmationRecord, body)
+		if err := add(confirmationRecord, body); err != nil {
+			return err
+		}
 		for typeURL := range s.types {
 			for some := range slices.Chunk(s.all(typeURL), perRecord) {
 				kind, body, err := encodeChange(&discoveryv3.DeltaDiscoveryResponse{TypeUrl: typeURL, Resources: some}, true)
 				if err != nil {
 					return err
 				}
-				add(kind, body)
+				if err := add(kind, body); err != nil {
+					return err
+				}
 			}
 		}
 		return nil
