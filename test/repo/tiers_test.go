@@ -85,7 +85,7 @@ func TestSeedsAreRepeatable(t *testing.T) {
 func TestChildrenOutliveThreads(t *testing.T) {
 	allowed := []string{
 		"test/repo/tiers_test.go",
-		"agent/intercept/network_system_test.go", // its parent process only waits for the child
+		"agent/intercept/harness_system_test.go", // its parent process only waits for the child
 	}
 	for file, text := range testSources(t) {
 		if strings.Contains(text, "Pdeathsig") && !slices.Contains(allowed, file) {
