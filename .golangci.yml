@@ -28,6 +28,9 @@ linters:
         linters: [errcheck]
       - path: _test\.go|internal/zttest/|^test/|deploy/demo/
         linters: [bodyclose, errcheck, errorlint, misspell, unparam]
+      - path: _test\.go|internal/zttest/|^test/|cmd/ztbench/ # these deprecated functions are shorter to call than their replacements
+        text: 'SA1019: .*\.(EffectOf|Diff|IssueNode|Gates) is deprecated'
+        linters: [staticcheck]
 formatters:
   enable: [gofumpt]
 issues:

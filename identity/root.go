@@ -184,6 +184,8 @@ func (r *Root) SignIntermediate(pub crypto.PublicKey, serverID string) (cert *x5
 
 // IssueNode issues a client certificate for an enrolled instance, valid for 30 days. The chain contains only
 // the leaf, because the root signs it directly.
+//
+// Deprecated: Use [Root.Certify].
 func (r *Root) IssueNode(pub crypto.PublicKey, instance string) ([]*x509.Certificate, error) {
 	c, err := r.issueClient(Principal{Node, instance}, pub, 0)
 	if err != nil {

@@ -34,6 +34,8 @@ func openAudit(cfg Config, restored *state.State) (*audit.Log, error) {
 
 // BeginAudit replaces the audit log of a closed store with a new log that starts partway through the audit
 // chain, at the given record. The new log omits all earlier records.
+//
+// Deprecated: Use [BeginAuditWith].
 func BeginAudit(storeDir string, a *state.Audit) error {
 	return BeginAuditWith(storeDir, []*state.Audit{a})
 }

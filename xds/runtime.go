@@ -10,6 +10,8 @@ import (
 // This file builds the runtime layer (RTDS), which closes gates and sets sampling rates without changing a listener.
 
 // Gates is like Runtime, but uses the default sample percentage for the decision log.
+//
+// Deprecated: Use [Runtime].
 func Gates(closed []string) *Resource { return Runtime(closed, 0) }
 
 // Runtime returns a proxy's runtime layer (RTDS). The layer sets each of the given gate keys to 0, which

@@ -32,6 +32,8 @@ type Plugin struct {
 }
 
 // Run is like Plugin.Run for a plugin that has only a Load function.
+//
+// Deprecated: Use [Plugin.Run].
 func Run(command string, in io.Reader, out io.Writer, load func() error) bool {
 	return Plugin{Load: load}.Run(command, in, out)
 }

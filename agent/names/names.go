@@ -104,6 +104,8 @@ func (l *Listener) Addr() netip.AddrPort { return l.tcp.Addr().(*net.TCPAddr).Ad
 func (l *Listener) Close() error { return errors.Join(l.udp.Close(), l.tcp.Close()) }
 
 // Serve handles queries until ctx is canceled. Cancellation is not an error.
+//
+// Deprecated: Use [Proxy.Serve], with the Server in its Names field.
 func (s *Server) Serve(ctx context.Context, listeners ...*Listener) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for _, l := range listeners {

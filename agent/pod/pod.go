@@ -57,6 +57,8 @@ type Dialer func(ctx context.Context, port uint16) (net.Conn, error)
 
 // Handler returns the HTTP handler for ProbePort in the pod with the given IP address. The probes connect to
 // 127.0.0.1.
+//
+// Deprecated: Use [Probes.HandlerWithDialer].
 func (all Probes) Handler(address string, ready func(context.Context) bool, failed func(probe string, err error)) http.Handler {
 	return all.HandlerWithDialer(address, dialLoopback, ready, failed)
 }

@@ -60,11 +60,15 @@ func withPairs(e *Effect, err error) (*Effect, error) {
 }
 
 // EffectOf is like CompactEffectOf, but also sets Effect.Closed.
+//
+// Deprecated: Use [Applier.CompactEffectOf], which does not list every pair.
 func (a *Applier) EffectOf(st *state.State, revision uint64) (*Effect, error) {
 	return withPairs(a.CompactEffectOf(st, revision))
 }
 
 // EffectBetween is like CompactEffectBetween, but also sets Effect.Closed.
+//
+// Deprecated: Use [CompactEffectBetween], which does not list every pair.
 func EffectBetween(st *state.State, before, at *view.View, r *logv1.Revision) (*Effect, error) {
 	return withPairs(CompactEffectBetween(st, before, at, r))
 }

@@ -61,6 +61,8 @@ func Hash(principal string, req proto.Message) []byte {
 }
 
 // Files is like FilesContext, but cannot be canceled.
+//
+// Deprecated: Use [Applier.FilesContext].
 func (a *Applier) Files(by Author, req *ztv1.ApplyRequest) (Request, error) {
 	return a.FilesContext(context.Background(), by, req)
 }

@@ -47,6 +47,8 @@ func (x *Explanation) note(format string, args ...any) {
 //
 // Denial assumes that the mesh routes by name unless the Mesh sets a routing mode. To use a cluster's own
 // default, call DenialIn.
+//
+// Deprecated: Use [DenialIn].
 func Denial(trustDomain string, docs []*spec.Document, record *ztv1.DecisionRecord, at, now time.Time) Explanation {
 	return DenialIn(policy.New(trustDomain, docs), docs, record, at, now)
 }

@@ -24,6 +24,8 @@ var ErrProxy = webclient.ErrProxy
 //
 // The client follows redirects only on the same host. A response may be at most 1 MiB and must arrive within
 // 10 seconds. If the TLS configuration is nil, servers are verified against the public roots.
+//
+// Deprecated: Use [Through] with a nil proxy.
 func Client(config *tls.Config, allowed []netip.Prefix) *http.Client {
 	return webclient.New(webclient.Options{TLS: config, Allowed: allowed})
 }

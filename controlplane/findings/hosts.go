@@ -16,6 +16,8 @@ type Instance = sockets.Instance
 
 // ExposedPorts returns the listening sockets that other hosts may be able to reach without going through a
 // proxy. The servers parameter lists the control plane addresses, which are excluded from the result.
+//
+// Deprecated: Use AdminService.ListExposedPorts.
 func ExposedPorts(instances []Instance, servers []string) []*ztv1.ExposedPort {
 	return sockets.ExposedPorts(instances, servers)
 }

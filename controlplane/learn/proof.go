@@ -45,6 +45,8 @@ func NewProof(before *Judge, s *Suggestion) *Proof {
 
 // Add counts a request. It returns an error if the current spec allows the request but the suggestion may
 // deny it, unless the application responded that the path does not exist.
+//
+// Deprecated: Use [Proof.AddAll].
 func (p *Proof) Add(r traffic.Request) error {
 	var err error
 	if count := p.evaluate(&r, &err); count != nil {

@@ -68,6 +68,8 @@ type Change struct {
 //
 // To make Diff cancelable, pass a function such as a context's Err method as the last argument. Diff calls
 // that function periodically and stops if it returns an error.
+//
+// Deprecated: Use [DiffWithRoutes], which also compares the routes of gateways.
 func Diff(before, after *Index, changed []spec.Key, now time.Time, ended func() error) ([]Change, error) {
 	d := newDiffer(before, after, changed, now.Truncate(time.Second), ended)
 	return d.diff(changed)

@@ -209,6 +209,8 @@ func (ix *Index) knownExternals(caller spec.Ref) []External {
 // ExternalAt returns the external service that a caller's connection to a host name or IP address and a port belongs to,
 // whether or not a grant allows the connection. The service is in the caller's namespace, or is one that the caller has
 // accepted and may call.
+//
+// Deprecated: Use [Index.ExternalDialed].
 func (ix *Index) ExternalAt(caller spec.Ref, host string, port uint32) (spec.Ref, bool) {
 	if ix.byHost.Len() == 0 {
 		return spec.Ref{}, false

@@ -242,6 +242,8 @@ func (ix *Index) CertificateOwner(gateway spec.Ref, host string) string {
 
 // Tunnel returns the TCP port that a CONNECT request to a gateway selects with an authority such as
 // "db.shop.mesh:5432". The port number may be omitted if the gateway can reach only one TCP port of the service.
+//
+// Deprecated: Use [Index.Destinations], which lists the ports that a gateway can reach.
 func (ix *Index) Tunnel(gateway spec.Ref, authority string) (Tunnel, bool) {
 	host, number := hostAndPort(authority)
 	ports := ix.tunnelPorts(gateway, host)

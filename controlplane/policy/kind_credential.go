@@ -298,6 +298,8 @@ func (ix *Index) CredentialGateways(credential spec.Ref) []spec.Ref {
 
 // LoginSecret returns the Credential whose value a server may send to a token endpoint for a gateway's login. The result
 // is nil without an error if the client is public.
+//
+// Deprecated: Use [Index.Login] and [Index.Credential], and check the host with [spec.HostsCover].
 func (ix *Index) LoginSecret(gateway spec.Ref, tokenEndpoint string) (*Credential, error) {
 	l, ok := ix.Login(gateway)
 	if !ok {

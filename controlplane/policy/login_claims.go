@@ -47,7 +47,8 @@ type loginGrant struct {
 }
 
 // LoginNeeds returns the needs of the login tokens for a host of a gateway, or nil if the gateway has no login. The host
-// is as in LoginClaims, or empty for the token of ztctl, which is exchanged for the token of any tunnel.
+// is lowercase and has no port. It is the host of a route, the mesh name of a TCP service, the login host, or empty for
+// the token of ztctl, which is exchanged for the token of any tunnel.
 func (ix *Index) LoginNeeds(gateway spec.Ref, host string) *LoginNeeds {
 	return ix.loginNeeds(gateway, host, true)
 }
@@ -134,6 +135,8 @@ func (ix *Index) grantsAtHost(gateway spec.Ref, host string) (out []*grant) {
 // of AccessClaims. LoginClaims returns false if the gateway has no login or does not serve the host.
 //
 // The result does not depend on approvals, so a login token stays sufficient when a request is approved.
+//
+// Deprecated: Use the Claims field of the result of [Index.LoginNeeds].
 func (ix *Index) LoginClaims(gateway spec.Ref, host string) (NeededClaims, bool) {
 	n := ix.LoginNeeds(gateway, host)
 	if n == nil || !ix.ServesHost(gateway, host) && len(ix.tunnelPorts(gateway, host)) == 0 {
@@ -143,6 +146,8 @@ func (ix *Index) LoginClaims(gateway spec.Ref, host string) (NeededClaims, bool)
 }
 
 // AccessClaims returns the claims that identify the requesters and the approvers of a gateway's grants with onRequest.
+//
+// Deprecated: Use [Index.LoginNeeds] for the login host, whose result includes these claims.
 func (ix *Index) AccessClaims(gateway spec.Ref) NeededClaims {
 	n := claimNeeds{provider: ix.loginProvider(gateway), claims: map[string]*NeededClaim{}}
 	for _, g := range ix.RequestableGrants(gateway) {
@@ -206,6 +211,8 @@ func (n claimNeeds) list() NeededClaims {
 }
 
 // Hash returns a short text that changes whenever the list changes.
+//
+// Deprecated: Use the Fingerprint field of [LoginNeeds], which is the value that login tokens carry.
 func (list NeededClaims) Hash() string { return shortHash(fmt.Sprintf("%#v", list))[:12] }
 
 // Has reports whether the list needs a value of a claim.

@@ -59,6 +59,8 @@ func PairsOf(sets []PairSet) []Pair {
 //
 // The result includes pairs that lost access only because time passed, pairs whose calling workload was
 // removed, and pairs whose port was removed.
+//
+// Deprecated: Use [Index.ClosedSets], and [PairsOf] if you need every pair.
 func (ix *Index) Closed(old *Index, changed []spec.Key, was, now time.Time) []Pair {
 	return PairsOf(ix.ClosedSets(old, changed, was, now))
 }
@@ -70,11 +72,15 @@ func (ix *Index) ClosedSets(old *Index, changed []spec.Key, was, now time.Time) 
 
 // Opened returns the port-caller pairs that have gained access, so that proxies can stop refusing their
 // connections. It compares the old index at the first given time with ix at the second given time.
+//
+// Deprecated: Use [Index.OpenedSets], and [PairsOf] if you need every pair.
 func (ix *Index) Opened(old *Index, changed []spec.Key, was, now time.Time) []Pair {
 	return ix.OpenedAt(old, changed, was, now, everyCallee)
 }
 
 // OpenedAt is like Opened, but considers only the ports of the workloads that the last parameter selects.
+//
+// Deprecated: Use [Index.OpenedSets], and [PairsOf] if you need every pair.
 func (ix *Index) OpenedAt(old *Index, changed []spec.Key, was, now time.Time, selected func(spec.Ref) bool) []Pair {
 	return PairsOf(ix.OpenedSets(old, changed, was, now, selected))
 }

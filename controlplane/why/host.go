@@ -15,6 +15,8 @@ import (
 // reports the unknown host.
 //
 // Follow accepts host names itself, and also takes the dialed port and the routing mode into account.
+//
+// Deprecated: Use [Follow].
 func ReplaceHost(ix *policy.Index, caller spec.Ref, request string) (string, *ztv1.WhyResponse) {
 	method, rest, _ := strings.Cut(request, " ")
 	host, path, _ := strings.Cut(rest, " ")

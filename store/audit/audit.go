@@ -124,6 +124,8 @@ func Open(cfg Config, head Head) (*Log, error) {
 
 // Begin creates an audit log that starts partway through the audit chain, at the given record. The new log
 // omits all earlier records. The directory in cfg must not contain any records yet.
+//
+// Deprecated: Use [BeginWith].
 func Begin(cfg Config, a *state.Audit) error { return BeginWith(cfg, []*state.Audit{a}) }
 
 // BeginWith is like Begin, but starts the log with one or more consecutive records.
