@@ -105,7 +105,7 @@ func (s flushServer) Export(_ context.Context, req *collectorv1.ExportMetricsSer
 		n.rejected[trafficstats.Read(req).Time] = true
 		return nil, status.Error(codes.Unavailable, "the server is restarting")
 	}
-	for _, sample := range trafficstats.Samples(req) {
+	for _, sample := range trafficstats.Read(req).Samples {
 		n.set.Add(sample)
 	}
 	for _, m := range req.ResourceMetrics[0].ScopeMetrics[0].Metrics {

@@ -32,11 +32,6 @@ type Flush struct {
 	Dropped uint64
 }
 
-// Samples returns the samples of a flush. See Read.
-func Samples(req *collectorv1.ExportMetricsServiceRequest) []*ztv1.TrafficSample {
-	return Read(req).Samples
-}
-
 // Read interprets a request from Envoy's OpenTelemetry statistics sink. It accepts any input, and ignores data that it
 // does not understand. The receiver must still check that the names in the samples exist.
 func Read(req *collectorv1.ExportMetricsServiceRequest) Flush {

@@ -75,7 +75,7 @@ func TestRead(t *testing.T) {
 		"a malformed tag":               {counter(xds.ConnectedStat, "in http", 1), nil},
 		"an unknown statistic":          {counter("zt_traffic.future", ok, 1), nil},
 	} {
-		if diff := cmp.Diff(c.want, Samples(export(c.metric)), protocmp.Transform()); diff != "" {
+		if diff := cmp.Diff(c.want, Read(export(c.metric)).Samples, protocmp.Transform()); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
 	}
@@ -123,7 +123,7 @@ func FuzzRead(f *testing.F) {
 		if proto.Unmarshal(raw, req) != nil {
 			return
 		}
-		for _, s := range Samples(req) {
+		for _, s := range Read(req).Samples {
 			if seconds := s.LatencySumSeconds; len(s.LatencyBuckets) > Buckets || s.Status > 599 || s.GetGrpcStatus() > MaxGRPCStatus ||
 				seconds < 0 || math.IsNaN(seconds) || math.IsInf(seconds, 0) {
 				t.Errorf("invalid sample %v", s)

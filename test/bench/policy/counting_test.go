@@ -24,7 +24,7 @@ type requestCounter struct {
 }
 
 func (c *requestCounter) Export(_ context.Context, req *collectorv1.ExportMetricsServiceRequest) (*collectorv1.ExportMetricsServiceResponse, error) {
-	for _, s := range trafficstats.Samples(req) {
+	for _, s := range trafficstats.Read(req).Samples {
 		c.requests.Add(s.GetCount())
 	}
 	return &collectorv1.ExportMetricsServiceResponse{}, nil
