@@ -176,12 +176,15 @@ docs: $(SPHINX) ## Render the manual as a searchable site in .bin/docs
 vuln: $(VULN) ## Check the Go code for known vulnerabilities; VULNDB selects another database
 	govulncheck $(if $(VULNDB),-db '$(VULNDB)') ./...
 
-.PHONY: check check-lint check-proto check-modules check-web check-workflows
-check: check-proto check-modules check-lint check-web check-workflows docs ## Run the linters, and check generated code, go.mod, and the manual
+.PHONY: check check-lint check-proto check-modules check-web check-workflows check-unreachable
+check: check-proto check-modules check-lint check-unreachable check-web check-workflows docs ## Run the linters, and check generated code, go.mod, and the manual
 
 check-lint: $(LINT) # .golangci.yml lists the linters, which include go vet.
 	golangci-lint fmt --diff
 	$(FAST_GC) golangci-lint run
+
+check-unreachable: # This target finds functions that no shipped program calls, even if tests call them.
+	$(GO) run ./internal/zttest/unreachable
 
 check-proto: $(TOOLS) $(BUF) protos
 	buf lint proto
