@@ -71,7 +71,7 @@ func TestWarningMetrics(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1, nil)
 	s := c.Servers[0]
-	page, err := os.ReadFile("../docs/operations/monitoring.md")
+	page, err := os.ReadFile("../docs/operations/alerts.md")
 	c.check(err)
 	_, section, _ := strings.Cut(string(page), "\n## Status warnings\n")
 	section, _, _ = strings.Cut(section, "\n## ")

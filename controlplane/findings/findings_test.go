@@ -265,7 +265,7 @@ func TestFingerprints(t *testing.T) {
 }
 
 func TestPageHasAllRules(t *testing.T) {
-	page, err := os.ReadFile("../../docs/guides/implicit-trust.md")
+	page, err := os.ReadFile("../../docs/reference/audit-rules.md")
 	if err != nil {
 		t.Fatal(err)
 	}

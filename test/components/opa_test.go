@@ -71,14 +71,15 @@ func (o *opa) inputs() []opaInput {
 	return out
 }
 
-// docExample returns the code blocks in docs/reference/kinds/external-authorizer.md, keyed by language.
+// docExample returns the external authorizer's code blocks in docs/reference/kinds/grant.md, keyed by language.
 func docExample(t *testing.T) map[string]string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference", "kinds", "external-authorizer.md"))
+	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference", "kinds", "grant.md"))
 	check(t, err)
+	_, section, _ := strings.Cut(string(text), "\n## External authorizer\n")
 	out := map[string]string{}
-	for _, m := range regexp.MustCompile("(?s)```([a-z]+)\n(.*?)```").FindAllSubmatch(text, -1) {
-		out[string(m[1])] = string(m[2])
+	for _, m := range regexp.MustCompile("(?s)```([a-z]+)\n(.*?)```").FindAllStringSubmatch(section, -1) {
+		out[m[1]] = m[2]
 	}
 	return out
 }

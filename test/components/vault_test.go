@@ -40,13 +40,14 @@ metadata: {namespace: shop, name: web-orders}
 spec: {from: {workloads: [web]}, to: {services: [orders]}}
 `
 
-// setUpVault runs the Vault administration commands in docs/operations/upstream-ca.md, and returns the Vault
+// setUpVault runs the Vault administration commands in docs/operations/ca.md, and returns the Vault
 // token that they create. The root is valid for the given time.
 func setUpVault(t *testing.T, address, rootTTL string) string {
 	t.Helper()
-	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "operations", "upstream-ca.md"))
+	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "operations", "ca.md"))
 	check(t, err)
-	_, text, _ := strings.Cut(string(page), "```sh\n")
+	_, text, _ := strings.Cut(string(page), "\n## Use an upstream CA\n")
+	_, text, _ = strings.Cut(text, "```sh\n")
 	text, _, _ = strings.Cut(text, "```")
 	text = strings.Replace(text, " ttl=87600h", " ttl="+rootTTL, 1)
 	cmd := exec.CommandContext(t.Context(), "bash", "-eu", "-o", "pipefail", "-c", text)

@@ -316,7 +316,7 @@ const removeSample = `kubectl -n ingress delete deployments,pods --all --grace-p
 // guide removes the sample application, and follows the guide that adds a service to its namespace.
 func guide(t *testing.T) {
 	run(t, removeSample+"; kubectl -n shop delete ztmesh --all --wait=false")
-	for _, script := range sections(t, "guides/new-service.md", 3) {
+	for _, script := range sections(t, "guides/pods.md", 3) {
 		follow(t, script)
 	}
 }

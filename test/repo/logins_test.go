@@ -45,7 +45,7 @@ func documentedRole(t *testing.T, page, provider string, base, changes claims) s
 
 // TestDocumentedLogins checks who can log in with the manual's rules. The claims follow each provider's documentation.
 func TestDocumentedLogins(t *testing.T) {
-	const ci, people = "docs/guides/ci-login.md", "docs/operations/identity-providers.md"
+	const ci, people = "docs/guides/pipeline.md", "docs/operations/identity-providers.md"
 	type change struct {
 		claims claims
 		role   string

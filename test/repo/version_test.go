@@ -123,7 +123,7 @@ func TestEnvoyVersion(t *testing.T) {
 		"tools/envoy.sh":                  `\nversion=`,
 		"docs/getting-started/install.md": `Envoy |envoy-|envoy/releases/\w+/v`,
 		extensionsPage:                    `Envoy `,
-		"docs/reference/support.md":       `\| Envoy \| `,
+		"docs/reference/compatibility.md": `\| Envoy \| `,
 	} {
 		found := regexp.MustCompile(`(?:`+prefix+`)(\d+\.\d+\.\d+)`).FindAllStringSubmatch(readText(t, name), -1)
 		if len(found) == 0 {

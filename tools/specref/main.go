@@ -152,8 +152,7 @@ func (r *reference) message(b *bytes.Buffer, m protoreflect.MessageDescriptor) {
 	fmt.Fprintf(b, "\n## %s\n", m.Name())
 	fmt.Fprintln(b, escape(r.comment(m)))
 	if r.kinds[m.Name()] {
-		page := kebab(string(m.Name())) + ".md"
-		fmt.Fprintf(b, "\nFor details and examples, see [%s](kinds/%s).\n", page, page)
+		fmt.Fprintf(b, "\nFor details and examples, see [%s](%s).\n", m.Name(), kindLink(string(m.Name())))
 	}
 	if m.Name() == listType {
 		return
@@ -271,6 +270,24 @@ func escape(s string) string {
 		b.WriteRune(c)
 	}
 	return b.String()
+}
+
+// sharedPages maps each kind without a page of its own to the page that describes it.
+var sharedPages = map[string]string{
+	"Credential": "external-service",
+	"EdgeRoute":  "edge-gateway",
+	"Exception":  "block",
+	"Segment":    "mesh",
+	"Service":    "workload",
+}
+
+// kindLink returns the link from the field reference to the heading that has the kind's name.
+func kindLink(kind string) string {
+	page, shared := sharedPages[kind]
+	if !shared {
+		page = kebab(kind)
+	}
+	return "kinds/" + page + ".md#" + strings.ToLower(kind)
 }
 
 // kebab converts a name to kebab case, such as "identity-provider" for "IdentityProvider".

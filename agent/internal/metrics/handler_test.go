@@ -106,7 +106,7 @@ func TestValues(t *testing.T) {
 
 // TestManual checks that the manual lists every metric, in the section that matches the metric's access rule.
 func TestManual(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/operations/instance-metrics.md")
+	page, err := os.ReadFile("../../../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -117,7 +117,7 @@ func TestManual(t *testing.T) {
 		slices.Sort(out)
 		return out
 	}
-	health, _, _ := strings.Cut(string(page), "\n## Traffic metrics\n")
+	health, _, _ := strings.Cut(string(page), "\n### Traffic of an instance\n")
 	h := NewHandler(fullConfig(t))
 	for authorization, text := range map[string]string{"": health, "Bearer " + token: string(page)} {
 		if diff := cmp.Diff(names("\\| `", text), names("# TYPE ", scrape(t, h, authorization, http.StatusOK))); diff != "" {
