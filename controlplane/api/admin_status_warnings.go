@@ -272,7 +272,7 @@ func socketBalancingWarnings(proxies []*ztv1.Proxy) (out []*ztv1.Warning) {
 			Message: "the network plugin of Kubernetes cluster " + cluster + " replaces ClusterIPs before the sidecars see them, " +
 				"so calls to Services may fail or bypass the mesh; affected pods: " + phrase.List(pods[cluster], maxBalancedPods),
 			Hint: "with Cilium, set socketLB.hostNamespaceOnly=true; with Calico, set bpfConnectTimeLoadBalancing=Disabled; " +
-				"then recreate the pods (see docs/operations/managed-kubernetes.md)",
+				"then recreate the pods (see docs/operations/helm.md#install-on-managed-kubernetes)",
 		})
 	}
 	return out

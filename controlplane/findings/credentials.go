@@ -144,7 +144,7 @@ func (a *auditor) adminFiles() {
 			Message:  "anyone who has this admin's credential file has the role " + role,
 			Evidence: []string{"the certificate in the credential file is renewed automatically as long as the file is in use"},
 			Fix: Fix{
-				"ask the file's owner to log in through an identity provider (docs/operations/login.md), and remove the admin",
+				"ask the file's owner to log in through an identity provider (docs/operations/admins.md), and remove the admin",
 				"ztctl admin remove " + admin.Name,
 			},
 		}
@@ -152,7 +152,7 @@ func (a *auditor) adminFiles() {
 			f.Evidence = append(f.Evidence, "the Mesh does not set adminLogins")
 		}
 		if admin.Name == emergency {
-			f.Fix = Fix{"add adminLogins to the Mesh (docs/operations/login.md), store the credential file in a safe place, and log in instead", "ztctl login"}
+			f.Fix = Fix{"add adminLogins to the Mesh (docs/operations/admins.md), store the credential file in a safe place, and log in instead", "ztctl login"}
 		}
 		rule := adminFile
 		if admin.Role == "viewer" {

@@ -250,7 +250,7 @@ func (is *istio) evaluate(h hop) verdict {
 		default:
 			denials = append(denials, allOf(applies, matches, unknown(a.root.place(), "requests that "+a.label+" sends to its provider",
 				"only the external provider can decide whether these requests are allowed",
-				"add an externalAuthorizer to the Workload, then grant these requests; see docs/reference/kinds/external-authorizer.md")))
+				"add an externalAuthorizer to the Workload, then grant these requests; see docs/reference/kinds/grant.md#external-authorizer")))
 		}
 	}
 	v := allowList(allowances)

@@ -77,7 +77,7 @@ func (is *istio) mtlsModes(to *pod, at port) []string {
 func (is *istio) notePlaintext() {
 	const (
 		what = "callers without a sidecar are denied"
-		fix  = "add sidecars or an Exception for those callers; see docs/reference/kinds/exception.md"
+		fix  = "add sidecars or an Exception for those callers; see docs/reference/kinds/block.md#exception"
 	)
 	for _, p := range is.peers {
 		for _, mode := range append(slices.Collect(maps.Values(p.ports)), p.mode) {

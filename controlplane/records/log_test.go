@@ -435,7 +435,7 @@ func TestKeys(t *testing.T) {
 	}
 }
 
-// TestSize measures the disk space per request, for the table in docs/operations/decision-records.md.
+// TestSize measures the disk space per request, for the table in docs/operations/access-logs.md#decision-records.
 func TestSize(t *testing.T) {
 	for name, c := range map[string]struct {
 		record func(f *fixture, i int) *ztv1.DecisionRecord

@@ -439,7 +439,7 @@ func (d *decoder) decodeTimestamp(n *yaml.Node, path string) (proto.Message, boo
 
 func (d *decoder) reportType(n *yaml.Node, path, want string) {
 	if d.doc.GetKind() == KindCredential && n.Kind == yaml.ScalarNode && want == "a mapping" { // the scalar may be a secret
-		d.report(n, codeWrongType, path, "See docs/reference/kinds/credential.md for the fields of a Credential.", "got a single value, expected a mapping")
+		d.report(n, codeWrongType, path, "See docs/reference/kinds/external-service.md#credential for the fields of a Credential.", "got a single value, expected a mapping")
 		return
 	}
 	hint := exceptFormHint(n, path)

@@ -37,7 +37,7 @@ func parseVault(text string) (CA, error) {
 		return nil, fmt.Errorf("vault: %s must be the API URL of a PKI mount, such as https://vault.example:8200/v1/pki", u.Redacted())
 	}
 	api := u.Scheme + "://" + u.Host + "/v1"
-	v := vault{mount: api + "/" + mount, Client: vaultapi.Client{API: api, Manual: "docs/operations/upstream-ca.md"}, role: "ztmesh"}
+	v := vault{mount: api + "/" + mount, Client: vaultapi.Client{API: api, Manual: "docs/operations/ca.md#use-an-upstream-ca"}, role: "ztmesh"}
 	options := map[string]*string{"role": &v.role, "token-file": &v.TokenFile, "ca-file": &v.CAFile}
 	for key, values := range u.Query() {
 		if options[key] == nil || len(values) != 1 || values[0] == "" {

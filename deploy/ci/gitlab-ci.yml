@@ -28,7 +28,7 @@ variables:
   id_tokens:
     ZTCTL_TOKEN:
       aud: $ZTMESH_AUDIENCE
-  rules: # the login rules in docs/guides/ci-login.md accept the same pipeline sources
+  rules: # the login rules in docs/guides/pipeline.md#let-the-pipeline-log-in accept the same pipeline sources
     - if: $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH && ($CI_PIPELINE_SOURCE == "push" || $CI_PIPELINE_SOURCE == "web")
 
 ztmesh-check:

@@ -17,7 +17,7 @@ import (
 
 // The rule type compares the two worlds, and defines the exceptions to the isolation rule. It decides only from
 // documents and from what the test has done, so that it shares no mistake with the product. Every exception must
-// also appear in docs/concepts/isolation.md.
+// also appear in docs/concepts/security.md#namespace-isolation.
 type rule struct {
 	rivals        []string
 	alone, shared *world // the worlds without and with the rival's steps

@@ -103,7 +103,7 @@ func detectSocketLoadBalancing(log *slog.Logger) bool {
 	if actual != service {
 		log.Warn("the network plugin replaces ClusterIPs before the sidecar sees them, so calls to Services may fail or bypass the mesh",
 			"service", service, "replacement", actual,
-			"hint", "with Cilium, set socketLB.hostNamespaceOnly=true; with Calico, set bpfConnectTimeLoadBalancing=Disabled; see docs/operations/managed-kubernetes.md")
+			"hint", "with Cilium, set socketLB.hostNamespaceOnly=true; with Calico, set bpfConnectTimeLoadBalancing=Disabled; see docs/operations/helm.md#install-on-managed-kubernetes")
 	}
 	return actual != service
 }

@@ -1,5 +1,5 @@
 // Package portal serves the pages below /.ztmesh/ on every host of an edge gateway. They log people in and out, and
-// explain denials. docs/concepts/login.md describes the flow.
+// explain denials. docs/concepts/gateways.md#logins describes the flow.
 //
 // The portal has no configuration and holds no secrets. It translates between browsers and LoginService, so any
 // instance of a gateway can handle any step of a login. All of its input comes from the internet.

@@ -1,5 +1,5 @@
 // Package logins logs people in at edge gateways. It redeems the provider's codes, signs login tokens, rechecks the
-// sessions, and ends them. docs/concepts/login.md describes the flow.
+// sessions, and ends them. docs/concepts/gateways.md#logins describes the flow.
 //
 // A login does not wait for the Raft log, and any server can handle any step, because the data between the steps
 // travels with the browser in sealed form. The server that redeems a code keeps the session on its own disk.

@@ -26,7 +26,7 @@ import (
 )
 
 // Manual is the page that describes how to set up the sources.
-const Manual = "docs/guides/credential-sources.md"
+const Manual = "docs/guides/remove-api-key.md#read-credentials-from-vault-or-kubernetes"
 
 // Limits on the load that the leader puts on one kind of source.
 const (

@@ -54,7 +54,7 @@ servers:
 
 sidecar:
   # The webhook adapts these values to each pod's QoS class and to the namespace's LimitRanges. Without a CPU limit here,
-  # a sidecar has one only if the pod's own containers do. See docs/operations/sidecar-resources.md.
+  # a sidecar has one only if the pod's own containers do. See docs/operations/sizing.md#sidecar-resources.
   resources:
     requests: {cpu: 20m, memory: 64Mi}
     limits: {memory: 512Mi}

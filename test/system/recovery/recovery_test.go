@@ -136,7 +136,7 @@ func TestQuorumLost(t *testing.T) {
 		t.Errorf("an apply without a quorum: got %v, want Unavailable or DeadlineExceeded", err)
 	}
 
-	// Follow the procedure in docs/troubleshooting/lost-quorum.md.
+	// Follow the procedure in docs/operations/recovery.md#recover-from-a-lost-quorum.
 	began := time.Now()
 	fresh.Kill()
 	recover := []string{"recover", "--data-dir", fresh.Name, "--lost", r.IDs[0] + "," + r.IDs[1]}
