@@ -69,7 +69,7 @@ type Rule struct {
 	needs      source
 }
 
-// The NIST clauses that the rules cite. docs/guides/implicit-trust.md summarizes each clause.
+// The NIST clauses that the rules cite. docs/reference/audit-rules.md summarizes each clause.
 const (
 	tenet1      = "NIST SP 800-207 tenet 1"
 	tenet2      = "NIST SP 800-207 tenet 2"

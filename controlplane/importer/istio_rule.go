@@ -244,7 +244,7 @@ func (is *istio) hasValue(a *authorization, attribute string, v *node, h hop) *c
 		return lost(fmt.Sprintf("the original client address %q", v.text()), "ztmesh never reads X-Forwarded-For",
 			"check the address in your gateway, or use sourceCIDRs to match the direct peer")
 	}
-	return lost(fmt.Sprintf("%q", attribute), "grants do not support this condition", "check the spelling; docs/guides/import.md lists the supported conditions")
+	return lost(fmt.Sprintf("%q", attribute), "grants do not support this condition", "check the spelling; docs/reference/import-rules.md lists the supported conditions")
 }
 
 func (is *istio) port(v *node, h hop) *cond {

@@ -92,7 +92,7 @@ func (im *importer) rejectedGrants(problems spec.Problems, grants map[spec.Key]*
 func (im *importer) noteHTTP(drafts []*draft) {
 	if slices.ContainsFunc(drafts, func(d *draft) bool { return d.callee.servesHTTP() }) {
 		im.note(im.policies[0].root.place(), Differs, "WebSockets, CONNECT, TRACE, and ambiguous paths are denied on all HTTP ports",
-			"ztmesh does not allow such requests by default", "to allow WebSockets, add `upgrades` to the port and to a grant; docs/guides/import.md describes the denied paths")
+			"ztmesh does not allow such requests by default", "to allow WebSockets, add `upgrades` to the port and to a grant; docs/reference/import-rules.md describes the denied paths")
 	}
 }
 

@@ -283,7 +283,7 @@ const (
 	CodeExceptGateway   = "ZT2007"
 )
 
-// Codes for warnings, reported by package policy (lint.go).
+// Codes for warnings, reported by package policy.
 const (
 	WarnLinear       = "ZT3001"
 	WarnWideGrant    = "ZT3002"

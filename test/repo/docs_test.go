@@ -126,48 +126,79 @@ func TestDocsNameCode(t *testing.T) {
 	}
 }
 
-// TestArchitecture checks that the architecture page matches the code. Every function in its tables must be
-// declared in the listed file, and every product package must have a row. The rows for the packages below
-// controlplane are in controlplane/README.md, which the page must link to.
+// TestDocsPaths checks that every page and heading of the manual that a file mentions exists. Messages, comments and
+// deployment files mention pages by their path from the repository's root.
+func TestDocsPaths(t *testing.T) {
+	mention := regexp.MustCompile(`\b(docs/[a-z/-]+\.md)(#[a-z0-9_-]+)?`)
+	mentions := 0
+	err := filepath.WalkDir(".", func(name string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case d.IsDir() && (name == "bin" || name == "dist"):
+			return fs.SkipDir
+		case d.IsDir() && name != ".ci" && name != ".github" && name != "tools":
+			return skipFolder(name)
+		case !d.Type().IsRegular():
+			return nil
+		}
+		text, err := os.ReadFile(name)
+		for _, m := range mention.FindAllSubmatch(text, -1) {
+			mentions++
+			page, anchor := string(m[1]), string(m[2])
+			if _, err := os.Stat(page); err != nil {
+				t.Errorf("%s mentions %s, which does not exist", name, page)
+			} else if anchor != "" && !slices.Contains(anchors(t, page), anchor) {
+				t.Errorf("%s mentions %s, but that page has no such heading", name, m[0])
+			}
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if mentions < 100 {
+		t.Errorf("found only %d paths of pages, want at least 100", mentions)
+	}
+}
+
+// TestArchitecture checks that the pages that trace the code match it. Every function in their tables must be declared
+// in the listed file, and every package of the product must be on the architecture page or on the map that it names.
+// TestControlPlaneMap checks the packages below controlplane.
 func TestArchitecture(t *testing.T) {
 	const architecture = "docs/development/architecture.md"
-	text, err := os.ReadFile(architecture)
-	if err != nil {
-		t.Fatal(err)
-	}
-	steps := regexp.MustCompile("\\| `([^`]+)` \\| `(\\w+)` \\|\n").FindAllSubmatch(text, -1)
-	if len(steps) < 20 {
-		t.Errorf("found only %d table rows with a file and a function, want at least 20", len(steps))
-	}
-	for _, step := range steps {
-		src, err := os.ReadFile(string(step[1]))
+	read := func(name string) string {
+		text, err := os.ReadFile(name)
 		if err != nil {
-			t.Error(err)
-		} else if !regexp.MustCompile(`(?m)^func (\([^)]*\) )?` + string(step[2]) + `\(`).Match(src) {
-			t.Errorf("the architecture page lists the function %[2]s in %[1]s, but that file does not declare it", step[1], step[2])
+			t.Fatal(err)
+		}
+		return string(text)
+	}
+	for _, page := range []string{architecture, "docs/development/extending.md"} {
+		steps := regexp.MustCompile("\\| `([^`]+)` \\| `(\\w+)` \\|\n").FindAllStringSubmatch(read(page), -1)
+		if len(steps) < 20 {
+			t.Errorf("%s has only %d table rows with a file and a function, want at least 20", page, len(steps))
+		}
+		for _, step := range steps {
+			if !regexp.MustCompile(`(?m)^func (\([^)]*\) )?` + step[2] + `\(`).MatchString(read(step[1])) {
+				t.Errorf("%s lists the function %s in %s, but that file does not declare it", page, step[2], step[1])
+			}
 		}
 	}
-	const controlplaneMap = "controlplane/README.md"
-	if !strings.Contains(string(text), "](../../"+controlplaneMap+")") {
-		t.Errorf("%s does not link to %s", architecture, controlplaneMap)
+	text := read(architecture)
+	if !strings.Contains(text, "](../../"+mapPage+")") {
+		t.Errorf("%s does not link to %s", architecture, mapPage)
 	}
-	mapText, err := os.ReadFile(controlplaneMap)
-	if err != nil {
-		t.Fatal(err)
-	}
-	// Search only this section, because the directory layout has rows with the same names.
-	_, packages, _ := strings.Cut(string(text), "\n## Packages\n")
-	packages, _, _ = strings.Cut(packages, "\n## ")
+	_, agentPackages, _ := strings.Cut(read("agent/doc.go"), "# Packages")
 	for name := range table {
-		if top, _, _ := strings.Cut(name, "/"); slices.Contains([]string{".", "cmd", "deploy", "docs", "internal", "test"}, top) {
-			continue
-		}
-		page, rows, label := architecture, packages, name
-		if short, ok := strings.CutPrefix(name, "controlplane/"); ok {
-			page, rows, label = controlplaneMap, string(mapText), short
-		}
-		if !strings.Contains(rows, "\n| `"+label+"` |") {
-			t.Errorf("the package %s is not described; add a row for it to %s", name, page)
+		switch top, below, _ := strings.Cut(name, "/"); {
+		case top == "agent" && below != "":
+			if !regexp.MustCompile(`(?m)^//\t(\S+, )?` + below + `[ ,]`).MatchString(agentPackages) {
+				t.Errorf("the package %s is not described; add it to agent/doc.go", name)
+			}
+		case top == "." || top == "docs" || below != "" && slices.Contains([]string{"cmd", "controlplane", "deploy", "internal"}, top):
+		case !strings.Contains(text, "`"+name+"`"):
+			t.Errorf("the package %s is not described; add it to %s", name, architecture)
 		}
 	}
 }

@@ -19,7 +19,7 @@ import (
 
 // TestClusteredSoftware runs testdata/scenario.sh in new Linux namespaces. The script restarts each member in turn,
 // moves the running clusters into the mesh, restarts each member again, and takes the clusters out of the mesh. It
-// follows the guides clustered-software.md, ingress.md and leave.md in docs/guides.
+// follows the guides docs/guides/clustered-software.md and docs/guides/migrate-pods.md.
 func TestClusteredSoftware(t *testing.T) {
 	t.Parallel()
 	script, err := filepath.Abs("testdata/scenario.sh")

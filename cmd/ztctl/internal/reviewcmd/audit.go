@@ -61,7 +61,7 @@ Use -o sarif to write SARIF 2.1.0 for code scanning tools. The exit code is 3 if
 any finding has the --fail-on severity or higher. Findings that the baseline
 file accepts do not count.
 
-For a description of the rules, see docs/guides/implicit-trust.md. To view the
+For a description of the rules, see docs/reference/audit-rules.md. To view the
 audit log, use "ztctl log" instead.`,
 		Example: `  ztctl audit -f shop/
   ztctl audit -f shop/ --all

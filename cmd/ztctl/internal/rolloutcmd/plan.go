@@ -81,7 +81,7 @@ exactly those files, and fails if the spec has changed in the meantime.
 
 --replay and --replay-file also show which recorded requests would get a
 different verdict, how often they occurred, and who sent them. See
-docs/guides/plan.md#replay-recorded-traffic for the supported log formats.`,
+docs/reference/analysis.md#log-formats for the supported log formats.`,
 		Example: `  ztctl plan -f shop/
   ztctl plan -f shop/ -o markdown
   ztctl plan -f shop/ --replay 7d

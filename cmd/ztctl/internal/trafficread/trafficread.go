@@ -195,7 +195,7 @@ func readAccessLog(ctx context.Context, a *app.App, t *trafficlog.Reader, name s
 	}
 	err := t.AddLog(name, Interruptible(ctx, in))
 	const formats = "the supported formats are Envoy and Istio access logs (text or JSON), the access log " +
-		"service, and the output of \"ztctl decisions --export\"; see docs/guides/plan.md#replay-recorded-traffic"
+		"service, and the output of \"ztctl decisions --export\"; see docs/reference/analysis.md#log-formats"
 	var none *trafficlog.NoRequestsError
 	switch {
 	case errors.As(err, &none):
