@@ -2,6 +2,7 @@ package wait
 
 import (
 	"cmp"
+	"math"
 	"math/rand/v2"
 	"time"
 )
@@ -11,7 +12,7 @@ import (
 type Backoff struct {
 	First  time.Duration // the delay after the first failure
 	Max    time.Duration // the longest delay, which also limits First
-	Factor int           // the growth after each further failure; the default is 2
+	Factor float64       // the growth after each further failure; the default is 2
 	Jitter float64       // the largest fraction by which each delay is randomly shortened, from 0 to 1
 
 	failures int
@@ -28,12 +29,12 @@ func (b *Backoff) Reset() { b.failures = 0 }
 
 // Delay returns the delay after the given number of consecutive failures. A number below 1 counts as 1.
 func (b Backoff) Delay(failures int) time.Duration {
-	d, factor := min(b.First, b.Max), time.Duration(cmp.Or(b.Factor, 2))
+	d, factor := min(b.First, b.Max), cmp.Or(b.Factor, 2)
 	for ; failures > 1 && 0 < d && d < b.Max; failures-- {
-		if d > b.Max/factor { // compared before multiplying, which could overflow
-			d = b.Max
+		if next := math.Ceil(float64(d) * factor); next < float64(b.Max) { // compared as floats, which cannot overflow
+			d = time.Duration(next)
 		} else {
-			d *= factor
+			d = b.Max
 		}
 	}
 	return Jitter(d, b.Jitter)

@@ -15,6 +15,7 @@ func TestBackoff(t *testing.T) {
 	}{
 		"doubles up to the limit": {wait.Backoff{First: 2, Max: 9}, []time.Duration{2, 4, 8, 9, 9}},
 		"another factor":          {wait.Backoff{First: 1, Max: 20, Factor: 4}, []time.Duration{1, 4, 16, 20}},
+		"a fractional factor":     {wait.Backoff{First: 8, Max: 20, Factor: 1.5}, []time.Duration{8, 12, 18, 20}},
 		"first above the limit":   {wait.Backoff{First: 5, Max: 3}, []time.Duration{3, 3}},
 		"no overflow":             {wait.Backoff{First: 1 << 62, Max: math.MaxInt64}, []time.Duration{1 << 62, math.MaxInt64, math.MaxInt64}},
 	} {

@@ -172,7 +172,7 @@ func (a runner) requestAccess(ctx context.Context, name string, o accessOptions)
 // awaitDecision polls until a request is no longer pending. After the timeout, it returns the pending request.
 func (a runner) awaitDecision(ctx context.Context, g *gateway, r logintoken.AccessRequest, timeout time.Duration) (logintoken.AccessRequest, error) {
 	began := time.Now()
-	pause := wait.Backoff{First: maxAccessPoll / 10, Max: maxAccessPoll}
+	pause := wait.Backoff{First: maxAccessPoll / 10, Max: maxAccessPoll, Factor: 1.5}
 	for r.State == "pending" && (timeout == 0 || time.Since(began) < timeout) {
 		if err := wait.Sleep(ctx, pause.Next()); err != nil {
 			a.Note("the request is still pending; to withdraw it, run: ztctl access revoke %s", app.Printable(r.ID))

@@ -477,7 +477,7 @@ func (a runner) pollHolders(ctx context.Context, c *client.Client, timeout time.
 	defer cancel()
 	namespace, name, _ := strings.Cut(committed.GetCredential(), "/")
 	explain := time.After(proxywait.NackSettleTime) // an earlier problem may refer to the previous value
-	pause := wait.Backoff{First: 5 * time.Millisecond, Max: 500 * time.Millisecond}
+	pause := wait.Backoff{First: 5 * time.Millisecond, Max: 500 * time.Millisecond, Factor: 1.5}
 	for {
 		var resp *ztv1.ListCredentialsResponse
 		resp, err = c.ListCredentials(ctx, &ztv1.ListCredentialsRequest{Namespace: namespace, Name: name})
