@@ -114,7 +114,7 @@ func keys(c *config) *pflag.FlagSet {
 	f.BoolVar(&c.NoEnvoy, "no-envoy", false, "do not start Envoy; only serve certificates and write a bootstrap configuration for a proxy that you run yourself")
 	f.IntVar(&c.EnvoyConcurrency, "envoy-concurrency", 0, "number of Envoy worker threads (default: one per CPU)")
 	f.Uint32Var(&c.EnvoyMemory, "envoy-memory", 0, "limit of Envoy's heap in `MIB`; near the limit, the proxy resets the transfers that buffer the most data "+
-		"(default: the cgroup's memory limit minus 64 MiB, and at most half of the host's memory)")
+		"(default: the cgroup's memory limit minus 64 MiB or a quarter, whichever is less, and at most half of the host's memory)")
 	f.StringVar(&c.EnvoyLogLevel, "envoy-log-level", "warning", "Envoy log level: trace, debug, info, warning, error, critical or off")
 	f.DurationVar(&c.EnvoyGrace, "envoy-grace", 10*time.Second, "how long to wait for Envoy to exit before killing it")
 	f.DurationVar(&c.DrainTimeout, "drain-timeout", agent.DefaultDrainTimeout, "how long to wait for active requests and connections to finish when the agent stops; 0 disables draining")

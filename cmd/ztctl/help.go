@@ -36,6 +36,7 @@ func exitCodesTopic() *cobra.Command {
   1  An error occurred. Nothing was changed.
   3  A check failed:
        - The request is denied (can) or does not reach the service (why).
+       - No caller may send the request (who-can).
        - A test failed (test, plan, validate).
        - Coverage is below --min-coverage (test).
        - A finding is at or above the --fail-on severity (audit).
@@ -44,8 +45,9 @@ func exitCodesTopic() *cobra.Command {
        - Access is denied (connect, access).
   4  The operation is not complete:
        - The change was committed, but not every proxy confirmed it in time
-         (apply, block, unblock, rollback, promote, receipt). The remaining
-         proxies apply the change as soon as they can.
+         (apply, block, unblock, rollback, promote, receipt, credential set,
+         credential unset). The remaining proxies apply the change as soon as
+         they can.
        - A step was not run because a client would lose access (ca revoke).
        - The root rotation did not finish before the timeout (ca rotate).
        - Some servers did not renew their intermediates (ca renew).

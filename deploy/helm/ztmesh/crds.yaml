@@ -3042,7 +3042,7 @@ spec:
                   nullable: true
                   type: array
                 maxConnectionAge:
-                  description: 'The maximum age of a connection between proxies. Older connections are drained and closed. Default: 30m.'
+                  description: 'The maximum age of a connection between proxies. Older connections are drained and closed, except TCP connections to a callee that has an agent. Default: 30m.'
                   maxLength: 32
                   nullable: true
                   type: string
@@ -3597,7 +3597,7 @@ spec:
             spec:
               properties:
                 aliases:
-                  description: Additional DNS names that callers already use for the service, such as "orders.corp.example". Callers in the service's namespace can use every alias. Callers in other namespaces can use an alias only if the Mesh's `dnsSuffixes` field assigns the alias's suffix to the service's namespace. An alias never overrides the name of another service or of an external host.
+                  description: Additional DNS names that callers already use for the service, such as "orders.corp.example". Callers in the service's namespace can use every alias. Callers in other namespaces can use an alias only if the Mesh's `dnsSuffixes` field assigns the alias's suffix to the service's namespace. In the service's namespace, an alias takes precedence over the external hosts and short service names of other namespaces.
                   items:
                     type: string
                   maxItems: 64
@@ -3835,7 +3835,7 @@ spec:
                   nullable: true
                   type: array
                 aliases:
-                  description: Additional DNS names for the workload's service, such as "orders.corp.example". Callers in the workload's namespace can use every alias. Callers in other namespaces can use an alias only if the Mesh's `dnsSuffixes` field assigns the alias's suffix to the workload's namespace. An alias never overrides the name of another service or of an external host.
+                  description: Additional DNS names for the workload's service, such as "orders.corp.example". Callers in the workload's namespace can use every alias. Callers in other namespaces can use an alias only if the Mesh's `dnsSuffixes` field assigns the alias's suffix to the workload's namespace. In the workload's namespace, an alias takes precedence over the external hosts and short service names of other namespaces.
                   items:
                     type: string
                   maxItems: 64
@@ -4204,7 +4204,7 @@ spec:
                         nullable: true
                         type: string
                       serverFirst:
-                        description: Set to true for a TCP protocol in which the server sends data first, such as SMTP, MySQL or SSH. The proxy then authorizes callers during the TLS handshake, by identity alone. Grants to this port therefore cannot set `when`, and can set `until` only together with `learn`.
+                        description: Set to true for a TCP protocol in which the server sends data first, such as SMTP, MySQL or SSH. The proxy then authorizes callers during the TLS handshake, by identity alone. Grants to this port therefore cannot set `when`, and can set `until` only together with `learn`, unless they admit users through a gateway.
                         nullable: true
                         type: boolean
                       target:

@@ -432,7 +432,8 @@ type Mesh struct {
 	TrustDomain string `protobuf:"bytes,1,opt,name=trust_domain,json=trustDomain,proto3" json:"trust_domain,omitempty"`
 	// The lifetime of workload certificates. Default: 2h.
 	SvidTtl *durationpb.Duration `protobuf:"bytes,2,opt,name=svid_ttl,json=svidTTL,proto3" json:"svid_ttl,omitempty"`
-	// The maximum age of a connection between proxies. Older connections are drained and closed. Default: 30m.
+	// The maximum age of a connection between proxies. Older connections are drained and closed, except TCP
+	// connections to a callee that has an agent. Default: 30m.
 	MaxConnectionAge *durationpb.Duration `protobuf:"bytes,3,opt,name=max_connection_age,json=maxConnectionAge,proto3" json:"max_connection_age,omitempty"`
 	// Former names of the trust domain, for use during a migration. An identity in a former domain is
 	// equivalent to the same identity in the current domain. Certificates from a former domain are verified
@@ -1686,8 +1687,8 @@ type Workload struct {
 	AddressCidrs []string `protobuf:"bytes,4,rep,name=address_cidrs,json=addressCIDRs,proto3" json:"address_cidrs,omitempty"`
 	// Additional DNS names for the workload's service, such as "orders.corp.example". Callers in the workload's
 	// namespace can use every alias. Callers in other namespaces can use an alias only if the Mesh's
-	// `dnsSuffixes` field assigns the alias's suffix to the workload's namespace. An alias never overrides the
-	// name of another service or of an external host.
+	// `dnsSuffixes` field assigns the alias's suffix to the workload's namespace. In the workload's namespace, an
+	// alias takes precedence over the external hosts and short service names of other namespaces.
 	Aliases []string `protobuf:"bytes,5,rep,name=aliases,proto3" json:"aliases,omitempty"`
 	// Selects which outbound calls the agent redirects through Envoy: "off" for none, "mesh" for calls to
 	// services, or "all" for all TCP connections. The setting applies only on hosts that are set up for
@@ -2354,7 +2355,7 @@ type Port struct {
 	Upgrades []string `protobuf:"bytes,6,rep,name=upgrades,proto3" json:"upgrades,omitempty"`
 	// Set to true for a TCP protocol in which the server sends data first, such as SMTP, MySQL or SSH. The
 	// proxy then authorizes callers during the TLS handshake, by identity alone. Grants to this port therefore
-	// cannot set `when`, and can set `until` only together with `learn`.
+	// cannot set `when`, and can set `until` only together with `learn`, unless they admit users through a gateway.
 	ServerFirst bool `protobuf:"varint,7,opt,name=server_first,json=serverFirst,proto3" json:"server_first,omitempty"`
 	// This field has no effect, because all ports accept percent-encoded paths. See `encodedSlashes`.
 	AllowEncodedPaths bool `protobuf:"varint,8,opt,name=allow_encoded_paths,json=allowEncodedPaths,proto3" json:"allow_encoded_paths,omitempty"`
@@ -2622,8 +2623,8 @@ type Service struct {
 	External *External `protobuf:"bytes,2,opt,name=external,proto3" json:"external,omitempty"`
 	// Additional DNS names that callers already use for the service, such as "orders.corp.example". Callers in
 	// the service's namespace can use every alias. Callers in other namespaces can use an alias only if the
-	// Mesh's `dnsSuffixes` field assigns the alias's suffix to the service's namespace. An alias never
-	// overrides the name of another service or of an external host.
+	// Mesh's `dnsSuffixes` field assigns the alias's suffix to the service's namespace. In the service's namespace, an
+	// alias takes precedence over the external hosts and short service names of other namespaces.
 	Aliases       []string `protobuf:"bytes,3,rep,name=aliases,proto3" json:"aliases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -50,8 +50,8 @@ func (a runner) newBootstrap() *cobra.Command {
 		Long: `bootstrap enrolls an instance of a workload using a single-use join token. It
 writes the instance's certificate and an Envoy bootstrap configuration to DIR.
 Envoy uses these files to fetch everything else from the control plane,
-including the workload's certificate. The private key is generated locally and
-never leaves DIR.
+including the workload's certificate. The instance's private key is generated
+locally and never leaves DIR.
 
 The control plane registers the address that this command connects from. Run the
 command on Envoy's host, and set --address to the address that Envoy will listen

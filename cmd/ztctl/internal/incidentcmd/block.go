@@ -41,9 +41,9 @@ func (a runner) newBlock() *cobra.Command {
 		Short: "Deny selected requests immediately, even if a grant allows them",
 		Long: `block creates a Block, a document that denies requests even if a grant allows
 them. Proxies terminate the blocked callers' open connections and deny new
-requests, reporting the Block as the reason. The command waits until every
-affected proxy has confirmed (ACKed) the Block. At that point, the Block is
-enforced everywhere.
+requests, reporting the Block as the reason. The command waits until the
+affected proxies have confirmed the Block. It waits only briefly for the proxies
+of other namespaces, and lists those that have not confirmed.
 
 Specify the callers to block as workload arguments, or use flags to block whole
 namespaces, trust domains, SPIFFE IDs or users. Use --service to block only

@@ -54,8 +54,8 @@ func (a runner) newPlan() *cobra.Command {
 		Short: "Preview which requests a change would allow or deny",
 		Long: `plan previews the effect of applying the files. It lists the sets of requests
 that become allowed or denied, each with an example. Every request whose verdict
-(allow or deny) changes is in exactly one set, and the sets contain no other
-requests. An empty plan therefore proves that no verdict changes. A set is
+(allow or deny) changes is in a set, and the sets contain no other requests.
+An empty plan therefore proves that no verdict changes. A set is
 marked "may" if its verdict depends on an expression, an external authorizer or
 an identity provider's keys. Access through a gateway is marked "anonymous" if it
 needs no user, and "on request" if it needs an approval. A set names the Block
