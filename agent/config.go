@@ -117,10 +117,6 @@ type Envoy struct {
 	Grace       time.Duration // delay between SIGTERM and SIGKILL; default 10 seconds
 }
 
-// DefaultDrainTimeout is the default value of Config.DrainTimeout. systemd kills the agent 90 seconds after
-// asking it to stop, so this value leaves time for the rest of the shutdown.
-const DefaultDrainTimeout = time.Minute
-
 // maxDataDir is the maximum length of the data directory's path. It leaves room for file names within the
 // 108-byte limit on Unix socket paths.
 const maxDataDir = 90

@@ -12,13 +12,13 @@
 //
 // This package holds the lifecycle and the enrollment, and connects the other packages:
 //
-//	Lifecycle    agent.go, config.go, preflight.go, bootstrap.go, drain.go, deregister.go
-//	Identity     enroll.go, attestation*.go, renew.go; sds.go and peercred_*.go serve the certificates to Envoy
-//	Servers      servers.go chooses a server; confirm.go responds to its queries
-//	Placement    placement.go and address.go register the address; claim.go detects copies of an instance
-//	Network      interception.go on a host; sidecar*.go in a pod
-//	Features     connections.go, credentials.go, loginportal.go, memory.go, workloadapi.go
-//	Diagnostics  status.go, metrics.go, trafficcounts.go, listeningsockets.go; upstreamhealth.go for "ztctl why"
+//	Lifecycle    agent.go, config.go, preflight.go, envoy_bootstrap.go, envoy_loglevel.go, drain.go, deregister.go
+//	Identity     enroll.go, attestation*.go, certificate_renewal.go, expired_certificates.go; sds*.go serve Envoy
+//	Servers      server_selection.go chooses a server; confirm_stream.go responds to its queries
+//	Placement    address_*.go detect and register the address; duplicate_instance.go detects copies of an instance
+//	Network      interception_setup.go on a host; sidecar*.go in a pod
+//	Features     each *_setup.go connects one of the packages below; workloadapi_trustbundles.go refreshes the bundles
+//	Diagnostics  status.go, trafficcounts.go, listeningsockets.go; upstreamhealth.go for "ztctl why"
 //
 // A test file is named after the file that it tests. The e2e_ files test one feature across a real server, agents and
 // proxies, and harness_test.go starts them.

@@ -131,3 +131,7 @@ func (a *Agent) noticePeriod(ctx context.Context, now envoyproc.Activity) time.D
 	}
 	return noticeTime
 }
+
+// DefaultDrainTimeout is the default value of Config.DrainTimeout. systemd kills the agent 90 seconds after
+// asking it to stop, so this value leaves time for the rest of the shutdown.
+const DefaultDrainTimeout = time.Minute

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -52,6 +53,7 @@ type Client struct {
 type RefusedError struct{ err error }
 
 func (e *RefusedError) Error() string { return e.err.Error() }
+
 func (e *RefusedError) Unwrap() error { return e.err }
 
 // Permanent marks an error from Request.Evidence as permanent, so that Enrol returns it instead of retrying.
@@ -62,6 +64,7 @@ func Permanent(err error) error { return &RefusedError{err} }
 type untrustedError struct{ err error }
 
 func (e *untrustedError) Error() string { return e.err.Error() }
+
 func (e *untrustedError) Unwrap() error { return e.err }
 
 // Call tries the servers in order until one responds. It returns a *RefusedError in these cases:
@@ -215,4 +218,34 @@ func isRejection(c codes.Code) bool {
 		return true
 	}
 	return false
+}
+
+// ServerList holds the addresses of a cluster's servers.
+type ServerList struct {
+	Servers []string `json:"servers"`        // node port addresses, nearest first
+	Near    int      `json:"near,omitempty"` // number of leading Servers that are in the instance's zone
+}
+
+// Updated returns the server list from a server's response. If the response's list is empty or invalid,
+// Updated returns the current list.
+func (l ServerList) Updated(answer interface {
+	GetServers() []string
+	GetNear() uint32
+},
+) ServerList {
+	servers, near := answer.GetServers(), int(answer.GetNear())
+	invalid := func(server string) bool { return reach.Node.Check(server) != nil }
+	if len(servers) == 0 || near > len(servers) || slices.ContainsFunc(servers, invalid) {
+		return l
+	}
+	return ServerList{slices.Clone(servers), near}
+}
+
+// Sorted returns the servers in a stable order, with servers in the instance's zone first. The order is the
+// same no matter which server sent the list.
+func (l ServerList) Sorted() []string {
+	out := slices.Clone(l.Servers)
+	slices.Sort(out[:l.Near])
+	slices.Sort(out[l.Near:])
+	return out
 }

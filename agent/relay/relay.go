@@ -24,16 +24,8 @@ import (
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
-const (
-	// The patience constant is how long the relay waits for a server before it serves Envoy the stored
-	// configuration.
-	patience = 300 * time.Millisecond
-	// unusablePatience is how long the relay waits for a server if the stored configuration is unusable. The
-	// relay then closes Envoy's stream, and Envoy retries.
-	unusablePatience = 5 * time.Second
-	// retryInterval is how often the relay retries a failed write to its store.
-	retryInterval = 3 * time.Second
-)
+// retryInterval is how often the relay retries a failed write to its store.
+const retryInterval = 3 * time.Second
 
 // statusPath is the HTTP path at which the relay serves its Status.
 const statusPath = "/status"
@@ -135,10 +127,6 @@ func (r *Relay) Resource(typeURL, name string) *discoveryv3.Resource {
 
 // Resources returns all stored resources of a type, in no particular order. The caller must not modify them.
 func (r *Relay) Resources(typeURL string) []*discoveryv3.Resource { return r.store.all(typeURL) }
-
-// StoredUntil returns the deadline for starting Envoy from the stored configuration. It returns the zero time
-// if there is no usable stored configuration.
-func (r *Relay) StoredUntil() time.Time { return r.store.usableUntil() }
 
 // Status returns the source of Envoy's configuration.
 func (r *Relay) Status() Status {
@@ -303,23 +291,6 @@ func (r *Relay) relayADS(c *envoyCall) (status, message string) {
 	return status, answer.Get("Grpc-Message")
 }
 
-// findServer returns the server for an ADS stream, or nil if the stream must be served from the store. It
-// returns an error if no server is reachable and the store is unusable.
-func (r *Relay) findServer(ctx context.Context) (*server, error) {
-	if s := r.upstream.wait(ctx, patience, true); s != nil {
-		return s, nil
-	}
-	unusable := r.store.checkUsable()
-	if unusable == nil {
-		return nil, nil
-	}
-	if s := r.upstream.wait(ctx, unusablePatience, false); s != nil {
-		return s, nil
-	}
-	r.logUnusable(unusable)
-	return nil, unusable
-}
-
 // setSource records where an ADS stream gets its configuration: from a server, from the store, or from
 // nowhere. The call parameter is the stream's sequence number. Updates from any stream except the newest are
 // ignored.
@@ -336,45 +307,6 @@ func (r *Relay) setSource(call uint64, status Status, live *stream) {
 	}
 	if status.Source != FromNone {
 		r.unusable = ""
-	}
-}
-
-// logUnusable logs why the stored configuration cannot be used. Envoy keeps retrying, so a repeat of the
-// previous reason is not logged.
-func (r *Relay) logUnusable(err error) {
-	r.mu.Lock()
-	logged := r.unusable == err.Error()
-	r.unusable = err.Error()
-	r.mu.Unlock()
-	if !logged {
-		r.cfg.Logger.Error("an Envoy that starts now has no listeners until a server can be reached: the stored configuration is not used", "reason", err)
-	}
-}
-
-// keepConfirming periodically records that the stored configuration is current, as long as Envoy is connected
-// to a server. After Envoy opens a new ADS stream, keepConfirming waits at least one full period before it
-// records anything, because a busy server may be slow to send pending updates.
-func (r *Relay) keepConfirming(ctx context.Context) error {
-	for last := (*stream)(nil); ; {
-		interval := r.store.interval()
-		if wait.Sleep(ctx, interval) != nil {
-			return nil
-		}
-		s, complete, settled := r.liveStream()
-		var err error
-		switch {
-		case s == nil:
-			err = r.store.watchClock()
-		case s != last || !complete:
-		case settled:
-			err = errors.Join(r.store.clean(s.id), r.store.confirm(interval/2))
-		default:
-			err = r.store.confirm(interval / 2)
-		}
-		if err != nil {
-			r.cfg.Logger.Error("the configuration of the Envoy is not stored; check the disk", "error", err)
-		}
-		last = s
 	}
 }
 

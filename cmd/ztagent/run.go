@@ -67,24 +67,3 @@ With --no-envoy, start Envoy yourself as the same Unix user as the agent:
 		"envoy", "no-envoy", "envoy-concurrency", "envoy-memory", "envoy-log-level", "envoy-grace", "drain-timeout", "deregister-on-exit", "log-level")
 	return cmd
 }
-
-func (p *program) newDeregister() *cobra.Command {
-	cmd := &cobra.Command{
-		Use:   "deregister",
-		Short: "Deregister this instance and delete its keys",
-		Long: `Remove this instance from the control plane and delete its files from --data-dir.
-
-Stop the agent first. To run the agent again afterward, you need a new join token.`,
-		Example: `  ztagent deregister`,
-		Args:    cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			cfg, err := p.loadConfig(cmd)
-			if err != nil {
-				return err
-			}
-			return agent.Deregister(cmd.Context(), cfg)
-		},
-	}
-	withConfig(cmd, "data-dir", "server", "log-level")
-	return cmd
-}

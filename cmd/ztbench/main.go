@@ -4,7 +4,7 @@
 //
 // A run uses several processes so that their costs can be measured separately. Each server is one process.
 // Others simulate the proxies, at most 9,000 each because of the limit on open files. The process that the
-// user starts controls the rest by exchanging lines of JSON over their standard streams; see child.go.
+// user starts controls the rest by exchanging lines of JSON over their standard streams; see subprocess.go.
 //
 // Absolute times mean little on a shared machine, so each run also measures the same workload on two baseline
 // servers. The "floor" is a bare gRPC server that only sends the same number of bytes on the same streams.

@@ -1,19 +1,13 @@
 package main
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/controlplane"
-	"github.com/ztmesh/ztmesh/internal/util/wait"
-	"github.com/ztmesh/ztmesh/store"
 )
 
 // reseedTimeout is how long a reseed waits for the other servers by default.
@@ -57,33 +51,4 @@ If the command is interrupted, run it again.`,
 	cmd.Flags().DurationVar(&timeout, "timeout", reseedTimeout, "how long to wait for the other servers to elect a leader")
 	withConfig(cmd, "data-dir", "kek", "upstream-ca", "log-level")
 	return cmd
-}
-
-// The serve function runs a server until the server stops. A server may stop because its Raft log is lost or
-// corrupt, or because its state has diverged from the other servers. If c.Reseed is set, the function then
-// reseeds the server (replaces it with a new cluster member) and restarts it. The function reseeds at most
-// once.
-func serve(ctx context.Context, c config, log *slog.Logger) error {
-	for reseeded := false; ; reseeded = true {
-		s, err := open(ctx, c, log)
-		if err != nil {
-			return err
-		}
-		err = cli.Serve(ctx, s.Ready(), log, s.Run)
-		if !c.Reseed || reseeded || ctx.Err() != nil || !errors.Is(err, store.ErrUnreadable) && !errors.Is(err, store.ErrDiverged) {
-			return err
-		}
-		log.Error("log lost or damaged, or state diverged: replacing this server by a new member", "error", err)
-		done, rerr := controlplane.Reseed(ctx, c.library(log), nil, reseedTimeout)
-		if rerr != nil {
-			return errors.Join(err, rerr)
-		}
-		log.Warn("reseeded", "lost", done.Lost, "server", done.Server, "kept", done.Kept)
-	}
-}
-
-// The open function opens the server whose state is in the data directory. It returns early if ctx is
-// canceled, because the external command that provides the key-encryption key may hang.
-func open(ctx context.Context, c config, log *slog.Logger) (*controlplane.Server, error) {
-	return wait.Until(ctx, func() (*controlplane.Server, error) { return controlplane.New(c.library(log)) })
 }

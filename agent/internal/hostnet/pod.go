@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"sync"
 	"syscall"
 	"time"
 
@@ -44,9 +43,6 @@ func NewPod(address string, log *slog.Logger) (*Pod, error) {
 
 // SocketLoadBalancing reports whether the pod's network plugin replaces ClusterIPs before Envoy sees them.
 func (p *Pod) SocketLoadBalancing() bool { return p.socketLoadBalancing }
-
-// Confine sets whether the pod's outbound traffic is refused because the pod has no Workload.
-func (p *Pod) Confine(confined bool) { p.confinement.set(confined) }
 
 // StartPassthrough forwards the pod's outbound connections in Envoy's place, unless the pod is confined.
 func (p *Pod) StartPassthrough() error {
@@ -106,41 +102,4 @@ func detectSocketLoadBalancing(log *slog.Logger) bool {
 			"hint", "with Cilium, set socketLB.hostNamespaceOnly=true; with Calico, set bpfConnectTimeLoadBalancing=Disabled; see docs/operations/helm.md#install-on-managed-kubernetes")
 	}
 	return actual != service
-}
-
-// confinement refuses the outbound traffic of a pod without a Workload, if the Mesh lists the pod's namespace in
-// refuseWithoutWorkload. The pod's rules keep the setting while the sidecar restarts.
-type confinement struct {
-	announce func(confined bool) error // intercept.ConfinePod
-	log      *slog.Logger
-
-	mu       sync.Mutex // guards the following fields
-	confined bool
-	failed   bool // the last announcement failed
-}
-
-// set confines or releases the pod.
-func (c *confinement) set(confined bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	err := c.announce(confined)
-	switch {
-	case err != nil && !c.failed:
-		c.log.Error("the pod's rules did not follow refuseWithoutWorkload in the Mesh", "refuse", confined, "error", err)
-	case confined && !c.confined:
-		c.log.Warn("refusing all outbound traffic, because this pod has no Workload and the Mesh lists its namespace in refuseWithoutWorkload",
-			"hint", "run \"kubectl describe pod\" to see what to add")
-	}
-	c.confined, c.failed = confined, err != nil
-}
-
-// destination is originalDestination for the passthrough. It fails while the pod is confined, because older rules
-// cannot refuse the connections themselves.
-func (c *confinement) destination(conn *net.TCPConn) (netip.AddrPort, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.confined {
-		return netip.AddrPort{}, errors.New("the pod has no Workload")
-	}
-	return originalDestination(conn)
 }

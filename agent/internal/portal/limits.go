@@ -1,10 +1,6 @@
 package portal
 
-import (
-	"crypto/sha256"
-	"sync"
-	"time"
-)
+import "time"
 
 // These constants limit the requests of an instance. The servers limit the rate of each gateway.
 const (
@@ -17,24 +13,7 @@ const (
 )
 
 const (
-	returnsPeriod = 30 * time.Second
-	maxReturnKeys = 10_000
+	requestTimeout = 45 * time.Second
+	maxBody        = 128 << 10
+	maxHeaders     = 96 << 10
 )
-
-// returnCounter counts how often a browser with a valid login has recently been sent back to one page.
-type returnCounter struct {
-	mu     sync.Mutex // guards the fields below
-	counts map[[sha256.Size]byte]int
-	since  time.Time
-}
-
-func (c *returnCounter) add(token, target string, now time.Time) int {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.counts == nil || now.Sub(c.since) > returnsPeriod || len(c.counts) >= maxReturnKeys {
-		c.counts, c.since = map[[sha256.Size]byte]int{}, now
-	}
-	key := sha256.Sum256([]byte(token + target))
-	c.counts[key]++
-	return c.counts[key]
-}

@@ -7,33 +7,10 @@ import (
 	"encoding/base64"
 	"net/http"
 	"net/url"
-	"time"
 
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
-	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
-)
-
-// The portal's other cookies. The gateway hides them from applications too, because of their prefix.
-const (
-	// seedCookie holds the secret from which the PKCE verifiers of all tabs are derived.
-	seedCookie = logintoken.Cookie + "-seed"
-	// loggedOutCookie marks a browser that must not be logged in again from the provider's old session.
-	loggedOutCookie = logintoken.Cookie + "-out"
-	// unendedCookie marks a browser that has discarded its token although no server has ended the login. Repeating that
-	// logout must not report a success.
-	unendedCookie = logintoken.Cookie + "-unended"
-	targetCookie  = logintoken.Cookie + "-to"
-	// cliCookie identifies the last login for ztctl that the user opened in this browser.
-	cliCookie = logintoken.Cookie + "-cli"
-)
-
-const (
-	// maxReturns limits how often a browser with a valid login is sent back to a page that asks for a login.
-	maxReturns = 15
-	// returnPause gives the proxy time to receive a new login key.
-	returnPause = 50 * time.Millisecond
 )
 
 func foreignTarget() *edgev1.Problem {
@@ -74,25 +51,6 @@ func (p *Portal) login(r *request) {
 	default:
 		p.begin(r, &edgev1.Attempt{ReturnTo: r.park(target)})
 	}
-}
-
-// returnIfLoggedIn sends a browser back to its page if another tab has logged in since the page was requested. It
-// reports whether it has responded. If the proxy keeps rejecting a valid login, it ends the loop with an error.
-func (p *Portal) returnIfLoggedIn(r *request, target string) bool {
-	token := r.cookie(logintoken.Cookie)
-	if p.problemOf(p.logins.DescribeLogin(r.Context(), &edgev1.DescribeLoginRequest{Visit: r.visit(token)})) != nil {
-		return false
-	}
-	returns := p.returns.add(token, target, p.cfg.Now())
-	if returns > maxReturns {
-		r.fail(&edgev1.Problem{
-			Code: logintoken.ProblemUnavailable, Message: "You are logged in, but this site does not accept your login yet. Try again in a minute.",
-		}, link{Text: "Try again", URL: target})
-		return true
-	}
-	_ = wait.Sleep(r.Context(), time.Duration(returns-1)*returnPause) // fails only if the client has disconnected
-	r.redirect(target)
-	return true
 }
 
 // start continues after the page that saves the fragment.

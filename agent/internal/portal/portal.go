@@ -29,12 +29,6 @@ const (
 	whoamiPath  = logintoken.Prefix + "whoami"
 )
 
-const (
-	requestTimeout = 45 * time.Second
-	maxBody        = 128 << 10
-	maxHeaders     = 96 << 10
-)
-
 // Config configures a Portal.
 type Config struct {
 	Servers grpc.ClientConnInterface

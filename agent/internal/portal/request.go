@@ -38,25 +38,6 @@ func (r *request) visit(token string) *edgev1.Visit {
 	return v
 }
 
-func (r *request) cookie(name string) string {
-	c, err := r.Cookie(name)
-	if err != nil {
-		return ""
-	}
-	return c.Value
-}
-
-// setCookie sets a cookie for this host. The maximum age has the meaning of http.Cookie.MaxAge.
-func (r *request) setCookie(name, value string, maxAge int) {
-	http.SetCookie(r.w, &http.Cookie{Name: name, Value: value, Path: "/", MaxAge: maxAge, Secure: true, HttpOnly: true, SameSite: http.SameSiteLaxMode})
-}
-
-func (r *request) clearCookie(name string) {
-	if _, err := r.Cookie(name); err == nil {
-		r.setCookie(name, "", -1)
-	}
-}
-
 // redirect sends the browser to an address. Unlike http.Redirect, it does not change the path.
 func (r *request) redirect(address string) {
 	r.w.Header().Set("Location", address)

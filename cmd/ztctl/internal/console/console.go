@@ -2,8 +2,8 @@
 // answers the console's calls with the user's own credential.
 //
 // proto/zt/console/v1/console.proto defines the routes and explains how the browser authenticates. Every request
-// passes the checks in guard.go. Every call to the cluster passes the allow-lists in calls.go, so no request can
-// change anything. Most other files compute one view. The TypeScript source is in the web directory of the
+// passes the checks in http_security.go. Every call to the cluster passes the allow-lists in api_allowlist.go, so no
+// request can change anything. Most other files compute one view. The TypeScript source is in the web directory of the
 // repository, and its build output is in the assets directory.
 package console
 

@@ -9,7 +9,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clusterread"
@@ -151,21 +150,4 @@ func (v *views) GetSession(ctx context.Context, _ *consolev1.GetSessionRequest) 
 		Context: v.cluster.current().Context().Name, TrustDomain: info.TrustDomain, Version: v.cfg.Version, Flags: v.cfg.Flags,
 		Server: info.Server, ServerVersion: info.Version, Leader: info.Leader, Revision: h.page.Revision, Staleness: h.page.Staleness,
 	}, nil
-}
-
-// The range and the default of a request's window.
-const (
-	minWindow     = 10 * time.Second
-	defaultWindow = 5 * time.Minute
-	maxWindow     = 24 * time.Hour
-)
-
-func windowOf(d *durationpb.Duration) (time.Duration, error) {
-	if d == nil {
-		return defaultWindow, nil
-	}
-	if window := d.AsDuration(); window < minWindow || window > maxWindow {
-		return 0, invalid("choose a period between 10 seconds and 24 hours", "the window %s is out of range", window)
-	}
-	return d.AsDuration(), nil
 }

@@ -3,14 +3,15 @@
 //
 // The work has three stages:
 //
-//   - A reader collects the input: manifests.go parses Kubernetes objects, cluster.go fetches them from a cluster, and
-//     host.go lists the listening sockets of a machine.
-//   - pods.go and host.go turn the input into applications, and protocol.go chooses the protocol of each port.
+//   - A reader collects the input: kubernetes_manifests.go parses Kubernetes objects, kubernetes_api.go fetches them
+//     from a cluster, and host.go lists the listening sockets of a machine.
+//   - kubernetes_pods.go and host.go turn the input into applications, and protocol_detection.go chooses the protocol of
+//     each port.
 //   - documents.go combines the applications with the existing spec, and validates the result.
 //
-// Existing policy is never replaced or widened. openings.go leaves the ports that have a policy alone, references.go
-// preserves the meaning of the documents that refer to a Workload which gains a port, and overwrite.go checks output that
-// was generated without the existing spec.
+// Existing policy is never replaced or widened. temporary_policy.go leaves the ports that have a policy alone,
+// implicit_ports.go preserves the meaning of the documents that refer to a Workload which gains a port, and
+// overwrite_check.go checks output that was generated without the existing spec.
 package onboard
 
 import (

@@ -2,29 +2,6 @@
 // Envoy's statistics to samples, classifies their outcome, and computes latency percentiles.
 package trafficstats
 
-import (
-	"time"
-
-	"github.com/ztmesh/ztmesh/xds"
-)
-
-// FlushInterval is how often Envoy sends its counts, to its agent or directly to a server.
-const FlushInterval = xds.FlushInterval
-
-// An agent sends its proxy's counts to a server every ReportInterval, unless the server asks for a longer interval
-// of up to MaxReportInterval.
-const (
-	ReportInterval    = 10 * time.Second
-	MaxReportInterval = 40 * time.Second
-)
-
-// ReportIntervalFor returns the report interval for a server with the given number of reporting agents. The cost of a
-// report hardly depends on its size, so a server bounds its CPU use by accepting about 250 reports per second.
-func ReportIntervalFor(agents int) time.Duration {
-	const spacing = time.Second / 250
-	return min(max(time.Duration(agents)*spacing, ReportInterval), MaxReportInterval)
-}
-
 // LatencyBounds holds the upper bounds of the latency buckets in seconds. One more bucket follows for slower
 // requests. Reports and stored history identify buckets by position, so the bounds must never change.
 var LatencyBounds = [...]float64{0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60}

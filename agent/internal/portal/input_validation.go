@@ -2,9 +2,7 @@ package portal
 
 import (
 	"encoding/base64"
-	"fmt"
 	"net/url"
-	"path"
 	"strconv"
 	"strings"
 
@@ -37,55 +35,6 @@ func isWord(s string, shortest, longest int) bool {
 	return len(s) >= shortest && len(s) <= longest && !strings.ContainsFunc(s, func(r rune) bool {
 		return r != '-' && r != '_' && (r < '0' || r > '9') && (r < 'a' || r > 'z') && (r < 'A' || r > 'Z')
 	})
-}
-
-// parseTarget checks the path, query and fragment at which a browser continues. It returns them in a form that stays on
-// the current host in every browser. An empty target stands for the root.
-func parseTarget(target string) (string, bool) {
-	if target == "" {
-		return "/", true
-	}
-	// Browsers read "//x" and "/\x" as another host, and they remove tabs and newlines first.
-	if target[0] != '/' || strings.HasPrefix(target, "//") || strings.HasPrefix(target, `/\`) {
-		return "", false
-	}
-	var out strings.Builder
-	for i := range len(target) {
-		switch c := target[i]; {
-		case c < ' ' || c == 0x7f:
-			return "", false
-		case c == ' ' || c > 0x7f:
-			fmt.Fprintf(&out, "%%%02X", c)
-		default:
-			out.WriteByte(c)
-		}
-	}
-	if isLoginStep(pathOf(target)) {
-		return "/", true
-	}
-	return out.String(), true
-}
-
-func pathOf(target string) string {
-	if i := strings.IndexAny(target, "?#"); i >= 0 {
-		return target[:i]
-	}
-	return target
-}
-
-// isLoginStep reports whether a path may lead to a step of a login, to which a login must not return.
-func isLoginStep(raw string) bool {
-	decoded, err := url.PathUnescape(raw)
-	if err != nil {
-		decoded = strings.NewReplacer("%2e", ".", "%2E", ".").Replace(raw)
-	}
-	clean := path.Clean(strings.ReplaceAll(decoded, `\`, "/")) + "/"
-	for _, step := range []string{logintoken.LoginPath, startPath, finishPath, logintoken.CallbackPath, logintoken.DeniedPath, signOutPath, logintoken.CLILoginPath} {
-		if strings.HasPrefix(clean, step) {
-			return true
-		}
-	}
-	return false
 }
 
 // finalSuffix follows the decision ID in the path of a denial that must not lead to another login.

@@ -1,12 +1,6 @@
 package intercept
 
-import (
-	"net/netip"
-	"time"
-)
-
-// RefusedTime is how long Table.RefusedUDP lists a destination after a rejected packet.
-const RefusedTime = 10 * time.Second
+import "net/netip"
 
 // External selects the connections to external services. The rules redirect these connections even if they have no
 // catch-all target.
@@ -26,10 +20,4 @@ type External struct {
 type Range struct {
 	Addresses netip.Prefix
 	Port      uint16
-}
-
-// Datagrams restricts the packets of all protocols other than TCP, such as UDP, ICMP and SCTP. The rules reject such
-// a packet unless it stays on the host, is a DNS query, is a reply, or is a UDP packet to an allowed destination.
-type Datagrams struct {
-	Allowed []Range `json:",omitempty"`
 }

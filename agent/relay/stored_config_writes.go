@@ -23,12 +23,6 @@ import (
 )
 
 const (
-	// confirmInterval is the maximum period at which the relay records that the stored configuration is still
-	// current. The relay writes these records only while Envoy is connected to a server.
-	confirmInterval = time.Minute
-	// clockTolerance is how far this host's clock may move backward before the stored configuration is
-	// rejected. Small corrections are normal.
-	clockTolerance = time.Minute
 	// maxGarbage sets the compaction threshold, in bytes. The store rewrites its file when the file is larger
 	// than twice the size of the live records plus maxGarbage.
 	maxGarbage = 1 << 20

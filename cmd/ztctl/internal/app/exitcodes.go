@@ -3,10 +3,6 @@ package app
 import (
 	"errors"
 	"fmt"
-	"strings"
-	"time"
-
-	"github.com/ztmesh/ztmesh/cmd/cli"
 )
 
 // Exit codes, which CI pipelines depend on.
@@ -18,12 +14,6 @@ const (
 	ExitStale       = 5 // the base revision is stale because someone else applied a change first
 	ExitUnknown     = 6 // the change may or may not take effect
 )
-
-// InterruptGrace is how long an interrupted command has to report its outcome before the process exits.
-const InterruptGrace = time.Second
-
-// ErrInterrupted reports that the user pressed Ctrl-C.
-var ErrInterrupted = errors.New("interrupted")
 
 // WithExitCode returns an error that makes ztctl exit with the given code. Pass a nil err if the command has already
 // printed its output, so that no error message is needed.
@@ -51,28 +41,4 @@ func ExitCode(err error) int {
 		return e.code
 	}
 	return ExitError
-}
-
-// DefaultHint attaches a hint to err unless err is nil or already has a hint.
-func DefaultHint(err error, format string, args ...any) error {
-	if err == nil || len(cli.Hints(err)) > 0 {
-		return err
-	}
-	return cli.WithHint(err, format, args...)
-}
-
-// PrintError prints an error and its hints.
-func (a *App) PrintError(err error) {
-	var e *codedError
-	if errors.As(err, &e) && e.err == nil {
-		return
-	}
-	for _, line := range strings.Split(err.Error(), "\n") {
-		if line != "" {
-			fmt.Fprintf(a.Err, "ztctl: %s\n", Printable(line))
-		}
-	}
-	for _, hint := range cli.Hints(err) {
-		fmt.Fprintf(a.Err, "hint: %s\n", Printable(hint))
-	}
 }

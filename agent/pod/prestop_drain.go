@@ -68,3 +68,7 @@ func (c *callCounter) get(ctx context.Context) uint64 {
 	}
 	return c.value
 }
+
+// Notice is how long a deleted pod keeps serving after its last call. The delay lets callers switch to
+// other pods.
+const Notice = 2 * time.Second

@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -8,6 +9,8 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // confirmation records when a server last confirmed that the stored configuration was current.
@@ -108,4 +111,44 @@ func (s *store) usableUntil() time.Time {
 		return time.Time{}
 	}
 	return until
+}
+
+const (
+	// confirmInterval is the maximum period at which the relay records that the stored configuration is still
+	// current. The relay writes these records only while Envoy is connected to a server.
+	confirmInterval = time.Minute
+	// clockTolerance is how far this host's clock may move backward before the stored configuration is
+	// rejected. Small corrections are normal.
+	clockTolerance = time.Minute
+)
+
+// StoredUntil returns the deadline for starting Envoy from the stored configuration. It returns the zero time
+// if there is no usable stored configuration.
+func (r *Relay) StoredUntil() time.Time { return r.store.usableUntil() }
+
+// keepConfirming periodically records that the stored configuration is current, as long as Envoy is connected
+// to a server. After Envoy opens a new ADS stream, keepConfirming waits at least one full period before it
+// records anything, because a busy server may be slow to send pending updates.
+func (r *Relay) keepConfirming(ctx context.Context) error {
+	for last := (*stream)(nil); ; {
+		interval := r.store.interval()
+		if wait.Sleep(ctx, interval) != nil {
+			return nil
+		}
+		s, complete, settled := r.liveStream()
+		var err error
+		switch {
+		case s == nil:
+			err = r.store.watchClock()
+		case s != last || !complete:
+		case settled:
+			err = errors.Join(r.store.clean(s.id), r.store.confirm(interval/2))
+		default:
+			err = r.store.confirm(interval / 2)
+		}
+		if err != nil {
+			r.cfg.Logger.Error("the configuration of the Envoy is not stored; check the disk", "error", err)
+		}
+		last = s
+	}
 }

@@ -98,7 +98,7 @@ func TestAllowList(t *testing.T) {
 		method := service.Methods().Get(i)
 		name := "/" + string(service.FullName()) + "/" + string(method.Name())
 		if slices.Contains(readsForViews, name) == slices.Contains(neverCalled, path.Base(name)) {
-			t.Errorf("list %s either in calls.go or in neverCalled", name)
+			t.Errorf("list %s either in api_allowlist.go or in neverCalled", name)
 		}
 		rule := proto.GetExtension(method.Options(), annotations.E_Http).(*annotations.HttpRule)
 		for verb, pattern := range map[string]string{"GET": rule.GetGet(), "POST": rule.GetPost(), "DELETE": rule.GetDelete()} {

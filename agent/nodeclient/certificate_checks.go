@@ -4,12 +4,10 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/ztmesh/ztmesh/identity"
-	"github.com/ztmesh/ztmesh/internal/net/reach"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -85,34 +83,4 @@ func newPair(key identity.PrivateKey, chain [][]byte) (*identity.KeyPair, error)
 		return nil, err
 	}
 	return identity.NewKeyPair(key, certs)
-}
-
-// ServerList holds the addresses of a cluster's servers.
-type ServerList struct {
-	Servers []string `json:"servers"`        // node port addresses, nearest first
-	Near    int      `json:"near,omitempty"` // number of leading Servers that are in the instance's zone
-}
-
-// Updated returns the server list from a server's response. If the response's list is empty or invalid,
-// Updated returns the current list.
-func (l ServerList) Updated(answer interface {
-	GetServers() []string
-	GetNear() uint32
-},
-) ServerList {
-	servers, near := answer.GetServers(), int(answer.GetNear())
-	invalid := func(server string) bool { return reach.Node.Check(server) != nil }
-	if len(servers) == 0 || near > len(servers) || slices.ContainsFunc(servers, invalid) {
-		return l
-	}
-	return ServerList{slices.Clone(servers), near}
-}
-
-// Sorted returns the servers in a stable order, with servers in the instance's zone first. The order is the
-// same no matter which server sent the list.
-func (l ServerList) Sorted() []string {
-	out := slices.Clone(l.Servers)
-	slices.Sort(out[:l.Near])
-	slices.Sort(out[l.Near:])
-	return out
 }

@@ -16,7 +16,7 @@ import (
 // derived from this description.
 type table struct {
 	name    string
-	comment string // identifies the process that maintains the table; see owner_linux.go
+	comment string // identifies the process that maintains the table; see nft_table_owner_linux.go
 	sets    []set
 	chains  []chain
 }

@@ -2,8 +2,10 @@ package relay
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
@@ -91,4 +93,42 @@ func (s *store) respond(m *discoveryv3.DeltaDiscoveryRequest) []*discoveryv3.Del
 		})
 	}
 	return single
+}
+
+const (
+	// The patience constant is how long the relay waits for a server before it serves Envoy the stored
+	// configuration.
+	patience = 300 * time.Millisecond
+	// unusablePatience is how long the relay waits for a server if the stored configuration is unusable. The
+	// relay then closes Envoy's stream, and Envoy retries.
+	unusablePatience = 5 * time.Second
+)
+
+// findServer returns the server for an ADS stream, or nil if the stream must be served from the store. It
+// returns an error if no server is reachable and the store is unusable.
+func (r *Relay) findServer(ctx context.Context) (*server, error) {
+	if s := r.upstream.wait(ctx, patience, true); s != nil {
+		return s, nil
+	}
+	unusable := r.store.checkUsable()
+	if unusable == nil {
+		return nil, nil
+	}
+	if s := r.upstream.wait(ctx, unusablePatience, false); s != nil {
+		return s, nil
+	}
+	r.logUnusable(unusable)
+	return nil, unusable
+}
+
+// logUnusable logs why the stored configuration cannot be used. Envoy keeps retrying, so a repeat of the
+// previous reason is not logged.
+func (r *Relay) logUnusable(err error) {
+	r.mu.Lock()
+	logged := r.unusable == err.Error()
+	r.unusable = err.Error()
+	r.mu.Unlock()
+	if !logged {
+		r.cfg.Logger.Error("an Envoy that starts now has no listeners until a server can be reached: the stored configuration is not used", "reason", err)
+	}
 }
