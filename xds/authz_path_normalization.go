@@ -5,19 +5,15 @@ import (
 	"fmt"
 	"maps"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 
 	xcorev3 "github.com/cncf/xds/go/xds/core/v3"
 	matcherv3 "github.com/cncf/xds/go/xds/type/matcher/v3"
-	mutationv3 "github.com/envoyproxy/go-control-plane/envoy/config/common/mutation_rules/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	matchingv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/common/matching/v3"
 	skipv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/matcher/action/v3"
-	headermutationv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/header_mutation/v3"
 	luav3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/lua/v3"
-	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
@@ -91,69 +87,6 @@ func (n inputs) normalizationFilter() proto.Message {
 		ClearRouteCache:   wrapperspb.Bool(false),
 	}
 }
-
-// removeLookalikeHeaders returns a filter that removes any header that an application could mistake for one
-// of the given headers. For example, CGI, WSGI and Rack treat x_user and x-user as the same header.
-//
-// The filter also removes the given headers themselves from the request's trailers, along with the other
-// headers that the policy evaluates, because some servers merge trailers into the headers.
-func removeLookalikeHeaders(headers []string) proto.Message {
-	return &headermutationv3.HeaderMutation{Mutations: &headermutationv3.Mutations{
-		RequestMutations:         removeMatching(lookalikeHeaders(headers)),
-		RequestTrailersMutations: removeMatching(protectedTrailers(headers)),
-	}}
-}
-
-// protectedTrailers returns a regular expression that matches the trailers that removeLookalikeHeaders removes.
-func protectedTrailers(headers []string) string {
-	return anySpelling(slices.Concat(headers, []string{"authorization", "host"}))
-}
-
-// removeMatching returns a mutation that removes the fields whose names match a regular expression.
-func removeMatching(expr string) []*mutationv3.HeaderMutation {
-	return []*mutationv3.HeaderMutation{{Action: &mutationv3.HeaderMutation_RemoveOnMatch_{
-		RemoveOnMatch: &mutationv3.HeaderMutation_RemoveOnMatch{KeyMatcher: &typematcherv3.StringMatcher{
-			MatchPattern: &typematcherv3.StringMatcher_SafeRegex{SafeRegex: &typematcherv3.RegexMatcher{Regex: expr}},
-		}},
-	}}}
-}
-
-// anySeparator matches a character that separates the words of a header name.
-const anySeparator = `[^a-z0-9:]`
-
-// anySpelling returns a regular expression that matches the given headers and their lookalikes.
-func anySpelling(headers []string) string {
-	var alternatives []string
-	for _, h := range headers {
-		alternatives = append(alternatives, separator.ReplaceAllLiteralString(h, anySeparator))
-	}
-	return strings.Join(alternatives, "|")
-}
-
-// lookalikeHeaders returns a regular expression that matches lookalikes of the given headers. A lookalike is
-// a header name that is not in the list, but that differs from a listed name only in its non-alphanumeric
-// characters. For example, x_user is a lookalike of x-user.
-func lookalikeHeaders(headers []string) string {
-	// Each alternative in the regular expression has three parts: the start of a protected header name, an
-	// unexpected separator, and the rest of the name. A separator is unexpected if it differs from the
-	// separator in every protected header at that position. The rest of the name may use any separators.
-	type alternative struct{ begin, end string }
-	known := map[alternative]string{}
-	for _, h := range headers {
-		for _, at := range separator.FindAllStringIndex(h, -1) {
-			end := separator.ReplaceAllLiteralString(h[at[1]:], anySeparator)
-			known[alternative{regexp.QuoteMeta(h[:at[0]]), end}] += fmt.Sprintf(`\x%02x`, h[at[0]])
-		}
-	}
-	var alternatives []string
-	for a, excluded := range known {
-		alternatives = append(alternatives, a.begin+`[^a-z0-9:`+excluded+`]`+a.end)
-	}
-	slices.Sort(alternatives)
-	return strings.Join(alternatives, "|")
-}
-
-var separator = regexp.MustCompile(`[^a-z0-9]`)
 
 // sharedPathFilters returns the same filters as pathFilters. Only their packed configurations are shared.
 func (b *builder) sharedPathFilters(n inputs) (out []*corev3.TypedExtensionConfig) {

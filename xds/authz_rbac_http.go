@@ -8,12 +8,10 @@ import (
 	"strings"
 
 	matcherv3 "github.com/cncf/xds/go/xds/type/matcher/v3"
-	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
 	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
 	httpsetstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/set_filter_state/v3"
-	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	networkinputv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/common_inputs/network/v3"
 	"google.golang.org/protobuf/proto"
 )
@@ -42,14 +40,6 @@ const (
 // RBACStatPrefix is the prefix for counters and metadata keys. The policy filter and the shadow filter both
 // use it, as in "zt_enforced_effective_policy_id" and "zt_shadow_effective_policy_id".
 const RBACStatPrefix = "zt_"
-
-// authorityExpr matches a Host header that contains a single host with an optional port. The policy requires
-// this form because route matching treats everything after the last colon as the port and ignores it. An
-// attacker could otherwise hide a second host in the ignored part, and the application might act on that
-// host. The expression also forbids "," and "@", because either character can introduce a second host. A ","
-// joins two headers, and an "@" separates user information from a host. A host may contain colons only if
-// it is an IPv6 address in brackets.
-const authorityExpr = `(?:[^:,@]*|\[[0-9a-fA-F:.]+\])(?::[0-9]*)?`
 
 // policy returns the filter that enforces the rules of an HTTP port.
 func (b *builder) policy(in *Inbound) proto.Message {
@@ -99,25 +89,6 @@ func (b *builder) requestMatcher(in *Inbound, rules []Rule) *matcherv3.Matcher {
 	return m
 }
 
-// malformedChecks returns a matcher that denies malformed requests and upgrades, and has no fallback. If the last parameter
-// is not nil, it decides WebSocket upgrades.
-func (b *builder) malformedChecks(comparesPaths, slashes bool, webSockets *onMatch) *matcherv3.Matcher {
-	denyMalformed := b.action(ActionForm, rbacv3.RBAC_DENY)
-	validPath := b.hasStoredPath()
-	if !comparesPaths { // see requestInputs
-		validPath = anyOf(b.hasNormalPath(), validPath)
-	}
-	fields := []*fieldMatch{{Predicate: b.malformedWith(validPath, slashes), OnMatch: denyMalformed}}
-	if webSockets != nil {
-		fields = append(fields, &fieldMatch{
-			Predicate: b.matches(b.headerInput("upgrade"), ignoringCase(equals("websocket"))),
-			OnMatch:   webSockets,
-		})
-	}
-	fields = append(fields, &fieldMatch{Predicate: b.matches(b.headerInput("upgrade"), fullMatch(".+")), OnMatch: denyMalformed})
-	return matcherList(nil, fields...)
-}
-
 // inboundRules compiles the rules of a port into a matcher. If a path contains encoded slashes, a rule must
 // match both the encoded and the decoded path, because only some applications decode those slashes.
 func (b *builder) inboundRules(in *Inbound, rules []Rule) *onMatch {
@@ -164,27 +135,6 @@ func (r *Rule) onlyPaths() *Rule {
 		out.Users = &Users{Provider: r.Users.Provider}
 	}
 	return out
-}
-
-// The malformed method returns a predicate that matches malformed requests. These requests are denied before any rule
-// is evaluated. A request with an ambiguous path counts as malformed; authz_path_normalization.lua marks it by storing
-// an empty path.
-func (b *builder) malformed(slashes bool) *predicate {
-	return b.malformedWith(b.hasStoredPath(), slashes)
-}
-
-// malformedWith is like malformed, but takes the predicate that recognizes an unambiguous path.
-func (b *builder) malformedWith(validPath *predicate, slashes bool) *predicate {
-	predicates := []*predicate{
-		not(validPath),
-		not(b.matches(b.headerInput(":authority"), fullMatch(authorityExpr))),
-		b.matches(b.headerInput(":method"), ignoringCase(equals("CONNECT"))),
-		b.matches(b.headerInput(":method"), ignoringCase(equals("TRACE"))),
-	}
-	if !slashes {
-		predicates = append(predicates, b.matches(b.filterStateInput(decodedPathStateKey), beginsWith("/")))
-	}
-	return anyOf(predicates...)
 }
 
 // denyAllHTTP returns the default configuration of a policy filter. It denies all requests, because its
@@ -444,47 +394,4 @@ func (b *builder) claimInput(provider string, path ...string) *input {
 		})
 	}
 	return b.typedConfig("claim", in)
-}
-
-// DecisionHeader is the response header that contains the decision ID of a denied request.
-const DecisionHeader = "x-ztmesh-decision"
-
-// decisionID returns a response header that contains a new decision ID, which identifies a denial in the
-// decision log. The ID consists of the request's start time in seconds and a UUID. Envoy generates the ID
-// only when it denies a request, and the decision log copies the ID from the response header.
-//
-// Envoy's request ID is not used for this purpose, because callers can choose their own request IDs.
-func decisionID() *corev3.HeaderValueOption {
-	return &corev3.HeaderValueOption{
-		Header:       &corev3.HeaderValue{Key: DecisionHeader, Value: "%START_TIME(%s)%-%UNIQUE_ID%"},
-		AppendAction: corev3.HeaderValueOption_OVERWRITE_IF_EXISTS_OR_ADD,
-	}
-}
-
-// identifyDenial adds a decision ID to 401 responses and to denials by the external authorizer. The
-// authorizer may deny a request with any status code, so its denials are recognized by Envoy's UAEX response
-// flag.
-func identifyDenial() *hcmv3.ResponseMapper {
-	return &hcmv3.ResponseMapper{
-		Filter:       anyFilter(httpStatus(401), responseFlags("UAEX")),
-		HeadersToAdd: []*corev3.HeaderValueOption{decisionID()},
-	}
-}
-
-// explainDenial adds the reason and a decision ID to 403 responses generated by the proxy. For example,
-// "rbac_access_denied_matched_policy[default-deny]" shows the caller that it reached the service but lacks a
-// grant. Callers are authenticated mesh peers, so the reason is not disclosed to outsiders.
-func explainDenial() *hcmv3.LocalReplyConfig {
-	return &hcmv3.LocalReplyConfig{Mappers: []*hcmv3.ResponseMapper{{
-		Filter: &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_StatusCodeFilter{
-			StatusCodeFilter: &accesslogv3.StatusCodeFilter{Comparison: &accesslogv3.ComparisonFilter{
-				Op:    accesslogv3.ComparisonFilter_EQ,
-				Value: &corev3.RuntimeUInt32{DefaultValue: 403, RuntimeKey: "zt.reason_status"},
-			}},
-		}},
-		HeadersToAdd: []*corev3.HeaderValueOption{{
-			Header:       &corev3.HeaderValue{Key: ReasonHeader, Value: "%RESPONSE_CODE_DETAILS%"},
-			AppendAction: corev3.HeaderValueOption_OVERWRITE_IF_EXISTS_OR_ADD,
-		}, decisionID()},
-	}, identifyDenial()}}
 }

@@ -1,28 +1,18 @@
 package xds
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 
 	bootstrapv3 "github.com/envoyproxy/go-control-plane/envoy/config/bootstrap/v3"
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
-	metricsv3 "github.com/envoyproxy/go-control-plane/envoy/config/metrics/v3"
-	overloadv3 "github.com/envoyproxy/go-control-plane/envoy/config/overload/v3"
 	internallistenerv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/bootstrap/internal_listener/v3"
-	downstreamv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/resource_monitors/downstream_connections/v3"
-	fixedheapv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/resource_monitors/fixed_heap/v3"
 	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
-	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/ztmesh/ztmesh/identity/names"
-	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
 )
 
 // Validate returns an error that lists every missing, invalid or conflicting setting.
@@ -221,75 +211,4 @@ func (b *builder) socketCluster(name, socket string) *clusterv3.Cluster {
 	out := staticCluster(name, &corev3.Address{Address: &corev3.Address_Pipe{Pipe: &corev3.Pipe{Path: socket}}})
 	out.TypedExtensionProtocolOptions = b.httpOptions(http2(nil))
 	return out
-}
-
-// statsConfig restricts Envoy's statistics to the ones that operators need: configuration updates, policy
-// denials and request performance.
-func statsConfig() *metricsv3.StatsConfig {
-	keep := &typematcherv3.ListStringMatcher{}
-	for _, p := range []string{
-		"server.", "runtime.", "control_plane.", "listener_manager.", "cluster_manager.",
-		"sds.", "cluster." + XDSCluster + ".", "extension_config_discovery.", heaplimit.ResetStreamsCounter,
-	} {
-		keep.Patterns = append(keep.Patterns, hasPrefix(p))
-	}
-	for _, s := range []string{
-		"rbac.", "zt_gate_", ".upstream_rq_", ".upstream_cx_", ".downstream_rq_", ".downstream_cx_",
-		".membership_", ".update_", ".ssl.",
-	} {
-		keep.Patterns = append(keep.Patterns, &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Contains{Contains: s}})
-	}
-	return &metricsv3.StatsConfig{StatsMatcher: &metricsv3.StatsMatcher{
-		StatsMatcher: &metricsv3.StatsMatcher_InclusionList{InclusionList: keep},
-	}}
-}
-
-const (
-	connectionMonitor = "envoy.resource_monitors.global_downstream_max_connections"
-	heapMonitor       = "envoy.resource_monitors.fixed_heap"
-
-	// ConnectionPressure is the Envoy gauge with the percentage of BootstrapConfig.MaxConnections that is in use.
-	ConnectionPressure = "overload." + connectionMonitor + ".pressure"
-
-	// smallestTracked is the binary logarithm of the fewest buffered bytes for which Envoy may reset a stream. Envoy sorts
-	// streams into eight classes, so the first streams to be reset are those that hold at least 4 MiB.
-	smallestTracked = 15
-)
-
-// overloadManager limits the total number of connections across all listeners.
-func (b *builder) overloadManager(limit int64) *overloadv3.OverloadManager {
-	return &overloadv3.OverloadManager{ResourceMonitors: []*overloadv3.ResourceMonitor{
-		b.resourceMonitor(connectionMonitor, &downstreamv3.DownstreamConnectionsConfig{MaxActiveDownstreamConnections: cmp.Or(limit, DefaultMaxConnections)}),
-	}}
-}
-
-// limitHeap adds the overload actions for BootstrapConfig.MaxHeap.
-func (b *builder) limitHeap(bs *bootstrapv3.Bootstrap, limit uint64) {
-	if limit == 0 {
-		return
-	}
-	// By default, Envoy also counts the allocator's caches and fragments. They do not shrink while Envoy rejects all work,
-	// so it might never recover.
-	bs.LayeredRuntime.Layers[0].GetStaticLayer().Fields["envoy.reloadable_features.fixed_heap_use_allocated"] = structpb.NewBoolValue(true)
-	m := bs.OverloadManager
-	m.ResourceMonitors = append(m.ResourceMonitors, b.resourceMonitor(heapMonitor, &fixedheapv3.FixedHeapConfig{MaxHeapSizeBytes: limit}))
-	// The heap must not outgrow a class of streams by much between two measurements.
-	m.RefreshInterval = durationpb.New(min(heaplimit.TimeToFill(limit/8), time.Second))
-	m.BufferFactoryConfig = &overloadv3.BufferFactoryConfig{MinimumAccountToTrackPowerOfTwo: smallestTracked}
-	// Envoy resets streams only when the value of the trigger changes, so the trigger must not saturate below the limit.
-	growing := []*overloadv3.Trigger{{Name: heapMonitor, TriggerOneof: &overloadv3.Trigger_Scaled{
-		Scaled: &overloadv3.ScaledTrigger{ScalingThreshold: heaplimit.ResetStreams, SaturationThreshold: 1},
-	}}}
-	full := []*overloadv3.Trigger{{Name: heapMonitor, TriggerOneof: &overloadv3.Trigger_Threshold{
-		Threshold: &overloadv3.ThresholdTrigger{Value: heaplimit.RejectWork},
-	}}}
-	m.Actions = []*overloadv3.OverloadAction{
-		{Name: "envoy.overload_actions.reset_high_memory_stream", Triggers: growing},
-		{Name: "envoy.overload_actions.stop_accepting_requests", Triggers: full},
-		{Name: "envoy.overload_actions.reject_incoming_connections", Triggers: full},
-	}
-}
-
-func (b *builder) resourceMonitor(name string, config proto.Message) *overloadv3.ResourceMonitor {
-	return &overloadv3.ResourceMonitor{Name: name, ConfigType: &overloadv3.ResourceMonitor_TypedConfig{TypedConfig: b.any(config)}}
 }

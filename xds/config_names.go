@@ -315,7 +315,7 @@ const tunnelPath = "/.well-known/ztmesh/tunnel"
 // the listener cannot know.
 const missingHost = "no-host.invalid"
 
-// markKey is the filter state that holds the mark of a non-mesh caller's connection (see inbound_nonmesh.go).
+// markKey is the filter state that holds the mark of a non-mesh caller's connection (see inbound_nonmesh_exceptions.go).
 const markKey = "zt.outside"
 
 // The marks of connections.

@@ -36,7 +36,7 @@ import (
 // The egress classifier decides which external service, if any, a connection is meant for. It works in two stages:
 //
 //  1. A filter chain (egress_classifier_original_dst.go) receives intercepted connections, and the tunnel listener
-//     (outbound_connect.go) receives CONNECT requests. They select a service by what is known before the client sends
+//     (outbound_http_connect.go) receives CONNECT requests. They select a service by what is known before the client sends
 //     data, and choose an inspection.
 //  2. An internal listener inspects the first bytes. An SNI overrides the selected service (see verdictValues), and
 //     plain HTTP is classified request by request (see classifierManager).

@@ -3,7 +3,6 @@ package xds
 import (
 	"strconv"
 	"strings"
-	"time"
 
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -14,36 +13,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/durationpb"
-)
-
-// Cluster timeouts and intervals.
-const (
-	connectTimeout = 2 * time.Second
-	// tcpConnectTimeout applies to TCP ports of peers. It includes the TLS handshake, which a proxy on a busy
-	// host can delay for seconds. HTTP calls rarely wait for a handshake, because they share connections.
-	tcpConnectTimeout = 5 * time.Second
-
-	healthInterval    = 5 * time.Second // between checks of a healthy endpoint
-	unhealthyInterval = time.Second     // between checks of an unhealthy endpoint; short, so that new grants take effect quickly
-	healthTimeout     = 2 * time.Second
-	appHealthInterval = 2 * time.Second // between a proxy's checks of its own application
-
-	// peerPingInterval is the interval between the HTTP/2 pings that a proxy sends to a connected peer. It is
-	// also the ping timeout. Without pings, nothing would terminate requests to a dead host.
-	peerPingInterval = 5 * time.Second
-
-	// These are the proxy's idle timeouts for upstream HTTP/1.1 connections. Each must be shorter than the
-	// upstream server's own idle timeout. Otherwise a request could be lost if the server closes the
-	// connection just as the proxy reuses it. The timeout for applications is below the 2 s that Gunicorn
-	// uses. The timeout for external servers is below the 5 s that Apache and Node use.
-	appIdleTimeout      = time.Second
-	externalIdleTimeout = 4 * time.Second
-	// http2AppIdleTimeout releases the connections that a burst of requests has opened to an HTTP/2 application.
-	http2AppIdleTimeout = time.Minute
-
-	outlierInterval     = time.Second
-	outlierBaseEjection = 10 * time.Second // multiplied by the number of ejections so far
-	outlierFailures     = 5                // consecutive failures before an ejection
 )
 
 // destinationCluster returns the cluster for one destination. The cluster receives its endpoints through EDS
@@ -150,14 +119,6 @@ func http1() *upstreamhttpv3.HttpProtocolOptions_ExplicitHttpConfig {
 		},
 	}
 }
-
-// A proxy tries the next address of an external host every 300 ms until a connection succeeds (RFC 8305).
-// hostAddresses is the maximum number of addresses to try. hostTimeout is long enough to include the attempt
-// on the last address.
-const (
-	hostAddresses = 8
-	hostTimeout   = 5 * time.Second
-)
 
 // targetAddress converts a target such as "127.0.0.1:8080" or "unix:/path" to an Envoy address. The target
 // must have passed Validate.

@@ -20,6 +20,14 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
+// Timing of health checks.
+const (
+	healthInterval    = 5 * time.Second // between checks of a healthy endpoint
+	unhealthyInterval = time.Second     // between checks of an unhealthy endpoint; short, so that new grants take effect quickly
+	healthTimeout     = 2 * time.Second
+	appHealthInterval = 2 * time.Second // between a proxy's checks of its own application
+)
+
 // healthCheck returns a health check that requests HealthPath from the peer's proxy. The check uses HTTP/2,
 // like all calls between proxies. The peer's proxy responds to the check itself, so success does not prove
 // that the application can handle ordinary requests.
@@ -40,29 +48,6 @@ func healthCheck(d *Destination) *corev3.HealthCheck {
 			Path:            HealthPath,
 			CodecClientType: typev3.CodecClientType_HTTP2,
 		}},
-	}
-}
-
-// outlierDetection returns settings that temporarily eject failing instances. An instance fails if it is
-// unreachable, or if its proxy reports that the application is not responding. The application's own error
-// responses do not count as failures, so an application that returns 500 to one caller stays available to
-// other callers. At most half of the instances are ejected.
-func outlierDetection() *clusterv3.OutlierDetection {
-	return &clusterv3.OutlierDetection{
-		Interval:                           durationpb.New(outlierInterval),
-		BaseEjectionTime:                   durationpb.New(outlierBaseEjection),
-		MaxEjectionTime:                    durationpb.New(10 * outlierBaseEjection),
-		MaxEjectionPercent:                 wrapperspb.UInt32(50),
-		SplitExternalLocalOriginErrors:     true,
-		ConsecutiveLocalOriginFailure:      wrapperspb.UInt32(outlierFailures), // no connection or no response
-		ConsecutiveGatewayFailure:          wrapperspb.UInt32(outlierFailures), // 502, 503, 504
-		EnforcingConsecutiveGatewayFailure: wrapperspb.UInt32(100),
-		EnforcingConsecutive_5Xx:           wrapperspb.UInt32(0),
-		EnforcingSuccessRate:               wrapperspb.UInt32(0),
-		EnforcingLocalOriginSuccessRate:    wrapperspb.UInt32(0),
-		// A passing health check does not return an ejected instance to service early. Health checks reach
-		// only the peer's proxy, so they do not show that the application has recovered.
-		SuccessfulActiveHealthCheckUnejectHost: wrapperspb.Bool(false),
 	}
 }
 

@@ -2,7 +2,6 @@ package xds
 
 import (
 	"strings"
-	"time"
 
 	mutationv3 "github.com/envoyproxy/go-control-plane/envoy/config/common/mutation_rules/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -16,19 +15,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
-)
-
-// Connection and stream limits.
-const (
-	headersTimeout   = time.Minute // from the first byte of a request to the end of its headers
-	handshakeTimeout = 10 * time.Second
-	idleTimeout      = 5 * time.Minute // for a connection with no active requests
-	drainTime        = 5 * time.Second // between sending GOAWAY and closing the connection
-
-	maxStreams       = 256 // concurrent streams that a listener accepts on an HTTP/2 connection
-	minServerStreams = 100 // concurrent streams that every server should accept (RFC 9113, 6.5.2)
-	pingInterval     = 2 * time.Second
-	pingTimeout      = 5 * time.Second
 )
 
 // plainStatPrefix identifies the connection manager that stands in for a missing sidecar. It creates no spans,
@@ -129,13 +115,6 @@ func (b *builder) removeClaimHeaders() proto.Message {
 	return &headermutationv3.HeaderMutation{Mutations: m}
 }
 
-// These constants limit the headers of requests and responses. The limits are higher than the defaults of all
-// common HTTP servers, so the proxy does not reject a message that the server would accept.
-const (
-	maxHeaders    = 10_000 // number of headers
-	maxHeadersKiB = 1024   // total header size
-)
-
 // passUnchanged configures a connection manager to forward requests and responses unmodified. Envoy's
 // defaults are designed for an edge proxy, and they reject or rewrite messages that are common between
 // applications.
@@ -192,14 +171,6 @@ func http1Options() *corev3.Http1ProtocolOptions {
 				ProperCaseWords: &corev3.Http1ProtocolOptions_HeaderKeyFormat_ProperCaseWords{},
 			},
 		},
-	}
-}
-
-// responseLimits returns the header limits for responses, which are the same as for requests.
-func responseLimits() *corev3.HttpProtocolOptions {
-	return &corev3.HttpProtocolOptions{
-		MaxHeadersCount:      wrapperspb.UInt32(maxHeaders),
-		MaxResponseHeadersKb: wrapperspb.UInt32(maxHeadersKiB),
 	}
 }
 

@@ -273,3 +273,10 @@ func (b *builder) eachAction(m *onMatch, conditions []*predicate, visit func([]*
 	}
 	b.eachAction(matcher.GetOnNoMatch(), conditions, visit)
 }
+
+// expressionLimit is the runtime key that limits the compiled size of regular expressions in Envoy. Envoy's
+// default allows expressions of only about 90 characters.
+const (
+	expressionLimit = "re2.max_program_size.error_level"
+	maxExpression   = 1 << 16
+)

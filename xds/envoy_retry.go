@@ -139,13 +139,6 @@ func (b *builder) retryPeers(o *upstreamhttpv3.HttpProtocolOptions) {
 	}
 }
 
-// closeIdleAfter returns an option that closes connections after they have been idle for d.
-func closeIdleAfter(d time.Duration) func(*upstreamhttpv3.HttpProtocolOptions) {
-	return func(o *upstreamhttpv3.HttpProtocolOptions) {
-		o.CommonHttpProtocolOptions.IdleTimeout = durationpb.New(d)
-	}
-}
-
 // The target of a connection is chosen once, when the connection opens. If an instance's address then passes to
 // another workload, every request on that connection fails the identity check. Without the mesh, the connection
 // would have ended together with the old instance. The proxy therefore closes the application's connection after it

@@ -5,24 +5,16 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	matcherv3 "github.com/cncf/xds/go/xds/type/matcher/v3"
-	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
-	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	proxyprotocolv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/proxy_protocol/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	earlymutationv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/http/early_header_mutation/header_mutation/v3"
 	networkinputv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/common_inputs/network/v3"
-	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
-	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
-	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
-
-	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
 // A gateway's public listeners contain only ports and certificates. Everything that a namespace can change is in the
@@ -57,48 +49,6 @@ func edgeParts(c *Config, common Config) []part {
 		all = append(all, part{"backend " + one.Destinations[0].Cluster(), &one, (*builder).backendCluster})
 	}
 	return all
-}
-
-// backendCluster builds the cluster through which a gateway reaches the only destination of a part.
-func (b *builder) backendCluster() {
-	d := &b.c.Destinations[0]
-	b.add(d.Cluster(), b.gatewayAccessCluster(d))
-}
-
-// destination returns the destination of a cluster in a canonical configuration, or nil if no grant allows calling it.
-func (c *Config) destination(cluster string) *Destination {
-	i, ok := slices.BinarySearchFunc(c.Destinations, cluster, func(d Destination, name string) int {
-		return strings.Compare(d.Cluster(), name)
-	})
-	if !ok {
-		return nil
-	}
-	return &c.Destinations[i]
-}
-
-// Limits for clients outside the mesh.
-const (
-	publicHeadersTimeout = 20 * time.Second
-	publicHeadersKiB     = 64
-	publicHeaders        = 200
-	publicStreams        = 128
-	publicBufferLimit    = 256 << 10
-)
-
-// certificateHeader tells the routes which certificate a connection uses. Clients cannot set it, and applications do
-// not receive it.
-const certificateHeader = "x-ztmesh-certificate"
-
-// PublicSecretPrefix starts the results of PublicSecretName.
-const PublicSecretPrefix = "zt/public/"
-
-// PublicSecretName returns the name of the SDS secret for a PublicCertificate.Name.
-func PublicSecretName(certificate string) string { return PublicSecretPrefix + certificate }
-
-// PublicSecret returns the secret for a PublicCertificate.Name. A gateway requests it over ADS. Serve the secret of
-// every certificate that is Ready, because Envoy applies no change to a listener while one of its secrets is missing.
-func PublicSecret(certificate string, chainPEM, keyPEM []byte) *Resource {
-	return certificateSecret(PublicSecretName(certificate), chainPEM, keyPEM)
 }
 
 // publicListeners builds the listeners for clients outside the mesh.
@@ -200,14 +150,6 @@ func (b *builder) httpsListener(p PublicPort) *listenerv3.Listener {
 	return l
 }
 
-func (b *builder) publicTLS(certificate string) *corev3.TransportSocket {
-	return b.tlsSocket(&tlsv3.DownstreamTlsContext{CommonTlsContext: &tlsv3.CommonTlsContext{
-		TlsParams:                      &tlsv3.TlsParameters{TlsMinimumProtocolVersion: tlsv3.TlsParameters_TLSv1_2},
-		TlsCertificateSdsSecretConfigs: []*tlsv3.SdsSecretConfig{sdsSecret(PublicSecretName(certificate), adsSource())},
-		AlpnProtocols:                  []string{"h2", "http/1.1"},
-	}})
-}
-
 // httpsManager returns the connection manager for the connections that use a certificate.
 func (b *builder) httpsManager(p PublicPort, certificate string) *hcmv3.HttpConnectionManager {
 	hcm := b.publicManager(p, PublicRoutes(p.Port), b.edgeFilters()...)
@@ -250,116 +192,7 @@ func (b *builder) publicManager(p PublicPort, routes string, filters ...*hcmv3.H
 	return hcm
 }
 
-// untrustedHeaders matches the request headers that only proxies may set, and their lookalikes. Two of them are exempt:
-// the login token is verified later, and Envoy reads the trusted part of X-Forwarded-For.
-var untrustedHeaders = strings.Join([]string{
-	"(" + anySpelling([]string{"x-envoy-", "x-b3-"}) + ").*",
-	"x" + anySeparator + "ztmesh" + anySeparator + "(" + anythingBut("user") + ")",
-	"x" + anySeparator + "forwarded" + anySeparator + "(" + anythingBut("for") + ")",
-	lookalikeHeaders([]string{logintoken.Header, "x-forwarded-for"}),
-	anySpelling([]string{"forwarded", "proxy", "x-real-ip", "x-request-id", "x-client-trace-id", "traceparent", "tracestate", "b3"}),
-}, "|")
-
 // publicHealthFilter returns the filter that responds to HealthPath on every host. It fails while the proxy drains.
 func (b *builder) publicHealthFilter() *hcmv3.HttpFilter {
 	return b.httpFilter("envoy.filters.http.health_check", healthResponder())
-}
-
-// legacyFormats is the runtime key that stops Envoy from translating three old commands in the values of headers.
-const legacyFormats = "envoy.reloadable_features.remove_legacy_route_formatter"
-
-// literalEscapes doubles each percent sign. Without legacyFormats, Envoy translates the old commands before it looks at
-// doubled percent signs, and even decodes JSON escapes in their arguments. A command with an empty result therefore
-// separates the name of each old command from its parenthesis.
-var literalEscapes = func() *strings.Replacer {
-	var pairs []string
-	for _, command := range []string{"DYNAMIC_METADATA", "UPSTREAM_METADATA", "PER_REQUEST_STATE"} {
-		pairs = append(pairs, "%"+command+"(", "%%"+command+"%FILTER_STATE(zt.unset)%(")
-	}
-	return strings.NewReplacer(append(pairs, "%", "%%")...)
-}()
-
-// literal returns the format string for a header whose value is s.
-func literal(s string) string { return literalEscapes.Replace(s) }
-
-// publicHTTP is the name of the listener and the routes of GatewayIngress.HTTPPort.
-const publicHTTP = publicPrefix + "http"
-
-// challengePath matches the path of an HTTP-01 challenge, whose token has at least 128 bits (RFC 8555, section 8.3).
-const challengePath = `/\.well-known/acme-challenge/[A-Za-z0-9_-]{22,256}`
-
-// plainHTTPRoutes returns the routes that answer ACME challenges and redirect the gateway's hosts to HTTPS. They never
-// forward a request.
-func (b *builder) plainHTTPRoutes() *routev3.RouteConfiguration {
-	in := b.c.Ingress()
-	var challenges []*routev3.Route
-	if in.ACMEThumbprint != "" {
-		r := respond("acme", &routev3.RouteMatch{PathSpecifier: &routev3.RouteMatch_SafeRegex{SafeRegex: &typematcherv3.RegexMatcher{Regex: challengePath}}}, 200, "")
-		r.GetDirectResponse().Body, r.GetDirectResponse().BodyFormat = nil, &corev3.SubstitutionFormatString{
-			Format: &corev3.SubstitutionFormatString_TextFormatSource{
-				TextFormatSource: inlineText("%CEL(re.capture(request.url_path, '^/[^/]+/[^/]+/([A-Za-z0-9_-]+)$'))%." + in.ACMEThumbprint),
-			},
-		}
-		challenges = append(challenges, r)
-	}
-	rc := ignorePort(&routev3.RouteConfiguration{Name: publicHTTP})
-	added := map[string]bool{}
-	redirect := func(h PublicHost) {
-		if added[h.Host] {
-			return
-		}
-		added[h.Host] = true
-		to := Redirect{Host: h.Host, Port: h.PublicPort, Status: 308}
-		rc.VirtualHosts = append(rc.VirtualHosts, &routev3.VirtualHost{
-			Name: h.Host, Domains: hostDomains(h.Host),
-			Routes: append(slices.Clone(challenges), &routev3.Route{Name: "https", Match: everyPath(), Action: &routev3.Route_Redirect{Redirect: to.action()}}),
-		})
-	}
-	if in.Login != nil {
-		redirect(in.Login.PublicHost)
-	}
-	for _, s := range in.Sites {
-		for _, h := range s.Hosts {
-			redirect(h)
-		}
-	}
-	rc.VirtualHosts = append(rc.VirtualHosts, &routev3.VirtualHost{
-		Name: "unknown", Domains: []string{"*"}, Routes: append(challenges, notFound()),
-	})
-	return rc
-}
-
-// gatewayAccessCluster returns the cluster with which a gateway calls a destination.
-func (b *builder) gatewayAccessCluster(d *Destination) *clusterv3.Cluster {
-	c := b.destinationCluster(d)
-	if !d.Protocol.IsHTTP() {
-		b.carryTunnels(c, d)
-		b.nameHealthChecks(c)
-		return c
-	}
-	c.PerConnectionBufferLimitBytes = wrapperspb.UInt32(publicBufferLimit) // Envoy passes this much at once to a client's buffer
-	b.changeHTTPOptions(c, func(o *upstreamhttpv3.HttpProtocolOptions) {
-		if h := o.GetExplicitHttpConfig().GetHttp2ProtocolOptions(); h != nil { // a port with PerConnection may use HTTP/1.1
-			setWindows(h, gatewayStreamWindow, trafficConnectionWindow)
-		}
-	})
-	tls := &tlsv3.UpstreamTlsContext{}
-	if err := c.TransportSocket.GetTypedConfig().UnmarshalTo(tls); err != nil {
-		b.errs = append(b.errs, err)
-	}
-	tls.Sni = EntranceServerName(d.Host)
-	if b.serverName(d) != d.Host {
-		tls.Sni = countingCaller + tls.Sni
-	}
-	c.TransportSocket = b.tlsSocket(tls)
-	b.nameHealthChecks(c)
-	return c
-}
-
-// EntranceServerName returns the SNI with which a gateway must connect to an HTTP port of the given host.
-func EntranceServerName(host string) string { return gatewayAccessLabel + host }
-
-// gatewayMarker returns the header that a gateway must add to every request that it forwards.
-func (b *builder) gatewayMarker() *corev3.HeaderValueOption {
-	return setHeader(gatewayAccessHeader, b.c.Workload)
 }

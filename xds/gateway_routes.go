@@ -1,32 +1,18 @@
 package xds
 
 import (
-	"maps"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	bufferv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/buffer/v3"
-	corsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/cors/v3"
 	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
-	"google.golang.org/protobuf/types/known/anypb"
-	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
-)
-
-// Limits for the requests that a gateway sends to its agent. The rate applies to each client address, which many
-// people may share.
-const (
-	portalRequestsPerMinute = 3000
-	portalMaxBodyBytes      = 128 << 10
-	portalTimeout           = time.Minute
 )
 
 const clientAddress = "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"
@@ -119,15 +105,6 @@ func Replacement(typeURL, name string) *Resource {
 		Name: "closed", Domains: []string{"*"},
 		Routes: []*routev3.Route{respond("misdirected", everyPath(), 421, "the gateway no longer listens on this port; use a new connection\n")},
 	}}})
-}
-
-// certificateOf returns the name of the certificate for a host, given the names for exact hosts and wildcards.
-func certificateOf(certificates map[string]string, host string) string {
-	if name, ok := certificates[host]; ok {
-		return name
-	}
-	_, parent, _ := strings.Cut(host, ".")
-	return certificates["*."+parent]
 }
 
 // portalRoute returns the route to the agent's pages. The agent reads and sets the login cookies itself, and no
@@ -244,74 +221,4 @@ func (r *Redirect) action() *routev3.RedirectAction {
 		action.PathRewriteSpecifier = &routev3.RedirectAction_PathRedirect{PathRedirect: r.Path}
 	}
 	return action
-}
-
-// options returns the headers to set and to add.
-func (c HeaderChanges) options() (out []*corev3.HeaderValueOption) {
-	add := func(values map[string]string, action corev3.HeaderValueOption_HeaderAppendAction) {
-		for _, name := range slices.Sorted(maps.Keys(values)) {
-			h := setHeader(name, literal(values[name]))
-			h.AppendAction, h.KeepEmptyValue = action, true
-			out = append(out, h)
-		}
-	}
-	add(c.Set, corev3.HeaderValueOption_OVERWRITE_IF_EXISTS_OR_ADD)
-	add(c.Add, corev3.HeaderValueOption_APPEND_IF_EXISTS_OR_ADD)
-	return out
-}
-
-// allowOrigins applies a CORS policy, which may be nil, to a virtual host and its routes, and returns the routes. If
-// the policy allows credentials, its origins are also exempt from the cross-site check in gateway_login_request.lua.
-//
-// Envoy's filter ignores the routes that redirect or respond. Those routes therefore add the headers themselves, and
-// preflights have a route of their own.
-func (b *builder) allowOrigins(host *routev3.VirtualHost, c *CORS, groups []routeGroup) []routeGroup {
-	if c == nil {
-		return groups
-	}
-	anyOrigin := slices.Contains(c.Origins, "*")
-	credentials := c.Credentials && !anyOrigin
-	host.TypedPerFilterConfig = map[string]*anypb.Any{corsFilter: b.any(&corsv3.CorsPolicy{
-		AllowOriginStringMatch: exactMatchers(c.Origins...),
-		AllowMethods:           strings.Join(c.Methods, ", "),
-		AllowHeaders:           strings.Join(c.Headers, ", "),
-		ExposeHeaders:          strings.Join(c.ExposeHeaders, ", "),
-		MaxAge:                 strconv.Itoa(int(c.MaxAge / time.Second)),
-		AllowCredentials:       wrapperspb.Bool(credentials),
-
-		ForwardNotMatchingPreflights: wrapperspb.Bool(false),
-	})}
-	host.ResponseHeadersToAdd = HeaderChanges{Add: map[string]string{"vary": "Origin"}}.options()
-	origins := &structpb.Struct{Fields: map[string]*structpb.Value{}}
-	for _, origin := range c.Origins {
-		origins.Fields[origin] = structpb.NewBoolValue(credentials)
-	}
-	host.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{luaMetadata: {
-		Fields: map[string]*structpb.Value{"origins": structpb.NewStructValue(origins)},
-	}}}
-
-	const origin = "request.headers['origin']"
-	allowed := "%CEL(" + origin + " in xds.virtual_host_metadata.filter_metadata['" + luaMetadata + "']['origins'] ? " + origin + " : '')%"
-	if anyOrigin {
-		allowed = "%REQ(ORIGIN)%"
-	}
-	headers := []*corev3.HeaderValueOption{ // Envoy omits the empty ones
-		setHeader("access-control-allow-origin", allowed), setHeader("access-control-expose-headers", literal(strings.Join(c.ExposeHeaders, ", "))),
-	}
-	if credentials {
-		headers = append(headers, setHeader("access-control-allow-credentials", "true"))
-	}
-	for _, g := range groups {
-		for _, r := range g.routes {
-			if r.GetRoute() == nil {
-				r.ResponseHeadersToAdd = append(r.ResponseHeadersToAdd, headers...)
-			}
-		}
-	}
-
-	preflight := deadEnd("preflight")
-	preflight.Match.Headers = []*routev3.HeaderMatcher{
-		headerEquals(":method", "OPTIONS"), headerPresent("origin", true), headerPresent("access-control-request-method", true),
-	}
-	return slices.Insert(groups, 0, everywhere(preflight))
 }

@@ -1,30 +1,15 @@
 package xds
 
 import (
-	"bytes"
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
-	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
-	luav3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/lua/v3"
-	ondemandv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/on_demand/v3"
-	codecv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/upstream_codec/v3"
-	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
-	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
-	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/durationpb"
-	"google.golang.org/protobuf/types/known/structpb"
-	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// This file builds the clusters for mesh destinations and for the trace collector, and marks clusters for on-demand
-// loading.
+// This file builds the clusters for mesh destinations.
 
 // plannedCluster describes a cluster that leads to a mesh destination.
 type plannedCluster struct {
@@ -203,133 +188,4 @@ func (c *Config) hasPermit(d *Destination) bool {
 // hasTCPCall reports whether Config.TCPCalls lists a destination.
 func (c *Config) hasTCPCall(d *Destination) bool {
 	return slices.ContainsFunc(c.TCPCalls, func(t TCPCall) bool { return t.Service == d.Service && t.Port == d.Port })
-}
-
-// For a proxy with Features.OnDemand, the server marks the clusters of mesh destinations. The agent withholds a marked
-// cluster until a call selects it and Envoy asks for it. Envoy always knows the names and addresses of all granted
-// destinations, so it denies the same calls as without the feature, and can ask only for names that the server has chosen.
-
-const (
-	// onDemandMetadata is the metadata key that marks a cluster.
-	onDemandMetadata = "ztmesh.on_demand"
-	// clusterHost is the format of the host name in the metadata of a request's cluster.
-	clusterHost = "%CLUSTER_METADATA(" + onDemandMetadata + ":host)%"
-)
-
-// onDemandTimeout is how long a call waits for its cluster. It covers a failover of the agent to another server
-// and the cluster's first health check.
-const onDemandTimeout = 30 * time.Second
-
-// onDemandFilters returns the filter that holds a request until the cluster of its route is loaded. The filter does
-// not depend on the destinations, so that no grant changes a listener.
-func (b *builder) onDemandFilters() []*hcmv3.HttpFilter {
-	if !b.loadsOnDemand() {
-		return nil
-	}
-	return []*hcmv3.HttpFilter{b.httpFilter("envoy.filters.http.on_demand", &ondemandv3.OnDemand{
-		Odcds: &ondemandv3.OnDemandCds{Source: adsSource(), Timeout: durationpb.New(onDemandTimeout)},
-	})}
-}
-
-// onDemandConnections returns the setting with which a TCP proxy holds a connection until its cluster is loaded.
-func (b *builder) onDemandConnections() *tcpproxyv3.TcpProxy_OnDemand {
-	if !b.loadsOnDemand() {
-		return nil
-	}
-	return &tcpproxyv3.TcpProxy_OnDemand{OdcdsConfig: adsSource(), Timeout: durationpb.New(onDemandTimeout)}
-}
-
-// markOnDemand marks a cluster of d, and stores the value of clusterHost. It skips the ports in Config.TCPCalls, which the
-// workload is known to call, and the clusters that aliases from sameAs refer to.
-func (b *builder) markOnDemand(c *clusterv3.Cluster, d *Destination, host string) {
-	if !b.loadsOnDemand() || !b.host.Transparent && d.forwardsConnections() && b.host.Intercepts || b.c.hasTCPCall(d) {
-		return
-	}
-	if c.Metadata == nil {
-		c.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{}}
-	}
-	c.Metadata.FilterMetadata[onDemandMetadata] = &structpb.Struct{Fields: map[string]*structpb.Value{"host": structpb.NewStringValue(host)}}
-}
-
-// ReadOnDemand reports whether an agent may withhold an encoded cluster until Envoy asks for it. It also returns the
-// name of the cluster's endpoints, or "" if the cluster does not use EDS.
-func ReadOnDemand(cluster *anypb.Any) (endpoints string, onDemand bool) {
-	var c clusterv3.Cluster
-	if !bytes.Contains(cluster.GetValue(), []byte(onDemandMetadata)) || proto.Unmarshal(cluster.GetValue(), &c) != nil {
-		return "", false
-	}
-	if _, marked := c.GetMetadata().GetFilterMetadata()[onDemandMetadata]; !marked {
-		return "", false
-	}
-	if c.EdsClusterConfig == nil {
-		return "", true
-	}
-	return cmp.Or(c.EdsClusterConfig.ServiceName, c.Name), true
-}
-
-// notSampled is the trace context of every export. It stops a proxy in front of the collector from creating spans for
-// the exports, which would cause further exports.
-const notSampled = "00-00000000000000000000000000000001-0000000000000001-00"
-
-// tracingClusters builds the clusters that carry spans to the collector.
-func (b *builder) tracingClusters() {
-	t := b.c.Tracing
-	if t == nil {
-		return
-	}
-	entry := staticCluster(TracingCluster) // has no endpoints, so it drops all spans
-	if t.Cluster != "" {
-		entry = b.sameAs(TracingCluster, t.Cluster)
-		b.add(t.Cluster, b.collectorCluster(t))
-	}
-	entry.TypedExtensionProtocolOptions = b.httpOptions(http2(nil), func(o *upstreamhttpv3.HttpProtocolOptions) {
-		o.HttpFilters = []*hcmv3.HttpFilter{
-			b.httpFilter("envoy.filters.http.lua", t.addressExports()),
-			b.httpFilter("envoy.filters.http.upstream_codec", &codecv3.UpstreamCodec{}),
-		}
-	})
-	b.add(TracingCluster, entry)
-}
-
-// addressExports returns an upstream filter that sets the host and the path of each export. The tracer could set them
-// too, but the tracer is part of every listener. The filter is written in Lua, because Envoy's header mutations
-// cannot change these headers.
-func (t *Tracing) addressExports() *luav3.Lua {
-	script := "function envoy_on_request(request)\n"
-	for _, h := range [][2]string{{":authority", t.authority()}, {":path", t.Path}, {"traceparent", notSampled}} {
-		if h[1] != "" {
-			script += fmt.Sprintf("  request:headers():replace(%q, %q)\n", h[0], h[1])
-		}
-	}
-	return &luav3.Lua{DefaultSourceCode: &corev3.DataSource{Specifier: &corev3.DataSource_InlineString{InlineString: script + "end\n"}}}
-}
-
-// collectorCluster returns the cluster that connects to the collector. A collector in the mesh also has an ordinary
-// cluster, but that cluster's limits would let a slow collector use up the proxy's memory.
-//
-// The cluster has no health checks and gets its addresses from the servers, so Envoy never waits for the collector
-// or for DNS before it activates a configuration.
-func (b *builder) collectorCluster(t *Tracing) *clusterv3.Cluster {
-	var c *clusterv3.Cluster
-	useHTTP2 := t.Protocol == GRPC
-	if t.To == nil {
-		c = b.externalCluster(t.Cluster, externalServer{host: t.Host, port: t.Port, ca: t.CA, plaintext: !t.TLS, protocol: t.Protocol})
-	} else {
-		c = b.destinationCluster(t.To)
-		c.Name, c.HealthChecks, c.TransportSocketMatches = t.Cluster, nil, nil
-		b.allowPlainPods(c, t.To)
-		useHTTP2 = useHTTP2 || t.To.Protocol.IsHTTP()
-	}
-	protocol, idle := http1(), externalIdleTimeout
-	if useHTTP2 {
-		protocol, idle = http2(nil), idleTimeout
-	}
-	c.TypedExtensionProtocolOptions = b.httpOptions(protocol, closeIdleAfter(idle), func(o *upstreamhttpv3.HttpProtocolOptions) {
-		o.CommonHttpProtocolOptions.MaxStreamDuration = durationpb.New(exportTimeout) // the gRPC exporter has no timeout of its own
-		o.CommonHttpProtocolOptions.MaxConnectionDuration = durationpb.New(exportConnectionAge)
-	})
-	c.OutlierDetection = outlierDetection()
-	c.CircuitBreakers = circuitBreakers(HTTP, maxExports)
-	c.CircuitBreakers.Thresholds[0].MaxPendingRequests = wrapperspb.UInt32(maxExports)
-	return c
 }

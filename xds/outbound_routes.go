@@ -15,6 +15,50 @@ import (
 	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 )
 
+// addOutboundRoutes adds the outbound route configuration: virtual hosts with the exact host names of the
+// destinations, and a catch-all virtual host. The catch-all never forwards a call. It responds with a 403 that
+// explains the missing grant, instead of Envoy's bare 404.
+func (b *builder) addOutboundRoutes() {
+	rc := newOutboundRoutes(OutboundHTTP)
+	rc.VirtualHosts = b.forwardTunnels(append(b.externalHosts(), b.noGrantHost()))
+	if !b.sharesHosts(len(b.c.Destinations)) {
+		rc.VirtualHosts, rc.Metadata = append(separateHosts(b.hostsByName()), rc.VirtualHosts...), b.interceptionMetadata(b.interceptedHosts())
+		b.listOpenServices(rc)
+		b.add(OutboundHTTP, rc)
+		return
+	}
+	type listed struct {
+		tail  sharedTail
+		names int // the length of the value of interceptHosts, with which the tail starts
+	}
+	l := fromCatalog(b, b.catalogs.destinations, OutboundHTTP, b.c.routeSettings(), func(b *builder) listed {
+		names := []byte(b.interceptedHosts())
+		return listed{newSharedTail(slices.Concat(names, b.encodeHosts("", (*builder).hostsByName))), len(names)}
+	})
+	rc.Metadata = b.interceptionMetadata("")
+	b.listOpenServices(rc)
+	var metadata []byte
+	if l.names > 0 {
+		metadata, rc.Metadata = b.openHostsMetadata(rc.Metadata, l.names), nil
+	}
+	b.addWithTail(RouteType, OutboundHTTP, slices.Concat(b.encode(rc), metadata), l.tail)
+}
+
+// noGrantHost returns the virtual host that denies the requests that no other virtual host matches.
+func (b *builder) noGrantHost() *routev3.VirtualHost {
+	return &routev3.VirtualHost{Name: ReasonNoGrant, Domains: []string{"*"}, Routes: []*routev3.Route{b.noGrant()}}
+}
+
+// routeAction returns an action that forwards requests for the destination to the given cluster.
+func (d *Destination) routeAction(cluster string) *routev3.RouteAction {
+	action := &routev3.RouteAction{ClusterSpecifier: &routev3.RouteAction_Cluster{Cluster: cluster}}
+	d.setTimeouts(action)
+	for _, u := range d.Upgrades {
+		action.UpgradeConfigs = append(action.UpgradeConfigs, &routev3.RouteAction_UpgradeConfig{UpgradeType: u})
+	}
+	return action
+}
+
 // The routes of OutboundHTTP select a service's port by the request's Host:
 //
 //	metrics.api.shop.mesh     the named port, whatever number follows

@@ -1,32 +1,22 @@
 package xds
 
 import (
-	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
-	matcherv3 "github.com/cncf/xds/go/xds/type/matcher/v3"
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
-	bootstrapv3 "github.com/envoyproxy/go-control-plane/envoy/config/bootstrap/v3"
-	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
-	metricsv3 "github.com/envoyproxy/go-control-plane/envoy/config/metrics/v3"
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 	grpclogv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/access_loggers/grpc/v3"
-	otellogv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/access_loggers/open_telemetry/v3"
 	statslogv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/access_loggers/stats/v3"
 	setstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/set_filter_state/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
-	statsinputv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/common_inputs/stats/v3"
-	otelsinkv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/stat_sinks/open_telemetry/v3"
 	internalv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/internal_upstream/v3"
-	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 	metadatav3 "github.com/envoyproxy/go-control-plane/envoy/type/metadata/v3"
 	tracingv3 "github.com/envoyproxy/go-control-plane/envoy/type/tracing/v3"
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
-	commonv1 "go.opentelemetry.io/proto/otlp/common/v1"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
@@ -353,188 +343,4 @@ func ReadBytesEntry(e *accesslogdatav3.TCPAccessLogEntry) (c Counted, id string,
 	tags := e.GetCommonProperties().GetCustomTags()
 	c, ok = ReadCounted(tags[countTagKey])
 	return c, tags[connectionTag], ok
-}
-
-// FlushInterval is how often a proxy sends its traffic counts. A proxy sends nothing while it has no traffic.
-const FlushInterval = 5 * time.Second
-
-const (
-	// evictionInterval is how long a statistic must be idle before Envoy frees it.
-	evictionInterval = 10 * time.Minute
-
-	// pointsPerRequest splits a flush into requests of less than 64 KiB, because Envoy cannot retry larger ones.
-	pointsPerRequest = 64
-
-	// A request that cannot be delivered is retried for about five minutes. Envoy keeps each such request in memory, and
-	// discards new ones while maxPendingFlushes are waiting. That limit leaves room for the cluster's other streams.
-	flushRetries      = 64
-	flushRetryBase    = time.Second
-	flushRetryMax     = 10 * time.Second // each delay is random, so it is half as long on average
-	maxPendingFlushes = 512
-
-	// serverTableSize is the size of the hash table for choosing a server. It must be a prime number.
-	serverTableSize = 251
-)
-
-// latencyBounds holds the upper bounds of the latency buckets in microseconds.
-var latencyBounds = [...]float64{500, 1e3, 2.5e3, 5e3, 1e4, 2.5e4, 5e4, 1e5, 2.5e5, 5e5, 1e6, 2.5e6, 5e6, 1e7, 3e7, 6e7}
-
-// reportTraffic adds the statistics sink that sends the traffic counts to the agent, or to a server if there is no agent.
-func (b *builder) reportTraffic(bs *bootstrapv3.Bootstrap, c *BootstrapConfig) {
-	if !b.host.CountsTraffic {
-		return
-	}
-	if b.reportsCluster() == ReportsCluster {
-		bs.StaticResources.Clusters = append(bs.StaticResources.Clusters, b.oneServerCluster(c))
-	}
-	for _, cluster := range bs.StaticResources.Clusters {
-		if cluster.Name == b.reportsCluster() {
-			cluster.CircuitBreakers = &clusterv3.CircuitBreakers{Thresholds: []*clusterv3.CircuitBreakers_Thresholds{{MaxRetries: wrapperspb.UInt32(maxPendingFlushes)}}}
-		}
-	}
-	bs.StatsSinks = []*metricsv3.StatsSink{{
-		Name: "envoy.stat_sinks.open_telemetry", ConfigType: &metricsv3.StatsSink_TypedConfig{TypedConfig: b.any(b.trafficSink())},
-	}}
-	interval := FlushInterval
-	if c.FlushInterval > 0 {
-		interval = c.FlushInterval
-	}
-	if c.FlushOnAdmin {
-		bs.StatsFlush = &bootstrapv3.Bootstrap_StatsFlushOnAdmin{StatsFlushOnAdmin: true}
-	} else {
-		bs.StatsFlushInterval = durationpb.New(interval)
-	}
-	bs.StatsEviction = &bootstrapv3.Bootstrap_StatsEvictionInterval{StatsEvictionInterval: durationpb.New(interval * (evictionInterval / FlushInterval))}
-
-	keep := bs.StatsConfig.StatsMatcher.GetInclusionList()
-	keep.Patterns = append(keep.Patterns, hasPrefix(countPrefix+"."))
-	bs.StatsConfig.HistogramBucketSettings = []*metricsv3.HistogramBucketSettings{
-		latencyBuckets(RequestsStat, time.Microsecond), latencyBuckets(AbandonedStat, time.Millisecond),
-	}
-}
-
-// reportsCluster returns the name of the cluster that receives the traffic counts and the entries of ungrantedLog. Both
-// must reach the same server. An agent sends both to the server of its relay.
-func (b *builder) reportsCluster() string {
-	if b.host.Secrets == FromAgent {
-		return XDSCluster
-	}
-	return ReportsCluster
-}
-
-// oneServerCluster returns a cluster that sends all requests to the same server as long as that server responds. The
-// instance's ID selects the server. The hash policy has no constant input, so it rewrites a header to that ID.
-func (b *builder) oneServerCluster(c *BootstrapConfig) *clusterv3.Cluster {
-	cluster, hash := b.xdsCluster(c), hashHeader(":authority")
-	cluster.Name, cluster.LoadAssignment.ClusterName = ReportsCluster, ReportsCluster
-	hash.GetHeader().RegexRewrite = &typematcherv3.RegexMatchAndSubstitute{Pattern: &typematcherv3.RegexMatcher{Regex: "^.+$"}, Substitution: c.Instance.ID}
-	b.balanceByHash(cluster, hash)
-	cluster.LbConfig = &clusterv3.Cluster_MaglevLbConfig_{MaglevLbConfig: &clusterv3.Cluster_MaglevLbConfig{TableSize: wrapperspb.UInt64(serverTableSize)}}
-	b.changeHTTPOptions(cluster, closeIdleAfter(time.Minute))
-	return cluster
-}
-
-func (b *builder) trafficSink() *otelsinkv3.SinkConfig {
-	service := grpcService(b.reportsCluster())
-	service.RetryPolicy = &corev3.RetryPolicy{
-		RetryOn:      "connect-failure,refused-stream,reset,unavailable,resource-exhausted",
-		NumRetries:   wrapperspb.UInt32(flushRetries),
-		RetryBackOff: &corev3.BackoffStrategy{BaseInterval: durationpb.New(flushRetryBase), MaxInterval: durationpb.New(flushRetryMax)},
-	}
-	name := b.typedConfig("name", &statsinputv3.StatFullNameMatchInput{})
-	others := &fieldMatch{
-		Predicate: not(anyOf(b.matches(name, beginsWith(countPrefix+".")), b.matches(name, beginsWith(OverflowStats)))),
-		OnMatch:   &onMatch{OnMatch: &matcherv3.Matcher_OnMatch_Action{Action: b.typedConfig("drop", &otelsinkv3.SinkConfig_DropAction{})}},
-	}
-	return &otelsinkv3.SinkConfig{
-		ProtocolSpecifier:        &otelsinkv3.SinkConfig_GrpcService{GrpcService: service},
-		ReportCountersAsDeltas:   true,
-		ReportHistogramsAsDeltas: true,
-		MaxDataPointsPerRequest:  pointsPerRequest,
-		CustomMetricConversions:  matcherList(nil, others),
-	}
-}
-
-// latencyBuckets returns the buckets of a histogram whose values have the given unit.
-//
-// Envoy sorts values into bins with two significant digits, and a bucket includes the whole bin that contains its bound.
-// Each bound is therefore lowered into the preceding bin. Otherwise, 1.09 s would count as at most 1 s.
-func latencyBuckets(name string, unit time.Duration) *metricsv3.HistogramBucketSettings {
-	out := &metricsv3.HistogramBucketSettings{Match: hasPrefix(name), Bins: wrapperspb.UInt32(16)} // Envoy adds bins as needed
-	for _, bound := range latencyBounds {
-		out.Buckets = append(out.Buckets, bound*999/float64(1000*unit/time.Microsecond))
-	}
-	return out
-}
-
-func hasPrefix(prefix string) *typematcherv3.StringMatcher {
-	return &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Prefix{Prefix: prefix}}
-}
-
-// A proxy knows only the services that its workload may call, so its counts cannot name the destination of a call
-// without a grant. The proxy therefore also logs the address and the Host of each such call. The server resolves them
-// to a service, and labels the counts with that service.
-//
-// A tag with the Host would let requests create statistics. The decision log cannot serve either, because its streams
-// stay with one server after the counts have moved to another. An OTLP log sends separate requests, as flushes do.
-
-// ungrantedFlush is how long a proxy collects log entries. The server delays counts that arrive before their entries.
-const ungrantedFlush = 250 * time.Millisecond
-
-// Ungranted describes a request or a connection that the caller's proxy denied because it has no such destination.
-type Ungranted struct {
-	TCP, GRPC bool
-	Tunnel    bool           // a CONNECT request
-	Dialed    netip.AddrPort // valid only if the proxy routed the call by its dialed address
-	Host      string
-}
-
-// ungrantedRequestsLog returns the access log for the requests that select no destination. A CONNECT request may match
-// no route at all, and is then denied by the egress policy.
-func (b *builder) ungrantedRequestsLog() *accesslogv3.AccessLog {
-	const denied = "response.code_details == 'direct_response' || " +
-		"request.method == 'CONNECT' && response.code_details == '" + CutDetailsPrefix + ActionDefault + "]'"
-	// The status is the cheapest way to rule out most requests.
-	filter := allFilters(grpcStatus(accesslogv3.GrpcStatusFilter_PERMISSION_DENIED), b.celFilter(denied))
-	return b.ungrantedLog(filter, "%FILTER_CHAIN_NAME% %DOWNSTREAM_LOCAL_ADDRESS% %GRPC_STATUS_NUMBER% %REQ(:METHOD):8% %REQ(:AUTHORITY):260%")
-}
-
-// ungrantedConnectionsLog returns the access log for the intercepted connections whose address selects no cluster.
-func (b *builder) ungrantedConnectionsLog() []*accesslogv3.AccessLog {
-	if !b.host.CountsTraffic {
-		return nil
-	}
-	return []*accesslogv3.AccessLog{b.ungrantedLog(allFilters(connectionEnded(), responseFlags("NC", "NR")), "%DOWNSTREAM_LOCAL_ADDRESS%")}
-}
-
-func (b *builder) ungrantedLog(filter *accesslogv3.AccessLogFilter, format string) *accesslogv3.AccessLog {
-	return &accesslogv3.AccessLog{
-		Name: "envoy.access_loggers.open_telemetry", Filter: filter,
-		ConfigType: &accesslogv3.AccessLog_TypedConfig{TypedConfig: b.any(&otellogv3.OpenTelemetryAccessLogConfig{
-			GrpcService: grpcService(b.reportsCluster()), BufferFlushInterval: durationpb.New(ungrantedFlush), DisableBuiltinLabels: true,
-			Body: &commonv1.AnyValue{Value: &commonv1.AnyValue_StringValue{StringValue: format}},
-		})},
-	}
-}
-
-// ReadUngranted parses the body of an OTLP log entry, and reports whether the body is valid.
-func ReadUngranted(body string) (u Ungranted, ok bool) {
-	switch fields := strings.SplitN(body, " ", 5); len(fields) {
-	case 1:
-		u.TCP, u.Dialed = true, unmapped(fields[0])
-		return u, u.Dialed.IsValid()
-	case 5:
-		if routesByAddress(fields[0]) {
-			u.Dialed = unmapped(fields[1])
-		}
-		u.GRPC, u.Tunnel, u.Host = strings.TrimPrefix(fields[2], "-") != "", fields[3] == "CONNECT", fields[4]
-		return u, true
-	}
-	return Ungranted{}, false
-}
-
-// unmapped parses an IP address with a port. It returns the zero value for any other text.
-func unmapped(text string) netip.AddrPort {
-	a, _ := netip.ParseAddrPort(text) // an error yields the zero value
-	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
 }

@@ -233,3 +233,25 @@ func (s *State) lastAdmin(name string) bool {
 	}
 	return true
 }
+
+// Admin returns the admin with the given name. It returns false if the admin's login has expired as of the
+// last applied entry.
+func (s *State) Admin(name string) (*logv1.Admin, bool) {
+	a, ok := s.admins.Get([]byte(name))
+	if !ok || loggedOut(a, s.when) {
+		return nil, false
+	}
+	return a, true
+}
+
+// Admins returns all admins, sorted by name. It omits admins whose logins had expired at the time of the last
+// applied entry.
+func (s *State) Admins() iter.Seq[*logv1.Admin] {
+	return func(yield func(*logv1.Admin) bool) {
+		for a := range values(s.admins) {
+			if !loggedOut(a, s.when) && !yield(a) {
+				return
+			}
+		}
+	}
+}

@@ -380,45 +380,6 @@ func (s *State) forgetWorkloads(gone map[string]bool, suspended []*logv1.Retired
 	s.tokens = tokens.Commit()
 }
 
-// The retire method creates tombstones for the names of deleted workloads. A tombstone prevents a name from
-// being reused until the tombstone expires. The method also removes expired tombstones.
-func (s *State) retire(names []*logv1.Retired, gone map[string]bool) {
-	if len(names) == 0 {
-		return
-	}
-	s.forgetRetired()
-	retired, end := s.retired.Txn(), s.retiredEnd.Txn()
-	for _, r := range names {
-		if !gone[r.GetWorkload()] || !laterThan(r.GetUntil(), s.when) {
-			continue
-		}
-		if old, had := retired.Insert([]byte(r.GetWorkload()), r); had {
-			end.Delete(retiredKey(old))
-		}
-		end.Insert(retiredKey(r), r.GetWorkload())
-	}
-	s.retired, s.retiredEnd = retired.Commit(), end.Commit()
-}
-
-// forgetRetired removes expired tombstones, so that their names can be reused.
-func (s *State) forgetRetired() {
-	retired, end := s.retired.Txn(), s.retiredEnd.Txn()
-	for {
-		k, workload, ok := end.Root().Minimum()
-		if !ok {
-			break
-		}
-		if old, _ := retired.Get([]byte(workload)); laterThan(old.GetUntil(), s.when) {
-			break
-		}
-		end.Delete(k)
-		retired.Delete([]byte(workload))
-	}
-	s.retired, s.retiredEnd = retired.Commit(), end.Commit()
-}
-
-func retiredKey(r *logv1.Retired) []byte { return timeKey(r.GetUntil(), r.GetWorkload()) }
-
 // timeKey returns a key that sorts by time, and then by name.
 func timeKey(at *timestamppb.Timestamp, name string) []byte {
 	t := at.AsTime()
@@ -426,59 +387,6 @@ func timeKey(at *timestamppb.Timestamp, name string) []byte {
 	b = binary.BigEndian.AppendUint32(b, uint32(t.Nanosecond()))
 	return append(b, name...)
 }
-
-// record adds a revision to the history, and drops the oldest revisions if the history exceeds its limits.
-func (s *State) record(r *logv1.Revision) {
-	history := s.history.Txn()
-	history.Insert(revisionKey(r.GetRevision()), r)
-	s.historyBytes += revisionSize(r)
-	n := s.history.Len() + 1
-	for n > MaxRevisions || s.historyBytes > MaxRevisionBytes && n > 1 {
-		k, oldest, _ := history.Root().Minimum()
-		history.Delete(k)
-		s.historyBytes -= revisionSize(oldest.value)
-		n--
-	}
-	s.history = history.Commit()
-}
-
-func revisionSize(r *logv1.Revision) int {
-	n := 0
-	for _, c := range r.GetChanges() {
-		n += len(c.GetBefore()) + len(c.GetAfter())
-	}
-	for _, ns := range r.GetFiles().GetNamespaces() {
-		n += len(ns)
-	}
-	return n
-}
-
-// remember stores the outcome of an idempotency key, and drops the outcomes that exceed the count or age
-// limit.
-func (s *State) remember(o *logv1.Outcome) {
-	outcomes, order := s.outcomes.Txn(), s.outcomeOrder.Txn()
-	n := s.outcomes.Len()
-	if old, had := outcomes.Insert([]byte(o.GetKey()), o); had {
-		order.Delete(outcomeKey(old))
-	} else {
-		n++
-	}
-	order.Insert(outcomeKey(o), o.GetKey())
-	for {
-		k, key, _ := order.Root().Minimum()
-		oldest, _ := outcomes.Get([]byte(key))
-		if n <= MaxOutcomes && s.when.Sub(oldest.GetWhen().AsTime()) < OutcomeAge {
-			break
-		}
-		order.Delete(k)
-		outcomes.Delete([]byte(key))
-		n--
-	}
-	s.outcomes, s.outcomeOrder = outcomes.Commit(), order.Commit()
-}
-
-// outcomeKey returns a key that sorts by time, and then by idempotency key.
-func outcomeKey(o *logv1.Outcome) []byte { return timeKey(o.GetWhen(), o.GetKey()) }
 
 // laterThan reports whether a timestamp is set, valid and after t.
 func laterThan(ts *timestamppb.Timestamp, t time.Time) bool {

@@ -6,6 +6,24 @@ import (
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 
+// Format is the newest entry and snapshot format that this version can read. Each entry is written in the
+// oldest format that supports all of its fields. See [FormatOf].
+//
+//   - Format 1 is the original format.
+//   - Format 2 adds tombstoned workload names and proposals.
+//   - Format 3 adds changes that are validated on top of uncommitted changes, epochs, rotation of the
+//     key-encryption key, the audit chain, issuance journal anchors, reports of the format that each server
+//     supports, and read replicas.
+//   - Format 4 adds instance states, dial addresses, attestation methods, virtual addresses, admin keys,
+//     permission checks at apply time, documents with newer fields, multiple roots, trust bundles, JWT-SVID
+//     keys, attested instances, admin logins, and Kubernetes pods and Services.
+//   - Format 5 adds, among other data, credential values and the state of edge gateways. See
+//     docs/development/formats.md for the complete list.
+//   - Format 6 adds documents with newer fields, and the OAuth clients that have received refresh tokens.
+//
+// Formats 1 to 5 are released and cannot be extended. Anything new in the log belongs to format 6.
+const Format = 6
+
 // stickyFormat is the first log format that the state tracks explicitly. When an entry in this format or a
 // newer one takes effect, the state records the entry's format, and all later snapshots use at least that
 // format. For older formats, SnapshotFormat must instead scan the state for the fields that each format

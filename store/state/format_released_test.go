@@ -78,7 +78,7 @@ func logSchema(t *testing.T) map[string]uint32 {
 			}
 		})
 	}
-	source, err := os.ReadFile("features.go")
+	source, err := os.ReadFile("format_features.go")
 	if err != nil {
 		t.Fatal(err)
 	}

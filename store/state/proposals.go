@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"iter"
 	"slices"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -71,3 +72,12 @@ func (s *State) endProposals(namespaces []string) (ended []string) {
 	slices.Sort(ended)
 	return ended
 }
+
+// Proposal returns the proposal for a namespace. The proposal's Puts field lists every document that the
+// namespace would contain, sorted by key.
+func (s *State) Proposal(namespace string) (*logv1.Proposal, bool) {
+	return s.proposals.Get([]byte(namespace))
+}
+
+// Proposals returns every proposal, sorted by namespace.
+func (s *State) Proposals() iter.Seq[*logv1.Proposal] { return values(s.proposals) }

@@ -20,42 +20,11 @@
 package state
 
 import (
-	"cmp"
-	"encoding/binary"
 	"iter"
 	"time"
 
 	"github.com/ztmesh/ztmesh/internal/util/radix"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
-)
-
-// Format is the newest entry and snapshot format that this version can read. Each entry is written in the
-// oldest format that supports all of its fields. See [FormatOf].
-//
-//   - Format 1 is the original format.
-//   - Format 2 adds tombstoned workload names and proposals.
-//   - Format 3 adds changes that are validated on top of uncommitted changes, epochs, rotation of the
-//     key-encryption key, the audit chain, issuance journal anchors, reports of the format that each server
-//     supports, and read replicas.
-//   - Format 4 adds instance states, dial addresses, attestation methods, virtual addresses, admin keys,
-//     permission checks at apply time, documents with newer fields, multiple roots, trust bundles, JWT-SVID
-//     keys, attested instances, admin logins, and Kubernetes pods and Services.
-//   - Format 5 adds, among other data, credential values and the state of edge gateways. See
-//     docs/development/formats.md for the complete list.
-//   - Format 6 adds documents with newer fields, and the OAuth clients that have received refresh tokens.
-//
-// Formats 1 to 5 are released and cannot be extended. Anything new in the log belongs to format 6.
-const Format = 6
-
-// Retention limits.
-const (
-	// MaxRevisions and MaxRevisionBytes limit the revision history. The byte limit counts the old and new
-	// content of each changed document. The newest revision is always retained.
-	MaxRevisions     = 1000
-	MaxRevisionBytes = 256 << 20
-	// MaxOutcomes and OutcomeAge limit how many idempotency keys are retained, and for how long.
-	MaxOutcomes = 100_000
-	OutcomeAge  = 24 * time.Hour
 )
 
 // Document is a stored document. Bytes is its canonical encoding.
@@ -287,147 +256,6 @@ func (s *State) Namespaces() iter.Seq2[string, uint64] {
 	}
 }
 
-// Token returns the join token with the given ID. It returns false if the token had expired at the time of
-// the last applied entry. It also returns false for a used token, because enrollment deletes the token. Only
-// the ID of a used token is kept, in the Redeemed field of the instance that enrolled with it.
-func (s *State) Token(id string) (*logv1.Token, bool) {
-	t, ok := s.tokens.Get([]byte(id))
-	if !ok || s.expired(t) {
-		return nil, false
-	}
-	return t, true
-}
-
-// Tokens returns the unused, unexpired join tokens, sorted by ID.
-func (s *State) Tokens() iter.Seq[*logv1.Token] {
-	return func(yield func(*logv1.Token) bool) {
-		for t := range values(s.tokens) {
-			if !s.expired(t) && !yield(t) {
-				return
-			}
-		}
-	}
-}
-
-// The expired method reports whether a join token has expired. It compares the expiration with the state's
-// time, not with the wall clock. The state's time is normally the timestamp of the last applied entry. While
-// State.Try performs a dry run of an entry, the state's time is that entry's timestamp.
-func (s *State) expired(t *logv1.Token) bool {
-	return !t.GetExpires().AsTime().After(s.when)
-}
-
-// Instance returns an enrolled instance. It does not return suspended instances; see [State.Suspended].
-func (s *State) Instance(id string) (*logv1.Instance, bool) {
-	in, ok := s.instances.Get([]byte(id))
-	if !ok || suspended(in) {
-		return nil, false
-	}
-	return in, true
-}
-
-// Instances returns every enrolled instance, sorted by ID.
-func (s *State) Instances() iter.Seq[*logv1.Instance] {
-	return func(yield func(*logv1.Instance) bool) {
-		for in := range values(s.instances) {
-			if !suspended(in) && !yield(in) {
-				return
-			}
-		}
-	}
-}
-
-// InstancesOf returns the enrolled instances of a workload ("namespace/name"), sorted by ID. It includes
-// instances that are not receiving traffic; see [Serving].
-func (s *State) InstancesOf(workload string) iter.Seq[*logv1.Instance] {
-	return s.membersOf(workload, func(in *logv1.Instance) bool { return !suspended(in) })
-}
-
-func (s *State) membersOf(workload string, wanted func(*logv1.Instance) bool) iter.Seq[*logv1.Instance] {
-	return func(yield func(*logv1.Instance) bool) {
-		prefix := memberKey(workload, "")
-		it := s.members.Root().Iterator()
-		it.SeekPrefix(prefix)
-		for k, _, ok := it.Next(); ok; k, _, ok = it.Next() {
-			if in, found := s.instances.Get(k[len(prefix):]); found && wanted(in) && !yield(in) {
-				return
-			}
-		}
-	}
-}
-
-// Serving reports whether an instance should receive new traffic according to the log. All of these
-// conditions must hold:
-//   - The instance is not leaving.
-//   - Its workload exists.
-//   - The control plane's liveness check has not removed it from load balancing.
-//   - Its pod is ready, if it runs in a pod.
-func Serving(in *logv1.Instance) bool {
-	return in.GetState() == logv1.InstanceState_INSTANCE_STATE_SERVING && !in.GetWithdrawn() && (in.GetPod() == nil || in.GetPod().GetReady())
-}
-
-// DialAddress returns the address that peers dial to reach an instance.
-func DialAddress(in *logv1.Instance) string { return cmp.Or(in.GetDialAddress(), in.GetAddress()) }
-
-// Admin returns the admin with the given name. It returns false if the admin's login has expired as of the
-// last applied entry.
-func (s *State) Admin(name string) (*logv1.Admin, bool) {
-	a, ok := s.admins.Get([]byte(name))
-	if !ok || loggedOut(a, s.when) {
-		return nil, false
-	}
-	return a, true
-}
-
-// Admins returns all admins, sorted by name. It omits admins whose logins had expired at the time of the last
-// applied entry.
-func (s *State) Admins() iter.Seq[*logv1.Admin] {
-	return func(yield func(*logv1.Admin) bool) {
-		for a := range values(s.admins) {
-			if !loggedOut(a, s.when) && !yield(a) {
-				return
-			}
-		}
-	}
-}
-
-// Server returns the server with the given ID.
-func (s *State) Server(id string) (*logv1.Server, bool) { return s.servers.Get([]byte(id)) }
-
-// Servers returns all registered servers, sorted by ID.
-func (s *State) Servers() iter.Seq[*logv1.Server] { return values(s.servers) }
-
-// Retired returns the tombstone for the name of a deleted workload ("namespace/name"). A tombstone prevents a
-// name from being reused, and records the reason and its own expiration time. Retired returns false if the
-// name has no tombstone, or if the tombstone had expired at the time of the last applied entry.
-func (s *State) Retired(workload string) (*logv1.Retired, bool) {
-	r, ok := s.retired.Get([]byte(workload))
-	if !ok || !laterThan(r.GetUntil(), s.when) {
-		return nil, false
-	}
-	return r, true
-}
-
-// Proposal returns the proposal for a namespace. The proposal's Puts field lists every document that the
-// namespace would contain, sorted by key.
-func (s *State) Proposal(namespace string) (*logv1.Proposal, bool) {
-	return s.proposals.Get([]byte(namespace))
-}
-
-// Proposals returns every proposal, sorted by namespace.
-func (s *State) Proposals() iter.Seq[*logv1.Proposal] { return values(s.proposals) }
-
-// Outcome returns the stored outcome of the request that used the given idempotency key, if the outcome is
-// still retained. The API calls Outcome to detect retries. A request is a retry if its hash equals the
-// outcome's OperationHash field. The API answers a retry with the original response, because processing the
-// request again could have a different result.
-func (s *State) Outcome(key string) (*logv1.Outcome, bool) {
-	o, ok := s.outcomes.Get([]byte(key))
-	if !ok || s.when.Sub(o.GetWhen().AsTime()) >= OutcomeAge {
-		return nil, false
-	}
-	return o, true
-}
-
 // values returns the values of a tree in the order of their keys.
 func values[T any](t *tree[T]) iter.Seq[T] {
 	return func(yield func(T) bool) {
@@ -438,43 +266,4 @@ func values[T any](t *tree[T]) iter.Seq[T] {
 			}
 		}
 	}
-}
-
-func memberKey(workload, id string) []byte { return []byte(workload + "\x00" + id) }
-
-func revisionKey(revision uint64) []byte { return binary.BigEndian.AppendUint64(nil, revision) }
-
-// Revisions returns the retained revisions that are older than the given revision, newest first. If the
-// argument is 0, it returns all retained revisions.
-func (s *State) Revisions(before uint64) iter.Seq[*logv1.Revision] {
-	return func(yield func(*logv1.Revision) bool) {
-		it := s.history.Root().ReverseIterator()
-		if before > 0 {
-			it.SeekReverseLowerBound(revisionKey(before - 1))
-		}
-		for _, r, ok := it.Previous(); ok; _, r, ok = it.Previous() {
-			if !yield(r.value) {
-				return
-			}
-		}
-	}
-}
-
-// RevisionsAfter returns the revisions that are newer than the given revision, oldest first. It also reports
-// whether the history still contains all such revisions. If some have been dropped, the caller cannot catch
-// up from the history and must reread the current documents.
-func (s *State) RevisionsAfter(after uint64) (changes iter.Seq[*logv1.Revision], complete bool) {
-	seq := func(yield func(*logv1.Revision) bool) {
-		it := s.history.Root().Iterator()
-		it.SeekLowerBound(revisionKey(after + 1))
-		for _, r, ok := it.Next(); ok; _, r, ok = it.Next() {
-			if !yield(r.value) {
-				return
-			}
-		}
-	}
-	// The history drops its oldest revisions first. If the oldest retained revision is no newer than the
-	// caller's revision, then no revision that the caller needs has been dropped.
-	_, oldest, ok := s.history.Root().Minimum()
-	return seq, after >= s.revision || ok && oldest.value.GetRevision() <= after
 }

@@ -12,11 +12,6 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// maxStreams is the maximum number of streams per instance. A proxy needs only one ADS stream to a server, or
-// one stream per secret to an agent. The limit is higher than that, to leave room for dead streams that have
-// not been detected yet.
-const maxStreams = 16
-
 // errRejected is the error sent to a rejected peer. It deliberately gives no reason.
 var errRejected = status.Error(codes.PermissionDenied, "refused")
 

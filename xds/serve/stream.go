@@ -18,15 +18,6 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// These constants limit the number and length of the resource names that a stream may request. They protect
-// the server from hostile peers, even authenticated ones. Legitimate proxies never exceed the limits.
-const (
-	maxNames      = 1 << 16     // per stream, across all types
-	maxNameLength = xds.MaxName // bytes
-)
-
-var errTooManyNames = status.Error(codes.ResourceExhausted, "the stream requested too many resource names, or a name that is too long")
-
 // transport is a gRPC stream of the delta protocol.
 type transport interface {
 	Context() context.Context
@@ -397,20 +388,6 @@ func (s *stream) cost(r *discoveryv3.DeltaDiscoveryRequest) int {
 		}
 	}
 	return n
-}
-
-// hasLongName reports whether a request contains a name or version that is too long.
-func hasLongName(r *discoveryv3.DeltaDiscoveryRequest) bool {
-	long := func(name string) bool { return len(name) > maxNameLength }
-	if slices.ContainsFunc(r.GetResourceNamesSubscribe(), long) {
-		return true
-	}
-	for name, version := range r.GetInitialResourceVersions() {
-		if long(name) || long(version) {
-			return true
-		}
-	}
-	return false
 }
 
 // report updates the proxy's status with the state of this stream.

@@ -1,0 +1,189 @@
+package xds
+
+import (
+	"cmp"
+	"slices"
+
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	jwtauthnv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/jwt_authn/v3"
+	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+)
+
+// A port with Entrances stores a verified login token under the same metadata key as the JWTs of the token's provider,
+// so rules, Blocks and decision records treat both alike. Only the issuer tells them apart.
+
+const (
+	// loginSkewSeconds is how long a login token stays valid after its expiration, to allow for differences between clocks.
+	loginSkewSeconds = 2
+	// loginCacheSize is the number of verified login tokens that each worker thread remembers for a port. Verifying a
+	// signature takes as long as the rest of a request.
+	loginCacheSize = 1000
+	// maxListedHosts is the number of a gateway's hosts above which a port looks up a token's host instead of trying each.
+	maxListedHosts = 4
+)
+
+// loginProviders returns the providers whose login tokens the port accepts.
+func (b *builder) loginProviders(in *Inbound) []*Provider {
+	var out []*Provider
+	for i := range b.c.Providers {
+		p := &b.c.Providers[i]
+		if slices.ContainsFunc(in.Entrances, func(e Entrance) bool { return e.LoginProvider == p.Name }) {
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
+// verifyLogins makes a JWT filter require exactly one valid login token from every request that has the header for such
+// a token. The filter then ignores the Authorization header. This also applies to a shadow-only provider, because the
+// application receives the user of a login token in any case.
+func (b *builder) verifyLogins(filter *jwtauthnv3.JwtAuthentication, in *Inbound) {
+	// Envoy keeps a cached token when its key leaves a fetched key set. Inline keys change only with the whole filter.
+	for _, p := range filter.Providers {
+		if p.GetLocalJwks() != nil && p.Issuer != noProvider {
+			p.JwtCacheConfig = &jwtauthnv3.JwtCacheConfig{JwtCacheSize: loginCacheSize}
+		}
+	}
+	var accepted []*jwtauthnv3.JwtRequirement
+	for _, p := range b.loginProviders(in) {
+		name := "_login_" + p.Name // see noProvider
+		filter.Providers[name] = b.loginVerifier(in, p)
+		accepted = append(accepted, &jwtauthnv3.JwtRequirement{RequiresType: &jwtauthnv3.JwtRequirement_ProviderName{ProviderName: name}})
+	}
+	var rules []*jwtauthnv3.RequirementRule
+	if accepted != nil {
+		rules = append(rules, requirementRule(anyRequirement(accepted), headerMatches(logintoken.Header, tokenExpr)))
+	}
+	filter.Providers[noProvider] = keylessProvider()
+	rules = append(rules, requirementRule(requireNoProvider(), headerPresent(logintoken.Header, true)))
+	filter.Rules = append(rules, filter.Rules...)
+}
+
+// invalidateRepeatedLogins returns a filter that replaces several login tokens with one that is invalid. The JWT filter
+// matches and verifies each value of a repeated header separately, and would mix the claims of the tokens.
+func (b *builder) invalidateRepeatedLogins() proto.Message {
+	repeated := b.matches(b.headerInput(logintoken.Header), containing(","))
+	return b.skipIf(not(repeated), "repeated", setRequestHeaders(setHeader(logintoken.Header, "repeated")))
+}
+
+// loginVerifier returns the JWT provider that verifies the login tokens for the users of p.
+func (b *builder) loginVerifier(in *Inbound, p *Provider) *jwtauthnv3.JwtProvider {
+	out := &jwtauthnv3.JwtProvider{
+		Issuer:                 logintoken.Issuer(p.Name),
+		JwksSourceSpecifier:    inlineKeys(cmp.Or(b.c.LoginKeys, emptyKeySet)),
+		JwtCacheConfig:         &jwtauthnv3.JwtCacheConfig{JwtCacheSize: loginCacheSize},
+		RequireExpiration:      true,
+		ClockSkewSeconds:       loginSkewSeconds,
+		FromHeaders:            []*jwtauthnv3.JwtHeader{{Name: logintoken.Header}},
+		PayloadInMetadata:      payloadKey(p.Name),
+		FailedStatusInMetadata: failureKey,
+		ClaimToHeaders: append(p.claimHeaders(),
+			&jwtauthnv3.JwtClaimToHeader{HeaderName: logintoken.EmailHeader, ClaimName: logintoken.EmailClaim},
+			&jwtauthnv3.JwtClaimToHeader{HeaderName: logintoken.UsernameHeader, ClaimName: logintoken.UsernameClaim},
+		),
+	}
+	for _, e := range in.Entrances {
+		if e.LoginProvider != p.Name {
+			continue
+		}
+		for _, host := range e.Hosts {
+			out.Audiences = append(out.Audiences, logintoken.Audience(e.Gateway, host))
+		}
+	}
+	return out
+}
+
+// hasLogin matches a request that has a verified login token for a user of p.
+func (b *builder) hasLogin(p *Provider) *predicate {
+	return b.metadataMatch(b.claimInput(p.Name, "iss"), stringValue(logintoken.Issuer(p.Name)))
+}
+
+// loginFilters returns the filters that follow the verification of a login token.
+func (b *builder) loginFilters(in *Inbound) []*corev3.TypedExtensionConfig {
+	var logins []*predicate
+	var bindings []*fieldMatch
+	var filters []*corev3.TypedExtensionConfig
+	for _, p := range b.loginProviders(in) {
+		logins = append(logins, b.hasLogin(p))
+		bindings = append(bindings, &fieldMatch{Predicate: b.hasLogin(p), OnMatch: b.bindLogin(in, p)})
+		if slices.ContainsFunc(in.Entrances, func(e Entrance) bool { return e.LoginProvider == p.Name && len(e.Hosts) > maxListedHosts }) {
+			filters = append(filters, b.filterConfig("audience/"+p.Name, setFilterState(audienceStateKey(p), claimKey(p.Name+":aud").format())))
+		}
+	}
+	if logins == nil {
+		return nil
+	}
+	// This check comes first, because Envoy cannot evaluate the caller of a plaintext request.
+	plaintext := &fieldMatch{
+		Predicate: allOf(b.matches(b.headerInput(protocolHeader), beginsWith(plaintextFirst)), anyOf(logins...)),
+		OnMatch:   b.action(ActionToken, rbacv3.RBAC_DENY),
+	}
+	filters = append(filters, b.filterConfig("login", &httprbacv3.RBAC{
+		Matcher:         matcherList(b.action(actionNoBlock, rbacv3.RBAC_ALLOW), slices.Insert(bindings, 0, plaintext)...),
+		RulesStatPrefix: userBlockStatPrefix, // the decision log includes denials with this prefix
+	}))
+	// With KeepToken, an application may rely on the proxy to have verified every bearer token that it receives.
+	if slices.ContainsFunc(b.c.Providers, func(p Provider) bool { return p.Enforced && p.KeepToken }) {
+		unverified := allOf(anyOf(logins...), b.matches(b.headerInput("authorization"), ignoringCase(containing("bearer"))))
+		filters = append(filters, b.filterConfig("unverified", b.skipIf(not(unverified), "unverified", removeHeaders("authorization"))))
+	}
+	return filters
+}
+
+// bindLogin returns a matcher that denies a login token unless the caller is the token's gateway and the request is for
+// the token's host.
+func (b *builder) bindLogin(in *Inbound, p *Provider) *onMatch {
+	callers := map[string]*onMatch{}
+	for _, e := range in.Entrances {
+		if e.LoginProvider != p.Name || len(e.Hosts) == 0 {
+			continue
+		}
+		hosts := b.bindHosts(e, p)
+		for _, id := range e.IDs {
+			callers[id] = hosts
+		}
+	}
+	return b.byExact(b.callerInput(), callers, b.action(ActionToken, rbacv3.RBAC_DENY))
+}
+
+// bindHosts returns a matcher that allows a request for one of a gateway's hosts if the token has that host's audience.
+func (b *builder) bindHosts(e Entrance, p *Provider) *onMatch {
+	allow := b.action(actionNoBlock, rbacv3.RBAC_ALLOW)
+	if len(e.Hosts) <= maxListedHosts {
+		var hosts []*fieldMatch
+		for _, host := range e.Hosts {
+			audience := b.metadataMatch(b.claimInput(p.Name, "aud"), stringValue(logintoken.Audience(e.Gateway, host)))
+			hosts = append(hosts, &fieldMatch{Predicate: allOf(audience, b.isForHost(host)), OnMatch: allow})
+		}
+		return asOnMatch(matcherList(nil, hosts...))
+	}
+	hosts := map[string]*onMatch{}
+	for _, host := range e.Hosts {
+		hosts[logintoken.Audience(e.Gateway, host)] = asOnMatch(matcherList(nil, &fieldMatch{Predicate: b.isForHost(host), OnMatch: allow}))
+	}
+	return b.byExact(b.filterStateInput(audienceStateKey(p)), hosts, nil)
+}
+
+// audienceStateKey returns the key of the filter state that holds a token's audience. A map cannot read the metadata.
+func audienceStateKey(p *Provider) string { return "zt.audience:" + p.Name }
+
+// isForHost matches the requests that a virtual host for the given host would match.
+func (b *builder) isForHost(host string) *predicate {
+	var spellings []*predicate
+	for _, domain := range hostDomains(host) {
+		spellings = append(spellings,
+			b.matches(b.headerInput(":authority"), ignoringCase(equals(domain))),
+			b.matches(b.headerInput(":authority"), ignoringCase(beginsWith(domain+":"))))
+	}
+	return anyOf(spellings...)
+}
+
+// headerPresent matches a request that has the header, or one that lacks it.
+func headerPresent(name string, present bool) *routev3.HeaderMatcher {
+	return &routev3.HeaderMatcher{Name: name, HeaderMatchSpecifier: &routev3.HeaderMatcher_PresentMatch{PresentMatch: present}}
+}

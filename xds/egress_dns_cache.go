@@ -1,0 +1,62 @@
+package xds
+
+import (
+	"time"
+
+	xcorev3 "github.com/cncf/xds/go/xds/core/v3"
+	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	dfpclusterv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/clusters/dynamic_forward_proxy/v3"
+	dnscachev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/common/dynamic_forward_proxy/v3"
+	caresv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/network/dns_resolver/cares/v3"
+	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
+)
+
+// These constants bound the DNS cache of one service.
+const (
+	maxCachedHosts = 4096
+	cachedHostLife = 2 * time.Minute // since the host's last call
+	lookupRetry    = time.Second     // after the first failure; the pause grows to ten times this value
+)
+
+// resolveHosts makes a cluster resolve the host from destinationState, and connect to the port in dynamicPortKey.
+func (b *builder) resolveHosts(c *clusterv3.Cluster, e *Egress) {
+	c.EdsClusterConfig, c.LbPolicy = nil, clusterv3.Cluster_CLUSTER_PROVIDED
+	c.ClusterDiscoveryType = &clusterv3.Cluster_ClusterType{ClusterType: &clusterv3.Cluster_CustomClusterType{
+		Name: "envoy.clusters.dynamic_forward_proxy",
+		TypedConfig: b.any(&dfpclusterv3.ClusterConfig{
+			ClusterImplementationSpecifier: &dfpclusterv3.ClusterConfig_DnsCacheConfig{DnsCacheConfig: b.dnsCache(e)},
+			// This setting only stops Envoy from deriving the SNI from the request's Host. See externalTLS.
+			AllowInsecureClusterOptions: true,
+		}),
+	}}
+}
+
+// dnsCache returns the settings of a service's DNS cache. Each service has its own cache, so that it cannot fill the
+// cache of another service or use the other's Exceptions.
+func (b *builder) dnsCache(e *Egress) *dnscachev3.DnsCacheConfig {
+	cache := &dnscachev3.DnsCacheConfig{
+		Name:                  e.Service,
+		DnsLookupFamily:       clusterv3.Cluster_ALL,
+		MaxHosts:              wrapperspb.UInt32(maxCachedHosts),
+		HostTtl:               durationpb.New(cachedHostLife),
+		DnsFailureRefreshRate: &clusterv3.Cluster_RefreshRate{BaseInterval: durationpb.New(lookupRetry)},
+		TypedDnsResolverConfig: &corev3.TypedExtensionConfig{
+			Name: "envoy.network.dns_resolver.cares",
+			// With search domains, a Kubernetes namespace could claim a public name.
+			TypedConfig: b.any(&caresv3.CaresDnsResolverConfig{DnsResolverOptions: &corev3.DnsResolverOptions{NoDefaultSearchDomain: true}}),
+		},
+	}
+	if forbidden := b.forbiddenFor(e); len(forbidden) > 0 {
+		cache.ResolvedAddressFilter = &typematcherv3.AddressMatcher{}
+		for _, r := range ranges(egressaddr.Format(forbidden)) {
+			cache.ResolvedAddressFilter.Ranges = append(cache.ResolvedAddressFilter.Ranges, &xcorev3.CidrRange{AddressPrefix: r.AddressPrefix, PrefixLen: r.PrefixLen})
+		}
+	}
+	cache.Name += "/" + version(b.any(cache).GetValue()) // Envoy rejects new settings for an existing cache
+	return cache
+}

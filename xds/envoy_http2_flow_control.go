@@ -1,0 +1,77 @@
+package xds
+
+import (
+	"math"
+
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// Limits on HTTP/2 streams.
+const (
+	maxStreams       = 256 // concurrent streams that a listener accepts on an HTTP/2 connection
+	minServerStreams = 100 // concurrent streams that every server should accept (RFC 9113, 6.5.2)
+)
+
+// An HTTP/2 stream window limits how much data one side may send before the other side has processed it. The window
+// therefore bounds both the memory used by a stalled stream and the throughput per round trip.
+const (
+	localStreamWindow   = 1 << 20  // for applications, and for clients and servers outside the mesh
+	peerStreamWindow    = 16 << 20 // for other proxies, which may be far away
+	gatewayStreamWindow = 4 << 20  // for the responses that an edge gateway receives, because many of its clients are slow
+
+	bufferLimit = 1 << 20 // per connection and direction; a smaller buffer costs more CPU time
+	// sharedReadLimit is the most that a proxy reads at once from a connection whose data it passes to a shared one. Every
+	// stream can add that much to the shared connection's queue, in which other responses and pings then wait.
+	sharedReadLimit = 256 << 10
+)
+
+// The data of a stalled stream also occupies the window of its connection, and all streams stop when that window is
+// full. Connections that carry the traffic of workloads therefore have the largest window that HTTP/2 allows, and a
+// proxy opens another connection before its streams could occupy more than half of it. The other half must stay free,
+// because Envoy may return consumed window only in steps of that size. The overload manager bounds the memory.
+const (
+	trafficConnectionWindow = math.MaxInt32
+	peerStreams             = (trafficConnectionWindow + 1) / 2 / peerStreamWindow
+)
+
+// These connection windows remain on the connections to the agent, the servers and other helpers, whose streams never
+// stall, and on the listeners of proxies without Features.IsolatesStreams.
+const (
+	localConnectionWindow = 4 << 20
+	peerConnectionWindow  = 24 << 20
+)
+
+func setWindows(o *corev3.Http2ProtocolOptions, stream, connection uint32) {
+	o.InitialStreamWindowSize = wrapperspb.UInt32(stream)
+	o.InitialConnectionWindowSize = wrapperspb.UInt32(connection)
+}
+
+// listenerWindows sets the windows of a connection manager. Proxies without Features.IsolatesStreams keep the given
+// connection window, because a changed listener would drain their connections when the servers are upgraded.
+func (b *builder) listenerWindows(hcm *hcmv3.HttpConnectionManager, stream, releasedConnection uint32) {
+	connection := releasedConnection
+	if b.host.IsolatesStreams {
+		connection = trafficConnectionWindow
+	}
+	setWindows(hcm.Http2ProtocolOptions, stream, connection)
+}
+
+// isolateStreams returns the option for an HTTP/2 cluster that carries the traffic of workloads.
+func isolateStreams(window, streams uint32) func(*upstreamhttpv3.HttpProtocolOptions) {
+	return func(m *upstreamhttpv3.HttpProtocolOptions) {
+		setWindows(m.GetExplicitHttpConfig().GetHttp2ProtocolOptions(), window, trafficConnectionWindow)
+		limitStreams(streams)(m)
+	}
+}
+
+// limitStreams sets the maximum number of streams per HTTP/2 connection. Envoy opens another connection when
+// it reaches the limit. Without this setting, Envoy would open up to 1,024 streams on a new connection before
+// learning how many the server allows, and the excess streams would fail.
+func limitStreams(limit uint32) func(*upstreamhttpv3.HttpProtocolOptions) {
+	return func(m *upstreamhttpv3.HttpProtocolOptions) {
+		m.GetExplicitHttpConfig().GetHttp2ProtocolOptions().MaxConcurrentStreams = wrapperspb.UInt32(limit)
+	}
+}

@@ -1,0 +1,76 @@
+package xds
+
+import (
+	"time"
+
+	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
+	"google.golang.org/protobuf/types/known/durationpb"
+)
+
+// Timeouts for opening upstream connections.
+const (
+	connectTimeout = 2 * time.Second
+	// tcpConnectTimeout applies to TCP ports of peers. It includes the TLS handshake, which a proxy on a busy
+	// host can delay for seconds. HTTP calls rarely wait for a handshake, because they share connections.
+	tcpConnectTimeout = 5 * time.Second
+)
+
+const (
+	// These are the proxy's idle timeouts for upstream HTTP/1.1 connections. Each must be shorter than the
+	// upstream server's own idle timeout. Otherwise a request could be lost if the server closes the
+	// connection just as the proxy reuses it. The timeout for applications is below the 2 s that Gunicorn
+	// uses. The timeout for external servers is below the 5 s that Apache and Node use.
+	appIdleTimeout      = time.Second
+	externalIdleTimeout = 4 * time.Second
+	// http2AppIdleTimeout releases the connections that a burst of requests has opened to an HTTP/2 application.
+	http2AppIdleTimeout = time.Minute
+)
+
+// Timeouts for downstream connections.
+const (
+	headersTimeout   = time.Minute // from the first byte of a request to the end of its headers
+	handshakeTimeout = 10 * time.Second
+	idleTimeout      = 5 * time.Minute // for a connection with no active requests
+	drainTime        = 5 * time.Second // between sending GOAWAY and closing the connection
+)
+
+// setTimeouts sets a route's timeouts, replacing Envoy's default timeout of 15 s.
+func (l Limits) setTimeouts(action *routev3.RouteAction) {
+	action.Timeout = durationpb.New(l.Timeout)
+	action.IdleTimeout = durationpb.New(l.IdleTimeout)
+}
+
+// reportDeadlines makes the proxy respond to a gRPC call that exceeds a timeout with DEADLINE_EXCEEDED. By
+// default, Envoy responds with UNAVAILABLE, which makes clients retry a call that the application may already
+// have executed. After the response has started, Envoy can only reset the stream.
+func (b *builder) reportDeadlines(hcm *hcmv3.HttpConnectionManager) {
+	if b.keepsListeners() {
+		return
+	}
+	isGRPC := &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_HeaderFilter{
+		HeaderFilter: &accesslogv3.HeaderFilter{Header: headerMatches("content-type", "application/grpc.*")},
+	}}
+	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, &hcmv3.ResponseMapper{
+		Filter:       allFilters(responseFlags("UT", "SI"), isGRPC), // Limits.Timeout and Limits.IdleTimeout
+		HeadersToAdd: []*corev3.HeaderValueOption{setHeader("grpc-status", "4")},
+	})
+}
+
+// closeIdleAfter returns an option that closes connections after they have been idle for d.
+func closeIdleAfter(d time.Duration) func(*upstreamhttpv3.HttpProtocolOptions) {
+	return func(o *upstreamhttpv3.HttpProtocolOptions) {
+		o.CommonHttpProtocolOptions.IdleTimeout = durationpb.New(d)
+	}
+}
+
+// A proxy tries the next address of an external host every 300 ms until a connection succeeds (RFC 8305).
+// hostAddresses is the maximum number of addresses to try. hostTimeout is long enough to include the attempt
+// on the last address.
+const (
+	hostAddresses = 8
+	hostTimeout   = 5 * time.Second
+)

@@ -1,0 +1,64 @@
+package xds
+
+import (
+	"slices"
+	"strings"
+
+	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
+	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// backendCluster builds the cluster through which a gateway reaches the only destination of a part.
+func (b *builder) backendCluster() {
+	d := &b.c.Destinations[0]
+	b.add(d.Cluster(), b.gatewayAccessCluster(d))
+}
+
+// destination returns the destination of a cluster in a canonical configuration, or nil if no grant allows calling it.
+func (c *Config) destination(cluster string) *Destination {
+	i, ok := slices.BinarySearchFunc(c.Destinations, cluster, func(d Destination, name string) int {
+		return strings.Compare(d.Cluster(), name)
+	})
+	if !ok {
+		return nil
+	}
+	return &c.Destinations[i]
+}
+
+// gatewayAccessCluster returns the cluster with which a gateway calls a destination.
+func (b *builder) gatewayAccessCluster(d *Destination) *clusterv3.Cluster {
+	c := b.destinationCluster(d)
+	if !d.Protocol.IsHTTP() {
+		b.carryTunnels(c, d)
+		b.nameHealthChecks(c)
+		return c
+	}
+	c.PerConnectionBufferLimitBytes = wrapperspb.UInt32(publicBufferLimit) // Envoy passes this much at once to a client's buffer
+	b.changeHTTPOptions(c, func(o *upstreamhttpv3.HttpProtocolOptions) {
+		if h := o.GetExplicitHttpConfig().GetHttp2ProtocolOptions(); h != nil { // a port with PerConnection may use HTTP/1.1
+			setWindows(h, gatewayStreamWindow, trafficConnectionWindow)
+		}
+	})
+	tls := &tlsv3.UpstreamTlsContext{}
+	if err := c.TransportSocket.GetTypedConfig().UnmarshalTo(tls); err != nil {
+		b.errs = append(b.errs, err)
+	}
+	tls.Sni = EntranceServerName(d.Host)
+	if b.serverName(d) != d.Host {
+		tls.Sni = countingCaller + tls.Sni
+	}
+	c.TransportSocket = b.tlsSocket(tls)
+	b.nameHealthChecks(c)
+	return c
+}
+
+// EntranceServerName returns the SNI with which a gateway must connect to an HTTP port of the given host.
+func EntranceServerName(host string) string { return gatewayAccessLabel + host }
+
+// gatewayMarker returns the header that a gateway must add to every request that it forwards.
+func (b *builder) gatewayMarker() *corev3.HeaderValueOption {
+	return setHeader(gatewayAccessHeader, b.c.Workload)
+}

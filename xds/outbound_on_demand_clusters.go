@@ -1,0 +1,79 @@
+package xds
+
+import (
+	"bytes"
+	"cmp"
+	"time"
+
+	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	ondemandv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/on_demand/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/structpb"
+)
+
+// For a proxy with Features.OnDemand, the server marks the clusters of mesh destinations. The agent withholds a marked
+// cluster until a call selects it and Envoy asks for it. Envoy always knows the names and addresses of all granted
+// destinations, so it denies the same calls as without the feature, and can ask only for names that the server has chosen.
+
+const (
+	// onDemandMetadata is the metadata key that marks a cluster.
+	onDemandMetadata = "ztmesh.on_demand"
+	// clusterHost is the format of the host name in the metadata of a request's cluster.
+	clusterHost = "%CLUSTER_METADATA(" + onDemandMetadata + ":host)%"
+)
+
+// onDemandTimeout is how long a call waits for its cluster. It covers a failover of the agent to another server
+// and the cluster's first health check.
+const onDemandTimeout = 30 * time.Second
+
+// onDemandFilters returns the filter that holds a request until the cluster of its route is loaded. The filter does
+// not depend on the destinations, so that no grant changes a listener.
+func (b *builder) onDemandFilters() []*hcmv3.HttpFilter {
+	if !b.loadsOnDemand() {
+		return nil
+	}
+	return []*hcmv3.HttpFilter{b.httpFilter("envoy.filters.http.on_demand", &ondemandv3.OnDemand{
+		Odcds: &ondemandv3.OnDemandCds{Source: adsSource(), Timeout: durationpb.New(onDemandTimeout)},
+	})}
+}
+
+// onDemandConnections returns the setting with which a TCP proxy holds a connection until its cluster is loaded.
+func (b *builder) onDemandConnections() *tcpproxyv3.TcpProxy_OnDemand {
+	if !b.loadsOnDemand() {
+		return nil
+	}
+	return &tcpproxyv3.TcpProxy_OnDemand{OdcdsConfig: adsSource(), Timeout: durationpb.New(onDemandTimeout)}
+}
+
+// markOnDemand marks a cluster of d, and stores the value of clusterHost. It skips the ports in Config.TCPCalls, which the
+// workload is known to call, and the clusters that aliases from sameAs refer to.
+func (b *builder) markOnDemand(c *clusterv3.Cluster, d *Destination, host string) {
+	if !b.loadsOnDemand() || !b.host.Transparent && d.forwardsConnections() && b.host.Intercepts || b.c.hasTCPCall(d) {
+		return
+	}
+	if c.Metadata == nil {
+		c.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{}}
+	}
+	c.Metadata.FilterMetadata[onDemandMetadata] = &structpb.Struct{Fields: map[string]*structpb.Value{"host": structpb.NewStringValue(host)}}
+}
+
+// ReadOnDemand reports whether an agent may withhold an encoded cluster until Envoy asks for it. It also returns the
+// name of the cluster's endpoints, or "" if the cluster does not use EDS.
+func ReadOnDemand(cluster *anypb.Any) (endpoints string, onDemand bool) {
+	var c clusterv3.Cluster
+	if !bytes.Contains(cluster.GetValue(), []byte(onDemandMetadata)) || proto.Unmarshal(cluster.GetValue(), &c) != nil {
+		return "", false
+	}
+	if _, marked := c.GetMetadata().GetFilterMetadata()[onDemandMetadata]; !marked {
+		return "", false
+	}
+	if c.EdsClusterConfig == nil {
+		return "", true
+	}
+	return cmp.Or(c.EdsClusterConfig.ServiceName, c.Name), true
+}

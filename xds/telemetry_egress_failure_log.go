@@ -1,0 +1,131 @@
+package xds
+
+import (
+	"cmp"
+	"strings"
+	"time"
+
+	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
+	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
+	grpclogv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/access_loggers/grpc/v3"
+	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
+	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
+	tracingv3 "github.com/envoyproxy/go-control-plane/envoy/type/tracing/v3"
+	"google.golang.org/protobuf/types/known/durationpb"
+)
+
+// FailureLog is the log_name of the access log (ALS) in which a proxy tells its agent whether its connections to
+// external services succeed. Envoy's statistics cannot replace the log, because they tell neither which check of a
+// certificate failed nor whether the latest attempt succeeded.
+const FailureLog = "ztmesh.failures"
+
+const (
+	attemptTag = "attempt" // the cluster
+	flagsTag   = "flags"
+	serverTag  = "server"
+)
+
+// connectFailed matches a connection that failed, a cluster without addresses, and a name that did not resolve.
+func connectFailed() *accesslogv3.AccessLogFilter { return responseFlags("UF", "UH", "DF") }
+
+// logConnectFailures makes a TCP proxy that may connect to an external service report the outcome of each attempt.
+func (b *builder) logConnectFailures(proxy *tcpproxyv3.TcpProxy) {
+	if b.agentCollectsEgress() {
+		b.logOutcomes(proxy, upstreamCluster, b.celFilter(toExternal))
+	}
+}
+
+// logRequestFailures is logConnectFailures for a connection manager. Of the successful requests, it reports only those
+// that waited for a new connection and a sample of the others.
+func (b *builder) logRequestFailures(hcm *hcmv3.HttpConnectionManager) {
+	if !b.agentCollectsEgress() {
+		return
+	}
+	hcm.AccessLog = append(hcm.AccessLog, b.failureLog(allFilters(
+		// Calls within the mesh have no result, so this cheap check rules them out.
+		rbacResult(RBACStatPrefix+"enforced_engine_result", "allowed"),
+		anyFilter(connectFailed(), sampled(), b.celFilter(`upstream.cx_pool_ready_duration > duration('50us')`)),
+		b.celFilter(toExternal),
+	), upstreamCluster, customTag(authorityTag, "%REQ(:AUTHORITY)%")))
+}
+
+// ForwardProxyFailures is the FailureQuery.Service of the tunnels that the forward proxy did not open. The tunnels of
+// all services share one listener.
+const ForwardProxyFailures = "-/forward-proxy"
+
+// logTunnelFailures is logConnectFailures for the TCP proxy that opens tunnels through the forward proxy. The authority
+// is the format of a tunnel's host and port.
+func (b *builder) logTunnelFailures(proxy *tcpproxyv3.TcpProxy, authority string) {
+	if b.agentCollectsEgress() {
+		b.logOutcomes(proxy, ExternalCluster(ForwardProxyFailures, authority))
+	}
+}
+
+func (b *builder) logOutcomes(proxy *tcpproxyv3.TcpProxy, cluster string, filters ...*accesslogv3.AccessLogFilter) {
+	if proxy.AccessLogOptions == nil {
+		proxy.AccessLogOptions = openConnectionOptions()
+	}
+	filter := anyFilter(logType(accesslogdatav3.AccessLogType_TcpUpstreamConnected), allFilters(connectionEnded(), connectFailed()))
+	for _, f := range filters {
+		filter = allFilters(filter, f)
+	}
+	proxy.AccessLog = append(proxy.AccessLog, b.failureLog(filter, cluster))
+}
+
+const upstreamCluster = "%UPSTREAM_CLUSTER_RAW%"
+
+// toExternal is a CEL expression that matches the calls to external services.
+const toExternal = `xds.cluster_name.startsWith('ext/')`
+
+func (b *builder) failureLog(filter *accesslogv3.AccessLogFilter, cluster string, tags ...*tracingv3.CustomTag) *accesslogv3.AccessLog {
+	return b.grpcLog(filter, &grpclogv3.CommonGrpcAccessLogConfig{
+		LogName:             FailureLog,
+		GrpcService:         grpcService(AgentCluster),
+		BufferFlushInterval: durationpb.New(connectionFlush),
+		CustomTags: append(tags,
+			customTag(attemptTag, cluster),
+			customTag(flagsTag, "%RESPONSE_FLAGS%"),
+			customTag(serverTag, "%FILTER_STATE(envoy.upstream.dynamic_host:PLAIN)%"),
+			customTag(detailsTag, "%RESPONSE_CODE_DETAILS%"),
+		),
+	})
+}
+
+// Attempt describes an entry of the FailureLog.
+type Attempt struct {
+	FailureQuery        // the server; the Port is 0 if the service has only one
+	Failure      string // Envoy's response flags and its description of the failure; empty after a success
+	Started      time.Time
+}
+
+// ReadAttempt reports whether an entry belongs to the FailureLog. The Service is empty if the entry shows neither a
+// success nor a failure, for example because the application canceled its call.
+func ReadAttempt(common *accesslogdatav3.AccessLogCommon) (a Attempt, ok bool) {
+	tag := func(name string) string { return loggedTag(common, name) }
+	_, ok = common.GetCustomTags()[attemptTag]
+	cluster := strings.SplitN(strings.TrimSuffix(tag(attemptTag), rawSuffix), "/", 4)
+	if len(cluster) < 4 || strings.HasPrefix(cluster[3], "@") { // health checks show whether a gateway is reachable
+		return Attempt{}, ok
+	}
+	switch flags := common.GetResponseFlags(); {
+	case tag(detailsTag) == viaUpstream, common.GetAccessLogType() == accesslogdatav3.AccessLogType_TcpUpstreamConnected:
+	case flags.GetUpstreamConnectionFailure(), flags.GetNoHealthyUpstream(), flags.GetDnsResolutionFailure():
+		detail := cmp.Or(common.GetUpstreamTransportFailureReason(), tag(detailsTag))
+		if detail == "" && common.GetDuration().AsDuration() >= hostTimeout { // a TCP proxy logs no reason for a timeout
+			detail = "connection_timeout"
+		}
+		a.Failure = tag(flagsTag) + " " + detail
+	default:
+		return Attempt{}, true
+	}
+	server := ParseDialed(cluster[3])
+	a.Service, a.Port, a.Started = cluster[1]+"/"+cluster[2], server.Port, common.GetStartTime().AsTime()
+	if server.Host == "" { // the cluster belongs to a wildcard or to addresses
+		server = ParseDialed(cmp.Or(tag(serverTag), tag(authorityTag)))
+	}
+	if a.Host = server.Host; server.Address.IsValid() {
+		a.Host = server.Address.String()
+	}
+	_, a.Requests = common.GetCustomTags()[authorityTag]
+	return a, true
+}

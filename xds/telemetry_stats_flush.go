@@ -1,0 +1,117 @@
+package xds
+
+import (
+	"time"
+
+	matcherv3 "github.com/cncf/xds/go/xds/type/matcher/v3"
+	bootstrapv3 "github.com/envoyproxy/go-control-plane/envoy/config/bootstrap/v3"
+	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	metricsv3 "github.com/envoyproxy/go-control-plane/envoy/config/metrics/v3"
+	statsinputv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/common_inputs/stats/v3"
+	otelsinkv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/stat_sinks/open_telemetry/v3"
+	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// FlushInterval is how often a proxy sends its traffic counts. A proxy sends nothing while it has no traffic.
+const FlushInterval = 5 * time.Second
+
+const (
+	// evictionInterval is how long a statistic must be idle before Envoy frees it.
+	evictionInterval = 10 * time.Minute
+
+	// pointsPerRequest splits a flush into requests of less than 64 KiB, because Envoy cannot retry larger ones.
+	pointsPerRequest = 64
+
+	// A request that cannot be delivered is retried for about five minutes. Envoy keeps each such request in memory, and
+	// discards new ones while maxPendingFlushes are waiting. That limit leaves room for the cluster's other streams.
+	flushRetries      = 64
+	flushRetryBase    = time.Second
+	flushRetryMax     = 10 * time.Second // each delay is random, so it is half as long on average
+	maxPendingFlushes = 512
+
+	// serverTableSize is the size of the hash table for choosing a server. It must be a prime number.
+	serverTableSize = 251
+)
+
+// reportTraffic adds the statistics sink that sends the traffic counts to the agent, or to a server if there is no agent.
+func (b *builder) reportTraffic(bs *bootstrapv3.Bootstrap, c *BootstrapConfig) {
+	if !b.host.CountsTraffic {
+		return
+	}
+	if b.reportsCluster() == ReportsCluster {
+		bs.StaticResources.Clusters = append(bs.StaticResources.Clusters, b.oneServerCluster(c))
+	}
+	for _, cluster := range bs.StaticResources.Clusters {
+		if cluster.Name == b.reportsCluster() {
+			cluster.CircuitBreakers = &clusterv3.CircuitBreakers{Thresholds: []*clusterv3.CircuitBreakers_Thresholds{{MaxRetries: wrapperspb.UInt32(maxPendingFlushes)}}}
+		}
+	}
+	bs.StatsSinks = []*metricsv3.StatsSink{{
+		Name: "envoy.stat_sinks.open_telemetry", ConfigType: &metricsv3.StatsSink_TypedConfig{TypedConfig: b.any(b.trafficSink())},
+	}}
+	interval := FlushInterval
+	if c.FlushInterval > 0 {
+		interval = c.FlushInterval
+	}
+	if c.FlushOnAdmin {
+		bs.StatsFlush = &bootstrapv3.Bootstrap_StatsFlushOnAdmin{StatsFlushOnAdmin: true}
+	} else {
+		bs.StatsFlushInterval = durationpb.New(interval)
+	}
+	bs.StatsEviction = &bootstrapv3.Bootstrap_StatsEvictionInterval{StatsEvictionInterval: durationpb.New(interval * (evictionInterval / FlushInterval))}
+
+	keep := bs.StatsConfig.StatsMatcher.GetInclusionList()
+	keep.Patterns = append(keep.Patterns, hasPrefix(countPrefix+"."))
+	bs.StatsConfig.HistogramBucketSettings = []*metricsv3.HistogramBucketSettings{
+		latencyBuckets(RequestsStat, time.Microsecond), latencyBuckets(AbandonedStat, time.Millisecond),
+	}
+}
+
+// reportsCluster returns the name of the cluster that receives the traffic counts and the entries of ungrantedLog. Both
+// must reach the same server. An agent sends both to the server of its relay.
+func (b *builder) reportsCluster() string {
+	if b.host.Secrets == FromAgent {
+		return XDSCluster
+	}
+	return ReportsCluster
+}
+
+// oneServerCluster returns a cluster that sends all requests to the same server as long as that server responds. The
+// instance's ID selects the server. The hash policy has no constant input, so it rewrites a header to that ID.
+func (b *builder) oneServerCluster(c *BootstrapConfig) *clusterv3.Cluster {
+	cluster, hash := b.xdsCluster(c), hashHeader(":authority")
+	cluster.Name, cluster.LoadAssignment.ClusterName = ReportsCluster, ReportsCluster
+	hash.GetHeader().RegexRewrite = &typematcherv3.RegexMatchAndSubstitute{Pattern: &typematcherv3.RegexMatcher{Regex: "^.+$"}, Substitution: c.Instance.ID}
+	b.balanceByHash(cluster, hash)
+	cluster.LbConfig = &clusterv3.Cluster_MaglevLbConfig_{MaglevLbConfig: &clusterv3.Cluster_MaglevLbConfig{TableSize: wrapperspb.UInt64(serverTableSize)}}
+	b.changeHTTPOptions(cluster, closeIdleAfter(time.Minute))
+	return cluster
+}
+
+func (b *builder) trafficSink() *otelsinkv3.SinkConfig {
+	service := grpcService(b.reportsCluster())
+	service.RetryPolicy = &corev3.RetryPolicy{
+		RetryOn:      "connect-failure,refused-stream,reset,unavailable,resource-exhausted",
+		NumRetries:   wrapperspb.UInt32(flushRetries),
+		RetryBackOff: &corev3.BackoffStrategy{BaseInterval: durationpb.New(flushRetryBase), MaxInterval: durationpb.New(flushRetryMax)},
+	}
+	name := b.typedConfig("name", &statsinputv3.StatFullNameMatchInput{})
+	others := &fieldMatch{
+		Predicate: not(anyOf(b.matches(name, beginsWith(countPrefix+".")), b.matches(name, beginsWith(OverflowStats)))),
+		OnMatch:   &onMatch{OnMatch: &matcherv3.Matcher_OnMatch_Action{Action: b.typedConfig("drop", &otelsinkv3.SinkConfig_DropAction{})}},
+	}
+	return &otelsinkv3.SinkConfig{
+		ProtocolSpecifier:        &otelsinkv3.SinkConfig_GrpcService{GrpcService: service},
+		ReportCountersAsDeltas:   true,
+		ReportHistogramsAsDeltas: true,
+		MaxDataPointsPerRequest:  pointsPerRequest,
+		CustomMetricConversions:  matcherList(nil, others),
+	}
+}
+
+func hasPrefix(prefix string) *typematcherv3.StringMatcher {
+	return &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Prefix{Prefix: prefix}}
+}
