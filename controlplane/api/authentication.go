@@ -1,7 +1,6 @@
 package api
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -259,53 +258,6 @@ func (s *Server) withRights(ctx context.Context, authorized call, f func(context
 			return err
 		}
 	}
-}
-
-// renewKey records a certificate renewal in the Raft log if the renewal changes an instance's key or root.
-// The instance may request a certificate for a different key than the one that authenticated the call.
-//
-// Only the leader can record the renewal. On any other server, renewKey forwards the whole call to the leader
-// and returns the leader's response. The response is nil if the call was not forwarded.
-func (s *Server) renewKey(ctx context.Context, i *logv1.Instance, req *ztv1.RenewRequest) (answer *ztv1.RenewResponse, err error) {
-	to, err := s.cfg.Issuer.KeyHash(req.NodeCsr)
-	if err != nil {
-		return nil, errRequest
-	}
-	bound := i.Agent || len(i.RenewedKeyHash) > 0
-	root := s.cfg.Log.State().SigningRoot()
-	// An agent that renewed just after a new root was activated may still have a workload certificate from the old root.
-	// The replacement of that certificate must be recorded, or else the old root could not be revoked for hours.
-	replacesOld := len(req.SvidCsr) > 0 && i.OtherRootsUntil != nil && i.OtherRootsUntil.AsTime().After(s.cfg.Now())
-	if bound && state.AcceptsInstanceKey(i, to) && bytes.Equal(i.Root, root) && !replacesOld || s.cfg.Cluster.Readable(state.InstanceKeys) != nil {
-		return nil, nil
-	}
-	c := callOf(ctx)
-	if !s.cfg.Log.IsLeader() {
-		if c.forwarded {
-			return nil, apierr.ErrNoLeader
-		}
-		reply, err := s.forward(ctx, c, methods[ztv1.NodeService_Renew_FullMethodName], ztv1.NodeService_Renew_FullMethodName, req)
-		if err != nil {
-			return nil, err
-		}
-		return reply.(*ztv1.RenewResponse), nil
-	}
-	return nil, s.recordRenewal(ctx, i, c.key, to, len(req.SvidCsr) > 0)
-}
-
-// recordRenewal records that an instance is receiving a new node certificate. The "from" parameter is the
-// hash of the key that authenticated the call. The "to" parameter is the hash of the key in the new
-// certificate, and equals "from" if the instance keeps its key.
-func (s *Server) recordRenewal(ctx context.Context, i *logv1.Instance, from, to []byte, svid bool) (err error) {
-	if err := s.mayChange(ctx, i, i); err != nil {
-		return err
-	}
-	op := &logv1.RenewKey{Instance: i.Id, From: from, To: to, Root: s.cfg.Log.State().SigningRoot()}
-	if op.OtherRootsUntil, err = s.otherRootsUntil(ctx, i, op.Root, svid); err != nil {
-		return err
-	}
-	_, err = s.propose(ctx, &logv1.Entry{Op: &logv1.Entry_RenewKey{RenewKey: op}})
-	return err
 }
 
 // otherRootsUntil returns the time until which an instance's agent may hold a workload certificate from a

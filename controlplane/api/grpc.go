@@ -1,7 +1,6 @@
 package api
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/hex"
@@ -19,12 +18,9 @@ import (
 	"google.golang.org/grpc/encoding"
 	protocodec "google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/keepalive"
-	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
@@ -59,31 +55,6 @@ func (s *Server) Node(creds credentials.TransportCredentials, stream grpc.Stream
 	edgev1.RegisterLoginServiceServer(g, loginService{server: s})
 	edgev1.RegisterAccessServiceServer(g, accessService{s: s})
 	return g
-}
-
-// nodeCodec rejects requests larger than maxCallBytes. Streamed messages are exempt, because a reconnecting
-// proxy lists all of its resources in one discovery request.
-type nodeCodec struct{ encoding.CodecV2 }
-
-func (c nodeCodec) Unmarshal(data mem.BufferSlice, v any) error {
-	if m, is := v.(proto.Message); is && data.Len() > maxCallBytes {
-		if _, streamed := v.(*emptypb.Empty); !streamed {
-			m.ProtoReflect().SetUnknown(tooLarge)
-			return nil
-		}
-	}
-	return c.CodecV2.Unmarshal(data, v)
-}
-
-// tooLarge marks a request that exceeds the size limit. The marker is a protobuf field that no real message
-// has. nodeCodec sets the marker instead of decoding the request, so that the request can be rejected later
-// with a suitable error. If nodeCodec returned an error itself, gRPC would report it to the caller as an
-// internal error.
-var tooLarge = protowire.AppendVarint(protowire.AppendTag(nil, protowire.MaxValidNumber, protowire.VarintType), 1)
-
-func isTooLarge(req any) bool {
-	m, is := req.(proto.Message)
-	return is && bytes.Equal(m.ProtoReflect().GetUnknown(), tooLarge)
 }
 
 // Internal returns the gRPC server for forwarded calls. For calls from other servers, opts must include
@@ -234,20 +205,6 @@ func (s *Server) admit(ctx context.Context, who identify, req any, fullMethod st
 	return resp, err
 }
 
-// timePerMiB is the additional time that an Apply call is allowed per MiB of files.
-const timePerMiB = 3 * time.Second
-
-// deadline returns the time limit for a request.
-func (s *Server) deadline(req any) time.Duration {
-	size := 0
-	if r, ok := req.(*ztv1.ApplyRequest); ok {
-		for _, f := range r.GetFiles() {
-			size += len(f.GetContent())
-		}
-	}
-	return s.cfg.Deadline + time.Duration(size>>20)*timePerMiB
-}
-
 // stream returns the interceptor for streaming calls. Backup calls are forwarded to the leader. All other
 // streams are handled by the server that receives them.
 func (s *Server) stream(who identify) grpc.StreamServerInterceptor {
@@ -393,4 +350,18 @@ func (s *Server) sendServers(ctx context.Context, c call) {
 	}
 	// SetHeader cannot fail, because a unary call's headers are not sent before its response.
 	_ = grpc.SetHeader(ctx, headers)
+}
+
+// timePerMiB is the additional time that an Apply call is allowed per MiB of files.
+const timePerMiB = 3 * time.Second
+
+// deadline returns the time limit for a request.
+func (s *Server) deadline(req any) time.Duration {
+	size := 0
+	if r, ok := req.(*ztv1.ApplyRequest); ok {
+		for _, f := range r.GetFiles() {
+			size += len(f.GetContent())
+		}
+	}
+	return s.cfg.Deadline + time.Duration(size>>20)*timePerMiB
 }

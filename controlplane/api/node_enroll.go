@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 	"sync"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
@@ -19,11 +18,6 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
-
-// LeaderSilence is how long a server continues to renew certificates after losing contact with the leader. A
-// server without a leader does not learn of revocations, so this time also bounds how long a revoked instance
-// can still renew its certificates there.
-const LeaderSilence = 5 * time.Minute
 
 // Enrol implements NodeService.Enrol. It signs a certificate only after the join token or attestation data
 // has been consumed. The caller cannot tell from the error why a join token or attestation data was rejected.
@@ -215,44 +209,6 @@ func (s *Server) nodeAddresses(zone string) (addresses []string, near uint32) {
 		}
 	}
 	return append(inside, outside...), uint32(len(inside))
-}
-
-// Renew implements NodeService.Renew.
-func (s *Server) Renew(ctx context.Context, req *ztv1.RenewRequest) (*ztv1.RenewResponse, error) {
-	if err := s.hearsLeader(); err != nil {
-		return nil, err
-	}
-	i, ok := s.cfg.Log.State().Instance(callOf(ctx).principal.Name)
-	if !ok {
-		return nil, s.notEnrolled(callOf(ctx))
-	}
-	for _, csr := range [][]byte{req.NodeCsr, req.SvidCsr} {
-		if len(csr) == 0 {
-			continue
-		}
-		if _, err := s.cfg.Issuer.KeyHash(csr); err != nil {
-			return nil, errRequest
-		}
-	}
-	if len(req.SvidCsr) > 0 && !i.Agent {
-		return nil, apierr.Errorf(codes.PermissionDenied, "this instance has no agent and cannot request a workload certificate directly; "+
-			"its proxy receives the certificate over the xDS stream (SDS)")
-	}
-	if err := s.stillRuns(ctx, i, req.Pod); err != nil {
-		return nil, err
-	}
-	if len(req.NodeCsr) > 0 {
-		if answer, err := s.renewKey(ctx, i, req); answer != nil || err != nil {
-			return answer, err
-		}
-	}
-	issued, err := s.issue(ctx, i, req.NodeCsr, req.SvidCsr)
-	if err != nil {
-		return nil, err
-	}
-	failpoint.Hit("api.renew.issued")
-	servers, near := s.nodeAddresses(i.Zone)
-	return &ztv1.RenewResponse{Certificates: issued, Servers: servers, Near: near}, nil
 }
 
 // Leave implements NodeService.Leave.

@@ -189,14 +189,13 @@ func (h *Handler) reject(w http.ResponseWriter, r *http.Request, httpStatus int,
 	})
 }
 
-// mayBeLarge reports whether an HTTP request may have a large body. Only Apply requests from authorized
-// callers may.
-func (h *Handler) mayBeLarge(r *http.Request, c call) bool {
-	if r.URL.Path != applyPath && r.URL.Path != ztv1.AdminService_Apply_FullMethodName {
-		return false
-	}
-	_, _, err := h.s.authorize(c, ztv1.AdminService_Apply_FullMethodName)
-	return err == nil
+// Close terminates all calls that are still in progress.
+func (h *Handler) Close() {
+	_ = h.conn.Close()
+	h.grpc.Stop()
+	h.large.Stop()
+	h.inner.Stop()
+	<-h.done
 }
 
 // limitTime makes reading the request body fail if the body does not arrive within limit. The limit does not
@@ -222,13 +221,4 @@ func (b *timedBody) Read(p []byte) (int, error) {
 		b.whole()
 	}
 	return n, err
-}
-
-// Close terminates all calls that are still in progress.
-func (h *Handler) Close() {
-	_ = h.conn.Close()
-	h.grpc.Stop()
-	h.large.Stop()
-	h.inner.Stop()
-	<-h.done
 }

@@ -30,20 +30,6 @@ import (
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
-// Message size limits:
-//   - maxApplyBytes applies to Apply requests.
-//   - maxStreamedBytes applies to messages that a proxy or agent streams.
-//   - maxCallBytes applies to all other calls.
-//
-// maxStreamedBytes must be large because a reconnecting proxy lists all of its xDS resources in its request.
-// Each resource takes 43 bytes plus twice the length of its name, which adds up to several MiB for a proxy
-// that calls 10,000 services.
-const (
-	maxApplyBytes    = 64 << 20
-	maxStreamedBytes = 16 << 20
-	maxCallBytes     = 1 << 20
-)
-
 // Log is the replicated log.
 type Log interface {
 	apply.Log

@@ -1,18 +1,18 @@
 // Package apply turns a request to change documents into a revision. A request passes through these stages:
 //
-//	request.go   defines the request: files, a rollback, or a Block
-//	approval.go  defines the requests that approve, revoke and clean up access
-//	limits.go    admits the request
-//	files.go     parses the files
-//	quota.go     checks the quotas of the changed namespaces
-//	validate.go  validates the documents against a state
-//	plan.go      computes the log entry's contents, the affected proxies, and warnings
-//	overtake.go  adapts the plan to Blocks that were submitted during the validation
-//	submit.go    proposes the plan, in order, on top of earlier proposals
-//	outcome.go   waits for the outcome and builds the response
+//	request.go             defines the request: files, a rollback, or a Block
+//	approved_grants.go     defines the requests that approve, revoke and clean up access
+//	concurrency_limits.go  admits the request
+//	parse_files.go         parses the files
+//	quota_check.go         checks the quotas of the changed namespaces
+//	validate.go            validates the documents against a state
+//	plan.go                computes the log entry's contents, the affected proxies, and warnings
+//	block_priority.go      adapts the plan to Blocks that were submitted during the validation
+//	submit.go              proposes the plan, in order, on top of earlier proposals
+//	outcome.go             waits for the outcome and builds the response
 //
 // The package does not handle connections or define permissions. The API identifies the requester through the
-// Author interface. effect.go computes the effect of a past revision, which the "ztctl receipt" command
+// Author interface. receipt_effect.go computes the effect of a past revision, which the "ztctl receipt" command
 // reports.
 //
 // The leader validates each change against the newest proposed state, without waiting for earlier proposals

@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"crypto/tls"
-	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -123,35 +122,6 @@ func (c *Cluster) LeaderConn() (grpc.ClientConnInterface, error) {
 
 // Server returns the record of a member.
 func (c *Cluster) Server(id string) (*logv1.Server, bool) { return c.cfg.Store.State().Server(id) }
-
-// Add implements api.Cluster.
-func (c *Cluster) Add(ctx context.Context, id, address string) error {
-	return StoreError(c.cfg.Store.AddNonvoter(ctx, id, address))
-}
-
-// Promote implements api.Cluster.
-func (c *Cluster) Promote(ctx context.Context, id string) error {
-	m, ok := c.cfg.Store.Member(id)
-	if !ok {
-		return fmt.Errorf("promote %s: %w", id, store.ErrNoMember)
-	}
-	return StoreError(c.cfg.Store.AddVoter(ctx, id, m.Address))
-}
-
-// Demote implements api.Cluster.
-func (c *Cluster) Demote(ctx context.Context, id string) error {
-	return StoreError(c.cfg.Store.DemoteVoter(ctx, id))
-}
-
-// Remove implements api.Cluster.
-func (c *Cluster) Remove(ctx context.Context, id string) error {
-	return StoreError(c.cfg.Store.RemoveServer(ctx, id))
-}
-
-// Transfer implements api.Cluster.
-func (c *Cluster) Transfer(ctx context.Context, id string) error {
-	return StoreError(c.cfg.Store.TransferLeadershipTo(ctx, id))
-}
 
 // Heard implements api.Cluster.
 func (c *Cluster) Heard(id string, format uint32) { c.cfg.Store.Heard(id, format) }

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"google.golang.org/grpc/codes"
@@ -99,3 +100,32 @@ func (c *Cluster) Vacate(ctx context.Context, id, address string) error {
 
 // UnknownAddress returns the placeholder that is recorded for a member until the member announces its address.
 func (c *Cluster) UnknownAddress(id string) string { return locate.Unknown(id) }
+
+// Add implements api.Cluster.
+func (c *Cluster) Add(ctx context.Context, id, address string) error {
+	return StoreError(c.cfg.Store.AddNonvoter(ctx, id, address))
+}
+
+// Promote implements api.Cluster.
+func (c *Cluster) Promote(ctx context.Context, id string) error {
+	m, ok := c.cfg.Store.Member(id)
+	if !ok {
+		return fmt.Errorf("promote %s: %w", id, store.ErrNoMember)
+	}
+	return StoreError(c.cfg.Store.AddVoter(ctx, id, m.Address))
+}
+
+// Demote implements api.Cluster.
+func (c *Cluster) Demote(ctx context.Context, id string) error {
+	return StoreError(c.cfg.Store.DemoteVoter(ctx, id))
+}
+
+// Remove implements api.Cluster.
+func (c *Cluster) Remove(ctx context.Context, id string) error {
+	return StoreError(c.cfg.Store.RemoveServer(ctx, id))
+}
+
+// Transfer implements api.Cluster.
+func (c *Cluster) Transfer(ctx context.Context, id string) error {
+	return StoreError(c.cfg.Store.TransferLeadershipTo(ctx, id))
+}

@@ -17,7 +17,7 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// The files original_*_test.go are test oracles. They evaluate each product's policies request by request and
+// The files *_reference_test.go are test oracles. They evaluate each product's policies request by request and
 // share no code with the importer. This file compares their verdicts with the verdicts of the imported spec.
 
 // verdict is the source policies' decision for a call.

@@ -4,7 +4,7 @@
 //
 // The code for each product builds the condition under which that product allows a request to one port of one
 // pod (condition.go). The remaining steps are shared by all products. The condition is solved for each caller
-// (term.go), the resulting terms are converted to grants (lower.go), and callers with the same terms share
+// (terms.go), the resulting terms are converted to grants (terms_to_grants.go), and callers with the same terms share
 // grants (grants.go). Any step may drop requests, which it must report in a Note, but no step may allow
 // additional requests.
 //

@@ -2,14 +2,32 @@ package kubernetes
 
 import (
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
+
+const (
+	// resourcesAnnotation is the pod annotation that overrides Sidecar.Resources.
+	resourcesAnnotation = "ztmesh.dev/resources"
+	defaultResources    = `{"requests": {"cpu": "20m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}}`
+)
+
+// ParseResources parses a value in the format of Sidecar.Resources.
+func ParseResources(text string) (out corev1.ResourceRequirements, err error) {
+	decoder := json.NewDecoder(strings.NewReader(cmp.Or(text, defaultResources)))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&out); err != nil {
+		return out, fmt.Errorf("%w; expected JSON such as %s", err, defaultResources)
+	}
+	return out, nil
+}
 
 // If a pod's own containers have CPU limits, the sidecar's limit is half of their sum, within these bounds in
 // millicores. The upper bound is lower for a Guaranteed pod, because that pod reserves its whole limit.

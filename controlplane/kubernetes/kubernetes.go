@@ -1,20 +1,21 @@
 // Package kubernetes integrates a server with Kubernetes clusters:
 //
-//	cluster.go        watches one cluster's objects, on every server
-//	tokenreview.go    asks the cluster which pod a service account token belongs to
-//	observedstate.go  records pod readiness, pod deletions and Service backends in the log
-//	services.go       derives the backends of each Service, with endpointslices.go, ports.go and migration.go
-//	owns.go           finds the namespaces that the cluster owns, and copies the configured list to the Mesh
-//	sourcepods.go     identifies the pods that call without TLS
-//	documents.go      applies the ztmesh objects in the namespaces that the cluster owns
-//	batch.go          keeps a rejected or slow namespace from holding up the others
-//	blocks.go         applies new Blocks ahead of the other objects
-//	conditions.go     updates the status of those objects
-//	webhook.go        serves the admission webhooks
-//	inject.go         adds the sidecar to a pod
-//	waiting.go        answers and advises the pods that no Workload selects
-//	events.go         creates the events for those pods
-//	servers.go        lets the servers in a StatefulSet join one another
+//	cluster_watch.go          watches one cluster's objects, on every server
+//	tokenreview.go            asks the cluster which pod a service account token belongs to
+//	pod_state.go              records pod readiness, pod deletions and Service backends in the log
+//	services.go               derives the backends of each Service, with endpointslices.go and service_ports.go
+//	pods_without_sidecar.go   adds the pods that have no sidecar yet to those backends
+//	namespace_ownership.go    finds the namespaces that the cluster owns, and copies the configured list to the Mesh
+//	plaintext_callers.go      identifies the pods that call without TLS
+//	crd_apply.go              applies the ztmesh objects in the namespaces that the cluster owns
+//	crd_batch.go              keeps a rejected or slow namespace from holding up the others
+//	crd_blocks.go             applies new Blocks ahead of the other objects
+//	crd_status.go             updates the status of those objects
+//	webhook.go                serves the admission webhooks
+//	inject.go                 adds the sidecar to a pod, with the other inject_ files
+//	pods_without_workload.go  answers and advises the pods that no Workload selects
+//	pod_events.go             creates the events for those pods
+//	server_join_secret.go     lets the servers in a StatefulSet join one another
 //
 // Only the leader writes to the replicated log and to clusters. Proxies are configured from the log, so their
 // configuration stays the same while a cluster is unreachable.

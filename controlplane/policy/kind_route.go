@@ -11,9 +11,6 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// defaultPreflightAge is the default value of CORS.maxAge.
-const defaultPreflightAge = 10 * time.Minute
-
 // Site is an EdgeRoute as one gateway serves it.
 type Site struct {
 	Route             spec.Ref

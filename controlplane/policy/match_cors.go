@@ -3,7 +3,11 @@ package policy
 import (
 	"slices"
 	"strings"
+	"time"
 )
+
+// defaultPreflightAge is the default value of CORS.maxAge.
+const defaultPreflightAge = 10 * time.Minute
 
 // The headers that identify a CORS preflight.
 const (

@@ -1,14 +1,14 @@
 // Package reconcile converts the newest replicated state into configuration for the connected proxies. Each
 // new state passes through these files in order:
 //
-//	reconcile.go      OnState receives the state; advance prepares a complete update and then pushes it
-//	served.go         determines the active documents and the affected workloads
-//	gates.go          determines which open connections must be terminated
-//	configuration.go  builds the resources for the affected workloads and their proxies
-//	peers.go          updates the instance addresses that intercepting proxies may call
-//	push.go           sends the results to the fleet
+//	reconcile.go           OnState receives the state; advance prepares a complete update and then pushes it
+//	served_state.go        determines the active documents and the affected workloads
+//	connection_gates.go    determines which open connections must be terminated
+//	configuration.go       builds the resources for the affected workloads and their proxies
+//	instance_addresses.go  updates the instance addresses that intercepting proxies may call
+//	push.go                sends the results to the fleet
 //
-// Newly connected proxies (connect.go) and time-based changes (clock.go) use the same code path.
+// Newly connected proxies (proxy_connect.go) and time-based changes (timed_updates.go) use the same code path.
 //
 // Other packages evaluate grants (policy), generate Envoy configuration (compile, xds) and deliver it
 // (xds/serve). Package controlplane connects this package to the store and the fleet.

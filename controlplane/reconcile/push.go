@@ -230,21 +230,29 @@ func (r *Reconciler) gatesOf(workload string, p *proxy) *xds.Resource {
 	return r.pool.intern(layer)
 }
 
-// pushTrust sends proxies the secrets that an update may have changed. If the trusted roots changed, every
-// proxy receives its secrets. Otherwise, only the proxies with new xDS resources do.
-func (r *Reconciler) pushTrust(u *update) {
-	trust := u.next.trust()
-	if !maps.EqualFunc(trust, r.trust, bytes.Equal) {
-		r.trust = trust
-		r.bundle = r.trustSecret(xds.Bundle)
-		for id, p := range r.connected {
-			r.pushSecrets(id, p)
-		}
+// pushSecrets sends a proxy its secrets:
+//   - the trusted roots
+//   - the allowed callers of each port with a server-first protocol
+//   - the proxy's certificate and the values of its credentials, if the proxy has no agent
+//   - the public certificates, if the proxy belongs to a gateway
+//
+// An agentless proxy receives no secrets until its certificate has been issued.
+func (r *Reconciler) pushSecrets(id string, p *proxy) {
+	if !p.hasAgent && p.svid == nil {
 		return
 	}
-	for id := range u.resources {
-		if p := r.connected[id]; p != nil {
-			r.pushSecrets(id, p)
-		}
+	secrets := []*xds.Resource{r.bundle}
+	if p.svid != nil {
+		secrets = append(secrets, p.svid)
 	}
+	if c := r.configs[p.workload]; c != nil {
+		for _, in := range c.Inbound {
+			if in.ServerFirst {
+				secrets = append(secrets, r.peersSecret(c.Config, in.Name))
+			}
+		}
+		secrets = append(secrets, r.credentialSecrets(id, p, c.Config)...)
+		secrets = append(secrets, r.certificateSecrets(p.workload, c)...)
+	}
+	r.cfg.Fleet.SetSecrets(id, secrets)
 }

@@ -21,14 +21,6 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// DefaultMaxBytes and DefaultMaxAge are the default retention limits for decision records (see Limits).
-// MinBytes is the smallest allowed value of Limits.MaxBytes.
-const (
-	DefaultMaxBytes = 1 << 30
-	DefaultMaxAge   = 30 * 24 * time.Hour
-	MinBytes        = 1 << 20
-)
-
 const (
 	// writeEvery is the number of seconds for which records are buffered in memory. Settings are checked
 	// every second.
@@ -47,12 +39,6 @@ const (
 	// calls wait.
 	maxReaders = 16
 )
-
-// Limits sets the retention limits of the records. Zero values select the defaults.
-type Limits struct {
-	MaxBytes int64
-	MaxAge   time.Duration
-}
 
 // Config configures a Log. All fields except Limits and KeepFree are required.
 type Config struct {

@@ -13,6 +13,7 @@
 // Validation runs in these stages:
 //
 //   - parse_text.go splits a file into documents, and parse.go parses them, optionally in parallel.
+//     parse_size_limits.go declares the limits on their size.
 //   - parse_decode.go converts YAML nodes to protobuf and records the position of every value. It reads nodes
 //     instead of Go structs or JSON, because nodes preserve positions, duplicate keys and the original text
 //     of scalars ("no" stays "no").

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -15,10 +14,6 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// DefaultVirtualRange is the default value of Mesh.virtualCIDR. It is inside 240.0.0.0/4, which is not
-// assigned to hosts.
-var DefaultVirtualRange = netip.MustParsePrefix("240.77.0.0/16")
-
 const (
 	// APIVersion is the apiVersion of every document.
 	APIVersion = "ztmesh.dev/v1alpha1"
@@ -26,23 +21,6 @@ const (
 	MeshNamespace = "mesh"
 	// EgressPort is the port on which a proxy accepts outbound HTTP and gRPC calls from its applications.
 	EgressPort = 15001
-
-	// DefaultSVIDTTL is the default value of Mesh.svidTTL.
-	DefaultSVIDTTL = 2 * time.Hour
-	// DefaultJWTTTL is the default value of Mesh.jwtTTL.
-	DefaultJWTTTL = 5 * time.Minute
-	// DefaultMaxConnectionAge is the default value of Mesh.maxConnectionAge.
-	DefaultMaxConnectionAge = 30 * time.Minute
-	// DefaultIdleTimeout is the default idleTimeout of a Port or an External. The timeout can be long because
-	// it is not needed to detect dead peers. Pings and TCP keepalives detect them much sooner.
-	DefaultIdleTimeout = 24 * time.Hour
-	// DefaultTCPIdleTimeout is the default idleTimeout of a TCP port. It is a full week because pooled
-	// database connections can be idle for a whole weekend.
-	DefaultTCPIdleTimeout = 7 * 24 * time.Hour
-	// DefaultClockSkew is the default value of IdentityProvider.clockSkew.
-	DefaultClockSkew = 30 * time.Second
-	// DefaultAuthorizerTimeout is the default value of ExternalAuthorizer.timeout.
-	DefaultAuthorizerTimeout = 200 * time.Millisecond
 
 	// ExternalPort is the name by which requests, tests and tcpCalls refer to an external service's only
 	// port.
@@ -57,14 +35,6 @@ const (
 
 	// reservedPrefix is the prefix of labels and annotations that spec files cannot set.
 	reservedPrefix = "ztmesh.dev/"
-)
-
-// Values of an Exception's finding field.
-const (
-	FindingPlaintext       = "plaintext"
-	FindingPlaintextEgress = "plaintext-egress"
-	FindingPlaintextJWKS   = "plaintext-jwks"
-	FindingReservedAddress = "reserved-address"
 )
 
 // Key identifies a document.

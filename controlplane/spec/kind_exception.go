@@ -9,6 +9,14 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
+// Values of an Exception's finding field.
+const (
+	FindingPlaintext       = "plaintext"
+	FindingPlaintextEgress = "plaintext-egress"
+	FindingPlaintextJWKS   = "plaintext-jwks"
+	FindingReservedAddress = "reserved-address"
+)
+
 // exceptionKind implements kindRules for Exception documents.
 type exceptionKind struct{}
 

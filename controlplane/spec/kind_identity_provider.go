@@ -13,6 +13,9 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
+// DefaultClockSkew is the default value of IdentityProvider.clockSkew.
+const DefaultClockSkew = 30 * time.Second
+
 // providerKind implements kindRules for IdentityProvider documents.
 type providerKind struct{}
 

@@ -13,6 +13,19 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
+const (
+	// DefaultSVIDTTL is the default value of Mesh.svidTTL.
+	DefaultSVIDTTL = 2 * time.Hour
+	// DefaultJWTTTL is the default value of Mesh.jwtTTL.
+	DefaultJWTTTL = 5 * time.Minute
+	// DefaultMaxConnectionAge is the default value of Mesh.maxConnectionAge.
+	DefaultMaxConnectionAge = 30 * time.Minute
+)
+
+// DefaultVirtualRange is the default value of Mesh.virtualCIDR. It is inside 240.0.0.0/4, which is not
+// assigned to hosts.
+var DefaultVirtualRange = netip.MustParsePrefix("240.77.0.0/16")
+
 // meshKind implements kindRules for Mesh documents.
 type meshKind struct{}
 

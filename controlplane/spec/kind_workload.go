@@ -14,6 +14,17 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
+const (
+	// DefaultIdleTimeout is the default idleTimeout of a Port or an External. The timeout can be long because
+	// it is not needed to detect dead peers. Pings and TCP keepalives detect them much sooner.
+	DefaultIdleTimeout = 24 * time.Hour
+	// DefaultTCPIdleTimeout is the default idleTimeout of a TCP port. It is a full week because pooled
+	// database connections can be idle for a whole weekend.
+	DefaultTCPIdleTimeout = 7 * 24 * time.Hour
+	// DefaultAuthorizerTimeout is the default value of ExternalAuthorizer.timeout.
+	DefaultAuthorizerTimeout = 200 * time.Millisecond
+)
+
 // workloadKind implements kindRules for Workload documents.
 type workloadKind struct{}
 

@@ -15,18 +15,6 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Limits on the size of the input.
-const (
-	maxTotal     = 64 << 20 // total bytes in all files
-	maxDocument  = 1 << 20  // bytes in one document
-	maxDocuments = 200_000
-	maxDepth     = 32
-	// maxSeparators bounds the memory needed to parse a document, by limiting the number of separator
-	// characters in it. A separator is any byte that can start or end a YAML value. Limiting separators
-	// therefore limits the number of values, each of which costs 160 bytes in the YAML library.
-	maxSeparators = 64_000
-)
-
 // documentText holds the text of at most one document, together with the line number at which the text
 // starts.
 type documentText struct {
@@ -83,25 +71,6 @@ func isBlank(text []byte) bool {
 		}
 	}
 	return true
-}
-
-// measure counts the separator characters in text, that is, the bytes that can start or end a YAML value. It
-// also returns the maximum nesting depth of brackets. Both results include characters inside quoted strings.
-func measure(text []byte) (marks, nesting int) {
-	depth := 0
-	for _, c := range text {
-		switch c {
-		case ',', ':', '\n', '\r', '-', '?', '#', '&', '*', '!':
-			marks++
-		case '[', '{':
-			marks++
-			depth++
-			nesting = max(nesting, depth)
-		case ']', '}':
-			depth = max(depth-1, 0)
-		}
-	}
-	return marks, nesting
 }
 
 // invalidCharacter returns the index of the first invalid character in s, or -1 if there is none. The
@@ -208,11 +177,6 @@ func unicodeEscape(text []byte) rune {
 	}
 	return rune(n)
 }
-
-// maxParseDepth limits how deeply brackets may be nested. It is checked on the raw text before parsing,
-// because the YAML library parses recursively. That check also counts brackets in quoted strings, so this
-// limit is higher than the real nesting limit, maxDepth, which the decoder enforces after parsing.
-const maxParseDepth = 8 * maxDepth
 
 // parseYAML returns the root node of the single document in text, or nil if text contains no document.
 func parseYAML(text []byte) (root *yaml.Node, err error) {

@@ -12,13 +12,6 @@ import (
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
-const (
-	// maxBytes limits the memory for the leases of one instance. See share for the leases that end beyond it.
-	maxBytes = 256 << 20
-	// leaseOverhead estimates the memory that a lease takes in addition to its message.
-	leaseOverhead = 1 << 10
-)
-
 // A table holds the leases of one call. It is not safe for concurrent use.
 type table struct {
 	cfg Config

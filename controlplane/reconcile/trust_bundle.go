@@ -1,6 +1,10 @@
 package reconcile
 
 import (
+	"bytes"
+	"maps"
+
+	"github.com/ztmesh/ztmesh/store/state"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -20,4 +24,34 @@ func (r *Reconciler) trustSecret(build func(domains map[string][]byte) *xds.Reso
 // peersSecret builds the secret that lists the allowed callers of a server-first port.
 func (r *Reconciler) peersSecret(c *xds.Config, port string) *xds.Resource {
 	return r.trustSecret(func(domains map[string][]byte) *xds.Resource { return xds.Peers(c, port, domains) })
+}
+
+// Trust returns the version of the trust bundle that contains the given state's roots. It returns "" if this
+// server does not serve those roots yet.
+func (r *Reconciler) Trust(st *state.State) string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.served == nil || r.bundle == nil || !bytes.Equal(r.served.state.RootsHash(), st.RootsHash()) {
+		return ""
+	}
+	return r.bundle.Version
+}
+
+// pushTrust sends proxies the secrets that an update may have changed. If the trusted roots changed, every
+// proxy receives its secrets. Otherwise, only the proxies with new xDS resources do.
+func (r *Reconciler) pushTrust(u *update) {
+	trust := u.next.trust()
+	if !maps.EqualFunc(trust, r.trust, bytes.Equal) {
+		r.trust = trust
+		r.bundle = r.trustSecret(xds.Bundle)
+		for id, p := range r.connected {
+			r.pushSecrets(id, p)
+		}
+		return
+	}
+	for id := range u.resources {
+		if p := r.connected[id]; p != nil {
+			r.pushSecrets(id, p)
+		}
+	}
 }

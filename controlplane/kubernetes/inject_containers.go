@@ -1,14 +1,10 @@
 package kubernetes
 
 import (
-	"cmp"
-	"encoding/json"
 	"fmt"
-	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
-	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/ztmesh/ztmesh/agent/pod"
 	"github.com/ztmesh/ztmesh/controlplane/attest"
@@ -20,10 +16,6 @@ const (
 	stateDir    = "/var/lib/ztagent"
 	tokenDir    = "/var/run/ztmesh"
 
-	// resourcesAnnotation is the pod annotation that overrides Sidecar.Resources.
-	resourcesAnnotation = "ztmesh.dev/resources"
-	defaultResources    = `{"requests": {"cpu": "20m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}}`
-
 	// onDemandAnnotation is the pod annotation that sets the agent's --on-demand flag.
 	onDemandAnnotation = "ztmesh.dev/on-demand"
 )
@@ -32,16 +24,6 @@ const (
 type Sidecar struct {
 	Image     string // the agent's container image
 	Resources string // the containers' `resources` field as JSON; empty selects the default
-}
-
-// ParseResources parses a value in the format of Sidecar.Resources.
-func ParseResources(text string) (out corev1.ResourceRequirements, err error) {
-	decoder := json.NewDecoder(strings.NewReader(cmp.Or(text, defaultResources)))
-	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&out); err != nil {
-		return out, fmt.Errorf("%w; expected JSON such as %s", err, defaultResources)
-	}
-	return out, nil
 }
 
 // The rules method returns the init container that loads the nftables rules. The container runs as root,
@@ -107,32 +89,4 @@ func confined(user int64, capabilities ...corev1.Capability) *corev1.SecurityCon
 
 func askAgent(path string) corev1.ProbeHandler {
 	return corev1.ProbeHandler{HTTPGet: &corev1.HTTPGetAction{Path: path, Port: intstr.FromInt32(pod.ProbePort)}}
-}
-
-const (
-	// metricsPortName is the name of the sidecar's container port that a PodMonitor selects. The metrics share the
-	// port of the probes, because the interception rules of every release leave that port open.
-	metricsPortName = "zt-metrics"
-	// metricsTokenAnnotation is the pod annotation that names the Secret with the bearer token for the sidecar's
-	// traffic series.
-	metricsTokenAnnotation = "ztmesh.dev/metrics-token-secret"
-	metricsTokenVolume     = "ztmesh-metrics-token"
-	metricsTokenDir        = "/var/run/ztmesh-metrics"
-)
-
-// mountMetricsToken gives the sidecar the Secret that the pod's annotation names, and returns the volumes to add to the
-// pod. The Secret is optional, so that a monitoring problem cannot keep the pod from starting.
-func mountMetricsToken(p *corev1.Pod, sidecar *corev1.Container) ([]corev1.Volume, error) {
-	name := p.Annotations[metricsTokenAnnotation]
-	if name == "" {
-		return nil, nil
-	}
-	if len(validation.IsDNS1123Subdomain(name)) > 0 {
-		return nil, fmt.Errorf("annotation %s is %q, but it must be the name of a Secret in the pod's namespace", metricsTokenAnnotation, name)
-	}
-	sidecar.Args = append(sidecar.Args, "--metrics-token-file="+metricsTokenDir+"/token")
-	sidecar.VolumeMounts = append(sidecar.VolumeMounts, corev1.VolumeMount{Name: metricsTokenVolume, MountPath: metricsTokenDir, ReadOnly: true})
-	return []corev1.Volume{{Name: metricsTokenVolume, VolumeSource: corev1.VolumeSource{Secret: &corev1.SecretVolumeSource{
-		SecretName: name, Items: []corev1.KeyToPath{{Key: "token", Path: "token"}}, Optional: new(true),
-	}}}}, nil
 }

@@ -212,3 +212,7 @@ func (k *Keyring) ClusterKey(st *state.State) (atrest.KEK, error) {
 	}
 	return key, nil
 }
+
+// DefaultKEK returns the default source of a server's key-encryption key, which is a file next to the data
+// directory.
+func DefaultKEK(dataDir string) string { return atrest.KeyFile(beside(dataDir, ".kek")).String() }

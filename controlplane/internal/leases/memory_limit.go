@@ -7,6 +7,13 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 )
 
+const (
+	// maxBytes limits the memory for the leases of one instance. See share for the leases that end beyond it.
+	maxBytes = 256 << 20
+	// leaseOverhead estimates the memory that a lease takes in addition to its message.
+	leaseOverhead = 1 << 10
+)
+
 // A share counts the memory of a group of leases. The shares of a table form a tree with a level for each element of a
 // sharePath, and with the leases as leaves. When the table is full, it follows the largest shares to the lease that must
 // end. Each group can therefore use all free memory, but cannot keep another group from getting as much as it has.

@@ -1,8 +1,6 @@
 package datadir
 
-import (
-	"github.com/ztmesh/ztmesh/identity"
-)
+import "github.com/ztmesh/ztmesh/identity"
 
 // FirstAdmin is the name of the admin that a new cluster starts with.
 const FirstAdmin = "admin"
@@ -31,3 +29,7 @@ func WriteAdminFile(path string, root *identity.Root, key identity.PrivateKey) e
 	})
 	return identity.SaveContexts(path, contexts)
 }
+
+// DefaultAdminFile returns the default path for the first admin's credential, which Init writes next to the
+// data directory.
+func DefaultAdminFile(dataDir string) string { return beside(dataDir, ".admin.yaml") }

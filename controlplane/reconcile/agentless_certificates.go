@@ -1,7 +1,10 @@
 package reconcile
 
 import (
+	"bytes"
 	"errors"
+	"math/rand/v2"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -78,29 +81,41 @@ func (r *Reconciler) Lifetimes() map[string]*ztv1.Lifetimes {
 	return out
 }
 
-// pushSecrets sends a proxy its secrets:
-//   - the trusted roots
-//   - the allowed callers of each port with a server-first protocol
-//   - the proxy's certificate and the values of its credentials, if the proxy has no agent
-//   - the public certificates, if the proxy belongs to a gateway
-//
-// An agentless proxy receives no secrets until its certificate has been issued.
-func (r *Reconciler) pushSecrets(id string, p *proxy) {
-	if !p.hasAgent && p.svid == nil {
-		return
-	}
-	secrets := []*xds.Resource{r.bundle}
-	if p.svid != nil {
-		secrets = append(secrets, p.svid)
-	}
-	if c := r.configs[p.workload]; c != nil {
-		for _, in := range c.Inbound {
-			if in.ServerFirst {
-				secrets = append(secrets, r.peersSecret(c.Config, in.Name))
-			}
+// reissuesPerSecond is the rate at which Reissue replaces the certificates of agentless proxies. The limit
+// spreads out the replacements in a large fleet.
+const reissuesPerSecond = 200
+
+// Reissue schedules early renewal of the certificates of all agentless proxies. Call it after the issuing CA
+// certificate has been replaced.
+func (r *Reconciler) Reissue() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	var proxies []*proxy
+	for _, p := range r.connected {
+		if !p.hasAgent {
+			proxies = append(proxies, p)
 		}
-		secrets = append(secrets, r.credentialSecrets(id, p, c.Config)...)
-		secrets = append(secrets, r.certificateSecrets(p.workload, c)...)
 	}
-	r.cfg.Fleet.SetSecrets(id, secrets)
+	now, span := r.cfg.Now(), time.Second*time.Duration(len(proxies)/reissuesPerSecond)
+	for _, p := range proxies {
+		if at := now.Add(rand.N(span + 1)); at.Before(p.renewAt) {
+			p.renewAt = at
+		}
+	}
+}
+
+// ByOtherRoots returns the sorted IDs of connected agentless instances whose certificate does not chain to
+// the current signing root.
+func (r *Reconciler) ByOtherRoots() []string {
+	root := r.cfg.Authority.Intermediate().Leaf().AuthorityKeyId
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	var out []string
+	for id, p := range r.connected {
+		if !p.hasAgent && p.svid != nil && !bytes.Equal(p.root, root) {
+			out = append(out, id)
+		}
+	}
+	slices.Sort(out)
+	return out
 }

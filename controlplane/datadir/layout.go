@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ztmesh/ztmesh/identity/atrest"
 	"github.com/ztmesh/ztmesh/internal/disk/files"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/store"
@@ -92,14 +91,6 @@ func (d Dir) Diverged() string { return d.Path("diverged.json") }
 
 // Addresses returns the path of the file that stores this server's most recent listen addresses.
 func (d Dir) Addresses() string { return d.Path("addresses.json") }
-
-// DefaultKEK returns the default source of a server's key-encryption key, which is a file next to the data
-// directory.
-func DefaultKEK(dataDir string) string { return atrest.KeyFile(beside(dataDir, ".kek")).String() }
-
-// DefaultAdminFile returns the default path for the first admin's credential, which Init writes next to the
-// data directory.
-func DefaultAdminFile(dataDir string) string { return beside(dataDir, ".admin.yaml") }
 
 func beside(dir, suffix string) string {
 	dir = filepath.Clean(dir)
