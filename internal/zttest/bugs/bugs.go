@@ -56,13 +56,13 @@ func InHistories() []Bug {
 			"	if err == nil && bug != \"lost-fsync\" {\n		err = s.file.Sync()\n",
 		},
 		{
-			"lost-vote", "votes are not written to disk", "store/disk/terms.go",
+			"lost-vote", "votes are not written to disk", "store/disk/term_vote.go",
 			"	if err := files.Replace(t.system, t.name, encodeTerms(next)); err != nil {\n",
 			"	if k := string(key); bug == \"lost-vote\" && (k == \"LastVoteTerm\" || k == \"LastVoteCand\") {\n" +
 				"	} else if err := files.Replace(t.system, t.name, encodeTerms(next)); err != nil {\n",
 		},
 		{
-			"double-apply", "loading a snapshot drops the idempotency keys", "store/state/load.go",
+			"double-apply", "loading a snapshot drops the idempotency keys", "store/state/snapshot_load.go",
 			"		if _, twice := l.outcomes.Insert(",
 			"		if bug == \"double-apply\" {\n			return nil\n		}\n		if _, twice := l.outcomes.Insert(",
 		},
@@ -87,7 +87,7 @@ func InHistories() []Bug {
 			"	if bug == \"skipped-watch\" && len(w.pending) > 0 {\n		return\n	}\n	w.pending = append(w.pending, changed)\n",
 		},
 		{
-			"lazy-served", "the published index is not synced to disk", "store/disk/published.go",
+			"lazy-served", "the published index is not synced to disk", "store/disk/published_index.go",
 			"		return p.slots.write(index)\n",
 			"		if s := p.slots; bug == \"lazy-served\" {\n			s.seq++\n" +
 				"			_, err := s.file.WriteAt(encodeSlot(s.magic, s.seq, []uint64{index}), int64((s.seq-1)%2)*slotStride)\n			return err\n		}\n" +

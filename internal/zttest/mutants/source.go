@@ -37,13 +37,15 @@ func mutatedFiles() map[string][]mutatedFile {
 		"controlplane/compile": {{name: "compile.go"}, {name: "outbound.go"}, {name: "rules.go"}},
 		"xds": {
 			{name: "authz_block.go"},
-			{name: "authz_gate.go", except: []string{"builder.addGate", "builder.withGateEntries"}},
+			{name: "authz_connection_gate.go", except: []string{"builder.addGate", "builder.withGateEntries"}},
+			{name: "authz_denial_response.go", only: []string{"explainDenial"}},
 			{name: "authz_jwt.go", except: []string{
 				"LoggedClaim", "Provider.subjectFormat", "builder.issuerInput", "builder.subjectFilters",
 				"loggedPayloads",
 			}},
-			{name: "authz_rbac_conditions.go", except: []string{"builder.isPreflight", "builder.preflightFilter"}},
-			{name: "authz_rbac_http.go", except: []string{"decisionID", "identifyDenial"}},
+			{name: "authz_malformed_requests.go"},
+			{name: "authz_rbac_conditions.go"},
+			{name: "authz_rbac_http.go"},
 			{name: "authz_rbac_paths.go", except: []string{
 				"exceptSegments", "lowering.atOrBelow", "lowering.exceptPredicates", "lowering.excepted",
 			}},
@@ -73,9 +75,10 @@ func mutatedFiles() map[string][]mutatedFile {
 				"builder.closeUnused", "builder.inboundTCPFilters", "builder.servePerConnection",
 				"builder.sharedInboundManager",
 			}},
-			{name: "inbound_nonmesh.go", only: []string{
-				"Inbound.blockedForAll", "Plaintext.conditions", "builder.addTLSInspector", "builder.exceptionMatcher",
-				"builder.exceptionPolicies", "builder.exceptions", "builder.plaintextBlocks", "builder.plaintextChain",
+			{name: "inbound_nonmesh.go", only: []string{"builder.addTLSInspector", "builder.plaintextChain"}},
+			{name: "inbound_nonmesh_exceptions.go", only: []string{
+				"Inbound.blockedForAll", "Plaintext.conditions", "builder.exceptionMatcher",
+				"builder.exceptionPolicies", "builder.exceptions", "builder.plaintextBlocks",
 				"sourcePrincipals",
 			}},
 			{name: "runtime.go", only: []string{"Runtime"}},
