@@ -29,7 +29,7 @@ linters:
       - path: _test\.go|internal/zttest/|^test/|deploy/demo/
         linters: [bodyclose, errcheck, errorlint, misspell, unparam]
       - path: _test\.go|internal/zttest/|^test/|cmd/ztbench/ # these deprecated functions are shorter to call than their replacements
-        text: 'SA1019: .*\.(EffectOf|Diff|IssueNode|Gates) is deprecated'
+        text: 'SA1019: .*\.(EffectOf|Diff|IssueNode|Gates|InterceptionPorts) is deprecated'
         linters: [staticcheck]
 formatters:
   enable: [gofumpt]

@@ -140,6 +140,8 @@ const (
 // InterceptionPorts returns the nominal ports on the egress address at which a proxy accepts intercepted calls,
 // in addition to EgressPort. The proxy picks other ports if the workload itself uses these. Agents with
 // Features.Transparent replace the nominal ports with free ports; see MoveListener.
+//
+// Deprecated: Use ReadIntercepted, which reads the ports that a proxy has received.
 func InterceptionPorts() []uint16 { return []uint16{virtualPort, otherPort} }
 
 // ListenPort returns the nominal port on which an intercepting proxy accepts connections for an application's

@@ -51,7 +51,7 @@ func newGraph(m *module) *graph {
 		for _, file := range p.files {
 			g.addFile(m, p, file)
 		}
-		if !isHarness(p.dir) && p.types.Name() != "main" && !slices.Contains(strings.Split(p.dir, "/"), "internal") {
+		if slices.Contains(libraries, p.dir) {
 			g.addAPI(p.types)
 		}
 	}
@@ -64,6 +64,10 @@ func newGraph(m *module) *graph {
 
 func isHarness(dir string) bool {
 	return slices.ContainsFunc(harnesses, func(h string) bool { return strings.HasPrefix(dir+"/", h+"/") })
+}
+
+func isPublic(dir string) bool {
+	return !isHarness(dir) && !slices.Contains(strings.Split(dir, "/"), "internal")
 }
 
 func (g *graph) addRoot(harness bool, o types.Object) {
@@ -90,6 +94,8 @@ func (g *graph) addFile(m *module, p *pkg, file *ast.File) {
 			f := m.info.Defs[d.Name].(*types.Func)
 			if d.Recv == nil && (f.Name() == "init" || f.Name() == "main" && p.types.Name() == "main") {
 				g.addRoot(isHarness(p.dir), f)
+			} else if f.Exported() && isPublic(p.dir) && strings.Contains("\n"+d.Doc.Text(), "\nDeprecated: ") {
+				g.addRoot(false, f) // a released function cannot be deleted
 			} else if !ast.IsGenerated(file) {
 				g.functions = append(g.functions, &function{f, p.dir + "." + qualifiedName(f), m.fset.Position(d.Name.Pos()), isHarness(p.dir)})
 			}
@@ -121,7 +127,7 @@ func qualifiedName(f *types.Func) string {
 	return t.(*types.Named).Obj().Name() + "." + f.Name()
 }
 
-// addAPI adds the exported names of a public package as roots, with the exported methods of its types and aliases. An
+// addAPI adds the exported names of a library as roots, with the exported methods of its types and aliases. An
 // internal type that only appears in a field or a signature is not public, so its methods still need callers.
 func (g *graph) addAPI(p *types.Package) {
 	for _, name := range p.Scope().Names() {
