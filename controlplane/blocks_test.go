@@ -103,7 +103,7 @@ func TestBlockIsTheOperators(t *testing.T) {
 
 	// Applying files that omit the Block leaves it in place.
 	if resp := c.Submit(shop); len(resp.Changes) != 0 {
-		t.Errorf("an apply of the same files: %v", resp.Changes)
+		t.Errorf("reapplying unchanged files: got %v, want no changes", resp.Changes)
 	}
 	c.Submit(shop + workload("shop", "more"))
 	_, err = get()

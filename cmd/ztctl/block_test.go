@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/incidentcmd"
 	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -107,8 +108,7 @@ func (w *peopleWorld) checkForms() {
 	for _, form := range []string{"corp:id-anna (anna@corp.example)", " corp:id-anna "} {
 		w.operator.start(nil, "block", "--reason", "r", "--dry-run", "--user", form, "--config", w.config).expect(app.ExitOK, "user corp:id-anna may call nothing")
 	}
-	const maxListedPeople = 20 // the number of people that a message lists
-	w.run("block --reason r --dry-run"+strings.Repeat(" --user corp:other", maxListedPeople)+" --user anna@corp.example", app.ExitOK, "2 logins match corp:id-anna")
+	w.run("block --reason r --dry-run"+strings.Repeat(" --user corp:other", incidentcmd.MaxListedPeople)+" --user anna@corp.example", app.ExitOK, "2 logins match corp:id-anna")
 	w.wantBlocks(0)
 	w.run("block --reason r --user corp:anna@corp.example", app.ExitOK, "2 logins match", "--subject corp:anna@corp.example")
 	w.wantOut("anna")

@@ -29,7 +29,7 @@ const checkInterval = 2 * time.Second
 // interval then doubles with each check.
 const firstCheck = 20 * time.Millisecond
 
-// The accepted interface provides the configuration that Envoy has accepted.
+// Accepted provides the configuration that Envoy has accepted.
 type Accepted interface {
 	Resource(typeURL, name string) *discoveryv3.Resource
 	Resources(typeURL string) []*discoveryv3.Resource

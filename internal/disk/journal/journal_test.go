@@ -281,7 +281,7 @@ func TestRecover(t *testing.T) {
 	}
 	must(t, j.Close())
 	if err := j.Recover(); err == nil {
-		t.Error("Recover works on a closed journal")
+		t.Error("Recover after Close succeeded, want an error")
 	}
 }
 

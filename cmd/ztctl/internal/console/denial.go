@@ -44,7 +44,7 @@ func (v *views) ExplainDenial(ctx context.Context, req *consolev1.ExplainDenialR
 	resp := &consolev1.ExplainDenialResponse{Record: r, Summary: s.summaryOf(r), Check: s.checkOf(r), Staleness: s.staleness}
 	switch {
 	case r.Caller == "":
-		v.explainOutsider(s, d, resp)
+		v.explainNonMeshCaller(s, d, resp)
 	case d.listed != nil && d.listed.Service == "" && d.listed.Detail != "": // the dialed address selects no service
 		resp.Notes = slices.Clone(d.listed.Hints)
 	default:
@@ -158,8 +158,8 @@ func (v *views) explainCaller(s state, d denial, resp *consolev1.ExplainDenialRe
 	}
 }
 
-// explainOutsider explains the denial of a caller that has no identity, which no grant can allow.
-func (v *views) explainOutsider(s state, d denial, resp *consolev1.ExplainDenialResponse) {
+// explainNonMeshCaller explains the denial of a caller that has no identity, which no grant can allow.
+func (v *views) explainNonMeshCaller(s state, d denial, resp *consolev1.ExplainDenialResponse) {
 	r := policy.Request{Plaintext: true, Port: d.record.Port, Method: d.record.Method, Path: d.record.Path, Time: time.Now()}
 	r.Service, _ = spec.ParseRef(d.record.Service, "")
 	r.Source, _ = netip.ParseAddr(d.record.Source)

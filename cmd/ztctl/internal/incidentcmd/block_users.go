@@ -292,7 +292,7 @@ func (p *blockedPeople) listBlocks(err error) error {
 	if len(rules) == 0 {
 		return err
 	}
-	return cli.WithHint(err, "to remove a Block by its name, run \"ztctl unblock NAME\"; the Blocks for users are %s", phrase.List(rules, maxListedPeople))
+	return cli.WithHint(err, "to remove a Block by its name, run \"ztctl unblock NAME\"; the Blocks for users are %s", phrase.List(rules, MaxListedPeople))
 }
 
 // noteOtherBlocks warns about the active Blocks that still name a person whose Block was removed.

@@ -14,8 +14,8 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// maxListedPeople limits the people that a message lists.
-const maxListedPeople = 20
+// MaxListedPeople limits the people that a message lists.
+const MaxListedPeople = 20
 
 // awaitDocuments lists the documents of one kind. Like a change, it keeps retrying while servers restart.
 func (a runner) awaitDocuments(ctx context.Context, c *client.Client, kind, namespace string) (docs []*spec.Document, err error) {
@@ -51,7 +51,7 @@ func providersText(providers []string) string {
 	if len(providers) == 0 {
 		return "the mesh has no IdentityProvider"
 	}
-	return "the mesh has these IdentityProviders: " + phrase.List(providers, maxListedPeople)
+	return "the mesh has these IdentityProviders: " + phrase.List(providers, MaxListedPeople)
 }
 
 // matchText describes how a name matches some people.
@@ -60,7 +60,7 @@ func matchText(list []people.Person) string {
 	for _, p := range list {
 		parts = append(parts, fmt.Sprintf("the %s of %s (%s)", p.Kind, p.ID, phrase.Count(p.Logins, "login", "logins")))
 	}
-	return phrase.List(parts, maxListedPeople)
+	return phrase.List(parts, MaxListedPeople)
 }
 
 // rejectName returns the error for a name that does not identify one person. Its hints have a command for each person
@@ -77,7 +77,7 @@ func rejectName(n people.Name, matches []people.Person, command func(people.ID) 
 	if id, ok := n.Literal(); ok {
 		hint(fmt.Sprintf("if %q is somebody else's subject", id.Subject), id)
 	}
-	for _, p := range slices.Backward(matches[:min(len(matches), maxListedPeople)]) { // the last hint is printed first
+	for _, p := range slices.Backward(matches[:min(len(matches), MaxListedPeople)]) { // the last hint is printed first
 		hint("if you mean "+p.String(), p.ID)
 	}
 	return err

@@ -101,34 +101,34 @@ func (g *generator) open(a *application, t target, before *ztv1.Port, public []s
 	p := g.policyOf(t)
 	lapsed := g.keep(p.temporary, p.granted)
 	notJoined := a.outside && !a.inside
-	admitsOutside := !p.excepted
+	admitsNonMesh := !p.excepted
 	switch {
 	case before == nil || g.Reopen == ReopenAll:
 		g.addGrants(t, "to", g.admitted(t.workload))
-		admitsOutside = true
+		admitsNonMesh = true
 	case p.learning != nil:
 		if !proto.Equal(before, t.port) { // --port has changed the protocol
 			g.addGrants(t, "to", p.learning.GetFrom())
 		}
 		// If an earlier run created the Grant, someone has deleted the Exception that came with it.
-		admitsOutside = admitsOutside && (a.outside || p.learning.GetReason() != grantReason)
+		admitsNonMesh = admitsNonMesh && (a.outside || p.learning.GetReason() != grantReason)
 	case lapsed:
-		admitsOutside = false
+		admitsNonMesh = false
 		if !g.Renew {
 			g.expired = append(g.expired, t.String())
 		}
 	case p.temporary == nil && !a.inside && !g.learned[t.workload.Namespace]:
 		g.addGrants(t, "to", g.admitted(t.workload))
-	case p.temporary == nil && admitsOutside && notJoined, g.Reopen == ReopenOutside:
+	case p.temporary == nil && admitsNonMesh && notJoined, g.Reopen == ReopenOutside:
 		g.ungranted = append(g.ungranted, t.String())
 	default:
 		g.left = append(g.left, t.String())
-		if p.temporary == nil && admitsOutside && !a.inside {
+		if p.temporary == nil && admitsNonMesh && !a.inside {
 			g.unexcepted = append(g.unexcepted, t.String())
 		}
-		admitsOutside = false
+		admitsNonMesh = false
 	}
-	if admitsOutside || g.Reopen != "" {
+	if admitsNonMesh || g.Reopen != "" {
 		g.addException(a, t, public)
 	}
 	for _, d := range g.out {
