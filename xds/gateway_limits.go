@@ -10,6 +10,7 @@ import (
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	ratelimitv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/common/ratelimit/v3"
+	bodysizev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/body_size_limit/v3"
 	filterchainv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/filter_chain/v3"
 	localratelimitv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/local_ratelimit/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
@@ -126,3 +127,26 @@ func (b *builder) misdirected(p PublicPort, s *Site, certificates map[string]str
 // portalRequestsPerMinute limits the requests that a gateway sends to its agent. The rate applies to each client
 // address, which many people may share.
 const portalRequestsPerMinute = 3000
+
+// Limits for clients outside the mesh.
+const (
+	publicHeadersTimeout = 20 * time.Second
+	publicHeadersKiB     = 64
+	publicHeaders        = 200
+	publicStreams        = 128
+	publicBufferLimit    = 256 << 10
+)
+
+// Limits for the requests that a gateway sends to its agent.
+const (
+	portalMaxBodyBytes = 128 << 10
+	portalTimeout      = time.Minute
+)
+
+// limitSize returns the filters that limit the size of a request body without buffering it. Zero means no limit.
+func (b *builder) limitSize(bytes uint32) []*corev3.TypedExtensionConfig {
+	if bytes == 0 {
+		return nil
+	}
+	return []*corev3.TypedExtensionConfig{b.filterConfig("size", &bodysizev3.BodySizeLimit{MaxRequestBytes: wrapperspb.UInt64(uint64(bytes))})}
+}

@@ -13,6 +13,8 @@ import (
 	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
 )
 
 // FlushInterval is how often a proxy sends its traffic counts. A proxy sends nothing while it has no traffic.
@@ -114,4 +116,40 @@ func (b *builder) trafficSink() *otelsinkv3.SinkConfig {
 
 func hasPrefix(prefix string) *typematcherv3.StringMatcher {
 	return &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Prefix{Prefix: prefix}}
+}
+
+// statsConfig restricts Envoy's statistics to the ones that operators need: configuration updates, policy
+// denials and request performance.
+func statsConfig() *metricsv3.StatsConfig {
+	keep := &typematcherv3.ListStringMatcher{}
+	for _, p := range []string{
+		"server.", "runtime.", "control_plane.", "listener_manager.", "cluster_manager.",
+		"sds.", "cluster." + XDSCluster + ".", "extension_config_discovery.", heaplimit.ResetStreamsCounter,
+	} {
+		keep.Patterns = append(keep.Patterns, hasPrefix(p))
+	}
+	for _, s := range []string{
+		"rbac.", "zt_gate_", ".upstream_rq_", ".upstream_cx_", ".downstream_rq_", ".downstream_cx_",
+		".membership_", ".update_", ".ssl.",
+	} {
+		keep.Patterns = append(keep.Patterns, &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Contains{Contains: s}})
+	}
+	return &metricsv3.StatsConfig{StatsMatcher: &metricsv3.StatsMatcher{
+		StatsMatcher: &metricsv3.StatsMatcher_InclusionList{InclusionList: keep},
+	}}
+}
+
+// latencyBounds holds the upper bounds of the latency buckets in microseconds.
+var latencyBounds = [...]float64{500, 1e3, 2.5e3, 5e3, 1e4, 2.5e4, 5e4, 1e5, 2.5e5, 5e5, 1e6, 2.5e6, 5e6, 1e7, 3e7, 6e7}
+
+// latencyBuckets returns the buckets of a histogram whose values have the given unit.
+//
+// Envoy sorts values into bins with two significant digits, and a bucket includes the whole bin that contains its bound.
+// Each bound is therefore lowered into the preceding bin. Otherwise, 1.09 s would count as at most 1 s.
+func latencyBuckets(name string, unit time.Duration) *metricsv3.HistogramBucketSettings {
+	out := &metricsv3.HistogramBucketSettings{Match: hasPrefix(name), Bins: wrapperspb.UInt32(16)} // Envoy adds bins as needed
+	for _, bound := range latencyBounds {
+		out.Buckets = append(out.Buckets, bound*999/float64(1000*unit/time.Microsecond))
+	}
+	return out
 }
