@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"time"
 
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
@@ -98,62 +97,6 @@ func (a *Agent) enrollNew(ctx context.Context, workload string) error {
 		r.Address = sourceAddress(ctx, "", r.Servers)
 	}
 	return a.enroll(ctx, token, pending.Key, r)
-}
-
-// enrollAgain re-enrolls an instance that was deregistered or whose node certificate has expired. It reuses
-// the instance ID and key so that Envoy can keep running. If the certificate has expired, enrollAgain first
-// tries to get new certificates by proving possession of the old key.
-//
-// Enrollment requires attestation or an unused join token. If neither is available, enrollAgain returns
-// ErrNoToken.
-func (a *Agent) enrollAgain(ctx context.Context, in *datadir.Instance) (err error) {
-	defer func() { err = a.explainExpiredRoot(in, err) }()
-	if in.Expired(a.now()) {
-		err := a.renewExpired(ctx, in)
-		if _, refused := errors.AsType[*nodeclient.RefusedError](err); !refused && !errors.Is(err, errMustEnroll) {
-			return err
-		}
-		a.log.Info("the old key does not suffice to return", "error", err)
-	}
-	token, err := a.unusedToken(ctx, in)
-	if err != nil {
-		return err
-	}
-	if a.secrets == nil && token.ID != "" { // the agent is starting and is about to use a join token
-		if err := a.checkHost(ctx, in.Record); err != nil {
-			return err
-		}
-	}
-	r := a.configured(in.Record)
-	r.Servers, r.Near = a.servers(in), 0
-	if r.Address == "" { // reuse the address saved by the previous version of the agent
-		r.Address = in.Address
-	}
-	return a.enroll(ctx, token, in.Node.Key, r)
-}
-
-// unusedToken returns the join token from the configured token file, for enrolling the instance again. It
-// returns ErrNoToken if no token is available or the instance has already redeemed the token. If the instance
-// can re-enroll by attestation, it needs no token, so the result is a zero token and no error.
-func (a *Agent) unusedToken(ctx context.Context, in *datadir.Instance) (identity.Token, error) {
-	noToken := fmt.Errorf("instance %s of %s was deregistered, or its certificate expired on %s: %w; run \"ztctl token create --workload %s\"",
-		in.Instance, in.Workload, in.Node.NotAfter().UTC().Format(time.RFC3339), ErrNoToken, in.Workload)
-	switch {
-	case a.cfg.Attest.Method != "" && in.Expired(a.now()), a.cfg.inPod(): // a running pod always belongs to the mesh
-		return identity.Token{}, nil
-	case a.cfg.Attest.Method != "": // a deregistered instance must not re-enroll automatically
-		return identity.Token{}, noToken
-	case a.cfg.TokenFile == "" || a.cfg.TokenFile == "-": // stdin was consumed on the first start
-		return identity.Token{}, noToken
-	}
-	token, err := identity.ReadToken(ctx, a.cfg.TokenFile, nil)
-	if err != nil {
-		return identity.Token{}, errors.Join(noToken, err)
-	}
-	if token.ID == in.Token {
-		return identity.Token{}, noToken
-	}
-	return token, nil
 }
 
 // enroll registers r with a join token or attestation data, and activates the resulting certificates.

@@ -12,6 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// prefix is the name prefix of every table that this package creates.
+const prefix = "ztmesh/"
+
 // A table describes an nftables table. Both its text form (String) and its kernel encoding (messages) are
 // derived from this description.
 type table struct {

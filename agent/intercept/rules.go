@@ -235,9 +235,6 @@ type Pod struct {
 	CallerSource netip.Addr
 }
 
-// prefix is the name prefix of every table that this package creates.
-const prefix = "ztmesh/"
-
 // Check returns an error if the rules are invalid. Apply also calls Check.
 func (r Rules) Check() error {
 	fail := func(format string, args ...any) error {

@@ -11,6 +11,11 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 )
 
+// RootProxyGroup is the primary Unix group of an Envoy that runs as root. The interception rules send a proxy's local
+// calls to the callee's proxy, and the group tells these calls apart from root's other connections, such as health
+// checks. Neither distributions nor systemd allocate this number, and containers usually map it.
+const RootProxyGroup = 65530
+
 // processAttributes returns attributes that start Envoy in its own process group, so that Ctrl-C reaches only
 // the agent, which then drains Envoy. The attributes also tell the kernel to kill Envoy if the agent is
 // killed. If Envoy survived, a restarted agent would start a second proxy on the same ports.

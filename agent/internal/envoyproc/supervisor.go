@@ -27,11 +27,6 @@ const (
 
 const envoyFix = preflight.GetEnvoy + " and install it on the PATH as envoy, or set envoy to the path of a supported Envoy executable"
 
-// RootProxyGroup is the primary Unix group of an Envoy that runs as root. The interception rules send a proxy's local
-// calls to the callee's proxy, and the group tells these calls apart from root's other connections, such as health
-// checks. Neither distributions nor systemd allocate this number, and containers usually map it.
-const RootProxyGroup = 65530
-
 // Options configures a Supervisor.
 type Options struct {
 	Path        string        // the executable's path, or a name to look up in PATH

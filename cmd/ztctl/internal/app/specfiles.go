@@ -355,3 +355,19 @@ func FilesToProto(files []spec.File) []*ztv1.File {
 	}
 	return out
 }
+
+// LeftBehindText returns a notice about namespaces that no longer appear in the spec files. The notice lists
+// the namespaces and explains how to delete their documents.
+func (a *App) LeftBehindText(namespaces []*ztv1.LeftBehind) string {
+	if len(namespaces) == 0 {
+		return ""
+	}
+	var b strings.Builder
+	var names []string
+	for _, l := range namespaces {
+		names = append(names, l.Namespace)
+		fmt.Fprintf(&b, "namespace %s is no longer in the files; its %s active\n", l.Namespace, phrase.Count(int(l.Documents), "document remains", "documents remain"))
+	}
+	fmt.Fprintf(&b, "hint: to empty the namespace, run %s\n", a.ForSameCluster("ztctl", "apply", "--empty", strings.Join(names, ",")))
+	return b.String()
+}

@@ -3,14 +3,12 @@ package app
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clusterread"
 	"github.com/ztmesh/ztmesh/controlplane/plan"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -95,20 +93,4 @@ func (a *App) WithClusterDefaults(ctx context.Context, c *client.Client, ix *pol
 		return nil, err
 	}
 	return ix.WithDefaultRouting(info.DefaultRouting), nil
-}
-
-// LeftBehindText returns a notice about namespaces that no longer appear in the spec files. The notice lists
-// the namespaces and explains how to delete their documents.
-func (a *App) LeftBehindText(namespaces []*ztv1.LeftBehind) string {
-	if len(namespaces) == 0 {
-		return ""
-	}
-	var b strings.Builder
-	var names []string
-	for _, l := range namespaces {
-		names = append(names, l.Namespace)
-		fmt.Fprintf(&b, "namespace %s is no longer in the files; its %s active\n", l.Namespace, phrase.Count(int(l.Documents), "document remains", "documents remain"))
-	}
-	fmt.Fprintf(&b, "hint: to empty the namespace, run %s\n", a.ForSameCluster("ztctl", "apply", "--empty", strings.Join(names, ",")))
-	return b.String()
 }
