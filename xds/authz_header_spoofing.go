@@ -74,3 +74,22 @@ func lookalikeHeaders(headers []string) string {
 }
 
 var separator = regexp.MustCompile(`[^a-z0-9]`)
+
+// removeClaimHeaders returns a filter that removes the headers that carry verified claims, because only the
+// proxy may set them.
+func (b *builder) removeClaimHeaders() proto.Message {
+	m := &headermutationv3.Mutations{}
+	for _, h := range b.c.StripHeaders {
+		m.RequestMutations = append(m.RequestMutations, &mutationv3.HeaderMutation{Action: &mutationv3.HeaderMutation_Remove{Remove: h}})
+	}
+	return &headermutationv3.HeaderMutation{Mutations: m}
+}
+
+// proxyOnlyHeaders returns the response headers that an application must not set.
+func (b *builder) proxyOnlyHeaders() []string {
+	headers := []string{ReasonHeader, DecisionHeader, RetryHeader}
+	if b.host.CountsTraffic {
+		headers = append(headers, UncountedHeader)
+	}
+	return headers
+}

@@ -10,11 +10,6 @@ import (
 	"time"
 )
 
-// HealthPath is the reserved path on which a proxy responds to health checks. Any peer that is allowed to
-// connect may request the path. Health checks never reach the application and are not subject to
-// authorization rules.
-const HealthPath = "/.well-known/ztmesh/health"
-
 // EgressPort is the port on which every proxy accepts its workload's outbound HTTP calls. The proxy listens
 // on the instance's egress address.
 const EgressPort = 15001

@@ -42,7 +42,7 @@
 //
 // A Lua script is named after the file that embeds it. Its text determines resource versions, so even a changed
 // comment updates every proxy. Some of these comments therefore use earlier file names: form.lua is
-// authz_path_normalization.lua, hosttable.go is outbound_routes.go, and retry.go is envoy_retry.go.
+// authz_path_normalization.lua, hosttable.go is outbound_routes.go, and retry.go is envoy_retry_reconnect.go.
 //
 // The tests in this directory need no Envoy. The tests that run the resources in Envoy are in test/xds.
 package xds

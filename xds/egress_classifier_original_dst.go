@@ -23,10 +23,6 @@ import (
 // connections. It is also the target that selects that stage (see dialedListener).
 const firstStageName = "out/intake"
 
-// namedPorts lists the standard ports on which clients start with HTTP or TLS. The classifier inspects the connections to
-// these ports even if it passes them, so that they are recorded by name.
-var namedPorts = []uint32{80, 443, 465, 636, 853, 993, 995, 5671, 6380, 6443, 8080, 8443, 8883, 9093}
-
 // addFirstStage adds the filter chain that passes connections to the classifier, and returns the action that selects
 // the chain.
 func (b *builder) addFirstStage(l *listenerv3.Listener) *onMatch {
@@ -118,47 +114,6 @@ func (b *builder) firstStageValues() []*setstatev3.FilterStateValue {
 // nobody returns the virtual address of the names that belong to no reachable service.
 func (c *Config) nobody() netip.Addr {
 	return virtualAddress(netip.MustParsePrefix(c.Interception.Virtual), 0, false)
-}
-
-// portDefaults returns the inspection for connections that select no granted service, and the ports that have another
-// inspection. It also returns the ports on which plain HTTP is parsed although other destinations are passed.
-//
-// Parsing changes details of a request, so it is limited to the ports of HTTP services. A pod's port 80 is the
-// exception, because only the Host tells the name of that destination.
-func (b *builder) portDefaults(rules hostRules) (byDefault inspection, inspections, requests map[uint32]string) {
-	inspections, requests = map[uint32]string{}, map[uint32]string{}
-	if b.refusesOthers() {
-		// A slow client must not lose a connection that its first bytes would have authorized.
-		for port, list := range rules.byPort() {
-			awaited := slices.ContainsFunc(list, func(r classifierRule) bool {
-				i := r.selection(b.c).inspection
-				return i == inspectTLS || i == inspectWeb
-			})
-			if awaited && !slices.ContainsFunc(list, func(r classifierRule) bool { return r.serverFirst() }) {
-				inspections[port] = string(inspectWeb)
-			}
-		}
-		return inspectBriefly, inspections, requests
-	}
-	if !b.classifiesEgress() {
-		return inspectNothing, inspections, requests
-	}
-	for _, port := range namedPorts {
-		inspections[port] = string(inspectBriefly)
-	}
-	if b.host.Pod {
-		requests[defaultHTTPPort] = classifiedChain
-	}
-	for port, list := range rules.byPort() {
-		for _, r := range list {
-			if r.Protocol != TCP {
-				inspections[port], requests[port] = string(inspectBriefly), classifiedChain
-			} else if r.Passthrough && !r.serverFirst() {
-				inspections[port] = string(inspectBriefly)
-			}
-		}
-	}
-	return inspectNothing, inspections, requests
 }
 
 // byPort returns the rules by port, in no particular order.

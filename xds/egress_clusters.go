@@ -3,11 +3,20 @@ package xds
 import (
 	"net/netip"
 	"strings"
+	"time"
 
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
 )
+
+// externalIdleTimeout is the idle timeout for HTTP/1.1 connections to external servers. Like appIdleTimeout, it must
+// be shorter than the server's own idle timeout, such as the 5 s that Apache and Node use.
+const externalIdleTimeout = 4 * time.Second
+
+// A proxy tries the next address of an external host every 300 ms until a connection succeeds (RFC 8305).
+// hostAddresses is the maximum number of addresses to try.
+const hostAddresses = 8
 
 // externalCluster returns the cluster for an external server that has an exact host name. The cluster uses the forward
 // proxy, if there is one for that host.

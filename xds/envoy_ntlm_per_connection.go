@@ -128,8 +128,3 @@ func (b *builder) callPerConnection(c *clusterv3.Cluster, d *Destination) {
 		}
 	})
 }
-
-// proxyResponseHeaders returns the response headers that are meant only for proxies and must not reach a client.
-func proxyResponseHeaders() []string {
-	return []string{RetryHeader, "x-envoy-immediate-health-check-fail"}
-}

@@ -24,24 +24,6 @@ func newOutboundRoutes(name string) *routev3.RouteConfiguration {
 	})
 }
 
-// noGrant returns a route that responds with a 403 explaining that no grant allows the call.
-func (b *builder) noGrant() *routev3.Route {
-	return &routev3.Route{
-		Name:  ReasonNoGrant,
-		Match: everyPath(),
-		Action: &routev3.Route_DirectResponse{DirectResponse: &routev3.DirectResponseAction{
-			Status: 403,
-			Body: &corev3.DataSource{Specifier: &corev3.DataSource_InlineString{
-				InlineString: "no grant lets " + b.c.Workload + " call this\n",
-			}},
-		}},
-		ResponseHeadersToAdd: []*corev3.HeaderValueOption{{
-			Header:       &corev3.HeaderValue{Key: ReasonHeader, Value: ReasonNoGrant},
-			AppendAction: corev3.HeaderValueOption_OVERWRITE_IF_EXISTS_OR_ADD,
-		}},
-	}
-}
-
 // respond returns a route that responds with a text.
 func respond(name string, match *routev3.RouteMatch, status uint32, body string) *routev3.Route {
 	return &routev3.Route{Name: name, Match: match, Action: &routev3.Route_DirectResponse{
@@ -107,3 +89,8 @@ const routeStateKey = "zt.route"
 
 // routeFilter is the name of the filter that stores the route's name in filter state.
 const routeFilter = "envoy.filters.http.set_filter_state"
+
+// proxyResponseHeaders returns the response headers that are meant only for proxies and must not reach a client.
+func proxyResponseHeaders() []string {
+	return []string{RetryHeader, "x-envoy-immediate-health-check-fail"}
+}

@@ -15,7 +15,7 @@ import (
 )
 
 // allowOrigins applies a CORS policy, which may be nil, to a virtual host and its routes, and returns the routes. If
-// the policy allows credentials, its origins are also exempt from the cross-site check in gateway_login_request.lua.
+// the policy allows credentials, its origins are also exempt from the cross-site check in gateway_login_request_csrf.lua.
 //
 // Envoy's filter ignores the routes that redirect or respond. Those routes therefore add the headers themselves, and
 // preflights have a route of their own.

@@ -10,6 +10,7 @@ import (
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
 	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	corsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/cors/v3"
 	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
 	proxyprotocolv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/proxy_protocol/v3"
@@ -263,4 +264,17 @@ func (b *builder) edgeFilterResources() {
 		deny(not(crossSite), ActionCrossSite),
 		b.filterConfig("token", b.skipIf(anyOf(noToken, b.hasUser()), "token", removeHeaders(logintoken.Header))),
 	))
+}
+
+// Replacement returns the resource that a proxy must get instead of the removal of one that it has, or nil if the removal
+// is sufficient. Envoy ignores the removal of a route configuration, so the draining connections of a gateway's former port
+// would keep their last routes for minutes. The status 421 tells a client to use a new connection.
+func Replacement(typeURL, name string) *Resource {
+	if typeURL != RouteType || !strings.HasPrefix(name, publicPrefix) {
+		return nil
+	}
+	return mustResource(name, &routev3.RouteConfiguration{Name: name, VirtualHosts: []*routev3.VirtualHost{{
+		Name: "closed", Domains: []string{"*"},
+		Routes: []*routev3.Route{respond("misdirected", everyPath(), 421, "the gateway no longer listens on this port; use a new connection\n")},
+	}}})
 }

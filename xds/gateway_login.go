@@ -32,15 +32,15 @@ const EndedLoginsName = publicPrefix + "logins"
 
 const (
 	luaMetadata     = "envoy.filters.http.lua" // also the namespace of the metadata that scripts can read
-	crossSiteHeader = "x-ztmesh-cross-site"    // set by gateway_login_request.lua
+	crossSiteHeader = "x-ztmesh-cross-site"    // set by gateway_login_request_csrf.lua
 	gatewayLoginJWT = "_login"                 // cannot be the name of a Provider
 	tokenCacheSize  = 10_000                   // for each provider and worker
 )
 
 var (
-	//go:embed gateway_login_request.lua
+	//go:embed gateway_login_request_csrf.lua
 	requestScript string
-	//go:embed gateway_login_response.lua
+	//go:embed gateway_login_response_denial_page.lua
 	responseScript string
 )
 
@@ -111,7 +111,7 @@ func (in *GatewayIngress) keysRetry() time.Duration {
 	return jwksRetry << bits.Len(uint(len(in.Certificates)/fetchesPerRetry)) // in steps, so that the filter rarely changes
 }
 
-// responseFilter returns the filter that runs gateway_login_response.lua for the few responses that need it.
+// responseFilter returns the filter that runs gateway_login_response_denial_page.lua for the few responses that need it.
 func (b *builder) responseFilter() proto.Message {
 	header := func(name string) *input {
 		return b.typedConfig(name, &typematcherv3.HttpResponseHeaderMatchInput{HeaderName: name})

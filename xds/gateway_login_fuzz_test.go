@@ -11,7 +11,7 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// requestHarness runs gateway_login_request.lua on a GET request. It returns the Cookie header and the login token that
+// requestHarness runs gateway_login_request_csrf.lua on a GET request. It returns the Cookie header and the login token that
 // the next filter would see, or raises an error if the script responds.
 const requestHarness = `
 function run(...)
@@ -42,7 +42,7 @@ func FuzzLoginCookies(f *testing.F) {
 	} {
 		f.Add(seed[0], seed[1])
 	}
-	script, err := os.ReadFile("gateway_login_request.lua")
+	script, err := os.ReadFile("gateway_login_request_csrf.lua")
 	check(f, err)
 	vm := lua.NewState()
 	check(f, vm.DoString(fmt.Sprintf("local audience, ended_list = 'edge/public/', ''\n%s%s", script, requestHarness)))

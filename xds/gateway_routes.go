@@ -2,7 +2,6 @@ package xds
 
 import (
 	"slices"
-	"strings"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
@@ -92,19 +91,6 @@ func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 	})...)
 	rc.VirtualHosts = append(rc.VirtualHosts, &routev3.VirtualHost{Name: "unknown", Domains: []string{"*"}, Routes: []*routev3.Route{notFound()}})
 	return rc
-}
-
-// Replacement returns the resource that a proxy must get instead of the removal of one that it has, or nil if the removal
-// is sufficient. Envoy ignores the removal of a route configuration, so the draining connections of a gateway's former port
-// would keep their last routes for minutes. The status 421 tells a client to use a new connection.
-func Replacement(typeURL, name string) *Resource {
-	if typeURL != RouteType || !strings.HasPrefix(name, publicPrefix) {
-		return nil
-	}
-	return mustResource(name, &routev3.RouteConfiguration{Name: name, VirtualHosts: []*routev3.VirtualHost{{
-		Name: "closed", Domains: []string{"*"},
-		Routes: []*routev3.Route{respond("misdirected", everyPath(), 421, "the gateway no longer listens on this port; use a new connection\n")},
-	}}})
 }
 
 // portalRoute returns the route to the agent's pages. The agent reads and sets the login cookies itself, and no
@@ -203,7 +189,7 @@ func (b *builder) backendRoute(to Backend, filters []*corev3.TypedExtensionConfi
 		action.UpgradeConfigs = noWebSockets()
 	}
 	routes := b.destinationRoutes(d, action)
-	r := routes[len(routes)-1] // gateway_login_request.lua replaces the route for idempotent methods, which would double the table
+	r := routes[len(routes)-1] // gateway_login_request_csrf.lua replaces the route for idempotent methods, which would double the table
 	b.addRuleFilters(r, filters)
 	return r
 }

@@ -1,12 +1,21 @@
 package xds
 
 import (
+	"time"
+
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
-	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
-	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
-	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// Idle timeouts for connections to the application.
+const (
+	// appIdleTimeout applies to HTTP/1.1. It must be shorter than the application's own idle timeout, such as the
+	// 2 s that Gunicorn uses. Otherwise a request could be lost if the application closes the connection just as
+	// the proxy reuses it.
+	appIdleTimeout = time.Second
+	// http2AppIdleTimeout releases the connections that a burst of requests has opened to an HTTP/2 application.
+	http2AppIdleTimeout = time.Minute
 )
 
 // addAppClusters builds the clusters of the application behind a served port.
@@ -49,33 +58,6 @@ func appStreams(in *Inbound) uint32 {
 		return 1
 	}
 	return minServerStreams
-}
-
-// appHealthChecks returns the health check of the local application, if the port has one. healthFilter reports
-// the result to peers.
-func appHealthChecks(in *Inbound) []*corev3.HealthCheck {
-	if in.HealthPath == "" {
-		return nil
-	}
-	codec := typev3.CodecClientType_HTTP1
-	if in.Protocol == HTTP2 {
-		codec = typev3.CodecClientType_HTTP2
-	}
-	hc := &corev3.HealthCheck{
-		Timeout:               durationpb.New(healthTimeout),
-		Interval:              durationpb.New(appHealthInterval),
-		UnhealthyThreshold:    wrapperspb.UInt32(2), // applies to timeouts; any response other than 200 marks the application unhealthy immediately
-		HealthyThreshold:      wrapperspb.UInt32(1),
-		NoTrafficInterval:     durationpb.New(appHealthInterval),
-		IntervalJitterPercent: 20,
-		HealthChecker: &corev3.HealthCheck_HttpHealthCheck_{HttpHealthCheck: &corev3.HealthCheck_HttpHealthCheck{
-			Path: in.HealthPath, CodecClientType: codec,
-		}},
-	}
-	if len(in.Hosts) > 0 {
-		hc.GetHttpHealthCheck().Host = in.Hosts[0]
-	}
-	return []*corev3.HealthCheck{hc}
 }
 
 // addSessionClusters builds the variants of an HTTP port's appCluster that separateClients uses.

@@ -66,15 +66,6 @@ func compare(op accesslogv3.ComparisonFilter_Op, value uint32) *accesslogv3.Comp
 	return &accesslogv3.ComparisonFilter{Op: op, Value: &corev3.RuntimeUInt32{DefaultValue: value}}
 }
 
-// proxyOnlyHeaders returns the response headers that an application must not set.
-func (b *builder) proxyOnlyHeaders() []string {
-	headers := []string{ReasonHeader, DecisionHeader, RetryHeader}
-	if b.host.CountsTraffic {
-		headers = append(headers, UncountedHeader)
-	}
-	return headers
-}
-
 // countServed makes a port's connection manager count every request except health checks.
 func (b *builder) countServed(hcm *hcmv3.HttpConnectionManager, in *Inbound) {
 	if !b.host.CountsTraffic {

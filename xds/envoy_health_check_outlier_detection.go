@@ -20,6 +20,11 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
+// HealthPath is the reserved path on which a proxy responds to health checks. Any peer that is allowed to
+// connect may request the path. Health checks never reach the application and are not subject to
+// authorization rules.
+const HealthPath = "/.well-known/ztmesh/health"
+
 // Timing of health checks.
 const (
 	healthInterval    = 5 * time.Second // between checks of a healthy endpoint
@@ -49,6 +54,33 @@ func healthCheck(d *Destination) *corev3.HealthCheck {
 			CodecClientType: typev3.CodecClientType_HTTP2,
 		}},
 	}
+}
+
+// appHealthChecks returns the health check of the local application, if the port has one. healthFilter reports
+// the result to peers.
+func appHealthChecks(in *Inbound) []*corev3.HealthCheck {
+	if in.HealthPath == "" {
+		return nil
+	}
+	codec := typev3.CodecClientType_HTTP1
+	if in.Protocol == HTTP2 {
+		codec = typev3.CodecClientType_HTTP2
+	}
+	hc := &corev3.HealthCheck{
+		Timeout:               durationpb.New(healthTimeout),
+		Interval:              durationpb.New(appHealthInterval),
+		UnhealthyThreshold:    wrapperspb.UInt32(2), // applies to timeouts; any response other than 200 marks the application unhealthy immediately
+		HealthyThreshold:      wrapperspb.UInt32(1),
+		NoTrafficInterval:     durationpb.New(appHealthInterval),
+		IntervalJitterPercent: 20,
+		HealthChecker: &corev3.HealthCheck_HttpHealthCheck_{HttpHealthCheck: &corev3.HealthCheck_HttpHealthCheck{
+			Path: in.HealthPath, CodecClientType: codec,
+		}},
+	}
+	if len(in.Hosts) > 0 {
+		hc.GetHttpHealthCheck().Host = in.Hosts[0]
+	}
+	return []*corev3.HealthCheck{hc}
 }
 
 // healthCaller starts the server name (SNI) of the connections that carry a caller's health checks. A callee's gate

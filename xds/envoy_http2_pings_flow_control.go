@@ -2,11 +2,22 @@ package xds
 
 import (
 	"math"
+	"time"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// peerPingInterval is the interval between the HTTP/2 pings that a proxy sends to a connected peer. It is
+// also the ping timeout. Without pings, nothing would terminate requests to a dead host.
+const peerPingInterval = 5 * time.Second
+
+// Timing of the HTTP/2 pings that a proxy sends to its callers.
+const (
+	pingInterval = 2 * time.Second
+	pingTimeout  = 5 * time.Second
 )
 
 // Limits on HTTP/2 streams.
