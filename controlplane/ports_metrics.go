@@ -9,10 +9,8 @@ import (
 	"net"
 	"net/http"
 	"net/http/pprof"
-	"strings"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/net/netutil"
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/meter"
@@ -20,29 +18,6 @@ import (
 	"github.com/ztmesh/ztmesh/internal/net/bearer"
 	"github.com/ztmesh/ztmesh/store"
 )
-
-// metricsHandler serves metrics and health checks.
-func (s *Server) metricsHandler(raft *store.Store, reconciler *reconcile.Reconciler) *http.ServeMux {
-	mux := http.NewServeMux()
-	mux.Handle("/metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{}))
-	mux.HandleFunc("/healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
-	mux.HandleFunc("/readyz", func(w http.ResponseWriter, _ *http.Request) {
-		revision, why := readiness(raft, reconciler)
-		leader, _ := raft.Leader()
-		switch {
-		case why != "":
-			if leader == "" {
-				why = strings.Join(append([]string{why}, s.locator.Advice()...), "\n")
-			}
-			http.Error(w, why, http.StatusServiceUnavailable)
-		case raft.Full():
-			fmt.Fprintf(w, "ok revision=%d leader=%s disk=full\n", revision, leader)
-		default:
-			fmt.Fprintf(w, "ok revision=%d leader=%s\n", revision, leader)
-		}
-	})
-	return mux
-}
 
 // localHandler returns the handler of the loopback port, which serves metrics, health checks and profiles.
 func (s *Server) localHandler(raft *store.Store, reconciler *reconcile.Reconciler) http.Handler {

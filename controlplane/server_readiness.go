@@ -3,13 +3,40 @@ package controlplane
 import (
 	"context"
 	"fmt"
+	"net/http"
+	"strings"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/ztmesh/ztmesh/controlplane/reconcile"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/store"
 )
+
+// metricsHandler serves metrics and health checks.
+func (s *Server) metricsHandler(raft *store.Store, reconciler *reconcile.Reconciler) *http.ServeMux {
+	mux := http.NewServeMux()
+	mux.Handle("/metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{}))
+	mux.HandleFunc("/healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
+	mux.HandleFunc("/readyz", func(w http.ResponseWriter, _ *http.Request) {
+		revision, why := readiness(raft, reconciler)
+		leader, _ := raft.Leader()
+		switch {
+		case why != "":
+			if leader == "" {
+				why = strings.Join(append([]string{why}, s.locator.Advice()...), "\n")
+			}
+			http.Error(w, why, http.StatusServiceUnavailable)
+		case raft.Full():
+			fmt.Fprintf(w, "ok revision=%d leader=%s disk=full\n", revision, leader)
+		default:
+			fmt.Fprintf(w, "ok revision=%d leader=%s\n", revision, leader)
+		}
+	})
+	return mux
+}
 
 // becomeReady closes s.ready once this server is serving a state and has caught up with the leader.
 func (s *Server) becomeReady(ctx context.Context, reconciler *reconcile.Reconciler, raft *store.Store) error {

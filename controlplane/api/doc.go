@@ -13,7 +13,7 @@
 //	edge_    the services for gateways: logins, sessions, access requests, leases and public certificates
 //
 // A feature that spans services stays in one file, under the service that starts it. For example,
-// admin_encryption_keys.go also has the PeerService methods with which the leader distributes a new key.
+// admin_encryption_key_rotation.go also has the PeerService methods with which the leader distributes a new key.
 //
 // Files without a prefix hold what the services share. Calls arrive in grpc.go or rest.go, and pass through
 // authentication.go, authorization.go and ratelimit_keys.go. server.go declares the Server and its interfaces, and

@@ -351,17 +351,3 @@ func (s *Server) sendServers(ctx context.Context, c call) {
 	// SetHeader cannot fail, because a unary call's headers are not sent before its response.
 	_ = grpc.SetHeader(ctx, headers)
 }
-
-// timePerMiB is the additional time that an Apply call is allowed per MiB of files.
-const timePerMiB = 3 * time.Second
-
-// deadline returns the time limit for a request.
-func (s *Server) deadline(req any) time.Duration {
-	size := 0
-	if r, ok := req.(*ztv1.ApplyRequest); ok {
-		for _, f := range r.GetFiles() {
-			size += len(f.GetContent())
-		}
-	}
-	return s.cfg.Deadline + time.Duration(size>>20)*timePerMiB
-}

@@ -1,7 +1,6 @@
 package kubernetes
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -25,11 +24,6 @@ import (
 )
 
 const (
-	// Kubernetes has no transactions, so kubectl and Helm send objects one at a time. The leader batches
-	// these updates into one change. It applies the batch once no update has arrived for the duration given
-	// by the "quiet" constant, or once the batch is maxBatch old.
-	quiet    = time.Second
-	maxBatch = 10 * time.Second
 	// retryRejected is how often the leader retries applying a namespace's rejected objects. The leader
 	// retries even if the objects have not changed, because some problems resolve with time.
 	retryRejected = 30 * time.Second
@@ -149,23 +143,6 @@ func (a *applier) busy() bool {
 		}
 	}
 	return len(a.reads)+len(a.running()) > 0
-}
-
-// batchEnds returns how much longer to wait for further changes before applying a batch. It also records the
-// current version of each namespace.
-func (a *applier) batchEnds(docs []*document) time.Duration {
-	now, versions := a.cfg.Now(), map[string]version{}
-	for _, d := range docs {
-		versions[d.Namespace] = versions[d.Namespace].with(d)
-	}
-	if !maps.Equal(versions, a.versions) {
-		a.versions, a.first, a.last = versions, cmp.Or(a.first, now), now
-	}
-	pause := min(a.last.Add(quiet).Sub(now), a.first.Add(maxBatch).Sub(now))
-	if pause <= 0 {
-		a.first = time.Time{}
-	}
-	return pause
 }
 
 // due returns the namespaces whose objects need to be applied. If any namespace has changed, the result also

@@ -8,9 +8,35 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
+
+const (
+	// Kubernetes has no transactions, so kubectl and Helm send objects one at a time. The leader batches
+	// these updates into one change. It applies the batch once no update has arrived for the duration given
+	// by the "quiet" constant, or once the batch is maxBatch old.
+	quiet    = time.Second
+	maxBatch = 10 * time.Second
+)
+
+// batchEnds returns how much longer to wait for further changes before applying a batch. It also records the
+// current version of each namespace.
+func (a *applier) batchEnds(docs []*document) time.Duration {
+	now, versions := a.cfg.Now(), map[string]version{}
+	for _, d := range docs {
+		versions[d.Namespace] = versions[d.Namespace].with(d)
+	}
+	if !maps.Equal(versions, a.versions) {
+		a.versions, a.first, a.last = versions, cmp.Or(a.first, now), now
+	}
+	pause := min(a.last.Add(quiet).Sub(now), a.first.Add(maxBatch).Sub(now))
+	if pause <= 0 {
+		a.first = time.Time{}
+	}
+	return pause
+}
 
 // job is the apply of one batch.
 type job struct {

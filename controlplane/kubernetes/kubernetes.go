@@ -5,10 +5,10 @@
 //	pod_state.go              records pod readiness, pod deletions and Service backends in the log
 //	services.go               derives the backends of each Service, with endpointslices.go and service_ports.go
 //	pods_without_sidecar.go   adds the pods that have no sidecar yet to those backends
-//	namespace_ownership.go    finds the namespaces that the cluster owns, and copies the configured list to the Mesh
+//	owns_setting.go           finds the namespaces that the cluster owns, and copies the configured list to the Mesh
 //	plaintext_callers.go      identifies the pods that call without TLS
 //	crd_apply.go              applies the ztmesh objects in the namespaces that the cluster owns
-//	crd_batch.go              keeps a rejected or slow namespace from holding up the others
+//	crd_batch.go              batches changes, and keeps a rejected or slow namespace from holding up the others
 //	crd_blocks.go             applies new Blocks ahead of the other objects
 //	crd_status.go             updates the status of those objects
 //	webhook.go                serves the admission webhooks

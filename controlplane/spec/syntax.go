@@ -2,7 +2,7 @@ package spec
 
 import (
 	"crypto/x509"
-	_ "embed" // zones.txt
+	_ "embed" // timezones.txt
 	"errors"
 	"fmt"
 	"net/netip"
@@ -12,7 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	_ "time/tzdata" // every zone of zones.txt can be loaded, whatever the host has
+	_ "time/tzdata" // every zone of timezones.txt can be loaded, whatever the host has
 
 	"github.com/ztmesh/ztmesh/identity/names"
 	"github.com/ztmesh/ztmesh/internal/certcheck"
@@ -340,7 +340,7 @@ func certificatesProblem(text string, ca bool) error {
 	return err
 }
 
-//go:embed zones.txt
+//go:embed timezones.txt
 var zoneNames string
 
 // zones is a sorted list of the names in the IANA time zone database (RFC 6557). The list comes from the Go

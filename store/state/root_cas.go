@@ -1,10 +1,12 @@
 package state
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/hex"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -166,3 +168,35 @@ func describeRoots(roots []*logv1.Root) string {
 	}
 	return strings.Join(out, ", ")
 }
+
+// applyReplaceRootKey replaces the encrypted root key with a re-encrypted copy. The entry carries the hash of
+// the ciphertext that it replaces, and is rejected unless that ciphertext is still the current one. If two
+// key rotations run concurrently, only one of them can therefore succeed.
+func (s *State) applyReplaceRootKey(op *logv1.ReplaceRootKey) Result {
+	was := sha256.Sum256(s.SealedRootKey())
+	switch {
+	case len(op.GetSealedRootKey()) == 0:
+		return Result{Err: fmt.Errorf("%w: the root key is missing", ErrInvalid)}
+	case !bytes.Equal(op.GetReplaces(), was[:]):
+		return Result{Err: ErrRootKeyReplaced}
+	case op.GetToKey() != "" && (op.GetToKey() == op.GetFromKey() || s.RetiredKey(op.GetToKey())):
+		return Result{Err: fmt.Errorf("%w: key-encryption key %s has already been replaced and cannot be used again", ErrInvalid, op.GetToKey())}
+	case (len(s.credentialKey) > 0) != (len(op.GetSealedCredentialKey()) > 0):
+		return Result{Err: fmt.Errorf("%w: the cluster's credential key was created during the key rotation", ErrRevalidate)}
+	}
+	roots, err := resealed(s.roots, op.GetSealedRootKey(), op.GetOthers())
+	if err != nil {
+		return Result{Err: err}
+	}
+	s.roots, s.credentialKey = roots, op.GetSealedCredentialKey()
+	if op.GetFromKey() != "" {
+		s.retiredKeys = append(slices.Clone(s.retiredKeys), op.GetFromKey())
+	}
+	return Result{Changed: Changes{Trust: true}}
+}
+
+// RetiredKeys returns the IDs of the key-encryption keys that have been replaced, oldest first.
+func (s *State) RetiredKeys() []string { return s.retiredKeys }
+
+// RetiredKey reports whether a key-encryption key has been replaced and therefore must not be used again.
+func (s *State) RetiredKey(id string) bool { return slices.Contains(s.retiredKeys, id) }

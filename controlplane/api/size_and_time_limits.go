@@ -3,6 +3,7 @@ package api
 import (
 	"bytes"
 	"net/http"
+	"time"
 
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
@@ -60,4 +61,18 @@ func (h *Handler) mayBeLarge(r *http.Request, c call) bool {
 	}
 	_, _, err := h.s.authorize(c, ztv1.AdminService_Apply_FullMethodName)
 	return err == nil
+}
+
+// timePerMiB is the additional time that an Apply call is allowed per MiB of files.
+const timePerMiB = 3 * time.Second
+
+// deadline returns the time limit for a request.
+func (s *Server) deadline(req any) time.Duration {
+	size := 0
+	if r, ok := req.(*ztv1.ApplyRequest); ok {
+		for _, f := range r.GetFiles() {
+			size += len(f.GetContent())
+		}
+	}
+	return s.cfg.Deadline + time.Duration(size>>20)*timePerMiB
 }
