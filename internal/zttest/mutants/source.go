@@ -65,7 +65,7 @@ func mutatedFiles() map[string][]mutatedFile {
 				"builder.addExtension", "builder.extensionByECDS", "builder.filterConfig", "builder.httpFilterByECDS",
 				"builder.networkFilterByECDS", "denyAllNetwork", "filterChain",
 			}},
-			{name: "envoy_health_check.go", only: []string{"builder.healthFilter", "healthResponder"}},
+			{name: "envoy_health_check_outlier_detection.go", only: []string{"builder.healthFilter", "healthResponder"}},
 			{name: "envoy_listener.go", only: []string{"newListener"}},
 			{name: "envoy_matcher.go", except: []string{
 				"builder.eachAction", "builder.flattenBelow", "builder.withinDepth", "depthOf", "eachBranch",
