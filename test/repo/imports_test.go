@@ -40,234 +40,306 @@ type row struct {
 // sibling packages from each other, and separate modules would require a release for every change that spans
 // packages.
 var table = map[string]row{
-	// General-purpose helpers that do not depend on the product.
-	"internal/net/bearer":       {imports: []string{"internal/disk/textfile"}},
-	"internal/benchport":        {},
-	"internal/util/broadcast":   {},
-	"internal/util/fair":        {},
-	"internal/certcheck":        {pure: true},
-	"internal/failpoint":        {},
-	"internal/disk/files":       {},
-	"internal/disk/chain":       {imports: []string{"internal/disk/files"}},
-	"internal/disk/journal":     {imports: []string{"internal/disk/chain", "internal/disk/files"}},
-	"controlplane/internal/mdd": {pure: true},
-	"internal/wire/nodeheader":  {},
-	"internal/net/openid":       {},
-	"internal/net/egressaddr":   {pure: true},
-	"internal/util/parallel":    {},
-	"internal/util/phrase":      {pure: true},
-	"internal/preflight":        {imports: []string{"internal/util/phrase"}},
-	"internal/util/radix":       {pure: true},
-	"internal/net/reach":        {},
-	"internal/secret":           {},
-	"cmd/ztctl/internal/shell":  {pure: true},
-	"internal/disk/textfile":    {},
-	"internal/wire/heaplimit":   {pure: true},
-	"internal/util/typo":        {pure: true},
-	"internal/version":          {},
-	"internal/util/wait":        {},
-	"internal/net/wellknown":    {pure: true},
-	"internal/disk/privatefile": {imports: []string{"internal/failpoint", "internal/disk/files"}},
-	"internal/net/webclient":    {imports: []string{"internal/net/egressaddr"}},
-	"cmd/internal/settings":     {imports: []string{"internal/disk/textfile", "internal/util/typo"}},
-
-	// Three foundations that do not import each other: identities, replicated state and Envoy configuration.
-	"identity": {imports: []string{
-		"identity/atrest", "identity/names", "internal/certcheck", "internal/failpoint", "internal/disk/files", "internal/disk/journal", "internal/disk/privatefile", "internal/secret", "internal/disk/textfile", "internal/util/wait",
+	// Helpers that several programs share.
+	"internal/auditlog": {imports: []string{
+		"controlplane/refusals", "identity", "internal/disk/journal", "store/state",
 	}},
-	"identity/atrest":                  {imports: []string{"internal/disk/privatefile", "internal/secret", "internal/disk/textfile"}},
-	"identity/names":                   {pure: true},
-	"store":                            {imports: []string{"internal/failpoint", "internal/disk/files", "store/audit", "store/disk", "store/state"}},
-	"store/audit":                      {imports: []string{"internal/disk/chain", "internal/disk/files", "store/state"}},
-	"store/disk":                       {imports: []string{"internal/failpoint", "internal/disk/files"}},
-	"store/state":                      {pure: true, imports: []string{"internal/util/radix"}},
-	"internal/net/jwtscan":             {pure: true},
-	"internal/wire/logintoken":         {pure: true},
-	"internal/people":                  {},
-	"internal/net/tunnelconn":          {},
-	"cmd/ztctl/internal/gatewayclient": {imports: []string{"internal/disk/files", "internal/wire/logintoken", "internal/disk/privatefile", "internal/net/tunnelconn", "internal/util/wait", "internal/net/webclient", "xds"}},
-	"xds":                              {pure: true, mutex: true, imports: []string{"identity/names", "internal/wire/heaplimit", "internal/wire/leasecall", "internal/wire/logintoken", "internal/net/egressaddr", "internal/net/wellknown"}},
-	"internal/wire/leasecall":          {pure: true, imports: []string{"internal/wire/logintoken"}},
-	"xds/serve":                        {imports: []string{"internal/wire/xdswire", "internal/util/wait", "xds"}},
-	"internal/wire/xdswire":            {imports: []string{"xds"}},
-
-	// The traffic counts that proxies, agents, servers and clients exchange.
+	"internal/benchport":         {},
+	"internal/certcheck":         {pure: true},
+	"internal/disk/chain":        {imports: []string{"internal/disk/files"}},
+	"internal/disk/files":        {},
+	"internal/disk/journal":      {imports: []string{"internal/disk/chain", "internal/disk/files"}},
+	"internal/disk/privatefile":  {imports: []string{"internal/disk/files", "internal/failpoint"}},
+	"internal/disk/textfile":     {},
+	"internal/failpoint":         {},
+	"internal/net/bearer":        {imports: []string{"internal/disk/textfile"}},
+	"internal/net/egressaddr":    {pure: true},
+	"internal/net/jwtscan":       {pure: true},
+	"internal/net/openid":        {},
+	"internal/net/reach":         {},
+	"internal/net/tunnelconn":    {},
+	"internal/net/webclient":     {imports: []string{"internal/net/egressaddr"}},
+	"internal/net/wellknown":     {pure: true},
+	"internal/people":            {},
+	"internal/preflight":         {imports: []string{"internal/util/phrase"}},
+	"internal/secret":            {},
+	"internal/util/broadcast":    {},
+	"internal/util/fair":         {},
+	"internal/util/parallel":     {},
+	"internal/util/phrase":       {pure: true},
+	"internal/util/radix":        {pure: true},
+	"internal/util/typo":         {pure: true},
+	"internal/util/wait":         {},
+	"internal/version":           {},
+	"internal/wire/heaplimit":    {pure: true},
+	"internal/wire/leasecall":    {pure: true, imports: []string{"internal/wire/logintoken"}},
+	"internal/wire/logintoken":   {pure: true},
+	"internal/wire/nodeheader":   {},
 	"internal/wire/trafficstats": {imports: []string{"xds"}},
+	"internal/wire/xdswire":      {imports: []string{"xds"}},
 
-	// The pure core, which turns documents into decisions and proxy configuration.
-	"controlplane/spec":     {pure: true, imports: []string{"identity/names", "internal/certcheck", "internal/wire/logintoken", "internal/net/egressaddr", "internal/util/phrase", "internal/util/typo", "internal/net/wellknown"}},
-	"controlplane/policy":   {pure: true, imports: []string{"controlplane/spec", "identity/names", "internal/certcheck", "internal/net/jwtscan", "controlplane/internal/mdd", "internal/net/egressaddr", "internal/util/phrase", "internal/util/radix", "internal/net/wellknown"}},
-	"controlplane/plan":     {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/util/phrase"}},
-	"controlplane/compile":  {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/net/egressaddr", "xds"}},
-	"controlplane/budget":   {pure: true, imports: []string{"controlplane/spec"}},
-	"controlplane/importer": {pure: true, imports: []string{"controlplane/spec", "identity/names", "internal/util/phrase", "internal/util/typo", "internal/net/wellknown"}},
-	"controlplane/explain":  {pure: true, imports: []string{"controlplane/policy", "controlplane/spec"}},
-	"controlplane/why":      {pure: true, imports: []string{"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/util/phrase", "internal/util/typo", "xds"}},
-	"controlplane/traffic":  {pure: true, imports: []string{"controlplane/policy", "controlplane/spec"}},
-	"controlplane/learn":    {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/traffic", "identity/names", "internal/util/phrase"}},
-	"controlplane/findings": {pure: true, imports: []string{"controlplane/internal/sockets", "controlplane/learn", "controlplane/policy", "controlplane/spec", "internal/util/phrase"}},
-	"controlplane/view": {imports: []string{
-		"controlplane/compile", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "internal/certcheck", "internal/util/parallel", "internal/util/radix", "store/state", "xds",
+	// Three foundations: identities, replicated state and Envoy configuration.
+	"identity": {imports: []string{
+		"identity/atrest", "identity/names", "internal/certcheck", "internal/disk/files", "internal/disk/journal",
+		"internal/disk/privatefile", "internal/disk/textfile", "internal/failpoint", "internal/secret", "internal/util/wait",
 	}},
+	"identity/atrest": {imports: []string{
+		"internal/disk/privatefile", "internal/disk/textfile", "internal/secret",
+	}},
+	"identity/names": {pure: true},
+	"store": {imports: []string{
+		"internal/disk/files", "internal/failpoint", "store/audit", "store/disk", "store/state",
+	}},
+	"store/audit": {imports: []string{"internal/disk/chain", "internal/disk/files", "store/state"}},
+	"store/disk":  {imports: []string{"internal/disk/files", "internal/failpoint"}},
+	"store/state": {pure: true, imports: []string{"internal/util/radix"}},
+	"xds": {pure: true, mutex: true, imports: []string{
+		"identity/names", "internal/net/egressaddr", "internal/net/wellknown", "internal/wire/heaplimit",
+		"internal/wire/leasecall", "internal/wire/logintoken",
+	}},
+	"xds/serve": {imports: []string{"internal/util/wait", "internal/wire/xdswire", "xds"}},
 
-	// The server's components, from storage to the network APIs.
-	"controlplane/internal/vault":   {imports: []string{"internal/disk/privatefile"}},
-	"controlplane/upstream":         {imports: []string{"identity", "internal/certcheck", "internal/disk/privatefile", "controlplane/internal/vault"}},
-	"controlplane/internal/sources": {imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/view", "controlplane/internal/vault", "internal/util/wait", "store/state"}},
-	"controlplane/datadir": {imports: []string{
-		"controlplane/upstream", "identity", "identity/atrest", "internal/failpoint", "internal/disk/files", "internal/disk/privatefile", "store", "store/state",
-	}},
-	"controlplane/recovery": {imports: []string{
-		"controlplane/datadir", "controlplane/upstream", "identity", "identity/atrest", "internal/failpoint", "internal/disk/privatefile", "internal/disk/textfile", "internal/util/wait", "store", "store/state",
-	}},
-	"controlplane/decisions": {imports: []string{"controlplane/policy", "controlplane/spec", "xds"}},
-	"controlplane/records":   {imports: []string{"identity/atrest", "internal/disk/files"}},
-	"controlplane/refusals":  {imports: []string{"internal/disk/journal"}},
-	"controlplane/spire":     {imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/view", "internal/certcheck", "internal/util/wait", "store/state"}},
-	"controlplane/resolve":   {imports: []string{"controlplane/spec", "internal/net/egressaddr", "xds"}},
-	"controlplane/fetch":     {imports: []string{"controlplane/policy", "internal/net/webclient"}},
-	"controlplane/tokens":    {imports: []string{"controlplane/fetch", "controlplane/policy", "controlplane/spec"}},
-	"controlplane/federation": {imports: []string{
-		"controlplane/fetch", "controlplane/policy", "controlplane/view", "internal/certcheck", "internal/util/wait", "store/state",
-	}},
-	"controlplane/reconcile": {imports: []string{
-		"controlplane/compile", "controlplane/internal/credentials", "controlplane/policy", "controlplane/resolve", "controlplane/spec", "controlplane/view", "identity", "internal/util/parallel", "store/state", "xds", "xds/serve",
-	}},
-	"controlplane/apierr":           {imports: []string{"controlplane/spec", "store/state"}},
-	"controlplane/attest":           {imports: []string{"controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view", "identity", "store/state"}},
-	"controlplane/cluster":          {imports: []string{"controlplane/apierr", "controlplane/datadir", "controlplane/internal/locate", "internal/util/broadcast", "internal/net/reach", "internal/util/wait", "store", "store/state"}},
-	"controlplane/jwtkeys":          {imports: []string{"controlplane/datadir", "identity", "store/state"}},
-	"controlplane/internal/quota":   {pure: true, imports: []string{"controlplane/spec", "store/state"}},
-	"controlplane/internal/locate":  {imports: []string{"controlplane/datadir", "identity", "internal/net/reach"}},
-	"controlplane/internal/sockets": {pure: true, imports: []string{"controlplane/policy"}},
-	"controlplane/internal/acme": {imports: []string{
-		"controlplane/fetch", "controlplane/internal/credentials", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/certcheck", "internal/util/phrase", "internal/util/wait", "store/state",
-	}},
-	"controlplane/internal/credentials": {imports: []string{
-		"internal/certcheck",
-		"controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/view", "identity/atrest", "internal/util/broadcast", "internal/util/phrase", "store/state",
-	}},
-	"controlplane/internal/oidcclient": {imports: []string{"internal/util/phrase", "internal/secret", "internal/util/wait"}},
-	"controlplane/internal/logins": {imports: []string{
-		"controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/oidcclient", "controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view",
-		"internal/util/broadcast", "internal/util/fair", "internal/wire/logintoken", "internal/people", "internal/util/phrase", "internal/disk/privatefile", "internal/secret", "internal/util/wait", "store/state", "xds",
-	}},
-	"controlplane/internal/leases": {imports: []string{
-		"controlplane/internal/logins", "controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view", "internal/wire/leasecall", "internal/wire/logintoken", "store/state",
-	}},
-	"controlplane/internal/claims": {imports: []string{"internal/util/broadcast", "internal/wire/nodeheader"}},
-	"controlplane/internal/meter": {imports: []string{
-		"controlplane/policy", "controlplane/spec", "identity/atrest", "internal/net/bearer", "internal/disk/files", "internal/util/phrase", "internal/wire/trafficstats", "internal/util/wait", "xds",
-	}},
-	"controlplane/internal/ca": {imports: []string{
-		"controlplane/apierr", "controlplane/cluster", "controlplane/datadir", "controlplane/jwtkeys", "controlplane/upstream", "identity", "identity/atrest", "store/state",
-	}},
-	"controlplane/keys": {imports: []string{
-		"controlplane/cluster", "controlplane/datadir", "controlplane/internal/credentials", "identity", "identity/atrest", "internal/failpoint", "internal/disk/files", "internal/util/wait", "store", "store/state",
-	}},
-	"controlplane/proxies": {imports: []string{
-		"controlplane/cluster", "controlplane/decisions", "controlplane/internal/claims", "controlplane/records", "internal/util/broadcast", "internal/util/wait", "store", "store/state", "xds", "xds/serve",
+	// The server, the policy language and the analysis tools. controlplane/README.md groups them.
+	"controlplane": {imports: []string{
+		"controlplane/admission", "controlplane/api", "controlplane/apierr", "controlplane/apply", "controlplane/cluster",
+		"controlplane/datadir", "controlplane/decisions", "controlplane/federation", "controlplane/fetch",
+		"controlplane/internal/acme", "controlplane/internal/ca", "controlplane/internal/claims",
+		"controlplane/internal/credentials", "controlplane/internal/locate", "controlplane/internal/logins",
+		"controlplane/internal/meter", "controlplane/internal/sources", "controlplane/internal/vault", "controlplane/jwtkeys",
+		"controlplane/keys", "controlplane/kubernetes", "controlplane/policy", "controlplane/proxies",
+		"controlplane/reconcile", "controlplane/records", "controlplane/recovery", "controlplane/refusals",
+		"controlplane/resolve", "controlplane/spec", "controlplane/spire", "controlplane/tokens", "controlplane/upstream",
+		"controlplane/view", "identity", "identity/atrest", "internal/benchport", "internal/disk/files",
+		"internal/disk/journal", "internal/disk/privatefile", "internal/failpoint", "internal/net/bearer",
+		"internal/net/reach", "internal/version", "store", "store/state", "xds", "xds/serve",
 	}},
 	"controlplane/admission": {imports: []string{"controlplane/apierr", "identity", "internal/util/wait", "xds"}},
-	"controlplane/apply": {imports: []string{
-		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/util/parallel", "internal/people", "internal/util/phrase", "store/state", "xds",
-	}},
 	"controlplane/api": {imports: []string{
-		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget", "controlplane/federation", "controlplane/fetch", "controlplane/internal/claims", "controlplane/internal/credentials", "controlplane/internal/logins", "controlplane/internal/leases", "controlplane/internal/meter", "controlplane/internal/quota", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals", "controlplane/spec", "controlplane/tokens", "controlplane/view", "controlplane/why",
-		"identity", "internal/auditlog", "internal/certcheck", "internal/failpoint", "internal/disk/journal", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/util/phrase", "internal/util/wait", "store/state", "xds",
+		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget",
+		"controlplane/federation", "controlplane/fetch", "controlplane/internal/claims", "controlplane/internal/credentials",
+		"controlplane/internal/leases", "controlplane/internal/logins", "controlplane/internal/meter",
+		"controlplane/internal/quota", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals",
+		"controlplane/spec", "controlplane/tokens", "controlplane/view", "controlplane/why", "identity", "internal/auditlog",
+		"internal/certcheck", "internal/disk/journal", "internal/failpoint", "internal/util/phrase", "internal/util/wait",
+		"internal/wire/logintoken", "internal/wire/nodeheader", "store/state", "xds",
+	}},
+	"controlplane/apierr": {imports: []string{"controlplane/spec", "store/state"}},
+	"controlplane/apply": {imports: []string{
+		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota",
+		"controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/people",
+		"internal/util/parallel", "internal/util/phrase", "store/state", "xds",
+	}},
+	"controlplane/attest": {imports: []string{
+		"controlplane/policy", "controlplane/spec", "controlplane/tokens", "controlplane/view", "identity", "store/state",
+	}},
+	"controlplane/budget": {pure: true, imports: []string{"controlplane/spec"}},
+	"controlplane/cluster": {imports: []string{
+		"controlplane/apierr", "controlplane/datadir", "controlplane/internal/locate", "internal/net/reach",
+		"internal/util/broadcast", "internal/util/wait", "store", "store/state",
+	}},
+	"controlplane/compile": {pure: true, imports: []string{
+		"controlplane/policy", "controlplane/spec", "internal/net/egressaddr", "xds",
+	}},
+	"controlplane/datadir": {imports: []string{
+		"controlplane/upstream", "identity", "identity/atrest", "internal/disk/files", "internal/disk/privatefile",
+		"internal/failpoint", "store", "store/state",
+	}},
+	"controlplane/decisions": {imports: []string{"controlplane/policy", "controlplane/spec", "xds"}},
+	"controlplane/explain":   {pure: true, imports: []string{"controlplane/policy", "controlplane/spec"}},
+	"controlplane/federation": {imports: []string{
+		"controlplane/fetch", "controlplane/policy", "controlplane/view", "internal/certcheck", "internal/util/wait",
+		"store/state",
+	}},
+	"controlplane/fetch": {imports: []string{"controlplane/policy", "internal/net/webclient"}},
+	"controlplane/findings": {pure: true, imports: []string{
+		"controlplane/internal/sockets", "controlplane/learn", "controlplane/policy", "controlplane/spec",
+		"internal/util/phrase",
+	}},
+	"controlplane/importer": {pure: true, imports: []string{
+		"controlplane/spec", "identity/names", "internal/net/wellknown", "internal/util/phrase", "internal/util/typo",
+	}},
+	"controlplane/internal/acme": {imports: []string{
+		"controlplane/fetch", "controlplane/internal/credentials", "controlplane/policy", "controlplane/spec",
+		"controlplane/view", "internal/certcheck", "internal/util/phrase", "internal/util/wait", "store/state",
+	}},
+	"controlplane/internal/ca": {imports: []string{
+		"controlplane/apierr", "controlplane/cluster", "controlplane/datadir", "controlplane/jwtkeys", "controlplane/upstream",
+		"identity", "identity/atrest", "store/state",
+	}},
+	"controlplane/internal/claims": {imports: []string{"internal/util/broadcast", "internal/wire/nodeheader"}},
+	"controlplane/internal/credentials": {imports: []string{
+		"controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/view", "identity/atrest",
+		"internal/certcheck", "internal/util/broadcast", "internal/util/phrase", "store/state",
+	}},
+	"controlplane/internal/leases": {imports: []string{
+		"controlplane/apierr", "controlplane/internal/logins", "controlplane/policy", "controlplane/spec",
+		"controlplane/tokens", "controlplane/view", "internal/wire/leasecall", "internal/wire/logintoken", "store/state",
+	}},
+	"controlplane/internal/locate": {imports: []string{"controlplane/datadir", "identity", "internal/net/reach"}},
+	"controlplane/internal/logins": {imports: []string{
+		"controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/oidcclient", "controlplane/policy",
+		"controlplane/spec", "controlplane/tokens", "controlplane/view", "internal/disk/privatefile", "internal/people",
+		"internal/secret", "internal/util/broadcast", "internal/util/fair", "internal/util/phrase", "internal/util/wait",
+		"internal/wire/logintoken", "store/state", "xds",
+	}},
+	"controlplane/internal/mdd": {pure: true},
+	"controlplane/internal/meter": {imports: []string{
+		"controlplane/policy", "controlplane/spec", "identity/atrest", "internal/disk/files", "internal/net/bearer",
+		"internal/util/phrase", "internal/util/wait", "internal/wire/trafficstats", "xds",
+	}},
+	"controlplane/internal/oidcclient": {imports: []string{
+		"internal/secret", "internal/util/phrase", "internal/util/wait",
+	}},
+	"controlplane/internal/quota":   {pure: true, imports: []string{"controlplane/spec", "store/state"}},
+	"controlplane/internal/sockets": {pure: true, imports: []string{"controlplane/policy"}},
+	"controlplane/internal/sources": {imports: []string{
+		"controlplane/internal/vault", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/util/wait",
+		"store/state",
+	}},
+	"controlplane/internal/vault": {imports: []string{"internal/disk/privatefile"}},
+	"controlplane/jwtkeys":        {imports: []string{"controlplane/datadir", "identity", "store/state"}},
+	"controlplane/keys": {imports: []string{
+		"controlplane/cluster", "controlplane/datadir", "controlplane/internal/credentials", "identity", "identity/atrest",
+		"internal/disk/files", "internal/failpoint", "internal/util/wait", "store", "store/state",
 	}},
 	"controlplane/kubernetes": {imports: []string{
-		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/util/broadcast", "internal/util/phrase", "internal/util/wait", "store/state",
+		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/internal/quota", "controlplane/policy",
+		"controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/util/broadcast",
+		"internal/util/phrase", "internal/util/wait", "store/state",
 	}},
-	"controlplane": {imports: []string{
-		"controlplane/fetch", "controlplane/internal/logins", "controlplane/internal/acme", "controlplane/internal/sources", "controlplane/internal/vault",
-		"controlplane/admission", "controlplane/api", "controlplane/apierr", "controlplane/apply", "controlplane/cluster", "controlplane/datadir", "controlplane/decisions", "controlplane/federation", "controlplane/internal/ca", "controlplane/internal/claims", "controlplane/internal/credentials", "controlplane/internal/locate", "controlplane/internal/meter", "controlplane/jwtkeys", "controlplane/keys", "controlplane/kubernetes", "controlplane/policy", "controlplane/proxies", "controlplane/reconcile", "controlplane/records", "controlplane/recovery", "controlplane/refusals", "controlplane/resolve", "controlplane/spec", "controlplane/spire", "controlplane/tokens", "controlplane/upstream", "controlplane/view", "identity", "identity/atrest", "internal/net/bearer", "internal/benchport", "internal/failpoint", "internal/disk/files", "internal/disk/journal", "internal/disk/privatefile", "internal/net/reach", "internal/version", "store", "store/state", "xds", "xds/serve",
+	"controlplane/learn": {pure: true, imports: []string{
+		"controlplane/policy", "controlplane/spec", "controlplane/traffic", "identity/names", "internal/util/phrase",
+	}},
+	"controlplane/plan": {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/util/phrase"}},
+	"controlplane/policy": {pure: true, imports: []string{
+		"controlplane/internal/mdd", "controlplane/spec", "identity/names", "internal/certcheck", "internal/net/egressaddr",
+		"internal/net/jwtscan", "internal/net/wellknown", "internal/util/phrase", "internal/util/radix",
+	}},
+	"controlplane/proxies": {imports: []string{
+		"controlplane/cluster", "controlplane/decisions", "controlplane/internal/claims", "controlplane/records",
+		"internal/util/broadcast", "internal/util/wait", "store", "store/state", "xds", "xds/serve",
+	}},
+	"controlplane/reconcile": {imports: []string{
+		"controlplane/compile", "controlplane/internal/credentials", "controlplane/policy", "controlplane/resolve",
+		"controlplane/spec", "controlplane/view", "identity", "internal/util/parallel", "store/state", "xds", "xds/serve",
+	}},
+	"controlplane/records": {imports: []string{"identity/atrest", "internal/disk/files"}},
+	"controlplane/recovery": {imports: []string{
+		"controlplane/datadir", "controlplane/upstream", "identity", "identity/atrest", "internal/disk/privatefile",
+		"internal/disk/textfile", "internal/failpoint", "internal/util/wait", "store", "store/state",
+	}},
+	"controlplane/refusals": {imports: []string{"internal/disk/journal"}},
+	"controlplane/resolve":  {imports: []string{"controlplane/spec", "internal/net/egressaddr", "xds"}},
+	"controlplane/spec": {pure: true, imports: []string{
+		"identity/names", "internal/certcheck", "internal/net/egressaddr", "internal/net/wellknown", "internal/util/phrase",
+		"internal/util/typo", "internal/wire/logintoken",
+	}},
+	"controlplane/spire": {imports: []string{
+		"controlplane/policy", "controlplane/spec", "controlplane/view", "internal/certcheck", "internal/util/wait",
+		"store/state",
+	}},
+	"controlplane/tokens":  {imports: []string{"controlplane/fetch", "controlplane/policy", "controlplane/spec"}},
+	"controlplane/traffic": {pure: true, imports: []string{"controlplane/policy", "controlplane/spec"}},
+	"controlplane/upstream": {imports: []string{
+		"controlplane/internal/vault", "identity", "internal/certcheck", "internal/disk/privatefile",
+	}},
+	"controlplane/view": {imports: []string{
+		"controlplane/compile", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec",
+		"internal/certcheck", "internal/util/parallel", "internal/util/radix", "store/state", "xds",
+	}},
+	"controlplane/why": {pure: true, imports: []string{
+		"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/util/phrase", "internal/util/typo",
+		"xds",
 	}},
 
-	// The admin API client, and the parts of ztctl that neither parse flags nor print.
-	"client":                        {imports: []string{"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait"}},
-	"internal/auditlog":             {imports: []string{"controlplane/refusals", "identity", "internal/disk/journal", "store/state"}},
-	"cmd/ztctl/internal/trafficlog": {pure: true, imports: []string{"controlplane/learn", "controlplane/policy", "controlplane/spec", "controlplane/traffic", "internal/util/phrase"}},
-	"cmd/ztctl/internal/promotion":  {pure: true, imports: []string{"controlplane/learn", "controlplane/spec"}},
-	"cmd/ztctl/internal/clusterread": {imports: []string{
-		"client", "controlplane/findings", "controlplane/learn", "controlplane/policy", "controlplane/spec", "controlplane/traffic",
+	// The agent and the client library.
+	"agent": {imports: []string{
+		"agent/intercept", "agent/internal/connections", "agent/internal/datadir", "agent/internal/envoyproc",
+		"agent/internal/hostnet", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi",
+		"identity", "internal/disk/files", "internal/disk/privatefile", "internal/disk/textfile", "internal/failpoint",
+		"internal/net/bearer", "internal/net/egressaddr", "internal/net/jwtscan", "internal/net/reach",
+		"internal/net/webclient", "internal/preflight", "internal/util/broadcast", "internal/util/fair",
+		"internal/util/phrase", "internal/util/wait", "internal/version", "internal/wire/heaplimit", "internal/wire/leasecall",
+		"internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/trafficstats", "xds", "xds/serve",
 	}},
-	"cmd/ztctl/internal/onboard":           {imports: []string{"controlplane/spec", "identity/names", "internal/util/phrase", "internal/disk/textfile", "internal/net/wellknown"}},
-	"cmd/ztctl/internal/console/consolev1": {},
-	"cmd/ztctl/internal/console": {imports: []string{
-		"client", "controlplane/explain", "controlplane/findings", "controlplane/plan", "controlplane/policy", "controlplane/spec", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console/consolev1", "internal/util/phrase", "cmd/ztctl/internal/shell", "internal/wire/trafficstats", "internal/util/wait",
-	}},
-
-	// The programs.
-	"agent/pod":              {imports: []string{"internal/util/wait"}},
-	"agent/cni":              {imports: []string{"agent/pod", "internal/disk/privatefile"}},
-	"agent/intercept":        {imports: []string{"internal/util/wait"}},
-	"agent/names":            {imports: []string{"internal/util/wait"}},
-	"agent/nodeclient":       {imports: []string{"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait", "xds"}},
-	"agent/relay":            {imports: []string{"agent/nodeclient", "internal/util/broadcast", "internal/util/wait", "internal/disk/files", "internal/net/reach", "internal/wire/xdswire", "xds"}},
-	"agent/workloadapi":      {imports: []string{"identity", "internal/util/broadcast"}},
-	"agent/internal/lookups": {imports: []string{"xds"}},
-	"agent/internal/datadir": {imports: []string{
-		"agent/nodeclient", "identity", "internal/disk/files", "internal/disk/privatefile", "internal/failpoint", "internal/preflight", "internal/util/wait", "xds",
-	}},
-	"agent/internal/envoyproc": {imports: []string{
-		"agent/internal/datadir", "internal/preflight", "internal/util/phrase", "internal/util/wait", "internal/wire/trafficstats", "xds",
-	}},
+	"agent/cni":       {imports: []string{"agent/pod", "internal/disk/privatefile"}},
+	"agent/intercept": {imports: []string{"internal/util/wait"}},
 	"agent/internal/connections": {imports: []string{
 		"agent/intercept", "agent/internal/envoyproc", "agent/nodeclient", "internal/util/phrase", "internal/util/wait", "xds",
 	}},
+	"agent/internal/datadir": {imports: []string{
+		"agent/nodeclient", "identity", "internal/disk/files", "internal/disk/privatefile", "internal/failpoint",
+		"internal/preflight", "internal/util/wait", "xds",
+	}},
+	"agent/internal/envoyproc": {imports: []string{
+		"agent/internal/datadir", "internal/preflight", "internal/util/phrase", "internal/util/wait",
+		"internal/wire/trafficstats", "xds",
+	}},
 	"agent/internal/hostnet": {imports: []string{
-		"agent/intercept", "agent/internal/datadir", "agent/internal/envoyproc", "agent/internal/lookups", "agent/names", "internal/util/broadcast", "internal/util/wait", "xds",
+		"agent/intercept", "agent/internal/datadir", "agent/internal/envoyproc", "agent/internal/lookups", "agent/names",
+		"internal/util/broadcast", "internal/util/wait", "xds",
 	}},
-	"agent": {imports: []string{
-		"agent/internal/datadir", "agent/internal/envoyproc", "agent/internal/connections", "agent/internal/hostnet",
-		"internal/util/fair", "internal/wire/heaplimit", "internal/net/jwtscan", "internal/wire/leasecall", "internal/wire/logintoken",
-		"agent/intercept", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi", "identity", "internal/net/bearer", "internal/util/broadcast", "internal/failpoint", "internal/disk/files", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/net/egressaddr", "internal/util/phrase", "internal/preflight", "internal/disk/privatefile", "internal/net/reach", "internal/disk/textfile", "internal/wire/trafficstats", "internal/version", "internal/util/wait", "internal/net/webclient", "xds", "xds/serve",
+	"agent/internal/lookups": {imports: []string{"xds"}},
+	"agent/names":            {imports: []string{"internal/util/wait"}},
+	"agent/nodeclient": {imports: []string{
+		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait", "xds",
 	}},
-	"cmd/cli":         {imports: []string{"cmd/internal/settings", "internal/util/typo", "internal/util/wait"}},
-	"cmd/cli/clitest": {imports: []string{"cmd/cli"}},
-	"cmd/ztagent":     {imports: []string{"agent", "agent/cni", "agent/relay", "cmd/cli", "internal/wire/heaplimit", "internal/secret", "cmd/internal/settings", "internal/version", "internal/util/wait"}},
+	"agent/pod": {imports: []string{"internal/util/wait"}},
+	"agent/relay": {imports: []string{
+		"agent/nodeclient", "internal/disk/files", "internal/net/reach", "internal/util/broadcast", "internal/util/wait",
+		"internal/wire/xdswire", "xds",
+	}},
+	"agent/workloadapi": {imports: []string{"identity", "internal/util/broadcast"}},
+	"client": {imports: []string{
+		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait",
+	}},
+
+	// The programs. The command packages of ztctl do not import each other.
+	"cmd/cli":               {imports: []string{"cmd/internal/settings", "internal/util/typo", "internal/util/wait"}},
+	"cmd/cli/clitest":       {imports: []string{"cmd/cli"}},
+	"cmd/internal/settings": {imports: []string{"internal/disk/textfile", "internal/util/typo"}},
+	"cmd/ztagent": {imports: []string{
+		"agent", "agent/cni", "agent/relay", "cmd/cli", "cmd/internal/settings", "internal/secret", "internal/util/wait",
+		"internal/version", "internal/wire/heaplimit",
+	}},
 	"cmd/ztctl": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/accesscmd", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clustercmd",
 		"cmd/ztctl/internal/incidentcmd", "cmd/ztctl/internal/observecmd", "cmd/ztctl/internal/policycmd",
 		"cmd/ztctl/internal/reviewcmd", "cmd/ztctl/internal/rolloutcmd", "internal/secret", "internal/version",
 	}},
-	"cmd/ztd": {imports: []string{
-		"cmd/cli", "controlplane", "controlplane/kubernetes", "identity", "internal/net/reach", "internal/secret", "cmd/internal/settings", "internal/version", "internal/util/wait", "store",
-	}},
-
-	// The code that ztctl's commands share.
-	"cmd/ztctl/internal/app": {imports: []string{
-		"client", "cmd/cli", "cmd/internal/settings", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/shell",
-		"controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/spec", "identity", "internal/util/parallel",
-		"internal/util/phrase", "internal/util/wait",
-	}},
-	"cmd/ztctl/internal/proxywait": {imports: []string{
-		"client", "cmd/cli", "cmd/ztctl/internal/app", "internal/util/phrase", "internal/util/wait",
-	}},
-	"cmd/ztctl/internal/resolve": {imports: []string{
-		"client", "cmd/cli", "cmd/ztctl/internal/app", "controlplane/policy", "controlplane/spec", "internal/people",
-		"internal/util/typo",
-	}},
-	"cmd/ztctl/internal/trafficread": {imports: []string{
-		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/resolve",
-		"cmd/ztctl/internal/trafficlog", "controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/spec",
-		"controlplane/traffic", "internal/util/phrase",
-	}},
-
-	// The command packages of ztctl, which must not import each other.
 	"cmd/ztctl/internal/accesscmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/gatewayclient", "cmd/ztctl/internal/shell",
-		"controlplane/spec", "identity", "internal/net/openid", "internal/net/reach", "internal/util/wait", "internal/wire/logintoken",
+		"controlplane/spec", "identity", "internal/net/openid", "internal/net/reach", "internal/util/wait",
+		"internal/wire/logintoken",
+	}},
+	"cmd/ztctl/internal/app": {imports: []string{
+		"client", "cmd/cli", "cmd/internal/settings", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/shell",
+		"controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/spec", "identity",
+		"internal/util/parallel", "internal/util/phrase", "internal/util/wait",
 	}},
 	"cmd/ztctl/internal/clustercmd": {imports: []string{
 		"agent/nodeclient", "client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/proxywait", "controlplane/spec",
 		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/preflight", "internal/util/phrase",
 		"internal/util/wait", "internal/wire/heaplimit", "xds",
 	}},
+	"cmd/ztctl/internal/clusterread": {imports: []string{
+		"client", "controlplane/findings", "controlplane/learn", "controlplane/policy", "controlplane/spec",
+		"controlplane/traffic",
+	}},
+	"cmd/ztctl/internal/console": {imports: []string{
+		"client", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console/consolev1", "cmd/ztctl/internal/shell",
+		"controlplane/explain", "controlplane/findings", "controlplane/plan", "controlplane/policy", "controlplane/spec",
+		"internal/util/phrase", "internal/util/wait", "internal/wire/trafficstats",
+	}},
+	"cmd/ztctl/internal/console/consolev1": {},
+	"cmd/ztctl/internal/gatewayclient": {imports: []string{
+		"internal/disk/files", "internal/disk/privatefile", "internal/net/tunnelconn", "internal/net/webclient",
+		"internal/util/wait", "internal/wire/logintoken", "xds",
+	}},
 	"cmd/ztctl/internal/incidentcmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/shell",
-		"controlplane/refusals", "controlplane/spec", "internal/auditlog", "internal/people", "internal/util/phrase", "store/state",
+		"controlplane/refusals", "controlplane/spec", "internal/auditlog", "internal/people", "internal/util/phrase",
+		"store/state",
 	}},
 	"cmd/ztctl/internal/observecmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console",
@@ -275,10 +347,21 @@ var table = map[string]row{
 		"controlplane/policy", "controlplane/records", "controlplane/spec", "internal/util/phrase", "internal/util/wait",
 		"internal/version", "internal/wire/trafficstats", "xds",
 	}},
+	"cmd/ztctl/internal/onboard": {imports: []string{
+		"controlplane/spec", "identity/names", "internal/disk/textfile", "internal/net/wellknown", "internal/util/phrase",
+	}},
 	"cmd/ztctl/internal/policycmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/onboard", "cmd/ztctl/internal/resolve",
-		"cmd/ztctl/internal/shell", "controlplane/compile", "controlplane/importer", "controlplane/policy", "controlplane/spec",
-		"identity", "identity/names", "internal/util/parallel", "internal/util/phrase",
+		"cmd/ztctl/internal/shell", "controlplane/compile", "controlplane/importer", "controlplane/policy",
+		"controlplane/spec", "identity", "identity/names", "internal/util/parallel", "internal/util/phrase",
+	}},
+	"cmd/ztctl/internal/promotion": {pure: true, imports: []string{"controlplane/learn", "controlplane/spec"}},
+	"cmd/ztctl/internal/proxywait": {imports: []string{
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "internal/util/phrase", "internal/util/wait",
+	}},
+	"cmd/ztctl/internal/resolve": {imports: []string{
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "controlplane/policy", "controlplane/spec", "internal/people",
+		"internal/util/typo",
 	}},
 	"cmd/ztctl/internal/reviewcmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/resolve",
@@ -288,9 +371,23 @@ var table = map[string]row{
 	}},
 	"cmd/ztctl/internal/rolloutcmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/onboard", "cmd/ztctl/internal/promotion",
-		"cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/resolve", "cmd/ztctl/internal/shell", "cmd/ztctl/internal/trafficlog",
-		"cmd/ztctl/internal/trafficread", "controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/spec",
-		"internal/disk/privatefile", "internal/disk/textfile", "internal/util/parallel", "internal/util/phrase",
+		"cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/resolve", "cmd/ztctl/internal/shell",
+		"cmd/ztctl/internal/trafficlog", "cmd/ztctl/internal/trafficread", "controlplane/learn", "controlplane/plan",
+		"controlplane/policy", "controlplane/spec", "internal/disk/privatefile", "internal/disk/textfile",
+		"internal/util/parallel", "internal/util/phrase",
+	}},
+	"cmd/ztctl/internal/shell": {pure: true},
+	"cmd/ztctl/internal/trafficlog": {pure: true, imports: []string{
+		"controlplane/learn", "controlplane/policy", "controlplane/spec", "controlplane/traffic", "internal/util/phrase",
+	}},
+	"cmd/ztctl/internal/trafficread": {imports: []string{
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/resolve",
+		"cmd/ztctl/internal/trafficlog", "controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/spec",
+		"controlplane/traffic", "internal/util/phrase",
+	}},
+	"cmd/ztd": {imports: []string{
+		"cmd/cli", "cmd/internal/settings", "controlplane", "controlplane/kubernetes", "identity", "internal/net/reach",
+		"internal/secret", "internal/util/wait", "internal/version", "store",
 	}},
 
 	// Benchmarks, tests, examples and the demo.
