@@ -1,6 +1,6 @@
 # GitLab CI jobs for a ztmesh spec. Merge requests run the checks and show a plan. The default branch also applies
 # the plan.
-# Include this file and set ZTCTL_SERVER and ZTCTL_PIN. See docs/guides/pipeline.md for the other variables.
+# Include this file and set ZTCTL_SERVER and ZTCTL_PIN. See docs/reference/changes.md#pipeline-settings for the other variables.
 #
 # Your .gitlab-ci.yml also needs the `workflow: rules` from that page. Without them, your own jobs run in a separate
 # branch pipeline, which GitLab ignores when it decides whether a merge request may be merged.
