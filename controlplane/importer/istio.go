@@ -201,7 +201,10 @@ func (is *istio) allows(to *pod, p port) *cond {
 // hops returns the proxies that a request passes through. If a proxy's configuration is uncertain, the proxy
 // appears once for each possible configuration.
 func (is *istio) hops(to *pod, p port) []hop {
-	opaque := p.declared == protocolTCP
+	// Istio still detects HTTP on a port that Services declare as TCP only for other pods of the workload.
+	opaque := p.declared == protocolTCP && slices.ContainsFunc(is.portsOf(to), func(own port) bool {
+		return own.number == p.number && own.declared == protocolTCP
+	})
 	hops := []hop{{to: to, port: p, waypoint: true, opaque: opaque}}
 	if is.isAmbient(to) {
 		direct := hop{to: to, port: p, opaque: true, ztunnel: true, bypass: true}
