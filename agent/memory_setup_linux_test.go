@@ -154,7 +154,9 @@ func TestMemoryLimit(t *testing.T) {
 	const maxHeap, stalled = 96 << 20, 100
 	w := newSlowWorld(t, maxHeap, "wiki/web", edgetest.Gateway, edgetest.Workload)
 	proxies := []*edgetest.Agent{w.caller, w.Gateways[0], w.Callee}
-	for _, p := range w.paths() {
+	// The other requests need their own client, because a reset ends every stream of a stalled HTTP/2 connection.
+	bystanders := w.paths()
+	for i, p := range w.paths() {
 		t.Run(p.name, func(t *testing.T) {
 			p.await(t)
 			before := shedBy(t, proxies...)
@@ -171,8 +173,8 @@ func TestMemoryLimit(t *testing.T) {
 					t.Errorf("the Envoy of %s restarted %v times, want 0", a.Config.Workload, n)
 				}
 			}
-			p.await(t) // the metrics can be two seconds old
-			p.checkOthers(t, "more stalled downloads than fit into memory")
+			bystanders[i].await(t) // the metrics can be two seconds old
+			bystanders[i].checkOthers(t, "more stalled downloads than fit into memory")
 			downloads.Finish(t, 4) // a client must notice that its download was reset
 		})
 	}
