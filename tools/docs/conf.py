@@ -29,6 +29,7 @@ def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
     """Appends one table of contents for each section of docs/README.md to the root page."""
     if page != root_doc:
         return
+    app.env.note_dependency(app.srcdir / "docs/README.md")  # An incremental build must notice new pages.
     source[0] += toctree(["docs/README"])
     for section in (app.srcdir / "docs/README.md").read_text().split("\n## ")[1:]:
         links = re.findall(r"\]\(([^):#]+)\.md\)", section)
