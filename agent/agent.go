@@ -91,7 +91,9 @@ type Agent struct {
 	// canTerminate reports whether the kernel permits this process to terminate Envoy's connections.
 	canTerminate bool
 	claim        *claim
-	ready        chan struct{} // closed when the instance is ready to serve
+	ready        chan struct{}   // closed when the instance is ready to serve
+	detached     context.Context // canceled by Detach
+	detach       context.CancelFunc
 
 	// These fields exist for the instance's metrics.
 	prepared                   atomic.Bool // set once the relay and interceptor fields have their final values
@@ -118,6 +120,7 @@ func New(cfg Config) (*Agent, error) {
 		cfg: cfg, claim: newClaim(), dir: datadir.NewDisk(datadir.Dir(cfg.DataDir), cfg.Logger, cfg.Now), log: cfg.Logger, now: cfg.Now,
 		runtime: runtime, envoy: envoyproc.NewAdmin(runtime, datadir.AdminSocket), ready: make(chan struct{}), renewNow: make(chan chan<- error, 1),
 	}
+	a.detached, a.detach = context.WithCancel(context.Background())
 	a.external = hostnet.NewExternalHosts(hostnet.ExternalOptions{Pod: cfg.inPod(), Disk: a.dir, Logger: a.log, Now: a.now})
 	a.prepareReports()
 	return a, nil
@@ -127,8 +130,12 @@ func New(cfg Config) (*Agent, error) {
 // the certificates until ctx is canceled. Cancellation is not an error.
 //
 // Only the first start waits for a server. Later starts use the state on disk. Envoy has exited by the time
-// Run returns. Run must not be called more than once.
+// Run returns, unless Config.Envoy.Adopt is set and Run has failed or was ended by Detach. Run must not be called
+// more than once.
 func (a *Agent) Run(ctx context.Context) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(a.detached, func() { cancel(errDetached) })()
 	if a.cfg.Envoy.Path != "" {
 		var err error
 		if a.supervisor, err = envoyproc.NewSupervisor(a.cfg.supervisorOptions()); err != nil {
@@ -143,8 +150,10 @@ func (a *Agent) Run(ctx context.Context) error {
 		return err
 	}
 	defer lock.Close()
-	a.runtime.RemoveSpare()
-	defer a.runtime.RemoveSpare()
+	defer a.finishEnvoy(ctx)
+	if err := a.adoptEnvoy(ctx); err != nil {
+		return err
+	}
 	a.external.Restore()
 	if a.cfg.inPod() {
 		stop, err := a.startSidecar()
@@ -172,7 +181,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	if err := a.serve(ctx); err != nil {
 		return err
 	}
-	if a.cfg.DeregisterOnExit {
+	if a.cfg.DeregisterOnExit && isStopping(ctx) {
 		return a.clear()
 	}
 	return nil
@@ -290,7 +299,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 		envoyRunning.Add(1)
 		g.Go(func() error {
 			defer envoyRunning.Done()
-			a.supervisor.Run(working, func() ([]string, error) { return a.prepareEnvoy(in) })
+			a.supervisor.Run(working, func() (envoyproc.Launch, error) { return a.prepareEnvoy(in) })
 			return nil
 		})
 	}
@@ -343,7 +352,10 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 	g.Go(func() error {
 		defer stopServing()
 		<-gctx.Done()
-		if ctx.Err() == nil { // a task has failed
+		if !isStopping(ctx) { // a task has failed, or the agent detaches
+			if a.supervisor != nil {
+				a.supervisor.Detach()
+			}
 			return nil
 		}
 		if a.supervisor != nil && a.cfg.DrainTimeout > 0 {

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -115,6 +116,10 @@ type Envoy struct {
 	LogLevel    string        // Envoy's log level; default "warning"
 	Output      io.Writer     // receives Envoy's log and access log; nil discards them
 	Grace       time.Duration // delay between SIGTERM and SIGKILL; default 10 seconds
+	// Adopt lets Envoy outlive an agent that is killed, detaches or fails, and makes Run take over such an Envoy instead
+	// of starting one. Output should then be a file, because other writers end with the agent's process. Adopt has an
+	// effect only on Linux.
+	Adopt bool
 }
 
 // maxDataDir is the maximum length of the data directory's path. It leaves room for file names within the
@@ -209,6 +214,7 @@ func (c Config) withDefaults() Config {
 	c.PublicRoots = cmp.Or(c.PublicRoots, identity.PublicRoots())
 	c.Envoy.LogLevel = cmp.Or(c.Envoy.LogLevel, "warning")
 	c.Envoy.Grace = cmp.Or(c.Envoy.Grace, 10*time.Second)
+	c.Envoy.Adopt = c.Envoy.Adopt && c.Envoy.Path != "" && runtime.GOOS == "linux"
 	if c.Envoy.MaxHeap == 0 {
 		c.Envoy.MaxHeap = memory.DefaultHeap(c.Envoy.Path != "")
 	}
@@ -228,7 +234,7 @@ func (c Config) withDefaults() Config {
 func (c Config) supervisorOptions() envoyproc.Options {
 	e := c.Envoy
 	return envoyproc.Options{
-		Path: e.Path, Concurrency: e.Concurrency, MaxHeap: e.MaxHeap, LogLevel: e.LogLevel, Output: e.Output, Grace: e.Grace,
+		Path: e.Path, Concurrency: e.Concurrency, MaxHeap: e.MaxHeap, LogLevel: e.LogLevel, Output: e.Output, Grace: e.Grace, Adopt: e.Adopt,
 		DataDir: c.DataDir, PublicRoots: c.PublicRoots, SPIRESocket: c.SPIRESocket, Logger: c.Logger, Now: c.Now,
 	}
 }

@@ -17,8 +17,8 @@ import (
 const deregisterTimeout = 10 * time.Second
 
 // Deregister removes an instance from the control plane and deletes the instance's files in cfg.DataDir. It
-// returns ErrRunning if an agent is using the directory, and ErrNotEnrolled if the directory contains no
-// instance.
+// also stops an Envoy that an agent has left running. It returns ErrRunning if an agent is using the directory, and
+// ErrNotEnrolled if the directory contains no instance.
 func Deregister(ctx context.Context, cfg Config) error {
 	a, err := New(cfg)
 	if err != nil {
@@ -35,6 +35,9 @@ func Deregister(ctx context.Context, cfg Config) error {
 	defer lock.Close()
 	a.instance.Store(in)
 	if err := a.deregister(ctx); err != nil {
+		return err
+	}
+	if err := a.stopEnvoy(); err != nil {
 		return err
 	}
 	return a.clear()

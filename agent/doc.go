@@ -12,7 +12,8 @@
 //
 // This package holds the lifecycle and the enrollment, and connects the other packages:
 //
-//	Lifecycle    agent.go, config.go, preflight.go, envoy_bootstrap.go, envoy_loglevel.go, drain.go, deregister.go
+//	Lifecycle    agent.go, config.go, preflight.go, envoy_bootstrap.go, envoy_loglevel.go, drain.go, deregister.go;
+//	             envoy_adoption.go takes over the Envoy of an earlier agent
 //	Identity     enroll.go, attestation*.go, certificate_renewal.go, expired_certificates.go; sds*.go serve Envoy
 //	Servers      server_selection.go chooses a server; confirm_stream.go responds to its queries
 //	Placement    address.go detects and registers the address; duplicate_instance.go detects copies of an instance
@@ -85,5 +86,6 @@
 //   - A join token is sent only after the agent has checked that this host can run the instance.
 //   - A failed write never stops an enrolled agent, and leaves the file's previous content intact. Each key is
 //     stored in one file with its certificate, so the files on disk always allow a restart.
-//   - An Envoy process never outlives the Run call that started it.
+//   - An Envoy process never outlives the Run call that started it, unless Config.Envoy.Adopt is set. The next Run
+//     then adopts or stops it before it starts another.
 package agent

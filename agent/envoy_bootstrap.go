@@ -4,21 +4,24 @@ import (
 	"path/filepath"
 
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// prepareEnvoy prepares the start of an Envoy process, and returns the arguments that give the process its
-// bootstrap configuration. The state of the disk may have changed since the previous start.
-func (a *Agent) prepareEnvoy(in *datadir.Instance) ([]string, error) {
-	raw, err := a.bootstrap(in, a.runtime.ClaimSocket)
-	if err != nil {
-		return nil, err
+// prepareEnvoy prepares the start of an Envoy process. The state of the disk may have changed since the previous start.
+func (a *Agent) prepareEnvoy(in *datadir.Instance) (l envoyproc.Launch, err error) {
+	l.Instance, l.AdminSocket = in.Instance, datadir.AdminSocket
+	l.Bootstrap, err = a.bootstrap(in, func(name string) (string, error) {
+		if name == datadir.TerminateSocket {
+			l.ResetSocket = name
+		}
+		return a.runtime.ClaimSocket(name)
+	})
+	if err == nil && a.dir.WriteFile(a.dir.BootstrapFile(), l.Bootstrap) {
+		l.File = a.dir.BootstrapFile()
 	}
-	if a.dir.WriteFile(a.dir.BootstrapFile(), raw) {
-		return []string{"-c", a.dir.BootstrapFile()}, nil
-	}
-	return []string{"--config-yaml", string(raw)}, nil // the configuration contains no secrets
+	return l, err
 }
 
 // writeBootstrap writes the bootstrap configuration for an Envoy that the agent does not run. If the agent's

@@ -157,6 +157,7 @@ type running struct {
 	ended chan struct{} // closed when Run has returned
 	err   error         // the result of Run; valid once ended is closed
 	stop  func()
+	agent *agent.Agent
 }
 
 // start runs an agent until the test ends. The agent does not drain unless cfg sets DrainTimeout.
@@ -173,6 +174,7 @@ func startAfter(t *testing.T, cfg agent.Config, prepare func()) *running {
 	cfg.Envoy.Output = r.log
 	cfg.DrainTimeout = cmp.Or(cfg.DrainTimeout, -1)
 	a := must(agent.New(cfg))(t)
+	r.agent = a
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
 		defer close(r.ended)

@@ -68,7 +68,7 @@ func (a *Agent) checkEnvoy(ctx context.Context) error {
 // checkEgress checks that the ports on the egress address are free.
 func (a *Agent) checkEgress(address string) error {
 	var err error
-	if a.supervisor != nil { // an external Envoy may already be running
+	if a.supervisor != nil && !a.supervisor.Adopted() { // an external or adopted Envoy may be using them
 		err = preflight.Ports(address, xds.EgressPort)
 	}
 	return preflight.SettingError("egress-address", err, egressFix)

@@ -93,6 +93,15 @@ func (r *RuntimeFiles) RemoveSpare() {
 	}
 }
 
+// KeepSpare continues to use the spare directory of an earlier agent, whose Envoy is still running.
+func (r *RuntimeFiles) KeepSpare() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if found := r.spareDirs(uint32(os.Geteuid())); len(found) > 0 {
+		r.spare = found[0]
+	}
+}
+
 // Path returns the current location of the named file.
 func (r *RuntimeFiles) Path(name string) string {
 	r.mu.Lock()

@@ -17,9 +17,12 @@ import (
 const RootProxyGroup = 65530
 
 // processAttributes returns attributes that start Envoy in its own process group, so that Ctrl-C reaches only
-// the agent, which then drains Envoy. The attributes also tell the kernel to kill Envoy if the agent is
-// killed. If Envoy survived, a restarted agent would start a second proxy on the same ports.
-func processAttributes() *syscall.SysProcAttr {
+// the agent, which then drains Envoy. Unless outlives is set, the attributes also tell the kernel to kill Envoy if
+// the agent is killed, because the next agent would not find that Envoy, and would start another on the same ports.
+func processAttributes(outlives bool) *syscall.SysProcAttr {
+	if outlives {
+		return &syscall.SysProcAttr{Setpgid: true}
+	}
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }
 

@@ -6,7 +6,7 @@ import "syscall"
 
 // processAttributes returns attributes that start Envoy in its own process group, so that Ctrl-C reaches only
 // the agent, which then drains Envoy.
-func processAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
+func processAttributes(bool) *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
 // onMainThread returns false, because dropPrivileges does not modify the thread.
 func onMainThread() bool { return false }

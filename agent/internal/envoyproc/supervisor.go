@@ -3,6 +3,7 @@
 package envoyproc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -10,7 +11,6 @@ import (
 	"os/exec"
 	"runtime"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/ztmesh/ztmesh/internal/preflight"
@@ -35,6 +35,7 @@ type Options struct {
 	LogLevel    string        // Envoy's log level
 	Output      io.Writer     // receives Envoy's log and access log; nil discards them
 	Grace       time.Duration // delay between SIGTERM and SIGKILL
+	Adopt       bool          // Envoy may outlive the agent, and carries a Record for the next one
 
 	// Envoy must still be able to use these paths after it has lost the agent's privileges.
 	DataDir, PublicRoots, SPIRESocket string
@@ -52,7 +53,8 @@ type Supervisor struct {
 	exited  func() // if set, called each time Envoy has exited
 	// restarts counts the times that Envoy has exited or failed to start while the agent was running.
 	restarts atomic.Uint64
-	pid      atomic.Int64 // of the most recent process
+	current  atomic.Pointer[Process] // the most recent process
+	detached atomic.Bool
 }
 
 // NewSupervisor returns an error if it cannot find the executable. It does not start Envoy.
@@ -76,18 +78,41 @@ func (s *Supervisor) OnExit(f func()) { s.exited = f }
 func (s *Supervisor) Restarts() uint64 { return s.restarts.Load() }
 
 // PID returns the ID of the most recent Envoy process, or 0 before the first start.
-func (s *Supervisor) PID() int { return int(s.pid.Load()) }
+func (s *Supervisor) PID() int {
+	if p := s.current.Load(); p != nil {
+		return p.PID()
+	}
+	return 0
+}
 
-// Run restarts Envoy whenever it exits, until ctx is canceled. It returns after the last process has exited.
-// The prepare function runs before each start and returns the arguments for the bootstrap configuration.
-func (s *Supervisor) Run(ctx context.Context, prepare func() ([]string, error)) {
+// Detach makes Run leave Envoy running when its context is canceled. It has no effect without Options.Adopt.
+func (s *Supervisor) Detach() { s.detached.Store(s.options.Adopt) }
+
+// Release stops watching an adopted Envoy. Run must not be running.
+func (s *Supervisor) Release() {
+	if p := s.current.Load(); p != nil {
+		p.Release()
+	}
+}
+
+// Run starts Envoy, unless it has been adopted, and restarts it whenever it exits, until ctx is canceled. Unless Detach
+// was called, it returns after the last process has exited. The prepare function runs before each start.
+func (s *Supervisor) Run(ctx context.Context, prepare func() (Launch, error)) {
+	p := s.current.Load()
+	if p != nil {
+		s.log.Info("envoy adopted", "pid", p.PID())
+	}
 	backoff := wait.Backoff{First: firstRestart, Max: maxRestart}
 	for {
 		started := s.now()
-		bootstrap, err := prepare()
-		if err == nil {
-			err = s.runOnce(ctx, bootstrap)
+		var err error
+		if p == nil {
+			p, err = s.launch(prepare)
 		}
+		if err == nil {
+			err = s.supervise(ctx, p)
+		}
+		p = nil
 		if s.exited != nil {
 			s.exited()
 		}
@@ -106,43 +131,58 @@ func (s *Supervisor) Run(ctx context.Context, prepare func() ([]string, error)) 
 	}
 }
 
-// runOnce runs Envoy and returns an error that describes how it exited. If ctx is canceled, runOnce sends
-// SIGTERM, kills the process after the grace period, and returns nil.
-func (s *Supervisor) runOnce(ctx context.Context, bootstrap []string) error {
-	cmd := exec.Command(s.binary, append(bootstrap, s.args()...)...)
+// launch starts a new Envoy.
+func (s *Supervisor) launch(prepare func() (Launch, error)) (*Process, error) {
+	l, err := prepare()
+	if err != nil {
+		return nil, err
+	}
+	p := &Process{Record: s.record(l), exited: make(chan struct{})}
+	args := []string{"-c", l.File}
+	if l.File == "" {
+		args = []string{"--config-yaml", string(l.Bootstrap)} // the configuration contains no secrets
+	}
+	if args = append(args, s.args()...); s.options.Adopt {
+		args = append(args, p.args()...)
+	}
+	cmd := exec.Command(s.binary, args...)
 	cmd.Stdout, cmd.Stderr = s.options.Output, s.options.Output
 	cmd.WaitDelay = time.Second
-	exited, err := s.start(cmd)
+	exited, err := s.start(cmd, s.options.Adopt)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	s.pid.Store(int64(cmd.Process.Pid))
-	s.log.Info("envoy started", "pid", cmd.Process.Pid, "max_heap_bytes", s.options.MaxHeap)
-	select {
-	case err := <-exited:
-		if err == nil {
-			err = errors.New("exit status 0")
-		}
-		return err
-	case <-ctx.Done():
-	}
-	_ = cmd.Process.Signal(syscall.SIGTERM) // the process may have just exited
-	grace := time.NewTimer(s.options.Grace)
-	defer grace.Stop()
-	select {
-	case <-exited: // The exit status is irrelevant after SIGTERM.
-	case <-grace.C:
-		s.log.Warn("envoy does not stop, killing it", "pid", cmd.Process.Pid)
-		_ = cmd.Process.Kill()
-		<-exited
-	}
-	return nil
+	p.handle = cmd.Process
+	go func() {
+		p.err = cmp.Or(<-exited, errors.New("exit status 0"))
+		close(p.exited)
+	}()
+	s.current.Store(p)
+	s.log.Info("envoy started", "pid", p.PID(), "max_heap_bytes", s.options.MaxHeap)
+	return p, nil
 }
 
-// start starts cmd without the agent's privileges. The returned channel delivers the result of cmd.Wait.
-func (s *Supervisor) start(cmd *exec.Cmd) (<-chan error, error) {
+// supervise waits for Envoy and returns an error that describes how it exited. If ctx is canceled, it stops Envoy,
+// unless Detach was called.
+func (s *Supervisor) supervise(ctx context.Context, p *Process) error {
+	select {
+	case <-p.Exited():
+		p.Release()
+		return p.err
+	case <-ctx.Done():
+	}
+	if s.detached.Load() {
+		s.log.Info("envoy keeps running for the next agent", "pid", p.PID())
+		return nil
+	}
+	return p.Stop(s.options.Grace, s.log)
+}
+
+// start starts cmd without the agent's privileges. The returned channel delivers the result of cmd.Wait. The process
+// ends with the agent unless outlives is set.
+func (s *Supervisor) start(cmd *exec.Cmd, outlives bool) (<-chan error, error) {
 	cmd.Env = envoyEnvironment(cmd.Path)
-	cmd.SysProcAttr = processAttributes()
+	cmd.SysProcAttr = processAttributes(outlives)
 	started, exited := make(chan error, 1), make(chan error, 1)
 	// A process inherits its privileges from the thread that starts it. With Pdeathsig, the kernel also kills
 	// the process when that thread exits, so the thread must wait for the process.
@@ -162,7 +202,7 @@ func (s *Supervisor) start(cmd *exec.Cmd) (<-chan error, error) {
 
 // runToEnd is like cmd.Run, but runs cmd without the agent's privileges.
 func (s *Supervisor) runToEnd(cmd *exec.Cmd) error {
-	exited, err := s.start(cmd)
+	exited, err := s.start(cmd, false)
 	if err != nil {
 		return err
 	}
