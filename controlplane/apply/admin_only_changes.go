@@ -22,7 +22,7 @@ import (
 // set or remove the routing field if the mode in effect stays the same (see trustChange).
 var editorFields = []string{
 	"trustDomain", "svidTTL", "maxConnectionAge", "virtualCIDR", "dnsSuffixes", "identity", "jwtIssuer", "jwtTTL", "outageTarget", "decisions",
-	"quotas", "acceptExternal", "accessLog", "envoyStats",
+	"quotas", "acceptExternal", "acceptAddresses", "accessLog", "envoyStats",
 }
 
 // mayChangeTrust returns an error if a plan changes who may administer the mesh or whom the mesh trusts, and

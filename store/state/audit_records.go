@@ -264,6 +264,13 @@ func (a *about) addInstances(before *State, e *logv1.Entry) {
 		if address := op.Place.GetEgressAddress(); address != "" {
 			a.detail += ", egress address " + address
 		}
+		if further := op.Place.GetFurtherAddresses(); further != nil {
+			addresses := []string{}
+			for _, address := range further.GetAddresses() {
+				addresses = append(addresses, address.GetAddress())
+			}
+			a.detail += fmt.Sprintf(", further addresses %v", addresses)
+		}
 	case *logv1.Entry_SetInstanceState:
 		in, _ := before.Instance(op.SetInstanceState.GetInstance())
 		a.of("Instance", in.GetWorkload(), op.SetInstanceState.GetInstance())

@@ -19,7 +19,8 @@ import (
 //     keys, attested instances, admin logins, and Kubernetes pods and Services.
 //   - Format 5 adds, among other data, credential values and the state of edge gateways. See
 //     docs/development/formats.md for the complete list.
-//   - Format 6 adds documents with newer fields, and the OAuth clients that have received refresh tokens.
+//   - Format 6 adds documents with newer fields, the OAuth clients that have received refresh tokens, and the
+//     further addresses of instances.
 //
 // Formats 1 to 5 are released and cannot be extended. Anything new in the log belongs to format 6.
 const Format = 6
@@ -112,6 +113,9 @@ func formatOfOperation(e *logv1.Entry) uint32 {
 	case *logv1.Entry_Restored, *logv1.Entry_AnchorJournal, *logv1.Entry_Access, *logv1.Entry_AcceptJournal:
 		return 3
 	case *logv1.Entry_Place:
+		if op.Place.GetFurtherAddresses() != nil {
+			return 6
+		}
 		if op.Place.GetProvenAddress() != "" || op.Place.GetEgressAddress() != "" {
 			return 5
 		}
@@ -197,6 +201,8 @@ func formatOfServer(v *logv1.Server) uint32 {
 
 func formatOfInstance(in *logv1.Instance) uint32 {
 	switch {
+	case len(in.GetFurtherAddresses()) > 0:
+		return 6
 	case in.GetProvenAddress() != "":
 		return 5
 	case in.GetState() != 0 || in.GetDialAddress() != "" || in.GetAttestation() != "" || in.GetSuspendedUntil() != nil,

@@ -54,9 +54,10 @@ const (
 	CredentialValues  Feature = "the values of Credentials"
 	EdgeState         Feature = "logins, ACME certificates and access requests at edge gateways"
 
-	Format6Fields  Feature = "documents with fields that were added in format 6"
-	RefreshClients Feature = "recording which OAuth clients have received refresh tokens"
-	VerifiedNames  Feature = "recording whether the name in an access request is verified"
+	Format6Fields    Feature = "documents with fields that were added in format 6"
+	RefreshClients   Feature = "recording which OAuth clients have received refresh tokens"
+	VerifiedNames    Feature = "recording whether the name in an access request is verified"
+	FurtherAddresses Feature = "the further addresses of instances"
 )
 
 // Format returns the oldest format that supports the feature.
@@ -72,7 +73,7 @@ func (f Feature) Format() uint32 {
 	case NewerFields, ReleasedAddresses, AdminOrigins, ProvenAddresses, ScopedEvidence, ScopedKeys, EgressAddresses, DefaultRouting, ServiceEndpoints,
 		CredentialValues, EdgeState, ReplacedEvidence:
 		return 5
-	case Format6Fields, RefreshClients, VerifiedNames:
+	case Format6Fields, RefreshClients, VerifiedNames, FurtherAddresses:
 		return 6
 	}
 	return Format + 1 // No server supports an unknown feature.

@@ -143,6 +143,9 @@ func (s *State) applyPlace(op *logv1.Place) Result {
 	}
 	next.ProvenAddress = cmp.Or(op.GetProvenAddress(), in.GetProvenAddress())
 	next.EgressAddress = cmp.Or(op.GetEgressAddress(), in.GetEgressAddress())
+	if further := op.GetFurtherAddresses(); further != nil {
+		next.FurtherAddresses = further.GetAddresses()
+	}
 	if proto.Equal(in, next) {
 		return Result{}
 	}

@@ -2724,6 +2724,32 @@ spec:
           properties:
             spec:
               properties:
+                acceptAddresses:
+                  description: The further addresses of workloads that apply in every namespace. See the Workload's `acceptAddresses` field.
+                  items:
+                    properties:
+                      addresses:
+                        description: The accepted IP addresses and CIDR ranges. An address applies only if the Workload's own `addresses` field covers it too.
+                        items:
+                          type: string
+                        maxItems: 64
+                        minItems: 1
+                        nullable: true
+                        type: array
+                      workload:
+                        description: The workloads whose addresses are accepted, written as namespace/name or namespace/*.
+                        maxLength: 127
+                        minLength: 1
+                        nullable: true
+                        type: string
+                    required:
+                      - workload
+                      - addresses
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  maxItems: 1024
+                  nullable: true
+                  type: array
                 acceptExternal:
                   description: The external services that every workload accepts, each written as namespace/name or namespace/*. See the Workload's `acceptExternal` field.
                   items:
@@ -3061,6 +3087,10 @@ spec:
                   description: Overrides the default limits on the size of each namespace.
                   items:
                     properties:
+                      addresses:
+                        description: 'The maximum total number of entries in the `addresses` of the namespace''s Workloads. Default: 4096.'
+                        nullable: true
+                        type: integer
                       documents:
                         description: 'The maximum number of documents, not counting the Blocks that `ztctl block` created. Default: 50000.'
                         nullable: true
@@ -3811,6 +3841,32 @@ spec:
           properties:
             spec:
               properties:
+                acceptAddresses:
+                  description: The further addresses of workloads in other namespaces that apply to this workload. This workload's calls to an accepted address require the identity of the address's workload, and plaintext calls from the address count as calls of that workload. The addresses of workloads in the same namespace and in namespace "mesh" are always accepted.
+                  items:
+                    properties:
+                      addresses:
+                        description: The accepted IP addresses and CIDR ranges. An address applies only if the Workload's own `addresses` field covers it too.
+                        items:
+                          type: string
+                        maxItems: 64
+                        minItems: 1
+                        nullable: true
+                        type: array
+                      workload:
+                        description: The workloads whose addresses are accepted, written as namespace/name or namespace/*.
+                        maxLength: 127
+                        minLength: 1
+                        nullable: true
+                        type: string
+                    required:
+                      - workload
+                      - addresses
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  maxItems: 256
+                  nullable: true
+                  type: array
                 acceptExternal:
                   description: The external services of other namespaces that may receive this workload's intercepted calls, each written as namespace/name or namespace/*. The workload also needs a grant for each service. If a granted external service is not accepted here or in the Mesh, the workload can call it only through the explicit proxy port. External services in the workload's own namespace and in namespace "mesh" are always accepted.
                   items:
@@ -3832,6 +3888,13 @@ spec:
                   items:
                     type: string
                   maxItems: 32
+                  nullable: true
+                  type: array
+                addresses:
+                  description: Further addresses at which callers reach the workload's hosts. An IP address, such as a floating address, selects whichever instance holds it. A CIDR range covers the addresses that the instances have in that range, such as their IPv6 addresses or their addresses on a second network. The hosts must use interception. The addresses apply in the workload's namespace, and elsewhere only as far as `acceptAddresses` lists them.
+                  items:
+                    type: string
+                  maxItems: 64
                   nullable: true
                   type: array
                 aliases:

@@ -2859,8 +2859,11 @@ type Proxy struct {
 	CallerAddress bool `protobuf:"varint,32,opt,name=caller_address,json=callerAddress,proto3" json:"caller_address,omitempty"`
 	// Whether the pod's network plugin replaces ClusterIPs with pod addresses before the sidecar sees a connection.
 	SocketLoadBalancing bool `protobuf:"varint,33,opt,name=socket_load_balancing,json=socketLoadBalancing,proto3" json:"socket_load_balancing,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// The other addresses that the instance's agent reports for its host, whether or not the Workload's `addresses`
+	// field covers them.
+	FurtherAddresses []string `protobuf:"bytes,40,rep,name=further_addresses,json=furtherAddresses,proto3" json:"further_addresses,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Proxy) Reset() {
@@ -3073,6 +3076,13 @@ func (x *Proxy) GetSocketLoadBalancing() bool {
 		return x.SocketLoadBalancing
 	}
 	return false
+}
+
+func (x *Proxy) GetFurtherAddresses() []string {
+	if x != nil {
+		return x.FurtherAddresses
+	}
+	return nil
 }
 
 // Nack describes one resource that Envoy rejected. Envoy keeps using the previous version of the resource.
@@ -6106,9 +6116,14 @@ type PlaintextCaller struct {
 	Exception string `protobuf:"bytes,3,opt,name=exception,proto3" json:"exception,omitempty"`
 	// The number of plaintext calls from this address. A connection that stays active adds one to the count
 	// every minute.
-	Count         uint64                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
-	First         *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=first,proto3" json:"first,omitempty"`
-	Last          *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=last,proto3" json:"last,omitempty"`
+	Count uint64                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
+	First *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=first,proto3" json:"first,omitempty"`
+	Last  *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=last,proto3" json:"last,omitempty"`
+	// The addresses of the port's hosts that the caller has dialed, most recent first. At most 8 are kept.
+	Dialed []string `protobuf:"bytes,10,rep,name=dialed,proto3" json:"dialed,omitempty"`
+	// Set if the caller has joined the mesh, but its proxy passes the calls to a dialed address through without TLS.
+	// The text names the change to the spec that would encrypt these calls.
+	AddressHint   string `protobuf:"bytes,11,opt,name=address_hint,json=addressHint,proto3" json:"address_hint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6183,6 +6198,20 @@ func (x *PlaintextCaller) GetLast() *timestamppb.Timestamp {
 		return x.Last
 	}
 	return nil
+}
+
+func (x *PlaintextCaller) GetDialed() []string {
+	if x != nil {
+		return x.Dialed
+	}
+	return nil
+}
+
+func (x *PlaintextCaller) GetAddressHint() string {
+	if x != nil {
+		return x.AddressHint
+	}
+	return ""
 }
 
 type EndShadowRequest struct {
@@ -9487,7 +9516,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnamed_by\x18\x02 \x03(\tR\anamedBy\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hint\"\x8e\a\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xbb\a\n" +
 	"\x05Proxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -9518,7 +9547,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x03pod\x18\x1e \x01(\tR\x03pod\x12 \n" +
 	"\vtransparent\x18\x1f \x01(\bR\vtransparent\x12%\n" +
 	"\x0ecaller_address\x18  \x01(\bR\rcallerAddress\x122\n" +
-	"\x15socket_load_balancing\x18! \x01(\bR\x13socketLoadBalancing\"\xa1\x01\n" +
+	"\x15socket_load_balancing\x18! \x01(\bR\x13socketLoadBalancing\x12+\n" +
+	"\x11further_addresses\x18( \x03(\tR\x10furtherAddresses\"\xa1\x01\n" +
 	"\x04Nack\x12\x19\n" +
 	"\btype_url\x18\x01 \x01(\tR\atypeUrl\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x18\n" +
@@ -9776,14 +9806,17 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05peers\x18\x02 \x03(\tR\x05peers\x120\n" +
 	"\x05until\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x14\n" +
-	"\x05owner\x18\x04 \x01(\tR\x05owner\"\xdf\x01\n" +
+	"\x05owner\x18\x04 \x01(\tR\x05owner\"\x9a\x02\n" +
 	"\x0fPlaintextCaller\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1c\n" +
 	"\tworkloads\x18\x02 \x03(\tR\tworkloads\x12\x1c\n" +
 	"\texception\x18\x03 \x01(\tR\texception\x12\x14\n" +
 	"\x05count\x18\x04 \x01(\x04R\x05count\x120\n" +
 	"\x05first\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05first\x12.\n" +
-	"\x04last\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\"n\n" +
+	"\x04last\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x12\x16\n" +
+	"\x06dialed\x18\n" +
+	" \x03(\tR\x06dialed\x12!\n" +
+	"\faddress_hint\x18\v \x01(\tR\vaddressHint\"n\n" +
 	"\x10EndShadowRequest\x12'\n" +
 	"\tnamespace\x18\x01 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18?R\tnamespace\x121\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x01R\x0eidempotencyKey\"\x13\n" +

@@ -1471,8 +1471,10 @@ type PlaceRequest struct {
 	// The loopback address that the application connects to when it calls the mesh. If this field is empty, the
 	// address is unchanged.
 	EgressAddress string `protobuf:"bytes,7,opt,name=egress_address,json=egressAddress,proto3" json:"egress_address,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The other addresses of an intercepting host. If this field is unset, the registered addresses do not change.
+	FurtherAddresses *FurtherAddresses `protobuf:"bytes,8,opt,name=further_addresses,json=furtherAddresses,proto3" json:"further_addresses,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PlaceRequest) Reset() {
@@ -1554,6 +1556,111 @@ func (x *PlaceRequest) GetEgressAddress() string {
 	return ""
 }
 
+func (x *PlaceRequest) GetFurtherAddresses() *FurtherAddresses {
+	if x != nil {
+		return x.FurtherAddresses
+	}
+	return nil
+}
+
+// FurtherAddresses lists the addresses that a host has in addition to its instance's address.
+type FurtherAddresses struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Addresses     []*FurtherAddress      `protobuf:"bytes,1,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FurtherAddresses) Reset() {
+	*x = FurtherAddresses{}
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FurtherAddresses) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FurtherAddresses) ProtoMessage() {}
+
+func (x *FurtherAddresses) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FurtherAddresses.ProtoReflect.Descriptor instead.
+func (*FurtherAddresses) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *FurtherAddresses) GetAddresses() []*FurtherAddress {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
+type FurtherAddress struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// The served ports that reject connections at this address, because the application listens only on other addresses.
+	ClosedPorts   []uint32 `protobuf:"varint,2,rep,packed,name=closed_ports,json=closedPorts,proto3" json:"closed_ports,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FurtherAddress) Reset() {
+	*x = FurtherAddress{}
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FurtherAddress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FurtherAddress) ProtoMessage() {}
+
+func (x *FurtherAddress) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FurtherAddress.ProtoReflect.Descriptor instead.
+func (*FurtherAddress) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *FurtherAddress) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *FurtherAddress) GetClosedPorts() []uint32 {
+	if x != nil {
+		return x.ClosedPorts
+	}
+	return nil
+}
+
 type PlaceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node address (host:port) of every server, nearest first.
@@ -1570,13 +1677,15 @@ type PlaceResponse struct {
 	Proxyless bool `protobuf:"varint,5,opt,name=proxyless,proto3" json:"proxyless,omitempty"`
 	// The registered egress address. Empty if the server runs an older version that cannot change this address.
 	EgressAddress string `protobuf:"bytes,6,opt,name=egress_address,json=egressAddress,proto3" json:"egress_address,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Whether the servers record further addresses. It is false while any server runs a version that does not.
+	RecordsFurtherAddresses bool `protobuf:"varint,7,opt,name=records_further_addresses,json=recordsFurtherAddresses,proto3" json:"records_further_addresses,omitempty"`
+	unknownFields           protoimpl.UnknownFields
+	sizeCache               protoimpl.SizeCache
 }
 
 func (x *PlaceResponse) Reset() {
 	*x = PlaceResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1588,7 +1697,7 @@ func (x *PlaceResponse) String() string {
 func (*PlaceResponse) ProtoMessage() {}
 
 func (x *PlaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1601,7 +1710,7 @@ func (x *PlaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceResponse.ProtoReflect.Descriptor instead.
 func (*PlaceResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{20}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PlaceResponse) GetServers() []string {
@@ -1646,6 +1755,13 @@ func (x *PlaceResponse) GetEgressAddress() string {
 	return ""
 }
 
+func (x *PlaceResponse) GetRecordsFurtherAddresses() bool {
+	if x != nil {
+		return x.RecordsFurtherAddresses
+	}
+	return false
+}
+
 type LeaveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1654,7 +1770,7 @@ type LeaveRequest struct {
 
 func (x *LeaveRequest) Reset() {
 	*x = LeaveRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1666,7 +1782,7 @@ func (x *LeaveRequest) String() string {
 func (*LeaveRequest) ProtoMessage() {}
 
 func (x *LeaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1679,7 +1795,7 @@ func (x *LeaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaveRequest.ProtoReflect.Descriptor instead.
 func (*LeaveRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{21}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{23}
 }
 
 type LeaveResponse struct {
@@ -1690,7 +1806,7 @@ type LeaveResponse struct {
 
 func (x *LeaveResponse) Reset() {
 	*x = LeaveResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1702,7 +1818,7 @@ func (x *LeaveResponse) String() string {
 func (*LeaveResponse) ProtoMessage() {}
 
 func (x *LeaveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1715,7 +1831,7 @@ func (x *LeaveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaveResponse.ProtoReflect.Descriptor instead.
 func (*LeaveResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{22}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{24}
 }
 
 type DeregisterRequest struct {
@@ -1726,7 +1842,7 @@ type DeregisterRequest struct {
 
 func (x *DeregisterRequest) Reset() {
 	*x = DeregisterRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1738,7 +1854,7 @@ func (x *DeregisterRequest) String() string {
 func (*DeregisterRequest) ProtoMessage() {}
 
 func (x *DeregisterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1751,7 +1867,7 @@ func (x *DeregisterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeregisterRequest.ProtoReflect.Descriptor instead.
 func (*DeregisterRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{23}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{25}
 }
 
 type DeregisterResponse struct {
@@ -1762,7 +1878,7 @@ type DeregisterResponse struct {
 
 func (x *DeregisterResponse) Reset() {
 	*x = DeregisterResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1774,7 +1890,7 @@ func (x *DeregisterResponse) String() string {
 func (*DeregisterResponse) ProtoMessage() {}
 
 func (x *DeregisterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1787,7 +1903,7 @@ func (x *DeregisterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeregisterResponse.ProtoReflect.Descriptor instead.
 func (*DeregisterResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{24}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{26}
 }
 
 type EnrolServerRequest struct {
@@ -1813,7 +1929,7 @@ type EnrolServerRequest struct {
 
 func (x *EnrolServerRequest) Reset() {
 	*x = EnrolServerRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1825,7 +1941,7 @@ func (x *EnrolServerRequest) String() string {
 func (*EnrolServerRequest) ProtoMessage() {}
 
 func (x *EnrolServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1838,7 +1954,7 @@ func (x *EnrolServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnrolServerRequest.ProtoReflect.Descriptor instead.
 func (*EnrolServerRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{25}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *EnrolServerRequest) GetToken() string {
@@ -1913,7 +2029,7 @@ type EnrolServerResponse struct {
 
 func (x *EnrolServerResponse) Reset() {
 	*x = EnrolServerResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1925,7 +2041,7 @@ func (x *EnrolServerResponse) String() string {
 func (*EnrolServerResponse) ProtoMessage() {}
 
 func (x *EnrolServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1938,7 +2054,7 @@ func (x *EnrolServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnrolServerResponse.ProtoReflect.Descriptor instead.
 func (*EnrolServerResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{26}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *EnrolServerResponse) GetTrustDomain() string {
@@ -2017,7 +2133,7 @@ type ConfirmRequest struct {
 
 func (x *ConfirmRequest) Reset() {
 	*x = ConfirmRequest{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2029,7 +2145,7 @@ func (x *ConfirmRequest) String() string {
 func (*ConfirmRequest) ProtoMessage() {}
 
 func (x *ConfirmRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2042,7 +2158,7 @@ func (x *ConfirmRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{27}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ConfirmRequest) GetAsk() uint64 {
@@ -2137,7 +2253,7 @@ type ConfirmResponse struct {
 
 func (x *ConfirmResponse) Reset() {
 	*x = ConfirmResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2149,7 +2265,7 @@ func (x *ConfirmResponse) String() string {
 func (*ConfirmResponse) ProtoMessage() {}
 
 func (x *ConfirmResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2162,7 +2278,7 @@ func (x *ConfirmResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{28}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ConfirmResponse) GetAsk() uint64 {
@@ -2228,7 +2344,7 @@ type Lifetimes struct {
 
 func (x *Lifetimes) Reset() {
 	*x = Lifetimes{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2240,7 +2356,7 @@ func (x *Lifetimes) String() string {
 func (*Lifetimes) ProtoMessage() {}
 
 func (x *Lifetimes) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2253,7 +2369,7 @@ func (x *Lifetimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lifetimes.ProtoReflect.Descriptor instead.
 func (*Lifetimes) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{29}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Lifetimes) GetSvidNotAfter() *timestamppb.Timestamp {
@@ -2308,7 +2424,7 @@ type ProxyReading struct {
 
 func (x *ProxyReading) Reset() {
 	*x = ProxyReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2320,7 +2436,7 @@ func (x *ProxyReading) String() string {
 func (*ProxyReading) ProtoMessage() {}
 
 func (x *ProxyReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2333,7 +2449,7 @@ func (x *ProxyReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProxyReading.ProtoReflect.Descriptor instead.
 func (*ProxyReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{30}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ProxyReading) GetError() string {
@@ -2378,7 +2494,7 @@ type ClusterReading struct {
 
 func (x *ClusterReading) Reset() {
 	*x = ClusterReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2390,7 +2506,7 @@ func (x *ClusterReading) String() string {
 func (*ClusterReading) ProtoMessage() {}
 
 func (x *ClusterReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2403,7 +2519,7 @@ func (x *ClusterReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterReading.ProtoReflect.Descriptor instead.
 func (*ClusterReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{31}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ClusterReading) GetName() string {
@@ -2443,7 +2559,7 @@ type ConnectFailure struct {
 
 func (x *ConnectFailure) Reset() {
 	*x = ConnectFailure{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2455,7 +2571,7 @@ func (x *ConnectFailure) String() string {
 func (*ConnectFailure) ProtoMessage() {}
 
 func (x *ConnectFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2468,7 +2584,7 @@ func (x *ConnectFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectFailure.ProtoReflect.Descriptor instead.
 func (*ConnectFailure) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{32}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ConnectFailure) GetServer() string {
@@ -2524,7 +2640,7 @@ type HostReading struct {
 
 func (x *HostReading) Reset() {
 	*x = HostReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2536,7 +2652,7 @@ func (x *HostReading) String() string {
 func (*HostReading) ProtoMessage() {}
 
 func (x *HostReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2549,7 +2665,7 @@ func (x *HostReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReading.ProtoReflect.Descriptor instead.
 func (*HostReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{33}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *HostReading) GetAddress() string {
@@ -2716,7 +2832,7 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
 	"\aheaders\x18\x04 \x03(\tR\aheaders\x12\x14\n" +
-	"\x05timed\x18\x05 \x01(\bR\x05timed\"\xd8\x02\n" +
+	"\x05timed\x18\x05 \x01(\bR\x05timed\"\xa4\x03\n" +
 	"\fPlaceRequest\x12B\n" +
 	"\x04zone\x18\x01 \x01(\tB.\xbaH+r)2'^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)?$R\x04zone\x12 \n" +
 	"\x06weight\x18\x02 \x01(\rB\b\xbaH\x05*\x03\x18\xe8\aR\x06weight\x12!\n" +
@@ -2726,10 +2842,16 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"intercepts\x18\x05 \x01(\bH\x00R\n" +
 	"intercepts\x88\x01\x01\x12!\n" +
 	"\tproxyless\x18\x06 \x01(\bH\x01R\tproxyless\x88\x01\x01\x12.\n" +
-	"\x0eegress_address\x18\a \x01(\tB\a\xbaH\x04r\x02\x18-R\regressAddressB\r\n" +
+	"\x0eegress_address\x18\a \x01(\tB\a\xbaH\x04r\x02\x18-R\regressAddress\x12J\n" +
+	"\x11further_addresses\x18\b \x01(\v2\x1d.zt.v1alpha1.FurtherAddressesR\x10furtherAddressesB\r\n" +
 	"\v_interceptsB\f\n" +
 	"\n" +
-	"_proxyless\"\xbc\x01\n" +
+	"_proxyless\"W\n" +
+	"\x10FurtherAddresses\x12C\n" +
+	"\taddresses\x18\x01 \x03(\v2\x1b.zt.v1alpha1.FurtherAddressB\b\xbaH\x05\x92\x01\x02\x10@R\taddresses\"j\n" +
+	"\x0eFurtherAddress\x12!\n" +
+	"\aaddress\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18-R\aaddress\x125\n" +
+	"\fclosed_ports\x18\x02 \x03(\rB\x12\xbaH\x0f\x92\x01\f\x10 \"\b*\x06\x18\xff\xff\x03(\x01R\vclosedPorts\"\xf8\x01\n" +
 	"\rPlaceResponse\x12\x18\n" +
 	"\aservers\x18\x01 \x03(\tR\aservers\x12\x12\n" +
 	"\x04near\x18\x02 \x01(\rR\x04near\x12\x18\n" +
@@ -2738,7 +2860,8 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"intercepts\x18\x04 \x01(\bR\n" +
 	"intercepts\x12\x1c\n" +
 	"\tproxyless\x18\x05 \x01(\bR\tproxyless\x12%\n" +
-	"\x0eegress_address\x18\x06 \x01(\tR\regressAddress\"\x0e\n" +
+	"\x0eegress_address\x18\x06 \x01(\tR\regressAddress\x12:\n" +
+	"\x19records_further_addresses\x18\a \x01(\bR\x17recordsFurtherAddresses\"\x0e\n" +
 	"\fLeaveRequest\"\x0f\n" +
 	"\rLeaveResponse\"\x13\n" +
 	"\x11DeregisterRequest\"\x14\n" +
@@ -2849,7 +2972,7 @@ func file_zt_v1alpha1_node_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_node_proto_rawDescData
 }
 
-var file_zt_v1alpha1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_zt_v1alpha1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_zt_v1alpha1_node_proto_goTypes = []any{
 	(*EnrolRequest)(nil),             // 0: zt.v1alpha1.EnrolRequest
 	(*Evidence)(nil),                 // 1: zt.v1alpha1.Evidence
@@ -2871,31 +2994,33 @@ var file_zt_v1alpha1_node_proto_goTypes = []any{
 	(*AuthorizeRequest)(nil),         // 17: zt.v1alpha1.AuthorizeRequest
 	(*AuthorizeResponse)(nil),        // 18: zt.v1alpha1.AuthorizeResponse
 	(*PlaceRequest)(nil),             // 19: zt.v1alpha1.PlaceRequest
-	(*PlaceResponse)(nil),            // 20: zt.v1alpha1.PlaceResponse
-	(*LeaveRequest)(nil),             // 21: zt.v1alpha1.LeaveRequest
-	(*LeaveResponse)(nil),            // 22: zt.v1alpha1.LeaveResponse
-	(*DeregisterRequest)(nil),        // 23: zt.v1alpha1.DeregisterRequest
-	(*DeregisterResponse)(nil),       // 24: zt.v1alpha1.DeregisterResponse
-	(*EnrolServerRequest)(nil),       // 25: zt.v1alpha1.EnrolServerRequest
-	(*EnrolServerResponse)(nil),      // 26: zt.v1alpha1.EnrolServerResponse
-	(*ConfirmRequest)(nil),           // 27: zt.v1alpha1.ConfirmRequest
-	(*ConfirmResponse)(nil),          // 28: zt.v1alpha1.ConfirmResponse
-	(*Lifetimes)(nil),                // 29: zt.v1alpha1.Lifetimes
-	(*ProxyReading)(nil),             // 30: zt.v1alpha1.ProxyReading
-	(*ClusterReading)(nil),           // 31: zt.v1alpha1.ClusterReading
-	(*ConnectFailure)(nil),           // 32: zt.v1alpha1.ConnectFailure
-	(*HostReading)(nil),              // 33: zt.v1alpha1.HostReading
-	nil,                              // 34: zt.v1alpha1.AuthorizeRequest.HeadersEntry
-	nil,                              // 35: zt.v1alpha1.ConfirmRequest.DigestsEntry
-	nil,                              // 36: zt.v1alpha1.ConfirmRequest.RoutesEntry
-	nil,                              // 37: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
-	nil,                              // 38: zt.v1alpha1.ConfirmRequest.LayersEntry
-	(*timestamppb.Timestamp)(nil),    // 39: google.protobuf.Timestamp
-	(*HostSockets)(nil),              // 40: zt.v1alpha1.HostSockets
-	(*ReportTrafficRequest)(nil),     // 41: zt.v1alpha1.ReportTrafficRequest
-	(*WatchCredentialsRequest)(nil),  // 42: zt.v1alpha1.WatchCredentialsRequest
-	(*ReportTrafficResponse)(nil),    // 43: zt.v1alpha1.ReportTrafficResponse
-	(*WatchCredentialsResponse)(nil), // 44: zt.v1alpha1.WatchCredentialsResponse
+	(*FurtherAddresses)(nil),         // 20: zt.v1alpha1.FurtherAddresses
+	(*FurtherAddress)(nil),           // 21: zt.v1alpha1.FurtherAddress
+	(*PlaceResponse)(nil),            // 22: zt.v1alpha1.PlaceResponse
+	(*LeaveRequest)(nil),             // 23: zt.v1alpha1.LeaveRequest
+	(*LeaveResponse)(nil),            // 24: zt.v1alpha1.LeaveResponse
+	(*DeregisterRequest)(nil),        // 25: zt.v1alpha1.DeregisterRequest
+	(*DeregisterResponse)(nil),       // 26: zt.v1alpha1.DeregisterResponse
+	(*EnrolServerRequest)(nil),       // 27: zt.v1alpha1.EnrolServerRequest
+	(*EnrolServerResponse)(nil),      // 28: zt.v1alpha1.EnrolServerResponse
+	(*ConfirmRequest)(nil),           // 29: zt.v1alpha1.ConfirmRequest
+	(*ConfirmResponse)(nil),          // 30: zt.v1alpha1.ConfirmResponse
+	(*Lifetimes)(nil),                // 31: zt.v1alpha1.Lifetimes
+	(*ProxyReading)(nil),             // 32: zt.v1alpha1.ProxyReading
+	(*ClusterReading)(nil),           // 33: zt.v1alpha1.ClusterReading
+	(*ConnectFailure)(nil),           // 34: zt.v1alpha1.ConnectFailure
+	(*HostReading)(nil),              // 35: zt.v1alpha1.HostReading
+	nil,                              // 36: zt.v1alpha1.AuthorizeRequest.HeadersEntry
+	nil,                              // 37: zt.v1alpha1.ConfirmRequest.DigestsEntry
+	nil,                              // 38: zt.v1alpha1.ConfirmRequest.RoutesEntry
+	nil,                              // 39: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
+	nil,                              // 40: zt.v1alpha1.ConfirmRequest.LayersEntry
+	(*timestamppb.Timestamp)(nil),    // 41: google.protobuf.Timestamp
+	(*HostSockets)(nil),              // 42: zt.v1alpha1.HostSockets
+	(*ReportTrafficRequest)(nil),     // 43: zt.v1alpha1.ReportTrafficRequest
+	(*WatchCredentialsRequest)(nil),  // 44: zt.v1alpha1.WatchCredentialsRequest
+	(*ReportTrafficResponse)(nil),    // 45: zt.v1alpha1.ReportTrafficResponse
+	(*WatchCredentialsResponse)(nil), // 46: zt.v1alpha1.WatchCredentialsResponse
 }
 var file_zt_v1alpha1_node_proto_depIdxs = []int32{
 	1,  // 0: zt.v1alpha1.EnrolRequest.evidence:type_name -> zt.v1alpha1.Evidence
@@ -2903,67 +3028,69 @@ var file_zt_v1alpha1_node_proto_depIdxs = []int32{
 	5,  // 2: zt.v1alpha1.Evidence.spire:type_name -> zt.v1alpha1.KeyProof
 	2,  // 3: zt.v1alpha1.Evidence.kubernetes:type_name -> zt.v1alpha1.PodToken
 	2,  // 4: zt.v1alpha1.FindWorkloadRequest.token:type_name -> zt.v1alpha1.PodToken
-	39, // 5: zt.v1alpha1.KeyProof.signed_at:type_name -> google.protobuf.Timestamp
+	41, // 5: zt.v1alpha1.KeyProof.signed_at:type_name -> google.protobuf.Timestamp
 	7,  // 6: zt.v1alpha1.EnrolResponse.certificates:type_name -> zt.v1alpha1.Issued
-	39, // 7: zt.v1alpha1.Issued.node_not_after:type_name -> google.protobuf.Timestamp
-	39, // 8: zt.v1alpha1.Issued.svid_not_after:type_name -> google.protobuf.Timestamp
+	41, // 7: zt.v1alpha1.Issued.node_not_after:type_name -> google.protobuf.Timestamp
+	41, // 8: zt.v1alpha1.Issued.svid_not_after:type_name -> google.protobuf.Timestamp
 	2,  // 9: zt.v1alpha1.RenewRequest.pod:type_name -> zt.v1alpha1.PodToken
 	7,  // 10: zt.v1alpha1.RenewResponse.certificates:type_name -> zt.v1alpha1.Issued
 	5,  // 11: zt.v1alpha1.ReturnRequest.proof:type_name -> zt.v1alpha1.KeyProof
 	7,  // 12: zt.v1alpha1.ReturnResponse.certificates:type_name -> zt.v1alpha1.Issued
-	39, // 13: zt.v1alpha1.IssueJWTResponse.not_after:type_name -> google.protobuf.Timestamp
+	41, // 13: zt.v1alpha1.IssueJWTResponse.not_after:type_name -> google.protobuf.Timestamp
 	16, // 14: zt.v1alpha1.GetTrustResponse.domains:type_name -> zt.v1alpha1.TrustedDomain
-	34, // 15: zt.v1alpha1.AuthorizeRequest.headers:type_name -> zt.v1alpha1.AuthorizeRequest.HeadersEntry
-	35, // 16: zt.v1alpha1.ConfirmRequest.digests:type_name -> zt.v1alpha1.ConfirmRequest.DigestsEntry
-	36, // 17: zt.v1alpha1.ConfirmRequest.routes:type_name -> zt.v1alpha1.ConfirmRequest.RoutesEntry
-	37, // 18: zt.v1alpha1.ConfirmRequest.extensions:type_name -> zt.v1alpha1.ConfirmRequest.ExtensionsEntry
-	38, // 19: zt.v1alpha1.ConfirmRequest.layers:type_name -> zt.v1alpha1.ConfirmRequest.LayersEntry
-	30, // 20: zt.v1alpha1.ConfirmRequest.reading:type_name -> zt.v1alpha1.ProxyReading
-	29, // 21: zt.v1alpha1.ConfirmRequest.lifetimes:type_name -> zt.v1alpha1.Lifetimes
-	40, // 22: zt.v1alpha1.ConfirmRequest.sockets:type_name -> zt.v1alpha1.HostSockets
-	39, // 23: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
-	39, // 24: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
-	39, // 25: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
-	39, // 26: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
-	31, // 27: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
-	39, // 28: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
-	39, // 29: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
-	33, // 30: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
-	32, // 31: zt.v1alpha1.ClusterReading.failure:type_name -> zt.v1alpha1.ConnectFailure
-	39, // 32: zt.v1alpha1.ConnectFailure.last:type_name -> google.protobuf.Timestamp
-	0,  // 33: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
-	3,  // 34: zt.v1alpha1.NodeService.FindWorkload:input_type -> zt.v1alpha1.FindWorkloadRequest
-	25, // 35: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
-	8,  // 36: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
-	19, // 37: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
-	21, // 38: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
-	10, // 39: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
-	12, // 40: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
-	14, // 41: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
-	17, // 42: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
-	23, // 43: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
-	27, // 44: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
-	41, // 45: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
-	42, // 46: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
-	6,  // 47: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
-	4,  // 48: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
-	26, // 49: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
-	9,  // 50: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
-	20, // 51: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
-	22, // 52: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
-	11, // 53: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
-	13, // 54: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
-	15, // 55: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
-	18, // 56: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
-	24, // 57: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
-	28, // 58: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
-	43, // 59: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
-	44, // 60: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
-	47, // [47:61] is the sub-list for method output_type
-	33, // [33:47] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	36, // 15: zt.v1alpha1.AuthorizeRequest.headers:type_name -> zt.v1alpha1.AuthorizeRequest.HeadersEntry
+	20, // 16: zt.v1alpha1.PlaceRequest.further_addresses:type_name -> zt.v1alpha1.FurtherAddresses
+	21, // 17: zt.v1alpha1.FurtherAddresses.addresses:type_name -> zt.v1alpha1.FurtherAddress
+	37, // 18: zt.v1alpha1.ConfirmRequest.digests:type_name -> zt.v1alpha1.ConfirmRequest.DigestsEntry
+	38, // 19: zt.v1alpha1.ConfirmRequest.routes:type_name -> zt.v1alpha1.ConfirmRequest.RoutesEntry
+	39, // 20: zt.v1alpha1.ConfirmRequest.extensions:type_name -> zt.v1alpha1.ConfirmRequest.ExtensionsEntry
+	40, // 21: zt.v1alpha1.ConfirmRequest.layers:type_name -> zt.v1alpha1.ConfirmRequest.LayersEntry
+	32, // 22: zt.v1alpha1.ConfirmRequest.reading:type_name -> zt.v1alpha1.ProxyReading
+	31, // 23: zt.v1alpha1.ConfirmRequest.lifetimes:type_name -> zt.v1alpha1.Lifetimes
+	42, // 24: zt.v1alpha1.ConfirmRequest.sockets:type_name -> zt.v1alpha1.HostSockets
+	41, // 25: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
+	41, // 26: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
+	41, // 27: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
+	41, // 28: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
+	33, // 29: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
+	41, // 30: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
+	41, // 31: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
+	35, // 32: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
+	34, // 33: zt.v1alpha1.ClusterReading.failure:type_name -> zt.v1alpha1.ConnectFailure
+	41, // 34: zt.v1alpha1.ConnectFailure.last:type_name -> google.protobuf.Timestamp
+	0,  // 35: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
+	3,  // 36: zt.v1alpha1.NodeService.FindWorkload:input_type -> zt.v1alpha1.FindWorkloadRequest
+	27, // 37: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
+	8,  // 38: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
+	19, // 39: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
+	23, // 40: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
+	10, // 41: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
+	12, // 42: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
+	14, // 43: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
+	17, // 44: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
+	25, // 45: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
+	29, // 46: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
+	43, // 47: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
+	44, // 48: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
+	6,  // 49: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
+	4,  // 50: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
+	28, // 51: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
+	9,  // 52: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
+	22, // 53: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
+	24, // 54: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
+	11, // 55: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
+	13, // 56: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
+	15, // 57: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
+	18, // 58: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
+	26, // 59: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
+	30, // 60: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
+	45, // 61: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
+	46, // 62: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
+	49, // [49:63] is the sub-list for method output_type
+	35, // [35:49] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_node_proto_init() }
@@ -2988,7 +3115,7 @@ func file_zt_v1alpha1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_node_proto_rawDesc), len(file_zt_v1alpha1_node_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   39,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -512,8 +512,10 @@ type Mesh struct {
 	// new pod without a Workload can call every destination outside the mesh, so removing a Workload lifts its
 	// `otherDestinations: refuse`.
 	RefuseWithoutWorkload []string `protobuf:"bytes,26,rep,name=refuse_without_workload,json=refuseWithoutWorkload,proto3" json:"refuse_without_workload,omitempty"`
-	unknownFields         protoimpl.UnknownFields
-	sizeCache             protoimpl.SizeCache
+	// The further addresses of workloads that apply in every namespace. See the Workload's `acceptAddresses` field.
+	AcceptAddresses []*AcceptedAddresses `protobuf:"bytes,27,rep,name=accept_addresses,json=acceptAddresses,proto3" json:"accept_addresses,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Mesh) Reset() {
@@ -724,6 +726,13 @@ func (x *Mesh) GetEnvoyStats() string {
 func (x *Mesh) GetRefuseWithoutWorkload() []string {
 	if x != nil {
 		return x.RefuseWithoutWorkload
+	}
+	return nil
+}
+
+func (x *Mesh) GetAcceptAddresses() []*AcceptedAddresses {
+	if x != nil {
+		return x.AcceptAddresses
 	}
 	return nil
 }
@@ -1081,8 +1090,10 @@ type Quota struct {
 	// The maximum total number of ports in the namespace's Kubernetes Services that route to workloads, in each
 	// cluster. A headless Service counts as one port. Default: 10000.
 	KubernetesPorts uint32 `protobuf:"varint,6,opt,name=kubernetes_ports,json=kubernetesPorts,proto3" json:"kubernetes_ports,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The maximum total number of entries in the `addresses` of the namespace's Workloads. Default: 4096.
+	Addresses     uint32 `protobuf:"varint,7,opt,name=addresses,proto3" json:"addresses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Quota) Reset() {
@@ -1153,6 +1164,13 @@ func (x *Quota) GetVirtualAddressPercent() uint32 {
 func (x *Quota) GetKubernetesPorts() uint32 {
 	if x != nil {
 		return x.KubernetesPorts
+	}
+	return 0
+}
+
+func (x *Quota) GetAddresses() uint32 {
+	if x != nil {
+		return x.Addresses
 	}
 	return 0
 }
@@ -1723,6 +1741,16 @@ type Workload struct {
 	// entry is an IP address or a CIDR range, followed by a port, as in "10.0.0.5:123", "10.2.0.0/16:8125" or
 	// "[fd00::/8]:514".
 	UdpDestinations []string `protobuf:"bytes,14,rep,name=udp_destinations,json=udpDestinations,proto3" json:"udp_destinations,omitempty"`
+	// Further addresses at which callers reach the workload's hosts. An IP address, such as a floating address,
+	// selects whichever instance holds it. A CIDR range covers the addresses that the instances have in that range,
+	// such as their IPv6 addresses or their addresses on a second network. The hosts must use interception. The
+	// addresses apply in the workload's namespace, and elsewhere only as far as `acceptAddresses` lists them.
+	Addresses []string `protobuf:"bytes,15,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// The further addresses of workloads in other namespaces that apply to this workload. This workload's calls to
+	// an accepted address require the identity of the address's workload, and plaintext calls from the address count
+	// as calls of that workload. The addresses of workloads in the same namespace and in namespace "mesh" are always
+	// accepted.
+	AcceptAddresses []*AcceptedAddresses `protobuf:"bytes,16,rep,name=accept_addresses,json=acceptAddresses,proto3" json:"accept_addresses,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1855,6 +1883,77 @@ func (x *Workload) GetUdpDestinations() []string {
 	return nil
 }
 
+func (x *Workload) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
+func (x *Workload) GetAcceptAddresses() []*AcceptedAddresses {
+	if x != nil {
+		return x.AcceptAddresses
+	}
+	return nil
+}
+
+// AcceptedAddresses is the consent to further addresses of another namespace's workloads. The servers cannot prove
+// such addresses.
+type AcceptedAddresses struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The workloads whose addresses are accepted, written as namespace/name or namespace/*.
+	Workload string `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
+	// The accepted IP addresses and CIDR ranges. An address applies only if the Workload's own `addresses` field
+	// covers it too.
+	Addresses     []string `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptedAddresses) Reset() {
+	*x = AcceptedAddresses{}
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptedAddresses) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptedAddresses) ProtoMessage() {}
+
+func (x *AcceptedAddresses) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptedAddresses.ProtoReflect.Descriptor instead.
+func (*AcceptedAddresses) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *AcceptedAddresses) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
+}
+
+func (x *AcceptedAddresses) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 // Attest specifies which machines may run a workload. To be accepted, a machine must match one of the listed
 // attestation rules in all of that rule's fields. A machine can enroll one instance for each Unix user.
 type Attest struct {
@@ -1881,7 +1980,7 @@ type Attest struct {
 
 func (x *Attest) Reset() {
 	*x = Attest{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1893,7 +1992,7 @@ func (x *Attest) String() string {
 func (*Attest) ProtoMessage() {}
 
 func (x *Attest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1906,7 +2005,7 @@ func (x *Attest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attest.ProtoReflect.Descriptor instead.
 func (*Attest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{18}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Attest) GetUser() string {
@@ -1974,7 +2073,7 @@ type KubernetesEvidence struct {
 
 func (x *KubernetesEvidence) Reset() {
 	*x = KubernetesEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1986,7 +2085,7 @@ func (x *KubernetesEvidence) String() string {
 func (*KubernetesEvidence) ProtoMessage() {}
 
 func (x *KubernetesEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1999,7 +2098,7 @@ func (x *KubernetesEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesEvidence.ProtoReflect.Descriptor instead.
 func (*KubernetesEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{19}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KubernetesEvidence) GetCluster() string {
@@ -2038,7 +2137,7 @@ type CertificateEvidence struct {
 
 func (x *CertificateEvidence) Reset() {
 	*x = CertificateEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2050,7 +2149,7 @@ func (x *CertificateEvidence) String() string {
 func (*CertificateEvidence) ProtoMessage() {}
 
 func (x *CertificateEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2063,7 +2162,7 @@ func (x *CertificateEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateEvidence.ProtoReflect.Descriptor instead.
 func (*CertificateEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{20}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CertificateEvidence) GetCa() string {
@@ -2095,7 +2194,7 @@ type TokenEvidence struct {
 
 func (x *TokenEvidence) Reset() {
 	*x = TokenEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2107,7 +2206,7 @@ func (x *TokenEvidence) String() string {
 func (*TokenEvidence) ProtoMessage() {}
 
 func (x *TokenEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2120,7 +2219,7 @@ func (x *TokenEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenEvidence.ProtoReflect.Descriptor instead.
 func (*TokenEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{21}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TokenEvidence) GetUsers() *Users {
@@ -2153,7 +2252,7 @@ type AWSEvidence struct {
 
 func (x *AWSEvidence) Reset() {
 	*x = AWSEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2165,7 +2264,7 @@ func (x *AWSEvidence) String() string {
 func (*AWSEvidence) ProtoMessage() {}
 
 func (x *AWSEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2178,7 +2277,7 @@ func (x *AWSEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSEvidence.ProtoReflect.Descriptor instead.
 func (*AWSEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{22}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AWSEvidence) GetAccounts() []string {
@@ -2215,7 +2314,7 @@ type SPIREEvidence struct {
 
 func (x *SPIREEvidence) Reset() {
 	*x = SPIREEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2227,7 +2326,7 @@ func (x *SPIREEvidence) String() string {
 func (*SPIREEvidence) ProtoMessage() {}
 
 func (x *SPIREEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2240,7 +2339,7 @@ func (x *SPIREEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIREEvidence.ProtoReflect.Descriptor instead.
 func (*SPIREEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{23}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SPIREEvidence) GetParent() string {
@@ -2278,7 +2377,7 @@ type ExternalAuthorizer struct {
 
 func (x *ExternalAuthorizer) Reset() {
 	*x = ExternalAuthorizer{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2290,7 +2389,7 @@ func (x *ExternalAuthorizer) String() string {
 func (*ExternalAuthorizer) ProtoMessage() {}
 
 func (x *ExternalAuthorizer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2303,7 +2402,7 @@ func (x *ExternalAuthorizer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalAuthorizer.ProtoReflect.Descriptor instead.
 func (*ExternalAuthorizer) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{24}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ExternalAuthorizer) GetTarget() string {
@@ -2395,7 +2494,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2407,7 +2506,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2420,7 +2519,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{25}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Port) GetName() string {
@@ -2556,7 +2655,7 @@ type Affinity struct {
 
 func (x *Affinity) Reset() {
 	*x = Affinity{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2568,7 +2667,7 @@ func (x *Affinity) String() string {
 func (*Affinity) ProtoMessage() {}
 
 func (x *Affinity) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2581,7 +2680,7 @@ func (x *Affinity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Affinity.ProtoReflect.Descriptor instead.
 func (*Affinity) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{26}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Affinity) GetCookie() string {
@@ -2632,7 +2731,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2644,7 +2743,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2657,7 +2756,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{27}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Service) GetWorkloads() []string {
@@ -2730,7 +2829,7 @@ type External struct {
 
 func (x *External) Reset() {
 	*x = External{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2742,7 +2841,7 @@ func (x *External) String() string {
 func (*External) ProtoMessage() {}
 
 func (x *External) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2755,7 +2854,7 @@ func (x *External) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use External.ProtoReflect.Descriptor instead.
 func (*External) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{28}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *External) GetHosts() []string {
@@ -2867,7 +2966,7 @@ type ExternalTLS struct {
 
 func (x *ExternalTLS) Reset() {
 	*x = ExternalTLS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2879,7 +2978,7 @@ func (x *ExternalTLS) String() string {
 func (*ExternalTLS) ProtoMessage() {}
 
 func (x *ExternalTLS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2892,7 +2991,7 @@ func (x *ExternalTLS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalTLS.ProtoReflect.Descriptor instead.
 func (*ExternalTLS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{29}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ExternalTLS) GetCa() string {
@@ -2945,7 +3044,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2957,7 +3056,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2970,7 +3069,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{30}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Credential) GetHosts() []string {
@@ -3038,7 +3137,7 @@ type CertificateCredential struct {
 
 func (x *CertificateCredential) Reset() {
 	*x = CertificateCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3050,7 +3149,7 @@ func (x *CertificateCredential) String() string {
 func (*CertificateCredential) ProtoMessage() {}
 
 func (x *CertificateCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3162,7 @@ func (x *CertificateCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateCredential.ProtoReflect.Descriptor instead.
 func (*CertificateCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{31}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{32}
 }
 
 // LoginClientCredential has no settings. Write it as `loginClient: {}`.
@@ -3075,7 +3174,7 @@ type LoginClientCredential struct {
 
 func (x *LoginClientCredential) Reset() {
 	*x = LoginClientCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3087,7 +3186,7 @@ func (x *LoginClientCredential) String() string {
 func (*LoginClientCredential) ProtoMessage() {}
 
 func (x *LoginClientCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3100,7 +3199,7 @@ func (x *LoginClientCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginClientCredential.ProtoReflect.Descriptor instead.
 func (*LoginClientCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{32}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{33}
 }
 
 // HeaderCredential sends a value in a request header. It replaces any header of that name that the application
@@ -3117,7 +3216,7 @@ type HeaderCredential struct {
 
 func (x *HeaderCredential) Reset() {
 	*x = HeaderCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3129,7 +3228,7 @@ func (x *HeaderCredential) String() string {
 func (*HeaderCredential) ProtoMessage() {}
 
 func (x *HeaderCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3142,7 +3241,7 @@ func (x *HeaderCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderCredential.ProtoReflect.Descriptor instead.
 func (*HeaderCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{33}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HeaderCredential) GetName() string {
@@ -3179,7 +3278,7 @@ type OAuthCredential struct {
 
 func (x *OAuthCredential) Reset() {
 	*x = OAuthCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3191,7 +3290,7 @@ func (x *OAuthCredential) String() string {
 func (*OAuthCredential) ProtoMessage() {}
 
 func (x *OAuthCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3204,7 +3303,7 @@ func (x *OAuthCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OAuthCredential.ProtoReflect.Descriptor instead.
 func (*OAuthCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{34}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *OAuthCredential) GetTokenUrl() string {
@@ -3255,7 +3354,7 @@ type AWSCredential struct {
 
 func (x *AWSCredential) Reset() {
 	*x = AWSCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3267,7 +3366,7 @@ func (x *AWSCredential) String() string {
 func (*AWSCredential) ProtoMessage() {}
 
 func (x *AWSCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3280,7 +3379,7 @@ func (x *AWSCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSCredential.ProtoReflect.Descriptor instead.
 func (*AWSCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{35}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *AWSCredential) GetService() string {
@@ -3312,7 +3411,7 @@ type CredentialSource struct {
 
 func (x *CredentialSource) Reset() {
 	*x = CredentialSource{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3324,7 +3423,7 @@ func (x *CredentialSource) String() string {
 func (*CredentialSource) ProtoMessage() {}
 
 func (x *CredentialSource) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3337,7 +3436,7 @@ func (x *CredentialSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialSource.ProtoReflect.Descriptor instead.
 func (*CredentialSource) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CredentialSource) GetVault() *VaultSecret {
@@ -3368,7 +3467,7 @@ type VaultSecret struct {
 
 func (x *VaultSecret) Reset() {
 	*x = VaultSecret{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3380,7 +3479,7 @@ func (x *VaultSecret) String() string {
 func (*VaultSecret) ProtoMessage() {}
 
 func (x *VaultSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3393,7 +3492,7 @@ func (x *VaultSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VaultSecret.ProtoReflect.Descriptor instead.
 func (*VaultSecret) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *VaultSecret) GetPath() string {
@@ -3426,7 +3525,7 @@ type KubernetesSecret struct {
 
 func (x *KubernetesSecret) Reset() {
 	*x = KubernetesSecret{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3438,7 +3537,7 @@ func (x *KubernetesSecret) String() string {
 func (*KubernetesSecret) ProtoMessage() {}
 
 func (x *KubernetesSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3451,7 +3550,7 @@ func (x *KubernetesSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesSecret.ProtoReflect.Descriptor instead.
 func (*KubernetesSecret) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KubernetesSecret) GetCluster() string {
@@ -3507,7 +3606,7 @@ type EdgeGateway struct {
 
 func (x *EdgeGateway) Reset() {
 	*x = EdgeGateway{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3519,7 +3618,7 @@ func (x *EdgeGateway) String() string {
 func (*EdgeGateway) ProtoMessage() {}
 
 func (x *EdgeGateway) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3532,7 +3631,7 @@ func (x *EdgeGateway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EdgeGateway.ProtoReflect.Descriptor instead.
 func (*EdgeGateway) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *EdgeGateway) GetEgress() *GatewayEgress {
@@ -3626,7 +3725,7 @@ type GatewayListener struct {
 
 func (x *GatewayListener) Reset() {
 	*x = GatewayListener{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3638,7 +3737,7 @@ func (x *GatewayListener) String() string {
 func (*GatewayListener) ProtoMessage() {}
 
 func (x *GatewayListener) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3651,7 +3750,7 @@ func (x *GatewayListener) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayListener.ProtoReflect.Descriptor instead.
 func (*GatewayListener) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GatewayListener) GetHost() string {
@@ -3733,7 +3832,7 @@ type ACME struct {
 
 func (x *ACME) Reset() {
 	*x = ACME{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3745,7 +3844,7 @@ func (x *ACME) String() string {
 func (*ACME) ProtoMessage() {}
 
 func (x *ACME) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3758,7 +3857,7 @@ func (x *ACME) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ACME.ProtoReflect.Descriptor instead.
 func (*ACME) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{41}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ACME) GetDirectory() string {
@@ -3813,7 +3912,7 @@ type GatewayLogin struct {
 
 func (x *GatewayLogin) Reset() {
 	*x = GatewayLogin{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3825,7 +3924,7 @@ func (x *GatewayLogin) String() string {
 func (*GatewayLogin) ProtoMessage() {}
 
 func (x *GatewayLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3838,7 +3937,7 @@ func (x *GatewayLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayLogin.ProtoReflect.Descriptor instead.
 func (*GatewayLogin) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{42}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GatewayLogin) GetProvider() string {
@@ -3929,7 +4028,7 @@ type EdgeRoute struct {
 
 func (x *EdgeRoute) Reset() {
 	*x = EdgeRoute{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3941,7 +4040,7 @@ func (x *EdgeRoute) String() string {
 func (*EdgeRoute) ProtoMessage() {}
 
 func (x *EdgeRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3954,7 +4053,7 @@ func (x *EdgeRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EdgeRoute.ProtoReflect.Descriptor instead.
 func (*EdgeRoute) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{43}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *EdgeRoute) GetGateways() []string {
@@ -4029,7 +4128,7 @@ type RouteRule struct {
 
 func (x *RouteRule) Reset() {
 	*x = RouteRule{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4041,7 +4140,7 @@ func (x *RouteRule) String() string {
 func (*RouteRule) ProtoMessage() {}
 
 func (x *RouteRule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4054,7 +4153,7 @@ func (x *RouteRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRule.ProtoReflect.Descriptor instead.
 func (*RouteRule) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{44}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RouteRule) GetPaths() []string {
@@ -4136,7 +4235,7 @@ type RouteBackend struct {
 
 func (x *RouteBackend) Reset() {
 	*x = RouteBackend{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4148,7 +4247,7 @@ func (x *RouteBackend) String() string {
 func (*RouteBackend) ProtoMessage() {}
 
 func (x *RouteBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4161,7 +4260,7 @@ func (x *RouteBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteBackend.ProtoReflect.Descriptor instead.
 func (*RouteBackend) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{45}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RouteBackend) GetService() string {
@@ -4200,7 +4299,7 @@ type RouteRedirect struct {
 
 func (x *RouteRedirect) Reset() {
 	*x = RouteRedirect{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4212,7 +4311,7 @@ func (x *RouteRedirect) String() string {
 func (*RouteRedirect) ProtoMessage() {}
 
 func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4225,7 +4324,7 @@ func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRedirect.ProtoReflect.Descriptor instead.
 func (*RouteRedirect) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{46}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RouteRedirect) GetHost() string {
@@ -4264,7 +4363,7 @@ type HeaderChanges struct {
 
 func (x *HeaderChanges) Reset() {
 	*x = HeaderChanges{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4276,7 +4375,7 @@ func (x *HeaderChanges) String() string {
 func (*HeaderChanges) ProtoMessage() {}
 
 func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4289,7 +4388,7 @@ func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderChanges.ProtoReflect.Descriptor instead.
 func (*HeaderChanges) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{47}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *HeaderChanges) GetSet() map[string]string {
@@ -4336,7 +4435,7 @@ type CORS struct {
 
 func (x *CORS) Reset() {
 	*x = CORS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4348,7 +4447,7 @@ func (x *CORS) String() string {
 func (*CORS) ProtoMessage() {}
 
 func (x *CORS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4361,7 +4460,7 @@ func (x *CORS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CORS.ProtoReflect.Descriptor instead.
 func (*CORS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{48}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CORS) GetOrigins() []string {
@@ -4420,7 +4519,7 @@ type GatewayEgress struct {
 
 func (x *GatewayEgress) Reset() {
 	*x = GatewayEgress{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4432,7 +4531,7 @@ func (x *GatewayEgress) String() string {
 func (*GatewayEgress) ProtoMessage() {}
 
 func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4445,7 +4544,7 @@ func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayEgress.ProtoReflect.Descriptor instead.
 func (*GatewayEgress) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{49}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GatewayEgress) GetNamespaces() []string {
@@ -4476,7 +4575,7 @@ type TCPCall struct {
 
 func (x *TCPCall) Reset() {
 	*x = TCPCall{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4488,7 +4587,7 @@ func (x *TCPCall) String() string {
 func (*TCPCall) ProtoMessage() {}
 
 func (x *TCPCall) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4501,7 +4600,7 @@ func (x *TCPCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPCall.ProtoReflect.Descriptor instead.
 func (*TCPCall) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *TCPCall) GetService() string {
@@ -4553,7 +4652,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4565,7 +4664,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4578,7 +4677,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Grant) GetFrom() *Caller {
@@ -4664,7 +4763,7 @@ type OnRequest struct {
 
 func (x *OnRequest) Reset() {
 	*x = OnRequest{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4676,7 +4775,7 @@ func (x *OnRequest) String() string {
 func (*OnRequest) ProtoMessage() {}
 
 func (x *OnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4689,7 +4788,7 @@ func (x *OnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OnRequest.ProtoReflect.Descriptor instead.
 func (*OnRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *OnRequest) GetApprovers() *Users {
@@ -4721,7 +4820,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4733,7 +4832,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4746,7 +4845,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Approval) GetGrant() string {
@@ -4801,7 +4900,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4813,7 +4912,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4826,7 +4925,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Caller) GetWorkloads() []string {
@@ -4911,7 +5010,7 @@ type Users struct {
 
 func (x *Users) Reset() {
 	*x = Users{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4923,7 +5022,7 @@ func (x *Users) String() string {
 func (*Users) ProtoMessage() {}
 
 func (x *Users) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4936,7 +5035,7 @@ func (x *Users) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Users.ProtoReflect.Descriptor instead.
 func (*Users) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Users) GetProvider() string {
@@ -5004,7 +5103,7 @@ type When struct {
 
 func (x *When) Reset() {
 	*x = When{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5016,7 +5115,7 @@ func (x *When) String() string {
 func (*When) ProtoMessage() {}
 
 func (x *When) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5029,7 +5128,7 @@ func (x *When) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use When.ProtoReflect.Descriptor instead.
 func (*When) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *When) GetHeaders() map[string]*Strings {
@@ -5078,7 +5177,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5090,7 +5189,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5103,7 +5202,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Window) GetZone() string {
@@ -5172,7 +5271,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5184,7 +5283,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5197,7 +5296,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Target) GetServices() []string {
@@ -5281,7 +5380,7 @@ type Except struct {
 
 func (x *Except) Reset() {
 	*x = Except{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5293,7 +5392,7 @@ func (x *Except) String() string {
 func (*Except) ProtoMessage() {}
 
 func (x *Except) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5306,7 +5405,7 @@ func (x *Except) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Except.ProtoReflect.Descriptor instead.
 func (*Except) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Except) GetMethods() []string {
@@ -5353,7 +5452,7 @@ type Block struct {
 
 func (x *Block) Reset() {
 	*x = Block{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5365,7 +5464,7 @@ func (x *Block) String() string {
 func (*Block) ProtoMessage() {}
 
 func (x *Block) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5378,7 +5477,7 @@ func (x *Block) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Block.ProtoReflect.Descriptor instead.
 func (*Block) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Block) GetWorkloads() []string {
@@ -5450,7 +5549,7 @@ type BlockedUsers struct {
 
 func (x *BlockedUsers) Reset() {
 	*x = BlockedUsers{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5462,7 +5561,7 @@ func (x *BlockedUsers) String() string {
 func (*BlockedUsers) ProtoMessage() {}
 
 func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5475,7 +5574,7 @@ func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedUsers.ProtoReflect.Descriptor instead.
 func (*BlockedUsers) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *BlockedUsers) GetProvider() string {
@@ -5533,7 +5632,7 @@ type IdentityProvider struct {
 
 func (x *IdentityProvider) Reset() {
 	*x = IdentityProvider{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5545,7 +5644,7 @@ func (x *IdentityProvider) String() string {
 func (*IdentityProvider) ProtoMessage() {}
 
 func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5558,7 +5657,7 @@ func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityProvider.ProtoReflect.Descriptor instead.
 func (*IdentityProvider) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *IdentityProvider) GetIssuer() string {
@@ -5655,7 +5754,7 @@ type JWKS struct {
 
 func (x *JWKS) Reset() {
 	*x = JWKS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5667,7 +5766,7 @@ func (x *JWKS) String() string {
 func (*JWKS) ProtoMessage() {}
 
 func (x *JWKS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5680,7 +5779,7 @@ func (x *JWKS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JWKS.ProtoReflect.Descriptor instead.
 func (*JWKS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *JWKS) GetUri() string {
@@ -5723,7 +5822,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5735,7 +5834,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5748,7 +5847,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Claim) GetName() string {
@@ -5788,7 +5887,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5800,7 +5899,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5813,7 +5912,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Forward) GetToken() bool {
@@ -5860,7 +5959,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5872,7 +5971,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5885,7 +5984,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Segment) GetNamespaces() []string {
@@ -5969,7 +6068,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5981,7 +6080,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5994,7 +6093,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Exception) GetFinding() string {
@@ -6059,7 +6158,7 @@ type Assertion struct {
 
 func (x *Assertion) Reset() {
 	*x = Assertion{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6071,7 +6170,7 @@ func (x *Assertion) String() string {
 func (*Assertion) ProtoMessage() {}
 
 func (x *Assertion) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6084,7 +6183,7 @@ func (x *Assertion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assertion.ProtoReflect.Descriptor instead.
 func (*Assertion) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Assertion) GetTests() []*Test {
@@ -6123,7 +6222,7 @@ type Statement struct {
 
 func (x *Statement) Reset() {
 	*x = Statement{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6135,7 +6234,7 @@ func (x *Statement) String() string {
 func (*Statement) ProtoMessage() {}
 
 func (x *Statement) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6148,7 +6247,7 @@ func (x *Statement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Statement.ProtoReflect.Descriptor instead.
 func (*Statement) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Statement) GetFrom() *Caller {
@@ -6193,7 +6292,7 @@ type Test struct {
 
 func (x *Test) Reset() {
 	*x = Test{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6205,7 +6304,7 @@ func (x *Test) String() string {
 func (*Test) ProtoMessage() {}
 
 func (x *Test) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6218,7 +6317,7 @@ func (x *Test) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Test.ProtoReflect.Descriptor instead.
 func (*Test) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Test) GetAs() *Subject {
@@ -6287,7 +6386,7 @@ type Subject struct {
 
 func (x *Subject) Reset() {
 	*x = Subject{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6299,7 +6398,7 @@ func (x *Subject) String() string {
 func (*Subject) ProtoMessage() {}
 
 func (x *Subject) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6312,7 +6411,7 @@ func (x *Subject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subject.ProtoReflect.Descriptor instead.
 func (*Subject) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Subject) GetWorkload() string {
@@ -6364,7 +6463,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6376,7 +6475,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6389,7 +6488,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *User) GetProvider() string {
@@ -6494,7 +6593,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd1\r\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xab\x0e\n" +
 	"\x04Mesh\x12P\n" +
 	"\ftrust_domain\x18\x01 \x01(\tB-\xbaH*r(\x10\x01\x18\xf7\x012!^[a-z0-9]([-a-z0-9._]*[a-z0-9])?$R\vtrustDomain\x12F\n" +
 	"\bsvid_ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationB\x10\xbaH\r\xaa\x01\n" +
@@ -6534,7 +6633,8 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"vaultPaths\x129\n" +
 	"\venvoy_stats\x18\x19 \x01(\tB\x18\xbaH\x11r\x0fR\x00R\x05basicR\x04full\xa8\xa0&\x05R\n" +
 	"envoyStats\x12E\n" +
-	"\x17refuse_without_workload\x18\x1a \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80 \xa8\xa0&\x06R\x15refuseWithoutWorkload\"\xe8\x01\n" +
+	"\x17refuse_without_workload\x18\x1a \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80 \xa8\xa0&\x06R\x15refuseWithoutWorkload\x12X\n" +
+	"\x10accept_addresses\x18\x1b \x03(\v2\x1e.zt.v1alpha1.AcceptedAddressesB\r\xbaH\x06\x92\x01\x03\x10\x80\b\xa8\xa0&\x06R\x0facceptAddresses\"\xe8\x01\n" +
 	"\fForwardProxy\x12 \n" +
 	"\x03url\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x04\xa8\xa0&\x05R\x03url\x12(\n" +
 	"\bno_proxy\x18\x02 \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\x05R\anoProxy\x12\x1d\n" +
@@ -6563,7 +6663,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x0esample_percent\x18\x02 \x01(\x01B\x1b\xbaH\x14\x12\x12\x19\x00\x00\x00\x00\x00\x00Y@)\x00\x00\x00\x00\x00\x00\x00\x00\xa8\xa0&\x05H\x00R\rsamplePercent\x88\x01\x01\x123\n" +
 	"\bprotocol\x18\x03 \x01(\tB\x17\xbaH\x10r\x0eR\x00R\x04grpcR\x04http\xa8\xa0&\x05R\bprotocol\x12\x1d\n" +
 	"\x02ca\x18\x04 \x01(\tB\r\xbaH\x06r\x04\x18\x80\x80\x04\xa8\xa0&\x05R\x02caB\x11\n" +
-	"\x0f_sample_percent\"\xbe\x02\n" +
+	"\x0f_sample_percent\"\xe2\x02\n" +
 	"\x05Quota\x12]\n" +
 	"\n" +
 	"namespaces\x18\x01 \x03(\tB=\xbaH6\x92\x013\b\x01\x10\x80\b\",r*\x10\x01\x18?2$^(\\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?)$\xa8\xa0&\x05R\n" +
@@ -6572,7 +6672,8 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\bservices\x18\x03 \x01(\rB\x04\xa8\xa0&\x05R\bservices\x12\x1a\n" +
 	"\x05pairs\x18\x04 \x01(\rB\x04\xa8\xa0&\x05R\x05pairs\x12C\n" +
 	"\x17virtual_address_percent\x18\x05 \x01(\rB\v\xbaH\x04*\x02\x18d\xa8\xa0&\x05R\x15virtualAddressPercent\x12/\n" +
-	"\x10kubernetes_ports\x18\x06 \x01(\rB\x04\xa8\xa0&\x05R\x0fkubernetesPorts\"\x92\x01\n" +
+	"\x10kubernetes_ports\x18\x06 \x01(\rB\x04\xa8\xa0&\x05R\x0fkubernetesPorts\x12\"\n" +
+	"\taddresses\x18\a \x01(\rB\x04\xa8\xa0&\x06R\taddresses\"\x92\x01\n" +
 	"\tDecisions\x122\n" +
 	"\x0esample_percent\x18\x01 \x01(\rB\v\xbaH\x04*\x02\x18d\xa8\xa0&\x04R\rsamplePercent\x12Q\n" +
 	"\x05learn\x18\x02 \x03(\tB;\xbaH4\x92\x011\x10\x80\b\",r*\x10\x01\x18?2$^(\\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?)$\xa8\xa0&\x04R\x05learn\"\xf0\x02\n" +
@@ -6610,7 +6711,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\bendpoint\x18\x03 \x01(\v2\x1b.zt.v1alpha1.BundleEndpointB\x04\xa8\xa0&\x04R\bendpoint\"]\n" +
 	"\x0eBundleEndpoint\x12 \n" +
 	"\x03url\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x10\xa8\xa0&\x04R\x03url\x12)\n" +
-	"\tspiffe_id\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x10\xa8\xa0&\x04R\bspiffeID\"\xaf\x06\n" +
+	"\tspiffe_id\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x10\xa8\xa0&\x04R\bspiffeID\"\xb5\a\n" +
 	"\bWorkload\x123\n" +
 	"\x06serves\x18\x01 \x03(\v2\x11.zt.v1alpha1.PortB\b\xbaH\x05\x92\x01\x02\x10 R\x06serves\x12;\n" +
 	"\ttcp_calls\x18\x02 \x03(\v2\x14.zt.v1alpha1.TCPCallB\b\xbaH\x05\x92\x01\x02\x10@R\btcpCalls\x12P\n" +
@@ -6628,7 +6729,12 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\n" +
 	"access_log\x18\f \x01(\tB\x1d\xbaH\x16r\x14R\x00R\x03allR\x06errorsR\x03off\xa8\xa0&\x05R\taccessLog\x126\n" +
 	"\tother_udp\x18\r \x01(\tB\x19\xbaH\x12r\x10R\x00R\x04passR\x06refuse\xa8\xa0&\x05R\botherUDP\x127\n" +
-	"\x10udp_destinations\x18\x0e \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x05R\x0fudpDestinations\"\xac\x03\n" +
+	"\x10udp_destinations\x18\x0e \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x05R\x0fudpDestinations\x12*\n" +
+	"\taddresses\x18\x0f \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x06R\taddresses\x12X\n" +
+	"\x10accept_addresses\x18\x10 \x03(\v2\x1e.zt.v1alpha1.AcceptedAddressesB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\x06R\x0facceptAddresses\"l\n" +
+	"\x11AcceptedAddresses\x12)\n" +
+	"\bworkload\x18\x01 \x01(\tB\r\xbaH\x06r\x04\x10\x01\x18\x7f\xa8\xa0&\x06R\bworkload\x12,\n" +
+	"\taddresses\x18\x02 \x03(\tB\x0e\xbaH\a\x92\x01\x04\b\x01\x10@\xa8\xa0&\x06R\taddresses\"\xac\x03\n" +
 	"\x06Attest\x127\n" +
 	"\x04user\x18\x01 \x01(\tB#\xbaH\x1cr\x1a\x18 2\x16^([a-z_][-a-z0-9_]*)?$\xa8\xa0&\x04R\x04user\x12B\n" +
 	"\x04x509\x18\x02 \x03(\v2 .zt.v1alpha1.CertificateEvidenceB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x04R\x04x509\x12@\n" +
@@ -7047,7 +7153,7 @@ func file_zt_v1alpha1_spec_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_spec_proto_rawDescData
 }
 
-var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
+var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
 var file_zt_v1alpha1_spec_proto_goTypes = []any{
 	(*Document)(nil),                  // 0: zt.v1alpha1.Document
 	(*Strings)(nil),                   // 1: zt.v1alpha1.Strings
@@ -7067,208 +7173,211 @@ var file_zt_v1alpha1_spec_proto_goTypes = []any{
 	(*FederatedTrustDomain)(nil),      // 15: zt.v1alpha1.FederatedTrustDomain
 	(*BundleEndpoint)(nil),            // 16: zt.v1alpha1.BundleEndpoint
 	(*Workload)(nil),                  // 17: zt.v1alpha1.Workload
-	(*Attest)(nil),                    // 18: zt.v1alpha1.Attest
-	(*KubernetesEvidence)(nil),        // 19: zt.v1alpha1.KubernetesEvidence
-	(*CertificateEvidence)(nil),       // 20: zt.v1alpha1.CertificateEvidence
-	(*TokenEvidence)(nil),             // 21: zt.v1alpha1.TokenEvidence
-	(*AWSEvidence)(nil),               // 22: zt.v1alpha1.AWSEvidence
-	(*SPIREEvidence)(nil),             // 23: zt.v1alpha1.SPIREEvidence
-	(*ExternalAuthorizer)(nil),        // 24: zt.v1alpha1.ExternalAuthorizer
-	(*Port)(nil),                      // 25: zt.v1alpha1.Port
-	(*Affinity)(nil),                  // 26: zt.v1alpha1.Affinity
-	(*Service)(nil),                   // 27: zt.v1alpha1.Service
-	(*External)(nil),                  // 28: zt.v1alpha1.External
-	(*ExternalTLS)(nil),               // 29: zt.v1alpha1.ExternalTLS
-	(*Credential)(nil),                // 30: zt.v1alpha1.Credential
-	(*CertificateCredential)(nil),     // 31: zt.v1alpha1.CertificateCredential
-	(*LoginClientCredential)(nil),     // 32: zt.v1alpha1.LoginClientCredential
-	(*HeaderCredential)(nil),          // 33: zt.v1alpha1.HeaderCredential
-	(*OAuthCredential)(nil),           // 34: zt.v1alpha1.OAuthCredential
-	(*AWSCredential)(nil),             // 35: zt.v1alpha1.AWSCredential
-	(*CredentialSource)(nil),          // 36: zt.v1alpha1.CredentialSource
-	(*VaultSecret)(nil),               // 37: zt.v1alpha1.VaultSecret
-	(*KubernetesSecret)(nil),          // 38: zt.v1alpha1.KubernetesSecret
-	(*EdgeGateway)(nil),               // 39: zt.v1alpha1.EdgeGateway
-	(*GatewayListener)(nil),           // 40: zt.v1alpha1.GatewayListener
-	(*ACME)(nil),                      // 41: zt.v1alpha1.ACME
-	(*GatewayLogin)(nil),              // 42: zt.v1alpha1.GatewayLogin
-	(*EdgeRoute)(nil),                 // 43: zt.v1alpha1.EdgeRoute
-	(*RouteRule)(nil),                 // 44: zt.v1alpha1.RouteRule
-	(*RouteBackend)(nil),              // 45: zt.v1alpha1.RouteBackend
-	(*RouteRedirect)(nil),             // 46: zt.v1alpha1.RouteRedirect
-	(*HeaderChanges)(nil),             // 47: zt.v1alpha1.HeaderChanges
-	(*CORS)(nil),                      // 48: zt.v1alpha1.CORS
-	(*GatewayEgress)(nil),             // 49: zt.v1alpha1.GatewayEgress
-	(*TCPCall)(nil),                   // 50: zt.v1alpha1.TCPCall
-	(*Grant)(nil),                     // 51: zt.v1alpha1.Grant
-	(*OnRequest)(nil),                 // 52: zt.v1alpha1.OnRequest
-	(*Approval)(nil),                  // 53: zt.v1alpha1.Approval
-	(*Caller)(nil),                    // 54: zt.v1alpha1.Caller
-	(*Users)(nil),                     // 55: zt.v1alpha1.Users
-	(*When)(nil),                      // 56: zt.v1alpha1.When
-	(*Window)(nil),                    // 57: zt.v1alpha1.Window
-	(*Target)(nil),                    // 58: zt.v1alpha1.Target
-	(*Except)(nil),                    // 59: zt.v1alpha1.Except
-	(*Block)(nil),                     // 60: zt.v1alpha1.Block
-	(*BlockedUsers)(nil),              // 61: zt.v1alpha1.BlockedUsers
-	(*IdentityProvider)(nil),          // 62: zt.v1alpha1.IdentityProvider
-	(*JWKS)(nil),                      // 63: zt.v1alpha1.JWKS
-	(*Claim)(nil),                     // 64: zt.v1alpha1.Claim
-	(*Forward)(nil),                   // 65: zt.v1alpha1.Forward
-	(*Segment)(nil),                   // 66: zt.v1alpha1.Segment
-	(*Exception)(nil),                 // 67: zt.v1alpha1.Exception
-	(*Assertion)(nil),                 // 68: zt.v1alpha1.Assertion
-	(*Statement)(nil),                 // 69: zt.v1alpha1.Statement
-	(*Test)(nil),                      // 70: zt.v1alpha1.Test
-	(*Subject)(nil),                   // 71: zt.v1alpha1.Subject
-	(*User)(nil),                      // 72: zt.v1alpha1.User
-	nil,                               // 73: zt.v1alpha1.Metadata.LabelsEntry
-	nil,                               // 74: zt.v1alpha1.Metadata.AnnotationsEntry
-	nil,                               // 75: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	nil,                               // 76: zt.v1alpha1.OAuthCredential.ParametersEntry
-	nil,                               // 77: zt.v1alpha1.RouteRule.HeadersEntry
-	nil,                               // 78: zt.v1alpha1.HeaderChanges.SetEntry
-	nil,                               // 79: zt.v1alpha1.HeaderChanges.AddEntry
-	nil,                               // 80: zt.v1alpha1.Users.ClaimsEntry
-	nil,                               // 81: zt.v1alpha1.When.HeadersEntry
-	nil,                               // 82: zt.v1alpha1.Forward.HeadersEntry
-	nil,                               // 83: zt.v1alpha1.Test.HeadersEntry
-	nil,                               // 84: zt.v1alpha1.User.ClaimsEntry
-	(*durationpb.Duration)(nil),       // 85: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),     // 86: google.protobuf.Timestamp
-	(*descriptorpb.FieldOptions)(nil), // 87: google.protobuf.FieldOptions
+	(*AcceptedAddresses)(nil),         // 18: zt.v1alpha1.AcceptedAddresses
+	(*Attest)(nil),                    // 19: zt.v1alpha1.Attest
+	(*KubernetesEvidence)(nil),        // 20: zt.v1alpha1.KubernetesEvidence
+	(*CertificateEvidence)(nil),       // 21: zt.v1alpha1.CertificateEvidence
+	(*TokenEvidence)(nil),             // 22: zt.v1alpha1.TokenEvidence
+	(*AWSEvidence)(nil),               // 23: zt.v1alpha1.AWSEvidence
+	(*SPIREEvidence)(nil),             // 24: zt.v1alpha1.SPIREEvidence
+	(*ExternalAuthorizer)(nil),        // 25: zt.v1alpha1.ExternalAuthorizer
+	(*Port)(nil),                      // 26: zt.v1alpha1.Port
+	(*Affinity)(nil),                  // 27: zt.v1alpha1.Affinity
+	(*Service)(nil),                   // 28: zt.v1alpha1.Service
+	(*External)(nil),                  // 29: zt.v1alpha1.External
+	(*ExternalTLS)(nil),               // 30: zt.v1alpha1.ExternalTLS
+	(*Credential)(nil),                // 31: zt.v1alpha1.Credential
+	(*CertificateCredential)(nil),     // 32: zt.v1alpha1.CertificateCredential
+	(*LoginClientCredential)(nil),     // 33: zt.v1alpha1.LoginClientCredential
+	(*HeaderCredential)(nil),          // 34: zt.v1alpha1.HeaderCredential
+	(*OAuthCredential)(nil),           // 35: zt.v1alpha1.OAuthCredential
+	(*AWSCredential)(nil),             // 36: zt.v1alpha1.AWSCredential
+	(*CredentialSource)(nil),          // 37: zt.v1alpha1.CredentialSource
+	(*VaultSecret)(nil),               // 38: zt.v1alpha1.VaultSecret
+	(*KubernetesSecret)(nil),          // 39: zt.v1alpha1.KubernetesSecret
+	(*EdgeGateway)(nil),               // 40: zt.v1alpha1.EdgeGateway
+	(*GatewayListener)(nil),           // 41: zt.v1alpha1.GatewayListener
+	(*ACME)(nil),                      // 42: zt.v1alpha1.ACME
+	(*GatewayLogin)(nil),              // 43: zt.v1alpha1.GatewayLogin
+	(*EdgeRoute)(nil),                 // 44: zt.v1alpha1.EdgeRoute
+	(*RouteRule)(nil),                 // 45: zt.v1alpha1.RouteRule
+	(*RouteBackend)(nil),              // 46: zt.v1alpha1.RouteBackend
+	(*RouteRedirect)(nil),             // 47: zt.v1alpha1.RouteRedirect
+	(*HeaderChanges)(nil),             // 48: zt.v1alpha1.HeaderChanges
+	(*CORS)(nil),                      // 49: zt.v1alpha1.CORS
+	(*GatewayEgress)(nil),             // 50: zt.v1alpha1.GatewayEgress
+	(*TCPCall)(nil),                   // 51: zt.v1alpha1.TCPCall
+	(*Grant)(nil),                     // 52: zt.v1alpha1.Grant
+	(*OnRequest)(nil),                 // 53: zt.v1alpha1.OnRequest
+	(*Approval)(nil),                  // 54: zt.v1alpha1.Approval
+	(*Caller)(nil),                    // 55: zt.v1alpha1.Caller
+	(*Users)(nil),                     // 56: zt.v1alpha1.Users
+	(*When)(nil),                      // 57: zt.v1alpha1.When
+	(*Window)(nil),                    // 58: zt.v1alpha1.Window
+	(*Target)(nil),                    // 59: zt.v1alpha1.Target
+	(*Except)(nil),                    // 60: zt.v1alpha1.Except
+	(*Block)(nil),                     // 61: zt.v1alpha1.Block
+	(*BlockedUsers)(nil),              // 62: zt.v1alpha1.BlockedUsers
+	(*IdentityProvider)(nil),          // 63: zt.v1alpha1.IdentityProvider
+	(*JWKS)(nil),                      // 64: zt.v1alpha1.JWKS
+	(*Claim)(nil),                     // 65: zt.v1alpha1.Claim
+	(*Forward)(nil),                   // 66: zt.v1alpha1.Forward
+	(*Segment)(nil),                   // 67: zt.v1alpha1.Segment
+	(*Exception)(nil),                 // 68: zt.v1alpha1.Exception
+	(*Assertion)(nil),                 // 69: zt.v1alpha1.Assertion
+	(*Statement)(nil),                 // 70: zt.v1alpha1.Statement
+	(*Test)(nil),                      // 71: zt.v1alpha1.Test
+	(*Subject)(nil),                   // 72: zt.v1alpha1.Subject
+	(*User)(nil),                      // 73: zt.v1alpha1.User
+	nil,                               // 74: zt.v1alpha1.Metadata.LabelsEntry
+	nil,                               // 75: zt.v1alpha1.Metadata.AnnotationsEntry
+	nil,                               // 76: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	nil,                               // 77: zt.v1alpha1.OAuthCredential.ParametersEntry
+	nil,                               // 78: zt.v1alpha1.RouteRule.HeadersEntry
+	nil,                               // 79: zt.v1alpha1.HeaderChanges.SetEntry
+	nil,                               // 80: zt.v1alpha1.HeaderChanges.AddEntry
+	nil,                               // 81: zt.v1alpha1.Users.ClaimsEntry
+	nil,                               // 82: zt.v1alpha1.When.HeadersEntry
+	nil,                               // 83: zt.v1alpha1.Forward.HeadersEntry
+	nil,                               // 84: zt.v1alpha1.Test.HeadersEntry
+	nil,                               // 85: zt.v1alpha1.User.ClaimsEntry
+	(*durationpb.Duration)(nil),       // 86: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),     // 87: google.protobuf.Timestamp
+	(*descriptorpb.FieldOptions)(nil), // 88: google.protobuf.FieldOptions
 }
 var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	2,   // 0: zt.v1alpha1.Document.metadata:type_name -> zt.v1alpha1.Metadata
 	3,   // 1: zt.v1alpha1.Document.mesh:type_name -> zt.v1alpha1.Mesh
 	17,  // 2: zt.v1alpha1.Document.workload:type_name -> zt.v1alpha1.Workload
-	51,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
-	68,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
-	27,  // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
-	60,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
-	62,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
-	66,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
-	67,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
-	30,  // 10: zt.v1alpha1.Document.credential:type_name -> zt.v1alpha1.Credential
-	39,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
-	43,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
-	73,  // 13: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
-	74,  // 14: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
-	85,  // 15: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
-	85,  // 16: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
+	52,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
+	69,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
+	28,  // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
+	61,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
+	63,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
+	67,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
+	68,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
+	31,  // 10: zt.v1alpha1.Document.credential:type_name -> zt.v1alpha1.Credential
+	40,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
+	44,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
+	74,  // 13: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
+	75,  // 14: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
+	86,  // 15: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
+	86,  // 16: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
 	15,  // 17: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
 	14,  // 18: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
 	11,  // 19: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
 	13,  // 20: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
-	85,  // 21: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
-	85,  // 22: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
-	85,  // 23: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
+	86,  // 21: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
+	86,  // 22: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
+	86,  // 23: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
 	10,  // 24: zt.v1alpha1.Mesh.kubernetes:type_name -> zt.v1alpha1.KubernetesCluster
 	9,   // 25: zt.v1alpha1.Mesh.decisions:type_name -> zt.v1alpha1.Decisions
 	8,   // 26: zt.v1alpha1.Mesh.quotas:type_name -> zt.v1alpha1.Quota
 	7,   // 27: zt.v1alpha1.Mesh.tracing:type_name -> zt.v1alpha1.Tracing
 	4,   // 28: zt.v1alpha1.Mesh.forward_proxy:type_name -> zt.v1alpha1.ForwardProxy
 	6,   // 29: zt.v1alpha1.Mesh.vault_paths:type_name -> zt.v1alpha1.VaultPath
-	5,   // 30: zt.v1alpha1.ForwardProxy.holders:type_name -> zt.v1alpha1.ForwardProxyHolders
-	33,  // 31: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
-	34,  // 32: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	35,  // 33: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
-	75,  // 34: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	12,  // 35: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
-	55,  // 36: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
-	85,  // 37: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
-	16,  // 38: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
-	25,  // 39: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
-	50,  // 40: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
-	24,  // 41: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
-	18,  // 42: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
-	20,  // 43: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
-	21,  // 44: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
-	22,  // 45: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
-	23,  // 46: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
-	19,  // 47: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
-	55,  // 48: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
-	85,  // 49: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
-	85,  // 50: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
-	85,  // 51: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
-	26,  // 52: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
-	28,  // 53: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
-	29,  // 54: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
-	85,  // 55: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
-	85,  // 56: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
-	33,  // 57: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
-	34,  // 58: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	35,  // 59: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
-	36,  // 60: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
-	85,  // 61: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
-	31,  // 62: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
-	32,  // 63: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
-	76,  // 64: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
-	37,  // 65: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
-	38,  // 66: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
-	49,  // 67: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
-	18,  // 68: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
-	40,  // 69: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
-	41,  // 70: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
-	42,  // 71: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
-	85,  // 72: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
-	85,  // 73: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
-	85,  // 74: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
-	44,  // 75: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
-	48,  // 76: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
-	77,  // 77: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
-	45,  // 78: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
-	46,  // 79: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
-	47,  // 80: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
-	47,  // 81: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
-	78,  // 82: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
-	79,  // 83: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
-	85,  // 84: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
-	54,  // 85: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
-	58,  // 86: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
-	56,  // 87: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
-	86,  // 88: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
-	52,  // 89: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
-	53,  // 90: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
-	55,  // 91: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
-	85,  // 92: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
-	55,  // 93: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
-	80,  // 94: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
-	85,  // 95: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
-	81,  // 96: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
-	57,  // 97: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
-	59,  // 98: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
-	61,  // 99: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
-	86,  // 100: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
-	63,  // 101: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
-	85,  // 102: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
-	64,  // 103: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
-	65,  // 104: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
-	82,  // 105: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
-	85,  // 106: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
-	85,  // 107: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
-	86,  // 108: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
-	70,  // 109: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
-	69,  // 110: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
-	69,  // 111: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
-	54,  // 112: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
-	58,  // 113: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
-	71,  // 114: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
-	86,  // 115: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
-	83,  // 116: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
-	72,  // 117: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
-	84,  // 118: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
-	86,  // 119: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
-	1,   // 120: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 121: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 122: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 123: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	87,  // 124: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
-	125, // [125:125] is the sub-list for method output_type
-	125, // [125:125] is the sub-list for method input_type
-	125, // [125:125] is the sub-list for extension type_name
-	124, // [124:125] is the sub-list for extension extendee
-	0,   // [0:124] is the sub-list for field type_name
+	18,  // 30: zt.v1alpha1.Mesh.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
+	5,   // 31: zt.v1alpha1.ForwardProxy.holders:type_name -> zt.v1alpha1.ForwardProxyHolders
+	34,  // 32: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
+	35,  // 33: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	36,  // 34: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
+	76,  // 35: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	12,  // 36: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
+	56,  // 37: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
+	86,  // 38: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
+	16,  // 39: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
+	26,  // 40: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
+	51,  // 41: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
+	25,  // 42: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
+	19,  // 43: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
+	18,  // 44: zt.v1alpha1.Workload.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
+	21,  // 45: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
+	22,  // 46: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
+	23,  // 47: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
+	24,  // 48: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
+	20,  // 49: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
+	56,  // 50: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
+	86,  // 51: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
+	86,  // 52: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
+	86,  // 53: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
+	27,  // 54: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
+	29,  // 55: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
+	30,  // 56: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
+	86,  // 57: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
+	86,  // 58: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
+	34,  // 59: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
+	35,  // 60: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	36,  // 61: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
+	37,  // 62: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
+	86,  // 63: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
+	32,  // 64: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
+	33,  // 65: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
+	77,  // 66: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
+	38,  // 67: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
+	39,  // 68: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
+	50,  // 69: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
+	19,  // 70: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
+	41,  // 71: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
+	42,  // 72: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
+	43,  // 73: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
+	86,  // 74: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
+	86,  // 75: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
+	86,  // 76: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
+	45,  // 77: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
+	49,  // 78: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
+	78,  // 79: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
+	46,  // 80: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
+	47,  // 81: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
+	48,  // 82: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
+	48,  // 83: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
+	79,  // 84: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
+	80,  // 85: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
+	86,  // 86: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
+	55,  // 87: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
+	59,  // 88: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
+	57,  // 89: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
+	87,  // 90: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
+	53,  // 91: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
+	54,  // 92: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
+	56,  // 93: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
+	86,  // 94: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
+	56,  // 95: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
+	81,  // 96: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
+	86,  // 97: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
+	82,  // 98: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
+	58,  // 99: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
+	60,  // 100: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
+	62,  // 101: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
+	87,  // 102: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
+	64,  // 103: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
+	86,  // 104: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
+	65,  // 105: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
+	66,  // 106: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
+	83,  // 107: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
+	86,  // 108: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
+	86,  // 109: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
+	87,  // 110: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
+	71,  // 111: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
+	70,  // 112: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
+	70,  // 113: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
+	55,  // 114: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
+	59,  // 115: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
+	72,  // 116: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
+	87,  // 117: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
+	84,  // 118: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
+	73,  // 119: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
+	85,  // 120: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
+	87,  // 121: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
+	1,   // 122: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 123: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 124: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 125: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	88,  // 126: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
+	127, // [127:127] is the sub-list for method output_type
+	127, // [127:127] is the sub-list for method input_type
+	127, // [127:127] is the sub-list for extension type_name
+	126, // [126:127] is the sub-list for extension extendee
+	0,   // [0:126] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_spec_proto_init() }
@@ -7291,15 +7400,15 @@ func file_zt_v1alpha1_spec_proto_init() {
 		(*Document_EdgeRoute)(nil),
 	}
 	file_zt_v1alpha1_spec_proto_msgTypes[7].OneofWrappers = []any{}
-	file_zt_v1alpha1_spec_proto_msgTypes[39].OneofWrappers = []any{}
-	file_zt_v1alpha1_spec_proto_msgTypes[45].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[40].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[46].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_spec_proto_rawDesc), len(file_zt_v1alpha1_spec_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   85,
+			NumMessages:   86,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

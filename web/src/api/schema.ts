@@ -1476,6 +1476,7 @@ export interface components {
             transparent?: boolean;
             callerAddress?: boolean;
             socketLoadBalancing?: boolean;
+            furtherAddresses?: string[];
         };
         v1alpha1ProxyReceipt: {
             instance?: string;
@@ -1654,6 +1655,10 @@ export interface components {
             certificates?: string;
         };
         v1alpha1AcceptJournalResponse: Record<string, never>;
+        v1alpha1AcceptedAddresses: {
+            workload?: string;
+            addresses?: string[];
+        };
         v1alpha1AccessRequest: {
             id?: string;
             grant?: string;
@@ -2342,6 +2347,7 @@ export interface components {
             vaultPaths?: components["schemas"]["v1alpha1VaultPath"][];
             envoyStats?: string;
             refuseWithoutWorkload?: string[];
+            acceptAddresses?: components["schemas"]["v1alpha1AcceptedAddresses"][];
         };
         v1alpha1Metadata: {
             namespace?: string;
@@ -2373,6 +2379,8 @@ export interface components {
             count?: string;
             first?: string;
             last?: string;
+            dialed?: string[];
+            addressHint?: string;
         };
         v1alpha1PlaintextException: {
             name?: string;
@@ -2439,6 +2447,7 @@ export interface components {
             pairs?: number;
             virtualAddressPercent?: number;
             kubernetesPorts?: number;
+            addresses?: number;
         };
         v1alpha1RemoveAdminResponse: Record<string, never>;
         v1alpha1RemoveMemberResponse: Record<string, never>;
@@ -2821,6 +2830,8 @@ export interface components {
             accessLog?: string;
             otherUDP?: string;
             udpDestinations?: string[];
+            addresses?: string[];
+            acceptAddresses?: components["schemas"]["v1alpha1AcceptedAddresses"][];
         };
         v1alpha1WorkloadBudget: {
             workload?: string;

@@ -3413,8 +3413,10 @@ type Instance struct {
 	// `address` and `dial_address`, this address is observed by a server instead of claimed by the instance.
 	// Empty for instances that have not registered since format 5. Since format 5.
 	ProvenAddress string `protobuf:"bytes,24,opt,name=proven_address,json=provenAddress,proto3" json:"proven_address,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The other addresses that the instance's agent reports for its host, sorted. Since format 6.
+	FurtherAddresses []*FurtherAddress `protobuf:"bytes,25,rep,name=further_addresses,json=furtherAddresses,proto3" json:"further_addresses,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Instance) Reset() {
@@ -3608,6 +3610,112 @@ func (x *Instance) GetProvenAddress() string {
 	return ""
 }
 
+func (x *Instance) GetFurtherAddresses() []*FurtherAddress {
+	if x != nil {
+		return x.FurtherAddresses
+	}
+	return nil
+}
+
+// FurtherAddress is an address that a host has in addition to its instance's address. Since format 6.
+type FurtherAddress struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// The served ports that reject connections at this address, because the application listens only on other addresses.
+	ClosedPorts   []uint32 `protobuf:"varint,2,rep,packed,name=closed_ports,json=closedPorts,proto3" json:"closed_ports,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FurtherAddress) Reset() {
+	*x = FurtherAddress{}
+	mi := &file_zt_log_v1_entry_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FurtherAddress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FurtherAddress) ProtoMessage() {}
+
+func (x *FurtherAddress) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_log_v1_entry_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FurtherAddress.ProtoReflect.Descriptor instead.
+func (*FurtherAddress) Descriptor() ([]byte, []int) {
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *FurtherAddress) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *FurtherAddress) GetClosedPorts() []uint32 {
+	if x != nil {
+		return x.ClosedPorts
+	}
+	return nil
+}
+
+// FurtherAddresses is a list that may be empty without being unset. Since format 6.
+type FurtherAddresses struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Addresses     []*FurtherAddress      `protobuf:"bytes,1,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FurtherAddresses) Reset() {
+	*x = FurtherAddresses{}
+	mi := &file_zt_log_v1_entry_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FurtherAddresses) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FurtherAddresses) ProtoMessage() {}
+
+func (x *FurtherAddresses) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_log_v1_entry_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FurtherAddresses.ProtoReflect.Descriptor instead.
+func (*FurtherAddresses) Descriptor() ([]byte, []int) {
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *FurtherAddresses) GetAddresses() []*FurtherAddress {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 // SetInstanceState marks an enrolled instance as leaving, or as serving again. Since
 // format 4.
 type SetInstanceState struct {
@@ -3620,7 +3728,7 @@ type SetInstanceState struct {
 
 func (x *SetInstanceState) Reset() {
 	*x = SetInstanceState{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[36]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3632,7 +3740,7 @@ func (x *SetInstanceState) String() string {
 func (*SetInstanceState) ProtoMessage() {}
 
 func (x *SetInstanceState) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[36]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3645,7 +3753,7 @@ func (x *SetInstanceState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetInstanceState.ProtoReflect.Descriptor instead.
 func (*SetInstanceState) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{36}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SetInstanceState) GetInstance() string {
@@ -3681,7 +3789,7 @@ type RenewKey struct {
 
 func (x *RenewKey) Reset() {
 	*x = RenewKey{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[37]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3693,7 +3801,7 @@ func (x *RenewKey) String() string {
 func (*RenewKey) ProtoMessage() {}
 
 func (x *RenewKey) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[37]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3706,7 +3814,7 @@ func (x *RenewKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewKey.ProtoReflect.Descriptor instead.
 func (*RenewKey) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{37}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RenewKey) GetInstance() string {
@@ -3756,7 +3864,7 @@ type Redeemed struct {
 
 func (x *Redeemed) Reset() {
 	*x = Redeemed{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[38]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3768,7 +3876,7 @@ func (x *Redeemed) String() string {
 func (*Redeemed) ProtoMessage() {}
 
 func (x *Redeemed) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[38]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3781,7 +3889,7 @@ func (x *Redeemed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redeemed.ProtoReflect.Descriptor instead.
 func (*Redeemed) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{38}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Redeemed) GetId() string {
@@ -3817,7 +3925,7 @@ type Endpoints struct {
 
 func (x *Endpoints) Reset() {
 	*x = Endpoints{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3829,7 +3937,7 @@ func (x *Endpoints) String() string {
 func (*Endpoints) ProtoMessage() {}
 
 func (x *Endpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[39]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3842,7 +3950,7 @@ func (x *Endpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoints.ProtoReflect.Descriptor instead.
 func (*Endpoints) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{39}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Endpoints) GetWithdraw() []string {
@@ -3873,7 +3981,7 @@ type Deregister struct {
 
 func (x *Deregister) Reset() {
 	*x = Deregister{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3885,7 +3993,7 @@ func (x *Deregister) String() string {
 func (*Deregister) ProtoMessage() {}
 
 func (x *Deregister) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[40]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3898,7 +4006,7 @@ func (x *Deregister) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deregister.ProtoReflect.Descriptor instead.
 func (*Deregister) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{40}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Deregister) GetInstance() string {
@@ -3933,13 +4041,15 @@ type Place struct {
 	ProvenAddress string `protobuf:"bytes,9,opt,name=proven_address,json=provenAddress,proto3" json:"proven_address,omitempty"`
 	// The new value of Instance.egress_address. If empty, the value is unchanged. Since format 5.
 	EgressAddress string `protobuf:"bytes,10,opt,name=egress_address,json=egressAddress,proto3" json:"egress_address,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The new value of Instance.further_addresses. If unset, the value is unchanged. Since format 6.
+	FurtherAddresses *FurtherAddresses `protobuf:"bytes,11,opt,name=further_addresses,json=furtherAddresses,proto3" json:"further_addresses,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Place) Reset() {
 	*x = Place{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3951,7 +4061,7 @@ func (x *Place) String() string {
 func (*Place) ProtoMessage() {}
 
 func (x *Place) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[41]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3964,7 +4074,7 @@ func (x *Place) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Place.ProtoReflect.Descriptor instead.
 func (*Place) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{41}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Place) GetInstance() string {
@@ -4030,6 +4140,13 @@ func (x *Place) GetEgressAddress() string {
 	return ""
 }
 
+func (x *Place) GetFurtherAddresses() *FurtherAddresses {
+	if x != nil {
+		return x.FurtherAddresses
+	}
+	return nil
+}
+
 type Admin struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4069,7 +4186,7 @@ type Admin struct {
 
 func (x *Admin) Reset() {
 	*x = Admin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4081,7 +4198,7 @@ func (x *Admin) String() string {
 func (*Admin) ProtoMessage() {}
 
 func (x *Admin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[42]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4094,7 +4211,7 @@ func (x *Admin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Admin.ProtoReflect.Descriptor instead.
 func (*Admin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{42}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Admin) GetName() string {
@@ -4198,7 +4315,7 @@ type PutAdmin struct {
 
 func (x *PutAdmin) Reset() {
 	*x = PutAdmin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4210,7 +4327,7 @@ func (x *PutAdmin) String() string {
 func (*PutAdmin) ProtoMessage() {}
 
 func (x *PutAdmin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[43]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4223,7 +4340,7 @@ func (x *PutAdmin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutAdmin.ProtoReflect.Descriptor instead.
 func (*PutAdmin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{43}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PutAdmin) GetAdmin() *Admin {
@@ -4249,7 +4366,7 @@ type DeleteAdmin struct {
 
 func (x *DeleteAdmin) Reset() {
 	*x = DeleteAdmin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4261,7 +4378,7 @@ func (x *DeleteAdmin) String() string {
 func (*DeleteAdmin) ProtoMessage() {}
 
 func (x *DeleteAdmin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[44]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4274,7 +4391,7 @@ func (x *DeleteAdmin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAdmin.ProtoReflect.Descriptor instead.
 func (*DeleteAdmin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{44}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DeleteAdmin) GetName() string {
@@ -4304,7 +4421,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4316,7 +4433,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4329,7 +4446,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{45}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Server) GetId() string {
@@ -4397,7 +4514,7 @@ type PutServer struct {
 
 func (x *PutServer) Reset() {
 	*x = PutServer{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4409,7 +4526,7 @@ func (x *PutServer) String() string {
 func (*PutServer) ProtoMessage() {}
 
 func (x *PutServer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4422,7 +4539,7 @@ func (x *PutServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutServer.ProtoReflect.Descriptor instead.
 func (*PutServer) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{46}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PutServer) GetServer() *Server {
@@ -4441,7 +4558,7 @@ type DeleteServer struct {
 
 func (x *DeleteServer) Reset() {
 	*x = DeleteServer{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4453,7 +4570,7 @@ func (x *DeleteServer) String() string {
 func (*DeleteServer) ProtoMessage() {}
 
 func (x *DeleteServer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4466,7 +4583,7 @@ func (x *DeleteServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteServer.ProtoReflect.Descriptor instead.
 func (*DeleteServer) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{47}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DeleteServer) GetId() string {
@@ -4505,7 +4622,7 @@ type AnchorJournal struct {
 
 func (x *AnchorJournal) Reset() {
 	*x = AnchorJournal{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4517,7 +4634,7 @@ func (x *AnchorJournal) String() string {
 func (*AnchorJournal) ProtoMessage() {}
 
 func (x *AnchorJournal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4530,7 +4647,7 @@ func (x *AnchorJournal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnchorJournal.ProtoReflect.Descriptor instead.
 func (*AnchorJournal) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{48}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AnchorJournal) GetServer() string {
@@ -4596,7 +4713,7 @@ type AcceptJournal struct {
 
 func (x *AcceptJournal) Reset() {
 	*x = AcceptJournal{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4608,7 +4725,7 @@ func (x *AcceptJournal) String() string {
 func (*AcceptJournal) ProtoMessage() {}
 
 func (x *AcceptJournal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4621,7 +4738,7 @@ func (x *AcceptJournal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptJournal.ProtoReflect.Descriptor instead.
 func (*AcceptJournal) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{49}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *AcceptJournal) GetServer() string {
@@ -4653,7 +4770,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4665,7 +4782,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4678,7 +4795,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{50}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Access) GetKind() string {
@@ -4956,7 +5073,7 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\vsecret_hash\x18\x02 \x01(\fR\n" +
 	"secretHash\x12/\n" +
 	"\binstance\x18\x03 \x01(\v2\x13.zt.log.v1.InstanceR\binstance\x12)\n" +
-	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\xbe\x06\n" +
+	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\x86\a\n" +
 	"\bInstance\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -4983,7 +5100,13 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\bevidence\x18\x15 \x01(\fR\bevidence\x12\x1c\n" +
 	"\tproxyless\x18\x16 \x01(\bR\tproxyless\x12 \n" +
 	"\x03pod\x18\x17 \x01(\v2\x0e.zt.log.v1.PodR\x03pod\x12%\n" +
-	"\x0eproven_address\x18\x18 \x01(\tR\rprovenAddress\"^\n" +
+	"\x0eproven_address\x18\x18 \x01(\tR\rprovenAddress\x12F\n" +
+	"\x11further_addresses\x18\x19 \x03(\v2\x19.zt.log.v1.FurtherAddressR\x10furtherAddresses\"M\n" +
+	"\x0eFurtherAddress\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12!\n" +
+	"\fclosed_ports\x18\x02 \x03(\rR\vclosedPorts\"K\n" +
+	"\x10FurtherAddresses\x127\n" +
+	"\taddresses\x18\x01 \x03(\v2\x19.zt.log.v1.FurtherAddressR\taddresses\"^\n" +
 	"\x10SetInstanceState\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12.\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x18.zt.log.v1.InstanceStateR\x05state\"\xa6\x01\n" +
@@ -5004,7 +5127,7 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\n" +
 	"Deregister\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12G\n" +
-	"\x11certificate_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x10certificateUntil\"\xbf\x02\n" +
+	"\x11certificate_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x10certificateUntil\"\x89\x03\n" +
 	"\x05Place\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x16\n" +
@@ -5017,7 +5140,8 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\tproxyless\x18\b \x01(\bH\x01R\tproxyless\x88\x01\x01\x12%\n" +
 	"\x0eproven_address\x18\t \x01(\tR\rprovenAddress\x12%\n" +
 	"\x0eegress_address\x18\n" +
-	" \x01(\tR\regressAddressB\r\n" +
+	" \x01(\tR\regressAddress\x12H\n" +
+	"\x11further_addresses\x18\v \x01(\v2\x1b.zt.log.v1.FurtherAddressesR\x10furtherAddressesB\r\n" +
 	"\v_interceptsB\f\n" +
 	"\n" +
 	"_proxyless\"\xe9\x02\n" +
@@ -5092,7 +5216,7 @@ func file_zt_log_v1_entry_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_log_v1_entry_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_log_v1_entry_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
+var file_zt_log_v1_entry_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_zt_log_v1_entry_proto_goTypes = []any{
 	(InstanceState)(0),            // 0: zt.log.v1.InstanceState
 	(*Entry)(nil),                 // 1: zt.log.v1.Entry
@@ -5131,33 +5255,35 @@ var file_zt_log_v1_entry_proto_goTypes = []any{
 	(*DeleteToken)(nil),           // 34: zt.log.v1.DeleteToken
 	(*Redeem)(nil),                // 35: zt.log.v1.Redeem
 	(*Instance)(nil),              // 36: zt.log.v1.Instance
-	(*SetInstanceState)(nil),      // 37: zt.log.v1.SetInstanceState
-	(*RenewKey)(nil),              // 38: zt.log.v1.RenewKey
-	(*Redeemed)(nil),              // 39: zt.log.v1.Redeemed
-	(*Endpoints)(nil),             // 40: zt.log.v1.Endpoints
-	(*Deregister)(nil),            // 41: zt.log.v1.Deregister
-	(*Place)(nil),                 // 42: zt.log.v1.Place
-	(*Admin)(nil),                 // 43: zt.log.v1.Admin
-	(*PutAdmin)(nil),              // 44: zt.log.v1.PutAdmin
-	(*DeleteAdmin)(nil),           // 45: zt.log.v1.DeleteAdmin
-	(*Server)(nil),                // 46: zt.log.v1.Server
-	(*PutServer)(nil),             // 47: zt.log.v1.PutServer
-	(*DeleteServer)(nil),          // 48: zt.log.v1.DeleteServer
-	(*AnchorJournal)(nil),         // 49: zt.log.v1.AnchorJournal
-	(*AcceptJournal)(nil),         // 50: zt.log.v1.AcceptJournal
-	(*Access)(nil),                // 51: zt.log.v1.Access
-	nil,                           // 52: zt.log.v1.Apply.BasesEntry
-	(*timestamppb.Timestamp)(nil), // 53: google.protobuf.Timestamp
-	(*PutLoginKeys)(nil),          // 54: zt.log.v1.PutLoginKeys
-	(*EndLogins)(nil),             // 55: zt.log.v1.EndLogins
-	(*PutACMEAccount)(nil),        // 56: zt.log.v1.PutACMEAccount
-	(*PutACMECertificate)(nil),    // 57: zt.log.v1.PutACMECertificate
-	(*RequestAccess)(nil),         // 58: zt.log.v1.RequestAccess
-	(*AccessDecision)(nil),        // 59: zt.log.v1.AccessDecision
-	(*RefreshClient)(nil),         // 60: zt.log.v1.RefreshClient
+	(*FurtherAddress)(nil),        // 37: zt.log.v1.FurtherAddress
+	(*FurtherAddresses)(nil),      // 38: zt.log.v1.FurtherAddresses
+	(*SetInstanceState)(nil),      // 39: zt.log.v1.SetInstanceState
+	(*RenewKey)(nil),              // 40: zt.log.v1.RenewKey
+	(*Redeemed)(nil),              // 41: zt.log.v1.Redeemed
+	(*Endpoints)(nil),             // 42: zt.log.v1.Endpoints
+	(*Deregister)(nil),            // 43: zt.log.v1.Deregister
+	(*Place)(nil),                 // 44: zt.log.v1.Place
+	(*Admin)(nil),                 // 45: zt.log.v1.Admin
+	(*PutAdmin)(nil),              // 46: zt.log.v1.PutAdmin
+	(*DeleteAdmin)(nil),           // 47: zt.log.v1.DeleteAdmin
+	(*Server)(nil),                // 48: zt.log.v1.Server
+	(*PutServer)(nil),             // 49: zt.log.v1.PutServer
+	(*DeleteServer)(nil),          // 50: zt.log.v1.DeleteServer
+	(*AnchorJournal)(nil),         // 51: zt.log.v1.AnchorJournal
+	(*AcceptJournal)(nil),         // 52: zt.log.v1.AcceptJournal
+	(*Access)(nil),                // 53: zt.log.v1.Access
+	nil,                           // 54: zt.log.v1.Apply.BasesEntry
+	(*timestamppb.Timestamp)(nil), // 55: google.protobuf.Timestamp
+	(*PutLoginKeys)(nil),          // 56: zt.log.v1.PutLoginKeys
+	(*EndLogins)(nil),             // 57: zt.log.v1.EndLogins
+	(*PutACMEAccount)(nil),        // 58: zt.log.v1.PutACMEAccount
+	(*PutACMECertificate)(nil),    // 59: zt.log.v1.PutACMECertificate
+	(*RequestAccess)(nil),         // 60: zt.log.v1.RequestAccess
+	(*AccessDecision)(nil),        // 61: zt.log.v1.AccessDecision
+	(*RefreshClient)(nil),         // 62: zt.log.v1.RefreshClient
 }
 var file_zt_log_v1_entry_proto_depIdxs = []int32{
-	53, // 0: zt.log.v1.Entry.when:type_name -> google.protobuf.Timestamp
+	55, // 0: zt.log.v1.Entry.when:type_name -> google.protobuf.Timestamp
 	21, // 1: zt.log.v1.Entry.judged:type_name -> zt.log.v1.JudgedAdmin
 	2,  // 2: zt.log.v1.Entry.credential_key:type_name -> zt.log.v1.CredentialKey
 	22, // 3: zt.log.v1.Entry.init:type_name -> zt.log.v1.Init
@@ -5165,36 +5291,36 @@ var file_zt_log_v1_entry_proto_depIdxs = []int32{
 	33, // 5: zt.log.v1.Entry.put_token:type_name -> zt.log.v1.PutToken
 	34, // 6: zt.log.v1.Entry.delete_token:type_name -> zt.log.v1.DeleteToken
 	35, // 7: zt.log.v1.Entry.redeem:type_name -> zt.log.v1.Redeem
-	40, // 8: zt.log.v1.Entry.endpoints:type_name -> zt.log.v1.Endpoints
-	41, // 9: zt.log.v1.Entry.deregister:type_name -> zt.log.v1.Deregister
-	44, // 10: zt.log.v1.Entry.put_admin:type_name -> zt.log.v1.PutAdmin
-	45, // 11: zt.log.v1.Entry.delete_admin:type_name -> zt.log.v1.DeleteAdmin
-	47, // 12: zt.log.v1.Entry.put_server:type_name -> zt.log.v1.PutServer
-	48, // 13: zt.log.v1.Entry.delete_server:type_name -> zt.log.v1.DeleteServer
+	42, // 8: zt.log.v1.Entry.endpoints:type_name -> zt.log.v1.Endpoints
+	43, // 9: zt.log.v1.Entry.deregister:type_name -> zt.log.v1.Deregister
+	46, // 10: zt.log.v1.Entry.put_admin:type_name -> zt.log.v1.PutAdmin
+	47, // 11: zt.log.v1.Entry.delete_admin:type_name -> zt.log.v1.DeleteAdmin
+	49, // 12: zt.log.v1.Entry.put_server:type_name -> zt.log.v1.PutServer
+	50, // 13: zt.log.v1.Entry.delete_server:type_name -> zt.log.v1.DeleteServer
 	27, // 14: zt.log.v1.Entry.propose:type_name -> zt.log.v1.Propose
 	28, // 15: zt.log.v1.Entry.replace_root_key:type_name -> zt.log.v1.ReplaceRootKey
 	29, // 16: zt.log.v1.Entry.restored:type_name -> zt.log.v1.Restored
-	49, // 17: zt.log.v1.Entry.anchor_journal:type_name -> zt.log.v1.AnchorJournal
-	51, // 18: zt.log.v1.Entry.access:type_name -> zt.log.v1.Access
-	50, // 19: zt.log.v1.Entry.accept_journal:type_name -> zt.log.v1.AcceptJournal
-	42, // 20: zt.log.v1.Entry.place:type_name -> zt.log.v1.Place
-	37, // 21: zt.log.v1.Entry.set_instance_state:type_name -> zt.log.v1.SetInstanceState
-	38, // 22: zt.log.v1.Entry.renew_key:type_name -> zt.log.v1.RenewKey
+	51, // 17: zt.log.v1.Entry.anchor_journal:type_name -> zt.log.v1.AnchorJournal
+	53, // 18: zt.log.v1.Entry.access:type_name -> zt.log.v1.Access
+	52, // 19: zt.log.v1.Entry.accept_journal:type_name -> zt.log.v1.AcceptJournal
+	44, // 20: zt.log.v1.Entry.place:type_name -> zt.log.v1.Place
+	39, // 21: zt.log.v1.Entry.set_instance_state:type_name -> zt.log.v1.SetInstanceState
+	40, // 22: zt.log.v1.Entry.renew_key:type_name -> zt.log.v1.RenewKey
 	13, // 23: zt.log.v1.Entry.change_roots:type_name -> zt.log.v1.ChangeRoots
 	15, // 24: zt.log.v1.Entry.put_bundle:type_name -> zt.log.v1.PutBundle
 	17, // 25: zt.log.v1.Entry.put_jwt_keys:type_name -> zt.log.v1.PutJWTKeys
 	19, // 26: zt.log.v1.Entry.attest:type_name -> zt.log.v1.Attest
 	6,  // 27: zt.log.v1.Entry.kubernetes_facts:type_name -> zt.log.v1.KubernetesFacts
 	3,  // 28: zt.log.v1.Entry.put_credential:type_name -> zt.log.v1.PutCredential
-	54, // 29: zt.log.v1.Entry.put_login_keys:type_name -> zt.log.v1.PutLoginKeys
-	55, // 30: zt.log.v1.Entry.end_logins:type_name -> zt.log.v1.EndLogins
-	56, // 31: zt.log.v1.Entry.put_acme_account:type_name -> zt.log.v1.PutACMEAccount
-	57, // 32: zt.log.v1.Entry.put_acme_certificate:type_name -> zt.log.v1.PutACMECertificate
-	58, // 33: zt.log.v1.Entry.request_access:type_name -> zt.log.v1.RequestAccess
-	59, // 34: zt.log.v1.Entry.decide_access:type_name -> zt.log.v1.AccessDecision
-	60, // 35: zt.log.v1.Entry.add_refresh_client:type_name -> zt.log.v1.RefreshClient
+	56, // 29: zt.log.v1.Entry.put_login_keys:type_name -> zt.log.v1.PutLoginKeys
+	57, // 30: zt.log.v1.Entry.end_logins:type_name -> zt.log.v1.EndLogins
+	58, // 31: zt.log.v1.Entry.put_acme_account:type_name -> zt.log.v1.PutACMEAccount
+	59, // 32: zt.log.v1.Entry.put_acme_certificate:type_name -> zt.log.v1.PutACMECertificate
+	60, // 33: zt.log.v1.Entry.request_access:type_name -> zt.log.v1.RequestAccess
+	61, // 34: zt.log.v1.Entry.decide_access:type_name -> zt.log.v1.AccessDecision
+	62, // 35: zt.log.v1.Entry.add_refresh_client:type_name -> zt.log.v1.RefreshClient
 	4,  // 36: zt.log.v1.PutCredential.value:type_name -> zt.log.v1.CredentialValue
-	53, // 37: zt.log.v1.CredentialValue.set_at:type_name -> google.protobuf.Timestamp
+	55, // 37: zt.log.v1.CredentialValue.set_at:type_name -> google.protobuf.Timestamp
 	7,  // 38: zt.log.v1.KubernetesFacts.pods:type_name -> zt.log.v1.PodFacts
 	9,  // 39: zt.log.v1.KubernetesFacts.put_services:type_name -> zt.log.v1.KubernetesService
 	9,  // 40: zt.log.v1.KubernetesFacts.delete_services:type_name -> zt.log.v1.KubernetesService
@@ -5202,51 +5328,54 @@ var file_zt_log_v1_entry_proto_depIdxs = []int32{
 	12, // 42: zt.log.v1.KubernetesService.backends:type_name -> zt.log.v1.KubernetesBackend
 	11, // 43: zt.log.v1.KubernetesPort.endpoints:type_name -> zt.log.v1.KubernetesEndpoint
 	14, // 44: zt.log.v1.ChangeRoots.roots:type_name -> zt.log.v1.Root
-	53, // 45: zt.log.v1.Root.since:type_name -> google.protobuf.Timestamp
+	55, // 45: zt.log.v1.Root.since:type_name -> google.protobuf.Timestamp
 	16, // 46: zt.log.v1.PutBundle.bundle:type_name -> zt.log.v1.TrustBundle
 	18, // 47: zt.log.v1.PutJWTKeys.keys:type_name -> zt.log.v1.JWTKey
-	53, // 48: zt.log.v1.JWTKey.until:type_name -> google.protobuf.Timestamp
+	55, // 48: zt.log.v1.JWTKey.until:type_name -> google.protobuf.Timestamp
 	36, // 49: zt.log.v1.Attest.instance:type_name -> zt.log.v1.Instance
 	20, // 50: zt.log.v1.Attest.evidence:type_name -> zt.log.v1.UsedEvidence
-	53, // 51: zt.log.v1.UsedEvidence.until:type_name -> google.protobuf.Timestamp
-	43, // 52: zt.log.v1.Init.admin:type_name -> zt.log.v1.Admin
-	52, // 53: zt.log.v1.Apply.bases:type_name -> zt.log.v1.Apply.BasesEntry
+	55, // 51: zt.log.v1.UsedEvidence.until:type_name -> google.protobuf.Timestamp
+	45, // 52: zt.log.v1.Init.admin:type_name -> zt.log.v1.Admin
+	54, // 53: zt.log.v1.Apply.bases:type_name -> zt.log.v1.Apply.BasesEntry
 	31, // 54: zt.log.v1.Apply.puts:type_name -> zt.log.v1.Put
 	30, // 55: zt.log.v1.Apply.deletes:type_name -> zt.log.v1.Key
 	26, // 56: zt.log.v1.Apply.retired:type_name -> zt.log.v1.Retired
-	43, // 57: zt.log.v1.Apply.judged:type_name -> zt.log.v1.Admin
+	45, // 57: zt.log.v1.Apply.judged:type_name -> zt.log.v1.Admin
 	25, // 58: zt.log.v1.Apply.virtual_addresses:type_name -> zt.log.v1.VirtualAddress
 	26, // 59: zt.log.v1.Apply.suspended:type_name -> zt.log.v1.Retired
 	24, // 60: zt.log.v1.Apply.files:type_name -> zt.log.v1.AppliedFiles
 	5,  // 61: zt.log.v1.Apply.credentials:type_name -> zt.log.v1.CredentialCheck
-	59, // 62: zt.log.v1.Apply.access:type_name -> zt.log.v1.AccessDecision
-	53, // 63: zt.log.v1.VirtualAddress.released:type_name -> google.protobuf.Timestamp
-	53, // 64: zt.log.v1.Retired.until:type_name -> google.protobuf.Timestamp
+	61, // 62: zt.log.v1.Apply.access:type_name -> zt.log.v1.AccessDecision
+	55, // 63: zt.log.v1.VirtualAddress.released:type_name -> google.protobuf.Timestamp
+	55, // 64: zt.log.v1.Retired.until:type_name -> google.protobuf.Timestamp
 	31, // 65: zt.log.v1.Propose.puts:type_name -> zt.log.v1.Put
-	46, // 66: zt.log.v1.Restored.server:type_name -> zt.log.v1.Server
+	48, // 66: zt.log.v1.Restored.server:type_name -> zt.log.v1.Server
 	30, // 67: zt.log.v1.Put.key:type_name -> zt.log.v1.Key
-	53, // 68: zt.log.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	55, // 68: zt.log.v1.Token.expires:type_name -> google.protobuf.Timestamp
 	32, // 69: zt.log.v1.PutToken.token:type_name -> zt.log.v1.Token
 	36, // 70: zt.log.v1.Redeem.instance:type_name -> zt.log.v1.Instance
-	46, // 71: zt.log.v1.Redeem.server:type_name -> zt.log.v1.Server
-	53, // 72: zt.log.v1.Instance.enrolled:type_name -> google.protobuf.Timestamp
-	39, // 73: zt.log.v1.Instance.redeemed:type_name -> zt.log.v1.Redeemed
+	48, // 71: zt.log.v1.Redeem.server:type_name -> zt.log.v1.Server
+	55, // 72: zt.log.v1.Instance.enrolled:type_name -> google.protobuf.Timestamp
+	41, // 73: zt.log.v1.Instance.redeemed:type_name -> zt.log.v1.Redeemed
 	0,  // 74: zt.log.v1.Instance.state:type_name -> zt.log.v1.InstanceState
-	53, // 75: zt.log.v1.Instance.suspended_until:type_name -> google.protobuf.Timestamp
-	53, // 76: zt.log.v1.Instance.other_roots_until:type_name -> google.protobuf.Timestamp
+	55, // 75: zt.log.v1.Instance.suspended_until:type_name -> google.protobuf.Timestamp
+	55, // 76: zt.log.v1.Instance.other_roots_until:type_name -> google.protobuf.Timestamp
 	8,  // 77: zt.log.v1.Instance.pod:type_name -> zt.log.v1.Pod
-	0,  // 78: zt.log.v1.SetInstanceState.state:type_name -> zt.log.v1.InstanceState
-	53, // 79: zt.log.v1.RenewKey.other_roots_until:type_name -> google.protobuf.Timestamp
-	53, // 80: zt.log.v1.Redeemed.expires:type_name -> google.protobuf.Timestamp
-	53, // 81: zt.log.v1.Deregister.certificate_until:type_name -> google.protobuf.Timestamp
-	53, // 82: zt.log.v1.Admin.expires:type_name -> google.protobuf.Timestamp
-	43, // 83: zt.log.v1.PutAdmin.admin:type_name -> zt.log.v1.Admin
-	46, // 84: zt.log.v1.PutServer.server:type_name -> zt.log.v1.Server
-	85, // [85:85] is the sub-list for method output_type
-	85, // [85:85] is the sub-list for method input_type
-	85, // [85:85] is the sub-list for extension type_name
-	85, // [85:85] is the sub-list for extension extendee
-	0,  // [0:85] is the sub-list for field type_name
+	37, // 78: zt.log.v1.Instance.further_addresses:type_name -> zt.log.v1.FurtherAddress
+	37, // 79: zt.log.v1.FurtherAddresses.addresses:type_name -> zt.log.v1.FurtherAddress
+	0,  // 80: zt.log.v1.SetInstanceState.state:type_name -> zt.log.v1.InstanceState
+	55, // 81: zt.log.v1.RenewKey.other_roots_until:type_name -> google.protobuf.Timestamp
+	55, // 82: zt.log.v1.Redeemed.expires:type_name -> google.protobuf.Timestamp
+	55, // 83: zt.log.v1.Deregister.certificate_until:type_name -> google.protobuf.Timestamp
+	38, // 84: zt.log.v1.Place.further_addresses:type_name -> zt.log.v1.FurtherAddresses
+	55, // 85: zt.log.v1.Admin.expires:type_name -> google.protobuf.Timestamp
+	45, // 86: zt.log.v1.PutAdmin.admin:type_name -> zt.log.v1.Admin
+	48, // 87: zt.log.v1.PutServer.server:type_name -> zt.log.v1.Server
+	88, // [88:88] is the sub-list for method output_type
+	88, // [88:88] is the sub-list for method input_type
+	88, // [88:88] is the sub-list for extension type_name
+	88, // [88:88] is the sub-list for extension extendee
+	0,  // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_zt_log_v1_entry_proto_init() }
@@ -5291,14 +5420,14 @@ func file_zt_log_v1_entry_proto_init() {
 		(*Entry_AddRefreshClient)(nil),
 	}
 	file_zt_log_v1_entry_proto_msgTypes[2].OneofWrappers = []any{}
-	file_zt_log_v1_entry_proto_msgTypes[41].OneofWrappers = []any{}
+	file_zt_log_v1_entry_proto_msgTypes[43].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_log_v1_entry_proto_rawDesc), len(file_zt_log_v1_entry_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   52,
+			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
