@@ -49,9 +49,8 @@ func (im *importer) grants(p product) []*draft {
 				if shared[key] == nil {
 					shared[key], all = d, append(all, d)
 				}
-				if len(w.ports) > 1 {
-					shared[key].To.Ports = append(shared[key].To.Ports, port.name)
-				}
+				// The grant names even a workload's only port, so that it stays valid if the workload gains a port.
+				shared[key].To.Ports = append(shared[key].To.Ports, port.name)
 				shared[key].origins = union(shared[key].origins, d.origins)
 			}
 		}

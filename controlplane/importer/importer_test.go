@@ -51,13 +51,20 @@ func intention(source string) string {
 	return "Kind = \"service-intentions\"\nName = \"api\"\nSources = [{\n" + source + "\n}]\n"
 }
 
-// summary formats each grant as one line, without its service and reason.
+// summary formats each grant as one line, without its reason, and without the name of its service's only port.
 func summary(r *importer.Result) []string {
 	var out []string
+	ports := map[spec.Ref]int{}
+	for _, d := range r.Documents {
+		ports[d.Ref()] += len(d.GetWorkload().GetServes())
+	}
 	for _, d := range r.Documents {
 		if d.GetGrant() != nil {
+			onePort := ports[spec.Ref{Namespace: d.Ref().Namespace, Name: d.GetGrant().To.Services[0]}] == 1
 			_, body, _ := strings.Cut(spec.YAML(d), "spec:\n")
-			lines := slices.DeleteFunc(strings.Split(body, "\n"), func(l string) bool { return strings.Contains(l, "reason:") })
+			lines := slices.DeleteFunc(strings.Split(body, "\n"), func(l string) bool {
+				return strings.Contains(l, "reason:") || onePort && strings.HasPrefix(l, "    ports:")
+			})
 			out = append(out, strings.NewReplacer("from: ", "", " to: services:", " ->").Replace(strings.Join(strings.Fields(strings.Join(lines, " ")), " ")))
 		}
 	}
@@ -84,6 +91,11 @@ func runCases(t *testing.T, cases []importCase) {
 				t.Fatal(err)
 			}
 			load(t, r)
+			for _, d := range r.Documents {
+				if g := d.GetGrant(); g != nil && len(g.To.Ports) == 0 {
+					t.Errorf("%s names no port, so it becomes invalid if its service gains one", d.Key())
+				}
+			}
 			if diff := cmp.Diff(test.grants, summary(r)); diff != "" {
 				t.Errorf("grants (-want +got):\n%s", diff)
 			}

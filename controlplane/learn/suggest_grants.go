@@ -151,7 +151,13 @@ func (s shape) grant(ix *policy.Index, name string, old *spec.Document) *spec.Do
 	hadPorts, except := len(g.GetTo().GetPorts()) > 0, g.GetTo().GetExcept()
 	g.To = &ztv1.Target{Services: s.services, Methods: s.methods, Paths: s.paths, UserPaths: s.userPaths, Upgrades: strings.Fields(s.upgrade)}
 	g.To.Except = remainingExcept(except, g.To)
-	if hadPorts || slices.ContainsFunc(s.services, func(name string) bool { return len(ix.Backends(spec.Ref{Namespace: s.namespace, Name: name})) > 1 }) {
+	// The grant names even a service's only port, so that it stays valid if the service gains a port. An external
+	// service cannot gain a port name.
+	isInternal := func(name string) bool {
+		_, external := ix.External(spec.Ref{Namespace: s.namespace, Name: name})
+		return !external
+	}
+	if hadPorts || slices.ContainsFunc(s.services, isInternal) {
 		g.To.Ports = s.ports
 	}
 	return &spec.Document{Document: d}
@@ -207,8 +213,8 @@ func (s shape) name() string {
 	return caller + "-to-" + s.services[0]
 }
 
-// sameMeaning reports whether two grants are equivalent, ignoring the spelling of names and paths and any
-// methods that an upgrade implies.
+// sameMeaning reports whether grant a is equivalent to the grant b that it replaces. It ignores the spelling of names and
+// paths, any methods that an upgrade implies, and the ports if b covers the only port of each service.
 func sameMeaning(a, b *spec.Document) bool {
 	plain := func(d *spec.Document) string {
 		copied := proto.CloneOf(d.Document)
@@ -226,6 +232,9 @@ func sameMeaning(a, b *spec.Document) bool {
 		}
 		if len(to.Upgrades) > 0 {
 			to.Methods = nil
+		}
+		if len(b.GetGrant().GetTo().GetPorts()) == 0 {
+			to.Ports = nil
 		}
 		return string(spec.Canonical(&spec.Document{Document: copied}))
 	}

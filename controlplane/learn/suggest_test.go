@@ -76,7 +76,7 @@ func brief(d *spec.Document) string {
 
 func TestSuggest(t *testing.T) {
 	const whole = "Grant shop/g {from: {namespaces: [shop]}, to: {services: [orders]}}"
-	const start = "g from: workloads: [web] to: services: [orders] "
+	const start = "g from: workloads: [web] to: services: [orders] ports: [http] "
 	for _, test := range []struct {
 		name     string
 		docs     []string
@@ -96,9 +96,9 @@ func TestSuggest(t *testing.T) {
 			name: "no caller gets the methods or paths of another", docs: []string{whole},
 			requests: []string{"web GET orders /a", "web POST orders /b", "web GET orders /b", "batch DELETE orders /a"},
 			want: []string{
-				"g from: workloads: [batch] to: services: [orders] methods: [DELETE] paths: [/a]",
-				"g-2 from: workloads: [web] to: services: [orders] methods: [GET] paths: [/a]",
-				"g-3 from: workloads: [web] to: services: [orders] methods: [GET, POST] paths: [/b]",
+				"g from: workloads: [batch] to: services: [orders] ports: [http] methods: [DELETE] paths: [/a]",
+				"g-2 from: workloads: [web] to: services: [orders] ports: [http] methods: [GET] paths: [/a]",
+				"g-3 from: workloads: [web] to: services: [orders] ports: [http] methods: [GET, POST] paths: [/b]",
 			},
 		},
 		{
@@ -127,7 +127,7 @@ func TestSuggest(t *testing.T) {
 			docs: []string{`Grant shop/g {from: {namespaces: [shop], users: {provider: corp, claims: {team: [red]}}}, to: {services: [orders], userPaths: ["/u/{sub}/**"]},` +
 				`when: {headers: {x-a: [b]}}, owner: ada}`},
 			requests: []string{"web GET orders /u/ada/cart/7"},
-			want: []string{"g from: workloads: [web] users: provider: corp claims: team: [red] to: services: [orders] methods: [GET] userPaths: ['/u/{sub}/cart/*'] " +
+			want: []string{"g from: workloads: [web] users: provider: corp claims: team: [red] to: services: [orders] ports: [http] methods: [GET] userPaths: ['/u/{sub}/cart/*'] " +
 				"owner: ada when: headers: x-a: [b]"},
 		},
 		{
@@ -136,8 +136,8 @@ func TestSuggest(t *testing.T) {
 			requests: []string{"web GET orders /a/7", "web PUT orders /b/7", "web POST orders /c", "web GET orders /a/admin"},
 			want: []string{
 				start + "methods: [GET] paths: [/a/*] except: paths: [/a/admin]",
-				"g-2 from: workloads: [web] to: services: [orders] methods: [POST] paths: [/c]",
-				"g-3 from: workloads: [web] to: services: [orders] methods: [PUT] paths: [/b/*] except: paths: [/b/no_encoded_paths]",
+				"g-2 from: workloads: [web] to: services: [orders] ports: [http] methods: [POST] paths: [/c]",
+				"g-3 from: workloads: [web] to: services: [orders] ports: [http] methods: [PUT] paths: [/b/*] except: paths: [/b/no_encoded_paths]",
 			},
 		},
 		{
@@ -156,7 +156,7 @@ func TestSuggest(t *testing.T) {
 				"Grant shop/g {from: {workloads: [web]}, to: {services: [all]}}",
 			},
 			requests: []string{"web GET all /a"},
-			want:     []string{"remove shop/direct", "g from: workloads: [web] to: services: [all] methods: [GET] paths: [/a]"},
+			want:     []string{"remove shop/direct", "g from: workloads: [web] to: services: [all] ports: [http] methods: [GET] paths: [/a]"},
 		},
 		{
 			name: "a wide grant goes if a narrow one covers its requests, and one that only may have been used stays",
@@ -191,7 +191,7 @@ func TestSuggest(t *testing.T) {
 				"web GET orders /a/7", "web GET orders /7", "web GET orders /**", "web GET orders //x", "web GET orders /b/*", "web get orders /c",
 				"batch GET orders /admin", "nobody GET orders /a",
 			},
-			want: []string{"web-to-orders from: workloads: [web] to: services: [orders] methods: [GET] paths: [/7, /a/*]"},
+			want: []string{"web-to-orders from: workloads: [web] to: services: [orders] ports: [http] methods: [GET] paths: [/7, /a/*]"},
 		},
 	} {
 		t.Run(test.name, func(t *testing.T) {

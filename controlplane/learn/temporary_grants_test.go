@@ -62,9 +62,9 @@ func TestTemporaryGrantsAreOverwritten(t *testing.T) {
 	}
 	want := []string{
 		"t-db expired true true [db]",
-		"t-mail from: workloads: [web] to: services: [mail] map[team:shop] map[]",
-		"t-orders from: workloads: [batch] to: services: [orders] methods: [PUT] paths: [/b] map[team:shop] map[]",
-		"web-to-orders from: workloads: [web] to: services: [orders] methods: [GET] paths: [/a] map[team:shop] map[]",
+		"t-mail from: workloads: [web] to: services: [mail] ports: [smtp] map[team:shop] map[]",
+		"t-orders from: workloads: [batch] to: services: [orders] ports: [http] methods: [PUT] paths: [/b] map[team:shop] map[]",
+		"web-to-orders from: workloads: [web] to: services: [orders] ports: [http] methods: [GET] paths: [/a] map[team:shop] map[]",
 		"t-stock not restarted",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
