@@ -227,8 +227,7 @@ func (o *Objects) configuration(namespace string) (texts []string) {
 func (g *generator) openTo(namespace string, t target) bool {
 	return slices.ContainsFunc(g.existing, func(d *spec.Document) bool {
 		from, to := d.GetGrant().GetFrom(), d.GetGrant().GetTo()
-		limits := len(to.GetMethods()) + len(to.GetPaths()) + len(to.GetUserPaths()) + len(to.GetExcept()) + len(to.GetUpgrades())
-		return t.grantedBy(d) && g.active(d) && limits == 0 && from.GetUsers() == nil && d.GetGrant().GetWhen() == nil &&
+		return t.grantedBy(d) && g.active(d) && !limitsRequests(to) && from.GetUsers() == nil && d.GetGrant().GetWhen() == nil &&
 			(from.GetAnyWorkload() || slices.Contains(from.GetNamespaces(), namespace) && !d.IsTemporary())
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -23,9 +24,11 @@ type generator struct {
 	mesh     *ztv1.Mesh
 	existing []*spec.Document // sorted by key
 	byKey    map[spec.Key]*spec.Document
-	owners   map[string]string // caches the results of the owner method
-	learned  map[string]bool   // namespaces that have permanent Grants
-	reserved map[spec.Ref]bool // names that a new Workload cannot have
+	owners   map[string]string    // caches the results of the owner method
+	learned  map[string]bool      // namespaces that have permanent Grants
+	policed  map[string]bool      // namespaces that have any Grant or Exception
+	reserved map[spec.Ref]bool    // names that a new Workload cannot have
+	known    func() spec.Problems // returns the problems of the existing documents
 
 	unchecked bool              // the existing spec is unknown
 	inFiles   map[spec.Key]bool // the documents among the manifests
@@ -35,18 +38,24 @@ type generator struct {
 	left       []string // ports whose policy is unchanged
 	unexcepted []string // those of them that may not have joined the mesh, and have no Exception
 	ungranted  []string // ports that get an Exception, but keep their Grants
+	uncalled   []string // existing ports that no Grant covers
 	expired    []string // ports whose temporary documents expired without a replacement
 	public     []string // ports that admit every address
 	guessed    string   // an example of a flag that corrects a guess
 }
+
+// importedAnnotation marks the Workloads that "ztctl import" has derived from manifests. Their namespace has a policy
+// even if that policy allows nothing.
+const importedAnnotation = "imported-from"
 
 // newGenerator combines the stored documents with the documents among the Kubernetes objects.
 func newGenerator(opts Options, o *Objects) *generator {
 	g := &generator{
 		Options: opts, mesh: spec.MeshOf(slices.Concat(opts.Stored, o.applied, o.documents)), owners: map[string]string{},
 		byKey: map[spec.Key]*spec.Document{}, learned: map[string]bool{}, reserved: map[spec.Ref]bool{}, out: map[spec.Key]*spec.Document{},
-		unchecked: !opts.Online && !o.live && !o.checked, inFiles: map[spec.Key]bool{},
+		unchecked: !opts.Online && !o.live && !o.checked, inFiles: map[spec.Key]bool{}, policed: map[string]bool{},
 	}
+	g.known = sync.OnceValue(func() spec.Problems { return spec.Check(g.existing, "") })
 	for _, d := range opts.Stored {
 		if !d.ByOperator() {
 			d = &spec.Document{Document: proto.CloneOf(d.Document)}
@@ -68,6 +77,7 @@ func newGenerator(opts Options, o *Objects) *generator {
 		d := g.byKey[key]
 		g.existing = append(g.existing, d)
 		g.learned[key.Namespace] = g.learned[key.Namespace] || d.GetGrant() != nil && !d.IsTemporary()
+		g.policed[key.Namespace] = g.policed[key.Namespace] || d.GetGrant() != nil || d.GetException() != nil || d.GetMetadata().GetAnnotations()[importedAnnotation] != ""
 	}
 	return g
 }
@@ -122,6 +132,9 @@ func newDocument(kind string, ref spec.Ref) *spec.Document {
 
 func (g *generator) put(d *spec.Document) { g.out[d.Key()] = d }
 
+// current returns the output's version of an existing document, or the document itself if the output has none.
+func (g *generator) current(old *spec.Document) *spec.Document { return cmp.Or(g.out[old.Key()], old) }
+
 // editable returns the output's version of an existing document, and adds a copy to the output if there is none.
 func (g *generator) editable(old *spec.Document) *spec.Document {
 	if g.out[old.Key()] == nil {
@@ -158,6 +171,9 @@ func (g *generator) result(namespaces []string) (*Result, error) {
 		return nil, err
 	}
 	touched := map[string]bool{}
+	if len(g.out) == 0 { // no application is running
+		touched[namespaces[0]] = true
+	}
 	for key, d := range g.out {
 		touched[key.Namespace] = true
 		if old := g.byKey[key]; old == nil {
@@ -211,6 +227,9 @@ func (g *generator) summarize() {
 	if g.left != nil {
 		g.notes.add(Info, "to open them to all callers, add --reopen all", "left the existing policy of these ports unchanged: %s", phrase.List(g.left, maxListed))
 	}
+	if g.uncalled != nil {
+		g.notes.add(Warning, "write Grants for their callers, or add --reopen all", "no Grant covers these existing ports, so their proxies deny all callers in the mesh: %s", phrase.List(g.uncalled, maxListed))
+	}
 	if g.unexcepted != nil {
 		g.notes.add(Warning, "if their callers have not all joined the mesh yet, add --reopen outside",
 			"these ports have no Exception, so their proxies deny callers outside the mesh: %s", phrase.List(g.unexcepted, maxListed))
@@ -221,25 +240,30 @@ func (g *generator) summarize() {
 	}
 }
 
-// validate loads the output as the servers would. It ignores the problems that the existing documents have by
+// newProblems loads the output as the servers would. It ignores the problems that the existing documents have by
 // themselves, because the user may be unable to read the documents to which they refer.
-func (g *generator) validate() error {
+func (g *generator) newProblems() spec.Problems {
 	var files []spec.File
 	for _, key := range slices.SortedFunc(maps.Keys(g.out), spec.Key.Compare) {
 		files = append(files, spec.File{Name: key.String(), Content: []byte(spec.YAML(g.out[key]))})
 	}
 	docs, problems := spec.Parse(files)
-	if len(problems) == 0 {
-		before := spec.Check(g.existing, "")
-		for _, d := range g.existing {
-			if g.out[d.Key()] == nil {
-				docs = append(docs, d)
-			}
-		}
-		problems = slices.DeleteFunc(spec.Check(docs, ""), func(p spec.Problem) bool {
-			return slices.ContainsFunc(before, func(old spec.Problem) bool { return old.Document == p.Document && old.Code == p.Code })
-		})
+	if len(problems) > 0 {
+		return problems
 	}
+	for _, d := range g.existing {
+		if g.out[d.Key()] == nil {
+			docs = append(docs, d)
+		}
+	}
+	return slices.DeleteFunc(spec.Check(docs, ""), func(p spec.Problem) bool {
+		return slices.ContainsFunc(g.known(), func(old spec.Problem) bool { return old.Document == p.Document && old.Code == p.Code })
+	})
+}
+
+// validate returns an error if the output has new problems.
+func (g *generator) validate() error {
+	problems := g.newProblems()
 	if len(problems) == 0 {
 		return nil
 	}

@@ -17,6 +17,10 @@ type Listener struct {
 	UDP     bool
 	User    string // the name of the Unix user, or the user ID if it has no name
 	Process string // empty if unknown
+	// Ephemeral reports whether the kernel may have chosen the port, because it is in the ephemeral range and not reserved.
+	Ephemeral bool
+	// InArguments reports whether the port's number appears on the command line of the process.
+	InArguments bool
 	// Observed is the protocol that Probe has seen, or "".
 	Observed string
 }
@@ -44,6 +48,14 @@ func (l Listener) isInfrastructure() bool {
 
 func (l Listener) String() string {
 	return l.Address.String() + " (" + cmp.Or(l.Process, "user "+l.User) + ")"
+}
+
+// program describes the process that listens.
+func (l Listener) program() string {
+	if l.Process == "" {
+		return "a program of user " + l.User
+	}
+	return l.Process + " (user " + l.User + ")"
 }
 
 // Host returns the documents for the applications that listen on a host. An agent recognizes an application by its
@@ -88,7 +100,12 @@ func Host(listeners []Listener, h HostOptions, opts Options) (*Result, error) {
 		g.notes.add(Info, "", "left these ports outside the mesh, because %s: %s", reason, phrase.List(sortedSet(skipped[reason]), maxListed))
 	}
 	if len(apps) == 0 {
-		return nil, errorf("start the application first, or name the Unix user of an application that only makes calls with --user", "no application listens on a TCP port that other hosts can reach")
+		const hint = "start the application first, or name the Unix user of an application that only makes calls with --user"
+		const problem = "no application listens on a TCP port that other hosts can reach"
+		if !slices.ContainsFunc(g.existing, func(d *spec.Document) bool { return d.GetWorkload() != nil && d.Ref().Namespace == opts.Namespaces[0] }) {
+			return nil, errorf(hint, problem)
+		}
+		g.notes.add(Warning, hint, "the output changes nothing, because "+problem) // the application may be restarting
 	}
 	list := slices.SortedFunc(maps.Values(apps), func(a, b *application) int { return a.ref.Compare(b.ref) })
 	if err := g.addApplications(list); err != nil {
@@ -110,8 +127,12 @@ func Host(listeners []Listener, h HostOptions, opts Options) (*Result, error) {
 
 func (l Listener) port() *port {
 	c := clues{number: uint32(l.Address.Port()), software: l.Process}
+	p := &port{number: c.number, source: l.String(), choice: c.choose()}
 	if l.Observed != "" {
-		return &port{number: c.number, source: l.String(), choice: choice{protocol: l.Observed}}
+		p.choice = choice{protocol: l.Observed}
 	}
-	return &port{number: c.number, source: l.String(), choice: c.choose()}
+	if l.Ephemeral {
+		p.ephemeral = &l
+	}
+	return p
 }

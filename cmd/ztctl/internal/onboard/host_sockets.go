@@ -17,7 +17,7 @@ import (
 // Listeners returns the listening sockets of the caller's network namespace, from the Linux proc file system in dir.
 // It can name the processes of other users only if the caller is root.
 func Listeners(dir string) ([]Listener, error) {
-	holders := socketHolders(dir)
+	holders, isEphemeral := socketHolders(dir), ephemeralPorts(dir)
 	var out []Listener
 	for _, table := range []string{"tcp", "tcp6", "udp", "udp6"} {
 		text, err := os.ReadFile(filepath.Join(dir, "net", table))
@@ -43,6 +43,7 @@ func Listeners(dir string) ([]Listener, error) {
 				h.uid = f[7]
 			}
 			l := Listener{Address: address, UDP: udp, User: h.uid, Process: h.process}
+			l.Ephemeral, l.InArguments = isEphemeral(address.Port()), slices.Contains(words(h.arguments), strconv.Itoa(int(address.Port())))
 			if u, err := user.LookupId(h.uid); err == nil {
 				l.User = u.Username
 			}
@@ -69,7 +70,7 @@ func parseSocketAddress(s string) (netip.AddrPort, bool) {
 	return netip.AddrPortFrom(a.Unmap(), uint16(port)), ok
 }
 
-type holder struct{ process, uid string }
+type holder struct{ process, uid, arguments string }
 
 // socketHolders returns a process that holds each socket, by inode. It prefers a process that does not run as root,
 // because servers such as nginx open their ports as root and serve them from workers. It skips the processes that it
@@ -82,7 +83,8 @@ func socketHolders(dir string) map[string]holder {
 			continue
 		}
 		status, _ := os.ReadFile(filepath.Join(dir, p.Name(), "status"))
-		var h holder
+		arguments, _ := os.ReadFile(filepath.Join(dir, p.Name(), "cmdline"))
+		h := holder{arguments: string(arguments)}
 		for line := range strings.Lines(string(status)) {
 			if f := strings.Fields(line); len(f) > 1 && f[0] == "Name:" {
 				h.process = f[1]

@@ -10,8 +10,9 @@
 //   - documents.go combines the applications with the existing spec, and validates the result.
 //
 // Existing policy is never replaced or widened. temporary_policy.go leaves the ports that have a policy alone,
-// implicit_ports.go preserves the meaning of the documents that refer to a Workload which gains a port, and
-// overwrite_check.go checks output that was generated without the existing spec.
+// never_statements.go keeps new ports closed to the callers that an Assertion rules out, port_changes.go changes the
+// ports of existing Workloads, implicit_ports.go preserves the meaning of the documents that refer to such a Workload,
+// and overwrite_check.go checks output that was generated without the existing spec.
 package onboard
 
 import (

@@ -2,6 +2,7 @@ package onboard
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -37,7 +38,7 @@ func (t target) exceptedBy(d *spec.Document) bool {
 // subjectOf returns the port to which an Exception applies.
 func (g *generator) subjectOf(d *spec.Document) (target, bool) {
 	ref, _, _ := spec.ParseServicePort(d.GetException().GetSubject(), d.Ref().Namespace)
-	w := g.byKey[spec.Key{Kind: spec.KindWorkload, Namespace: ref.Namespace, Name: ref.Name}]
+	w := g.byKey[workloadKey(ref)]
 	if w == nil {
 		return target{}, false
 	}
@@ -63,6 +64,9 @@ const (
 	grantReason     = "allows and records all calls during onboarding"
 	exceptionReason = "admits callers outside the mesh during onboarding"
 )
+
+// closedMargin is the least time by which a closed document has expired, because other clocks may be behind.
+const closedMargin = time.Hour
 
 // closedBySuggest reports whether "ztctl suggest" has closed a temporary document.
 func closedBySuggest(d *spec.Document) bool {
@@ -95,30 +99,32 @@ func (g *generator) policyOf(t target) (p portPolicy) {
 	return p
 }
 
-// The open method adds the temporary documents for one port of an application. It opens only a port that has no policy
-// yet, so that a later run cannot undo least privilege. The port as it was before this run is nil for a new port.
-func (g *generator) open(a *application, t target, before *ztv1.Port, public []string) {
+// The open method adds the temporary documents for one port of an application. It opens only a new port, or a port whose
+// policy has evidently not been written yet, so that a later run cannot undo least privilege. In particular, a missing
+// document does not show that the port needs one, because the operator may have deleted it.
+func (g *generator) open(a *application, t target, isNew bool, public []string) {
 	p := g.policyOf(t)
 	lapsed := g.keep(p.temporary, p.granted)
 	notJoined := a.outside && !a.inside
 	admitsNonMesh := !p.excepted
 	switch {
-	case before == nil || g.Reopen == ReopenAll:
-		g.addGrants(t, "to", g.admitted(t.workload))
+	case isNew || g.Reopen == ReopenAll || notJoined && !g.policed[t.workload.Namespace]:
+		if from := g.permittedCallers(t); from != nil {
+			g.addGrants(t, "to", from)
+		}
 		admitsNonMesh = true
 	case p.learning != nil:
-		if !proto.Equal(before, t.port) { // --port has changed the protocol
-			g.addGrants(t, "to", p.learning.GetFrom())
-		}
 		// If an earlier run created the Grant, someone has deleted the Exception that came with it.
-		admitsNonMesh = admitsNonMesh && (a.outside || p.learning.GetReason() != grantReason)
+		if admitsNonMesh && p.learning.GetReason() == grantReason {
+			if admitsNonMesh = false; a.outside && g.Reopen == "" {
+				g.unexcepted = append(g.unexcepted, t.String())
+			}
+		}
 	case lapsed:
 		admitsNonMesh = false
 		if !g.Renew {
 			g.expired = append(g.expired, t.String())
 		}
-	case p.temporary == nil && !a.inside && !g.learned[t.workload.Namespace]:
-		g.addGrants(t, "to", g.admitted(t.workload))
 	case p.temporary == nil && admitsNonMesh && notJoined, g.Reopen == ReopenOutside:
 		g.ungranted = append(g.ungranted, t.String())
 	default:
@@ -126,14 +132,36 @@ func (g *generator) open(a *application, t target, before *ztv1.Port, public []s
 		if p.temporary == nil && admitsNonMesh && !a.inside {
 			g.unexcepted = append(g.unexcepted, t.String())
 		}
+		if p.temporary == nil && !a.inside && !slices.ContainsFunc(g.existing, func(d *spec.Document) bool { return g.covers(d, t) }) {
+			g.uncalled = append(g.uncalled, t.String())
+		}
 		admitsNonMesh = false
 	}
 	if admitsNonMesh || g.Reopen != "" {
 		g.addException(a, t, public)
 	}
+	g.setPeers(t)
+}
+
+// setPeers applies the user's ranges to the existing temporary Exceptions of a port. Wider ranges need Reopen, because
+// repeating the first command must not undo a later edit.
+func (g *generator) setPeers(t target) {
 	for _, d := range g.out {
-		if g.Peers != nil && d.IsTemporary() && t.exceptedBy(d) {
-			d.GetException().Peers = g.Peers
+		if g.Peers == nil || !d.IsTemporary() || !t.exceptedBy(d) {
+			continue
+		}
+		e := d.GetException()
+		isWider := func(text string) bool {
+			wanted, _ := spec.ParseCIDR(text)
+			return !slices.ContainsFunc(e.Peers, func(text string) bool {
+				have, _ := spec.ParseCIDR(text)
+				return have.Bits() <= wanted.Bits() && have.Contains(wanted.Addr())
+			})
+		}
+		if g.Reopen == "" && slices.ContainsFunc(g.Peers, isWider) {
+			g.notes.add(Warning, "to widen it, edit it, or add --reopen outside", "%s keeps its peers, because --peers would admit more addresses", d.Key())
+		} else {
+			e.Peers = g.Peers
 		}
 	}
 }
@@ -142,6 +170,7 @@ func (g *generator) open(a *application, t target, before *ztv1.Port, public []s
 // whether any of the documents has lapsed, which means that it expired although no permanent Grant replaced it.
 func (g *generator) keep(temporary []*spec.Document, granted bool) (lapsed bool) {
 	for _, d := range temporary {
+		d = g.current(d) // a change of the protocol may have closed the document
 		expired := !g.active(d) && !granted && !closedBySuggest(d)
 		if lapsed = lapsed || expired; g.active(d) || expired && g.Renew {
 			g.repeat(d, g.Renew)
@@ -179,26 +208,21 @@ func (g *generator) addGrants(t target, prefix string, from *ztv1.Caller) {
 			to.Upgrades = []string{upgrade}
 		}
 		same := func(d *spec.Document) bool {
-			return t.grantedBy(d) && proto.Equal(d.GetGrant().GetFrom(), from) && slices.Equal(d.GetGrant().GetTo().GetUpgrades(), to.Upgrades)
+			return t.grantedBy(d) && g.covers(d, t) && !closedBySuggest(d) && proto.Equal(d.GetGrant().GetFrom(), from) &&
+				slices.Equal(d.GetGrant().GetTo().GetUpgrades(), to.Upgrades)
 		}
-		if g.reuse(same) == nil {
+		// A change of the protocol may have added the Grant for WebSockets.
+		if g.reuse(same) == nil && !slices.ContainsFunc(slices.Collect(maps.Values(g.out)), func(d *spec.Document) bool { return d.IsTemporary() && same(d) }) {
 			d := g.newTemporary(spec.KindGrant, t, prefix, upgrade)
 			d.Spec = &ztv1.Document_Grant{Grant: &ztv1.Grant{From: from, To: to, Reason: grantReason, Until: g.expiration(), Learn: true}}
 		}
-	}
-	if len(t.port.Upgrades) > 0 {
-		return
-	}
-	// The user has changed the port's protocol, and "kubectl apply" cannot delete the Grant for its WebSockets.
-	if old := g.reuse(func(d *spec.Document) bool { return t.grantedBy(d) && len(d.GetGrant().GetTo().GetUpgrades()) > 0 }); old != nil {
-		old.GetGrant().To.Upgrades = nil
 	}
 }
 
 // reuse repeats the existing temporary document that matches, and returns the copy. It returns nil if there is none.
 func (g *generator) reuse(matches func(*spec.Document) bool) *spec.Document {
 	for _, old := range g.existing {
-		if old.IsTemporary() && matches(old) {
+		if old = g.current(old); old.IsTemporary() && matches(old) {
 			return g.repeat(old, g.Renew && g.active(old) || g.Reopen != "" && !g.active(old))
 		}
 	}
@@ -223,14 +247,18 @@ func (g *generator) repeat(old *spec.Document, extend bool) *spec.Document {
 // newTemporary adds a temporary document without a spec. Its name does not mention onboarding, because "ztctl suggest"
 // overwrites the document with a permanent one.
 func (g *generator) newTemporary(kind string, t target, prefix, suffix string) *spec.Document {
-	name := freeName(prefix+"-"+t.workload.Name+"-"+t.port.Name+"-"+suffix, func(name string) bool {
-		key := spec.Key{Kind: kind, Namespace: t.workload.Namespace, Name: name}
-		return g.byKey[key] != nil || g.out[key] != nil
-	})
+	name := g.freeDocumentName(kind, t.workload.Namespace, prefix+"-"+t.workload.Name+"-"+t.port.Name+"-"+suffix)
 	d := newDocument(kind, spec.Ref{Namespace: t.workload.Namespace, Name: name})
 	d.Metadata.Labels = map[string]string{spec.TemporaryLabel: spec.TemporaryValue}
 	g.put(d)
 	return d
+}
+
+func (g *generator) freeDocumentName(kind, namespace, text string) string {
+	return freeName(text, func(name string) bool {
+		key := spec.Key{Kind: kind, Namespace: namespace, Name: name}
+		return g.byKey[key] != nil || g.out[key] != nil
+	})
 }
 
 func (g *generator) expiration() *timestamppb.Timestamp {

@@ -29,6 +29,8 @@ type port struct {
 	source string   // the object or process that serves the port
 	public []string // see clues.public
 	chosen bool     // the user has set the protocol
+	// ephemeral is the port's listener on a host if the kernel may have chosen the number.
+	ephemeral *Listener
 }
 
 // maxPorts is the number of ports that a Workload can serve.
@@ -39,6 +41,15 @@ func (a *application) port(number uint32) *port {
 		return a.ports[i]
 	}
 	return nil
+}
+
+// setting returns the flag that sets the protocol of a port.
+func (a *application) setting(p *port, protocol string) string {
+	return fmt.Sprintf("--port %s:%d=%s", a.ref.Name, p.number, protocol)
+}
+
+func workloadKey(ref spec.Ref) spec.Key {
+	return spec.Key{Kind: spec.KindWorkload, Namespace: ref.Namespace, Name: ref.Name}
 }
 
 // The add method adds a port, or merges it with the port of the same number.
@@ -61,6 +72,7 @@ func (g *generator) addApplications(apps []*application) error {
 		if d := g.workloadOf(a); d != nil {
 			existing[a], a.ref = d, d.Ref()
 		} else {
+			g.noteSimilarWorkload(a)
 			a.ref.Name = g.freeWorkloadName(a.ref)
 			g.reserved[a.ref] = true
 		}
@@ -68,24 +80,61 @@ func (g *generator) addApplications(apps []*application) error {
 	if err := setPorts(apps, g.Ports); err != nil {
 		return err
 	}
+	// The account of a gateway needs nothing.
+	apps = slices.DeleteFunc(slices.Clone(apps), func(a *application) bool { return existing[a] != nil && existing[a].GetWorkload() == nil })
+	var changes []portChange
 	for _, a := range apps {
-		if d := existing[a]; d == nil || d.GetWorkload() != nil { // the account of a gateway needs nothing
-			g.addWorkload(a, d)
+		changes = append(changes, g.addWorkload(a, existing[a])...)
+	}
+	g.applyChanges(changes)
+	for _, a := range apps {
+		for i, served := range g.out[workloadKey(a.ref)].GetWorkload().Serves {
+			var public []string
+			if p := a.port(served.Port); p != nil {
+				public = p.public
+			}
+			g.open(a, target{a.ref, served}, existing[a] == nil || i >= len(existing[a].GetWorkload().Serves), public)
 		}
 	}
-	g.nameImplicitPorts()
 	return nil
 }
 
 // workloadOf returns the existing document that gives an application its identity, or nil.
 func (g *generator) workloadOf(a *application) *spec.Document {
+	if a.account == nil {
+		// An earlier run has numbered the Workload if a Service or a gateway has the application's name.
+		key := func(kind, name string) spec.Key { return spec.Key{Kind: kind, Namespace: a.ref.Namespace, Name: name} }
+		return g.byKey[key(spec.KindWorkload, freeName(a.ref.Name, func(name string) bool {
+			return g.byKey[key(spec.KindWorkload, name)] == nil && cmp.Or(g.byKey[key(spec.KindService, name)], g.byKey[key(spec.KindEdgeGateway, name)]) != nil
+		}))]
+	}
 	for _, d := range g.existing {
-		account, inPods := d.ServiceAccount()
-		if a.account != nil && inPods && account == *a.account || a.account == nil && d.GetWorkload() != nil && d.Ref() == a.ref {
+		if account, inPods := d.ServiceAccount(); inPods && account == *a.account {
 			return d
 		}
 	}
 	return nil
+}
+
+// noteSimilarWorkload tells the user if an existing Workload may describe an application that gets a new Workload. That
+// happens after an import, because the imported policies do not always reveal the Unix user or the service account.
+// Only the user can decide whether the application may have the existing identity.
+func (g *generator) noteSimilarWorkload(a *application) {
+	for _, d := range g.existing {
+		w := d.GetWorkload()
+		if w == nil || d.Ref().Namespace != a.ref.Namespace || w.GetAttest().GetKubernetes() != nil {
+			continue
+		}
+		lacks := func(p *port) bool { return p.ephemeral == nil && indexOfPort(w, p.number) < 0 }
+		switch {
+		case a.account != nil && d.Ref() == a.ref:
+			g.notes.add(Warning, fmt.Sprintf("if it describes these pods, add attest: {kubernetes: {cluster: %s}} to it, and run the command again", a.account.Cluster),
+				"the pods of service account %s/%s get a new Workload, to which the policy of Workload %s does not apply", a.account.Namespace, a.account.Name, d.Ref())
+		case a.account == nil && len(w.Serves) > 0 && len(a.ports) > 0 && !slices.ContainsFunc(a.ports, lacks):
+			g.notes.add(Guess, "if it is the same application, select its user with --user, and add --name "+d.Ref().Name,
+				"%s is a new application, although Workload %s serves the same ports", a.ref, d.Ref())
+		}
+	}
 }
 
 func (g *generator) freeWorkloadName(ref spec.Ref) string {
@@ -133,9 +182,9 @@ func setPorts(apps []*application, settings []PortSetting) error {
 	return nil
 }
 
-// addWorkload adds an application's Workload and opens its ports. An existing Workload keeps all of its settings, and
-// only gains the ports that it lacks.
-func (g *generator) addWorkload(a *application, existing *spec.Document) {
+// addWorkload adds an application's Workload. It adds an existing Workload unchanged, and returns the changes that the
+// Workload's ports need.
+func (g *generator) addWorkload(a *application, existing *spec.Document) (changes []portChange) {
 	d := newDocument(spec.KindWorkload, a.ref)
 	w := &ztv1.Workload{}
 	if existing != nil {
@@ -158,80 +207,29 @@ func (g *generator) addWorkload(a *application, existing *spec.Document) {
 
 	slices.SortFunc(a.ports, func(p, q *port) int { return cmp.Compare(p.number, q.number) })
 	for _, p := range a.ports {
-		g.addPort(a, w, p, existing != nil)
-	}
-	for i, served := range w.Serves {
-		var public []string
-		if p := a.port(served.Port); p != nil {
-			public = p.public
+		switch i := indexOfPort(w, p.number); {
+		case i >= 0:
+			have := protocolOfPort(w.Serves[i])
+			if p.chosen && have != p.protocol {
+				changes = append(changes, portChange{func() { g.changeProtocol(a.ref, i, p.protocol) }, fmt.Sprintf("port %d of Workload %s stays %s", p.number, a.ref, have)})
+			} else if have != p.protocol && p.guess == "" && !a.inside && (p.protocol == serverFirst || !isTCPPort(w.Serves[i])) {
+				g.notes.add(Warning, "to change the Workload, add "+a.setting(p, p.protocol), "port %d of the existing Workload %s is %s, but %s suggests %s", p.number, a.ref, have, p.source, p.protocol)
+			}
+		case p.number == spec.EgressPort || a.account != nil && slices.Contains(spec.SidecarPorts, p.number):
+			g.notes.add(Warning, "move the application to another port", "%s uses port %d, which is reserved for the proxy", p.source, p.number)
+		case p.ephemeral != nil && !p.chosen && !g.declaresEphemeral(a, p):
+		case existing == nil:
+			g.addPort(a, p)
+		default:
+			changes = append(changes, portChange{func() { g.addPort(a, p) }, fmt.Sprintf("Workload %s does not get port %d of %s", a.ref, p.number, p.source)})
 		}
-		var before *ztv1.Port
-		if existing != nil && i < len(existing.GetWorkload().Serves) {
-			before = existing.GetWorkload().Serves[i]
-		}
-		g.open(a, target{a.ref, served}, before, public)
 	}
+	return changes
 }
 
-func (g *generator) addPort(a *application, w *ztv1.Workload, p *port, exists bool) {
-	i := slices.IndexFunc(w.Serves, func(served *ztv1.Port) bool {
-		return served.Port == p.number || strings.HasSuffix(served.Target, fmt.Sprint(":", p.number))
+// indexOfPort returns the index of the entry in a Workload's serves that covers an application's port, or -1.
+func indexOfPort(w *ztv1.Workload, number uint32) int {
+	return slices.IndexFunc(w.Serves, func(served *ztv1.Port) bool {
+		return served.Port == number || strings.HasSuffix(served.Target, fmt.Sprint(":", number))
 	})
-	setting := func(protocol string) string { return fmt.Sprintf("--port %s:%d=%s", a.ref.Name, p.number, protocol) }
-	switch {
-	case i >= 0:
-		served := w.Serves[i]
-		have := served.Protocol
-		if served.ServerFirst {
-			have = serverFirst
-		}
-		if p.chosen && have != p.protocol {
-			setProtocol(served, p.protocol)
-		} else if have != p.protocol && p.guess == "" && !a.inside && (p.protocol == serverFirst || served.Protocol != protocolTCP) {
-			g.notes.add(Warning, "to change the Workload, add "+setting(p.protocol), "port %d of the existing Workload %s is %s, but %s suggests %s", p.number, a.ref, have, p.source, p.protocol)
-		}
-		return
-	case p.number == spec.EgressPort || a.account != nil && slices.Contains(spec.SidecarPorts, p.number):
-		g.notes.add(Warning, "move the application to another port", "%s uses port %d, which is reserved for the proxy", p.source, p.number)
-		return
-	case len(w.Serves) == maxPorts:
-		g.notes.add(Warning, "split the application into several identities", "calls to port %d of %s will fail, because Workload %s already has %d ports", p.number, p.source, a.ref, maxPorts)
-		return
-	}
-	taken := func(name string) bool {
-		return slices.ContainsFunc(w.Serves, func(served *ztv1.Port) bool { return served.Name == name }) || exists && g.wouldBeGranted(a.ref, name)
-	}
-	name := strings.Join(words(p.name), "-")
-	if name == "" || taken(name) {
-		name = fmt.Sprintf("%s-%d", cmp.Or(name, strings.Replace(p.protocol, serverFirst, protocolTCP, 1)), p.number)
-	}
-	served := &ztv1.Port{Name: freeName(name, taken), Port: p.number}
-	setProtocol(served, p.protocol)
-	if others := slices.DeleteFunc(slices.Clone(w.Serves), isTCPPort); exists && len(others) > 0 && !isTCPPort(served) &&
-		!slices.ContainsFunc(others, func(o *ztv1.Port) bool { return o.Port < served.Port }) {
-		g.notes.add(Warning, "add the port's name to the host name in those callers", "callers that use the explicit proxy port with the host %s.%s.mesh will reach the new port %d, because it is the lowest",
-			a.ref.Name, a.ref.Namespace, p.number)
-	}
-	w.Serves = append(w.Serves, served)
-	if exists {
-		g.notes.add(Info, "", "added port %d to the existing Workload %s", p.number, a.ref)
-	}
-	if p.guess != "" {
-		g.notes.add(Guess, "", "%s:%d is %s, because %s", a.ref, p.number, p.protocol, p.guess)
-		g.guessed = cmp.Or(g.guessed, setting(protocolHTTP))
-	}
-}
-
-// setProtocol sets a port's protocol. No manifest shows whether an HTTP port receives WebSockets or encoded slashes,
-// so the port accepts both. Grants still decide who may send them.
-func setProtocol(p *ztv1.Port, protocol string) {
-	p.Protocol, p.ServerFirst, p.Upgrades, p.EncodedSlashes = protocol, false, nil, ""
-	switch protocol {
-	case serverFirst:
-		p.Protocol, p.ServerFirst = protocolTCP, true
-	case protocolHTTP:
-		p.Upgrades, p.EncodedSlashes = []string{"websocket"}, "allow"
-	case protocolHTTP2:
-		p.EncodedSlashes = "allow"
-	}
 }

@@ -50,7 +50,9 @@ need to join the mesh without a failed call, and changes nothing itself:
 
 The temporary documents expire. Before they do, replace them with the output of
 "ztctl suggest". Guesses and warnings are listed on stderr. A port is declared
-as tcp unless the input shows that it carries only HTTP or only gRPC.
+as tcp unless the input shows that it carries only HTTP or only gRPC. With
+--host, a port that the kernel probably chose is left out with a warning,
+because its number changes when the program restarts.
 
 onboard adds only what is new. Existing Workloads keep their settings and gain
 only missing ports. A port keeps its learned, imported or edited policy, even
