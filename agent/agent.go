@@ -46,6 +46,8 @@ type Agent struct {
 	log *slog.Logger
 	now func() time.Time
 
+	created time.Time // when New was called, by the real clock
+
 	// The instance field is nil until Run has loaded or enrolled the instance.
 	instance atomic.Pointer[datadir.Instance]
 	// The updating mutex serializes updates to the instance state. It stays locked during the related
@@ -122,6 +124,7 @@ func New(cfg Config) (*Agent, error) {
 	}
 	a.detached, a.detach = context.WithCancel(context.Background())
 	a.external = hostnet.NewExternalHosts(hostnet.ExternalOptions{Pod: cfg.inPod(), Disk: a.dir, Logger: a.log, Now: a.now})
+	a.created = time.Now()
 	a.prepareReports()
 	return a, nil
 }
@@ -145,13 +148,16 @@ func (a *Agent) Run(ctx context.Context) error {
 	if err := a.dir.Create(); err != nil {
 		return fmt.Errorf("data-dir: %w", err)
 	}
-	lock, err := a.dir.Lock()
+	unlock, err := a.lockDataDir()
 	if err != nil {
 		return err
 	}
-	defer lock.Close()
+	defer unlock()
 	defer a.finishEnvoy(ctx)
 	if err := a.adoptEnvoy(ctx); err != nil {
+		return err
+	}
+	if err := a.serveControl(); err != nil {
 		return err
 	}
 	a.external.Restore()
@@ -251,15 +257,15 @@ func (a *Agent) serve(ctx context.Context) error {
 			return err
 		}
 	}
-	sds, err := a.runtime.Listen(datadir.SDSSocket)
+	sds, err := a.listen(datadir.SDSSocket)
 	if err != nil {
 		return err
 	}
-	xds, err := a.runtime.Listen(datadir.XDSSocket)
+	xds, err := a.listen(datadir.XDSSocket)
 	if err != nil {
 		return errors.Join(err, sds.Close())
 	}
-	portal, err := a.runtime.Listen(datadir.PortalSocket)
+	portal, err := a.listen(datadir.PortalSocket)
 	if err == nil {
 		defer portal.Close()
 	}

@@ -5,8 +5,8 @@
 // Unix socket that serves certificates over SDS, and the Envoy process. It does not interpret listeners,
 // clusters or policies. Package relay forwards Envoy's xDS requests to the control plane.
 //
-// The entry points, which cmd/ztagent uses, are New, Run, Deregister and ReadStatus. To see how the parts start and
-// stop, read Run, serve and runTasks in agent.go.
+// The entry points, which cmd/ztagent uses, are RunProcess, Reload, Deregister and ReadStatus. A program that embeds
+// the agent uses New and Run. To see how the parts start and stop, read Run, serve and runTasks in agent.go.
 //
 // # Files
 //
@@ -14,6 +14,7 @@
 //
 //	Lifecycle    agent.go, config.go, preflight.go, envoy_bootstrap.go, envoy_loglevel.go, drain.go, deregister.go;
 //	             envoy_adoption.go takes over the Envoy of an earlier agent
+//	Restarts     parent_setup.go runs the agent under a parent process; reload_check.go precedes a reload
 //	Identity     enroll.go, attestation*.go, certificate_renewal.go, expired_certificates.go; sds*.go serve Envoy
 //	Servers      server_selection.go chooses a server; confirm_stream.go responds to its queries
 //	Placement    address.go detects and registers the address; duplicate_instance.go detects copies of an instance
@@ -46,6 +47,7 @@
 //	internal/lookups      the addresses that external hosts have resolved to
 //	internal/memory       limits Envoy's memory
 //	internal/metrics      the instance's Prometheus metrics
+//	internal/parent       the parent process, which restarts the agent and holds its sockets
 //	internal/portal       a gateway's login pages
 //	internal/reporting    sends traffic counts to the servers
 //
@@ -67,7 +69,8 @@
 //	xds.sock          forwards Envoy's requests to a server, and receives Envoy's traffic counts
 //	envoy-admin.sock  Envoy's admin interface
 //	envoy-reset.sock  Envoy's interface for resetting connections, if the agent lacks CAP_NET_ADMIN
-//	lock              locked by the running agent
+//	parent.sock       receives the requests of "ztagent reload" and "ztagent status" for the parent process
+//	lock              locked by the running agent and its parent
 //	reserve           disk space for replacing the other files while the disk is full
 //
 // If the sockets cannot be created in the data directory, they are in a private directory on another file

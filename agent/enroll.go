@@ -78,7 +78,7 @@ func (a *Agent) enrollNew(ctx context.Context, workload string) error {
 	var token identity.Token
 	if a.cfg.Attest.Method == "" {
 		var err error
-		if token, err = identity.ReadToken(ctx, a.cfg.TokenFile, os.Stdin); err != nil {
+		if token, err = identity.ReadToken(ctx, a.cfg.TokenFile, &stdinToken{}); err != nil {
 			return err
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
+	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/internal/net/bearer"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
@@ -23,7 +24,11 @@ const metricsRetry = 2 * time.Second
 func (a *Agent) metricsHandler() *metrics.Handler {
 	started := a.now()
 	cfg := metrics.Config{
-		State: func() metrics.State { return a.metricsState(started) }, Traffic: &a.traffic, TokenFile: a.cfg.MetricsTokenFile, Logger: a.log,
+		State: func() metrics.State {
+			a.awaitTakeover(context.Background(), a.prepared.Load) // otherwise the scrape would show an instance that is not enrolled
+			return a.metricsState(started)
+		},
+		Traffic: &a.traffic, TokenFile: a.cfg.MetricsTokenFile, Logger: a.log,
 	}
 	if !a.cfg.Proxyless {
 		cfg.Envoy = a.envoy.Get
@@ -37,12 +42,10 @@ func (a *Agent) startMetrics() (stop func(), err error) {
 	if a.cfg.MetricsListen == "" {
 		return func() {}, nil
 	}
-	if file := a.cfg.MetricsTokenFile; file != "" {
-		if _, err := bearer.Read(file); err != nil {
-			return nil, fmt.Errorf("metrics-token-file: %w", err)
-		}
+	if err := a.checkMetricsToken(); err != nil {
+		return nil, err
 	}
-	l, err := metrics.Listen(a.cfg.MetricsListen)
+	l, err := a.listenMetrics()
 	// At boot, an enrolled agent starts before the host has its addresses, and the proxy must not wait for them.
 	if _, statErr := os.Stat(a.dir.RecordFile()); statErr == nil && errors.Is(err, syscall.EADDRNOTAVAIL) {
 		a.log.Warn("the metrics are not served until this host has the address in metrics-listen", "error", err)
@@ -55,13 +58,29 @@ func (a *Agent) startMetrics() (stop func(), err error) {
 	return func() { cancel(); serving.Wait() }, nil
 }
 
+func (a *Agent) checkMetricsToken() error {
+	if file := a.cfg.MetricsTokenFile; file != "" {
+		if _, err := bearer.Read(file); err != nil {
+			return fmt.Errorf("metrics-token-file: %w", err)
+		}
+	}
+	return nil
+}
+
+// metricsRole names the metrics port in the parent process.
+const metricsRole = "metrics"
+
+func (a *Agent) listenMetrics() (net.Listener, error) {
+	return parent.Listen(metricsRole, a.cfg.MetricsListen, func() (net.Listener, error) { return metrics.Listen(a.cfg.MetricsListen) })
+}
+
 // serveMetrics serves the metrics on l until ctx is canceled. If l is nil, it first waits until it can open the port.
 func (a *Agent) serveMetrics(ctx context.Context, l net.Listener) {
 	for l == nil {
 		if wait.Sleep(ctx, metricsRetry) != nil {
 			return
 		}
-		l, _ = metrics.Listen(a.cfg.MetricsListen) // startMetrics has logged the error
+		l, _ = a.listenMetrics() // startMetrics has logged the error
 	}
 	at := l.Addr().(*net.TCPAddr).AddrPort()
 	a.metricsAddress.Store(new(netip.AddrPortFrom(at.Addr().Unmap().WithZone(""), at.Port())))
@@ -83,6 +102,9 @@ func (a *Agent) servesMetricsAt(socket netip.AddrPort) bool {
 // metricsState returns the agent's state for a scrape.
 func (a *Agent) metricsState(started time.Time) metrics.State {
 	out := metrics.State{Workload: a.cfg.Workload, Started: started}
+	if restarts, ok := parent.Restarted(); ok {
+		out.Restarts = &restarts
+	}
 	in := a.instance.Load()
 	if in != nil {
 		out.Workload = in.Workload

@@ -10,6 +10,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/internal/preflight"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -100,7 +101,10 @@ func (a *Agent) checkWorkloadAPI() error {
 		return nil
 	}
 	_, userErr := userIDs("user", a.cfg.User)
-	l, err := listenWorkloadAPI(a.cfg.WorkloadAPI)
+	if parent.Held(workloadAPIRole) == a.cfg.WorkloadAPI {
+		return userErr
+	}
+	l, err := createWorkloadAPISocket(a.cfg.WorkloadAPI)
 	if err == nil {
 		err = l.Close()
 	}

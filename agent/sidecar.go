@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"sync"
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
@@ -16,6 +17,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
+	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/agent/pod"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -56,7 +58,8 @@ func (a *Agent) startSidecar() (stop func(), err error) {
 			return nil, err
 		}
 	}
-	l, err := net.Listen("tcp", fmt.Sprint(":", pod.ProbePort))
+	address := fmt.Sprint(":", pod.ProbePort)
+	l, err := parent.Listen("probes", address, func() (net.Listener, error) { return net.Listen("tcp", address) })
 	if err != nil {
 		return nil, err
 	}
@@ -69,9 +72,12 @@ func (a *Agent) startSidecar() (stop func(), err error) {
 		ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 5 * time.Second, MaxHeaderBytes: 4 << 10,
 		Handler: mux,
 	}
-	go server.Serve(l) //nolint:errcheck // a failure shows up as failed probes
+	ctx, cancel := context.WithCancel(context.Background())
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = parent.ServeHTTP(ctx, server, l) }) // a failure shows up as failed probes
 	return func() {
-		server.Close()
+		cancel()
+		serving.Wait()
 		a.pod.Close()
 	}, nil
 }
@@ -79,7 +85,11 @@ func (a *Agent) startSidecar() (stop func(), err error) {
 // sidecarReady reports whether the pod's application may start. If the pod has a Workload, the application's first
 // packet must already be subject to the spec.
 func (a *Agent) sidecarReady(ctx context.Context) bool {
-	return a.pod.ReplacesEnvoy() || a.envoy.Serves(ctx) && a.prepared.Load() && a.podEgress.Ready(ctx)
+	ready := func() bool {
+		return a.pod.ReplacesEnvoy() || a.envoy.Serves(ctx) && a.prepared.Load() && a.podEgress.Ready(ctx)
+	}
+	a.awaitTakeover(ctx, ready)
+	return ready()
 }
 
 // LeavePod takes a pod's proxy out of load balancing, without contacting the control plane. The proxy,

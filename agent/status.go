@@ -13,6 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
+	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/agent/relay"
 	"github.com/ztmesh/ztmesh/identity"
 )
@@ -43,6 +44,8 @@ type Status struct {
 	Disk *DiskStatus `json:"disk,omitempty"`
 	// Credentials lists the credentials that the proxy adds to requests. It is empty if no agent is running.
 	Credentials []CredentialStatus `json:"credentials,omitempty"`
+	// Parent describes the parent process, which restarts the agent. It is nil if there is no such process.
+	Parent *ParentStatus `json:"parent,omitempty"`
 }
 
 // DiskStatus describes why a running agent cannot write to its data directory. It has the fields Error, Since and
@@ -78,7 +81,12 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
 	runtime := datadir.FindRuntimeFiles(datadir.Dir(abs))
-	running := runtime.IsServing()
+	var process *ParentStatus
+	if s, err := parent.Query(ctx, runtime.Path(datadir.ParentSocket)); err == nil {
+		process = &s
+	}
+	// The parent holds the sockets between two agents, so they accept connections even if no agent is running.
+	running := (process == nil || process.AgentPID != 0) && runtime.IsServing()
 	out := &Status{}
 	if running {
 		out = liveStatus(ctx, runtime)
@@ -91,6 +99,7 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 		out = statusOf(in, runtime, now)
 		out.Credentials = live.Credentials
 	}
+	out.Parent = process
 	if out.Running = running; running {
 		out.Configuration, _ = relay.ReadStatus(ctx, runtime.Path(datadir.XDSSocket)) // older agents have no relay
 		out.Outage = &Outage{ServesUntil: out.SVID.NotAfter, SecondsLeft: out.SVID.SecondsLeft}

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/agent/workloadapi"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/preflight"
@@ -67,6 +68,7 @@ func (a *Agent) newWorkloadAPI(in *datadir.Instance) (*workloadAPI, error) {
 			return resp, err
 		},
 		Authorize: func(ctx context.Context, req *ztv1.AuthorizeRequest) (*ztv1.AuthorizeResponse, error) {
+			a.awaitTakeover(ctx, func() bool { return a.connection.Load() != nil })
 			conn := a.connection.Load()
 			if conn == nil {
 				return nil, status.Error(codes.Unavailable, "the agent is not connected to a server")
@@ -98,6 +100,9 @@ func (s *workloadAPI) serve(ctx context.Context, l net.Listener) error {
 	return s.Serve(ctx, l)
 }
 
+// finish leaves new calls to the next agent, and briefly waits for the calls in progress.
+func (s *workloadAPI) finish() { s.Shutdown(parent.Grace) }
+
 // publish makes the instance's certificate and the trust bundles available to applications.
 func (s *workloadAPI) publish() {
 	s.mu.Lock()
@@ -118,9 +123,17 @@ func (s *workloadAPI) forget(revision uint64) *ztv1.ConfirmRequest {
 	return &ztv1.ConfirmRequest{Ask: revision}
 }
 
-// listenWorkloadAPI listens on a Unix socket that every user on the host can open. It replaces a stale
-// socket left by a previous agent.
+// workloadAPIRole names the socket in the parent process.
+const workloadAPIRole = "workload-api"
+
+// listenWorkloadAPI returns the socket that the parent process holds, or creates the socket.
 func listenWorkloadAPI(path string) (net.Listener, error) {
+	return parent.Listen(workloadAPIRole, path, func() (net.Listener, error) { return createWorkloadAPISocket(path) })
+}
+
+// createWorkloadAPISocket listens on a Unix socket that every user on the host can open. It replaces a stale
+// socket left by a previous agent.
+func createWorkloadAPISocket(path string) (net.Listener, error) {
 	const fix = "set workload-api to an unused path in a directory that the agent's user can write to"
 	if info, err := os.Lstat(path); err == nil {
 		if info.Mode().Type() != fs.ModeSocket {

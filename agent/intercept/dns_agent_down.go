@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/ztmesh/ztmesh/agent/internal/parent"
 )
 
 // zoneSuffix ends the names that the mesh owns.
@@ -55,7 +57,8 @@ const (
 
 // A Lease keeps the redirect of DNS queries active. It is a TCP connection from the agent to itself, which the
 // rules observe. Data on the connection extends the redirect for a few seconds. When the agent exits or is
-// killed, the kernel closes the connection, which ends the redirect at once.
+// killed, the kernel closes the connection, which ends the redirect at once. Between two agents, the parent process keeps
+// the connection open, so that queries wait for the next agent until the few seconds have passed.
 //
 // Refreshing a set element through netlink would be simpler. However, it would not cover a killed agent, and
 // every refresh would interrupt the other programs that read or change the host's firewall.
@@ -77,7 +80,7 @@ func (l *Lease) Ports() LeasePorts {
 // Renew extends the redirect.
 func (l *Lease) Renew() (err error) {
 	if l.line == nil {
-		if l.line, err = newLifeline(); err != nil {
+		if l.line, err = leaseConnection(); err != nil {
 			return err
 		}
 	}
@@ -90,13 +93,44 @@ func (l *Lease) Renew() (err error) {
 		_, err = l.line.server.Read(data)
 	}
 	if err != nil {
-		l.Close()
+		l.end()
 	}
 	return err
 }
 
-// Close ends the redirect.
+// leaseConnection returns the connection of the previous agent's lease, or a new connection.
+func leaseConnection() (*lifeline, error) {
+	name := parent.Brief("dns-lease")
+	if clientFile, serverFile, ok := parent.Sockets(name); ok {
+		defer clientFile.Close()
+		defer serverFile.Close()
+		if client, err := net.FileConn(clientFile); err == nil {
+			if server, err := net.FileConn(serverFile); err == nil {
+				return &lifeline{client, server}, nil
+			}
+			client.Close()
+		}
+	}
+	line, err := newLifeline()
+	if err == nil {
+		parent.KeepSockets(name, line.client, line.server)
+	}
+	return line, err
+}
+
+// Close ends the redirect, unless the parent process is replacing the agent.
 func (l *Lease) Close() {
+	if parent.Detaching() {
+		l.line.close()
+		l.line = nil
+	}
+	l.end()
+}
+
+func (l *Lease) end() {
+	if l.line != nil {
+		_ = l.line.client.(*net.TCPConn).CloseWrite() // Close has no effect while the parent process has a copy
+	}
 	l.line.close()
 	l.line = nil
 }

@@ -156,13 +156,13 @@ func (t *Table) replace(r Rules, dryRun bool) error {
 		if err != nil {
 			return err
 		}
-		taken := fmt.Errorf("another agent on this host owns the interception rules for %s; stop one of the two agents", r.Workload)
+		if err := next.conflict(t.kernel, comments); err != nil {
+			return err
+		}
+		taken := fmt.Errorf("%w for %s; stop one of the two agents", ErrAnotherAgent, r.Workload)
 		comment, exists := comments[next.name]
 		if t.owner.yieldsTo(comment) {
 			return taken
-		}
-		if err := next.conflict(t.kernel, comments); err != nil {
-			return err
 		}
 		all := next.messages()
 		if exists {

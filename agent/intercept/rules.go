@@ -290,3 +290,6 @@ var (
 		"container, or NET_ADMIN in a pod's securityContext.capabilities")
 	errNoNftables = errors.New("nftables is not available in this kernel; run \"modprobe nf_tables\" on the host, or disable interception")
 )
+
+// ErrAnotherAgent is returned when a running agent maintains the rules that another process tries to load.
+var ErrAnotherAgent = errors.New("another agent on this host owns the interception rules")

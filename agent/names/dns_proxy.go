@@ -53,21 +53,26 @@ type Proxy struct {
 	// the failure on. The searched parameter reports whether the name ends in one of the host's search domains.
 	// StandIn may be nil.
 	StandIn func(ctx context.Context, name string, searched bool) netip.Addr
+	// Grace is how long the queries and connections in progress may continue after the context of Serve is canceled.
+	Grace time.Duration
 }
 
 // Serve handles queries until ctx is canceled, and then closes the listeners.
 func (p *Proxy) Serve(ctx context.Context, listeners ...*Listener) {
 	queries, connections := &limiter{max: maxQueries}, &limiter{max: maxConnections}
+	handling, stopHandling := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopHandling()
+	context.AfterFunc(ctx, func() { time.AfterFunc(p.Grace, stopHandling) })
 	var all sync.WaitGroup
 	for _, l := range listeners {
 		defer l.Close() // after the pending queries have been told to retry
-		all.Go(func() { p.serveUDP(ctx, l.udp.(*net.UDPConn), queries) })
-		all.Go(func() { p.serveTCP(ctx, l.tcp, connections) })
+		all.Go(func() { p.serveUDP(ctx, handling, l.udp.(*net.UDPConn), queries) })
+		all.Go(func() { p.serveTCP(ctx, handling, l.tcp, connections) })
 	}
 	all.Wait()
 }
 
-func (p *Proxy) serveUDP(ctx context.Context, c *net.UDPConn, limit *limiter) {
+func (p *Proxy) serveUDP(ctx, handling context.Context, c *net.UDPConn, limit *limiter) {
 	defer context.AfterFunc(ctx, func() { _ = c.SetReadDeadline(time.Now()) })()
 	var pending sync.WaitGroup
 	defer pending.Wait()
@@ -79,7 +84,7 @@ func (p *Proxy) serveUDP(ctx context.Context, c *net.UDPConn, limit *limiter) {
 			continue
 		}
 		query := parse(bytes.Clone(buffer[:n]))
-		ctx, done := limit.start(ctx)
+		ctx, done := limit.start(handling)
 		pending.Go(func() {
 			defer done()
 			server := p.Destination("udp", client, local)
@@ -153,7 +158,7 @@ func (p *Proxy) dial(ctx context.Context, network string, client netip.Addr, ser
 	return c, err
 }
 
-func (p *Proxy) serveTCP(ctx context.Context, l net.Listener, limit *limiter) {
+func (p *Proxy) serveTCP(ctx, handling context.Context, l net.Listener, limit *limiter) {
 	defer context.AfterFunc(ctx, func() { l.Close() })()
 	var open sync.WaitGroup
 	defer open.Wait()
@@ -163,7 +168,7 @@ func (p *Proxy) serveTCP(ctx context.Context, l net.Listener, limit *limiter) {
 			_ = wait.Sleep(ctx, socketRetry)
 			continue
 		}
-		ctx, done := limit.start(ctx)
+		ctx, done := limit.start(handling)
 		open.Go(func() {
 			defer done()
 			p.relay(ctx, c.(*net.TCPConn))

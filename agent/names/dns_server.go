@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"sync/atomic"
 	"time"
 
@@ -55,6 +56,21 @@ func Listen(address netip.AddrPort) (*Listener, error) {
 		}
 	}
 }
+
+// FileListener returns a listener with copies of the sockets that Listener.Sockets has returned in another process.
+func FileListener(udp, tcp *os.File) (l *Listener, err error) {
+	l = &Listener{}
+	if l.udp, err = net.FilePacketConn(udp); err != nil {
+		return nil, fmt.Errorf("serve DNS: %w", err)
+	}
+	if l.tcp, err = net.FileListener(tcp); err != nil {
+		return nil, errors.Join(fmt.Errorf("serve DNS: %w", err), l.udp.Close())
+	}
+	return l, nil
+}
+
+// Sockets returns the listener's sockets, so that they can be passed to another process.
+func (l *Listener) Sockets() (udp net.PacketConn, tcp net.Listener) { return l.udp, l.tcp }
 
 // Addr returns the listener's address and port.
 func (l *Listener) Addr() netip.AddrPort { return l.tcp.Addr().(*net.TCPAddr).AddrPort() }

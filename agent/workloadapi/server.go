@@ -62,6 +62,8 @@ type Server struct {
 	// These fields limit log messages that other users and remote callers can trigger at will.
 	limitLog, failureLog rate.Sometimes
 
+	serving atomic.Pointer[grpc.Server] // nil until Serve is called
+
 	mu       sync.Mutex // guards the following fields
 	svid     *identity.KeyPair
 	trust    []*ztv1.TrustedDomain         // includes the mesh's own trust domain
@@ -136,12 +138,22 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	)
 	workload.RegisterSpiffeWorkloadAPIServer(server, s)
 	authv3.RegisterAuthorizationServer(server, s)
+	s.serving.Store(server)
 	stop := context.AfterFunc(ctx, server.Stop)
 	defer stop()
 	if err := server.Serve(&limitedListener{Listener: l, server: s, open: map[int64]int{}}); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
 		return err
 	}
 	return nil
+}
+
+// Shutdown makes Serve return. Calls in progress get the grace period to finish, and clients are told to reconnect for
+// further calls. Streams that are still open then end.
+func (s *Server) Shutdown(grace time.Duration) {
+	if server := s.serving.Load(); server != nil {
+		defer time.AfterFunc(grace, server.Stop).Stop()
+		server.GracefulStop()
+	}
 }
 
 // admit returns an error unless the calling process may use this socket.

@@ -139,9 +139,16 @@ func withConfig(cmd *cobra.Command, names ...string) {
 // If the command's context is canceled, loadConfig returns without waiting for the file, because reading a
 // configuration file that is a pipe can block forever.
 func (p *program) loadConfig(cmd *cobra.Command) (agent.Config, error) {
+	return p.readConfig(cmd, nil)
+}
+
+// readConfig is like loadConfig, but reads the configuration file with the given function.
+func (p *program) readConfig(cmd *cobra.Command, read func(path string) ([]byte, error)) (agent.Config, error) {
 	return wait.Until(cmd.Context(), func() (agent.Config, error) {
 		var c config
-		s := settings.Load(keys(&c), cmd.Flags(), settings.Source{Prefix: "ZTAGENT_", Environ: p.environ, Help: "ztagent run --help"})
+		// The parent process passes this variable to the agent. It is not a setting.
+		environ := slices.DeleteFunc(slices.Clone(p.environ), func(v string) bool { return strings.HasPrefix(v, "ZTAGENT_PARENT=") })
+		s := settings.Load(keys(&c), cmd.Flags(), settings.Source{Prefix: "ZTAGENT_", Environ: environ, Help: "ztagent run --help", Read: read})
 		if err := s.Err(); err != nil {
 			return agent.Config{}, err
 		}

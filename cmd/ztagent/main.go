@@ -5,6 +5,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/ztmesh/ztmesh/agent"
 	"github.com/ztmesh/ztmesh/agent/cni"
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/internal/secret"
@@ -63,6 +65,9 @@ func (p *program) main(ctx context.Context, args []string) int {
 	if err == nil {
 		return 0
 	}
+	if code, ok := errors.AsType[agent.ExitError](err); ok {
+		return int(code)
+	}
 	cli.Fail(p.err, "ztagent", err)
 	return 1
 }
@@ -91,7 +96,7 @@ The exit code is 0 on success and 1 on any error.`,
 		Version:       fmt.Sprintf("ztagent %s (%s)", version.Of(""), runtime.Version()),
 	}
 	root.SetVersionTemplate("{{.Version}}\n") // print the same output as "ztagent version"
-	root.AddCommand(p.newRun(), p.newDeregister(), p.newStatus(), p.newIntercept(), p.newPod(), p.newSetupUser(), p.newVersion())
+	root.AddCommand(p.newRun(), p.newReload(), p.newDeregister(), p.newStatus(), p.newIntercept(), p.newPod(), p.newSetupUser(), p.newVersion())
 	return root
 }
 

@@ -4,7 +4,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/agent"
-	"github.com/ztmesh/ztmesh/cmd/cli"
 )
 
 func (p *program) newRun() *cobra.Command {
@@ -39,6 +38,10 @@ signal, the agent shifts traffic to other instances and waits up to --drain-time
 active requests and connections to finish. A second signal stops the agent and Envoy
 immediately.
 
+On Linux, this command is a parent process that runs the agent as its child. If the agent
+crashes, the parent starts a new one while Envoy keeps serving. SIGHUP and "ztagent reload"
+replace the agent in the same way, to apply a new executable or configuration file.
+
 With --metrics-listen, the agent serves Prometheus metrics about its certificates, its
 configuration and Envoy. The port has no TLS and no authentication, so request and
 connection counts are served only to clients that send the token in --metrics-token-file.
@@ -50,15 +53,10 @@ With --no-envoy, start Envoy yourself as the same Unix user as the agent:
   ztagent run --config /etc/ztagent.yaml --no-envoy`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			cfg, err := p.loadConfig(cmd)
-			if err != nil {
-				return err
-			}
-			a, err := agent.New(cfg)
-			if err != nil {
-				return err
-			}
-			return cli.Serve(cmd.Context(), a.Ready(), cfg.Logger, a.Run)
+			return agent.RunProcess(cmd.Context(), agent.Process{
+				Config: func(read func(string) ([]byte, error)) (agent.Config, error) { return p.readConfig(cmd, read) },
+				Log:    p.err,
+			})
 		},
 	}
 	withConfig(cmd, "data-dir", "workload", "server", "token-file", "cluster", "attest", "attest-cert", "attest-key", "attest-audience", "attest-client-id", "metadata-url", "kubernetes", "probes",

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"io"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -57,13 +58,19 @@ func (p *program) printStatus(s *agent.Status) error {
 	if s.Running {
 		state = "running"
 	}
+	serves := outage(s.Outage)
+	if p := s.Parent; p != nil && (p.State == "restarting" || !s.Running) {
+		if state = p.State; !s.Running {
+			serves = "not known until the agent is running"
+		}
+	}
 	w := tabwriter.NewWriter(p.out, 0, 0, 2, ' ', 0)
 	for _, row := range [][2]string{
 		{"identity", s.ID},
 		{"instance", s.Instance},
 		{"agent", state},
 		{"configuration", source(s.Configuration)},
-		{"without a server", outage(s.Outage)},
+		{"without a server", serves},
 		{"address", s.Address},
 		{"egress address", s.EgressAddress},
 		{"zone", cmp.Or(s.Zone, "none")},
@@ -75,6 +82,9 @@ func (p *program) printStatus(s *agent.Status) error {
 	} {
 		fmt.Fprintf(w, "%s:\t%s\n", row[0], row[1])
 	}
+	if p := s.Parent; p != nil {
+		printParent(w, p)
+	}
 	if s.Disk != nil {
 		fmt.Fprintf(w, "data directory:\t%s\n", diskProblem(s.Disk))
 	}
@@ -85,6 +95,22 @@ func (p *program) printStatus(s *agent.Status) error {
 		fmt.Fprintf(w, "\n%s\n", c.Conflict)
 	}
 	return w.Flush()
+}
+
+// printParent prints the rows about the parent process and its restarts of the agent.
+func printParent(w io.Writer, p *agent.ParentStatus) {
+	processes := fmt.Sprint("parent ", p.PID)
+	if p.AgentPID != 0 {
+		processes += fmt.Sprint(", agent ", p.AgentPID)
+	}
+	fmt.Fprintf(w, "processes:\t%s\n", processes)
+	fmt.Fprintf(w, "agent restarts:\t%d after a crash, %d for a reload\n", p.Crashes, p.Reloads)
+	if f := p.LastCrash; f != nil {
+		fmt.Fprintf(w, "last crash:\t%s (%s)\n", f.Time.UTC().Format(time.RFC3339), strings.ReplaceAll(f.Error, "\n", "; "))
+	}
+	if f := p.ReloadError; f != nil {
+		fmt.Fprintf(w, "last reload:\tfailed at %s (%s)\n", f.Time.UTC().Format(time.RFC3339), strings.ReplaceAll(f.Error, "\n", "; "))
+	}
 }
 
 // credentialState returns a human-readable description of the value that the proxy uses for a credential.

@@ -254,6 +254,7 @@ var table = map[string]row{
 
 	// The agent and the client library.
 	"agent": {imports: []string{
+		"agent/internal/parent",
 		"agent/intercept", "agent/internal/connections", "agent/internal/datadir", "agent/internal/envoyproc",
 		"agent/internal/hostnet", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi",
 		"identity", "internal/disk/files", "internal/disk/privatefile", "internal/disk/textfile", "internal/failpoint",
@@ -263,11 +264,12 @@ var table = map[string]row{
 		"internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/trafficstats", "xds", "xds/serve",
 	}},
 	"agent/cni":       {imports: []string{"agent/pod", "internal/disk/privatefile"}},
-	"agent/intercept": {imports: []string{"internal/util/wait"}},
+	"agent/intercept": {imports: []string{"agent/internal/parent", "internal/util/wait"}},
 	"agent/internal/connections": {imports: []string{
 		"agent/intercept", "agent/internal/envoyproc", "agent/nodeclient", "internal/util/phrase", "internal/util/wait", "xds",
 	}},
 	"agent/internal/datadir": {imports: []string{
+		"agent/internal/parent",
 		"agent/nodeclient", "identity", "internal/disk/files", "internal/disk/privatefile", "internal/failpoint",
 		"internal/preflight", "internal/util/wait", "xds",
 	}},
@@ -276,9 +278,11 @@ var table = map[string]row{
 		"internal/wire/trafficstats", "xds",
 	}},
 	"agent/internal/hostnet": {imports: []string{
+		"agent/internal/parent",
 		"agent/intercept", "agent/internal/datadir", "agent/internal/envoyproc", "agent/internal/lookups", "agent/names",
 		"internal/util/broadcast", "internal/util/wait", "xds",
 	}},
+	"agent/internal/parent":  {imports: []string{"agent/workloadapi", "internal/util/wait"}},
 	"agent/internal/lookups": {imports: []string{"xds"}},
 	"agent/names":            {imports: []string{"internal/util/wait"}},
 	"agent/nodeclient": {imports: []string{

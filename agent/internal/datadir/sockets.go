@@ -11,6 +11,7 @@ import (
 	"sync"
 	"syscall"
 
+	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/internal/preflight"
 )
 
@@ -21,6 +22,7 @@ const (
 	AdminSocket     = "envoy-admin.sock"
 	TerminateSocket = "envoy-reset.sock"
 	PortalSocket    = "portal.sock" // serves a gateway's login pages
+	ParentSocket    = "parent.sock" // receives the requests of "ztagent reload"
 	BootstrapName   = "bootstrap.json"
 )
 
@@ -87,7 +89,13 @@ func (r *RuntimeFiles) spareDirs(owners ...uint32) (found []string) {
 
 // RemoveSpare removes the spare directory, including any that a killed agent left behind. The caller must have
 // locked the data directory.
+//
+// A parent process keeps its sockets between two agents, so under a parent, RemoveSpare continues to use the directory.
 func (r *RuntimeFiles) RemoveSpare() {
+	if parent.HoldsSockets() {
+		r.KeepSpare()
+		return
+	}
 	for _, path := range r.spareDirs(uint32(os.Geteuid())) {
 		os.RemoveAll(path)
 	}

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/agent/names"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
@@ -60,15 +61,15 @@ func StartResolver(ctx context.Context, o ResolverOptions) (r *Resolver, stop fu
 	}
 	workload := &names.Proxy{
 		Names: r.names, Destination: r.destination, Control: intercept.ExemptQuery, Resolved: o.External.resolved, StandIn: o.External.standIn,
-		Allow: r.allow,
+		Allow: r.allow, Grace: parent.Grace,
 	}
 	host := &names.Proxy{
 		Names: r.names, Destination: r.destination, Control: intercept.ExemptQuery, Resolved: o.External.resolved, StandIn: o.External.standIn,
-		Host: &names.Host{OtherAgents: r.otherAgents, Resolvers: names.HostResolvers},
+		Host: &names.Host{OtherAgents: r.otherAgents, Resolvers: names.HostResolvers}, Grace: parent.Grace,
 	}
 	var lease intercept.Lease
-	workloadListeners, workloadPorts, workloadErr := listenDNS()
-	hostListeners, hostPorts, hostErr := listenDNS()
+	workloadListeners, workloadPorts, workloadErr := listenDNS("dns-workload")
+	hostListeners, hostPorts, hostErr := listenDNS("dns-host")
 	if err := errors.Join(workloadErr, hostErr, lease.Renew()); err != nil {
 		for _, l := range slices.Concat(workloadListeners, hostListeners) {
 			l.Close()
@@ -82,6 +83,7 @@ func StartResolver(ctx context.Context, o ResolverOptions) (r *Resolver, stop fu
 	// listeners close, so that no query is redirected to a closed port.
 	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
 	leasing, stopLeasing := context.WithCancel(serving)
+	_, _ = r.savedRules() // queries may be waiting, so load the names first; keepSaved logs any error
 	var all sync.WaitGroup
 	all.Go(func() { workload.Serve(serving, workloadListeners...) })
 	all.Go(func() { host.Serve(serving, hostListeners...) })
@@ -97,17 +99,32 @@ func StartResolver(ctx context.Context, o ResolverOptions) (r *Resolver, stop fu
 	}, nil
 }
 
-// listenDNS listens on loopback ports that the kernel chooses.
-func listenDNS() ([]*names.Listener, intercept.DNSPorts, error) {
-	v4, err := names.Listen(netip.MustParseAddrPort("127.0.0.1:0"))
+// listenDNS listens on the loopback ports of the previous agent, or on ports that the kernel chooses.
+func listenDNS(name string) ([]*names.Listener, intercept.DNSPorts, error) {
+	v4, err := listenOn(name+"4", "127.0.0.1:0")
 	if err != nil {
 		return nil, intercept.DNSPorts{}, err
 	}
 	listeners, ports := []*names.Listener{v4}, intercept.DNSPorts{IPv4: v4.Addr().Port()}
-	if v6, err := names.Listen(netip.MustParseAddrPort("[::1]:0")); err == nil { // this host has IPv6
+	if v6, err := listenOn(name+"6", "[::1]:0"); err == nil { // this host has IPv6
 		listeners, ports.IPv6 = append(listeners, v6), v6.Addr().Port()
 	}
 	return listeners, ports, nil
+}
+
+// listenOn returns the sockets that the parent process holds under a name. If there are none, it listens on the address.
+func listenOn(name, address string) (*names.Listener, error) {
+	if udp, tcp, ok := parent.Sockets(name); ok {
+		defer udp.Close()
+		defer tcp.Close()
+		return names.FileListener(udp, tcp)
+	}
+	l, err := names.Listen(netip.MustParseAddrPort(address))
+	if err == nil {
+		udp, tcp := l.Sockets()
+		parent.KeepSockets(name, udp, tcp)
+	}
+	return l, err
 }
 
 // hold renews the lease until ctx is canceled, and then closes it.

@@ -10,11 +10,15 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // handoverTime is how long a pod stays ready after the passthrough has given its port to Envoy.
 const handoverTime = 30 * time.Second
+
+// passthroughRole names the passthrough's port in the parent process.
+const passthroughRole = "passthrough"
 
 // acceptRetry is the pause after the passthrough has failed to accept a connection.
 const acceptRetry = 100 * time.Millisecond
@@ -34,7 +38,7 @@ type passthrough struct {
 // start forwards the connections that arrive at an address. The destination function returns the address that the
 // application dialed.
 func (p *passthrough) start(address string, destination func(*net.TCPConn) (netip.AddrPort, error)) error {
-	l, err := net.Listen("tcp4", address)
+	l, err := parent.Listen(passthroughRole, address, func() (net.Listener, error) { return net.Listen("tcp4", address) })
 	if err != nil {
 		return fmt.Errorf("listen for the application's outbound connections: %w", err)
 	}
@@ -59,6 +63,9 @@ func (p *passthrough) start(address string, destination func(*net.TCPConn) (neti
 func (p *passthrough) release() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if !parent.Detaching() {
+		parent.Release(passthroughRole, p.listener)
+	}
 	if p.listener != nil {
 		p.listener.Close()
 		p.listener, p.released = nil, time.Now()

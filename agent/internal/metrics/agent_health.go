@@ -10,6 +10,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/internal/credentials"
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
+	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/agent/internal/reporting"
 	"github.com/ztmesh/ztmesh/agent/relay"
 	"github.com/ztmesh/ztmesh/internal/version"
@@ -20,6 +21,7 @@ import (
 type State struct {
 	Workload string // namespace/name
 	Started  time.Time
+	Restarts *parent.Restarts // nil unless the agent has a parent process
 	// Instance is nil until the agent has enrolled and started to serve.
 	Instance *Instance
 }
@@ -75,6 +77,11 @@ func (r *Renewals) Count(err error) {
 func (s State) write(out output) {
 	out.gauge("build_info", "The agent's version. The value is always 1.", 1, "version", version.Of(""), "go_version", runtime.Version())
 	out.timestamp("start", "When the agent started.", s.Started)
+	if r := s.Restarts; r != nil {
+		const help = "Times that the parent process has replaced the agent."
+		out.counter("restarts_total", help, r.Crashes, "reason", "crash")
+		out.counter("restarts_total", help, r.Reloads, "reason", "reload")
+	}
 	out.gauge("goroutines", "The number of goroutines in the agent.", float64(runtime.NumGoroutine()))
 	heap := []runtimemetrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	runtimemetrics.Read(heap)

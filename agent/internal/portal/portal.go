@@ -7,7 +7,6 @@ package portal
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"net"
 	"net/http"
@@ -16,6 +15,7 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 
+	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/internal/util/fair"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
@@ -115,10 +115,10 @@ func (p *Portal) handle(r *request, handle func(*request)) {
 func (p *Portal) Serve(ctx context.Context, l net.Listener) error {
 	server := &http.Server{
 		Handler: p, ReadHeaderTimeout: requestTimeout, ReadTimeout: requestTimeout, MaxHeaderBytes: maxHeaders,
-		BaseContext: func(net.Listener) context.Context { return ctx }, ErrorLog: slog.NewLogLogger(p.cfg.Logger.Handler(), slog.LevelDebug),
+		BaseContext: func(net.Listener) context.Context { return context.WithoutCancel(ctx) }, // closing a connection cancels its request
+		ErrorLog:    slog.NewLogLogger(p.cfg.Logger.Handler(), slog.LevelDebug),
 	}
-	defer context.AfterFunc(ctx, func() { server.Close() })()
-	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+	if err := parent.ServeHTTP(ctx, server, l); err != nil {
 		return err
 	}
 	return ctx.Err()

@@ -23,7 +23,11 @@ type rawValue struct {
 // readFile reads the configuration file at path into v.
 func (s *Settings) readFile(v *viper.Viper, path rawValue) {
 	v.SetConfigType("yaml")
-	text, err := textfile.Read(path.text)
+	read := s.src.Read
+	if read == nil {
+		read = textfile.Read
+	}
+	text, err := read(path.text)
 	if err != nil {
 		s.fail("%s: %w", path.place, err)
 	} else if err := v.ReadConfig(bytes.NewReader(text)); err != nil {

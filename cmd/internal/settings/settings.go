@@ -23,6 +23,8 @@ type Source struct {
 	Prefix  string   // prefix of the environment variables, such as ZTD_
 	Environ []string // the result of os.Environ
 	Help    string   // the command that lists the settings
+	// Read reads the configuration file. The default is textfile.Read.
+	Read func(path string) ([]byte, error)
 }
 
 // Settings tracks where each of a program's settings came from and collects errors about them.

@@ -18,6 +18,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
 	"github.com/ztmesh/ztmesh/internal/zttest/ledger"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -556,7 +557,7 @@ func (r *run) crashAgentEnrolling(point string) {
 	name := r.nextAgent()
 	token := r.token(ledger.Workload)
 	p := r.startArmedAgent(name, token, point)
-	r.awaitCrash(p, point, 0, reachTimeout)
+	r.awaitAgentCrash(p, point, reachTimeout)
 	r.Agent(name, r.agentFlags(name, token)...).Stop(patience)
 	r.deregister(name)
 	r.stopAndCheck(l)
@@ -571,6 +572,15 @@ func (r *run) nextAgent() string {
 func (r *run) startArmedAgent(name, token, point string) *zttest.Process {
 	r.T.Helper()
 	return r.startArmed("ztagent", name, point, append([]string{"run", "--data-dir", name}, r.agentFlags(name, token)...)...)
+}
+
+// awaitAgentCrash is like awaitCrash, for "ztagent run". That process outlives its agent, so it is killed after the crash.
+func (r *run) awaitAgentCrash(p *zttest.Process, point string, within time.Duration) {
+	r.T.Helper()
+	if poll.For(within, "the crash", poll.Equal(true, func() bool { return hits(p.Log(), point) > 0 })) == nil {
+		p.Kill()
+	}
+	r.awaitCrash(p, point, 0, time.Second)
 }
 
 func (r *run) deregister(name string) {
@@ -624,7 +634,7 @@ func (r *run) checkRenewal() {
 		return
 	}
 	r.renewal = nil
-	r.awaitCrash(a.Process, point, 0, 90*time.Second)
+	r.awaitAgentCrash(a.Process, point, 90*time.Second)
 	r.Agent(a.name, r.agentFlags(a.name, a.token)...).Stop(patience)
 	r.deregister(a.name)
 }

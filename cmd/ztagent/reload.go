@@ -1,0 +1,63 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/ztmesh/ztmesh/agent"
+	"github.com/ztmesh/ztmesh/cmd/cli"
+)
+
+func (p *program) newReload() *cobra.Command {
+	var timeout time.Duration
+	cmd := &cobra.Command{
+		Use:   "reload",
+		Short: "Replace the running agent without interrupting connections",
+		Long: `Replace the running agent with one that uses the executable and the configuration file
+that are now on disk. Envoy keeps serving, and DNS queries and Workload API calls wait for
+the new agent. The command returns when the new agent is ready.
+
+The new executable first checks its configuration. If the check fails, the running agent
+keeps serving, and the command prints the reason and exits with 1.
+
+The new agent has the flags and environment variables that "ztagent run" was started with.
+To change those, or data-dir, no-envoy or proxyless, stop the agent and start it again.
+
+Run the command as root or as the agent's user. Sending SIGHUP to "ztagent run" also
+reloads the agent, but reports the result only in the log and in "ztagent status".`,
+		Example: `  ztagent reload
+  ztagent reload --data-dir /var/lib/ztagent/shop-web`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if timeout <= 0 {
+				return fmt.Errorf("--timeout must be positive, but is %s", timeout)
+			}
+			cfg, err := p.loadConfig(cmd)
+			if err != nil {
+				return err
+			}
+			ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
+			defer cancel()
+			s, err := agent.Reload(ctx, cfg.DataDir)
+			switch {
+			case errors.Is(err, agent.ErrNoParent):
+				return cli.WithHint(fmt.Errorf("%s: %w", cfg.DataDir, err),
+					"check data-dir; if the agent is stopped, or is from a release without this command, restart it instead")
+			case errors.Is(err, context.DeadlineExceeded):
+				return cli.WithHint(fmt.Errorf("the new agent is not ready after %s", timeout),
+					"the reload continues; see the agent's log and \"ztagent status\"")
+			case err != nil:
+				return err
+			}
+			_, err = fmt.Fprintf(p.out, "reloaded; the new agent is process %d\n", s.AgentPID)
+			return err
+		},
+	}
+	cmd.Flags().DurationVar(&timeout, "timeout", 2*time.Minute, "how long to wait for the new agent to become ready")
+	withConfig(cmd, "data-dir")
+	return cmd
+}
