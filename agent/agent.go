@@ -27,6 +27,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/relay"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
 )
 
 // readyPoll is the interval between readiness checks while Envoy is starting.
@@ -57,8 +58,9 @@ type Agent struct {
 	secrets  *secretServer
 	relay    *relay.Relay // nil until serve is called
 	// The receiver accepts Envoy's traffic counts, and the reporter sends them to the servers.
-	receiver *reporting.Receiver
-	reporter *reporting.Reporter
+	receiver        *reporting.Receiver
+	reporter        *reporting.Reporter
+	longConnections *trafficstats.LongConnections
 	// interceptor is nil unless Config.Intercept is set.
 	interceptor *hostnet.Interceptor
 	// apps is nil unless the interception rules can show callers' addresses to the applications.
@@ -96,6 +98,10 @@ type Agent struct {
 	ready        chan struct{}   // closed when the instance is ready to serve
 	detached     context.Context // canceled by Detach
 	detach       context.CancelFunc
+	adopted      bool // Run has found an Envoy that an earlier agent started
+	inherited    inheritedPolicy
+	// These checkpoints are nil unless Config.Envoy.Adopt is set.
+	savedConnections, savedCounts *datadir.Checkpoint
 
 	// These fields exist for the instance's metrics.
 	prepared                   atomic.Bool // set once the relay and interceptor fields have their final values
@@ -296,6 +302,8 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 	g, gctx := errgroup.WithContext(ctx)
 	in := a.instance.Load()
 	a.monitor = a.newMonitor(in)
+	a.restoreConnections()
+	defer a.savedConnections.Save()
 	g.Go(func() error {
 		return a.secrets.serve(serving, sds, a.monitor, hostnet.NewDialServer(a.apps, a.external))
 	})
@@ -318,6 +326,9 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 		})
 	}
 	run(serving, a.monitor.Enforce)
+	run(serving, a.savedConnections.Run)
+	run(serving, a.savedCounts.Run)
+	run(gctx, a.undoDrain)
 	run(serving, a.dir.Run)
 	run(serving, func(ctx context.Context) error { return a.newPortal().Serve(ctx, ownListener{portal}) })
 	run(serving, a.secrets.credentials.Run)

@@ -192,6 +192,9 @@ func (a *Agent) respond(ctx context.Context, request *ztv1.ConfirmResponse) *ztv
 	if a.syncInterception(ctx) != nil {
 		delete(reply.Digests, xds.ListenerType) // traffic does not reach the listeners as configured
 	}
+	if a.mayMissRevocation(ctx) {
+		delete(reply.Digests, xds.ListenerType)
+	}
 	reply.Ask = request.Ask
 	return reply
 }

@@ -28,8 +28,16 @@ type CredentialStatus struct {
 func (a *Agent) newCredentials() *credentials.Holder {
 	return credentials.New(credentials.Config{
 		Servers: a.reportServers, Preferred: func() string { return a.relay.Server() }, Connect: a.connect, Lifetime: a.svidLifetime,
-		TokenClient: a.tokenClient, Prepare: a.limitEnvoyLog, Logger: a.log,
+		LastContact: a.lastContact, TokenClient: a.tokenClient, Prepare: a.limitEnvoyLog, Logger: a.log,
 	})
+}
+
+// lastContact returns the last time at which the instance is known to have reached a server.
+func (a *Agent) lastContact() time.Time {
+	if confirmed := a.relay.Confirmed(); !confirmed.IsZero() {
+		return confirmed
+	}
+	return a.instance.Load().SVID.NotAfter().Add(-a.svidLifetime()) // the disk could not store the configuration
 }
 
 // credentialStatus returns the state of the credentials that the proxy needs.

@@ -13,7 +13,7 @@
 // This package holds the lifecycle and the enrollment, and connects the other packages:
 //
 //	Lifecycle    agent.go, config.go, preflight.go, envoy_bootstrap.go, envoy_loglevel.go, drain.go, deregister.go;
-//	             envoy_adoption.go takes over the Envoy of an earlier agent
+//	             envoy_adoption.go takes over the Envoy of an earlier agent, and connections_adoption.go its connections
 //	Restarts     parent_setup.go runs the agent under a parent process; reload_check.go precedes a reload
 //	Identity     enroll.go, attestation*.go, certificate_renewal.go, expired_certificates.go; sds*.go serve Envoy
 //	Servers      server_selection.go chooses a server; confirm_stream.go responds to its queries
@@ -63,6 +63,8 @@
 //	accepted.xds      the configuration that Envoy has accepted; contains no secrets
 //	trust.json        the trust bundles for the Workload API
 //	unreported.json   the traffic counts that no server had accepted when the agent stopped
+//	counts.json       the unreported traffic counts, for the agent that adopts Envoy
+//	connections.json  the open connections that an agent may have to terminate; likewise
 //	bootstrap.json    Envoy's bootstrap configuration; contains no secrets
 //	sds.sock          serves zt/svid over delta SDS, and also zt/node and zt/control-bundle
 //	                  for proxies started by the agent of commit 8df4afc

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bytes"
 	"context"
 	"sync"
 	"time"
@@ -71,6 +72,32 @@ func (a *Agent) drain(ctx context.Context) {
 	if remaining.Any() {
 		a.log.Warn("not finished in time, and closed", "left", remaining.String())
 	}
+}
+
+// undoDrain returns an adopted Envoy to service if its agent was killed during a drain. In a pod, LeavePod has failed
+// the health checks because the pod is being deleted, so they keep failing.
+func (a *Agent) undoDrain(ctx context.Context) error {
+	if !a.adopted || a.cfg.inPod() {
+		return nil
+	}
+	if state, _ := a.envoy.Get(ctx, "/ready"); !bytes.HasPrefix(state, []byte("DRAINING")) { // the status is then 503
+		return nil
+	}
+	pid := a.supervisor.PID()
+	stopped, err := a.envoy.SumCounters(ctx, `^listener_manager\.listener_stopped$`)
+	switch {
+	case err != nil:
+	case stopped > 0: // Envoy cannot open them again
+		a.log.Warn("restarting Envoy, because the previous agent had closed its listeners", "pid", pid)
+		err = a.envoy.Post(ctx, "/quitquitquit")
+	default:
+		a.log.Info("Envoy passes its health checks again, after a drain that the previous agent did not finish", "pid", pid)
+		err = a.envoy.Post(ctx, "/healthcheck/ok")
+	}
+	if err != nil && ctx.Err() == nil {
+		a.log.Error("Envoy is still draining for the previous agent; stop the agent and start it again", "error", err)
+	}
+	return nil
 }
 
 // The leave method asks the control plane to remove the instance from load balancing until its proxy

@@ -59,8 +59,9 @@ func (a *Agent) adoptEnvoy(ctx context.Context) error {
 	if err := a.supervisor.Adopt(ctx, instance); err != nil {
 		return err
 	}
-	if a.supervisor.Adopted() {
+	if a.adopted = a.supervisor.Adopted(); a.adopted {
 		a.runtime.KeepSpare()
+		a.external.Hold()
 	} else {
 		a.runtime.RemoveSpare()
 	}

@@ -6,8 +6,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/ztmesh/ztmesh/agent"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
@@ -104,6 +106,9 @@ func TestAbandonedEnvoy(t *testing.T) {
 			pid := r.envoyPID(t, 1)
 			if !alive(pid) {
 				t.Fatal("Envoy ended with the agent")
+			}
+			if got := must(agent.ReadStatus(cfg.DataDir, time.Now()))(t).AbandonedEnvoy; !slices.Equal(got, []int{pid}) {
+				t.Errorf("the status lists the abandoned processes %v, want %d", got, pid)
 			}
 			operation(t, cfg)
 			mesh.Until(t, "Envoy has stopped", func() bool { return !alive(pid) })

@@ -21,6 +21,9 @@ func (a *Agent) prepareEnvoy(in *datadir.Instance) (l envoyproc.Launch, err erro
 	if err == nil && a.dir.WriteFile(a.dir.BootstrapFile(), l.Bootstrap) {
 		l.File = a.dir.BootstrapFile()
 	}
+	if err == nil {
+		a.addLifeline(&l)
+	}
 	return l, err
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 )
 
@@ -23,7 +24,7 @@ var ErrNotIntercepting = hostnet.ErrNotIntercepting
 func InterceptionRules(dataDir string) (intercept.Rules, error) { return hostnet.SavedRules(dataDir) }
 
 // LoadInterception loads the interception rules saved in dataDir into the kernel. The rules reject connections
-// until an agent has found out on which ports Envoy listens.
+// until an agent has found out on which ports Envoy listens, unless their Envoy has outlived its agent.
 func LoadInterception(dataDir string, log *slog.Logger) error {
 	return hostnet.LoadSavedRules(dataDir, log)
 }
@@ -60,6 +61,19 @@ func (a *Agent) newInterceptor(in *datadir.Instance) (*hostnet.Interceptor, erro
 		Base: base, Egress: egress, Accepted: a.relay, Apps: a.apps, Resolver: a.resolver, External: a.external,
 		Envoy: a.envoy, Supervisor: a.supervisor, Disk: a.dir, Logger: a.log,
 	})
+}
+
+// addLifeline lets the interception rules notice the end of an Envoy that outlives the agent.
+func (a *Agent) addLifeline(l *envoyproc.Launch) {
+	if !a.cfg.Envoy.Adopt || !a.cfg.intercepts() {
+		return
+	}
+	ends, ports, err := intercept.OpenLifeline()
+	if err != nil {
+		a.log.Warn("the rules will reject new connections while the agent restarts, because a loopback connection failed; "+
+			"make sure that the firewall permits loopback traffic", "error", err)
+	}
+	l.Inherited, l.Lifeline = ends, [2]uint16{ports.Client, ports.Server}
 }
 
 // intercepts reports whether the agent redirects connections through Envoy.

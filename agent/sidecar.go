@@ -45,7 +45,7 @@ func (a *Agent) podToken(ctx context.Context) (*ztv1.PodToken, error) {
 // startSidecar verifies that the pod's rules are loaded, and then serves the kubelet's probes and the
 // metrics until stop is called.
 func (a *Agent) startSidecar() (stop func(), err error) {
-	if a.pod, err = hostnet.NewPod(a.cfg.Address, a.log); err != nil {
+	if a.pod, err = hostnet.NewPod(a.cfg.Address, a.adopted, a.log); err != nil {
 		return nil, err
 	}
 	a.apps = hostnet.TrackPodApps(a.cfg.Address, a.log)

@@ -39,6 +39,8 @@ type Status struct {
 	// Outage describes how long the instance would keep serving if a control plane outage started now. It is
 	// nil if no agent is running.
 	Outage *Outage `json:"outage,omitempty"`
+	// AbandonedEnvoy lists the IDs of the Envoy processes that are running without an agent or a parent process.
+	AbandonedEnvoy []int `json:"abandonedEnvoy,omitempty"`
 	// Disk is set if the agent is running but cannot write to its data directory. The other fields then describe
 	// the instance in the agent's memory.
 	Disk *DiskStatus `json:"disk,omitempty"`
@@ -99,7 +101,12 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 		out = statusOf(in, runtime, now)
 		out.Credentials = live.Credentials
 	}
-	out.Parent = process
+	if out.Parent = process; process == nil && !running {
+		for _, p := range envoyproc.Find(abs) {
+			out.AbandonedEnvoy = append(out.AbandonedEnvoy, p.PID())
+			p.Release()
+		}
+	}
 	if out.Running = running; running {
 		out.Configuration, _ = relay.ReadStatus(ctx, runtime.Path(datadir.XDSSocket)) // older agents have no relay
 		out.Outage = &Outage{ServesUntil: out.SVID.NotAfter, SecondsLeft: out.SVID.SecondsLeft}

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io/fs"
 	"os"
@@ -9,6 +10,7 @@ import (
 
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/reporting"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
@@ -24,22 +26,39 @@ const (
 
 // prepareReports creates the parts that pass Envoy's traffic counts to the servers.
 func (a *Agent) prepareReports() {
-	a.reporter = reporting.New(reporting.Config{Servers: a.reportServers, Connect: a.connect, Logger: a.log, Now: a.now})
-	a.receiver = reporting.NewReceiver(a.count)
+	if a.cfg.Envoy.Adopt {
+		a.savedCounts = datadir.NewCheckpoint(a.dir.CountsFile(), a.countsState)
+	}
+	a.reporter = reporting.New(reporting.Config{Servers: a.reportServers, Connect: a.connect, Checkpoint: a.savedCounts.Save, Logger: a.log, Now: a.now})
+	a.receiver, a.longConnections = reporting.NewReceiver(a.count), trafficstats.NewLongConnections(a.now())
+}
+
+// savedCounts is what the agent that adopts Envoy needs in order to report each count once.
+type savedCounts struct {
+	Unreported json.RawMessage          `json:"unreported,omitempty"`
+	Flushes    []uint64                 `json:"flushes"`
+	Totals     trafficstats.SavedTotals `json:"totals"`
+}
+
+// countsState returns the current savedCounts. It reads the reporter first, so that a count that arrives meanwhile
+// cannot be counted twice.
+func (a *Agent) countsState() any {
+	unreported, _ := a.reporter.Snapshot() // the messages can always be encoded
+	return savedCounts{unreported, a.receiver.Seen(), a.longConnections.Save()}
 }
 
 // count adds Envoy's counts to the next report and to the instance's metrics.
 func (a *Agent) count(f trafficstats.Flush) {
 	a.reporter.Add(f)
 	a.traffic.Add(f.Samples)
+	a.savedCounts.Changed()
 }
 
 // bytesCounter returns a function that counts the bytes in an entry of xds.BytesLog, and reports whether the entry
 // belongs to that log.
 func (a *Agent) bytesCounter() func(*accesslogdatav3.TCPAccessLogEntry) bool {
-	connections := trafficstats.NewLongConnections(a.now())
 	return func(entry *accesslogdatav3.TCPAccessLogEntry) bool {
-		f, ok := connections.Read(entry, a.now())
+		f, ok := a.longConnections.Read(entry, a.now())
 		if len(f.Samples) > 0 {
 			a.count(f)
 		}
@@ -77,6 +96,7 @@ func (a *Agent) sendLastReports(ctx context.Context) {
 
 // saveReports stores the counts that no server has acknowledged, for the agent's next run.
 func (a *Agent) saveReports() {
+	a.savedCounts.Save()
 	saved, err := a.reporter.Save()
 	if err == nil && saved != nil {
 		err = privatefile.Write(a.dir.UnreportedFile(), saved)
@@ -89,11 +109,19 @@ func (a *Agent) saveReports() {
 // restoreReports queues the counts that the agent's previous run has saved. It removes the file first, because the next
 // run must not send the counts again.
 func (a *Agent) restoreReports() {
-	saved, err := privatefile.Read(a.dir.UnreportedFile())
-	if errors.Is(err, fs.ErrNotExist) {
-		return
+	defer a.savedCounts.Save()
+	var state savedCounts
+	if a.adopted && a.savedCounts.Load(&state) {
+		a.receiver.Restore(state.Flushes)
+		a.longConnections.Restore(state.Totals, a.now())
 	}
-	if err = errors.Join(err, os.Remove(a.dir.UnreportedFile())); err == nil {
+	saved, err := privatefile.Read(a.dir.UnreportedFile())
+	if errors.Is(err, fs.ErrNotExist) { // the previous agent has reported everything, or has crashed
+		saved, err = state.Unreported, nil
+	} else {
+		err = errors.Join(err, os.Remove(a.dir.UnreportedFile()))
+	}
+	if err == nil && saved != nil {
 		err = a.reporter.Restore(saved)
 	}
 	if err != nil {

@@ -166,6 +166,9 @@ func (p *Plaintext) conditions() *Conditions {
 // MarksName returns the name of the ECDS resource that marks the connections from the peers of a port's Exceptions.
 func MarksName(workload, port string) string { return ExceptionsName(workload, port) + "/peers" }
 
+// IsMarksName reports whether a name may be a result of MarksName.
+func IsMarksName(name string) bool { return name != PeersName && strings.HasSuffix(name, "/peers") }
+
 // marks returns the listener filter that marks the connections from the peers of a port's Exceptions.
 //
 // On a TCP port, the mark is the authorization, so it also depends on expiration, Blocks and interception. An HTTP

@@ -1,6 +1,7 @@
 package xds
 
 import (
+	"bytes"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +15,8 @@ import (
 	networkstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/set_filter_state/v3"
 	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
 	tracingv3 "github.com/envoyproxy/go-control-plane/envoy/type/tracing/v3"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
@@ -83,6 +86,22 @@ func ReadConnectionEntry(p *accesslogdatav3.AccessLogCommon) (ConnectionEntry, b
 		Port: port, Opened: p.GetStartTime().AsTime(), Ended: ConnectionEnded(p),
 		Interval: ConnectionLogInterval,
 	}, ok
+}
+
+// ConnectionReports describes how the connections of an encoded listener can appear in the ConnectionLog or the
+// OpenCallsLog. The interval is the longest time between two entries of a connection that carries data, or 0 if the
+// listener's connections have no entries. The listener may be nil if it is unknown.
+func ConnectionReports(name string, listener *anypb.Any) (inbound bool, interval time.Duration) {
+	has := func(text string) bool { return listener == nil || bytes.Contains(listener.GetValue(), []byte(text)) }
+	switch inbound = strings.HasPrefix(name, InboundListener("")) || name == podInbound; {
+	case !inbound:
+		return false, OpenCallInterval // the listener may pass its connections to an internal listener
+	case has(openedKey):
+		return true, plaintextInterval
+	case has(string(proto.MessageName(&tcpproxyv3.TcpProxy{}))):
+		return true, ConnectionLogInterval
+	}
+	return true, 0
 }
 
 // ConnectionEnded reports whether a log entry is the last one of a TCP connection or a tunnel.

@@ -3,6 +3,7 @@ package intercept
 import (
 	"errors"
 	"net"
+	"os"
 	"time"
 )
 
@@ -30,6 +31,35 @@ func newLifeline() (*lifeline, error) {
 		}
 		server.Close() // another process connected first
 	}
+}
+
+// OpenLifeline returns both ends of a loopback connection, and its ports for Rules.EnvoyLifeline. The caller must pass
+// the ends to a new Envoy process, and then close them.
+func OpenLifeline() ([]*os.File, LeasePorts, error) {
+	l, err := newLifeline()
+	if err != nil {
+		return nil, LeasePorts{}, err
+	}
+	defer l.close()
+	var ends []*os.File
+	for _, conn := range []net.Conn{l.client, l.server} {
+		tcp := conn.(*net.TCPConn)
+		_ = tcp.SetKeepAlive(false) // a probe that a firewall drops would end the connection
+		end, err := tcp.File()
+		if err != nil {
+			return nil, LeasePorts{}, err // the garbage collector closes the other end
+		}
+		ends = append(ends, end)
+	}
+	return ends, l.ports(), nil
+}
+
+// The ports method returns the zero value if l is nil.
+func (l *lifeline) ports() LeasePorts {
+	if l == nil {
+		return LeasePorts{}
+	}
+	return LeasePorts{uint16(l.client.LocalAddr().(*net.TCPAddr).Port), uint16(l.server.LocalAddr().(*net.TCPAddr).Port)}
 }
 
 func (l *lifeline) close() {

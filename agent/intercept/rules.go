@@ -113,6 +113,10 @@ type Rules struct {
 	CallerSource netip.Addr            `json:",omitzero"`
 	Listening    map[uint16]netip.Addr `json:",omitempty"`
 
+	// EnvoyLifeline identifies a result of OpenLifeline that Envoy has inherited. If it is set, the rules keep redirecting
+	// connections after the agent has ended, until Envoy has ended too.
+	EnvoyLifeline LeasePorts `json:",omitzero"`
+
 	// A Table fills in the following fields from the state of the host.
 	bridges []bridge // the interfaces that Containers selects
 	opened  []string // the bridges on which the Table enables route_localnet
@@ -170,7 +174,7 @@ func (c Containers) Check() error {
 // WithoutEnvoy returns a copy of the rules for a proxy that is not running. The copy lists every redirect target
 // in Down.
 func (r Rules) WithoutEnvoy() Rules {
-	r.Down = r.outboundTargets()
+	r.Down, r.EnvoyLifeline = r.outboundTargets(), LeasePorts{}
 	for _, served := range slices.Sorted(maps.Keys(r.Served)) {
 		r.Down = append(r.Down, everywhere(r.Served[served]))
 	}

@@ -12,7 +12,8 @@ func (p *program) newDeregister() *cobra.Command {
 		Short: "Deregister this instance and delete its keys",
 		Long: `Remove this instance from the control plane and delete its files from --data-dir.
 
-Stop the agent first. To run the agent again afterward, you need a new join token.`,
+Stop the agent first. If Envoy has outlived its agent, the command stops Envoy. To run the
+agent again afterward, you need a new join token.`,
 		Example: `  ztagent deregister`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -19,7 +19,8 @@ Run this command at boot so that applications can safely start before the agent.
 Envoy is running, their connections are refused instead of bypassing the proxy.
 
 The rules stay in the kernel when the agent stops. Use --remove to delete them. This
-terminates the connections that the rules redirected through Envoy.`,
+terminates the connections that the rules redirected through Envoy, and stops an Envoy
+that has outlived its agent.`,
 		Example: `  ztagent intercept --dry-run
   ztagent intercept --remove`,
 		Args: cobra.NoArgs,
@@ -30,7 +31,10 @@ terminates the connections that the rules redirected through Envoy.`,
 			}
 			switch {
 			case remove:
-				return agent.StopIntercepting(cfg.DataDir, cfg.Logger)
+				if err := agent.StopIntercepting(cfg.DataDir, cfg.Logger); err != nil {
+					return err
+				}
+				return agent.StopEnvoy(cfg)
 			case !dryRun:
 				return agent.LoadInterception(cfg.DataDir, cfg.Logger)
 			}

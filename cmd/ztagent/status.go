@@ -64,6 +64,10 @@ func (p *program) printStatus(s *agent.Status) error {
 			serves = "not known until the agent is running"
 		}
 	}
+	if len(s.AbandonedEnvoy) > 0 {
+		state += ", but Envoy is still running as process " + strings.Trim(fmt.Sprint(s.AbandonedEnvoy), "[]") + "; start the agent to adopt it"
+		serves = "Envoy gets no changes, including Blocks, and serves until its workload certificate expires"
+	}
 	w := tabwriter.NewWriter(p.out, 0, 0, 2, ' ', 0)
 	for _, row := range [][2]string{
 		{"identity", s.ID},

@@ -37,8 +37,10 @@ type Options struct {
 	CountBytes func(*accesslogdatav3.TCPAccessLogEntry) bool
 	// CloseShed, which may be nil, receives each batch of entries (see xds.ReadShedConnection).
 	CloseShed func(context.Context, []*accesslogdatav3.TCPAccessLogEntry)
-	Logger    *slog.Logger
-	Now       func() time.Time
+	// Changed, which may be nil, is called when the result of Monitor.Save may have changed.
+	Changed func()
+	Logger  *slog.Logger
+	Now     func() time.Time
 }
 
 // A Monitor receives Envoy's access logs, and passes each entry to the part that handles the entry's log.
@@ -85,6 +87,9 @@ func (m *Monitor) StreamAccessLogs(stream accesslogv3.AccessLogService_StreamAcc
 		}
 		for _, e := range entries {
 			m.record(e)
+		}
+		if m.options.Changed != nil {
+			m.options.Changed()
 		}
 	}
 }

@@ -45,6 +45,26 @@ func findConnection(local, peer netip.AddrPort) (cookie []byte, err error) {
 	return found[0][44:52], nil
 }
 
+// connectedPeers returns the remote addresses of the open connections that a listening address has accepted.
+func connectedPeers(listener netip.AddrPort) (peers []netip.AddrPort, err error) {
+	// A dump compares only the family and the ports.
+	sockets, err := askKernel(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP, listener, netip.AddrPort{}, make([]byte, 8))
+	for _, s := range sockets {
+		// In an inet_diag_msg, the ports start at byte 4, the addresses at byte 8, and the inode at byte 68. A closed
+		// socket has no inode, and a listening socket has no remote port.
+		if len(s) < 72 || binary.NativeEndian.Uint32(s[68:]) == 0 || binary.BigEndian.Uint16(s[6:]) == 0 {
+			continue
+		}
+		size := listener.Addr().BitLen() / 8
+		local, _ := netip.AddrFromSlice(s[8 : 8+size])
+		peer, _ := netip.AddrFromSlice(s[24 : 24+size])
+		if listener.Addr().IsUnspecified() || local == listener.Addr() {
+			peers = append(peers, netip.AddrPortFrom(peer.Unmap(), binary.BigEndian.Uint16(s[6:])))
+		}
+	}
+	return peers, err
+}
+
 // askKernel sends an inet_diag_req_v2 (linux/inet_diag.h) for one connection.
 func askKernel(request, flags int, local, peer netip.AddrPort, cookie []byte) ([][]byte, error) {
 	family := byte(unix.AF_INET)

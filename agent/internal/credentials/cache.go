@@ -6,7 +6,8 @@
 //   - Envoy gets a value only under the binding for which a server sent it.
 //   - Each stream to a server starts with the versions that the agent has received. A server that lags behind those
 //     versions rejects the stream, so a value goes back to an older version only if the cluster was restored.
-//   - Every request from Envoy gets a prompt response. A missing value is served as an empty one.
+//   - Every request from Envoy gets a prompt response. A missing value is served as an empty one. However, Envoy
+//     keeps a value from an earlier agent until a server responds or the value expires.
 package credentials
 
 import (
@@ -38,6 +39,8 @@ type Config struct {
 	Connect func(ctx context.Context, server string, use func(context.Context, grpc.ClientConnInterface) error) error
 	// Lifetime returns how long values stay usable without a server.
 	Lifetime func() time.Duration
+	// LastContact returns when an earlier agent last reached a server.
+	LastContact func() time.Time
 	// TokenClient returns the HTTP client for a token endpoint.
 	TokenClient func(*ztv1.OAuthClient) (*http.Client, error)
 	// Prepare is called before a stream from Envoy gets its first value. After an error, the stream gets no value.
@@ -59,6 +62,7 @@ type Holder struct {
 	subscriptions map[*subscription]bool
 	revision      uint64
 	lost          time.Time // when the connection to the servers was lost; zero while connected
+	answered      bool      // a server has sent a list or rejected the instance
 	problem       string    // why the agent has no values from the servers
 }
 
@@ -130,7 +134,7 @@ func (h *Holder) update(change func()) {
 
 // receive replaces the credentials with a server's list. The caller must hold h.mu.
 func (h *Holder) receive(ctx context.Context, list []*ztv1.CredentialValue) {
-	h.lost, h.problem = time.Time{}, ""
+	h.lost, h.problem, h.answered = time.Time{}, "", true
 	for _, e := range h.entries {
 		e.listed = false
 	}
@@ -189,7 +193,7 @@ func (h *Holder) discard(why string) {
 	}
 	clear(h.sources)
 	clear(h.entries)
-	h.problem = why
+	h.problem, h.answered = why, true
 }
 
 // expire removes the values that have expired, and returns how long to wait before the next call. The wait is short,
@@ -201,6 +205,12 @@ func (h *Holder) expire() time.Duration {
 	if !h.lost.IsZero() && len(h.entries) > 0 && remaining(h.lost.Add(lifetime)) <= 0 {
 		h.discard(fmt.Sprintf("no server has been reachable for %s, which is the lifetime of the workload certificate", lifetime))
 		h.changed.Send()
+	}
+	for s := range h.subscriptions {
+		if s.inherited.version > 0 && !h.keepsInherited(s) {
+			s.inherited = value{}
+			h.changed.Send()
+		}
 	}
 	next := time.Second
 	for _, e := range h.entries {
@@ -238,6 +248,9 @@ func (h *Holder) Status() []Status {
 		out := Status{Credential: xds.CredentialOf(s.secret), Version: s.accepted, Problem: cmp.Or(s.problem, h.problemOf(s.secret))}
 		if e := h.entries[s.secret]; e != nil {
 			out.Expires = e.value.expires
+		}
+		if h.keepsInherited(s) {
+			out.Expires, out.Problem = s.inherited.expires, "Envoy keeps the value from the previous agent: "+out.Problem
 		}
 		all = append(all, out)
 	}

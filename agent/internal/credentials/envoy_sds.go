@@ -30,6 +30,10 @@ type subscription struct {
 	sent     uint64 // the version in the last response
 	accepted uint64 // the version in the last response that Envoy has ACKed
 	problem  string
+	// The inherited field describes the value that Envoy already had, until that value is replaced. Without a server, the
+	// value expires at inheritedUntil.
+	inherited      value
+	inheritedUntil time.Time
 }
 
 // Intercept is a grpc.StreamServerInterceptor for the agent's socket. It serves the SDS and ECDS streams that ask for
@@ -47,7 +51,11 @@ func (h *Holder) Intercept(server any, stream grpc.ServerStream, info *grpc.Stre
 	if len(names) != 1 || !xds.IsCredentialSecret(names[0]) {
 		return next(server, &rewound{stream, first})
 	}
-	return h.serve(stream, &subscription{resource: names[0], secret: xds.CredentialSecretOf(names[0]), signer: signer})
+	s := &subscription{resource: names[0], secret: xds.CredentialSecretOf(names[0]), signer: signer}
+	if s.inherited = inheritedValue(first.GetInitialResourceVersions()[s.resource]); s.inherited.version > 0 {
+		s.accepted, s.inheritedUntil = s.inherited.version, h.cfg.LastContact().Add(h.cfg.Lifetime())
+	}
+	return h.serve(stream, s)
 }
 
 // rewound is a stream whose first message can be received again.
@@ -83,6 +91,10 @@ func (h *Holder) serve(stream grpc.ServerStream, s *subscription) error {
 		h.await(waiting, func() bool { return h.settled(s.secret) })
 		stop()
 	}
+	if !h.await(ctx, func() bool { return !h.keepsInherited(s) }) {
+		return nil
+	}
+	h.update(func() { s.inherited = value{} })
 	h.prepare(ctx, stream, s)
 	for last := (*value)(nil); ; {
 		var v value
@@ -159,7 +171,7 @@ func (h *Holder) send(stream grpc.ServerStream, s *subscription, v value) error 
 	h.mu.Unlock()
 	return stream.SendMsg(&discoveryv3.DeltaDiscoveryResponse{
 		TypeUrl: r.Type, Nonce: nonce, SystemVersionInfo: r.Version,
-		Resources: []*discoveryv3.Resource{{Name: r.Name, Version: r.Version, Resource: r.Any()}},
+		Resources: []*discoveryv3.Resource{{Name: r.Name, Version: resourceVersion(r.Version, v), Resource: r.Any()}},
 	})
 }
 

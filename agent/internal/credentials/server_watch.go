@@ -131,6 +131,11 @@ func (h *Holder) received() *ztv1.WatchCredentialsRequest {
 			out.Held = append(out.Held, &ztv1.CredentialHolder{Credential: e.credential, Version: e.latest.GetVersion()})
 		}
 	}
+	for s := range h.subscriptions {
+		if len(out.Held) < maxHeld && h.entries[s.secret] == nil && h.keepsInherited(s) {
+			out.Held = append(out.Held, &ztv1.CredentialHolder{Credential: xds.CredentialOf(s.secret), Version: s.inherited.version})
+		}
+	}
 	return out
 }
 

@@ -62,6 +62,12 @@ func (d Dir) ExternalAddressesFile() string { return d.file("external-addresses.
 // UnreportedFile returns the path of the file that stores the traffic counts that a stopped agent could not report.
 func (d Dir) UnreportedFile() string { return d.file("unreported.json") }
 
+// ConnectionsFile returns the path of the Checkpoint of Envoy's open connections.
+func (d Dir) ConnectionsFile() string { return d.file("connections.json") }
+
+// CountsFile returns the path of the Checkpoint of the traffic counts.
+func (d Dir) CountsFile() string { return d.file("counts.json") }
+
 func (d Dir) file(name string) string { return filepath.Join(string(d), name) }
 
 // Create creates the data directory if it does not exist. It leaves the mode of an existing
@@ -117,7 +123,7 @@ func (d Dir) Clear() error {
 	var errs []error
 	for _, f := range []string{
 		d.RecordFile(), d.EnrollingFile(), d.svidFile(), d.nodeFile(), d.RootsFile(), d.BootstrapFile(), d.TrustFile(), d.reserveFile(), d.UnreportedFile(),
-		d.AcceptedFile(), d.AcceptedFile() + files.UnfinishedSuffix, d.ExternalAddressesFile(),
+		d.AcceptedFile(), d.AcceptedFile() + files.UnfinishedSuffix, d.ExternalAddressesFile(), d.ConnectionsFile(), d.CountsFile(),
 	} {
 		errs = append(errs, removeIfExists(f))
 	}

@@ -24,10 +24,11 @@ type Process struct {
 // A Record describes an Envoy process. An Envoy that may outlive its agent carries the record in its command line.
 // Unlike a file, that record appears and disappears with the process, and needs no disk space.
 type Record struct {
-	DataDir  string `json:"dataDir"`
-	Inode    string `json:"inode"` // of the data directory, which a copy or a replacement does not share
-	Instance string `json:"instance"`
-	Started  int64  `json:"started"` // Unix time in milliseconds
+	DataDir  string    `json:"dataDir"`
+	Inode    string    `json:"inode"` // of the data directory, which a copy or a replacement does not share
+	Instance string    `json:"instance"`
+	Started  int64     `json:"started"`           // Unix time in milliseconds
+	Lifeline [2]uint16 `json:"lifeline,omitzero"` // see Launch
 	Sockets
 	Identity
 }
@@ -50,6 +51,10 @@ type Launch struct {
 	Instance  string
 	Bootstrap []byte
 	File      string // contains Bootstrap; empty if the file could not be written
+	// Inherited holds the ends of a loopback connection that closes when Envoy exits, and Lifeline holds its ports. The
+	// supervisor closes the files.
+	Inherited []*os.File
+	Lifeline  [2]uint16
 	Sockets
 }
 
@@ -63,7 +68,7 @@ func (s *Supervisor) record(l Launch) Record {
 		file = fmt.Sprint(inode(info), info.Size(), info.ModTime().UnixNano())
 	}
 	r := Record{
-		DataDir: s.options.DataDir, Instance: l.Instance, Started: time.Now().UnixMilli(), Sockets: l.Sockets,
+		DataDir: s.options.DataDir, Instance: l.Instance, Started: time.Now().UnixMilli(), Lifeline: l.Lifeline, Sockets: l.Sockets,
 		Identity: Identity{Executable: digest(file), Arguments: digest(strings.Join(s.args(), "\x00")), Bootstrap: digest(string(l.Bootstrap))},
 	}
 	if info, err := os.Stat(r.DataDir); err == nil {

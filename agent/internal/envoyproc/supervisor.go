@@ -147,7 +147,10 @@ func (s *Supervisor) launch(prepare func() (Launch, error)) (*Process, error) {
 	}
 	cmd := exec.Command(s.binary, args...)
 	cmd.Stdout, cmd.Stderr = s.options.Output, s.options.Output
-	cmd.WaitDelay = time.Second
+	cmd.WaitDelay, cmd.ExtraFiles = time.Second, l.Inherited
+	for _, f := range l.Inherited {
+		defer f.Close()
+	}
 	exited, err := s.start(cmd, s.options.Adopt)
 	if err != nil {
 		return nil, err

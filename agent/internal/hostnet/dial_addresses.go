@@ -141,6 +141,8 @@ func (t *AppTracker) subscribe(d xds.Dial) (end func()) {
 type dialedNames struct {
 	log     *slog.Logger
 	changed *broadcast.Signal // signaled when any of the following fields changes
+	started context.Context   // ends when the agent knows the external services
+	start   context.CancelFunc
 
 	mu      sync.Mutex
 	hosts   []xds.DialedName
@@ -151,7 +153,9 @@ type dialedNames struct {
 type namesStream = extensionv3.ExtensionConfigDiscoveryService_DeltaExtensionConfigsServer
 
 func newDialedNames(log *slog.Logger) *dialedNames {
-	return &dialedNames{log: log, changed: broadcast.New(), latest: 1, streams: map[namesStream]*uint64{}}
+	d := &dialedNames{log: log, changed: broadcast.New(), latest: 1, streams: map[namesStream]*uint64{}}
+	d.started, d.start = context.WithCancel(context.Background())
+	return d
 }
 
 // edit calls f with the lock held, and then wakes the streams and the callers of await.
@@ -210,6 +214,11 @@ func (d *dialedNames) serve(stream namesStream) error {
 	}
 	if requested := req.GetResourceNamesSubscribe(); !slices.Equal(requested, []string{xds.DialedNamesName}) {
 		return status.Errorf(codes.InvalidArgument, "the agent does not serve the resources %q; upgrade the agent", requested)
+	}
+	if len(req.GetInitialResourceVersions()) > 0 { // an empty resource must not replace that of an earlier agent
+		if err := wait.For(stream.Context(), d.started.Done()); err != nil {
+			return err
+		}
 	}
 	acknowledged := new(uint64)
 	d.edit(func() { d.streams[stream] = acknowledged })

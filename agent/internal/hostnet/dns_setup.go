@@ -181,7 +181,7 @@ func (r *Resolver) savedRules() (intercept.Rules, error) {
 		err = r.set(saved.DNS, netip.Addr{})
 	}
 	if saved.DNS = r.rules(); r.supervised {
-		saved = saved.WithoutEnvoy()
+		saved = withRunningEnvoy(r.dataDir, saved)
 	}
 	return saved, err
 }

@@ -47,6 +47,8 @@ type ExternalHosts struct {
 	now      func() time.Time
 	changed  chan struct{} // signaled when the services change
 	failures rate.Sometimes
+	held     context.Context // DNS responses wait until it ends; see Hold
+	release  context.CancelFunc
 
 	mu        sync.Mutex                   // guards the following fields, and serializes publish
 	redirect  func([]netip.AddrPort) error // updates the interception rules; nil in a pod
@@ -77,7 +79,15 @@ func NewExternalHosts(o ExternalOptions) *ExternalHosts {
 	e.book = lookups.NewBook(&e.recent)
 	e.lookedUp, e.endWait = context.WithCancel(context.Background())
 	e.endWait()
+	e.held, e.release = e.lookedUp, e.endWait
 	return e
+}
+
+// Hold delays DNS responses briefly, until the interception rules have a configuration. An adopted Envoy is already
+// serving, so an application could otherwise connect to a new address of a service before the rules redirect it. Call
+// Hold before the resolver starts.
+func (e *ExternalHosts) Hold() {
+	e.held, e.release = context.WithTimeout(context.Background(), externalWait)
 }
 
 // NameOf returns the name that an application has recently resolved to an address, or "".
@@ -111,6 +121,7 @@ func (e *ExternalHosts) configure(to *xds.Intercepted, redirect func([]netip.Add
 	}
 	e.mu.Unlock()
 	e.publish()
+	e.dialed.start()
 }
 
 // publish passes the book's routes to the interception rules and to Envoy. It returns when the rules have them.
@@ -144,12 +155,14 @@ func (e *ExternalHosts) redirected() []netip.AddrPort {
 
 // resolved implements names.Proxy.Resolved.
 func (e *ExternalHosts) resolved(ctx context.Context, l names.Lookup) {
+	_ = wait.For(ctx, e.held.Done())
 	e.book.Resolved(l.Name, l.Addresses, e.now())
 	e.prepare(ctx, l.Name)
 }
 
 // standIn implements names.Proxy.StandIn.
 func (e *ExternalHosts) standIn(ctx context.Context, name string, searched bool) netip.Addr {
+	_ = wait.For(ctx, e.held.Done())
 	address := e.book.StandIn(name, searched, e.now())
 	if address.IsValid() {
 		e.prepare(ctx, name)

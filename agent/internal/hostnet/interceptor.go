@@ -48,7 +48,8 @@ type Interceptor struct {
 	resolver    *Resolver
 	external    *ExternalHosts
 	envoy       *envoyproc.Admin
-	supervised  bool          // Envoy starts and stops with the agent
+	supervised  bool          // the agent runs Envoy
+	envoyPID    func() int    // nil unless supervised
 	wake        chan struct{} // signaled when Envoy's listeners may have changed
 	nominal     sync.Map      // maps the name of each relayed internal listener to the port that the servers gave it
 	listenerOf  sync.Map      // maps each port that was ever served to the latest port of its listener, or to 0
@@ -59,13 +60,15 @@ type Interceptor struct {
 	dir         *datadir.Disk                     // stores the rules for the next boot
 	log         *slog.Logger
 
-	updating sync.Mutex            // guards the following fields
-	routes   *discoveryv3.Resource // the route configuration that Envoy last accepted
-	to       *xds.Intercepted      // parsed from routes
-	dialed   *discoveryv3.Resource // the list of instance addresses that Envoy last accepted
-	peers    []netip.AddrPort      // parsed from dialed
-	ports    envoyPorts
-	applied  intercept.Rules
+	updating    sync.Mutex            // guards the following fields
+	routes      *discoveryv3.Resource // the route configuration that Envoy last accepted
+	to          *xds.Intercepted      // parsed from routes
+	dialed      *discoveryv3.Resource // the list of instance addresses that Envoy last accepted
+	peers       []netip.AddrPort      // parsed from dialed
+	ports       envoyPorts
+	applied     intercept.Rules
+	lifeline    intercept.LeasePorts // of the Envoy process lifelinePID
+	lifelinePID int
 }
 
 // InterceptorOptions configures an interceptor.
@@ -93,6 +96,7 @@ func NewInterceptor(o InterceptorOptions) (*Interceptor, error) {
 		envoy: o.Envoy, supervised: o.Supervisor != nil, dir: o.Disk, log: o.Logger, ready: make(chan struct{}), wake: make(chan struct{}, 1),
 	}
 	if i.supervised {
+		i.envoyPID = o.Supervisor.PID
 		o.Supervisor.OnExit(func() { wait.Wake(i.wake) })
 	}
 	i.resolver.stopSaved()
@@ -116,6 +120,9 @@ func (i *Interceptor) Run(ctx context.Context) error {
 		for logged := ""; ; {
 			changed, moved := i.accepted.Changed(), i.apps.next()
 			err := i.update(ctx)
+			if ctx.Err() != nil {
+				return nil
+			}
 			if i.failed.Store(err != nil); err == nil {
 				logged = ""
 			} else if err.Error() != logged {
@@ -137,13 +144,13 @@ func (i *Interceptor) Run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// stop ends the updates. If Envoy stops with the agent, it also withdraws the redirects to Envoy's ports, which
+// stop ends the updates. Unless Envoy outlives the agent, it also withdraws the redirects to Envoy's ports, which
 // other programs may then use.
 func (i *Interceptor) stop() {
 	i.updating.Lock()
 	defer i.updating.Unlock()
-	if i.supervised && i.applied.Workload != "" {
-		if err := i.table.Apply(i.applied.WithoutEnvoy()); err != nil {
+	if next := withRunningEnvoy(i.dir.String(), i.applied); i.supervised && next.Workload != "" && !reflect.DeepEqual(next, i.applied) {
+		if err := i.table.Apply(next); err != nil {
 			i.log.Error("connections are still redirected to the ports of the stopped Envoy", "error", err)
 		}
 	}
@@ -172,7 +179,11 @@ func (i *Interceptor) update(ctx context.Context) error {
 		}
 		return i.resume()
 	}
-	i.ports = i.readEnvoyPorts(ctx)
+	ports, err := i.readEnvoyPorts(ctx)
+	if err != nil {
+		return errors.Join(err, i.resume())
+	}
+	i.ports = ports
 	rules := i.rules(i.to)
 	if reflect.DeepEqual(rules, i.applied) && i.served.Load() != nil {
 		return nil
@@ -183,14 +194,15 @@ func (i *Interceptor) update(ctx context.Context) error {
 		}
 	}
 	i.becomeReady.Do(func() { close(i.ready) })
+	i.external.release()
 	i.applied = rules
 	i.served.Store(&rules.Served)
 	return i.dir.SaveJSON(i.dir.InterceptionFile(), rules)
 }
 
 // resume loads the rules of the agent's previous run while there is no configuration. The kernel may have lost
-// these rules, or may still redirect connections to the ports of the previous Envoy. An external Envoy may still
-// be serving, so its redirects are kept.
+// these rules, or may still redirect connections to the ports of the previous Envoy. An external or adopted Envoy
+// may still be serving, so its redirects are kept.
 func (i *Interceptor) resume() error {
 	if i.served.Load() != nil { // this run has had a configuration
 		return nil

@@ -27,7 +27,10 @@ import (
 // PlaceListeners returns copies of the listeners in which the internal listeners have free ports. A listener that
 // Envoy already has keeps its port, so that an update interrupts no traffic.
 func (i *Interceptor) PlaceListeners(ctx context.Context, listeners []*discoveryv3.Resource) ([]*discoveryv3.Resource, error) {
-	active, _ := i.envoy.ListenersByName(ctx) // on error, every listener gets a new port
+	active, err := i.envoy.ListenersByName(ctx) // if Envoy is not running yet, every listener gets a new port
+	if isSlow(err) {
+		return nil, fmt.Errorf("read the ports of Envoy's listeners: %w", err)
+	}
 	ports := portPicker{avoid: i.isApplicationPort}
 	defer ports.release()
 	out := slices.Clone(listeners)
@@ -111,10 +114,13 @@ type envoyPorts struct {
 }
 
 // readEnvoyPorts queries Envoy's active listeners. If Envoy is not running, the result has no listeners. If Envoy is
-// only slow to respond, its listeners count as unchanged.
-func (i *Interceptor) readEnvoyPorts(ctx context.Context) envoyPorts {
+// only slow to respond, its listeners count as unchanged, and it is an error if they are unknown.
+func (i *Interceptor) readEnvoyPorts(ctx context.Context) (envoyPorts, error) {
 	byName, err := i.envoy.ListenersByName(ctx)
-	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
+	if isSlow(err) {
+		if !i.Loaded() {
+			return envoyPorts{}, fmt.Errorf("read the ports of Envoy's listeners: %w", err)
+		}
 		byName = i.ports.byName
 	}
 	out := envoyPorts{byName: byName, inbound: map[uint16]uint16{}}
@@ -128,7 +134,12 @@ func (i *Interceptor) readEnvoyPorts(ctx context.Context) envoyPorts {
 		}
 		out.inbound[nominal] = actual
 	}
-	return out
+	return out, nil
+}
+
+// isSlow reports whether a request to Envoy has failed although Envoy may be running.
+func isSlow(err error) bool {
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
 }
 
 // nominalPort returns the port that the servers gave to a listener, or 0 if the listener is unknown.
@@ -137,7 +148,7 @@ func (i *Interceptor) nominalPort(listener string) uint16 {
 	if port, ok := i.nominal.Load(listener); ok {
 		return port.(uint16)
 	}
-	var l listenerv3.Listener // an external Envoy has received the listener from an earlier run of the agent
+	var l listenerv3.Listener // an external or adopted Envoy has received the listener from an earlier run of the agent
 	_ = i.accepted.Resource(xds.ListenerType, listener).GetResource().UnmarshalTo(&l)
 	at, _ := envoyproc.AddrPort(l.Address)
 	return at.Port()

@@ -21,6 +21,7 @@ func (i *Interceptor) rules(to *xds.Intercepted) intercept.Rules {
 	}
 	r.Virtual, r.Isolation, r.DNS = to.Virtual, i.isolation(to), i.resolver.rules()
 	i.setTargets(&r, to)
+	r.EnvoyLifeline = i.envoyLifeline()
 	r.Datagrams = datagrams(to)
 	r.Excepted = i.exceptedPorts(to)
 	r.Applications = addressesOnly(to.Served, i.applied.Applications)

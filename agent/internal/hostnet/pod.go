@@ -28,10 +28,12 @@ type Pod struct {
 }
 
 // NewPod examines the network of the pod that has the given address. It returns an error unless the pod's rules are
-// loaded. Call it only once, before Envoy and the application start.
-func NewPod(address string, log *slog.Logger) (*Pod, error) {
-	if err := checkPodRules(address); err != nil {
-		return nil, err
+// loaded. Call it only once, before the agent starts Envoy. If Envoy is running, an earlier agent has checked the rules.
+func NewPod(address string, envoyRuns bool, log *slog.Logger) (*Pod, error) {
+	if !envoyRuns {
+		if err := checkPodRules(address); err != nil {
+			return nil, err
+		}
 	}
 	p := &Pod{log: log, socketLoadBalancing: detectSocketLoadBalancing(log), confinement: &confinement{announce: intercept.ConfinePod, log: log}}
 	// With socket load balancing, the rules see the addresses of the DNS service's pods, which the sidecar does not know.

@@ -22,13 +22,23 @@ type savedReport struct {
 func (r *Reporter) Save() ([]byte, error) {
 	r.sending.Lock()
 	defer r.sending.Unlock()
+	return r.save(func(rep *report) time.Time { return rep.uncertainSince })
+}
+
+// Snapshot is like Save for a Reporter that keeps running. It assumes that the reports are about to reach their servers.
+func (r *Reporter) Snapshot() ([]byte, error) {
+	now := r.cfg.Now()
+	return r.save(func(*report) time.Time { return now })
+}
+
+func (r *Reporter) save(uncertainSince func(*report) time.Time) ([]byte, error) {
 	l := r.backlog
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var all []savedReport
 	var requests []*ztv1.ReportTrafficRequest
 	for _, rep := range l.reports {
-		all, requests = append(all, savedReport{End: rep.end, Server: rep.server, UncertainSince: rep.uncertainSince}), append(requests, rep.request)
+		all, requests = append(all, savedReport{End: rep.end, Server: rep.server, UncertainSince: uncertainSince(rep)}), append(requests, rep.request)
 	}
 	for _, b := range l.batches {
 		all = append(all, savedReport{Start: b.start, End: b.end})
@@ -46,7 +56,7 @@ func (r *Reporter) Save() ([]byte, error) {
 	return json.Marshal(all)
 }
 
-// Restore queues the counts that Save has encoded. Call it before any other method.
+// Restore queues the counts that Save or Snapshot has encoded. Call it before any other method.
 //
 // Only the restored reports keep their old epoch. If new reports continued that epoch, a server would ignore them
 // after the machine is restored from a snapshot, because it has seen higher sequence numbers.

@@ -99,6 +99,20 @@ func (r *Receiver) isNew(id uint64) bool {
 	return true
 }
 
+// Seen returns the IDs of the recent flushes, which Envoy may send again to the next agent.
+func (r *Receiver) Seen() []uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.seen)
+}
+
+// Restore makes the Receiver ignore the flushes that an earlier agent has seen.
+func (r *Receiver) Restore(seen []uint64) {
+	for _, id := range seen {
+		r.isNew(id)
+	}
+}
+
 // Drain waits until the Receiver has handled all requests of an Envoy that has exited, or until ctx is canceled.
 func (r *Receiver) Drain(ctx context.Context) {
 	for {

@@ -32,15 +32,18 @@ const (
 	maxUncertain = 15 * time.Minute
 )
 
-// Config configures a Reporter. All fields except Interval are required.
+// Config configures a Reporter. All fields except Interval and Checkpoint are required.
 type Config struct {
 	// Servers returns the addresses of the servers, best first.
 	Servers func() []string
 	// Connect opens a connection to a server for the duration of the use function.
 	Connect  func(ctx context.Context, server string, use func(context.Context, grpc.ClientConnInterface) error) error
 	Interval time.Duration // default: trafficstats.ReportInterval
-	Logger   *slog.Logger
-	Now      func() time.Time
+	// Checkpoint is called before and after each attempt to send a report. It must store the Snapshot before it returns,
+	// so that an agent that restores the snapshot sends no count to a second server.
+	Checkpoint func()
+	Logger     *slog.Logger
+	Now        func() time.Time
 }
 
 // A Reporter sends traffic counts to the servers. Its methods are safe for concurrent use.
@@ -62,6 +65,9 @@ type pause struct {
 // New returns a Reporter. It sends nothing until Run or Flush is called.
 func New(cfg Config) *Reporter {
 	cfg.Interval = cmp.Or(cfg.Interval, trafficstats.ReportInterval)
+	if cfg.Checkpoint == nil {
+		cfg.Checkpoint = func() {}
+	}
 	return &Reporter{cfg: cfg, backlog: &backlog{period: cfg.Interval, epoch: max(1, rand.Uint64())}, pauses: map[string]pause{}}
 }
 
@@ -171,11 +177,13 @@ func (r *Reporter) try(ctx context.Context, server string) bool {
 
 // deliver sends reports over a link until none is left for its server.
 func (r *Reporter) deliver(ctx context.Context, l *link) error {
+	defer r.cfg.Checkpoint()
 	for {
 		rep := r.backlog.next(l.server, r.cfg.Now())
 		if rep == nil {
 			return nil
 		}
+		r.cfg.Checkpoint()
 		sent, err := l.exchange(ctx, rep.request)
 		switch {
 		case err == nil:

@@ -92,3 +92,35 @@ func (l *LongConnections) sweepLocked(now time.Time) {
 		}
 	}
 }
+
+// SavedTotals is the state of a LongConnections, in a form that can be encoded as JSON.
+type SavedTotals struct {
+	Horizon time.Time    `json:"horizon"`
+	Open    []savedTotal `json:"open"`
+}
+
+type savedTotal struct {
+	ID       string `json:"id"`
+	Opened   int64  `json:"opened"`
+	Request  uint64 `json:"request"`
+	Response uint64 `json:"response"`
+}
+
+// Save returns the bytes that have been counted for each open connection.
+func (l *LongConnections) Save() SavedTotals {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	out := SavedTotals{Horizon: l.horizon}
+	for key, t := range l.open {
+		out.Open = append(out.Open, savedTotal{key.id, key.opened, t.request, t.response})
+	}
+	return out
+}
+
+// Restore continues from the state that an earlier agent has saved. Call it before Read.
+func (l *LongConnections) Restore(saved SavedTotals, now time.Time) {
+	l.horizon = saved.Horizon
+	for _, s := range saved.Open {
+		l.open[connectionID{s.ID, s.Opened}] = totals{s.Request, s.Response, now}
+	}
+}

@@ -1,0 +1,91 @@
+package agent
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/ztmesh/ztmesh/agent/internal/connections"
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+// lateEntry is how long after its interval a periodic log entry may take to arrive and take effect.
+const lateEntry = 2 * time.Second
+
+// An inheritedPolicy describes the configuration with which the agent adopted Envoy.
+//
+// The previous agent has saved the open connections, but it may have missed some, for example if it hung or if the disk
+// was full. The agent learns of those only from their periodic log entries, and cannot terminate them until then.
+type inheritedPolicy struct {
+	since    time.Time
+	callers  string   // see callersVersion
+	services []string // the external services to which connections could stay open
+	known    bool     // the services field is valid
+}
+
+// restoreConnections starts to save the monitor's connections for the next agent, and restores those of the previous one.
+func (a *Agent) restoreConnections() {
+	if !a.cfg.Envoy.Adopt {
+		return
+	}
+	a.savedConnections = datadir.NewCheckpoint(a.dir.ConnectionsFile(), func() any { return a.monitor.Save() })
+	if a.adopted {
+		var saved []connections.SavedConnection
+		if a.savedConnections.Load(&saved) {
+			a.monitor.Restore(saved)
+		}
+		a.inherited = inheritedPolicy{since: time.Now(), callers: a.callersVersion()}
+		a.inherited.services, a.inherited.known = a.openServices()
+	}
+	a.savedConnections.Save()
+}
+
+// callersVersion changes whenever a caller may have lost its access to a port.
+func (a *Agent) callersVersion() string {
+	versions := []string{a.relay.Resource(xds.RuntimeType, xds.GatesName).GetVersion()}
+	for _, r := range a.relay.Resources(xds.ExtensionType) {
+		if xds.IsMarksName(r.Name) {
+			versions = append(versions, r.Version)
+		}
+	}
+	slices.Sort(versions)
+	return strings.Join(versions, " ")
+}
+
+func (a *Agent) openServices() ([]string, bool) {
+	return xds.ReadOpenServices(a.relay.Resource(xds.RouteType, xds.OutboundHTTP).GetResource())
+}
+
+// mayMissRevocation reports whether access has been revoked since the agent adopted Envoy, while Envoy has a connection
+// that the agent does not know yet and that the revocation may cover. The agent must not confirm that configuration.
+func (a *Agent) mayMissRevocation(ctx context.Context) bool {
+	age := time.Since(a.inherited.since) - lateEntry
+	if !a.adopted || age > max(xds.ConnectionLogInterval, xds.OpenCallInterval) {
+		return false
+	}
+	services, listed := a.openServices()
+	inbound := a.callersVersion() != a.inherited.callers
+	egress := listed && (!a.inherited.known || slices.ContainsFunc(a.inherited.services, func(s string) bool { return !slices.Contains(services, s) }))
+	if !inbound && !egress {
+		return false
+	}
+	listeners, err := a.envoy.ListenersByName(ctx)
+	if err != nil {
+		return true
+	}
+	for name, addresses := range listeners {
+		isInbound, interval := xds.ConnectionReports(name, a.relay.Resource(xds.ListenerType, name).GetResource())
+		if age > interval || interval == 0 || isInbound && !inbound || !isInbound && !egress {
+			continue
+		}
+		for _, at := range addresses {
+			if !a.monitor.KnowsAll(at) {
+				a.log.Debug("the configuration is not confirmed until Envoy has reported its open connections", "listener", name)
+				return true
+			}
+		}
+	}
+	return false
+}

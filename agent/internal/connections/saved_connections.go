@@ -1,0 +1,76 @@
+package connections
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+// A SavedConnection describes an open connection to the agent that adopts Envoy, which would otherwise learn of the
+// connection only from its next periodic log entry.
+type SavedConnection struct {
+	Peer  netip.AddrPort `json:"peer"`
+	Local netip.AddrPort `json:"local"`
+
+	// These fields describe an inbound connection.
+	Port     string         `json:"port,omitempty"`
+	Caller   string         `json:"caller,omitempty"`
+	Started  time.Time      `json:"started,omitzero"`
+	Interval time.Duration  `json:"interval,omitempty"`
+	AppPeer  netip.AddrPort `json:"appPeer,omitzero"`
+	AppLocal netip.AddrPort `json:"appLocal,omitzero"`
+
+	// These fields describe a connection to an external service.
+	ID      string `json:"id,omitempty"`
+	Service string `json:"service,omitempty"`
+}
+
+// Save returns the connections that the monitor may have to terminate.
+func (m *Monitor) Save() (all []SavedConnection) {
+	for at, c := range m.inbound.snapshot() {
+		all = append(all, SavedConnection{
+			Peer: at.peer, Local: at.local, Port: c.port, Caller: c.caller, Started: c.started, Interval: c.interval, AppPeer: c.app.peer, AppLocal: c.app.local,
+		})
+	}
+	m.egressOpen.mu.Lock()
+	defer m.egressOpen.mu.Unlock()
+	for at, c := range m.egressOpen.open {
+		all = append(all, SavedConnection{Peer: at.peer, Local: at.local, ID: c.id, Service: c.service})
+	}
+	return all
+}
+
+// Restore adds the connections that an earlier agent has saved. Call it before the monitor receives any entry.
+func (m *Monitor) Restore(all []SavedConnection) {
+	now := m.options.Now()
+	for _, s := range all {
+		if at := (ends{s.Peer, s.Local}); s.Service != "" {
+			m.egressOpen.open[at] = openCall{id: s.ID, service: s.Service, lastEntry: now}
+			wait.Wake(m.egressOpen.opened)
+		} else {
+			m.inbound.open[at] = connection{
+				port: s.Port, caller: s.Caller, gate: xds.GateKey(m.options.Workload, s.Port, s.Caller),
+				started: s.Started, lastEntry: now, interval: s.Interval, app: ends{s.AppPeer, s.AppLocal},
+			}
+			wait.Wake(m.inbound.hasOpen)
+		}
+	}
+}
+
+// KnowsAll reports whether the monitor knows every connection that is open on a listening address. It returns false if
+// the kernel does not list them.
+func (m *Monitor) KnowsAll(listener netip.AddrPort) bool {
+	peers, err := connectedPeers(listener)
+	known := map[netip.AddrPort]bool{}
+	for _, c := range m.Save() {
+		known[c.Peer] = true
+	}
+	for _, peer := range peers {
+		if !known[peer] {
+			return false
+		}
+	}
+	return err == nil
+}
