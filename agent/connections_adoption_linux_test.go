@@ -1,10 +1,12 @@
 package agent_test
 
 import (
+	"bufio"
 	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -120,8 +122,8 @@ func TestReceiptWaitsForUnknownConnections(t *testing.T) {
 func TestEgressRevocationDuringRestart(t *testing.T) {
 	t.Parallel()
 	_, port, _ := net.SplitHostPort(streamingApp(t))
-	documents := credmesh.Workload + credmesh.Exception("reserved-address", "db") +
-		credmesh.Document("Service", "db", "{external: {hosts: [localhost], port: "+port+", protocol: tcp}}")
+	documents := credmesh.Workload + credmesh.Exception("reserved-address", "db") + credmesh.Exception("plaintext-egress", "db") +
+		credmesh.Document("Service", "db", "{external: {hosts: [localhost], port: "+port+", protocol: tcp, tls: {disabled: true}}}")
 	m := credmesh.New(t, "127.0.0.1", documents+credmesh.Document("Grant", "db", "{from: {workloads: [web]}, to: {services: [db]}}"))
 	r := start(t, adopting(t, m.Agent)).waitReady(t)
 	var conn net.Conn
@@ -130,9 +132,13 @@ func TestEgressRevocationDuringRestart(t *testing.T) {
 		conn = must(net.Dial("tcp", m.ProxyAddress()))(t)
 		t.Cleanup(func() { conn.Close() })
 		must(fmt.Fprintf(conn, "CONNECT localhost:%s HTTP/1.1\r\nHost: localhost:%[1]s\r\n\r\n", port))(t)
-		status := make([]byte, len("HTTP/1.1 200"))
-		_, err := io.ReadFull(conn, status)
-		return err == nil && strings.HasSuffix(string(status), "200")
+		response := bufio.NewReader(conn)
+		resp, err := http.ReadResponse(response, &http.Request{Method: http.MethodConnect})
+		if err != nil || resp.StatusCode != http.StatusOK {
+			return false
+		}
+		_, err = response.ReadByte() // the proxy responds before it connects to the service
+		return err == nil
 	})
 	ended := make(chan struct{})
 	go func() {
