@@ -60,6 +60,9 @@ var specExtensions = []string{".yaml", ".yml", ".json"}
 // ErrNoSpecFiles reports that a directory given with -f has no spec files.
 var ErrNoSpecFiles = errors.New("no spec files")
 
+// ErrNoDocuments reports that the spec files are all empty.
+var ErrNoDocuments = errors.New("the files contain no documents")
+
 // FileFlag adds the repeatable flag -f.
 func FileFlag(cmd *cobra.Command, paths *[]string, required bool) {
 	cmd.Flags().StringArrayVarP(paths, "file", "f", nil, "spec `FILE`, directory (read recursively) or - for stdin; repeatable")
@@ -85,7 +88,7 @@ func (a *App) ParseSpec(paths []string) ([]spec.File, []*spec.Document, spec.Pro
 		return files, docs, problems, nil
 	}
 	if len(docs) == 0 {
-		return nil, nil, nil, cli.WithHint(errors.New("the files contain no documents"), "run \"ztctl init\" to create a starter spec")
+		return nil, nil, nil, cli.WithHint(ErrNoDocuments, "run \"ztctl init\" to create a starter spec")
 	}
 	hasDocument := map[string]bool{} // keyed by file name
 	for _, d := range docs {

@@ -248,6 +248,10 @@ func (a runner) hasLogin() bool {
 func (a runner) storedForOnboarding(ctx context.Context, base []string) (docs []*spec.Document, err error) {
 	if base != nil {
 		_, docs, problems, err := a.ParseSpec(base)
+		if errors.Is(err, app.ErrNoDocuments) { // "ztctl get -o yaml" prints nothing for a new cluster
+			a.Note("warning: --base contains no documents, so the output assumes that the stored spec is empty")
+			return nil, nil
+		}
 		if a.PrintProblems(problems); len(problems) > 0 {
 			err = cli.WithHint(errors.New(phrase.Count(len(problems), "problem", "problems")), app.FixProblems)
 		}
