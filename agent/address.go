@@ -59,8 +59,19 @@ func (a *Agent) configured(r datadir.Record) datadir.Record {
 	}
 	r.EgressAddress = cmp.Or(nodeclient.CanonicalIP(a.cfg.EgressAddress), r.EgressAddress)
 	r.Zone, r.Weight = cmp.Or(a.cfg.Zone, r.Zone), cmp.Or(a.cfg.Weight, r.Weight)
-	r.Intercepts, r.Proxyless = a.features().Intercepts || a.cfg.inPod(), a.cfg.Proxyless
+	// Peers deny the plaintext calls of a host that intercepts, so a running application needs the rules to be loaded first.
+	r.Intercepts = a.features().Intercepts && (r.Intercepts || a.isReady()) || a.cfg.inPod()
+	r.Proxyless = a.cfg.Proxyless
 	return r
+}
+
+func (a *Agent) isReady() bool {
+	select {
+	case <-a.ready:
+		return true
+	default:
+		return false
+	}
 }
 
 // syncPlacement registers the instance's placement (its addresses, zone and related settings) with the

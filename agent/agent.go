@@ -220,6 +220,7 @@ func (a *Agent) becomeReady(ctx context.Context) error {
 		_ = a.syncInterception(ctx) // the interceptor logs the error
 	}
 	close(a.ready)
+	wait.Wake(a.claim.check) // the placement includes whether the instance intercepts
 	return nil
 }
 
