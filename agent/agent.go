@@ -18,6 +18,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/internal/connections"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/direct"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
@@ -63,6 +64,7 @@ type Agent struct {
 	longConnections *trafficstats.LongConnections
 	// interceptor is nil unless Config.Intercept is set.
 	interceptor *hostnet.Interceptor
+	direct      *direct.Tracker // nil if interceptor is nil
 	// apps is nil unless the interception rules can show callers' addresses to the applications.
 	apps     *hostnet.AppTracker
 	resolver *hostnet.Resolver // nil unless the agent intercepts connections
@@ -251,6 +253,7 @@ func (a *Agent) serve(ctx context.Context) error {
 		if a.interceptor, err = a.newInterceptor(in); err != nil {
 			return err
 		}
+		a.direct = a.newDirectTracker()
 	} else if err := StopIntercepting(a.cfg.DataDir, a.log); err != nil && !errors.Is(err, ErrNotIntercepting) {
 		a.log.Error("connections are still intercepted as configured before", "error", err)
 	}
@@ -349,6 +352,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 	}
 	if a.interceptor != nil {
 		run(serving, a.interceptor.Run)
+		run(working, a.direct.Run)
 		run(working, func(ctx context.Context) error { return a.monitor.WatchUDP(ctx, a.interceptor.RefusedUDP) })
 	}
 	if a.podEgress != nil {

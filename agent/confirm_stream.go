@@ -189,7 +189,7 @@ func (a *Agent) respond(ctx context.Context, request *ztv1.ConfirmResponse) *ztv
 		return a.workloadAPI.forget(request.Ask)
 	}
 	reply := a.envoy.ConfigInUse(ctx, a.relay.Withheld())
-	if a.syncInterception(ctx) != nil {
+	if a.syncInterception(ctx) != nil || a.syncDirect(ctx) != nil {
 		delete(reply.Digests, xds.ListenerType) // traffic does not reach the listeners as configured
 	}
 	if a.mayMissRevocation(ctx) {

@@ -17,7 +17,7 @@ func (a *Agent) newMonitor(in *datadir.Instance) *connections.Monitor {
 	return connections.NewMonitor(connections.Options{
 		Workload: in.Workload, Resource: a.relay.Resource, ClosedGates: a.envoy.ClosedGates, Terminate: a.terminator(),
 		NameOf: a.external.NameOf, CountBytes: a.bytesCounter(), CloseShed: a.shedCloser(), Logger: a.log, Now: a.now,
-		Changed: func() { a.savedConnections.Changed() },
+		Changed: func() { a.savedConnections.Changed() }, OnOutgoing: a.noteOutgoing,
 	})
 }
 

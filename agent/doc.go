@@ -43,6 +43,7 @@
 //	pod, cni              the sidecar's probes and the CNI plugin
 //	workloadapi           the SPIFFE Workload API
 //	internal/credentials  the values that Envoy adds to requests for external services
+//	internal/direct       reports and terminates the open connections that bypass Envoy
 //	internal/leases       ends open streams that have lost their permission
 //	internal/lookups      the addresses that external hosts have resolved to
 //	internal/memory       limits Envoy's memory
@@ -65,6 +66,8 @@
 //	unreported.json   the traffic counts that no server had accepted when the agent stopped
 //	counts.json       the unreported traffic counts, for the agent that adopts Envoy
 //	connections.json  the open connections that an agent may have to terminate; likewise
+//	direct-connections.json
+//	                  the last verdicts about the connections that bypass Envoy
 //	bootstrap.json    Envoy's bootstrap configuration; contains no secrets
 //	sds.sock          serves zt/svid over delta SDS, and also zt/node and zt/control-bundle
 //	                  for proxies started by the agent of commit 8df4afc

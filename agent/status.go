@@ -48,6 +48,8 @@ type Status struct {
 	Credentials []CredentialStatus `json:"credentials,omitempty"`
 	// Parent describes the parent process, which restarts the agent. It is nil if there is no such process.
 	Parent *ParentStatus `json:"parent,omitempty"`
+	// DirectConnections is the number of open connections that bypass the proxy. It is 0 if no agent is running.
+	DirectConnections int `json:"directConnections,omitempty"`
 }
 
 // DiskStatus describes why a running agent cannot write to its data directory. It has the fields Error, Since and
@@ -100,6 +102,7 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 		}
 		out = statusOf(in, runtime, now)
 		out.Credentials = live.Credentials
+		out.DirectConnections = live.DirectConnections
 	}
 	if out.Parent = process; process == nil && !running {
 		for _, p := range envoyproc.Find(abs) {
@@ -137,6 +140,7 @@ func statusOf(in *datadir.Instance, runtime *datadir.RuntimeFiles, now time.Time
 func (a *Agent) serveStatus(w http.ResponseWriter, _ *http.Request) {
 	out := statusOf(a.instance.Load(), a.runtime, a.now())
 	out.Disk, out.Credentials = a.dir.Status(), a.credentialStatus()
+	out.DirectConnections = a.directConnections()
 	if since, err := a.relay.StoreFailure(); err != nil {
 		out.Disk = cmp.Or(out.Disk, &DiskStatus{Error: err.Error(), Since: since})
 		out.Disk.Unsaved = append(out.Disk.Unsaved, filepath.Base(a.dir.AcceptedFile()))

@@ -107,19 +107,20 @@ var rights = map[string]struct{ admin, node, cluster []string }{
 	"AdminService/DropKey":            {admin: admins},
 
 	// The join token authorizes the caller. Servers may forward these calls.
-	"NodeService/Enrol":         {node: anyone, cluster: peers},
-	"NodeService/EnrolServer":   {node: anyone, cluster: peers},
-	"NodeService/Return":        {node: anyone, cluster: peers},
-	"NodeService/FindWorkload":  {node: anyone, cluster: peers},
-	"NodeService/Renew":         {node: nodes},
-	"NodeService/IssueJWT":      {node: nodes},
-	"NodeService/GetTrust":      {node: nodes},
-	"NodeService/Authorize":     {node: nodes},
-	"NodeService/Place":         {node: []string{"node"}},
-	"NodeService/Leave":         {node: []string{"node"}},
-	"NodeService/Confirm":       {node: nodes},
-	"NodeService/ReportTraffic": {node: nodes},
-	"NodeService/Deregister":    {node: []string{"node", "deregistered node"}}, // a repeated call returns NotFound
+	"NodeService/Enrol":               {node: anyone, cluster: peers},
+	"NodeService/EnrolServer":         {node: anyone, cluster: peers},
+	"NodeService/Return":              {node: anyone, cluster: peers},
+	"NodeService/FindWorkload":        {node: anyone, cluster: peers},
+	"NodeService/Renew":               {node: nodes},
+	"NodeService/IssueJWT":            {node: nodes},
+	"NodeService/GetTrust":            {node: nodes},
+	"NodeService/Authorize":           {node: nodes},
+	"NodeService/EvaluateConnections": {node: nodes},
+	"NodeService/Place":               {node: []string{"node"}},
+	"NodeService/Leave":               {node: []string{"node"}},
+	"NodeService/Confirm":             {node: nodes},
+	"NodeService/ReportTraffic":       {node: nodes},
+	"NodeService/Deregister":          {node: []string{"node", "deregistered node"}}, // a repeated call returns NotFound
 
 	"NodeService/WatchCredentials":      {node: nodes},
 	"PeerService/ListCredentialHolders": {cluster: peers},

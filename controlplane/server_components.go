@@ -169,6 +169,7 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 		},
 		Passthrough: passthrough, Logger: log, Metrics: metrics, Now: now, Handshake: s.cfg.Handshake, StaleReads: s.cfg.StaleReads,
 		Publishes: s.cfg.PublicListen != "", Kubernetes: p.kubernetes, Claims: holders, Meter: p.meter, Credentials: p.values,
+		Direct: &api.DirectConnections{Record: p.decisions.RecordDirect, Current: func() bool { return followsLeader(raft, now()) }},
 	})
 	p.acme = s.newACME(p, views)
 	if p.sources, err = s.newSources(p, views); err != nil {
@@ -375,6 +376,13 @@ func (s *Server) recordSettings(p *parts) *recordsv1.Settings {
 func (p *parts) keepRecord(r *ztv1.DecisionRecord) {
 	p.kubernetes.IdentifySource(r)
 	p.records.Add(r)
+}
+
+// followsLeader reports whether a server has caught up with a leader, and has heard from it in the last few seconds.
+func followsLeader(raft *store.Store, now time.Time) bool {
+	const recently = 5 * time.Second
+	_, _, caughtUp := raft.CaughtUp()
+	return caughtUp && (raft.IsLeader() || now.Sub(raft.LastContact()) < recently)
 }
 
 // recordsWithPods adds to the records of all servers whether the source pods have joined the mesh since.

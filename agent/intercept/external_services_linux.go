@@ -110,7 +110,9 @@ func (t *Table) SetExternal(addresses []netip.AddrPort) error {
 	if len(changes) > 0 && t.commit(changes) != nil { // another program has changed the table
 		return t.load(t.rules)
 	}
-	t.loaded.sets = sets
+	if t.loaded.sets = sets; len(changes) > 0 {
+		t.noteChange()
+	}
 	return nil
 }
 

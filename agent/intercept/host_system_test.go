@@ -295,11 +295,18 @@ func TestSaveAndRestore(t *testing.T) {
 	rules.Served = map[uint16]uint16{8080: 21081}
 	apply(t, table, rules)
 
-	// A connection that got past the missing rules ends when they are back.
+	// A connection that got past the missing rules can be terminated when they are back.
 	nft(t, "flush ruleset")
 	direct := n.near.expect(t, 0, address+":8080", "application")
 	watch(t, table)
 	n.near.await(t, 0, address+":8080", "envoy")
+	if !table.State().Repaired {
+		t.Error("the table does not report its repair")
+	}
+	flow := Flow{Local: netip.MustParseAddrPort(address + ":8080"), Peer: netip.MustParseAddrPort(direct.LocalAddr().String())}
+	if err := table.Reject([]Flow{flow}); err != nil {
+		t.Fatal(err)
+	}
 	fmt.Fprintln(direct, "hello")
 	if line, err := direct.line(); err == nil {
 		t.Errorf("the direct connection still works: %s", line)

@@ -20,7 +20,7 @@ func (r Rules) inboundSection() section {
 			},
 			{
 				"Reject connections that would bypass Envoy.", "guard_served", "filter", input, beforeFirewalls - 1,
-				slices.Concat(own, r.terminateExposed(), []rule{
+				slices.Concat(own, []rule{
 					{fromOutside, toPort("served"), syn, reset},
 					{fromOutside, toPort("listeners"), syn, notDNAT, reset},
 				}),
@@ -64,19 +64,6 @@ func (r Rules) redirectServed(down uint16, matches ...part) []rule {
 			listener = cmp.Or(down, served)
 		}
 		rules = append(rules, slices.Concat(matches, rule{toOnePort(served), syn, dnatToPort(listener)}))
-	}
-	return rules
-}
-
-// terminateExposed returns the rules that terminate the connections that reached the application directly while
-// another program had removed the table. The rules cannot distinguish these connections from direct connections
-// that predate the interception, so they terminate both.
-func (r Rules) terminateExposed() []rule {
-	var rules []rule
-	for _, served := range r.exposed {
-		if r.Served[served] != 0 {
-			rules = append(rules, rule{fromOutside, toOnePort(served), notDNAT, reset})
-		}
 	}
 	return rules
 }

@@ -20,9 +20,10 @@ const familyInet = 1
 
 // A Table maintains one workload's rules in the kernel. Its methods are safe for concurrent use.
 type Table struct {
-	log   *slog.Logger
-	owner owner         // identifies the socket in kernel notifications and in the table's comment
-	limit *rate.Limiter // limits how often externally modified rules are reloaded
+	log     *slog.Logger
+	owner   owner         // identifies the socket in kernel notifications and in the table's comment
+	limit   *rate.Limiter // limits how often externally modified rules are reloaded
+	changed chan struct{} // see Changed
 
 	mu       sync.Mutex
 	socket   *nl.NetlinkSocket // nil when closed
@@ -34,6 +35,9 @@ type Table struct {
 	loaded   table             // the table that was built from the rules
 	changing bool              // another process modified the table in the transaction that the kernel is reporting
 	damaged  bool              // another process has modified the table since it was loaded
+	rejected []Flow            // the argument of Reject
+	version  uint64            // see State
+	repaired bool              // see State
 	// The readOnlyPackets field is true if the kernel does not let rules rewrite packet headers, as in a user
 	// namespace. The table then ignores Rules.FirewallPorts.
 	readOnlyPackets bool
@@ -64,7 +68,7 @@ func Open(log *slog.Logger) (*Table, error) {
 		_ = unix.SetsockoptInt(socket.GetFd(), unix.SOL_SOCKET, unix.SO_SNDBUF, maxTransaction) // the kernel caps the size
 	}
 	// The limit is generous because the workload is unprotected until the rules are reloaded.
-	return &Table{log: log, socket: socket, kernel: kernel, owner: self, limit: rate.NewLimiter(50, 100)}, nil
+	return &Table{changed: make(chan struct{}, 1), log: log, socket: socket, kernel: kernel, owner: self, limit: rate.NewLimiter(50, 100)}, nil
 }
 
 // maxTransaction is the maximum size of a transaction, in bytes.
@@ -121,7 +125,7 @@ func (r Rules) route() error {
 // load installs the rules in the kernel. The caller must hold t.mu.
 func (t *Table) load(r Rules) (err error) {
 	r = t.withExternal(r)
-	r.exposed, r.lifeline = t.rules.exposed, t.lifeline
+	r.rejected, r.lifeline = t.rejected, t.lifeline
 	if r.bridges, err = r.Containers.find(); err != nil {
 		return err
 	}
@@ -133,6 +137,7 @@ func (t *Table) load(r Rules) (err error) {
 		return err
 	}
 	t.rules, t.damaged = r, false
+	t.noteChange()
 	return r.openLoopback()
 }
 

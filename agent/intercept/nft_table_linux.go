@@ -117,6 +117,7 @@ func (r Rules) sections() []section {
 		r.lifelineSection(),
 		r.virtualSection(),
 		r.datagramSection(),
+		r.rejectedSection(),
 	}
 }
 

@@ -118,9 +118,9 @@ type Rules struct {
 	EnvoyLifeline LeasePorts `json:",omitzero"`
 
 	// A Table fills in the following fields from the state of the host.
-	bridges []bridge // the interfaces that Containers selects
-	opened  []string // the bridges on which the Table enables route_localnet
-	exposed []uint16 // the served ports that were unprotected while another program had removed the rules
+	bridges  []bridge // the interfaces that Containers selects
+	opened   []string // the bridges on which the Table enables route_localnet
+	rejected []Flow   // see Table.Reject
 
 	lifeline *lifeline // nil unless Table.EndWithProcess was called
 }

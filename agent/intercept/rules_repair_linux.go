@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"maps"
 	"reflect"
 	"slices"
 	"syscall"
@@ -64,7 +63,7 @@ func (t *Table) repair() error {
 		return nil
 	}
 	if t.damaged = t.damaged || !t.loaded.isIn(t.kernel); t.damaged {
-		t.rules.exposed = slices.Sorted(maps.Keys(t.rules.Served))
+		t.repaired = true
 	}
 	bridges, err := t.rules.Containers.find()
 	if err == nil && (t.damaged || !reflect.DeepEqual(bridges, t.rules.bridges)) {

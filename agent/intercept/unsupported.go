@@ -34,6 +34,12 @@ func (*Table) Damaged() bool { return false }
 
 func (*Table) SetExternal([]netip.AddrPort) error { return nil }
 
+func (*Table) State() State { return State{} }
+
+func (*Table) Changed() <-chan struct{} { return nil }
+
+func (*Table) Reject([]Flow) error { return nil }
+
 func (*Table) RefusedUDP() []netip.AddrPort { return nil }
 
 // String returns an nft comment stating that interception requires Linux.

@@ -92,6 +92,9 @@ func (p *program) printStatus(s *agent.Status) error {
 	if s.Disk != nil {
 		fmt.Fprintf(w, "data directory:\t%s\n", diskProblem(s.Disk))
 	}
+	if s.DirectConnections > 0 {
+		fmt.Fprintf(w, "direct connections:\t%d open; they bypass the proxy until you reopen them (see \"ztctl plaintext\")\n", s.DirectConnections)
+	}
 	for _, c := range s.Credentials {
 		fmt.Fprintf(w, "credential %s:\t%s\n", c.Credential, credentialState(c))
 	}

@@ -295,7 +295,7 @@ func checkSeeded(t *testing.T, r findings.Report) map[string]string {
 		if rule.ID == "expiring-root" { // needs an old cluster; see TestRootNearEnd
 			continue
 		}
-		if rule.ID == "local-caller" { // needs interception; see TestCallerAddress in test/system/hosts
+		if rule.ID == "local-caller" || rule.ID == "direct-connection" { // need interception; see TestCallerAddress and TestDirectConnections in test/system/hosts
 			continue
 		}
 		if rule.ID == "unrestricted-secret" || rule.ID == "shared-proxy-credential" { // need Vault and a forward proxy; see package findings

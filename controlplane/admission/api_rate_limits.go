@@ -92,6 +92,18 @@ func (l *Calls) Decision(instance string) error {
 	return nil
 }
 
+// Connections applies the rate limit to an agent's request to evaluate open connections. The limit is separate, so that
+// these requests cannot keep an instance from renewing its certificates.
+func (l *Calls) Connections(instance string) error {
+	const perSecond = 4
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.allow(l.nodes, instance+"/connections", perSecond, nodeBurst) {
+		return reject("this instance has exceeded the rate limit for evaluating open connections", time.Second)
+	}
+	return nil
+}
+
 // Enrol applies the enrollment limits to a request from an address. If the request is rejected, the error
 // includes a retry delay. Otherwise, the caller must call the returned function when the enrollment is
 // complete.

@@ -39,9 +39,13 @@ func (s *Server) ListDecisions(req *ztv1.ListDecisionsRequest, stream ztv1.Admin
 	if err != nil {
 		return err
 	}
-	coverage, err := s.cfg.Records.All(ctx, req, selectRecords(req, v.Index, sees, func(records []*ztv1.DecisionRecord) error {
+	direct := newDirectCallers(st, v.Index, selectRecords(req, v.Index, sees, func(records []*ztv1.DecisionRecord) error {
 		return stream.Send(&ztv1.ListDecisionsResponse{Records: records})
 	}))
+	coverage, err := s.cfg.Records.All(ctx, req, direct.add)
+	if err == nil {
+		err = direct.finish()
+	}
 	if err != nil {
 		return err
 	}

@@ -64,7 +64,7 @@ type denialQuery struct {
 }
 
 func newDenialQuery(req *ztv1.ListDeniedRequest, ix *policy.Index, st *state.State) denialQuery {
-	instances := sync.OnceValue(func() map[netip.Addr][]policy.Instance { return instancesByAddress(st) })
+	instances := sync.OnceValue(func() map[netip.Addr][]policy.Instance { return view.InstancesByAddress(st) })
 	return denialQuery{req, ix, map[[2]string][2]string{}, instances}
 }
 
@@ -171,16 +171,6 @@ func (q denialQuery) backends() []spec.Ref {
 func callerAddress(d *ztv1.Denial) (netip.Addr, bool) {
 	a, err := netip.ParseAddr(d.Caller)
 	return a.Unmap(), err == nil
-}
-
-func instancesByAddress(st *state.State) map[netip.Addr][]policy.Instance {
-	out := map[netip.Addr][]policy.Instance{}
-	for i := range view.Instances(st) {
-		for _, a := range i.Addresses {
-			out[a] = append(out[a], i)
-		}
-	}
-	return out
 }
 
 // nonMeshHints returns the hints for the denial of a caller without a mesh identity. The request describes the

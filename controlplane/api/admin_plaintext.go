@@ -51,6 +51,15 @@ func (s *Server) ListPlaintext(ctx context.Context, req *ztv1.ListPlaintextReque
 		}
 		resp.Ports = append(resp.Ports, port)
 	}
+	resp.Direct = slices.DeleteFunc(resp.Direct, func(c *ztv1.DirectConnection) bool {
+		if a, err := netip.ParseAddr(c.Peer); err == nil {
+			c.Callers = resident[a]
+		}
+		workload, _ := spec.ParseRef(c.Workload, "")
+		_, enrolled := st.Instance(c.Instance)
+		return !enrolled || !sees(workload.Namespace) || req.Namespace != "" && req.Namespace != workload.Namespace ||
+			req.Service != "" && req.Service != c.Service && !isPartOf(v.Index, workload, req.Service)
+	})
 	return resp, nil
 }
 

@@ -242,7 +242,7 @@ func (q *whyQuery) network(ix *policy.Index, caller spec.Ref) why.Network {
 		}
 		return at[a]
 	}
-	sources := sync.OnceValue(func() map[netip.Addr][]policy.Instance { return instancesByAddress(q.state) })
+	sources := sync.OnceValue(func() map[netip.Addr][]policy.Instance { return view.InstancesByAddress(q.state) })
 	n.Sources = func(a netip.Addr) []policy.Instance { return sources()[a] }
 	n.ServiceAt = func(dialed netip.AddrPort, host string) (spec.Ref, string) {
 		return q.view.ServiceAt(q.state, caller, dialed, host)

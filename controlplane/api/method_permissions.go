@@ -158,6 +158,8 @@ var methods = map[string]method{
 	ztv1.NodeService_Confirm_FullMethodName:       {RoleNode, rightNone, false, recordNone, readsNothing},
 	ztv1.NodeService_ReportTraffic_FullMethodName: {RoleNode, rightNone, false, recordNone, readsNothing},
 	ztv1.NodeService_Deregister_FullMethodName:    {RoleNode, rightNone, true, recordEntry, readsNothing},
+	// The decision records and the list of denials hold the verdicts.
+	ztv1.NodeService_EvaluateConnections_FullMethodName: {RoleNode, rightNone, false, recordNone, readsNothing},
 	// The values belong to the instance's configuration, and the audit log has the entries that grant them.
 	ztv1.NodeService_WatchCredentials_FullMethodName: {RoleNode, rightNone, false, recordNone, readsNothing},
 

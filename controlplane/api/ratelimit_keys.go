@@ -19,6 +19,8 @@ func (s *Server) limit(c call) (leave func(), err error) {
 		c.method == ztv1.NodeService_Return_FullMethodName, c.method == ztv1.NodeService_FindWorkload_FullMethodName,
 		c.method == ztv1.AdminService_Login_FullMethodName:
 		return s.limits.Enrol(c.address)
+	case c.method == ztv1.NodeService_EvaluateConnections_FullMethodName:
+		err = s.limits.Connections(s.rateKey(c))
 	case c.method == ztv1.NodeService_Authorize_FullMethodName:
 		err = s.limits.Decision(s.rateKey(c))
 	case c.principal.Role == RoleNode:

@@ -306,6 +306,8 @@ type Config struct {
 	StaleReads time.Duration
 	// Publishes indicates that this server publishes the mesh's trust bundle for others to download.
 	Publishes bool
+	// Direct supports NodeService.EvaluateConnections. If it is nil, that method is not implemented.
+	Direct *DirectConnections
 }
 
 // defaultStaleReads is how long a server continues to serve admins after losing contact with the leader. The

@@ -1,6 +1,6 @@
 // Package decisions receives authorization decisions from proxies through Envoy's access log service
 // (envoy.service.accesslog.v3). It counts the requests whose verdict a shadow policy would change, tracks
-// recent denials and plaintext callers, and forwards reports of terminated connections. It also converts each
+// recent denials, plaintext callers and direct connections, and forwards reports of terminated connections. It also converts each
 // reported decision to a decision record, which the records package stores.
 //
 // The package relies on the callbacks in Config to identify the reporting proxy and the services that the

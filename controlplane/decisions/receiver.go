@@ -81,6 +81,7 @@ type Receiver struct {
 	started   time.Time
 
 	plaintextCalls *prometheus.CounterVec
+	direct         directConnections
 	destinations   destinations
 	healthChecks   healthChecks
 

@@ -20,6 +20,7 @@ type Cluster struct {
 	Coverage *learn.Coverage
 
 	Hosts  *ztv1.ListExposedPortsResponse
+	Direct []*ztv1.DirectConnection
 	Tokens []*ztv1.TokenInfo
 	Admins []*ztv1.AdminInfo
 	// CAWarnings holds the servers' warnings about roots and federated trust bundles.
@@ -62,6 +63,7 @@ func (a *auditor) cluster() {
 	}
 	a.wholeServices()
 	a.hosts()
+	a.directConnections()
 	a.podsWithoutSidecar()
 	a.joinTokens()
 	a.adminFiles()

@@ -100,6 +100,12 @@ var (
 		[]string{tenet2, idSegRec1, idSegRec2, apeSR3},
 		sourceHosts,
 	}
+	directConnection = &Rule{
+		"direct-connection", Services, Medium, "An open connection bypasses the proxy",
+		"The mesh does not encrypt the connection, and can neither verify its caller's identity nor see its requests.",
+		[]string{tenet2, idSegRec1, idSegRec2, apeSR3},
+		sourceHosts,
+	}
 	plaintextEgress = &Rule{
 		"plaintext-egress", Services, High, "An external service is called without TLS",
 		"Anyone on the network path can read or modify the calls and impersonate the service.",
@@ -370,7 +376,7 @@ var (
 // must not modify them.
 func Rules() []*Rule {
 	return []*Rule{
-		plaintext, noSidecar, plaintextEgress, plaintextJWKS, anyCaller, wildcardTarget, wildcardCaller, wholeService, l4Grant, httpAsTCP, unacceptedExternal,
+		plaintext, noSidecar, directConnection, plaintextEgress, plaintextJWKS, anyCaller, wildcardTarget, wildcardCaller, wholeService, l4Grant, httpAsTCP, unacceptedExternal,
 		plaintextTracing, unverifiedEncryption, temporaryAccess, openWithoutWorkload,
 		proxyBypass, anonymousGrant, unservedPort, noUser, anyUser, unlimitedRoute, corsCredentials, missingCertificate,
 		localCaller, trustedHops, addressCookie, routeWithoutGrant, grantWithoutRoute,

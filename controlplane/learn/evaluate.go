@@ -109,6 +109,9 @@ func (j *Judge) newMatch(at spec.Ref, rule *policy.Rule, r *traffic.Request, u u
 
 // evaluate returns the outcome for r. A request to a Service is evaluated at each of the Service's workloads.
 func (j *Judge) evaluate(r traffic.Request) outcome {
+	if r.Direct {
+		return j.evaluateDirect(r)
+	}
 	if r.IsDial() {
 		return j.evaluateDial(r)
 	}

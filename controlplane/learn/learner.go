@@ -55,6 +55,7 @@ type route struct {
 type calls struct {
 	paths map[origin]*pathSet
 	notes []string
+	whole bool // the caller needs all methods and paths, because it has a direct connection
 }
 
 // origin pairs a request's method with the existing grant's path pattern that the request matched.
@@ -91,9 +92,12 @@ func (l *Learner) evaluate(r *traffic.Request) (inOrder func()) {
 		if len(o.ways) == 0 || o.reason == policy.ReasonPassed {
 			return func() { l.addDestination(*r, o) }
 		}
-		if *r = l.judge.located(*r); lacksPath(*r) {
+		if *r = l.judge.located(*r); lacksPath(*r) || r.Direct && len(o.matches) == 0 {
 			return func() { l.pinService(*r) }
 		}
+	}
+	if r.Direct && !r.IsDial() && !r.Plaintext {
+		return func() { l.addDirect(*r, o) }
 	}
 	if l.needsGrant(*r, o) {
 		return func() { l.addUngranted(*r) }

@@ -109,6 +109,7 @@ type Difference struct {
 	Service   string    `json:"service"` // namespace/name, or the name or address of another destination
 	Port      string    `json:"port"`
 	Method    string    `json:"method,omitempty"`  // "WS" for a WebSocket; empty for TCP
+	Direct    bool      `json:"direct,omitempty"`  // open connections that bypass the proxy, which a denial terminates
 	Path      string    `json:"path,omitempty"`    // IDs are replaced by "*" if the requests have different paths
 	Example   string    `json:"example,omitempty"` // one of the paths, without its query string
 	Before    string    `json:"before"`            // the reason for the verdict under the old spec
@@ -124,6 +125,7 @@ type groupKey struct {
 	effect                                             Effect
 	caller, service, port, method, path, before, after string
 	dependsOn                                          string
+	direct                                             bool
 }
 
 // maxShownPath is the maximum length of a path in a report, in bytes.
@@ -174,7 +176,7 @@ func (p *Replay) evaluate(r *traffic.Request) (inOrder func()) {
 	p.report.add(effect, r.Count)
 	d := Difference{
 		Effect: effect, Caller: p.before.callerName(*r), Service: r.Service.String(), Port: r.Port, Method: shownMethod(*r),
-		Example: shownPath(*r), Before: before.reason, After: after.reason, DependsOn: dependsOn,
+		Example: shownPath(*r), Before: before.reason, After: after.reason, DependsOn: dependsOn, Direct: r.Direct,
 	}
 	if r.IsDial() && r.Service == (spec.Ref{}) {
 		d.Service, d.Port = r.Dialed.Server(), strconv.Itoa(int(r.Dialed.Port))
@@ -194,7 +196,7 @@ func (p *Replay) list(d Difference, r traffic.Request) {
 }
 
 func (p *Replay) group(d Difference, r traffic.Request) {
-	k := groupKey{d.Effect, d.Caller, d.Service, d.Port, d.Method, withoutIDs(d.Example), d.Before, d.After, strings.Join(d.DependsOn, "\n")}
+	k := groupKey{d.Effect, d.Caller, d.Service, d.Port, d.Method, withoutIDs(d.Example), d.Before, d.After, strings.Join(d.DependsOn, "\n"), d.Direct}
 	g := p.groups[k]
 	switch {
 	case g == nil && len(p.groups) >= maxGroups:
@@ -224,7 +226,7 @@ func effectOf(r traffic.Request, before, after outcome) (_ Effect, dependsOn []s
 	switch {
 	case !lost && !gained:
 		return "", nil
-	case was.always() && len(is) == 0:
+	case (was.always() || r.Direct && !wasDenied) && len(is) == 0:
 		return Denied, nil
 	case wasDenied && is.always():
 		return Allowed, nil

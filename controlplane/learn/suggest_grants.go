@@ -61,6 +61,9 @@ func shapesOf(routes map[route]*calls) []shape {
 // shapes groups the recorded methods that have the same paths. For each group, it returns a copy of the base
 // shape with that group's methods and paths.
 func (c *calls) shapes(base shape) []shape {
+	if c.whole {
+		return []shape{base}
+	}
 	type list struct {
 		method string
 		own    bool

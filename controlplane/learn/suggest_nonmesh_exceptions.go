@@ -49,6 +49,7 @@ type openPort struct {
 	inPod     bool             // whether the workload runs in Kubernetes
 	plain     map[source]*activity
 	meshed    map[netip.Addr]*activity // the calls with TLS
+	joined    map[netip.Addr]bool      // the hosts that had a direct connection, and whose next connection has an identity
 }
 
 // source is the origin of calls without TLS.
@@ -84,7 +85,7 @@ func NewOutsideCallers(j *Judge, namespace string, now time.Time) *OutsideCaller
 			kept[at] = append(kept[at], d)
 		default:
 			if o.ports[at] == nil {
-				o.ports[at] = &openPort{plain: map[source]*activity{}, meshed: map[netip.Addr]*activity{}}
+				o.ports[at] = &openPort{plain: map[source]*activity{}, meshed: map[netip.Addr]*activity{}, joined: map[netip.Addr]bool{}}
 			}
 			p := o.ports[at]
 			p.temporary, p.opened = append(p.temporary, d), append(p.opened, peersOf(d)...)
@@ -117,6 +118,12 @@ func (o *OutsideCallers) Needed() bool { return len(o.ports) > 0 }
 func (o *OutsideCallers) Add(r traffic.Request) {
 	p := o.ports[workloadPort{r.Service, r.Port}]
 	if p == nil || r.Verdict == traffic.Denied || r.Foreign || !r.Source.IsValid() {
+		return
+	}
+	if r.Direct && !r.Plaintext {
+		if len(p.joined) < maxSources {
+			p.joined[r.Source] = true
+		}
 		return
 	}
 	if !r.Plaintext {
@@ -252,7 +259,7 @@ func (o *OutsideCallers) split(p *openPort) (remaining, joined []source) {
 	for s, plain := range p.plain {
 		meshed := p.meshed[s.from.Addr()]
 		switch {
-		case s.pod.Joined && o.accounts[s.pod.Account]:
+		case s.pod.Joined && o.accounts[s.pod.Account], s.from.IsSingleIP() && p.joined[s.from.Addr()]:
 			joined = append(joined, s)
 		case s.pod != traffic.Pod{}:
 			remaining = append(remaining, s)

@@ -52,7 +52,7 @@ type Plaintext struct {
 // Local implements api.Plaintext.
 func (p *Plaintext) Local(since time.Time) *ztv1.ListPlaintextCallsResponse {
 	calls, dropped := p.Receiver.Plaintext(since)
-	return &ztv1.ListPlaintextCallsResponse{Calls: calls, Dropped: dropped, Started: timestamppb.New(p.Receiver.Started())}
+	return &ztv1.ListPlaintextCallsResponse{Calls: calls, Dropped: dropped, Started: timestamppb.New(p.Receiver.Started()), Direct: p.Receiver.Direct()}
 }
 
 // All implements api.Plaintext.
@@ -62,13 +62,15 @@ func (p *Plaintext) All(ctx context.Context, since time.Time) ([]*ztv1.Plaintext
 	})
 	resp := &ztv1.ListPlaintextResponse{Unreachable: unreachable, Outdated: outdated}
 	var all [][]*ztv1.PlaintextCalls
+	var direct [][]*ztv1.DirectConnection
 	for _, a := range append(answers, p.Local(since)) {
-		all = append(all, a.Calls)
+		all, direct = append(all, a.Calls), append(direct, a.Direct)
 		resp.Dropped += a.Dropped
 		if a.Started.AsTime().After(resp.KnownSince.AsTime()) {
 			resp.KnownSince = a.Started
 		}
 	}
+	resp.Direct = decisions.MergeDirect(direct...)
 	return decisions.MergePlaintext(all...), resp
 }
 

@@ -44,6 +44,8 @@ type Request struct {
 	Upgrade      string
 	Truncated    bool // whether the path or another field was truncated in the record
 	NotFound     bool // whether the application responded with the status 404 or the gRPC status UNIMPLEMENTED
+	// Direct is true for an open connection that bypasses the proxy. It has no method or path, even on an HTTP port.
+	Direct bool
 
 	Provider, Subject string // from the request's verified JWT
 
@@ -93,11 +95,11 @@ func FromRecord(d *ztv1.DecisionRecord) Entry {
 	r := Request{
 		Caller: d.GetCaller(), Plaintext: d.GetPlaintext(), Port: d.GetPort(), Host: d.GetHost(),
 		TCP: d.GetTcp(), Method: d.GetMethod(), Path: d.GetPath(), Upgrade: d.GetUpgrade(), Truncated: d.GetTruncated(),
-		Provider: d.GetProvider(), Subject: d.GetSubject(), NotFound: d.GetNotFound(),
+		Provider: d.GetProvider(), Subject: d.GetSubject(), NotFound: d.GetNotFound(), Direct: d.GetDirect(),
 		Count: max(d.GetCount(), 1), Sampled: d.GetSamplePercent() > 0 && d.GetSamplePercent() < 100, Verdict: Denied,
 	}
 	if r.Dialed = policy.DialOf(d.GetDialed()); r.IsDial() {
-		r.Explicit = d.GetReason() == policy.ReasonDefault
+		r.Explicit = d.GetReason() == policy.ReasonDefault && !r.Direct
 		if r.TCP = r.Dialed.Protocol != policy.HTTP; r.TCP {
 			r.Method, r.Path = "", ""
 		}

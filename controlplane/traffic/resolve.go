@@ -315,7 +315,7 @@ func choosePort(ports []policy.Port, r Request, number uint32) (policy.Port, err
 			return policy.Port{}, unresolved(MissingService, "the entry does not identify which port of %s was called", r.Service)
 		}
 	}
-	if r.Method == "" && ports[i].Protocol != policy.TCP {
+	if r.Method == "" && !r.Direct && ports[i].Protocol != policy.TCP {
 		return policy.Port{}, unresolved(MissingRequest, "the entry records a connection to HTTP port %s of %s, but no HTTP request", ports[i].Name, r.Service)
 	}
 	return ports[i], nil

@@ -65,7 +65,7 @@ func (c *CachedResolver) Resolve(e *Entry) (Request, error) {
 // appendKey encodes everything that Resolver.Resolve reads from an entry that is not a dial.
 func (c *CachedResolver) appendKey(key []byte, e *Entry) []byte {
 	var flags byte
-	for i, set := range [...]bool{e.Plaintext, e.TCP, e.Foreign, e.inbound, e.Method == "", e.Source.IsValid(), e.Verdict == Denied} {
+	for i, set := range [...]bool{e.Plaintext, e.TCP, e.Foreign, e.inbound, e.Method == "", e.Source.IsValid(), e.Verdict == Denied, e.Direct} {
 		if set {
 			flags |= 1 << i
 		}

@@ -171,9 +171,7 @@ func noPeer(format string, args ...any) error {
 func (v *View) PeerAt(st *state.State, ix *policy.Index, workload spec.Ref, from *logv1.Instance, dialed netip.AddrPort) (Peer, error) {
 	account, _ := v.ServiceAccount(workload)
 	destinations := ix.Destinations(workload)
-	c := Caller{Namespace: workload.Namespace, Cluster: account.Cluster, Granted: func(callee string, port uint32) bool {
-		return slices.ContainsFunc(destinations, func(d policy.Destination) bool { return d.Port.Number == port && d.Service.String() == callee })
-	}}
+	c := v.CallerOf(ix, workload)
 	d, address, port := NewDirectory(st), dialed.Addr().Unmap(), uint32(dialed.Port())
 	if inPod := from.GetPod() != nil || from == nil && account.Cluster != ""; inPod && address.Is6() {
 		return Peer{}, noPeer("%s is an IPv6 address, and the IPv6 calls of a pod bypass its proxy; call an IPv4 address or a name", address)

@@ -116,6 +116,7 @@ var table = map[string]row{
 	"controlplane/admission": {imports: []string{"controlplane/apierr", "identity", "internal/util/wait", "xds"}},
 	"controlplane/api": {imports: []string{
 		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget",
+		"controlplane/decisions",
 		"controlplane/federation", "controlplane/fetch", "controlplane/internal/claims", "controlplane/internal/credentials",
 		"controlplane/internal/leases", "controlplane/internal/logins", "controlplane/internal/meter",
 		"controlplane/internal/quota", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals",
@@ -254,7 +255,7 @@ var table = map[string]row{
 
 	// The agent and the client library.
 	"agent": {imports: []string{
-		"agent/internal/parent",
+		"agent/internal/direct", "agent/internal/parent",
 		"agent/intercept", "agent/internal/connections", "agent/internal/datadir", "agent/internal/envoyproc",
 		"agent/internal/hostnet", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi",
 		"identity", "internal/disk/files", "internal/disk/privatefile", "internal/disk/textfile", "internal/failpoint",
@@ -269,16 +270,17 @@ var table = map[string]row{
 		"agent/intercept", "agent/internal/envoyproc", "agent/nodeclient", "internal/util/phrase", "internal/util/wait", "xds",
 	}},
 	"agent/internal/datadir": {imports: []string{
-		"agent/internal/parent",
+		"agent/internal/direct", "agent/internal/parent",
 		"agent/nodeclient", "identity", "internal/disk/files", "internal/disk/privatefile", "internal/failpoint",
 		"internal/preflight", "internal/util/wait", "xds",
 	}},
+	"agent/internal/direct": {imports: []string{"agent/intercept", "agent/internal/datadir", "internal/util/wait", "xds"}},
 	"agent/internal/envoyproc": {imports: []string{
 		"agent/internal/datadir", "internal/preflight", "internal/util/phrase", "internal/util/wait",
 		"internal/wire/trafficstats", "xds",
 	}},
 	"agent/internal/hostnet": {imports: []string{
-		"agent/internal/parent",
+		"agent/internal/direct", "agent/internal/parent",
 		"agent/intercept", "agent/internal/datadir", "agent/internal/envoyproc", "agent/internal/lookups", "agent/names",
 		"internal/util/broadcast", "internal/util/wait", "xds",
 	}},
@@ -435,7 +437,7 @@ type place struct {
 var places = []place{
 	{dependency: "k8s.io/", rows: []string{"controlplane/kubernetes"}},
 	{dependency: "github.com/hashicorp/raft", rows: []string{"store", "store/disk"}},
-	{dependency: "github.com/vishvananda/netlink", rows: []string{"agent/intercept", "agent/internal/connections", "agent/internal/hostnet"}},
+	{dependency: "github.com/vishvananda/netlink", rows: []string{"agent/intercept", "agent/internal/connections", "agent/internal/direct", "agent/internal/hostnet"}},
 	{dependency: "github.com/anishathalye/porcupine", rows: []string{"store"}},
 	{dependency: "github.com/envoyproxy/go-control-plane/pkg/server", rows: []string{"xds/serve"}},
 	{dependency: "github.com/hashicorp/go-immutable-radix", rows: []string{"internal/util/radix"}},

@@ -33,6 +33,8 @@ type Options struct {
 	Terminate   Terminator
 	// NameOf returns the name that an application resolved to an address, or "".
 	NameOf func(netip.Addr) string
+	// OnOutgoing, which may be nil, receives the calls in xds.EgressLog.
+	OnOutgoing func(xds.Outgoing)
 	// CountBytes receives each entry, and reports whether the entry belongs to xds.BytesLog.
 	CountBytes func(*accesslogdatav3.TCPAccessLogEntry) bool
 	// CloseShed, which may be nil, receives each batch of entries (see xds.ReadShedConnection).
@@ -100,6 +102,9 @@ func (m *Monitor) record(e *accesslogdatav3.TCPAccessLogEntry) {
 	case m.egressOpen.record(e.GetCommonProperties()):
 	case m.options.CountBytes(e):
 	case m.egressCounts.record(e):
+		if o, _ := xds.ReadOutgoing(e.GetCommonProperties()); m.options.OnOutgoing != nil {
+			m.options.OnOutgoing(o)
+		}
 	case m.failures.record(e, m.options.Now()):
 	case m.refused.record(e):
 	default:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -63,6 +64,15 @@ func (o *egressTracker) record(entry *accesslogdatav3.AccessLogCommon) bool {
 		wait.Wake(o.opened)
 	}
 	return true
+}
+
+// IsOpenCall reports whether Envoy has allowed the connection between one of its listeners and an application as a call
+// to an external service.
+func (m *Monitor) IsOpenCall(envoy, application netip.AddrPort) bool {
+	m.egressOpen.mu.Lock()
+	defer m.egressOpen.mu.Unlock()
+	_, open := m.egressOpen.open[ends{application, envoy}]
+	return open
 }
 
 // run checks the open connections until ctx is canceled.

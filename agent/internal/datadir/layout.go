@@ -59,6 +59,9 @@ func (d Dir) InterceptionFile() string { return d.file("interception.json") }
 // ExternalAddressesFile returns the path of the file with the addresses of external services' hosts.
 func (d Dir) ExternalAddressesFile() string { return d.file("external-addresses.json") }
 
+// DirectConnectionsFile holds the verdicts about the open connections that bypass Envoy.
+func (d Dir) DirectConnectionsFile() string { return d.file("direct-connections.json") }
+
 // UnreportedFile returns the path of the file that stores the traffic counts that a stopped agent could not report.
 func (d Dir) UnreportedFile() string { return d.file("unreported.json") }
 
@@ -124,6 +127,7 @@ func (d Dir) Clear() error {
 	for _, f := range []string{
 		d.RecordFile(), d.EnrollingFile(), d.svidFile(), d.nodeFile(), d.RootsFile(), d.BootstrapFile(), d.TrustFile(), d.reserveFile(), d.UnreportedFile(),
 		d.AcceptedFile(), d.AcceptedFile() + files.UnfinishedSuffix, d.ExternalAddressesFile(), d.ConnectionsFile(), d.CountsFile(),
+		d.DirectConnectionsFile(),
 	} {
 		errs = append(errs, removeIfExists(f))
 	}

@@ -4,9 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -56,6 +58,7 @@ type ExternalHosts struct {
 	published uint64                       // the version of the book that was last published
 	lookedUp  context.Context              // ends when the hosts of the current services have been looked up, or after externalWait
 	endWait   context.CancelFunc           // ends lookedUp
+	tried     []string                     // the hosts of the last complete round of lookups
 }
 
 // ExternalOptions configures the tracking of external hosts.
@@ -92,6 +95,21 @@ func (e *ExternalHosts) Hold() {
 
 // NameOf returns the name that an application has recently resolved to an address, or "".
 func (e *ExternalHosts) NameOf(address netip.Addr) string { return e.recent.Name(address) }
+
+// Hosts returns the hosts of external services by address, and the exact hosts that the agent has tried to look up.
+func (e *ExternalHosts) Hosts() (byAddress map[netip.Addr][]string, resolved []string) {
+	e.mu.Lock()
+	resolved = e.tried // before reading the book, which then has the results
+	e.mu.Unlock()
+	byAddress = map[netip.Addr][]string{}
+	sightings := e.book.Sightings()
+	for _, host := range slices.Sorted(maps.Keys(sightings)) {
+		for _, s := range sightings[host] {
+			byAddress[s.Address] = append(byAddress[s.Address], host)
+		}
+	}
+	return byAddress, resolved
+}
 
 // Restore loads the addresses of the agent's previous run, because applications may still use them.
 func (e *ExternalHosts) Restore() {
@@ -236,4 +254,7 @@ func (e *ExternalHosts) lookUpAll(ctx context.Context) {
 		})
 	}
 	_ = g.Wait() // no task fails
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.tried = hosts
 }

@@ -263,6 +263,9 @@ func (i *Interceptor) Ready() <-chan struct{} { return i.ready }
 // Loaded reports whether the interceptor has loaded rules for a configuration that Envoy has accepted.
 func (i *Interceptor) Loaded() bool { return i.served.Load() != nil }
 
+// Table returns the table that holds the rules.
+func (i *Interceptor) Table() *intercept.Table { return i.table }
+
 // Failed reports whether the last periodic update of the rules failed.
 func (i *Interceptor) Failed() bool { return i.failed.Load() }
 

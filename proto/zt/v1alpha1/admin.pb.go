@@ -5887,7 +5887,10 @@ type ListPlaintextResponse struct {
 	// Servers that run an older version, which does not track plaintext calls.
 	Outdated []string `protobuf:"bytes,5,rep,name=outdated,proto3" json:"outdated,omitempty"`
 	// How old the data may be. Set only if the server responded from its local state.
-	Staleness     *Staleness `protobuf:"bytes,6,opt,name=staleness,proto3" json:"staleness,omitempty"`
+	Staleness *Staleness `protobuf:"bytes,6,opt,name=staleness,proto3" json:"staleness,omitempty"`
+	// The open connections that bypass a proxy, sorted by workload. The list has at most 256 entries for each
+	// instance.
+	Direct        []*DirectConnection `protobuf:"bytes,7,rep,name=direct,proto3" json:"direct,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5960,6 +5963,13 @@ func (x *ListPlaintextResponse) GetOutdated() []string {
 func (x *ListPlaintextResponse) GetStaleness() *Staleness {
 	if x != nil {
 		return x.Staleness
+	}
+	return nil
+}
+
+func (x *ListPlaintextResponse) GetDirect() []*DirectConnection {
+	if x != nil {
+		return x.Direct
 	}
 	return nil
 }
@@ -9281,7 +9291,7 @@ var File_zt_v1alpha1_admin_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x17zt/v1alpha1/admin.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1cgoogle/api/annotations.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15zt/log/v1/audit.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x16zt/v1alpha1/edge.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x1azt/v1alpha1/identity.proto\x1a\x16zt/v1alpha1/spec.proto\x1a\x19zt/v1alpha1/traffic.proto\x1a\x19zt/v1alpha1/warning.proto\"4\n" +
+	"\x17zt/v1alpha1/admin.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1cgoogle/api/annotations.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15zt/log/v1/audit.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x16zt/v1alpha1/edge.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x1azt/v1alpha1/identity.proto\x1a\x16zt/v1alpha1/spec.proto\x1a\x19zt/v1alpha1/traffic.proto\x1a\x19zt/v1alpha1/warning.proto\"4\n" +
 	"\x04File\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\acontent\x18\x02 \x01(\fR\acontent\"\xdc\x03\n" +
@@ -9786,7 +9796,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18?R\tnamespace\x12!\n" +
 	"\aservice\x18\x02 \x01(\tB\a\xbaH\x04r\x02\x18\x7fR\aservice\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
-	"\x05stale\x18\x04 \x01(\bR\x05stale\"\x94\x02\n" +
+	"\x05stale\x18\x04 \x01(\bR\x05stale\"\xcb\x02\n" +
 	"\x15ListPlaintextResponse\x120\n" +
 	"\x05ports\x18\x01 \x03(\v2\x1a.zt.v1alpha1.PlaintextPortR\x05ports\x12;\n" +
 	"\vknown_since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
@@ -9794,7 +9804,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\adropped\x18\x03 \x01(\x04R\adropped\x12 \n" +
 	"\vunreachable\x18\x04 \x03(\tR\vunreachable\x12\x1a\n" +
 	"\boutdated\x18\x05 \x03(\tR\boutdated\x124\n" +
-	"\tstaleness\x18\x06 \x01(\v2\x16.zt.v1alpha1.StalenessR\tstaleness\"\xb8\x01\n" +
+	"\tstaleness\x18\x06 \x01(\v2\x16.zt.v1alpha1.StalenessR\tstaleness\x125\n" +
+	"\x06direct\x18\a \x03(\v2\x1d.zt.v1alpha1.DirectConnectionR\x06direct\"\xb8\x01\n" +
 	"\rPlaintextPort\x12\x1a\n" +
 	"\bworkload\x18\x01 \x01(\tR\bworkload\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\tR\x04port\x12?\n" +
@@ -10245,45 +10256,46 @@ var file_zt_v1alpha1_admin_proto_goTypes = []any{
 	(*Except)(nil),                     // 140: zt.v1alpha1.Except
 	(*Block)(nil),                      // 141: zt.v1alpha1.Block
 	(*DialedDestination)(nil),          // 142: zt.v1alpha1.DialedDestination
-	(*v1.AuditRecord)(nil),             // 143: zt.log.v1.AuditRecord
-	(*v1.AuditHead)(nil),               // 144: zt.log.v1.AuditHead
-	(*v1.JournalAnchor)(nil),           // 145: zt.log.v1.JournalAnchor
-	(*ListLoginsRequest)(nil),          // 146: zt.v1alpha1.ListLoginsRequest
-	(*LoginRequest)(nil),               // 147: zt.v1alpha1.LoginRequest
-	(*LogoutRequest)(nil),              // 148: zt.v1alpha1.LogoutRequest
-	(*RenewAdminRequest)(nil),          // 149: zt.v1alpha1.RenewAdminRequest
-	(*GetCARequest)(nil),               // 150: zt.v1alpha1.GetCARequest
-	(*ChangeCARequest)(nil),            // 151: zt.v1alpha1.ChangeCARequest
-	(*RenewIntermediateRequest)(nil),   // 152: zt.v1alpha1.RenewIntermediateRequest
-	(*GetPublishedRequest)(nil),        // 153: zt.v1alpha1.GetPublishedRequest
-	(*ListExposedPortsRequest)(nil),    // 154: zt.v1alpha1.ListExposedPortsRequest
-	(*SetCredentialRequest)(nil),       // 155: zt.v1alpha1.SetCredentialRequest
-	(*UnsetCredentialRequest)(nil),     // 156: zt.v1alpha1.UnsetCredentialRequest
-	(*ListCredentialsRequest)(nil),     // 157: zt.v1alpha1.ListCredentialsRequest
-	(*ListSessionsRequest)(nil),        // 158: zt.v1alpha1.ListSessionsRequest
-	(*EndSessionsRequest)(nil),         // 159: zt.v1alpha1.EndSessionsRequest
-	(*ListAccessRequestsRequest)(nil),  // 160: zt.v1alpha1.ListAccessRequestsRequest
-	(*RevokeAccessRequest)(nil),        // 161: zt.v1alpha1.RevokeAccessRequest
-	(*ListDecisionsRequest)(nil),       // 162: zt.v1alpha1.ListDecisionsRequest
-	(*GetTrafficRequest)(nil),          // 163: zt.v1alpha1.GetTrafficRequest
-	(*ListLoginsResponse)(nil),         // 164: zt.v1alpha1.ListLoginsResponse
-	(*LoginResponse)(nil),              // 165: zt.v1alpha1.LoginResponse
-	(*LogoutResponse)(nil),             // 166: zt.v1alpha1.LogoutResponse
-	(*RenewAdminResponse)(nil),         // 167: zt.v1alpha1.RenewAdminResponse
-	(*GetCAResponse)(nil),              // 168: zt.v1alpha1.GetCAResponse
-	(*ChangeCAResponse)(nil),           // 169: zt.v1alpha1.ChangeCAResponse
-	(*RenewIntermediateResponse)(nil),  // 170: zt.v1alpha1.RenewIntermediateResponse
-	(*GetPublishedResponse)(nil),       // 171: zt.v1alpha1.GetPublishedResponse
-	(*ListExposedPortsResponse)(nil),   // 172: zt.v1alpha1.ListExposedPortsResponse
-	(*SetCredentialResponse)(nil),      // 173: zt.v1alpha1.SetCredentialResponse
-	(*UnsetCredentialResponse)(nil),    // 174: zt.v1alpha1.UnsetCredentialResponse
-	(*ListCredentialsResponse)(nil),    // 175: zt.v1alpha1.ListCredentialsResponse
-	(*ListSessionsResponse)(nil),       // 176: zt.v1alpha1.ListSessionsResponse
-	(*EndSessionsResponse)(nil),        // 177: zt.v1alpha1.EndSessionsResponse
-	(*ListAccessRequestsResponse)(nil), // 178: zt.v1alpha1.ListAccessRequestsResponse
-	(*RevokeAccessResponse)(nil),       // 179: zt.v1alpha1.RevokeAccessResponse
-	(*ListDecisionsResponse)(nil),      // 180: zt.v1alpha1.ListDecisionsResponse
-	(*GetTrafficResponse)(nil),         // 181: zt.v1alpha1.GetTrafficResponse
+	(*DirectConnection)(nil),           // 143: zt.v1alpha1.DirectConnection
+	(*v1.AuditRecord)(nil),             // 144: zt.log.v1.AuditRecord
+	(*v1.AuditHead)(nil),               // 145: zt.log.v1.AuditHead
+	(*v1.JournalAnchor)(nil),           // 146: zt.log.v1.JournalAnchor
+	(*ListLoginsRequest)(nil),          // 147: zt.v1alpha1.ListLoginsRequest
+	(*LoginRequest)(nil),               // 148: zt.v1alpha1.LoginRequest
+	(*LogoutRequest)(nil),              // 149: zt.v1alpha1.LogoutRequest
+	(*RenewAdminRequest)(nil),          // 150: zt.v1alpha1.RenewAdminRequest
+	(*GetCARequest)(nil),               // 151: zt.v1alpha1.GetCARequest
+	(*ChangeCARequest)(nil),            // 152: zt.v1alpha1.ChangeCARequest
+	(*RenewIntermediateRequest)(nil),   // 153: zt.v1alpha1.RenewIntermediateRequest
+	(*GetPublishedRequest)(nil),        // 154: zt.v1alpha1.GetPublishedRequest
+	(*ListExposedPortsRequest)(nil),    // 155: zt.v1alpha1.ListExposedPortsRequest
+	(*SetCredentialRequest)(nil),       // 156: zt.v1alpha1.SetCredentialRequest
+	(*UnsetCredentialRequest)(nil),     // 157: zt.v1alpha1.UnsetCredentialRequest
+	(*ListCredentialsRequest)(nil),     // 158: zt.v1alpha1.ListCredentialsRequest
+	(*ListSessionsRequest)(nil),        // 159: zt.v1alpha1.ListSessionsRequest
+	(*EndSessionsRequest)(nil),         // 160: zt.v1alpha1.EndSessionsRequest
+	(*ListAccessRequestsRequest)(nil),  // 161: zt.v1alpha1.ListAccessRequestsRequest
+	(*RevokeAccessRequest)(nil),        // 162: zt.v1alpha1.RevokeAccessRequest
+	(*ListDecisionsRequest)(nil),       // 163: zt.v1alpha1.ListDecisionsRequest
+	(*GetTrafficRequest)(nil),          // 164: zt.v1alpha1.GetTrafficRequest
+	(*ListLoginsResponse)(nil),         // 165: zt.v1alpha1.ListLoginsResponse
+	(*LoginResponse)(nil),              // 166: zt.v1alpha1.LoginResponse
+	(*LogoutResponse)(nil),             // 167: zt.v1alpha1.LogoutResponse
+	(*RenewAdminResponse)(nil),         // 168: zt.v1alpha1.RenewAdminResponse
+	(*GetCAResponse)(nil),              // 169: zt.v1alpha1.GetCAResponse
+	(*ChangeCAResponse)(nil),           // 170: zt.v1alpha1.ChangeCAResponse
+	(*RenewIntermediateResponse)(nil),  // 171: zt.v1alpha1.RenewIntermediateResponse
+	(*GetPublishedResponse)(nil),       // 172: zt.v1alpha1.GetPublishedResponse
+	(*ListExposedPortsResponse)(nil),   // 173: zt.v1alpha1.ListExposedPortsResponse
+	(*SetCredentialResponse)(nil),      // 174: zt.v1alpha1.SetCredentialResponse
+	(*UnsetCredentialResponse)(nil),    // 175: zt.v1alpha1.UnsetCredentialResponse
+	(*ListCredentialsResponse)(nil),    // 176: zt.v1alpha1.ListCredentialsResponse
+	(*ListSessionsResponse)(nil),       // 177: zt.v1alpha1.ListSessionsResponse
+	(*EndSessionsResponse)(nil),        // 178: zt.v1alpha1.EndSessionsResponse
+	(*ListAccessRequestsResponse)(nil), // 179: zt.v1alpha1.ListAccessRequestsResponse
+	(*RevokeAccessResponse)(nil),       // 180: zt.v1alpha1.RevokeAccessResponse
+	(*ListDecisionsResponse)(nil),      // 181: zt.v1alpha1.ListDecisionsResponse
+	(*GetTrafficResponse)(nil),         // 182: zt.v1alpha1.GetTrafficResponse
 }
 var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	1,   // 0: zt.v1alpha1.ApplyRequest.files:type_name -> zt.v1alpha1.File
@@ -10404,158 +10416,159 @@ var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	70,  // 115: zt.v1alpha1.ListPlaintextResponse.ports:type_name -> zt.v1alpha1.PlaintextPort
 	134, // 116: zt.v1alpha1.ListPlaintextResponse.known_since:type_name -> google.protobuf.Timestamp
 	13,  // 117: zt.v1alpha1.ListPlaintextResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	71,  // 118: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
-	72,  // 119: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
-	134, // 120: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
-	134, // 121: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
-	134, // 122: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
-	135, // 123: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	77,  // 124: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
-	134, // 125: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
-	77,  // 126: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
-	13,  // 127: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	86,  // 128: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
-	13,  // 129: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	135, // 130: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
-	134, // 131: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
-	97,  // 132: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	97,  // 133: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	97,  // 134: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	104, // 135: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
-	13,  // 136: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	134, // 137: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
-	134, // 138: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
-	104, // 139: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
-	134, // 140: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
-	143, // 141: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
-	117, // 142: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
-	144, // 143: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
-	118, // 144: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
-	145, // 145: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
-	134, // 146: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
-	2,   // 147: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
-	18,  // 148: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
-	21,  // 149: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
-	23,  // 150: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
-	26,  // 151: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
-	28,  // 152: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
-	30,  // 153: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
-	39,  // 154: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
-	44,  // 155: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
-	46,  // 156: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
-	50,  // 157: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
-	55,  // 158: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
-	75,  // 159: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
-	78,  // 160: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
-	80,  // 161: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
-	82,  // 162: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
-	84,  // 163: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
-	87,  // 164: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
-	89,  // 165: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
-	91,  // 166: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
-	93,  // 167: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
-	95,  // 168: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
-	98,  // 169: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
-	100, // 170: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
-	102, // 171: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
-	105, // 172: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
-	107, // 173: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
-	146, // 174: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
-	147, // 175: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
-	148, // 176: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
-	149, // 177: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
-	150, // 178: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
-	151, // 179: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
-	152, // 180: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
-	153, // 181: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
-	14,  // 182: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
-	154, // 183: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
-	155, // 184: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
-	156, // 185: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
-	157, // 186: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
-	158, // 187: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
-	159, // 188: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
-	160, // 189: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
-	161, // 190: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
-	57,  // 191: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
-	59,  // 192: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
-	61,  // 193: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
-	65,  // 194: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
-	162, // 195: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
-	163, // 196: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
-	68,  // 197: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
-	73,  // 198: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
-	109, // 199: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
-	113, // 200: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
-	115, // 201: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
-	119, // 202: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
-	121, // 203: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
-	123, // 204: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
-	111, // 205: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
-	3,   // 206: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
-	19,  // 207: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
-	22,  // 208: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
-	24,  // 209: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
-	27,  // 210: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
-	29,  // 211: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
-	31,  // 212: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
-	40,  // 213: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
-	45,  // 214: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
-	47,  // 215: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
-	51,  // 216: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
-	56,  // 217: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
-	76,  // 218: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
-	79,  // 219: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
-	81,  // 220: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
-	83,  // 221: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
-	85,  // 222: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
-	88,  // 223: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
-	90,  // 224: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
-	92,  // 225: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
-	94,  // 226: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
-	96,  // 227: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
-	99,  // 228: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
-	101, // 229: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
-	103, // 230: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
-	106, // 231: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
-	108, // 232: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
-	164, // 233: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
-	165, // 234: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
-	166, // 235: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
-	167, // 236: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
-	168, // 237: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
-	169, // 238: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
-	170, // 239: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
-	171, // 240: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
-	15,  // 241: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
-	172, // 242: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
-	173, // 243: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
-	174, // 244: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
-	175, // 245: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
-	176, // 246: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
-	177, // 247: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
-	178, // 248: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
-	179, // 249: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
-	58,  // 250: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
-	60,  // 251: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
-	62,  // 252: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
-	66,  // 253: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
-	180, // 254: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
-	181, // 255: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
-	69,  // 256: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
-	74,  // 257: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
-	110, // 258: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
-	114, // 259: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
-	116, // 260: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
-	120, // 261: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
-	122, // 262: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
-	124, // 263: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
-	112, // 264: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
-	206, // [206:265] is the sub-list for method output_type
-	147, // [147:206] is the sub-list for method input_type
-	147, // [147:147] is the sub-list for extension type_name
-	147, // [147:147] is the sub-list for extension extendee
-	0,   // [0:147] is the sub-list for field type_name
+	143, // 118: zt.v1alpha1.ListPlaintextResponse.direct:type_name -> zt.v1alpha1.DirectConnection
+	71,  // 119: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
+	72,  // 120: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
+	134, // 121: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
+	134, // 122: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
+	134, // 123: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
+	135, // 124: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	77,  // 125: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
+	134, // 126: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
+	77,  // 127: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
+	13,  // 128: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	86,  // 129: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
+	13,  // 130: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	135, // 131: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
+	134, // 132: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
+	97,  // 133: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	97,  // 134: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	97,  // 135: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	104, // 136: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
+	13,  // 137: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	134, // 138: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
+	134, // 139: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
+	104, // 140: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
+	134, // 141: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
+	144, // 142: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
+	117, // 143: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
+	145, // 144: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
+	118, // 145: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
+	146, // 146: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
+	134, // 147: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
+	2,   // 148: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
+	18,  // 149: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
+	21,  // 150: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
+	23,  // 151: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
+	26,  // 152: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
+	28,  // 153: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
+	30,  // 154: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
+	39,  // 155: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
+	44,  // 156: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
+	46,  // 157: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
+	50,  // 158: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
+	55,  // 159: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
+	75,  // 160: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
+	78,  // 161: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
+	80,  // 162: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
+	82,  // 163: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
+	84,  // 164: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
+	87,  // 165: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
+	89,  // 166: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
+	91,  // 167: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
+	93,  // 168: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
+	95,  // 169: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
+	98,  // 170: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
+	100, // 171: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
+	102, // 172: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
+	105, // 173: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
+	107, // 174: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
+	147, // 175: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
+	148, // 176: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
+	149, // 177: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
+	150, // 178: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
+	151, // 179: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
+	152, // 180: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
+	153, // 181: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
+	154, // 182: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
+	14,  // 183: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
+	155, // 184: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
+	156, // 185: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
+	157, // 186: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
+	158, // 187: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
+	159, // 188: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
+	160, // 189: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
+	161, // 190: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
+	162, // 191: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
+	57,  // 192: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
+	59,  // 193: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
+	61,  // 194: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
+	65,  // 195: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
+	163, // 196: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
+	164, // 197: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
+	68,  // 198: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
+	73,  // 199: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
+	109, // 200: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
+	113, // 201: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
+	115, // 202: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
+	119, // 203: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
+	121, // 204: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
+	123, // 205: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
+	111, // 206: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
+	3,   // 207: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
+	19,  // 208: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
+	22,  // 209: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
+	24,  // 210: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
+	27,  // 211: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
+	29,  // 212: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
+	31,  // 213: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
+	40,  // 214: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
+	45,  // 215: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
+	47,  // 216: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
+	51,  // 217: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
+	56,  // 218: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
+	76,  // 219: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
+	79,  // 220: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
+	81,  // 221: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
+	83,  // 222: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
+	85,  // 223: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
+	88,  // 224: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
+	90,  // 225: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
+	92,  // 226: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
+	94,  // 227: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
+	96,  // 228: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
+	99,  // 229: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
+	101, // 230: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
+	103, // 231: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
+	106, // 232: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
+	108, // 233: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
+	165, // 234: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
+	166, // 235: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
+	167, // 236: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
+	168, // 237: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
+	169, // 238: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
+	170, // 239: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
+	171, // 240: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
+	172, // 241: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
+	15,  // 242: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
+	173, // 243: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
+	174, // 244: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
+	175, // 245: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
+	176, // 246: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
+	177, // 247: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
+	178, // 248: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
+	179, // 249: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
+	180, // 250: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
+	58,  // 251: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
+	60,  // 252: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
+	62,  // 253: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
+	66,  // 254: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
+	181, // 255: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
+	182, // 256: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
+	69,  // 257: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
+	74,  // 258: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
+	110, // 259: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
+	114, // 260: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
+	116, // 261: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
+	120, // 262: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
+	122, // 263: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
+	124, // 264: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
+	112, // 265: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
+	207, // [207:266] is the sub-list for method output_type
+	148, // [148:207] is the sub-list for method input_type
+	148, // [148:148] is the sub-list for extension type_name
+	148, // [148:148] is the sub-list for extension extendee
+	0,   // [0:148] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_admin_proto_init() }
@@ -10565,6 +10578,7 @@ func file_zt_v1alpha1_admin_proto_init() {
 	}
 	file_zt_v1alpha1_credentials_proto_init()
 	file_zt_v1alpha1_decisions_proto_init()
+	file_zt_v1alpha1_direct_proto_init()
 	file_zt_v1alpha1_edge_proto_init()
 	file_zt_v1alpha1_hosts_proto_init()
 	file_zt_v1alpha1_identity_proto_init()

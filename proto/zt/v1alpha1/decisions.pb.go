@@ -148,7 +148,12 @@ type DecisionRecord struct {
 	NotFound bool `protobuf:"varint,26,opt,name=not_found,json=notFound,proto3" json:"not_found,omitempty"`
 	// The Kubernetes pod that had the address in `source`. Set only for plaintext calls, and only if the server
 	// knew the pod.
-	SourcePod     *SourcePod `protobuf:"bytes,27,opt,name=source_pod,json=sourcePod,proto3" json:"source_pod,omitempty"`
+	SourcePod *SourcePod `protobuf:"bytes,27,opt,name=source_pod,json=sourcePod,proto3" json:"source_pod,omitempty"`
+	// Whether the record describes open connections that bypass the proxy; see DirectConnection. The mesh does not
+	// encrypt them, and the record has no method or path even on an HTTP port. If the host at `source` has joined
+	// the mesh, the servers list the record with the identity that the host's next connection will have in
+	// `caller`, and without `plaintext`.
+	Direct        bool `protobuf:"varint,28,opt,name=direct,proto3" json:"direct,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -370,6 +375,13 @@ func (x *DecisionRecord) GetSourcePod() *SourcePod {
 		return x.SourcePod
 	}
 	return nil
+}
+
+func (x *DecisionRecord) GetDirect() bool {
+	if x != nil {
+		return x.Direct
+	}
+	return false
 }
 
 // SourcePod describes a Kubernetes pod that called without TLS.
@@ -1015,7 +1027,7 @@ var File_zt_v1alpha1_decisions_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_decisions_proto_rawDesc = "" +
 	"\n" +
-	"\x1bzt/v1alpha1/decisions.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc3\x06\n" +
+	"\x1bzt/v1alpha1/decisions.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdb\x06\n" +
 	"\x0eDecisionRecord\x12\x10\n" +
 	"\x03ids\x18\x01 \x03(\tR\x03ids\x120\n" +
 	"\x05first\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05first\x12.\n" +
@@ -1046,7 +1058,8 @@ const file_zt_v1alpha1_decisions_proto_rawDesc = "" +
 	"\x06dialed\x18\x19 \x01(\v2\x1e.zt.v1alpha1.DialedDestinationR\x06dialed\x12\x1b\n" +
 	"\tnot_found\x18\x1a \x01(\bR\bnotFound\x125\n" +
 	"\n" +
-	"source_pod\x18\x1b \x01(\v2\x16.zt.v1alpha1.SourcePodR\tsourcePod\"\xa9\x01\n" +
+	"source_pod\x18\x1b \x01(\v2\x16.zt.v1alpha1.SourcePodR\tsourcePod\x12\x16\n" +
+	"\x06direct\x18\x1c \x01(\bR\x06direct\"\xa9\x01\n" +
 	"\tSourcePod\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12'\n" +

@@ -2721,7 +2721,7 @@ var File_zt_v1alpha1_node_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x16zt/v1alpha1/node.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x19zt/v1alpha1/traffic.proto\"\x8c\x04\n" +
+	"\x16zt/v1alpha1/node.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x19zt/v1alpha1/traffic.proto\"\x8c\x04\n" +
 	"\fEnrolRequest\x12\x1e\n" +
 	"\x05token\x18\x01 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x04R\x05token\x12%\n" +
 	"\bworkload\x18\x02 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18\x7fR\bworkload\x12!\n" +
@@ -2942,7 +2942,7 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\arefused\x18\x04 \x01(\tR\arefused\x12\x1a\n" +
 	"\brequests\x18\x05 \x01(\x04R\brequests\x12\x16\n" +
 	"\x06errors\x18\x06 \x01(\x04R\x06errors\x12\"\n" +
-	"\funsuccessful\x18\a \x01(\x04R\funsuccessful2\xaf\b\n" +
+	"\funsuccessful\x18\a \x01(\x04R\funsuccessful2\x99\t\n" +
 	"\vNodeService\x12>\n" +
 	"\x05Enrol\x12\x19.zt.v1alpha1.EnrolRequest\x1a\x1a.zt.v1alpha1.EnrolResponse\x12S\n" +
 	"\fFindWorkload\x12 .zt.v1alpha1.FindWorkloadRequest\x1a!.zt.v1alpha1.FindWorkloadResponse\x12P\n" +
@@ -2953,7 +2953,8 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x06Return\x12\x1a.zt.v1alpha1.ReturnRequest\x1a\x1b.zt.v1alpha1.ReturnResponse\x12G\n" +
 	"\bIssueJWT\x12\x1c.zt.v1alpha1.IssueJWTRequest\x1a\x1d.zt.v1alpha1.IssueJWTResponse\x12G\n" +
 	"\bGetTrust\x12\x1c.zt.v1alpha1.GetTrustRequest\x1a\x1d.zt.v1alpha1.GetTrustResponse\x12J\n" +
-	"\tAuthorize\x12\x1d.zt.v1alpha1.AuthorizeRequest\x1a\x1e.zt.v1alpha1.AuthorizeResponse\x12M\n" +
+	"\tAuthorize\x12\x1d.zt.v1alpha1.AuthorizeRequest\x1a\x1e.zt.v1alpha1.AuthorizeResponse\x12h\n" +
+	"\x13EvaluateConnections\x12'.zt.v1alpha1.EvaluateConnectionsRequest\x1a(.zt.v1alpha1.EvaluateConnectionsResponse\x12M\n" +
 	"\n" +
 	"Deregister\x12\x1e.zt.v1alpha1.DeregisterRequest\x1a\x1f.zt.v1alpha1.DeregisterResponse\x12H\n" +
 	"\aConfirm\x12\x1b.zt.v1alpha1.ConfirmRequest\x1a\x1c.zt.v1alpha1.ConfirmResponse(\x010\x01\x12Z\n" +
@@ -2974,53 +2975,55 @@ func file_zt_v1alpha1_node_proto_rawDescGZIP() []byte {
 
 var file_zt_v1alpha1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_zt_v1alpha1_node_proto_goTypes = []any{
-	(*EnrolRequest)(nil),             // 0: zt.v1alpha1.EnrolRequest
-	(*Evidence)(nil),                 // 1: zt.v1alpha1.Evidence
-	(*PodToken)(nil),                 // 2: zt.v1alpha1.PodToken
-	(*FindWorkloadRequest)(nil),      // 3: zt.v1alpha1.FindWorkloadRequest
-	(*FindWorkloadResponse)(nil),     // 4: zt.v1alpha1.FindWorkloadResponse
-	(*KeyProof)(nil),                 // 5: zt.v1alpha1.KeyProof
-	(*EnrolResponse)(nil),            // 6: zt.v1alpha1.EnrolResponse
-	(*Issued)(nil),                   // 7: zt.v1alpha1.Issued
-	(*RenewRequest)(nil),             // 8: zt.v1alpha1.RenewRequest
-	(*RenewResponse)(nil),            // 9: zt.v1alpha1.RenewResponse
-	(*ReturnRequest)(nil),            // 10: zt.v1alpha1.ReturnRequest
-	(*ReturnResponse)(nil),           // 11: zt.v1alpha1.ReturnResponse
-	(*IssueJWTRequest)(nil),          // 12: zt.v1alpha1.IssueJWTRequest
-	(*IssueJWTResponse)(nil),         // 13: zt.v1alpha1.IssueJWTResponse
-	(*GetTrustRequest)(nil),          // 14: zt.v1alpha1.GetTrustRequest
-	(*GetTrustResponse)(nil),         // 15: zt.v1alpha1.GetTrustResponse
-	(*TrustedDomain)(nil),            // 16: zt.v1alpha1.TrustedDomain
-	(*AuthorizeRequest)(nil),         // 17: zt.v1alpha1.AuthorizeRequest
-	(*AuthorizeResponse)(nil),        // 18: zt.v1alpha1.AuthorizeResponse
-	(*PlaceRequest)(nil),             // 19: zt.v1alpha1.PlaceRequest
-	(*FurtherAddresses)(nil),         // 20: zt.v1alpha1.FurtherAddresses
-	(*FurtherAddress)(nil),           // 21: zt.v1alpha1.FurtherAddress
-	(*PlaceResponse)(nil),            // 22: zt.v1alpha1.PlaceResponse
-	(*LeaveRequest)(nil),             // 23: zt.v1alpha1.LeaveRequest
-	(*LeaveResponse)(nil),            // 24: zt.v1alpha1.LeaveResponse
-	(*DeregisterRequest)(nil),        // 25: zt.v1alpha1.DeregisterRequest
-	(*DeregisterResponse)(nil),       // 26: zt.v1alpha1.DeregisterResponse
-	(*EnrolServerRequest)(nil),       // 27: zt.v1alpha1.EnrolServerRequest
-	(*EnrolServerResponse)(nil),      // 28: zt.v1alpha1.EnrolServerResponse
-	(*ConfirmRequest)(nil),           // 29: zt.v1alpha1.ConfirmRequest
-	(*ConfirmResponse)(nil),          // 30: zt.v1alpha1.ConfirmResponse
-	(*Lifetimes)(nil),                // 31: zt.v1alpha1.Lifetimes
-	(*ProxyReading)(nil),             // 32: zt.v1alpha1.ProxyReading
-	(*ClusterReading)(nil),           // 33: zt.v1alpha1.ClusterReading
-	(*ConnectFailure)(nil),           // 34: zt.v1alpha1.ConnectFailure
-	(*HostReading)(nil),              // 35: zt.v1alpha1.HostReading
-	nil,                              // 36: zt.v1alpha1.AuthorizeRequest.HeadersEntry
-	nil,                              // 37: zt.v1alpha1.ConfirmRequest.DigestsEntry
-	nil,                              // 38: zt.v1alpha1.ConfirmRequest.RoutesEntry
-	nil,                              // 39: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
-	nil,                              // 40: zt.v1alpha1.ConfirmRequest.LayersEntry
-	(*timestamppb.Timestamp)(nil),    // 41: google.protobuf.Timestamp
-	(*HostSockets)(nil),              // 42: zt.v1alpha1.HostSockets
-	(*ReportTrafficRequest)(nil),     // 43: zt.v1alpha1.ReportTrafficRequest
-	(*WatchCredentialsRequest)(nil),  // 44: zt.v1alpha1.WatchCredentialsRequest
-	(*ReportTrafficResponse)(nil),    // 45: zt.v1alpha1.ReportTrafficResponse
-	(*WatchCredentialsResponse)(nil), // 46: zt.v1alpha1.WatchCredentialsResponse
+	(*EnrolRequest)(nil),                // 0: zt.v1alpha1.EnrolRequest
+	(*Evidence)(nil),                    // 1: zt.v1alpha1.Evidence
+	(*PodToken)(nil),                    // 2: zt.v1alpha1.PodToken
+	(*FindWorkloadRequest)(nil),         // 3: zt.v1alpha1.FindWorkloadRequest
+	(*FindWorkloadResponse)(nil),        // 4: zt.v1alpha1.FindWorkloadResponse
+	(*KeyProof)(nil),                    // 5: zt.v1alpha1.KeyProof
+	(*EnrolResponse)(nil),               // 6: zt.v1alpha1.EnrolResponse
+	(*Issued)(nil),                      // 7: zt.v1alpha1.Issued
+	(*RenewRequest)(nil),                // 8: zt.v1alpha1.RenewRequest
+	(*RenewResponse)(nil),               // 9: zt.v1alpha1.RenewResponse
+	(*ReturnRequest)(nil),               // 10: zt.v1alpha1.ReturnRequest
+	(*ReturnResponse)(nil),              // 11: zt.v1alpha1.ReturnResponse
+	(*IssueJWTRequest)(nil),             // 12: zt.v1alpha1.IssueJWTRequest
+	(*IssueJWTResponse)(nil),            // 13: zt.v1alpha1.IssueJWTResponse
+	(*GetTrustRequest)(nil),             // 14: zt.v1alpha1.GetTrustRequest
+	(*GetTrustResponse)(nil),            // 15: zt.v1alpha1.GetTrustResponse
+	(*TrustedDomain)(nil),               // 16: zt.v1alpha1.TrustedDomain
+	(*AuthorizeRequest)(nil),            // 17: zt.v1alpha1.AuthorizeRequest
+	(*AuthorizeResponse)(nil),           // 18: zt.v1alpha1.AuthorizeResponse
+	(*PlaceRequest)(nil),                // 19: zt.v1alpha1.PlaceRequest
+	(*FurtherAddresses)(nil),            // 20: zt.v1alpha1.FurtherAddresses
+	(*FurtherAddress)(nil),              // 21: zt.v1alpha1.FurtherAddress
+	(*PlaceResponse)(nil),               // 22: zt.v1alpha1.PlaceResponse
+	(*LeaveRequest)(nil),                // 23: zt.v1alpha1.LeaveRequest
+	(*LeaveResponse)(nil),               // 24: zt.v1alpha1.LeaveResponse
+	(*DeregisterRequest)(nil),           // 25: zt.v1alpha1.DeregisterRequest
+	(*DeregisterResponse)(nil),          // 26: zt.v1alpha1.DeregisterResponse
+	(*EnrolServerRequest)(nil),          // 27: zt.v1alpha1.EnrolServerRequest
+	(*EnrolServerResponse)(nil),         // 28: zt.v1alpha1.EnrolServerResponse
+	(*ConfirmRequest)(nil),              // 29: zt.v1alpha1.ConfirmRequest
+	(*ConfirmResponse)(nil),             // 30: zt.v1alpha1.ConfirmResponse
+	(*Lifetimes)(nil),                   // 31: zt.v1alpha1.Lifetimes
+	(*ProxyReading)(nil),                // 32: zt.v1alpha1.ProxyReading
+	(*ClusterReading)(nil),              // 33: zt.v1alpha1.ClusterReading
+	(*ConnectFailure)(nil),              // 34: zt.v1alpha1.ConnectFailure
+	(*HostReading)(nil),                 // 35: zt.v1alpha1.HostReading
+	nil,                                 // 36: zt.v1alpha1.AuthorizeRequest.HeadersEntry
+	nil,                                 // 37: zt.v1alpha1.ConfirmRequest.DigestsEntry
+	nil,                                 // 38: zt.v1alpha1.ConfirmRequest.RoutesEntry
+	nil,                                 // 39: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
+	nil,                                 // 40: zt.v1alpha1.ConfirmRequest.LayersEntry
+	(*timestamppb.Timestamp)(nil),       // 41: google.protobuf.Timestamp
+	(*HostSockets)(nil),                 // 42: zt.v1alpha1.HostSockets
+	(*EvaluateConnectionsRequest)(nil),  // 43: zt.v1alpha1.EvaluateConnectionsRequest
+	(*ReportTrafficRequest)(nil),        // 44: zt.v1alpha1.ReportTrafficRequest
+	(*WatchCredentialsRequest)(nil),     // 45: zt.v1alpha1.WatchCredentialsRequest
+	(*EvaluateConnectionsResponse)(nil), // 46: zt.v1alpha1.EvaluateConnectionsResponse
+	(*ReportTrafficResponse)(nil),       // 47: zt.v1alpha1.ReportTrafficResponse
+	(*WatchCredentialsResponse)(nil),    // 48: zt.v1alpha1.WatchCredentialsResponse
 }
 var file_zt_v1alpha1_node_proto_depIdxs = []int32{
 	1,  // 0: zt.v1alpha1.EnrolRequest.evidence:type_name -> zt.v1alpha1.Evidence
@@ -3068,26 +3071,28 @@ var file_zt_v1alpha1_node_proto_depIdxs = []int32{
 	12, // 42: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
 	14, // 43: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
 	17, // 44: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
-	25, // 45: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
-	29, // 46: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
-	43, // 47: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
-	44, // 48: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
-	6,  // 49: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
-	4,  // 50: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
-	28, // 51: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
-	9,  // 52: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
-	22, // 53: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
-	24, // 54: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
-	11, // 55: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
-	13, // 56: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
-	15, // 57: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
-	18, // 58: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
-	26, // 59: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
-	30, // 60: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
-	45, // 61: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
-	46, // 62: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
-	49, // [49:63] is the sub-list for method output_type
-	35, // [35:49] is the sub-list for method input_type
+	43, // 45: zt.v1alpha1.NodeService.EvaluateConnections:input_type -> zt.v1alpha1.EvaluateConnectionsRequest
+	25, // 46: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
+	29, // 47: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
+	44, // 48: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
+	45, // 49: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
+	6,  // 50: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
+	4,  // 51: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
+	28, // 52: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
+	9,  // 53: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
+	22, // 54: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
+	24, // 55: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
+	11, // 56: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
+	13, // 57: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
+	15, // 58: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
+	18, // 59: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
+	46, // 60: zt.v1alpha1.NodeService.EvaluateConnections:output_type -> zt.v1alpha1.EvaluateConnectionsResponse
+	26, // 61: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
+	30, // 62: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
+	47, // 63: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
+	48, // 64: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
+	50, // [50:65] is the sub-list for method output_type
+	35, // [35:50] is the sub-list for method input_type
 	35, // [35:35] is the sub-list for extension type_name
 	35, // [35:35] is the sub-list for extension extendee
 	0,  // [0:35] is the sub-list for field type_name
@@ -3099,6 +3104,7 @@ func file_zt_v1alpha1_node_proto_init() {
 		return
 	}
 	file_zt_v1alpha1_credentials_proto_init()
+	file_zt_v1alpha1_direct_proto_init()
 	file_zt_v1alpha1_hosts_proto_init()
 	file_zt_v1alpha1_traffic_proto_init()
 	file_zt_v1alpha1_node_proto_msgTypes[1].OneofWrappers = []any{

@@ -19,20 +19,21 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	NodeService_Enrol_FullMethodName            = "/zt.v1alpha1.NodeService/Enrol"
-	NodeService_FindWorkload_FullMethodName     = "/zt.v1alpha1.NodeService/FindWorkload"
-	NodeService_EnrolServer_FullMethodName      = "/zt.v1alpha1.NodeService/EnrolServer"
-	NodeService_Renew_FullMethodName            = "/zt.v1alpha1.NodeService/Renew"
-	NodeService_Place_FullMethodName            = "/zt.v1alpha1.NodeService/Place"
-	NodeService_Leave_FullMethodName            = "/zt.v1alpha1.NodeService/Leave"
-	NodeService_Return_FullMethodName           = "/zt.v1alpha1.NodeService/Return"
-	NodeService_IssueJWT_FullMethodName         = "/zt.v1alpha1.NodeService/IssueJWT"
-	NodeService_GetTrust_FullMethodName         = "/zt.v1alpha1.NodeService/GetTrust"
-	NodeService_Authorize_FullMethodName        = "/zt.v1alpha1.NodeService/Authorize"
-	NodeService_Deregister_FullMethodName       = "/zt.v1alpha1.NodeService/Deregister"
-	NodeService_Confirm_FullMethodName          = "/zt.v1alpha1.NodeService/Confirm"
-	NodeService_ReportTraffic_FullMethodName    = "/zt.v1alpha1.NodeService/ReportTraffic"
-	NodeService_WatchCredentials_FullMethodName = "/zt.v1alpha1.NodeService/WatchCredentials"
+	NodeService_Enrol_FullMethodName               = "/zt.v1alpha1.NodeService/Enrol"
+	NodeService_FindWorkload_FullMethodName        = "/zt.v1alpha1.NodeService/FindWorkload"
+	NodeService_EnrolServer_FullMethodName         = "/zt.v1alpha1.NodeService/EnrolServer"
+	NodeService_Renew_FullMethodName               = "/zt.v1alpha1.NodeService/Renew"
+	NodeService_Place_FullMethodName               = "/zt.v1alpha1.NodeService/Place"
+	NodeService_Leave_FullMethodName               = "/zt.v1alpha1.NodeService/Leave"
+	NodeService_Return_FullMethodName              = "/zt.v1alpha1.NodeService/Return"
+	NodeService_IssueJWT_FullMethodName            = "/zt.v1alpha1.NodeService/IssueJWT"
+	NodeService_GetTrust_FullMethodName            = "/zt.v1alpha1.NodeService/GetTrust"
+	NodeService_Authorize_FullMethodName           = "/zt.v1alpha1.NodeService/Authorize"
+	NodeService_EvaluateConnections_FullMethodName = "/zt.v1alpha1.NodeService/EvaluateConnections"
+	NodeService_Deregister_FullMethodName          = "/zt.v1alpha1.NodeService/Deregister"
+	NodeService_Confirm_FullMethodName             = "/zt.v1alpha1.NodeService/Confirm"
+	NodeService_ReportTraffic_FullMethodName       = "/zt.v1alpha1.NodeService/ReportTraffic"
+	NodeService_WatchCredentials_FullMethodName    = "/zt.v1alpha1.NodeService/WatchCredentials"
 )
 
 // NodeServiceClient is the client API for NodeService service.
@@ -78,6 +79,9 @@ type NodeServiceClient interface {
 	// Authorize evaluates a request that the instance's application received, using the same policy that Envoy
 	// would enforce. It is for applications that run without Envoy.
 	Authorize(ctx context.Context, in *AuthorizeRequest, opts ...grpc.CallOption) (*AuthorizeResponse, error)
+	// EvaluateConnections records the open connections that bypass the calling instance's proxy, and returns
+	// whether the current spec lets them stay open. The client certificate identifies the instance.
+	EvaluateConnections(ctx context.Context, in *EvaluateConnectionsRequest, opts ...grpc.CallOption) (*EvaluateConnectionsResponse, error)
 	// Deregister removes the instance that the client certificate identifies.
 	Deregister(ctx context.Context, in *DeregisterRequest, opts ...grpc.CallOption) (*DeregisterResponse, error)
 	// Confirm lets an agent report which configuration its Envoy has activated. The agent first sends an empty
@@ -204,6 +208,16 @@ func (c *nodeServiceClient) Authorize(ctx context.Context, in *AuthorizeRequest,
 	return out, nil
 }
 
+func (c *nodeServiceClient) EvaluateConnections(ctx context.Context, in *EvaluateConnectionsRequest, opts ...grpc.CallOption) (*EvaluateConnectionsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EvaluateConnectionsResponse)
+	err := c.cc.Invoke(ctx, NodeService_EvaluateConnections_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *nodeServiceClient) Deregister(ctx context.Context, in *DeregisterRequest, opts ...grpc.CallOption) (*DeregisterResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeregisterResponse)
@@ -296,6 +310,9 @@ type NodeServiceServer interface {
 	// Authorize evaluates a request that the instance's application received, using the same policy that Envoy
 	// would enforce. It is for applications that run without Envoy.
 	Authorize(context.Context, *AuthorizeRequest) (*AuthorizeResponse, error)
+	// EvaluateConnections records the open connections that bypass the calling instance's proxy, and returns
+	// whether the current spec lets them stay open. The client certificate identifies the instance.
+	EvaluateConnections(context.Context, *EvaluateConnectionsRequest) (*EvaluateConnectionsResponse, error)
 	// Deregister removes the instance that the client certificate identifies.
 	Deregister(context.Context, *DeregisterRequest) (*DeregisterResponse, error)
 	// Confirm lets an agent report which configuration its Envoy has activated. The agent first sends an empty
@@ -351,6 +368,9 @@ func (UnimplementedNodeServiceServer) GetTrust(context.Context, *GetTrustRequest
 }
 func (UnimplementedNodeServiceServer) Authorize(context.Context, *AuthorizeRequest) (*AuthorizeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Authorize not implemented")
+}
+func (UnimplementedNodeServiceServer) EvaluateConnections(context.Context, *EvaluateConnectionsRequest) (*EvaluateConnectionsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method EvaluateConnections not implemented")
 }
 func (UnimplementedNodeServiceServer) Deregister(context.Context, *DeregisterRequest) (*DeregisterResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Deregister not implemented")
@@ -565,6 +585,24 @@ func _NodeService_Authorize_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _NodeService_EvaluateConnections_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EvaluateConnectionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServiceServer).EvaluateConnections(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeService_EvaluateConnections_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServiceServer).EvaluateConnections(ctx, req.(*EvaluateConnectionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _NodeService_Deregister_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DeregisterRequest)
 	if err := dec(in); err != nil {
@@ -650,6 +688,10 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Authorize",
 			Handler:    _NodeService_Authorize_Handler,
+		},
+		{
+			MethodName: "EvaluateConnections",
+			Handler:    _NodeService_EvaluateConnections_Handler,
 		},
 		{
 			MethodName: "Deregister",

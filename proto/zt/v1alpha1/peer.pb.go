@@ -1577,7 +1577,9 @@ type ListPlaintextCallsResponse struct {
 	// The number of calls that were dropped because of the memory limit.
 	Dropped uint64 `protobuf:"varint,2,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	// The time at which the responding server started. The server has no information about earlier calls.
-	Started       *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=started,proto3" json:"started,omitempty"`
+	Started *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=started,proto3" json:"started,omitempty"`
+	// The open connections that bypass a proxy, as agents last reported them to this server.
+	Direct        []*DirectConnection `protobuf:"bytes,4,rep,name=direct,proto3" json:"direct,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1629,6 +1631,13 @@ func (x *ListPlaintextCallsResponse) GetDropped() uint64 {
 func (x *ListPlaintextCallsResponse) GetStarted() *timestamppb.Timestamp {
 	if x != nil {
 		return x.Started
+	}
+	return nil
+}
+
+func (x *ListPlaintextCallsResponse) GetDirect() []*DirectConnection {
+	if x != nil {
+		return x.Direct
 	}
 	return nil
 }
@@ -3023,7 +3032,7 @@ var File_zt_v1alpha1_peer_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x16zt/v1alpha1/peer.proto\x12\vzt.v1alpha1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17zt/v1alpha1/admin.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x1azt/v1alpha1/identity.proto\x1a\x16zt/v1alpha1/node.proto\x1a\x19zt/v1alpha1/traffic.proto\">\n" +
+	"\x16zt/v1alpha1/peer.proto\x12\vzt.v1alpha1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17zt/v1alpha1/admin.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x1azt/v1alpha1/identity.proto\x1a\x16zt/v1alpha1/node.proto\x1a\x19zt/v1alpha1/traffic.proto\">\n" +
 	"\x0fAnnounceRequest\x12+\n" +
 	"\x06server\x18\x01 \x01(\v2\x13.zt.v1alpha1.ServerR\x06server\"\x12\n" +
 	"\x10AnnounceResponse\";\n" +
@@ -3123,11 +3132,12 @@ const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"\arecords\x18\x01 \x03(\v2\x1b.zt.v1alpha1.DecisionRecordR\arecords\x129\n" +
 	"\bcoverage\x18\x02 \x01(\v2\x1d.zt.v1alpha1.DecisionCoverageR\bcoverage\"M\n" +
 	"\x19ListPlaintextCallsRequest\x120\n" +
-	"\x05since\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x9f\x01\n" +
+	"\x05since\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xd6\x01\n" +
 	"\x1aListPlaintextCallsResponse\x121\n" +
 	"\x05calls\x18\x01 \x03(\v2\x1b.zt.v1alpha1.PlaintextCallsR\x05calls\x12\x18\n" +
 	"\adropped\x18\x02 \x01(\x04R\adropped\x124\n" +
-	"\astarted\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\"v\n" +
+	"\astarted\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x125\n" +
+	"\x06direct\x18\x04 \x03(\v2\x1d.zt.v1alpha1.DirectConnectionR\x06direct\"v\n" +
 	"\x0ePlaintextCalls\x12\x1a\n" +
 	"\bworkload\x18\x01 \x01(\tR\bworkload\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\tR\x04port\x124\n" +
@@ -3317,17 +3327,18 @@ var file_zt_v1alpha1_peer_proto_goTypes = []any{
 	(*ListDecisionsRequest)(nil),          // 58: zt.v1alpha1.ListDecisionsRequest
 	(*DecisionRecord)(nil),                // 59: zt.v1alpha1.DecisionRecord
 	(*DecisionCoverage)(nil),              // 60: zt.v1alpha1.DecisionCoverage
-	(*PlaintextCaller)(nil),               // 61: zt.v1alpha1.PlaintextCaller
-	(*SPIREStatus)(nil),                   // 62: zt.v1alpha1.SPIREStatus
-	(*ServerKeys)(nil),                    // 63: zt.v1alpha1.ServerKeys
-	(*Intermediate)(nil),                  // 64: zt.v1alpha1.Intermediate
-	(*CredentialHolder)(nil),              // 65: zt.v1alpha1.CredentialHolder
-	(*CredentialStatus)(nil),              // 66: zt.v1alpha1.CredentialStatus
-	(*Lifetimes)(nil),                     // 67: zt.v1alpha1.Lifetimes
-	(*ListHostSocketsRequest)(nil),        // 68: zt.v1alpha1.ListHostSocketsRequest
-	(*ReadTrafficRequest)(nil),            // 69: zt.v1alpha1.ReadTrafficRequest
-	(*ListHostSocketsResponse)(nil),       // 70: zt.v1alpha1.ListHostSocketsResponse
-	(*ReadTrafficResponse)(nil),           // 71: zt.v1alpha1.ReadTrafficResponse
+	(*DirectConnection)(nil),              // 61: zt.v1alpha1.DirectConnection
+	(*PlaintextCaller)(nil),               // 62: zt.v1alpha1.PlaintextCaller
+	(*SPIREStatus)(nil),                   // 63: zt.v1alpha1.SPIREStatus
+	(*ServerKeys)(nil),                    // 64: zt.v1alpha1.ServerKeys
+	(*Intermediate)(nil),                  // 65: zt.v1alpha1.Intermediate
+	(*CredentialHolder)(nil),              // 66: zt.v1alpha1.CredentialHolder
+	(*CredentialStatus)(nil),              // 67: zt.v1alpha1.CredentialStatus
+	(*Lifetimes)(nil),                     // 68: zt.v1alpha1.Lifetimes
+	(*ListHostSocketsRequest)(nil),        // 69: zt.v1alpha1.ListHostSocketsRequest
+	(*ReadTrafficRequest)(nil),            // 70: zt.v1alpha1.ReadTrafficRequest
+	(*ListHostSocketsResponse)(nil),       // 71: zt.v1alpha1.ListHostSocketsResponse
+	(*ReadTrafficResponse)(nil),           // 72: zt.v1alpha1.ReadTrafficResponse
 }
 var file_zt_v1alpha1_peer_proto_depIdxs = []int32{
 	4,  // 0: zt.v1alpha1.AnnounceRequest.server:type_name -> zt.v1alpha1.Server
@@ -3366,70 +3377,71 @@ var file_zt_v1alpha1_peer_proto_depIdxs = []int32{
 	54, // 33: zt.v1alpha1.ListPlaintextCallsRequest.since:type_name -> google.protobuf.Timestamp
 	27, // 34: zt.v1alpha1.ListPlaintextCallsResponse.calls:type_name -> zt.v1alpha1.PlaintextCalls
 	54, // 35: zt.v1alpha1.ListPlaintextCallsResponse.started:type_name -> google.protobuf.Timestamp
-	61, // 36: zt.v1alpha1.PlaintextCalls.caller:type_name -> zt.v1alpha1.PlaintextCaller
-	54, // 37: zt.v1alpha1.GetReportResponse.now:type_name -> google.protobuf.Timestamp
-	54, // 38: zt.v1alpha1.GetReportResponse.when:type_name -> google.protobuf.Timestamp
-	32, // 39: zt.v1alpha1.GetReportResponse.hashes:type_name -> zt.v1alpha1.StateHash
-	62, // 40: zt.v1alpha1.GetReportResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
-	38, // 41: zt.v1alpha1.PublishJWTKeysRequest.keys:type_name -> zt.v1alpha1.JWTKey
-	54, // 42: zt.v1alpha1.JWTKey.until:type_name -> google.protobuf.Timestamp
-	63, // 43: zt.v1alpha1.GetKeyReportResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	64, // 44: zt.v1alpha1.GetIntermediateResponse.intermediate:type_name -> zt.v1alpha1.Intermediate
-	63, // 45: zt.v1alpha1.TakeKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	63, // 46: zt.v1alpha1.ForgetKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	65, // 47: zt.v1alpha1.ListCredentialHoldersResponse.holders:type_name -> zt.v1alpha1.CredentialHolder
-	66, // 48: zt.v1alpha1.ListCredentialHoldersResponse.sources:type_name -> zt.v1alpha1.CredentialStatus
-	54, // 49: zt.v1alpha1.StoreCredentialRequest.changed_at:type_name -> google.protobuf.Timestamp
-	67, // 50: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry.value:type_name -> zt.v1alpha1.Lifetimes
-	0,  // 51: zt.v1alpha1.PeerService.Announce:input_type -> zt.v1alpha1.AnnounceRequest
-	2,  // 52: zt.v1alpha1.PeerService.Reseed:input_type -> zt.v1alpha1.ReseedRequest
-	5,  // 53: zt.v1alpha1.PeerService.WatchProxies:input_type -> zt.v1alpha1.WatchProxiesRequest
-	15, // 54: zt.v1alpha1.PeerService.GetReading:input_type -> zt.v1alpha1.GetReadingRequest
-	17, // 55: zt.v1alpha1.PeerService.ListLifetimes:input_type -> zt.v1alpha1.ListLifetimesRequest
-	68, // 56: zt.v1alpha1.PeerService.ListHostSockets:input_type -> zt.v1alpha1.ListHostSocketsRequest
-	19, // 57: zt.v1alpha1.PeerService.ListDifferences:input_type -> zt.v1alpha1.ListDifferencesRequest
-	21, // 58: zt.v1alpha1.PeerService.ListDenials:input_type -> zt.v1alpha1.ListDenialsRequest
-	23, // 59: zt.v1alpha1.PeerService.ReadDecisions:input_type -> zt.v1alpha1.ReadDecisionsRequest
-	69, // 60: zt.v1alpha1.PeerService.ReadTraffic:input_type -> zt.v1alpha1.ReadTrafficRequest
-	25, // 61: zt.v1alpha1.PeerService.ListPlaintextCalls:input_type -> zt.v1alpha1.ListPlaintextCallsRequest
-	28, // 62: zt.v1alpha1.PeerService.RecordAccess:input_type -> zt.v1alpha1.RecordAccessRequest
-	30, // 63: zt.v1alpha1.PeerService.GetReport:input_type -> zt.v1alpha1.GetReportRequest
-	33, // 64: zt.v1alpha1.PeerService.FetchAudit:input_type -> zt.v1alpha1.FetchAuditRequest
-	35, // 65: zt.v1alpha1.PeerService.AnchorJournal:input_type -> zt.v1alpha1.AnchorJournalRequest
-	37, // 66: zt.v1alpha1.PeerService.PublishJWTKeys:input_type -> zt.v1alpha1.PublishJWTKeysRequest
-	40, // 67: zt.v1alpha1.PeerService.GetKeyReport:input_type -> zt.v1alpha1.GetKeyReportRequest
-	42, // 68: zt.v1alpha1.PeerService.GetIntermediate:input_type -> zt.v1alpha1.GetIntermediateRequest
-	44, // 69: zt.v1alpha1.PeerService.TakeKey:input_type -> zt.v1alpha1.TakeKeyRequest
-	46, // 70: zt.v1alpha1.PeerService.ForgetKey:input_type -> zt.v1alpha1.ForgetKeyRequest
-	48, // 71: zt.v1alpha1.PeerService.ListCredentialHolders:input_type -> zt.v1alpha1.ListCredentialHoldersRequest
-	50, // 72: zt.v1alpha1.PeerService.StoreCredential:input_type -> zt.v1alpha1.StoreCredentialRequest
-	1,  // 73: zt.v1alpha1.PeerService.Announce:output_type -> zt.v1alpha1.AnnounceResponse
-	3,  // 74: zt.v1alpha1.PeerService.Reseed:output_type -> zt.v1alpha1.ReseedResponse
-	6,  // 75: zt.v1alpha1.PeerService.WatchProxies:output_type -> zt.v1alpha1.WatchProxiesResponse
-	16, // 76: zt.v1alpha1.PeerService.GetReading:output_type -> zt.v1alpha1.GetReadingResponse
-	18, // 77: zt.v1alpha1.PeerService.ListLifetimes:output_type -> zt.v1alpha1.ListLifetimesResponse
-	70, // 78: zt.v1alpha1.PeerService.ListHostSockets:output_type -> zt.v1alpha1.ListHostSocketsResponse
-	20, // 79: zt.v1alpha1.PeerService.ListDifferences:output_type -> zt.v1alpha1.ListDifferencesResponse
-	22, // 80: zt.v1alpha1.PeerService.ListDenials:output_type -> zt.v1alpha1.ListDenialsResponse
-	24, // 81: zt.v1alpha1.PeerService.ReadDecisions:output_type -> zt.v1alpha1.ReadDecisionsResponse
-	71, // 82: zt.v1alpha1.PeerService.ReadTraffic:output_type -> zt.v1alpha1.ReadTrafficResponse
-	26, // 83: zt.v1alpha1.PeerService.ListPlaintextCalls:output_type -> zt.v1alpha1.ListPlaintextCallsResponse
-	29, // 84: zt.v1alpha1.PeerService.RecordAccess:output_type -> zt.v1alpha1.RecordAccessResponse
-	31, // 85: zt.v1alpha1.PeerService.GetReport:output_type -> zt.v1alpha1.GetReportResponse
-	34, // 86: zt.v1alpha1.PeerService.FetchAudit:output_type -> zt.v1alpha1.FetchAuditResponse
-	36, // 87: zt.v1alpha1.PeerService.AnchorJournal:output_type -> zt.v1alpha1.AnchorJournalResponse
-	39, // 88: zt.v1alpha1.PeerService.PublishJWTKeys:output_type -> zt.v1alpha1.PublishJWTKeysResponse
-	41, // 89: zt.v1alpha1.PeerService.GetKeyReport:output_type -> zt.v1alpha1.GetKeyReportResponse
-	43, // 90: zt.v1alpha1.PeerService.GetIntermediate:output_type -> zt.v1alpha1.GetIntermediateResponse
-	45, // 91: zt.v1alpha1.PeerService.TakeKey:output_type -> zt.v1alpha1.TakeKeyResponse
-	47, // 92: zt.v1alpha1.PeerService.ForgetKey:output_type -> zt.v1alpha1.ForgetKeyResponse
-	49, // 93: zt.v1alpha1.PeerService.ListCredentialHolders:output_type -> zt.v1alpha1.ListCredentialHoldersResponse
-	51, // 94: zt.v1alpha1.PeerService.StoreCredential:output_type -> zt.v1alpha1.StoreCredentialResponse
-	73, // [73:95] is the sub-list for method output_type
-	51, // [51:73] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	61, // 36: zt.v1alpha1.ListPlaintextCallsResponse.direct:type_name -> zt.v1alpha1.DirectConnection
+	62, // 37: zt.v1alpha1.PlaintextCalls.caller:type_name -> zt.v1alpha1.PlaintextCaller
+	54, // 38: zt.v1alpha1.GetReportResponse.now:type_name -> google.protobuf.Timestamp
+	54, // 39: zt.v1alpha1.GetReportResponse.when:type_name -> google.protobuf.Timestamp
+	32, // 40: zt.v1alpha1.GetReportResponse.hashes:type_name -> zt.v1alpha1.StateHash
+	63, // 41: zt.v1alpha1.GetReportResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
+	38, // 42: zt.v1alpha1.PublishJWTKeysRequest.keys:type_name -> zt.v1alpha1.JWTKey
+	54, // 43: zt.v1alpha1.JWTKey.until:type_name -> google.protobuf.Timestamp
+	64, // 44: zt.v1alpha1.GetKeyReportResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	65, // 45: zt.v1alpha1.GetIntermediateResponse.intermediate:type_name -> zt.v1alpha1.Intermediate
+	64, // 46: zt.v1alpha1.TakeKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	64, // 47: zt.v1alpha1.ForgetKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	66, // 48: zt.v1alpha1.ListCredentialHoldersResponse.holders:type_name -> zt.v1alpha1.CredentialHolder
+	67, // 49: zt.v1alpha1.ListCredentialHoldersResponse.sources:type_name -> zt.v1alpha1.CredentialStatus
+	54, // 50: zt.v1alpha1.StoreCredentialRequest.changed_at:type_name -> google.protobuf.Timestamp
+	68, // 51: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry.value:type_name -> zt.v1alpha1.Lifetimes
+	0,  // 52: zt.v1alpha1.PeerService.Announce:input_type -> zt.v1alpha1.AnnounceRequest
+	2,  // 53: zt.v1alpha1.PeerService.Reseed:input_type -> zt.v1alpha1.ReseedRequest
+	5,  // 54: zt.v1alpha1.PeerService.WatchProxies:input_type -> zt.v1alpha1.WatchProxiesRequest
+	15, // 55: zt.v1alpha1.PeerService.GetReading:input_type -> zt.v1alpha1.GetReadingRequest
+	17, // 56: zt.v1alpha1.PeerService.ListLifetimes:input_type -> zt.v1alpha1.ListLifetimesRequest
+	69, // 57: zt.v1alpha1.PeerService.ListHostSockets:input_type -> zt.v1alpha1.ListHostSocketsRequest
+	19, // 58: zt.v1alpha1.PeerService.ListDifferences:input_type -> zt.v1alpha1.ListDifferencesRequest
+	21, // 59: zt.v1alpha1.PeerService.ListDenials:input_type -> zt.v1alpha1.ListDenialsRequest
+	23, // 60: zt.v1alpha1.PeerService.ReadDecisions:input_type -> zt.v1alpha1.ReadDecisionsRequest
+	70, // 61: zt.v1alpha1.PeerService.ReadTraffic:input_type -> zt.v1alpha1.ReadTrafficRequest
+	25, // 62: zt.v1alpha1.PeerService.ListPlaintextCalls:input_type -> zt.v1alpha1.ListPlaintextCallsRequest
+	28, // 63: zt.v1alpha1.PeerService.RecordAccess:input_type -> zt.v1alpha1.RecordAccessRequest
+	30, // 64: zt.v1alpha1.PeerService.GetReport:input_type -> zt.v1alpha1.GetReportRequest
+	33, // 65: zt.v1alpha1.PeerService.FetchAudit:input_type -> zt.v1alpha1.FetchAuditRequest
+	35, // 66: zt.v1alpha1.PeerService.AnchorJournal:input_type -> zt.v1alpha1.AnchorJournalRequest
+	37, // 67: zt.v1alpha1.PeerService.PublishJWTKeys:input_type -> zt.v1alpha1.PublishJWTKeysRequest
+	40, // 68: zt.v1alpha1.PeerService.GetKeyReport:input_type -> zt.v1alpha1.GetKeyReportRequest
+	42, // 69: zt.v1alpha1.PeerService.GetIntermediate:input_type -> zt.v1alpha1.GetIntermediateRequest
+	44, // 70: zt.v1alpha1.PeerService.TakeKey:input_type -> zt.v1alpha1.TakeKeyRequest
+	46, // 71: zt.v1alpha1.PeerService.ForgetKey:input_type -> zt.v1alpha1.ForgetKeyRequest
+	48, // 72: zt.v1alpha1.PeerService.ListCredentialHolders:input_type -> zt.v1alpha1.ListCredentialHoldersRequest
+	50, // 73: zt.v1alpha1.PeerService.StoreCredential:input_type -> zt.v1alpha1.StoreCredentialRequest
+	1,  // 74: zt.v1alpha1.PeerService.Announce:output_type -> zt.v1alpha1.AnnounceResponse
+	3,  // 75: zt.v1alpha1.PeerService.Reseed:output_type -> zt.v1alpha1.ReseedResponse
+	6,  // 76: zt.v1alpha1.PeerService.WatchProxies:output_type -> zt.v1alpha1.WatchProxiesResponse
+	16, // 77: zt.v1alpha1.PeerService.GetReading:output_type -> zt.v1alpha1.GetReadingResponse
+	18, // 78: zt.v1alpha1.PeerService.ListLifetimes:output_type -> zt.v1alpha1.ListLifetimesResponse
+	71, // 79: zt.v1alpha1.PeerService.ListHostSockets:output_type -> zt.v1alpha1.ListHostSocketsResponse
+	20, // 80: zt.v1alpha1.PeerService.ListDifferences:output_type -> zt.v1alpha1.ListDifferencesResponse
+	22, // 81: zt.v1alpha1.PeerService.ListDenials:output_type -> zt.v1alpha1.ListDenialsResponse
+	24, // 82: zt.v1alpha1.PeerService.ReadDecisions:output_type -> zt.v1alpha1.ReadDecisionsResponse
+	72, // 83: zt.v1alpha1.PeerService.ReadTraffic:output_type -> zt.v1alpha1.ReadTrafficResponse
+	26, // 84: zt.v1alpha1.PeerService.ListPlaintextCalls:output_type -> zt.v1alpha1.ListPlaintextCallsResponse
+	29, // 85: zt.v1alpha1.PeerService.RecordAccess:output_type -> zt.v1alpha1.RecordAccessResponse
+	31, // 86: zt.v1alpha1.PeerService.GetReport:output_type -> zt.v1alpha1.GetReportResponse
+	34, // 87: zt.v1alpha1.PeerService.FetchAudit:output_type -> zt.v1alpha1.FetchAuditResponse
+	36, // 88: zt.v1alpha1.PeerService.AnchorJournal:output_type -> zt.v1alpha1.AnchorJournalResponse
+	39, // 89: zt.v1alpha1.PeerService.PublishJWTKeys:output_type -> zt.v1alpha1.PublishJWTKeysResponse
+	41, // 90: zt.v1alpha1.PeerService.GetKeyReport:output_type -> zt.v1alpha1.GetKeyReportResponse
+	43, // 91: zt.v1alpha1.PeerService.GetIntermediate:output_type -> zt.v1alpha1.GetIntermediateResponse
+	45, // 92: zt.v1alpha1.PeerService.TakeKey:output_type -> zt.v1alpha1.TakeKeyResponse
+	47, // 93: zt.v1alpha1.PeerService.ForgetKey:output_type -> zt.v1alpha1.ForgetKeyResponse
+	49, // 94: zt.v1alpha1.PeerService.ListCredentialHolders:output_type -> zt.v1alpha1.ListCredentialHoldersResponse
+	51, // 95: zt.v1alpha1.PeerService.StoreCredential:output_type -> zt.v1alpha1.StoreCredentialResponse
+	74, // [74:96] is the sub-list for method output_type
+	52, // [52:74] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_peer_proto_init() }
@@ -3440,6 +3452,7 @@ func file_zt_v1alpha1_peer_proto_init() {
 	file_zt_v1alpha1_admin_proto_init()
 	file_zt_v1alpha1_credentials_proto_init()
 	file_zt_v1alpha1_decisions_proto_init()
+	file_zt_v1alpha1_direct_proto_init()
 	file_zt_v1alpha1_hosts_proto_init()
 	file_zt_v1alpha1_identity_proto_init()
 	file_zt_v1alpha1_node_proto_init()

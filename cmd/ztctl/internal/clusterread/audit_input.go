@@ -118,6 +118,11 @@ func (x *clusterAudit) readUse(ctx context.Context) error {
 
 func (x *clusterAudit) readHosts(ctx context.Context) (err error) {
 	x.out.Hosts, err = x.API.ListExposedPorts(ctx, &ztv1.ListExposedPortsRequest{})
+	if err != nil {
+		return err
+	}
+	plaintext, err := x.API.ListPlaintext(ctx, &ztv1.ListPlaintextRequest{Since: timestamppb.New(x.in.Now)})
+	x.out.Direct = plaintext.GetDirect()
 	return err
 }
 

@@ -236,6 +236,8 @@ func calledOfRecord(r *ztv1.DecisionRecord) string {
 
 func requestOfRecord(r *ztv1.DecisionRecord) string {
 	switch {
+	case r.Direct:
+		return "(direct connection)"
 	case r.Method == "" && r.Dialed != nil:
 		return dialText(r.Service, r.Dialed)
 	case r.Method == "":

@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
+	"github.com/ztmesh/ztmesh/controlplane/policy"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -37,6 +38,11 @@ includes the workloads at that address, the number of calls and the time of the
 last call. The row also shows which Exception admits the caller and when that
 Exception expires. plaintext also lists the ports that have received no
 plaintext calls, which you can close.
+
+A second table lists the open connections that bypass a proxy, usually because
+they are older than the agent. The mesh does not encrypt them until you reopen
+them. Their reason is "tolerated" if the spec denies them, but they were already
+open when the agent was upgraded.
 
 An active connection counts as one call per minute. The servers track callers in
 memory, so they have no data from before they started. If a server started
@@ -72,7 +78,12 @@ func (a runner) plaintext(ctx context.Context, o plaintextOptions) error {
 		if err != nil {
 			return err
 		}
-		return a.Print(resp, func() error { return a.printPlaintext(resp, since) })
+		return a.Print(resp, func() error {
+			if err := a.printPlaintext(resp, since); err != nil {
+				return err
+			}
+			return a.printDirect(resp.Direct)
+		})
 	})
 }
 
@@ -85,7 +96,8 @@ func (a runner) printPlaintext(resp *ztv1.ListPlaintextResponse, since time.Time
 	var rows [][]string
 	var quiet []*ztv1.PlaintextPort
 	for _, p := range resp.Ports {
-		if len(p.Callers) == 0 {
+		isDirect := func(c *ztv1.DirectConnection) bool { return c.Service == p.Workload && c.Port == p.Port }
+		if len(p.Callers) == 0 && !slices.ContainsFunc(resp.Direct, isDirect) {
 			quiet = append(quiet, p)
 		}
 		for _, c := range p.Callers {
@@ -121,6 +133,37 @@ func (a runner) printPlaintext(resp *ztv1.ListPlaintextResponse, since time.Time
 	if len(quiet) > 0 && sure {
 		a.Note("hint: to close a port, remove its Exception from your files, then run \"ztctl apply -f DIR\"")
 	}
+	return nil
+}
+
+// printDirect prints the section for the open connections that bypass a proxy.
+func (a runner) printDirect(all []*ztv1.DirectConnection) error {
+	if len(all) == 0 {
+		return nil
+	}
+	var rows [][]string
+	tolerated := false
+	for _, c := range all {
+		caller, called := c.Peer, c.Service+":"+c.Port
+		switch {
+		case c.Outbound && c.Service != "":
+			caller, called = c.Workload, c.Peer+" ("+c.Service+")"
+		case c.Outbound:
+			caller, called = c.Workload, c.Peer
+		case len(c.Callers) > 0:
+			caller += " (" + strings.Join(c.Callers, ", ") + ")"
+		}
+		rows = append(rows, []string{caller, called, strconv.FormatUint(uint64(c.Count), 10), c.Reason, c.Instance})
+		tolerated = tolerated || c.Reason == policy.ReasonTolerated
+	}
+	fmt.Fprintln(a.Out, "\nThese open connections bypass the proxy, so the mesh leaves them unencrypted:")
+	if err := a.PrintTable("CALLER CALLED OPEN REASON INSTANCE", rows); err != nil {
+		return err
+	}
+	if tolerated {
+		a.Note("warning: the spec denies the tolerated connections, which stay open only because they predate an upgrade; allow them before they are reopened, or block their callers")
+	}
+	a.Note("hint: reopen these connections, for example by restarting the calling application")
 	return nil
 }
 

@@ -59,8 +59,8 @@ func spooledNames(r *traffic.Request) [16]*string {
 	}
 }
 
-func spooledFlags(r *traffic.Request) [9]*bool {
-	return [...]*bool{&r.Plaintext, &r.TCP, &r.Truncated, &r.NotFound, &r.Sampled, &r.Foreign, &r.Explicit, &r.Pod.Joined, &r.Pod.StaysOutside}
+func spooledFlags(r *traffic.Request) [10]*bool {
+	return [...]*bool{&r.Plaintext, &r.TCP, &r.Truncated, &r.NotFound, &r.Sampled, &r.Foreign, &r.Explicit, &r.Pod.Joined, &r.Pod.StaysOutside, &r.Direct}
 }
 
 // add writes a record that consists of its length, numbers, addresses, names, and the path.

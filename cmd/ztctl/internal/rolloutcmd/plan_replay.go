@@ -164,5 +164,8 @@ func (r *replayResult) writeMarkdown(b *strings.Builder) {
 }
 
 func differenceText(d learn.Difference) string {
+	if d.Direct {
+		return "(direct connection)"
+	}
 	return strings.TrimSpace(cmp.Or(d.Method, "TCP") + " " + d.Path)
 }

@@ -1,0 +1,203 @@
+package direct
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
+
+	"github.com/ztmesh/ztmesh/agent/intercept"
+)
+
+// kernel finds connections in the kernel's socket and connection tracking tables.
+type kernel struct {
+	// origins caches the origin of each socket by its cookie, because it costs up to three queries and never changes.
+	origins map[uint64]origin
+}
+
+func newKernel() host { return &kernel{} }
+
+// origin describes how a socket's connection came about. The zero value means that Envoy opened it.
+type origin struct {
+	accepted, dialed bool
+	envoy            netip.AddrPort // the redirect target of a dialed connection
+}
+
+// scan holds the state of one call to kernel.connections.
+type scan struct {
+	intercept.State
+	diag, conntrack *netlinkSocket
+	own             map[netip.Addr]bool // the host's addresses
+	listeners       map[uint16][]netip.Addr
+	passed          map[netip.AddrPort]passedCalls
+	found           []connection
+}
+
+func (k *kernel) connections(state intercept.State, passed map[netip.AddrPort]passedCalls) (_ []connection, err error) {
+	s := &scan{State: state, passed: passed, listeners: map[uint16][]netip.Addr{}}
+	if s.own, err = ownAddresses(); err != nil {
+		return nil, err
+	}
+	if s.diag, err = openNetlink(unix.NETLINK_INET_DIAG); err != nil {
+		return nil, err
+	}
+	defer s.diag.close()
+	if s.conntrack, err = openNetlink(unix.NETLINK_NETFILTER); err != nil {
+		return nil, err
+	}
+	defer s.conntrack.close()
+
+	var unknown []socket
+	origins := make(map[uint64]origin, len(k.origins))
+	err = s.diag.eachSocket(func(c socket) {
+		if c.state == stateListen {
+			s.listeners[c.local.Port()] = append(s.listeners[c.local.Port()], c.local.Addr())
+		} else if o, known := k.origins[c.cookie]; known {
+			origins[c.cookie] = o
+			s.add(c, o)
+		} else if s.mayBeInbound(c) || s.mayBeOutbound(c) {
+			unknown = append(unknown, c)
+		}
+	})
+	if err != nil {
+		return nil, fmt.Errorf("list sockets: %w", err)
+	}
+	for _, c := range unknown {
+		o, known, err := s.originOf(c)
+		if err != nil {
+			return nil, err
+		}
+		if known {
+			origins[c.cookie] = o
+			s.add(c, o)
+		}
+	}
+	k.origins = origins
+	if len(state.Containers) > 0 {
+		err = s.addContainers()
+	}
+	return s.found, err
+}
+
+func ownAddresses() (map[netip.Addr]bool, error) {
+	all, err := net.InterfaceAddrs()
+	own := map[netip.Addr]bool{}
+	for _, a := range all {
+		if p, err := netip.ParsePrefix(a.String()); err == nil {
+			own[p.Addr()] = true
+		}
+	}
+	return own, err
+}
+
+func (s *scan) onHost(a netip.Addr) bool { return a.IsLoopback() || s.own[a] }
+
+func within(ranges []netip.Prefix, a netip.Addr) bool {
+	return slices.ContainsFunc(ranges, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+// mayBeInbound reports whether the rules protect a socket's connection, provided that the socket was accepted. The agent
+// of a workload on the same host reports that workload's connections, because only it can tell their caller.
+func (s *scan) mayBeInbound(c socket) bool {
+	return s.Rules.Served[c.local.Port()] != 0 && !s.onHost(c.peer.Addr()) && !within(s.Containers, c.peer.Addr())
+}
+
+// mayBeOutbound reports whether the rules may protect a socket's connection, provided that the socket was dialed.
+func (s *scan) mayBeOutbound(c socket) bool {
+	return c.owned && slices.Contains(s.Rules.Users, c.uid) && s.isCall(c.peer)
+}
+
+// isCall reports whether a connection to a destination is subject to the Grants.
+func (s *scan) isCall(to netip.AddrPort) bool {
+	if dns := s.Rules.DNS; to.Port() == 53 && (dns == nil || !dns.Restricted || slices.Contains(dns.Resolvers, to.Addr()) || slices.Contains(dns.Servers, to.Addr())) {
+		return false
+	}
+	return !s.Rules.Virtual.Contains(to.Addr()) && (!s.onHost(to.Addr()) || s.Rules.Served[to.Port()] == 0)
+}
+
+func (s *scan) add(c socket, o origin) {
+	flow := intercept.Flow{Local: c.local, Peer: c.peer}
+	switch {
+	case o.accepted && s.mayBeInbound(c):
+		s.found = append(s.found, connection{Flow: flow, port: c.local.Port()})
+	case o.dialed && s.mayBeOutbound(c):
+		s.addOutbound(flow, o.envoy)
+	}
+}
+
+func (s *scan) addOutbound(flow intercept.Flow, envoy netip.AddrPort) {
+	if _, passed := s.passed[flow.Peer]; passed || !envoy.IsValid() {
+		s.found = append(s.found, connection{Flow: flow, outbound: true, onHost: s.onHost(flow.Peer.Addr()), port: flow.Peer.Port(), envoy: envoy})
+	}
+}
+
+// originOf determines the origin of a socket. The result is unknown if the connection is closing.
+func (s *scan) originOf(c socket) (_ origin, known bool, _ error) {
+	original, reply, err := s.conntrack.trackedFlow(c.local, c.peer)
+	switch {
+	case errors.Is(err, unix.ENOENT):
+		// The kernel tracks an old connection only from its next packet. But it also forgets a half-closed connection
+		// within minutes, and a socket that Envoy has left behind would then look direct.
+		if c.state != stateEstablished {
+			return origin{}, false, nil
+		}
+	case err != nil:
+		return origin{}, false, fmt.Errorf("query conntrack: %w; load the module on the host with \"modprobe nf_conntrack_netlink\"", err)
+	case original.from == c.local && reply.from != original.to && s.onHost(reply.from.Addr()):
+		return origin{dialed: true, envoy: reply.from}, true, nil
+	case original.from.Addr().IsLoopback() && original.from != c.local: // the rules show the caller's address instead of Envoy's
+		return origin{}, true, nil
+	}
+	dialed, certain, err := s.diag.wasDialed(c)
+	if errors.Is(err, errClosed) {
+		return origin{}, false, nil
+	}
+	if !certain {
+		dialed = !slices.ContainsFunc(s.listeners[c.local.Port()], func(a netip.Addr) bool { return a.IsUnspecified() || a == c.local.Addr() })
+	}
+	return origin{accepted: !dialed, dialed: dialed}, true, err
+}
+
+// addContainers adds the IPv4 connections of the workload's containers. Their sockets are in other network namespaces,
+// but the host tracks the connections that it forwards.
+func (s *scan) addContainers() error {
+	flows, err := netlink.ConntrackTableList(netlink.ConntrackTable, unix.AF_INET)
+	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
+		return fmt.Errorf("list tracked connections: %w", err)
+	}
+	end := func(ip net.IP, port uint16) netip.AddrPort {
+		a, _ := netip.AddrFromSlice(ip)
+		return netip.AddrPortFrom(a.Unmap(), port)
+	}
+	for _, f := range flows {
+		if tcp, ok := f.ProtoInfo.(*netlink.ProtoInfoTCP); !ok || tcp.State < nl.TCP_CONNTRACK_ESTABLISHED || tcp.State > nl.TCP_CONNTRACK_CLOSE_WAIT {
+			continue
+		}
+		caller, dialed, callee := end(f.Forward.SrcIP, f.Forward.SrcPort), end(f.Forward.DstIP, f.Forward.DstPort), end(f.Reverse.SrcIP, f.Reverse.SrcPort)
+		switch fromContainer := within(s.Containers, caller.Addr()); {
+		case s.onHost(caller.Addr()):
+		case !fromContainer && s.onHost(dialed.Addr()) && s.Rules.Served[dialed.Port()] != 0 && !s.onHost(callee.Addr()):
+			s.found = append(s.found, connection{Flow: intercept.Flow{Local: callee, Peer: caller, Forwarded: true}, port: dialed.Port()})
+		case !fromContainer || !s.Rules.TCP.IsValid() || within(s.Bridges, dialed.Addr()) || !s.isCall(dialed):
+		case callee == dialed:
+			s.addOutbound(intercept.Flow{Local: caller, Peer: dialed, Forwarded: true}, netip.AddrPort{})
+		case callee.Addr().IsLoopback():
+			s.addOutbound(intercept.Flow{Local: caller, Peer: dialed, Forwarded: true}, callee)
+		}
+	}
+	return nil
+}
+
+func (*kernel) close(local, peer netip.AddrPort) error {
+	diag, err := openNetlink(unix.NETLINK_INET_DIAG)
+	if err != nil {
+		return err
+	}
+	defer diag.close()
+	return diag.destroy(local, peer)
+}

@@ -1,0 +1,6 @@
+//go:build !linux
+
+package direct
+
+// newKernel returns no host. A Tracker needs interception rules, which only Linux has.
+func newKernel() host { return nil }

@@ -1,0 +1,89 @@
+package learn
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/traffic"
+)
+
+// aboutReopening is the assumption under which an Exception serves a caller that has joined the mesh. The Exception keeps
+// the caller's direct connection open, but does not admit its next connection.
+const aboutReopening = "whether the caller reopens its connection"
+
+// evaluateDirect returns the outcome for a connection that bypasses the proxy. The connection counts as allowed only if
+// agents would keep it open.
+func (j *Judge) evaluateDirect(r traffic.Request) outcome {
+	if r.IsDial() {
+		caller, _ := j.ix.WorkloadOf(r.Caller)
+		_, d := j.ix.DecideDirectDial(caller, r.Dialed, r.First)
+		if !d.Allowed {
+			return outcome{reason: d.Reason}
+		}
+		o := j.evaluateDial(r)
+		o.ways, o.reason = ways{nil}, d.Reason
+		return o
+	}
+	d := j.ix.DecideDirect(policy.Request{CallerID: r.Caller, Service: r.Service, Port: r.Port, Source: r.Source, Time: r.First})
+	o := outcome{reason: d.Reason}
+	switch {
+	case !d.Allowed:
+	case d.Grants == nil && !r.Plaintext:
+		o.ways = ways{{{about: aboutReopening}}}
+	default:
+		o.ways = ways{nil}
+	}
+	rules := j.rules(r.Service, r.Port)
+	for i := range rules {
+		if rules[i].Upgrades == nil && slices.Contains(d.Grants, rules[i].Grant) {
+			o.matches = append(o.matches, match{at: r.Service, rule: &rules[i], ways: ways{nil}})
+		}
+	}
+	return o
+}
+
+// addDirect records a direct connection from a workload to a port in the mesh. Its requests are unknown, so the caller
+// must keep all the access that it has to the port.
+func (l *Learner) addDirect(r traffic.Request, o outcome) {
+	caller := l.judge.callerName(r)
+	whole := func(grant, service spec.Ref, upgrade string) {
+		at := l.route(r, service, r.Service)
+		at.upgrade = upgrade
+		c := l.callsOf(grant, at)
+		if c.whole = true; !r.TCP {
+			c.note(fmt.Sprintf("%s keeps all methods and paths of %s:%s, because the requests on its direct connection are not visible; "+
+				"reopen the connection, and later run suggest with a --since that excludes it", caller, r.Service, r.Port))
+		}
+	}
+	for _, m := range o.matches {
+		if l.seen[m.rule.Grant] == nil {
+			l.seen[m.rule.Grant] = map[route]*calls{} // stays empty if another grant covers the connection
+		}
+	}
+	needed, rules := l.essential(r, o.matches), l.judge.ix.RulesFor(r.Caller, r.Service, r.Port)
+	for i := range rules {
+		rule := &rules[i]
+		switch {
+		case !rule.Until.IsZero() && !r.First.Before(rule.Until):
+		case slices.ContainsFunc(needed, func(m match) bool { return m.rule.Grant == rule.Grant }), rule.Upgrades != nil && rule.Unrestricted():
+			l.counts[rule.Grant] += r.Count
+			for _, service := range l.namesOf(r, match{at: r.Service, rule: rule}) {
+				whole(rule.Grant, service, strings.Join(rule.Upgrades, " "))
+			}
+		case r.Verdict != traffic.Denied && (len(needed) == 0 || rule.Upgrades != nil):
+			l.pinned[rule.Grant] = fmt.Sprintf("%s has a direct connection to %s:%s, whose requests are not visible; reopen the connection, "+
+				"because this grant does not keep it open", caller, r.Service, r.Port)
+		}
+	}
+	// A Grant that takes over from an Exception admits fewer callers than the Exception did.
+	excepted := r.Verdict == traffic.Allowed && len(o.ways) > 0
+	asked := excepted || l.options.Denied || l.options.Passed && r.Verdict != traffic.Denied
+	active := slices.ContainsFunc(rules, func(rule policy.Rule) bool { return rule.Until.IsZero() || r.First.Before(rule.Until) })
+	if asked && !active && !strings.HasPrefix(o.reason, "block:") && cmp.Or(l.options.Namespace, r.Service.Namespace) == r.Service.Namespace {
+		whole(spec.Ref{}, r.Service, "")
+	}
+}

@@ -1,0 +1,42 @@
+package view
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/store/state"
+)
+
+// CallerOf returns the properties of a workload that determine which instance an address selects. The ix parameter is
+// the index of v without expired documents.
+func (v *View) CallerOf(ix *policy.Index, workload spec.Ref) Caller {
+	account, _ := v.ServiceAccount(workload)
+	destinations := ix.Destinations(workload)
+	return Caller{Namespace: workload.Namespace, Cluster: account.Cluster, Granted: func(callee string, port uint32) bool {
+		return slices.ContainsFunc(destinations, func(d policy.Destination) bool { return d.Port.Number == port && d.Service.String() == callee })
+	}}
+}
+
+// Owner returns the instance that a caller reaches at an address and port. Unlike Peers, it also finds an instance of
+// the caller's namespace for which the caller has no grant.
+func (d Directory) Owner(ix *policy.Index, c Caller, dialed netip.AddrPort) (Peer, bool) {
+	for _, p := range d.owners(ix, c, dialed.Addr()) {
+		if p.Port.Number == uint32(dialed.Port()) {
+			return p, true
+		}
+	}
+	return Peer{}, false
+}
+
+// InstancesByAddress indexes the result of Instances by address.
+func InstancesByAddress(st *state.State) map[netip.Addr][]policy.Instance {
+	out := map[netip.Addr][]policy.Instance{}
+	for i := range Instances(st) {
+		for _, a := range i.Addresses {
+			out[a] = append(out[a], i)
+		}
+	}
+	return out
+}
