@@ -186,7 +186,9 @@ func (a *Agent) Run(ctx context.Context) error {
 		return err
 	}
 	defer stopResolver()
-	if err := a.loadOrEnroll(ctx); err != nil {
+	loaded := limitLeaseWait()
+	err = a.loadOrEnroll(ctx)
+	if loaded(); err != nil {
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -267,7 +269,7 @@ func (a *Agent) serve(ctx context.Context) error {
 			return err
 		}
 	}
-	sds, err := a.listen(datadir.SDSSocket)
+	sds, err := a.listenAs(leaseRole, datadir.SDSSocket)
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -470,4 +471,27 @@ func TestInputIsReadOnce(t *testing.T) {
 	}
 	h.mesh.Servers[0].Start()
 	h.await("the enrollment", func(p agent.ParentStatus) bool { return p.State == "ready" && p.Crashes == 1 })
+}
+
+// TestLeasesDoNotWaitForever checks that Envoy's calls fail, which ends its verified streams, while the next agent waits
+// for its address.
+func TestLeasesDoNotWaitForever(t *testing.T) {
+	h := newHost(t, "")
+	h.start()
+	before, envoys := h.status(), h.envoys()
+	h.configure("address: 192.0.2.1")
+	h.check(syscall.Kill(before.AgentPID, syscall.SIGKILL))
+	h.await("the next agent", func(p agent.ParentStatus) bool { return p.Crashes > 0 })
+	if conn, err := net.Dial("unix", filepath.Join(h.data, "sds.sock")); err == nil { // a slow test may be too late
+		defer conn.Close()
+		h.check(conn.SetReadDeadline(time.Now().Add(mesh.Patience)))
+		if _, err := conn.Read(make([]byte, 1)); err == nil || os.IsTimeout(err) {
+			t.Fatalf("reading from the agent's socket: got the error %v, want a closed connection", err)
+		}
+	}
+	h.configure()
+	h.crash(syscall.SIGKILL)
+	if s, err := agent.ReadStatus(h.data, time.Now()); err != nil || !s.Running || !slices.Equal(h.envoys(), envoys) {
+		t.Errorf("got the status %+v (%v) and Envoy %v, want a running agent with Envoy %v", s, err, h.envoys(), envoys)
+	}
 }
