@@ -53,7 +53,7 @@ func Start(c Command) (*Process, error) {
 		defer log.Close()
 		p.cmd.Stdout, p.cmd.Stderr = log, log
 	}
-	p.cmd.SysProcAttr = processAttributes()
+	p.cmd.SysProcAttr = processAttributes(c.Path)
 	started := make(chan error)
 	go p.run(started)
 	if err := <-started; err != nil {
@@ -91,10 +91,21 @@ func (p *Process) Exited() <-chan struct{} { return p.exit }
 // Err returns the process's exit error, if any. Call it only after the Exited channel is closed.
 func (p *Process) Err() error { return p.err }
 
-// Kill sends SIGKILL to the process and its group, and waits for the process.
+// Kill sends SIGKILL to the process, its group and its descendants, and waits for them. For "ztagent run", that includes
+// Envoy, as if the host had failed.
 func (p *Process) Kill() {
-	_ = syscall.Kill(-p.PID(), syscall.SIGKILL) // the process may have just exited
+	var descendants []int
+	if p.cmd.Process.Signal(syscall.SIGSTOP) == nil { // the process has not exited
+		_ = syscall.Kill(-p.PID(), syscall.SIGSTOP) // keeps the group from starting more processes
+		descendants = Descendants(p.PID())
+	}
+	for _, pid := range append(descendants, -p.PID()) {
+		_ = syscall.Kill(pid, syscall.SIGKILL) // the process may have just exited
+	}
 	<-p.exit
+	for _, pid := range descendants {
+		awaitEnd(pid)
+	}
 }
 
 // Stop sends SIGTERM and waits for the process to exit. It kills the process if the grace period elapses

@@ -5,4 +5,4 @@ package zttest
 import "syscall"
 
 // processAttributes puts the process in its own process group.
-func processAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
+func processAttributes(string) *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }

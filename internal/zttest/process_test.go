@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -86,6 +87,24 @@ func TestStopByForce(t *testing.T) {
 	}
 	if ctx.Err() != nil {
 		t.Error("the process was killed, but its child still runs")
+	}
+}
+
+// TestKillDescendants checks that Kill also ends a child that has left the process group, as Envoy does.
+func TestKillDescendants(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("only Linux lists a process's children")
+	}
+	p := start(t, `setsid sh -c 'echo up; exec sleep 1000' & wait`)
+	if err := says(t, p, "up"); err != nil {
+		t.Fatal(err)
+	}
+	children := zttest.Children(p.PID())
+	if p.Kill(); len(children) != 1 {
+		t.Fatalf("got the children %v, want one", children)
+	}
+	if b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", children[0])); err == nil && !strings.Contains(string(b), ") Z ") {
+		t.Errorf("the child still runs: %s", b)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"slices"
 	"sync"
 	"syscall"
@@ -67,7 +68,7 @@ func (w *World) StartAgent(i *Instance) {
 	} else {
 		args = append(args, "--envoy", w.envoy, "--envoy-concurrency", "1")
 	}
-	i.Agent = w.Daemon(i.Name, w.Program("ztagent"), args...)
+	i.Agent = w.Daemon(i.Name, w.agentProgram(), args...)
 	if i.OwnEnvoy && i.envoy == nil {
 		bootstrap := w.Path(i.Name, "bootstrap.json")
 		w.Check(i.Agent.Await(w.Context(), "the bootstrap file", func(context.Context) error {
@@ -78,11 +79,37 @@ func (w *World) StartAgent(i *Instance) {
 	}
 }
 
+// agentProgram returns the path from which the agents start. It is a link to the shared program until ReinstallAgent.
+func (w *World) agentProgram() string {
+	w.T.Helper()
+	if err := os.Symlink(w.Program("ztagent"), w.Path("ztagent")); !os.IsExist(err) {
+		w.Check(err)
+	}
+	return w.Path("ztagent")
+}
+
+// ReinstallAgent replaces the agents' executable with a new copy. Running agents are not affected until they reload.
+func (w *World) ReinstallAgent() {
+	w.T.Helper()
+	w.Check(exec.Command("cp", w.Program("ztagent"), w.Path("ztagent.new")).Run()) // see zttest.CopyPrograms
+	w.Check(os.Rename(w.Path("ztagent.new"), w.agentProgram()))
+}
+
+// AgentPID returns the ID of an instance's agent, which is a child of Instance.Agent.
+func (w *World) AgentPID(i *Instance) int {
+	w.T.Helper()
+	pid := i.Agent.AgentPID()
+	if pid == 0 {
+		w.T.Fatalf("the parent process of %s has no agent", i.Name)
+	}
+	return pid
+}
+
 // Pause stops the agent of an instance with SIGSTOP, until the returned function is called or the test ends. The
 // agent's connections stay open, and its Envoy keeps running.
 func (w *World) Pause(i *Instance) (resume func()) {
 	w.T.Helper()
-	pid := i.Agent.PID()
+	pid := w.AgentPID(i)
 	w.Check(syscall.Kill(pid, syscall.SIGSTOP))
 	resume = sync.OnceFunc(func() { _ = syscall.Kill(pid, syscall.SIGCONT) }) // the agent may have been killed
 	w.T.Cleanup(resume)

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 
@@ -22,6 +23,8 @@ import (
 type bystander struct {
 	name string
 	via  path
+	// verified is set if a gateway verifies the connection continuously, so that it may end with the gateway's agent.
+	verified bool
 	// connect opens a connection that lasts as long as ctx. The returned function uses it once.
 	connect func(ctx context.Context, via path) (use func() error, err error)
 
@@ -55,7 +58,7 @@ func (d *day) startBystanders() {
 	}
 	ctx := d.T.Context()
 	for _, b := range d.bystanders {
-		b.excused = true
+		b.excused, b.verified = true, b.via.caller == d.gateway && !strings.HasPrefix(b.name, "requests")
 		d.reconnect(b)
 		go func() {
 			for ; ctx.Err() == nil; time.Sleep(200 * time.Millisecond) {
@@ -112,9 +115,14 @@ func (d *day) checkBystanders() {
 
 // excuseBystanders lets the bystanders of a proxy fail until the returned function has reconnected them.
 func (d *day) excuseBystanders(stopped *edgefleet.Instance) (reconnect func()) {
+	return d.excuse(func(b *bystander) bool { return b.via.crosses(stopped.Workload) })
+}
+
+// excuse is like excuseBystanders, for the selected bystanders.
+func (d *day) excuse(selected func(*bystander) bool) (reconnect func()) {
 	var excused []*bystander
 	for _, b := range d.bystanders {
-		if b.via.crosses(stopped.Workload) {
+		if selected(b) {
 			b.mu.Lock()
 			b.excused, excused = true, append(excused, b)
 			b.mu.Unlock()

@@ -5,6 +5,7 @@ package gameday
 import (
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -39,9 +40,17 @@ type day struct {
 }
 
 func TestGameday(t *testing.T) {
-	seed, round := trial.Seed(t), newRound()
+	selection := os.Getenv("ZT_OPERATIONS")
+	seed, round := trial.Seed(t), newRound(selection)
+	if len(round) == 0 {
+		t.Fatal("ZT_OPERATIONS selects no operation; see operations_test.go for the names")
+	}
 	steps := trial.Length(t, "ZT_STEPS", 2*len(round), 6*len(round))
-	j := newJournal(t, fmt.Sprintf("make gameday SEED=%d N=%d", seed, steps))
+	replay := fmt.Sprintf("make gameday SEED=%d N=%d", seed, steps)
+	if selection != "" {
+		replay = fmt.Sprintf("ZT_OPERATIONS=%q %s", selection, replay)
+	}
+	j := newJournal(t, replay)
 	d := &day{world: startWorld(t), rng: rand.New(rand.NewPCG(seed, 1)), sampler: rand.New(rand.NewPCG(seed, 2)), journal: j}
 	d.begin()
 	for n := range steps {
@@ -64,9 +73,13 @@ func TestGameday(t *testing.T) {
 	j.heading("%d steps passed", steps)
 }
 
-// newRound returns each operation as often as its weight says.
-func newRound() (round []operation) {
+// newRound returns each operation as often as its weight says. It omits those whose names match no part of a list
+// that is separated by commas.
+func newRound(selection string) (round []operation) {
 	for _, op := range operations {
+		if !slices.ContainsFunc(strings.Split(selection, ","), func(part string) bool { return strings.Contains(op.name, part) }) {
+			continue
+		}
 		round = append(round, slices.Repeat([]operation{op}, op.weight)...)
 	}
 	return round
