@@ -361,10 +361,12 @@ func (l *life) readEverything() {
 		}
 	}
 	for _, p := range l.processes() {
-		for _, file := range []string{"cmdline", "environ"} {
-			b, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", p.PID(), file))
-			l.Check(err)
-			l.output[fmt.Sprintf("%s of %s", file, p.Name())] = b
+		for n, pid := range append([]int{p.PID()}, zttest.Descendants(p.PID())...) {
+			for _, file := range []string{"cmdline", "environ"} {
+				b, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, file))
+				l.Check(err)
+				l.output[fmt.Sprintf("%s of %s, process %d", file, p.Name(), n)] = b
+			}
 		}
 	}
 }

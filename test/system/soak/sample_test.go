@@ -123,7 +123,7 @@ func (s *sampler) agent(ctx context.Context, i *edgefleet.Instance) error {
 	if err != nil || resp.StatusCode != http.StatusOK {
 		return fmt.Errorf("the metrics of %s: %s: %v", i.Name, resp.Status, err)
 	}
-	return errors.Join(s.process(i.Name, i.Agent.PID()), s.pick(i.Name, string(listing), "heap", "zt_agent_heap_live_bytes", "goroutines", "zt_agent_goroutines"))
+	return errors.Join(s.process(i.Name, i.Agent.AgentPID()), s.pick(i.Name, string(listing), "heap", "zt_agent_heap_live_bytes", "goroutines", "zt_agent_goroutines"))
 }
 
 func (s *sampler) proxy(ctx context.Context, i *edgefleet.Instance) error {

@@ -225,7 +225,7 @@ if [ -n "${ZT_BENCH:-}" ]; then
     ctl apply -f many.yaml >many.log
     says 503 get $web http://s1000.many.mesh/ # the service has no instances
     sleep 10 # wait for freed memory to be returned to the system
-    awk '/^VmRSS/ {m = $2 * 1024 / 1e6; printf "figure agent-memory %.1f MB goal <= 40 %s\n", m, m <= 40 ? "met" : "short"}' "/proc/$agent_web/status"
+    awk '/^VmRSS/ {m = $2 * 1024 / 1e6; printf "figure agent-memory %.1f MB goal <= 40 %s\n", m, m <= 40 ? "met" : "short"}' "/proc/$(pgrep -P "$agent_web")/status"
 fi
 
 step Envoy dies: calls are refused, and work again
@@ -233,9 +233,10 @@ pid=$(pgrep -f "agent-web/bootstrap.json" | tail -n 1)
 kill -KILL "$pid"
 await says 200 get $web http://orders.shop.mesh/7
 
-step the agent is killed: calls are refused until it is back
+step the agent and its parent process are killed: names do not resolve until they are back
 kill -KILL "$agent_web"
 wait "$agent_web" || true
+await flock -n agent-web/lock true # the agent ends a moment after its parent
 fails says 200 get $web http://orders.shop.mesh/7
 agent 4 web 127.0.0.4
 await says 200 get $web http://orders.shop.mesh/7

@@ -73,6 +73,9 @@ spec() { # MORE-PORTS-OF-MQ
 }
 grant() { document Grant web-mq "from: {workloads: [web]}, to: {services: [mq], ports: [$1]}"; } # PORTS
 prints() { local out; out=$("${@:2}" 2>&1) || true; echo "$out"; [[ $out == *$1* ]]; } # PATTERN COMMAND...
+envoy_pid() { sed -n 's/.*"msg":"envoy started","pid":\([0-9]*\).*/\1/p' mq.log | tail -n 1; }
+agent_pid() { pgrep -x -P "$1" ztagent; } # PARENT
+kill_parent() { kill -KILL "$agent_mq" && { wait "$agent_mq" || await flock -n mq/lock true; }; } # ends the agent too
 envoy_port() { nft list chain inet ztmesh/shop/mq callers | sed -n 's/.*dport 5672 .*dnat to :\([0-9]*\)$/\1/p'; }
 
 step applications use the nominal ports of Envoy
@@ -170,7 +173,7 @@ table inet filter {
 }
 RULES
 nft list ruleset >saved.nft
-kill -KILL "$(cat /proc/"$agent_mq"/task/*/children)"
+kill -KILL "$(envoy_pid)"
 moved() { [ "$(envoy_port)" != "$before" ] && gets 5672 $web 10.0.0.1:5672; }
 await moved
 nft flush ruleset
@@ -182,10 +185,58 @@ status=0
 as outside curl -q -s -m 30 http://10.0.0.1:5672/ || status=$?
 [[ $status == 5[26] ]] # the firewall admits the connection, and Envoy closes it
 
-step another program takes the port of a killed proxy
-port=$(envoy_port)
-kill -KILL "$agent_mq"
-wait "$agent_mq" || true
+step calls continue while the agents crash and reload
+port=$(envoy_port) envoy=$(envoy_pid)
+cat >calls.py <<'PY'
+import os, socket, time, urllib.request
+held = socket.create_connection(("10.0.0.1", 5672))
+held.sendall(b"GET")
+while not os.path.exists("enough"):
+    for url, want in ("http://10.0.0.1:5672/", b"5672"), ("http://10.0.0.1:8443/", b"9443"):
+        assert urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url).read() == want
+    print("ok", flush=True)
+    time.sleep(0.002)
+held.sendall(b" / HTTP/1.0\r\n\r\n")
+assert held.makefile("rb").read().endswith(b"5672")
+PY
+as $web /usr/bin/python3 calls.py >calls.log &
+calls=$!
+await grep ok calls.log
+for name in mq web mq web; do
+    parent=agent_$name
+    crashed=$(agent_pid "${!parent}")
+    kill -KILL "$crashed"
+    replaced() { [ ! -e "/proc/$crashed" ] && ztagent status --data-dir $name -o json | grep '"state": "ready"'; }
+    await replaced
+    ztagent reload --data-dir $name
+done
+kill_parent
+prints "Envoy is still running as process $envoy" ztagent status --data-dir mq
+ztagent intercept --data-dir mq
+gets 5672 $web 10.0.0.1:5672
+start_mq
+await prints '"state": "ready"' ztagent status --data-dir mq -o json
+touch enough
+wait $calls
+[ "$(envoy_port) $(envoy_pid)" = "$port $envoy" ]
+
+step a connection that is older than the agent ends when it is revoked
+as $web /usr/bin/python3 -c '
+import socket
+s = socket.create_connection(("10.0.0.1", 5672))
+s.sendall(b"GET")
+try: s.recv(1)
+except ConnectionError: pass' &
+silent=$!
+await prints ESTAB ss -tn 'sport = :5672'
+kill -KILL "$(agent_pid "$agent_mq")"
+ztctl block shop/web --service shop/mq --reason test --timeout 2m
+wait $silent
+ztctl unblock shop/web --service shop/mq
+
+step another program takes the port of a proxy that is killed after its agent
+kill_parent
+kill -KILL "$envoy"
 free() { [ -z "$(ss -Htln "sport = :$port")" ]; }
 await free
 serve 2100 "$port"
@@ -205,4 +256,10 @@ agent mq 0 --intercept $mq --egress-address 127.0.0.2
 await gets 5672 $web 10.0.0.1:5672
 await gets 5672 0 10.0.0.1:5672
 await gets 80 $mq web.shop.mesh
+
+step removing the rules stops an Envoy without an agent
+port=$(envoy_port)
+kill_parent
+ztagent intercept --remove --data-dir mq
+free
 step done
