@@ -21,8 +21,7 @@ import (
 // identical bytes.
 func TestPackages(t *testing.T) {
 	root := filepath.Join(t.TempDir(), "root")
-	run(t, nil, "mmdebstrap", "--quiet", "--variant=apt", "--include=nftables,nginx,rpm,sudo,systemd", `--aptopt=APT::Get::Assume-Yes "true"`,
-		"--dpkgopt=force-unsafe-io", "bookworm", root)
+	debian(t, root, "nftables,nginx,procps,rpm,sudo,systemd")
 	build(t, "0.1.0", "deb rpm", filepath.Join(root, "packages/0.1.0"))
 	first := build(t, "0.2.0", "deb rpm tar.gz", filepath.Join(root, "packages/0.2.0"))
 	for name, content := range build(t, "0.2.0", "deb rpm", t.TempDir()) {
@@ -31,20 +30,12 @@ func TestPackages(t *testing.T) {
 		}
 	}
 
-	host, err := os.Hostname()
-	if err != nil {
-		t.Fatal(err)
-	}
-	write(t, filepath.Join(root, "etc/hosts"), "127.0.0.1 localhost "+host+"\n192.0.2.1 ztd-1 ztd-2 ztd-3\n")
 	for name, commands := range documented(t) {
 		write(t, filepath.Join(root, "root/install", name+".sh"), commands)
 	}
-	run(t, nil, "install", "-m", "0644", "testdata/test.service", filepath.Join(root, "etc/systemd/system"))
 	run(t, nil, "install", "-m", "0644", "testdata/test.sh", "testdata/install.sh", "testdata/reboot.sh", "testdata/join.sh", "testdata/spec.yaml",
 		filepath.Join(root, "root"))
 	run(t, nil, "rm", filepath.Join(root, "etc/nginx/sites-enabled/default")) // the workload uses port 80
-	run(t, nil, "rm", "-f", filepath.Join(root, "etc/resolv.conf"))           // may be a link that leaves the root directory
-	write(t, filepath.Join(root, "etc/resolv.conf"), "nameserver 192.0.2.1\n")
 	boot := func() ([]byte, error) {
 		return exec.Command("timeout", "-k", "1", "600", "testdata/boot.sh", root).CombinedOutput()
 	}
@@ -88,6 +79,21 @@ func TestGoInstall(t *testing.T) {
 	if out, err := exec.Command(filepath.Join(home, "ztctl"), "--version").Output(); err != nil || string(out) != "client: 0.2.0\n" {
 		t.Errorf("ztctl --version: %q, %v", out, err)
 	}
+}
+
+// debian creates a minimal Debian system with the given packages, in which testdata/boot.sh runs /root/test.sh.
+func debian(t *testing.T, root, packages string) {
+	t.Helper()
+	run(t, nil, "mmdebstrap", "--quiet", "--variant=apt", "--include="+packages, `--aptopt=APT::Get::Assume-Yes "true"`,
+		"--dpkgopt=force-unsafe-io", "bookworm", root)
+	host, err := os.Hostname()
+	if err != nil {
+		t.Fatal(err)
+	}
+	write(t, filepath.Join(root, "etc/hosts"), "127.0.0.1 localhost "+host+"\n192.0.2.1 ztd-1 ztd-2 ztd-3\n")
+	run(t, nil, "rm", "-f", filepath.Join(root, "etc/resolv.conf")) // may be a link that leaves the root directory
+	write(t, filepath.Join(root, "etc/resolv.conf"), "nameserver 192.0.2.1\n")
+	run(t, nil, "install", "-m", "0644", "testdata/test.service", filepath.Join(root, "etc/systemd/system"))
 }
 
 // documented returns the command blocks in docs/getting-started/install.md. Each key consists of the section

@@ -27,6 +27,7 @@ contents:
   - {src: deploy/packages/ztagent-user@.path, dst: /usr/lib/systemd/system/ztagent-user@.path, file_info: {mode: 0644}}
   - {src: deploy/packages/ztagent-wait@.service, dst: /usr/lib/systemd/system/ztagent-wait@.service, file_info: {mode: 0644}}
   - {src: deploy/packages/ztmesh-agent.sysusers, dst: /usr/lib/sysusers.d/ztmesh-agent.conf, file_info: {mode: 0644}}
+  - {src: deploy/packages/ztmesh-agent.sysctl, dst: /usr/lib/sysctl.d/50-ztmesh-agent.conf, file_info: {mode: 0644}}
   - {src: "${BUILD}/completions/ztagent.bash", dst: /usr/share/bash-completion/completions/ztagent, expand: true, file_info: {mode: 0644}}
   - {src: "${BUILD}/completions/ztagent.fish", dst: /usr/share/fish/vendor_completions.d/ztagent.fish, expand: true, file_info: {mode: 0644}}
   - {src: "${BUILD}/completions/ztagent.zsh", dst: /usr/share/zsh/vendor-completions/_ztagent, packager: deb, expand: true, file_info: {mode: 0644}}

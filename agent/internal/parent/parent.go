@@ -67,14 +67,16 @@ type parent struct {
 	requests   chan request
 	responding sync.WaitGroup // counts the requests whose response is not written yet
 
-	agent    *child // nil between two agents
-	settings *Settings
-	status   Status
-	backoff  wait.Backoff
-	unstable bool             // an agent has crashed, and none has run for stableRun since
-	fallBack bool             // the next agent runs the working executable, because the one on disk has failed
-	restart  <-chan time.Time // ends the pause after a crash
-	reload   reload
+	agent     *child // nil between two agents
+	settings  *Settings
+	status    Status
+	announced string // the status text that systemd has
+	notified  bool   // systemd has received READY=1
+	backoff   wait.Backoff
+	unstable  bool             // an agent has crashed, and none has run for stableRun since
+	fallBack  bool             // the next agent runs the working executable, because the one on disk has failed
+	restart   <-chan time.Time // ends the pause after a crash
+	reload    reload
 
 	stopRequested time.Time
 	signals       int            // how many signals have asked this process to stop
@@ -111,6 +113,7 @@ func Run(ctx context.Context, o Options) error {
 	}
 	debug.FreeOSMemory()
 	for {
+		p.announce()
 		select {
 		case s := <-stops:
 			p.signaled(s.(syscall.Signal))
@@ -235,8 +238,23 @@ func (p *parent) becameReady(c *child) {
 		p.log.Info("the new agent is ready", "pid", c.pid, "after", time.Since(c.started).Round(time.Millisecond).String())
 	}
 	p.status.State = Ready
-	p.notify(daemon.SdNotifyReady)
+	if !p.notified {
+		p.notified = true
+		p.notify(daemon.SdNotifyReady)
+	}
 	p.endReload(&p.reload.replacing, nil)
+}
+
+// announce updates the text that "systemctl status" shows. The package scripts rely on the text to recognize a parent.
+func (p *parent) announce() {
+	text := fmt.Sprintf("%d crashes, %d reloads; the agent is %s", p.status.Crashes, p.status.Reloads, p.status.State)
+	if f := p.status.ReloadError; f != nil {
+		text += "; the last reload failed: " + strings.ToValidUTF8(strings.ReplaceAll(f.Error[:min(len(f.Error), maxCheckOutput)], "\n", "; "), "?")
+	}
+	if text != p.announced {
+		p.announced = text
+		p.notify("STATUS=" + text)
+	}
 }
 
 // notify sends a state to systemd, if the process is a service with Type=notify.

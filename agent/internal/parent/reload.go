@@ -108,6 +108,7 @@ func (p *parent) endReload(requests *[]chan<- response, err error) {
 		p.status.ReloadError = &Failure{time.Now(), err.Error()}
 		p.log.Error("the reload failed", "error", err)
 	}
+	p.announce() // before the client continues
 	for _, respond := range *requests {
 		if respond != nil {
 			respond <- p.response(err)

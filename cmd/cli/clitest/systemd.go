@@ -4,6 +4,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -34,7 +35,7 @@ func (s *Systemd) Listen(ts *testscript.TestScript, neg bool, args []string) {
 }
 
 // Notified implements the script command "notified MESSAGE", which waits for the next notification and checks
-// that it equals MESSAGE.
+// that it equals MESSAGE. It skips status texts.
 func (s *Systemd) Notified(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 1 {
 		ts.Fatalf("usage: notified message")
@@ -45,9 +46,13 @@ func (s *Systemd) Notified(ts *testscript.TestScript, neg bool, args []string) {
 	}
 	ts.Check(conn.(*net.UnixConn).SetReadDeadline(time.Now().Add(s.Patience)))
 	message := make([]byte, 1024)
-	n, err := conn.(*net.UnixConn).Read(message)
-	ts.Check(err)
-	if got := string(message[:n]); got != args[0] {
+	got := "STATUS="
+	for strings.HasPrefix(got, "STATUS=") {
+		n, err := conn.(*net.UnixConn).Read(message)
+		ts.Check(err)
+		got = string(message[:n])
+	}
+	if got != args[0] {
 		ts.Fatalf("systemd received %q, want %q", got, args[0])
 	}
 }

@@ -15,7 +15,7 @@ if [ "$systemd" ]; then
   await eval 'ztctl status | grep "^shop/web .* current "'
   (exec 3<>/dev/tcp/192.0.2.1/80) # Envoy is allowed to listen on a privileged port
   # CAP_NET_BIND_SERVICE, CAP_NET_ADMIN
-  grep '^CapEff:.*0000000000001400$' "/proc/$(systemctl show -P MainPID ztagent@shop-web)/status"
+  grep '^CapEff:.*0000000000001400$' "/proc/$(process_of shop-web ztagent)/status"
   grep '^CapPrm:.*0000000000000400$' "/proc/$(envoy_of shop-web)/status" # only CAP_NET_BIND_SERVICE
   mkdir /run/ztagent/other # the agent must not see another instance's socket
   test "$(ls "/proc/$(systemctl show -P MainPID ztagent@shop-web)/root/run/ztagent")" = shop-web
@@ -39,9 +39,8 @@ if [ "$systemd" ]; then
   install -o ztagent -m 0400 jobs.token /etc/ztmesh/agents/jobs.token # a running agent can read a new join token
   await jobs_reads /etc/ztmesh/agents/jobs.token
 
-  chown -R ztagent /var/lib/ztagent/shop-web # as in releases that ran all instances as one user
   before=$(pids)
-  echo 'intercept: [www-data]' >>/etc/ztmesh/agents/shop-web.yaml # takes effect on the next start
+  echo 'intercept: [www-data]' >>/etc/ztmesh/agents/shop-web.yaml # takes effect with the upgrade
 else
   apt-get install ./ztmesh-agent_*.deb
 fi
@@ -57,11 +56,8 @@ cd /packages/0.2.0
 if [ "$systemd" ]; then
   page Upgrade.1
   ztctl version | grep '^server: 0.2.0 '
-  systemctl start ztagent@shop-web # waits until the agent is ready again
   await eval 'ztctl status | grep "^shop/web .* current "'
   test -z "$(comm -12 <(sort <<<"$before") <(pids | sort) | grep .)"
-  test "$(stat -c %U /var/lib/ztagent/shop-web/svid.pem)" = ztagent-shop-web
-  systemctl start "ztagent@$jobs"
   # Proxies on one host reach each other through the interception rules, although they run as different users.
   called() { # prints the status of a call from shop/jobs to shop/web
     exec 3<>/dev/tcp/127.0.0.2/15001
@@ -71,10 +67,12 @@ if [ "$systemd" ]; then
   await eval 'called | grep " 403 "' # only the proxy of shop/web knows that the Grant does not allow GET
   test "$(systemctl is-enabled ztagent@shop-web ztagent-intercept@shop-web | uniq)" = enabled
   systemctl stop ztagent@shop-web
+  chown -R ztagent /var/lib/ztagent/shop-web # as in releases that ran all instances as one user
   nft flush ruleset
   systemctl start ztagent-intercept@shop-web # as at boot, before the agent starts
   nft list tables | grep ztmesh
   systemctl start ztagent@shop-web
+  test "$(stat -c %U /var/lib/ztagent/shop-web/svid.pem)" = ztagent-shop-web
 else
   apt-get install ./*.deb
 fi

@@ -9,12 +9,13 @@ if [ -z "$systemd" ]; then # systemctl enable --now would fail
   chmod +x /usr/local/sbin/systemctl
 fi
 await() { until "$@" >/dev/null; do sleep 0.2; done; }
-pids() { systemctl show -P MainPID ztd ztagent@shop-web; }
-envoy_of() { cat "/proc/$(systemctl show -P MainPID "ztagent@$1")"/task/*/children | xargs; }
+process_of() { pgrep --newest --exact --cgroup "$(systemctl show -P ControlGroup "ztagent@$1")" "$2"; }
+pids() { systemctl show -P MainPID ztd && process_of shop-web ztagent; }
+envoy_of() { process_of "$1" envoy; }
 page() { . "/root/install/$1.sh"; }
 installed() {
   stat -c '%a %U:%G %n' /usr/bin/zt* /usr/lib/ztmesh/* /usr/lib/systemd/system/zt* /usr/lib/sysusers.d/zt* \
-    /usr/lib/tmpfiles.d/zt* /etc/ztmesh /etc/ztmesh/ztd.yaml /etc/ztmesh/agents /var/lib/ztd /usr/share/ztmesh/monitoring/*
+    /usr/lib/sysctl.d/*zt* /usr/lib/tmpfiles.d/zt* /etc/ztmesh /etc/ztmesh/ztd.yaml /etc/ztmesh/agents /var/lib/ztd /usr/share/ztmesh/monitoring/*
 }
 has_completions() { # ZSH-DIRECTORY
   for program in ztd ztagent ztctl; do
@@ -35,6 +36,7 @@ files='755 root:root /usr/bin/ztagent
 644 root:root /usr/lib/systemd/system/ztd.service
 644 root:root /usr/lib/sysusers.d/ztmesh-agent.conf
 644 root:root /usr/lib/sysusers.d/ztmesh-server.conf
+644 root:root /usr/lib/sysctl.d/50-ztmesh-agent.conf
 644 root:root /usr/lib/tmpfiles.d/ztmesh-server.conf
 755 root:root /etc/ztmesh
 644 root:root /etc/ztmesh/ztd.yaml
