@@ -48,6 +48,7 @@ func TestChart(t *testing.T) {
 		),
 		group("egress", c.needStore, step{"external services", egress}),
 		group("restarts", c.needStore,
+			step{"crashed agent", crashedAgent},
 			step{"restarted sidecar", restartedSidecar},
 			step{"new root and new network", newRootAndNetwork},
 		),

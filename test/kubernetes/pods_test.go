@@ -235,6 +235,22 @@ func job(t *testing.T) {
 	run(t, "kubectl -n store delete job/report --cascade=foreground")
 }
 
+// crashedAgent kills and reloads the agents of a caller and a callee under load. The containers and Envoy keep running.
+func crashedAgent(t *testing.T) {
+	web, _ := podOf(t, "web")
+	stop := underLoad(t)
+	for _, pod := range []string{web, "db-0"} {
+		parent, ztagent := pidOf(t, "store", pod, "ztmesh"), "kubectl -n store exec "+pod+" -c ztmesh -- ztagent "
+		envoy := run(t, "pgrep --ns "+parent+" --nslist pid -x envoy")
+		run(t, "pkill -KILL -P "+parent+" -x ztagent")
+		eventually(t, ztagent+"status", `(?s)agent: +running.*1 after a crash`)
+		expect(t, ztagent+"reload", "^reloaded")
+		expect(t, "pgrep -P "+parent+" -x envoy", "^"+envoy+"$")
+		expect(t, "kubectl -n store get pod "+pod, `2/2 +Running +0 `)
+	}
+	stop()
+}
+
 func restartedSidecar(t *testing.T) {
 	const instance = "ztctl status | awk '/store.db-0/ {print $2, $4}'"
 	eventually(t, instance, " current$")
@@ -248,7 +264,7 @@ func restartedSidecar(t *testing.T) {
 // cost measures the memory and CPU usage of web's idle sidecar, and compares it with an unconfigured Envoy.
 func cost(t *testing.T) {
 	web, _ := podOf(t, "web")
-	out := run(t, `agent=`+pidOf(t, "store", web, "ztmesh")+`; sidecar="$agent $(pgrep -P $agent)"
+	out := run(t, `agent=`+pidOf(t, "store", web, "ztmesh")+`; sidecar=$(pgrep --ns $agent --nslist pid)
 		"$ZT_ENVOY" --config-yaml {} --concurrency 2 --disable-hot-restart -l off >/dev/null 2>&1 & empty=$!
 		cpu() { for p; do cat /proc/$p/task/*/schedstat; done | awk '{n += $1} END {printf "%d", n / 1000}'; }
 		memory() { for p; do cat /proc/$p/status; done | awk '/RssAnon/ {n += $2} END {print n / 1024}'; }

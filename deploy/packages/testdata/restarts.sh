@@ -128,6 +128,13 @@ dpkg --configure ztmesh-agent >/dev/null
 is_replaced web "$agent"
 record mistake
 
+step a reload applies a new configuration
+(umask 077 && echo 0123456789abcdef >metrics.token)
+install -o ztagent -m 0400 metrics.token /etc/ztmesh/agents/
+printf '%s\n' 'metrics-listen: 127.0.0.1:15020' 'metrics-token-file: /etc/ztmesh/agents/metrics.token' >>/etc/ztmesh/agents/web.yaml
+systemctl reload ztagent@web
+python3 -c 'import urllib.request as r; print(r.urlopen("http://127.0.0.1:15020/metrics").read().decode())' | grep '^zt_agent_restarts_total.*crash.* 20$'
+
 step an agent that crashes while its executable is damaged runs its previous executable
 agent=$(agent_of web)
 mv /usr/bin/ztagent ztagent.moved

@@ -13,7 +13,7 @@ import (
 )
 
 // TestDNS runs testdata/dns.sh in new Linux namespaces. The script checks the DNS queries of applications and of
-// root on a host with two agents, while the agents are running, frozen, killed and cut off from the control plane.
+// root on a host with two agents, while the agents are running, replaced, frozen, killed and cut off from the control plane.
 func TestDNS(t *testing.T) {
 	t.Parallel()
 	testdata, err := filepath.Abs("testdata")

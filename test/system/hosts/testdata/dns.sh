@@ -110,18 +110,52 @@ is_down() { # checks the queries while the agent of shop/web is down
     says rejected $web 10.0.0.53 A orders.shop.mesh
     says rejected $web 10.0.0.53 A orders.corp.test
 }
+agent_of_web() { pgrep -P "$agent_web" -x ztagent; }
+is_ready() { ztagent status --data-dir web -o json | grep '"state": "ready"'; }
+step queries wait while the agent is replaced
+stream() { until [ -e replaced ]; do says "$@"; done; }
+streams=()
+for query in "$web 10.0.0.53 A orders.shop.mesh 4001" "$web fd00::53 A orders" "0 10.0.0.53 A orders.shop.mesh" \
+    "$web 10.0.0.53 A orders.shop.mesh tcp" "$web fd00::53 A orders.shop.mesh tcp"; do
+    stream "$orders" $query &
+    streams+=($!)
+done
+stream 192.0.2.6 $web fd00::53 A www.corp.test &
+streams+=($!)
+stream REFUSED $web 10.0.0.54 A www.corp.test &
+streams+=($!)
+for _ in 1 2 3; do ztagent reload --data-dir web; done
+touch replaced
+for pid in "${streams[@]}"; do wait "$pid"; done
+
+step the next agent responds to the queries that a crashed agent had not read
+crashing=$(agent_of_web)
+kill -STOP "$crashing"
+says "$orders" $web 10.0.0.53 A orders.shop.mesh &
+streams=($!)
+says 192.0.2.6 $web fd00::53 A www.corp.test tcp &
+streams+=($!)
+is_queued() { ss -Hanp "$1" | awk '$2 > 0' | grep "pid=$crashing,"; }
+await is_queued -u
+await is_queued -t
+kill -KILL "$crashing"
+for pid in "${streams[@]}"; do wait "$pid"; done
+await is_ready
+
 step the agent is frozen
 says "$orders" $web 10.0.0.53 A orders 4000
-kill -STOP "$agent_web"
+kill -STOP "$(agent_of_web)"
 await says 192.0.2.53 $web 10.0.0.53 A www.corp.test 4000
 is_down
-kill -CONT "$agent_web"
+kill -CONT "$(agent_of_web)"
 await says "$orders" $web 10.0.0.53 A orders 4000
 
-step the agent is killed
+step the agent is killed with its parent
 nft list ruleset >saved.nft
+crashing=$(agent_of_web)
 kill -KILL "$agent_web"
 wait "$agent_web" || true
+await test ! -e "/proc/$crashing/fd/0"
 is_down
 says "$queue" 0 10.0.0.53 A queue.shop.mesh
 says SERVFAIL 0 10.0.0.53 A orders.shop.mesh

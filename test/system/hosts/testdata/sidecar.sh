@@ -77,14 +77,25 @@ reaches() {
 }
 ready() { as 1 0 curl -sf 10.0.0.2:15020/ready; }
 start() {
-    run 2 $sidecar ztagent run --attest kubernetes --kubernetes main --token-file token --server 10.0.0.1:7401 --address 10.0.0.2 \
+    # As in a container, the command is process 1 of its own PID namespace.
+    unshare --pid --fork --kill-child --mount-proc nsenter --net=/run/netns/h2 -- setpriv --reuid=$sidecar --regid=$sidecar --clear-groups \
+        ztagent run --attest kubernetes --kubernetes main --token-file token --server 10.0.0.1:7401 --address 10.0.0.2 \
         --cluster "$root" --data-dir pod --envoy "$PWD/envoy" --envoy-concurrency 1 --drain-timeout 0 >>pod.log 2>&1 &
-    agent=$!
+    container=$!
+}
+child_of() { pgrep -P "$1" -x "$2"; } # PID NAME
+# crash kills the agent, and checks that the next probe waits for its successor.
+crash() {
+    local agent
+    agent=$(child_of "$(child_of $container ztagent)" ztagent)
+    kill -KILL "$agent"
+    await test ! -e "/proc/$agent"
+    ready
 }
 # restart does not wait for readiness, because the servers give a pod that has lost its Workload no configuration.
 restart() {
-    kill $agent
-    wait $agent
+    pkill -P $container
+    wait $container
     : >pod.log
     start
     await grep 'not renewed' pod.log
@@ -112,6 +123,8 @@ grep refuseWithoutWorkload pod.log
 step the waiting pod follows the Mesh
 apply bank
 await reaches $everything
+crash
+reaches $everything
 apply shop
 await reaches
 
@@ -121,6 +134,20 @@ await reaches resolver
 apply shop 'otherDestinations: refuse, otherUDP: pass, dnsServers: [10.0.0.54]'
 await reaches resolver other-dns
 apply shop 'otherDestinations: refuse, otherUDP: pass'
+await reaches resolver
+
+step Envoy outlives the agent, and process 1 reaps it
+parent=$(child_of $container ztagent)
+envoy=$(child_of "$(child_of "$parent" ztagent)" envoy)
+crash
+reaches resolver
+as 2 $sidecar ztagent reload --data-dir pod
+ready
+reaches resolver
+test "$(child_of "$parent" envoy)" = "$envoy"
+kill -KILL "$envoy"
+await test ! -e "/proc/$envoy"
+await ready
 await reaches resolver
 
 step by default, a running pod keeps the restrictions of its removed Workload
