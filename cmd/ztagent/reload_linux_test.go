@@ -395,7 +395,7 @@ func TestStopWithoutAgent(t *testing.T) {
 	crashLoop()
 	fetched := make(chan error, 1)
 	go func() { fetched <- h.fetchSVID(t.Context()) }()
-	if out, _ := h.ztagent("status"); !strings.Contains(out, " restarting\n") {
+	if out, _ := h.ztagent("status"); !strings.Contains(out, " restarting") || strings.Contains(out, "start the agent") {
 		t.Errorf("status:\n%s", out)
 	}
 	if out, _ := h.ztagent("deregister"); !strings.Contains(out, agent.ErrRunning.Error()) {

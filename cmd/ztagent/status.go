@@ -65,7 +65,10 @@ func (p *program) printStatus(s *agent.Status) error {
 		}
 	}
 	if len(s.AbandonedEnvoy) > 0 {
-		state += ", but Envoy is still running as process " + strings.Trim(fmt.Sprint(s.AbandonedEnvoy), "[]") + "; start the agent to adopt it"
+		state += ", but Envoy is still running as process " + strings.Trim(fmt.Sprint(s.AbandonedEnvoy), "[]")
+		if s.Parent == nil {
+			state += "; start the agent to adopt it"
+		}
 		serves = "Envoy gets no changes, including Blocks, and serves until its workload certificate expires"
 	}
 	w := tabwriter.NewWriter(p.out, 0, 0, 2, ' ', 0)
