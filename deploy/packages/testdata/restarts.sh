@@ -20,7 +20,7 @@ is_replaced() { [ "$(agent_of "$1")" != "$2" ] && status "$1" | grep '^agent: *r
 runs() { cmp "/proc/$1/exe" "$2"; }                                                       # PID FILE
 has_one_envoy() { runs "$(envoys_of "$1")" /usr/lib/ztmesh/envoy; }
 processes() { for unit in "${units[@]}"; do echo "$(property MainPID "$unit") $(envoys_of "$unit")"; done; }
-as_web() { setpriv --reuid www-data --regid www-data --clear-groups env HOME=/ "$@"; }
+as_web() { setpriv --reuid www-data --regid www-data --clear-groups env -C / HOME=/ "$@"; }
 bin=$(echo /usr/lib/postgresql/*/bin)
 sql() { as_web "$bin/psql" -XqAt -v ON_ERROR_STOP=1 -U postgres -h "$@"; }
 
@@ -57,12 +57,12 @@ document() { printf -- '---\napiVersion: ztmesh.dev/v1alpha1\nkind: %s\nmetadata
   document Mesh mesh mesh 'trustDomain: shop.example, routing: address'
   document Workload shop web ''
   document Workload shop db 'serves: [{name: http, port: 80, protocol: http, target: "127.0.0.1:8080"}, {name: sql, port: 5432, protocol: tcp}]'
-  document Grant shop web-db 'from: {workloads: [web]}, to: {services: [db]}'
+  document Grant shop web-db 'from: {workloads: [web]}, to: {services: [db], ports: [http, sql]}'
 } >mesh.yaml
 ztctl apply -f mesh.yaml >/dev/null
 
 in_db() { systemd-run --quiet --uid postgres -p NetworkNamespacePath=/run/netns/db "$@"; }
-in_db --wait "$bin/initdb" --no-sync --auth trust /var/lib/postgresql/data
+sudo -u postgres env -C / "$bin/initdb" --no-sync --auth trust /var/lib/postgresql/data >/dev/null
 echo 'host all all all trust' >>/var/lib/postgresql/data/pg_hba.conf
 in_db "$bin/postgres" -D /var/lib/postgresql/data -h '*' -k /tmp
 in_db python3 /srv/load.py serve
