@@ -75,6 +75,8 @@ VAULT := .bin/.vault-1.21.4
 KUBERNETES := .bin/.kubernetes-$(shell cksum tools/kubernetes/install.sh | cut -d' ' -f1)
 # Keycloak is large and slow to start, so neither make downloads nor CI installs it.
 KEYCLOAK := .bin/.keycloak-$(shell cksum tools/keycloak.sh | cut -d' ' -f1)
+# make test-failover runs keepalived.
+KEEPALIVED := .bin/.keepalived-$(shell cksum tools/keepalived.sh | cut -d' ' -f1)
 # make packages and make images use these tools.
 NFPM := .bin/.nfpm-$(call key,tools/packages)
 SBOM := .bin/.sbom-$(call key,tools/sbom)
@@ -280,9 +282,13 @@ kubernetes: $(KUBERNETES) $(OCIIMAGE) ## Download Kubernetes and build the image
 .PHONY: keycloak
 keycloak: $(KEYCLOAK) ## Download Keycloak into .bin/keycloak; requires Maven and Java 17 or newer
 
+.PHONY: keepalived
+keepalived: $(KEEPALIVED) ## Download keepalived into .bin/keepalived
+
 # packaging-tools are shared by the system and Kubernetes suites. CI builds them before it starts both suites.
 packaging-tools: $(NFPM) $(OCIIMAGE)
 system-tools: envoy packaging-tools $(DJANGO) $(SPIFFE) $(MINIO)
+system-tools: $(if $(OMIT),,$(KEEPALIVED))
 component-tools: envoy $(NODE_MODULES) $(MINIO) $(OIDC) $(OTLP) $(VAULT) $(if $(OMIT),,$(OPA) $(SPIRE))
 
 # downloads fetches the prebuilt tools and the modules of the other tools. CI runs it while the product compiles.
@@ -422,6 +428,11 @@ $(KUBERNETES):
 	@echo 'installing Kubernetes (once)'
 	@tools/kubernetes/install.sh .bin/kubernetes
 	@rm -f .bin/.kubernetes-*; touch $@
+
+$(KEEPALIVED):
+	@echo 'installing keepalived (once)'
+	@tools/keepalived.sh .bin/keepalived
+	@rm -f .bin/.keepalived-*; touch $@
 
 $(KEYCLOAK):
 	@echo 'installing Keycloak (once)'

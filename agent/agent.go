@@ -69,6 +69,8 @@ type Agent struct {
 	apps     *hostnet.AppTracker
 	resolver *hostnet.Resolver // nil unless the agent intercepts connections
 	external *hostnet.ExternalHosts
+	// applications is nil until serve is called.
+	applications *hostnet.Applications
 	// monitor follows Envoy's connections. It is nil until runTasks is called.
 	monitor *connections.Monitor
 	// pod and podEgress are nil unless the agent runs in a pod.
@@ -247,6 +249,8 @@ func (a *Agent) serve(ctx context.Context) error {
 		Local: http.HandlerFunc(a.serveStatus), Listeners: a.placeListeners, Handlers: map[string]http.Handler{reporting.ExportPath: a.receiver},
 		OnDemand: a.cfg.OnDemand, Preload: a.cfg.Preload,
 	})
+	a.applications = a.newApplications()
+	a.secrets.applications = a.applications
 	if a.cfg.inPod() {
 		a.podEgress = hostnet.NewPodEgress(a.pod, a.relay, a.external)
 	}
@@ -348,6 +352,9 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 	}
 	if a.supervisor != nil {
 		run(working, a.envoy.FlushPeriodically)
+	}
+	if !a.cfg.Proxyless {
+		run(working, a.endLostConnections)
 	}
 	if a.memoryGuard != nil {
 		run(working, a.memoryGuard.Run)

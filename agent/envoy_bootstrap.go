@@ -85,5 +85,6 @@ func (a *Agent) features() xds.Features {
 		Transparent: true, CallerAddress: a.apps != nil, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true,
 		ServesEdge: true, SocketLoadBalancing: a.pod != nil && a.pod.SocketLoadBalancing(), OnDemand: a.cfg.OnDemand, IsolatesStreams: true,
 		LeasesResponses: true,
+		ChecksListening: true,
 	}
 }

@@ -123,6 +123,9 @@ func (a *Agent) metricsState(started time.Time) metrics.State {
 	p := &metrics.Proxy{Config: a.relay.Status(), Confirmed: a.relay.Confirmed(), Interception: a.interceptionState(), Reports: a.reporter.Status()}
 	p.Credentials, p.Leases = a.secrets.credentials.Status(), a.secrets.leases.Status()
 	p.StartsUntil = startsUntil(p.Config.StoredUntil, in.SVID.NotAfter(), in.Node.NotAfter())
+	if p.Applications = a.applicationStates(context.Background()); a.interceptor != nil {
+		p.RefusedConnects = a.interceptor.RefusedConnects()
+	}
 	if a.supervisor != nil {
 		p.Supervised, p.Restarts = true, a.supervisor.Restarts()
 	}

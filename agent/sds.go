@@ -29,6 +29,8 @@ type secretServer struct {
 	// The credentials field serves the values that Envoy adds to requests for external services.
 	credentials *credentials.Holder
 	leases      *leases.Holder // ends the proxy's open streams
+	// The applications field tells Envoy's health filters whether the applications are listening.
+	applications *hostnet.Applications
 }
 
 func newSecretServer(instance string, values *credentials.Holder, log *slog.Logger, now func() time.Time) *secretServer {
@@ -67,6 +69,7 @@ func (s *secretServer) serve(ctx context.Context, l net.Listener, monitor *conne
 	s.fleet.RegisterSecrets(server)
 	monitor.Register(server)
 	dials.Register(server)
+	s.applications.Register(server)
 	s.leases.Register(server)
 	stop := context.AfterFunc(ctx, func() {
 		s.fleet.Close()

@@ -50,6 +50,9 @@ type Status struct {
 	Parent *ParentStatus `json:"parent,omitempty"`
 	// DirectConnections is the number of open connections that bypass the proxy. It is 0 if no agent is running.
 	DirectConnections int `json:"directConnections,omitempty"`
+	// Ports has the state of the application behind each served port, by the port's name: "listening", "not-listening", or
+	// "unknown" if the socket table cannot tell. It is empty if no agent is running.
+	Ports map[string]string `json:"ports,omitempty"`
 }
 
 // DiskStatus describes why a running agent cannot write to its data directory. It has the fields Error, Since and
@@ -103,6 +106,7 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 		out = statusOf(in, runtime, now)
 		out.Credentials = live.Credentials
 		out.DirectConnections = live.DirectConnections
+		out.Ports = live.Ports
 	}
 	if out.Parent = process; process == nil && !running {
 		for _, p := range envoyproc.Find(abs) {
@@ -137,10 +141,11 @@ func statusOf(in *datadir.Instance, runtime *datadir.RuntimeFiles, now time.Time
 }
 
 // serveStatus responds with the status of the instance in the agent's memory.
-func (a *Agent) serveStatus(w http.ResponseWriter, _ *http.Request) {
+func (a *Agent) serveStatus(w http.ResponseWriter, r *http.Request) {
 	out := statusOf(a.instance.Load(), a.runtime, a.now())
 	out.Disk, out.Credentials = a.dir.Status(), a.credentialStatus()
 	out.DirectConnections = a.directConnections()
+	out.Ports = a.applicationStates(r.Context())
 	if since, err := a.relay.StoreFailure(); err != nil {
 		out.Disk = cmp.Or(out.Disk, &DiskStatus{Error: err.Error(), Since: since})
 		out.Disk.Unsaved = append(out.Disk.Unsaved, filepath.Base(a.dir.AcceptedFile()))

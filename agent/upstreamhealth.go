@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
+	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
@@ -100,16 +101,17 @@ func connectError(ctx context.Context, address string) string {
 // applicationHosts returns the state of the application behind a cluster named xds.AppCluster. If Envoy checks the
 // application's health in a separate cluster, the result combines both clusters into one host.
 func (a *Agent) applicationHosts(ctx context.Context, cluster string, traffic []*ztv1.HostReading) ([]*ztv1.HostReading, error) {
+	port := strings.TrimPrefix(cluster, xds.AppCluster(""))
 	var checked []*ztv1.HostReading
 	if a.apps != nil {
 		var err error
-		if checked, err = a.envoy.Hosts(ctx, xds.AppHealthCluster(strings.TrimPrefix(cluster, xds.AppCluster("")))); err != nil {
+		if checked, err = a.envoy.Hosts(ctx, xds.AppHealthCluster(port)); err != nil {
 			return nil, err
 		}
 	}
 	if len(checked) != 1 {
 		for _, h := range traffic {
-			h.Refused = connectError(ctx, h.Address)
+			a.describeListening(ctx, port, h)
 		}
 		return traffic, nil
 	}
@@ -121,14 +123,33 @@ func (a *Agent) applicationHosts(ctx context.Context, cluster string, traffic []
 	at, err := netip.ParseAddrPort(application.Address)
 	direct, listening, showsCallers := a.apps.Application(at.Port())
 	if err != nil || !showsCallers {
-		application.Refused = connectError(ctx, application.Address)
+		a.describeListening(ctx, port, application)
 		return checked, nil
 	}
 	application.Address = netip.AddrPortFrom(direct, at.Port()).String()
 	if !listening {
 		application.Refused = syscall.ECONNREFUSED.Error()
+		application.Unhealthy = application.Unhealthy || a.failsHealthChecks(ctx, port)
 	}
 	return checked, nil
+}
+
+// describeListening records whether the application behind a port accepts connections. It connects to the application
+// only if the socket table cannot tell.
+func (a *Agent) describeListening(ctx context.Context, port string, application *ztv1.HostReading) {
+	switch a.applications.State(ctx, port) {
+	case hostnet.NotListening:
+		application.Refused = syscall.ECONNREFUSED.Error()
+		application.Unhealthy = application.Unhealthy || a.failsHealthChecks(ctx, port)
+	case hostnet.MayBeListening:
+		application.Refused = connectError(ctx, application.Address)
+	case hostnet.IsListening:
+	}
+}
+
+// failsHealthChecks reports whether a port fails its callers' health checks because the application is not listening.
+func (a *Agent) failsHealthChecks(ctx context.Context, port string) bool {
+	return a.applications.State(ctx, port) == hostnet.NotListening && xds.AsksAgent(a.relay.Resource(xds.ListenerType, xds.InboundListener(port)).GetResource())
 }
 
 const (

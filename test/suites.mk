@@ -94,6 +94,11 @@ test-edge: envoy $(NODE_MODULES) ## Test the edge gateway with Chromium, OpenSSH
 	$(GO_TEST) -tags components $(TESTFLAGS) ./test/system/edge
 	$(GO_TEST) -tags system -run '^TestBehindLogin$$' $(TESTFLAGS) ./test/system/software
 
+# make test-system includes this test in the full tier.
+.PHONY: test-failover
+test-failover: envoy $(KEEPALIVED) ## Compare the failover of PostgreSQL without the mesh and with it; requires root
+	$(GO_TEST) -tags system -count 1 -v -run '^TestFailover$$' $(TESTFLAGS) ./test/system/clustered
+
 .PHONY: test-console
 test-console: build-demo $(NODE_MODULES) ## Test the web console in a browser against the demo; requires Chromium
 	@$(E2E) tests

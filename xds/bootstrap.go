@@ -168,6 +168,7 @@ func (f *Features) byKey() map[string]*bool {
 		"sorts_egress": &f.SortsEgress, "holds_credentials": &f.HoldsCredentials, "serves_edge": &f.ServesEdge,
 		"socket_load_balancing": &f.SocketLoadBalancing, "on_demand": &f.OnDemand, "isolates_streams": &f.IsolatesStreams,
 		"leases_responses": &f.LeasesResponses,
+		"checks_listening": &f.ChecksListening,
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strconv"
 )
 
 // Build returns one proxy's listeners, clusters, routes and extensions. It omits endpoints, secrets and
@@ -281,7 +282,11 @@ func portParts(c *Config) []portPart {
 		add := func(name string, in Inbound, build func(*builder, *Inbound)) {
 			all = append(all, portPart{name + " " + port.Name, in, build})
 		}
-		add("port", port.with(false, false, false), (*builder).port)
+		bare := port.with(false, false, false)
+		if port.deniesRequests() {
+			bare.Rules = []Rule{{}} // stands for all such rules, so that editing them does not rebuild the part
+		}
+		add("port", bare, (*builder).port)
 		add("gate", port.with(true, false, false), (*builder).addGate)
 		add("exceptions", port.with(false, len(port.Plaintext) > 0 && !port.Protocol.IsHTTP(), true), (*builder).exceptionResources)
 		if !port.Protocol.IsHTTP() {
@@ -319,8 +324,11 @@ func (in Inbound) with(gate, rules, blocks bool) Inbound {
 	return in
 }
 
-// The port method builds the listener, the routes and the application cluster of a served port.
+// The port method builds the listener, the routes and the application cluster of a served port. The port has a rule
+// only if it may deny requests.
 func (b *builder) port(in *Inbound) {
+	refusable := in.Rules == nil && b.c.Authorizer == nil && len(in.ListedHosts) == 0
+	in.Rules = nil
 	listener := b.inboundListener(in)
 	b.logClosedHTTPConnections(listener, in)
 	if b.host.Pod {
@@ -330,8 +338,8 @@ func (b *builder) port(in *Inbound) {
 		l.port, l.everywhere = ListenPort(in.Port, b.c.Interception.Served), true
 	}
 	if in.Protocol.IsHTTP() {
-		b.addForPort("routes", in, !b.acceptsAnyHost(in), func(b *builder, in *Inbound) {
-			b.add(InboundListener(in.Name), in.separateClients(b.inboundRoutes(in)))
+		b.addForPort("routes "+strconv.FormatBool(refusable), in, !b.acceptsAnyHost(in), func(b *builder, in *Inbound) {
+			b.add(InboundListener(in.Name), b.addListeningRoute(in.separateClients(b.inboundRoutes(in)), in, refusable))
 		})
 	}
 	b.addForPort("application", in, in.HealthPath != "", func(b *builder, in *Inbound) { // health checks send the port's host name

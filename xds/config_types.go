@@ -452,6 +452,9 @@ type Features struct {
 	// LeasesResponses is true if the agent holds a lease for any long response, and the bootstrap has
 	// DelayedLeaseCluster. It requires ServesEdge and InternalListeners.
 	LeasesResponses bool `yaml:"leasesResponses,omitempty"`
+	// ChecksListening is true if the agent reports whether the applications are listening (see NotListeningHeader), and
+	// ends the connections to lost hosts.
+	ChecksListening bool `yaml:"checksListening,omitempty"`
 }
 
 // SecretSource specifies where a proxy gets its certificate and key.

@@ -50,6 +50,9 @@ func (b *builder) destinationCluster(d *Destination) *clusterv3.Cluster {
 	if d.PerConnection {
 		b.callPerConnection(c, d)
 	}
+	if b.checksListening() && (!d.Protocol.IsHTTP() || d.PerConnection) { // other connections have HTTP/2 pings
+		c.UpstreamConnectionOptions.TcpKeepalive = lostHostKeepalive()
+	}
 	b.useAffinity(c, d)
 	side := SideCaller
 	if !d.Protocol.IsHTTP() {

@@ -148,8 +148,8 @@ func (b *builder) tcpHealthChain(in *Inbound) *listenerv3.FilterChain {
 	hcm := &hcmv3.HttpConnectionManager{
 		CodecType:             hcmv3.HttpConnectionManager_HTTP2,
 		StatPrefix:            "health_" + in.Name,
-		HttpFilters:           []*hcmv3.HttpFilter{b.healthFilter(in), b.httpFilter("envoy.filters.http.router", &routerv3.Router{})},
-		RouteSpecifier:        &hcmv3.HttpConnectionManager_RouteConfig{RouteConfig: &routev3.RouteConfiguration{Name: name}},
+		HttpFilters:           append(b.healthFilters(in), b.httpFilter("envoy.filters.http.router", &routerv3.Router{})),
+		RouteSpecifier:        &hcmv3.HttpConnectionManager_RouteConfig{RouteConfig: b.addListeningRoute(&routev3.RouteConfiguration{Name: name}, in, true)},
 		InternalAddressConfig: noInternalAddresses(),
 		RequestHeadersTimeout: durationpb.New(headersTimeout),
 		StreamIdleTimeout:     durationpb.New(headersTimeout),
@@ -179,7 +179,7 @@ func (b *builder) useHealthProtocol(c *clusterv3.Cluster, d *Destination) {
 
 // healthFilter returns the filter that responds to health checks from peers. It responds with 200, or with
 // 503 while the application reports that it is not ready. An application without a HealthPath is always
-// considered ready.
+// considered ready. See healthFilters for an application that is not listening.
 //
 // Do not disable the filter on ordinary routes to save CPU time. While the proxy drains, the filter also marks ordinary
 // responses, so that callers stop choosing this instance before their next health check.

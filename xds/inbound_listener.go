@@ -79,14 +79,12 @@ func (b *builder) inboundListener(in *Inbound) *listenerv3.Listener {
 // requests while its resource is missing.
 func (b *builder) inboundHTTPFilter(in *Inbound) *listenerv3.Filter {
 	w := b.c.Workload
-	filters := []*hcmv3.HttpFilter{
-		b.httpFilterByECDS(BlockName(w, in.Name), b.denyAllChain()),
-		b.healthFilter(in),
+	filters := slices.Concat([]*hcmv3.HttpFilter{b.httpFilterByECDS(BlockName(w, in.Name), b.denyAllChain())}, b.healthFilters(in), []*hcmv3.HttpFilter{
 		b.httpFilterByECDS(TokensName(w, in.Name), b.denyAllChain()),
 		b.httpFilterByECDS(UserBlockName(w, in.Name), b.denyAllChain()),
 		b.httpFilterByECDS(ShadowName(w, in.Name), emptyChain()),
 		b.httpFilterByECDS(PolicyName(w, in.Name), b.denyAllChain()),
-	}
+	})
 	return b.inboundConnectionManager(in, true, filters)
 }
 

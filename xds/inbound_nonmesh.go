@@ -138,9 +138,8 @@ func (b *builder) plaintextChain(in *Inbound) *listenerv3.FilterChain {
 		// Check Exceptions before the health check filter runs. Otherwise, any plaintext client could reach
 		// the health check.
 		b.httpFilterByECDS(ExceptionsName(w, in.Name), b.denyAllChain()),
-		b.healthFilter(in),
 	}
-	filters = append(filters, b.markReported()...)
+	filters = slices.Concat(filters, b.healthFilters(in), b.markReported())
 	filters = append(filters,
 		b.httpFilterByECDS(TokensName(w, in.Name), b.denyAllChain()),
 		b.httpFilterByECDS(UserBlockName(w, in.Name), b.denyAllChain()),

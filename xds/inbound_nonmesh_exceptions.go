@@ -179,6 +179,7 @@ func (b *builder) marks(in *Inbound) *listenerstatev3.Config {
 		for _, p := range in.Plaintext {
 			m.mark(markPlaintext, p.CIDRs, "true")
 		}
+		b.markAdmitted(m, in)
 		return &m.Config
 	}
 	if _, blocked := in.blockedForAll(); blocked || len(in.Plaintext) == 0 {

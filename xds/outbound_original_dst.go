@@ -108,6 +108,8 @@ type Peer struct {
 	Target  string         // the result of Destination.PeerTarget for the instance's workload and port
 	// Via is the address that the proxy connects to, if that address differs from the dialed address.
 	Via netip.Addr
+	// Proxyless is true if the application listens on the address itself, so that it must get no health checks.
+	Proxyless bool
 }
 
 // PeerList returns the PeersName resource for a list of peers with distinct addresses. The order of the list is
@@ -121,7 +123,7 @@ func PeerList(peers []Peer) *Resource {
 		}
 	}
 	overrides := lookupSetting("envoy.network.transport_socket.original_dst_address", detours)
-	filter, err := pack(&listenerstatev3.Config{OnAccept: append(lookupDialed(targetKey, targets), overrides...)})
+	filter, err := pack(&listenerstatev3.Config{OnAccept: slices.Concat(lookupDialed(targetKey, targets), overrides, markProxyless(peers))})
 	if err != nil {
 		panic("xds: " + err.Error()) // the message is valid for any input
 	}

@@ -30,6 +30,7 @@ type Table struct {
 	kernel   querier
 	lifeline *lifeline
 	seq      uint32
+	checks   *ConnectChecks    // nil unless CheckConnects has succeeded
 	external *[]netip.AddrPort // the argument of SetExternal; nil until that method is called
 	rules    Rules             // the currently loaded rules
 	loaded   table             // the table that was built from the rules
@@ -126,6 +127,7 @@ func (r Rules) route() error {
 func (t *Table) load(r Rules) (err error) {
 	r = t.withExternal(r)
 	r.rejected, r.lifeline = t.rejected, t.lifeline
+	r.checks = t.checks
 	if r.bridges, err = r.Containers.find(); err != nil {
 		return err
 	}

@@ -106,6 +106,7 @@ func (r Rules) sections() []section {
 		r.externalSection(),
 		r.outboundSection(),
 		r.peerSection(),
+		r.checkSection(),
 		r.applicationSection(),
 		r.callerSection(),
 		r.inboundSection(),

@@ -117,6 +117,13 @@ type Rules struct {
 	// connections after the agent has ended, until Envoy has ended too.
 	EnvoyLifeline LeasePorts `json:",omitzero"`
 
+	// The following two fields depend on a running agent, so they are not saved, and they have no effect without
+	// Table.CheckConnects. Checked lists the destinations whose connections wait for a check before they are redirected to
+	// TCP or TCP6. NotListening has the served ports whose applications are not listening, and the callers to refuse there.
+	Checked      []netip.AddrPort    `json:"-"`
+	NotListening map[uint16]Admitted `json:"-"`
+	checks       *ConnectChecks
+
 	// A Table fills in the following fields from the state of the host.
 	bridges  []bridge // the interfaces that Containers selects
 	opened   []string // the bridges on which the Table enables route_localnet

@@ -42,6 +42,19 @@ func (*Table) Reject([]Flow) error { return nil }
 
 func (*Table) RefusedUDP() []netip.AddrPort { return nil }
 
+// ConnectChecks holds connections until their destinations have been checked. It works only on Linux.
+type ConnectChecks struct{}
+
+func (*Table) CheckConnects() (*ConnectChecks, error) { return nil, errors.ErrUnsupported }
+
+func (*ConnectChecks) Run(context.Context, func(Connect)) error { return nil }
+
+func (*ConnectChecks) Reachable(netip.AddrPort) error { return nil }
+
+func (*ConnectChecks) Resume(Connect) error { return nil }
+
+func (*ConnectChecks) Refuse(Connect) error { return nil }
+
 // String returns an nft comment stating that interception requires Linux.
 func (Rules) String() string { return "# interception is supported only on Linux\n" }
 

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -98,6 +100,9 @@ func (p *program) printStatus(s *agent.Status) error {
 	if s.DirectConnections > 0 {
 		fmt.Fprintf(w, "direct connections:\t%d open; they bypass the proxy until you reopen them (see \"ztctl plaintext\")\n", s.DirectConnections)
 	}
+	for _, port := range slices.Sorted(maps.Keys(s.Ports)) {
+		fmt.Fprintf(w, "port %s:\t%s\n", port, applicationState(s.Ports[port]))
+	}
 	for _, c := range s.Credentials {
 		fmt.Fprintf(w, "credential %s:\t%s\n", c.Credential, credentialState(c))
 	}
@@ -121,6 +126,17 @@ func printParent(w io.Writer, p *agent.ParentStatus) {
 	if f := p.ReloadError; f != nil {
 		fmt.Fprintf(w, "last reload:\tfailed at %s (%s)\n", f.Time.UTC().Format(time.RFC3339), strings.ReplaceAll(f.Error, "\n", "; "))
 	}
+}
+
+// applicationState returns a human-readable description of a value in agent.Status.Ports.
+func applicationState(state string) string {
+	switch state {
+	case "listening":
+		return "the application is listening"
+	case "not-listening":
+		return "the application is not listening"
+	}
+	return "the application counts as listening, because the agent cannot see its socket"
 }
 
 // credentialState returns a human-readable description of the value that the proxy uses for a credential.

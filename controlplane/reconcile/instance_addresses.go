@@ -115,6 +115,7 @@ func (l *peerList) convert(peers []view.Peer, dialed netip.Addr) (out []xds.Peer
 		if own, _ := view.CallableAddress(p.Instance); own != dialed {
 			peer.Via = own
 		}
+		peer.Proxyless = p.Instance.Proxyless
 		out = append(out, peer)
 	}
 	return out

@@ -113,9 +113,25 @@ func (w *trace) checkRules() {
 	}
 }
 
-// failsHealthCheck reports whether an instance's application fails the check of the port's healthPath.
+// failsHealthCheck reports whether an instance's application fails the check of the port's healthPath, or fails its
+// callers' health checks because it is not listening.
 func (w *trace) failsHealthCheck(i *Instance) bool {
 	return slices.ContainsFunc(w.clusterOf(i, xds.AppCluster(w.portName)).GetHosts(), (*ztv1.HostReading).GetUnhealthy)
+}
+
+// isNotListening reports whether an instance is removed from load balancing because its application is not listening.
+func (w *trace) isNotListening(i *Instance) bool {
+	return slices.ContainsFunc(w.clusterOf(i, xds.AppCluster(w.portName)).GetHosts(), func(h *ztv1.HostReading) bool { return h.Unhealthy && h.Refused != "" })
+}
+
+// reportsNoListener reports whether isNotListening holds for the called instance at an address.
+func (w *trace) reportsNoListener(address string) bool {
+	for _, c := range w.callees {
+		if slices.ContainsFunc(c.instances, func(i *Instance) bool { return i.Address == address && w.isNotListening(i) }) {
+			return true
+		}
+	}
+	return false
 }
 
 // balancesLoad reports whether the caller's proxy chooses among the instances, and therefore avoids unhealthy ones.
@@ -124,6 +140,12 @@ func (w *trace) balancesLoad() bool { return w.transport != plaintext && !w.byAd
 // checkApplications checks whether the application instances of a called workload respond.
 func (w *trace) checkApplications(ref spec.Ref, all []*Instance) {
 	all = preferring(all, func(i *Instance) bool { return !i.Withdrawn })
+	if listening := preferring(all, func(i *Instance) bool { return !w.isNotListening(i) }); len(listening) < len(all) && w.balancesLoad() {
+		stopped := all[slices.IndexFunc(all, w.isNotListening)]
+		w.add("application", note, "start the application on "+stopped.Address, "%d of %d instances of %s are not listening on port %s and receive no calls",
+			len(all)-len(listening), len(all), ref, w.portName)
+		all = listening
+	}
 	if ready := preferring(all, func(i *Instance) bool { return !w.failsHealthCheck(i) }); len(ready) < len(all) && w.balancesLoad() {
 		w.add("application", note, "check the application's log", "%d of %d instances of %s fail their health check and receive no calls", len(all)-len(ready), len(all), ref)
 		all = ready
@@ -285,6 +307,9 @@ func (w *trace) connectionProblem(i *Instance) (problem, hint string) {
 	ejected := false
 	for _, h := range w.endpoints(i) {
 		hosts = append(hosts, h.Address)
+		if w.reportsNoListener(addressOf(h)) { // the proxy does respond, and checkApplications has reported the cause
+			continue
+		}
 		if out := h.Ejected && w.balancesLoad(); out || h.Unhealthy {
 			bad, ejected = append(bad, h.Address), ejected || out
 		}

@@ -17,6 +17,12 @@ import (
 // error.
 type Terminator func(ctx context.Context, all []ends) (terminated []ends, err error)
 
+// One resets a single connection. It is not an error if the connection does not exist.
+func (t Terminator) One(ctx context.Context, local, peer netip.AddrPort) error {
+	_, err := t(ctx, []ends{{peer: peer, local: local}})
+	return err
+}
+
 var (
 	// errNotPermitted is returned when the kernel or Envoy does not let this process terminate connections.
 	errNotPermitted = errors.New("not permitted")

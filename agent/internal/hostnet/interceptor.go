@@ -60,6 +60,10 @@ type Interceptor struct {
 	dir         *datadir.Disk                     // stores the rules for the next boot
 	log         *slog.Logger
 
+	checker          *connectChecker
+	applications     *Applications
+	excepted, closed atomic.Pointer[[]exceptedPort] // closed has those of the excepted ports that have no listener
+
 	updating    sync.Mutex            // guards the following fields
 	routes      *discoveryv3.Resource // the route configuration that Envoy last accepted
 	to          *xds.Intercepted      // parsed from routes
@@ -83,6 +87,10 @@ type InterceptorOptions struct {
 	Supervisor *envoyproc.Supervisor // nil unless the agent runs Envoy; must not be running yet
 	Disk       *datadir.Disk         // stores the rules for the next boot
 	Logger     *slog.Logger
+
+	Applications *Applications
+	Identity     PeerIdentity
+	Source       netip.Addr // the address from which Envoy connects to peers, if it is fixed
 }
 
 // NewInterceptor opens the interceptor's sockets, and takes the rules over from the resolver. It does not load any rules.
@@ -95,6 +103,10 @@ func NewInterceptor(o InterceptorOptions) (*Interceptor, error) {
 		base: o.Base, egress: o.Egress, accepted: o.Accepted, apps: o.Apps, table: table, resolver: o.Resolver, external: o.External,
 		envoy: o.Envoy, supervised: o.Supervisor != nil, dir: o.Disk, log: o.Logger, ready: make(chan struct{}), wake: make(chan struct{}, 1),
 	}
+	health := &peerHealth{identity: o.Identity, source: o.Source, idle: map[peerKey]idlePeer{}}
+	i.checker, i.applications = newConnectChecker(o.Accepted, health.alive, o.Logger), o.Applications
+	i.excepted.Store(new([]exceptedPort))
+	i.closed.Store(new([]exceptedPort))
 	if i.supervised {
 		i.envoyPID = o.Supervisor.PID
 		o.Supervisor.OnExit(func() { wait.Wake(i.wake) })
@@ -109,6 +121,12 @@ func NewInterceptor(o InterceptorOptions) (*Interceptor, error) {
 func (i *Interceptor) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return i.table.Run(ctx) })
+	if checks, err := i.table.CheckConnects(); err != nil {
+		i.log.Warn("connections to dead instances will be accepted and then closed, instead of being refused", "error", err)
+	} else {
+		g.Go(func() error { return i.checkConnects(ctx, checks) })
+		g.Go(func() error { return i.watchClosedPorts(ctx) })
+	}
 	g.Go(func() error {
 		if i.supervised {
 			if err := i.table.EndWithProcess(); err != nil {

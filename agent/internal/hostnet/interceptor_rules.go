@@ -23,7 +23,10 @@ func (i *Interceptor) rules(to *xds.Intercepted) intercept.Rules {
 	i.setTargets(&r, to)
 	r.EnvoyLifeline = i.envoyLifeline()
 	r.Datagrams = datagrams(to)
-	r.Excepted = i.exceptedPorts(to)
+	r.Excepted, r.NotListening = i.exceptedPorts(to), i.closedPorts()
+	if to.Calls {
+		r.Checked = i.checker.destinations()
+	}
 	r.Applications = addressesOnly(to.Served, i.applied.Applications)
 	i.apps.addTo(&r)
 	return r
@@ -158,9 +161,11 @@ func mayListenElsewhere(target netip.AddrPort) bool {
 	})
 }
 
-// exceptedPorts returns the served ports that have a plaintext Exception, in ascending order.
+// exceptedPorts returns the served ports that have a plaintext Exception, in ascending order. It also records them for
+// watchClosedPorts.
 func (i *Interceptor) exceptedPorts(to *xds.Intercepted) []uint16 {
 	var ports []uint16
+	var named []exceptedPort
 	for listener := range i.ports.byName {
 		name, inbound := strings.CutPrefix(listener, xds.InboundListener(""))
 		if !inbound || !xds.HasMarks(i.accepted.Resource(xds.ExtensionType, xds.MarksName(i.base.Workload, name)).GetResource()) {
@@ -169,10 +174,12 @@ func (i *Interceptor) exceptedPorts(to *xds.Intercepted) []uint16 {
 		nominal := i.nominalPort(listener)
 		for served, p := range to.Served {
 			if p == nominal {
-				ports = append(ports, served)
+				ports, named = append(ports, served), append(named, exceptedPort{name, served})
 			}
 		}
 	}
+	slices.SortFunc(named, func(a, b exceptedPort) int { return strings.Compare(a.name, b.name) })
+	i.excepted.Store(&named)
 	slices.Sort(ports)
 	return ports
 }

@@ -47,6 +47,9 @@ type Proxy struct {
 	Credentials  []credentials.Status
 	Leases       leases.Status
 
+	Applications    map[string]string // see agent.Status.Ports
+	RefusedConnects uint64
+
 	MaxHeap         uint64 // the limit of Envoy's heap in bytes, or 0
 	ShedConnections uint64 // connections that the agent has reset to make room
 }
@@ -135,8 +138,21 @@ func (p *Proxy) write(out output) {
 	out.gauge("traffic_reports_pending", "Overdue traffic reports that no server has acknowledged.", float64(p.Reports.Pending))
 	out.timestamp("traffic_reports_oldest", "The start of the oldest overdue traffic report.", p.Reports.Oldest)
 	out.counter("traffic_dropped_total", "Requests and connections that are missing from the traffic reports because of a limit.", p.Reports.Dropped)
+	p.writeApplications(out)
 	p.writeCredentials(out)
 	p.writeLeases(out)
+}
+
+// writeApplications omits the names of the ports, because these metrics do not require the token.
+func (p *Proxy) writeApplications(out output) {
+	count := map[string]float64{}
+	for _, state := range p.Applications {
+		count[state]++
+	}
+	for _, state := range []string{"listening", "not-listening", "unknown"} {
+		out.gauge("ports", "The served ports, by whether their application is listening.", count[state], "state", state)
+	}
+	out.counter("connects_refused_total", "The application's connections that were refused because their destination was dead.", p.RefusedConnects)
 }
 
 // writeCredentials omits the names of the credentials, because these metrics do not require the token.

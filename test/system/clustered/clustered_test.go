@@ -22,7 +22,13 @@ import (
 // follows the guides docs/guides/clustered-software.md and docs/guides/migrate-pods.md.
 func TestClusteredSoftware(t *testing.T) {
 	t.Parallel()
-	script, err := filepath.Abs("testdata/scenario.sh")
+	runScenario(t, "testdata/scenario.sh")
+}
+
+// runScenario runs a script that uses testdata/hosts.sh in new Linux namespaces.
+func runScenario(t *testing.T, script string) {
+	t.Helper()
+	script, err := filepath.Abs(script)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,0 +1,194 @@
+package hostnet
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
+	"golang.org/x/time/rate"
+
+	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+const (
+	// nextInstanceDelay is how long the check of a service waits for one instance before it also checks the next.
+	nextInstanceDelay = 100 * time.Millisecond
+	// maxCheckedInstances limits the check of a service. A service with more dead instances counts as reachable.
+	maxCheckedInstances = 16
+	// maxHeld limits the connections that wait for one destination. Further clients retransmit their SYN.
+	maxHeld = 1024
+	// firstRetransmission is a little less than the time after which a client retransmits its first SYN.
+	firstRetransmission = 900 * time.Millisecond
+)
+
+// connectRules is the part of intercept.ConnectChecks that acts on the result of a check.
+type connectRules interface {
+	Reachable(netip.AddrPort) error
+	Resume(intercept.Connect) error
+	Refuse(intercept.Connect) error
+}
+
+// A connectChecker makes an application's connect fail if its destination is dead. It checks a destination only when the
+// application connects to it, so its cost does not depend on the number of peers.
+type connectChecker struct {
+	accepted Accepted
+	// alive reports whether the instance at an address may accept a connection.
+	alive   func(context.Context, netip.AddrPort, xds.PeerCheck) bool
+	log     *slog.Logger
+	logging rate.Sometimes
+	refused atomic.Uint64
+
+	mu      sync.Mutex
+	sources [2]*discoveryv3.Resource // the resources from which ports was read
+	ports   map[netip.AddrPort]xds.DialedPort
+	dialed  []netip.AddrPort                       // the keys of ports, sorted
+	held    map[netip.AddrPort][]intercept.Connect // has a key for each destination that is being checked
+	last    map[string]netip.AddrPort              // the instance of each cluster that passed the last check
+}
+
+func newConnectChecker(accepted Accepted, alive func(context.Context, netip.AddrPort, xds.PeerCheck) bool, log *slog.Logger) *connectChecker {
+	return &connectChecker{
+		accepted: accepted, alive: alive, log: log, logging: rate.Sometimes{Interval: 10 * time.Second},
+		held: map[netip.AddrPort][]intercept.Connect{}, last: map[string]netip.AddrPort{},
+	}
+}
+
+// destinations returns the addresses whose connections the rules must hold.
+func (c *connectChecker) destinations() []netip.AddrPort {
+	sources := [2]*discoveryv3.Resource{c.accepted.Resource(xds.ExtensionType, xds.PeersName), c.accepted.Resource(xds.ExtensionType, xds.DialedTargetsName)}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if sources != c.sources {
+		c.sources, c.ports = sources, xds.ReadDialedPorts(sources[0].GetResource(), sources[1].GetResource())
+		c.dialed = slices.SortedFunc(maps.Keys(c.ports), netip.AddrPort.Compare)
+		clear(c.last)
+	}
+	return c.dialed
+}
+
+// handle starts a check of a connection's destination, unless one is running.
+func (c *connectChecker) handle(ctx context.Context, rules connectRules, connect intercept.Connect) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	held, running := c.held[connect.Dialed]
+	if connect.Held && len(held) < maxHeld && !slices.Contains(held, connect) {
+		held = append(held, connect)
+	}
+	if c.held[connect.Dialed] = held; !running {
+		go c.settle(ctx, rules, connect.Dialed)
+	}
+}
+
+// settle checks a destination, and then resumes or refuses the connections that are waiting for it.
+func (c *connectChecker) settle(ctx context.Context, rules connectRules, dialed netip.AddrPort) {
+	start := time.Now()
+	reachable := c.check(ctx, dialed)
+	if ctx.Err() != nil {
+		return
+	}
+	finish := rules.Refuse
+	if reachable {
+		finish = rules.Resume
+		c.warn(dialed, rules.Reachable(dialed))
+	}
+	c.mu.Lock()
+	held := c.held[dialed]
+	delete(c.held, dialed)
+	c.mu.Unlock()
+	if !reachable && len(held) > 0 {
+		c.refused.Add(uint64(len(held)))
+		c.logging.Do(func() {
+			c.log.Info("refused a connection, because the destination is unreachable or its application is not listening", "destination", dialed)
+		})
+	}
+	for _, connect := range held {
+		c.warn(dialed, finish(connect))
+	}
+	// After a slow check, the clients cannot be hurried, and they double the pause before each retransmission. The result
+	// must last until their next SYN, or that SYN would start another slow check.
+	if waited := time.Since(start); reachable && len(held) > 0 && waited > firstRetransmission {
+		for end := time.Now().Add(waited + time.Second); time.Now().Before(end) && wait.Sleep(ctx, firstRetransmission/2) == nil; {
+			c.warn(dialed, rules.Reachable(dialed))
+		}
+	}
+}
+
+func (c *connectChecker) warn(dialed netip.AddrPort, err error) {
+	if err != nil {
+		c.logging.Do(func() {
+			c.log.Warn("cannot pass the result of a check to a waiting connection", "destination", dialed, "error", err)
+		})
+	}
+}
+
+// check reports whether a connection to an address may succeed. It returns true whenever it cannot tell.
+func (c *connectChecker) check(ctx context.Context, dialed netip.AddrPort) bool {
+	c.mu.Lock()
+	port := c.ports[dialed]
+	last := c.last[port.Cluster]
+	c.mu.Unlock()
+	how, ok := xds.ReadPeerCheck(c.accepted.Resource(xds.ClusterType, port.Cluster).GetResource(), c.accepted.Resource(xds.ClusterType, port.DialingCluster()).GetResource())
+	resource := c.accepted.Resource(xds.EndpointType, port.Cluster)
+	instances, complete := xds.ReadEndpoints(resource.GetResource())
+	switch {
+	case !ok:
+		return true
+	case port.Instance.IsValid(): // older servers mark proxyless instances, whose applications a check would reach, only as endpoints
+		return !complete && resource != nil && !slices.Contains(instances, port.Instance) || c.alive(ctx, port.Instance, how)
+	case !complete:
+		return true
+	}
+	rand.Shuffle(len(instances), func(i, j int) { instances[i], instances[j] = instances[j], instances[i] })
+	if n := slices.Index(instances, last); n > 0 {
+		instances[0], instances[n] = instances[n], instances[0]
+	}
+	found, ok := c.firstAlive(ctx, instances[:min(len(instances), maxCheckedInstances)], how)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.last[port.Cluster] = found
+	return ok || len(instances) > maxCheckedInstances
+}
+
+// firstAlive returns the first of the instances that passes its check. It starts the next check when one has failed or
+// is slow.
+func (c *connectChecker) firstAlive(ctx context.Context, instances []netip.AddrPort, how xds.PeerCheck) (netip.AddrPort, bool) {
+	results := make(chan netip.AddrPort, len(instances)) // the zero value for a dead instance
+	for running := 0; running+len(instances) > 0; {
+		var slow <-chan time.Time
+		if len(instances) > 0 {
+			go func(at netip.AddrPort) {
+				if !c.alive(ctx, at, how) {
+					at = netip.AddrPort{}
+				}
+				results <- at
+			}(instances[0])
+			instances, running, slow = instances[1:], running+1, time.After(nextInstanceDelay)
+		}
+		select {
+		case at := <-results:
+			if running--; at.IsValid() {
+				return at, true
+			}
+		case <-slow:
+		}
+	}
+	return netip.AddrPort{}, false
+}
+
+// checkConnects runs the checks until ctx is canceled.
+func (i *Interceptor) checkConnects(ctx context.Context, rules *intercept.ConnectChecks) error {
+	return rules.Run(ctx, func(connect intercept.Connect) { i.checker.handle(ctx, rules, connect) })
+}
+
+// RefusedConnects returns the number of the application's connections that have been refused because their destination
+// was dead.
+func (i *Interceptor) RefusedConnects() uint64 { return i.checker.refused.Load() }

@@ -1,0 +1,166 @@
+package hostnet
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/net/http2"
+
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+const (
+	// peerDialTimeout is how long a host may leave a SYN unanswered before it counts as lost. Envoy waits as long.
+	peerDialTimeout = 5 * time.Second
+	// peerResponseTimeout limits the TLS handshake and the health check. A proxy that is slower counts as alive.
+	peerResponseTimeout = 2 * time.Second
+	// reusedTimeout limits a health check on an open connection, whose peer may be gone. A new connection then decides.
+	reusedTimeout = 500 * time.Millisecond
+	// peerIdleTime is how long a connection stays open for further checks, and maxIdlePeers limits these connections.
+	peerIdleTime = 20 * time.Second
+	maxIdlePeers = 128
+)
+
+// PeerIdentity returns the workload's certificate, and the roots that verify its peers.
+type PeerIdentity func() (*tls.Certificate, []*x509.Certificate)
+
+// peerHealth sends the health checks of Envoy to other instances' proxies. Only a proxy that has authenticated the caller
+// reports whether its application is listening, so the check needs mutual TLS.
+type peerHealth struct {
+	identity PeerIdentity
+	source   netip.Addr // the address from which Envoy connects to peers, if it is fixed
+
+	mu   sync.Mutex
+	idle map[peerKey]idlePeer
+}
+
+type peerKey struct {
+	at   netip.AddrPort
+	host string
+}
+
+type idlePeer struct {
+	conn   *http2.ClientConn
+	expiry *time.Timer
+}
+
+// alive reports whether an instance may accept a connection. It returns false only if the instance's address is
+// unreachable or refuses the connection, or if the proxy reports that its application is not listening. An instance that
+// is not ready, is draining or denies this caller is alive.
+func (p *peerHealth) alive(ctx context.Context, at netip.AddrPort, how xds.PeerCheck) bool {
+	key := peerKey{at, how.Host}
+	if conn := p.take(key); conn != nil {
+		if listening, err := p.ask(ctx, key, conn, reusedTimeout); err == nil {
+			return listening
+		}
+	}
+	d := net.Dialer{Timeout: peerDialTimeout, KeepAlive: -1}
+	if p.source.IsValid() && !how.AnySource && p.source.Is4() == at.Addr().Is4() {
+		d.LocalAddr = &net.TCPAddr{IP: p.source.AsSlice()}
+	}
+	raw, err := dialAsProxy(ctx, &d, at)
+	if err != nil { // other errors, such as a lack of descriptors, say nothing about the peer
+		return !slices.ContainsFunc([]error{
+			syscall.ECONNREFUSED, syscall.EHOSTUNREACH, syscall.ENETUNREACH, context.DeadlineExceeded, os.ErrDeadlineExceeded,
+		}, func(dead error) bool { return errors.Is(err, dead) })
+	}
+	conn, err := p.handshake(ctx, raw, how)
+	if err != nil {
+		raw.Close()
+		return true
+	}
+	listening, err := p.ask(ctx, key, conn, peerResponseTimeout)
+	return listening || err != nil
+}
+
+func (p *peerHealth) handshake(ctx context.Context, raw net.Conn, how xds.PeerCheck) (*http2.ClientConn, error) {
+	own, roots := p.identity()
+	config := &tls.Config{
+		MinVersion: tls.VersionTLS13, ServerName: how.ServerName, NextProtos: how.Protocols, CurvePreferences: []tls.CurveID{tls.X25519, tls.CurveP256},
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return own, nil },
+		InsecureSkipVerify:   true, // the certificate has no host name; VerifyConnection checks its chain and identity
+		VerifyConnection:     func(s tls.ConnectionState) error { return verifyPeer(s.PeerCertificates, roots, how.IDs) },
+	}
+	if how.OnlyP384 {
+		config.CurvePreferences = []tls.CurveID{tls.CurveP384}
+	}
+	ctx, cancel := context.WithTimeout(ctx, peerResponseTimeout)
+	defer cancel()
+	conn := tls.Client(raw, config)
+	if err := conn.HandshakeContext(ctx); err != nil {
+		return nil, err
+	}
+	return new(http2.Transport).NewClientConn(conn)
+}
+
+func verifyPeer(chain, roots []*x509.Certificate, ids []string) error {
+	if len(chain[0].URIs) != 1 || !slices.Contains(ids, chain[0].URIs[0].String()) {
+		return errors.New("the peer is another workload")
+	}
+	options := x509.VerifyOptions{Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool()}
+	for _, c := range roots {
+		options.Roots.AddCert(c)
+	}
+	for _, c := range chain[1:] {
+		options.Intermediates.AddCert(c)
+	}
+	_, err := chain[0].Verify(options)
+	return err
+}
+
+// ask sends one health check, and then keeps or closes the connection.
+func (p *peerHealth) ask(ctx context.Context, key peerKey, conn *http2.ClientConn, timeout time.Duration) (listening bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+key.host+xds.HealthPath, nil)
+	var resp *http.Response
+	if err == nil {
+		resp, err = conn.RoundTrip(req)
+	}
+	if err != nil {
+		conn.Close()
+		return false, err
+	}
+	resp.Body.Close()
+	p.keep(key, conn)
+	return resp.Header.Get(xds.NotListeningHeader) == "", nil
+}
+
+// take returns an open connection, or nil.
+func (p *peerHealth) take(key peerKey) *http2.ClientConn {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	idle, ok := p.idle[key]
+	if delete(p.idle, key); !ok || !idle.expiry.Stop() {
+		return nil
+	}
+	return idle.conn
+}
+
+// keep stores a connection for peerIdleTime.
+func (p *peerHealth) keep(key peerKey, conn *http2.ClientConn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, exists := p.idle[key]; exists || len(p.idle) >= maxIdlePeers {
+		go conn.Close()
+		return
+	}
+	p.idle[key] = idlePeer{conn, time.AfterFunc(peerIdleTime, func() {
+		defer conn.Close()
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.idle[key].conn == conn {
+			delete(p.idle, key)
+		}
+	})}
+}
