@@ -84,6 +84,7 @@ type Agent struct {
 	envoy      *envoyproc.Admin
 	runtime    *datadir.RuntimeFiles
 	supervisor *envoyproc.Supervisor  // nil unless the agent runs Envoy
+	ports      envoyproc.Reservations // of Envoy's listeners; empty unless the agent upgrades Envoy
 	fallback   atomic.Pointer[string] // the server to try first; see noteServer
 	// retryRenewals has one channel for each certificate renewer. A signal on a channel makes its renewer
 	// retry a failed renewal. The slice needs no lock, because it is complete before the agent first contacts
@@ -96,6 +97,8 @@ type Agent struct {
 	replaceAll atomic.Bool
 	// memoryGuard is nil unless the agent runs Envoy on Linux.
 	memoryGuard *memory.Guard
+	// oldMemoryGuard does the same for the old process of an upgrade. It is nil unless the agent upgrades Envoy.
+	oldMemoryGuard *memory.Guard
 	// canTerminate reports whether the kernel permits this process to terminate Envoy's connections.
 	canTerminate bool
 	claim        *claim
@@ -132,6 +135,7 @@ func New(cfg Config) (*Agent, error) {
 		cfg: cfg, claim: newClaim(), dir: datadir.NewDisk(datadir.Dir(cfg.DataDir), cfg.Logger, cfg.Now), log: cfg.Logger, now: cfg.Now,
 		runtime: runtime, envoy: envoyproc.NewAdmin(runtime, datadir.AdminSocket), ready: make(chan struct{}), renewNow: make(chan chan<- error, 1),
 	}
+	a.ports.Listening = a.envoy.ListenerAddresses
 	a.detached, a.detach = context.WithCancel(context.Background())
 	a.external = hostnet.NewExternalHosts(hostnet.ExternalOptions{Pod: cfg.inPod(), Disk: a.dir, Logger: a.log, Now: a.now})
 	a.created = time.Now()
@@ -212,6 +216,9 @@ func (a *Agent) Ready() <-chan struct{} { return a.ready }
 
 // becomeReady waits for Envoy and the interception rules, and then closes a.ready.
 func (a *Agent) becomeReady(ctx context.Context) error {
+	if err := a.awaitUpgrade(ctx); err != nil {
+		return err
+	}
 	for a.cfg.Envoy.Path != "" && !a.envoy.Serves(ctx) {
 		if err := wait.Sleep(ctx, readyPoll); err != nil {
 			return err
@@ -235,6 +242,7 @@ func (a *Agent) becomeReady(ctx context.Context) error {
 func (a *Agent) serve(ctx context.Context) error {
 	in := a.instance.Load()
 	a.canTerminate, a.memoryGuard = connections.KernelCanTerminate(), a.newMemoryGuard()
+	a.oldMemoryGuard = a.newOldMemoryGuard()
 	a.dir.Check()
 	if err := a.trackApps(in); err != nil {
 		return err
@@ -247,10 +255,12 @@ func (a *Agent) serve(ctx context.Context) error {
 	a.relay = relay.New(relay.Config{
 		Instance: in.Instance, Path: a.dir.AcceptedFile(), Client: a.relayClient, Lifetime: a.svidLifetime, Logger: a.log, Now: a.now,
 		Local: http.HandlerFunc(a.serveStatus), Listeners: a.placeListeners, Handlers: map[string]http.Handler{reporting.ExportPath: a.receiver},
-		OnDemand: a.cfg.OnDemand, Preload: a.cfg.Preload,
+		OnDemand: a.cfg.OnDemand, Preload: a.cfg.Preload, ListenersRemoved: a.ports.Release,
 	})
 	a.applications = a.newApplications()
 	a.secrets.applications = a.applications
+	defer a.ports.ReleaseAll()
+	a.enableUpgrades(ctx, in)
 	if a.cfg.inPod() {
 		a.podEgress = hostnet.NewPodEgress(a.pod, a.relay, a.external)
 	}
@@ -315,7 +325,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 	a.restoreConnections()
 	defer a.savedConnections.Save()
 	g.Go(func() error {
-		return a.secrets.serve(serving, sds, a.monitor, hostnet.NewDialServer(a.apps, a.external))
+		return a.secrets.serve(serving, sds, a.monitor, hostnet.NewDialServer(a.apps, a.external), a.supervisor)
 	})
 	g.Go(func() error { return a.relay.Serve(serving, a.receiver.Listener(ownListener{xds})) })
 	var envoyRunning sync.WaitGroup
@@ -323,7 +333,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 		envoyRunning.Add(1)
 		g.Go(func() error {
 			defer envoyRunning.Done()
-			a.supervisor.Run(working, func() (envoyproc.Launch, error) { return a.prepareEnvoy(in) })
+			a.supervisor.Run(working, func(process string) (envoyproc.Launch, error) { return a.prepareEnvoy(in, process) })
 			return nil
 		})
 	}
@@ -358,6 +368,9 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 	}
 	if a.memoryGuard != nil {
 		run(working, a.memoryGuard.Run)
+	}
+	if a.oldMemoryGuard != nil {
+		run(working, a.oldMemoryGuard.Run)
 	}
 	if a.interceptor != nil {
 		run(serving, a.interceptor.Run)

@@ -120,6 +120,9 @@ type Envoy struct {
 	// of starting one. Output should then be a file, because other writers end with the agent's process. Adopt has an
 	// effect only on Linux.
 	Adopt bool
+	// UpgradeTimeout is how long an old Envoy keeps its connections after an upgrade; default one hour. With Adopt, an agent
+	// outside a pod replaces an Envoy whose executable, arguments or bootstrap configuration differ from its own.
+	UpgradeTimeout time.Duration
 }
 
 // maxDataDir is the maximum length of the data directory's path. It leaves room for file names within the
@@ -204,6 +207,7 @@ func (c Config) Problems() []Problem {
 	check(c.MetricsTokenFile == "" || c.MetricsListen != "" || c.inPod(), "metrics-token-file", "metrics-token-file has no effect without metrics-listen; set both, or neither")
 	check(c.Envoy.Concurrency >= 0, "envoy-concurrency", "envoy concurrency %d must not be negative", c.Envoy.Concurrency)
 	check(c.Envoy.Grace >= 0, "envoy-grace", "envoy grace %s must not be negative", c.Envoy.Grace)
+	check(c.Envoy.UpgradeTimeout >= 0, "envoy-upgrade-timeout", "envoy upgrade timeout %s must not be negative", c.Envoy.UpgradeTimeout)
 	levels := []string{"trace", "debug", "info", "warning", "error", "critical", "off"}
 	check(c.Envoy.LogLevel == "" || slices.Contains(levels, c.Envoy.LogLevel),
 		"envoy-log-level", "envoy log level %q must be one of %s", c.Envoy.LogLevel, strings.Join(levels, ", "))
@@ -215,6 +219,7 @@ func (c Config) withDefaults() Config {
 	c.Envoy.LogLevel = cmp.Or(c.Envoy.LogLevel, "warning")
 	c.Envoy.Grace = cmp.Or(c.Envoy.Grace, 10*time.Second)
 	c.Envoy.Adopt = c.Envoy.Adopt && c.Envoy.Path != "" && runtime.GOOS == "linux"
+	c.Envoy.UpgradeTimeout = cmp.Or(c.Envoy.UpgradeTimeout, DefaultUpgradeTimeout)
 	if c.Envoy.MaxHeap == 0 {
 		c.Envoy.MaxHeap = memory.DefaultHeap(c.Envoy.Path != "")
 	}
@@ -235,7 +240,7 @@ func (c Config) supervisorOptions() envoyproc.Options {
 	e := c.Envoy
 	return envoyproc.Options{
 		Path: e.Path, Concurrency: e.Concurrency, MaxHeap: e.MaxHeap, LogLevel: e.LogLevel, Output: e.Output, Grace: e.Grace, Adopt: e.Adopt,
-		DataDir: c.DataDir, PublicRoots: c.PublicRoots, SPIRESocket: c.SPIRESocket, Logger: c.Logger, Now: c.Now,
+		Upgrade: c.upgradesEnvoy(), DataDir: c.DataDir, PublicRoots: c.PublicRoots, SPIRESocket: c.SPIRESocket, Logger: c.Logger, Now: c.Now,
 	}
 }
 

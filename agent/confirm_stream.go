@@ -195,6 +195,7 @@ func (a *Agent) respond(ctx context.Context, request *ztv1.ConfirmResponse) *ztv
 	if a.mayMissRevocation(ctx) {
 		delete(reply.Digests, xds.ListenerType)
 	}
+	a.confirmOldEnvoy(ctx, reply)
 	reply.Ask = request.Ask
 	return reply
 }

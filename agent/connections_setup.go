@@ -15,8 +15,9 @@ import (
 // newMonitor returns the receiver of Envoy's access logs.
 func (a *Agent) newMonitor(in *datadir.Instance) *connections.Monitor {
 	return connections.NewMonitor(connections.Options{
-		Workload: in.Workload, Resource: a.relay.Resource, ClosedGates: a.envoy.ClosedGates, Terminate: a.terminator(),
-		NameOf: a.external.NameOf, CountBytes: a.bytesCounter(), CloseShed: a.shedCloser(), Logger: a.log, Now: a.now,
+		Workload: in.Workload, Resource: a.relay.Resource, ClosedGates: a.closedGates,
+		Terminate: connections.Either(a.terminator(), connections.ThroughEnvoy(a.resetInOld)),
+		NameOf:    a.external.NameOf, CountBytes: a.bytesCounter(), CloseShed: a.shedCloser(), Logger: a.log, Now: a.now,
 		Changed: func() { a.savedConnections.Changed() }, OnOutgoing: a.noteOutgoing,
 	})
 }
@@ -30,7 +31,7 @@ func (a *Agent) terminatesThroughEnvoy() bool {
 // terminator returns the function that terminates Envoy's connections on this host.
 func (a *Agent) terminator() connections.Terminator {
 	if a.terminatesThroughEnvoy() {
-		return connections.ThroughEnvoy(envoyproc.NewResetter(a.runtime))
+		return connections.ThroughEnvoy(envoyproc.NewResetter(a.runtime).Reset)
 	}
 	return connections.ThroughKernel(func(logged netip.AddrPort) netip.AddrPort {
 		if a.interceptor != nil {

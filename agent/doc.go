@@ -13,7 +13,8 @@
 // This package holds the lifecycle and the enrollment, and connects the other packages:
 //
 //	Lifecycle    agent.go, config.go, preflight.go, envoy_bootstrap.go, envoy_loglevel.go, drain.go, deregister.go;
-//	             envoy_adoption.go takes over the Envoy of an earlier agent, and connections_adoption.go its connections
+//	             envoy_adoption.go takes over the Envoy of an earlier agent, and connections_adoption.go its connections;
+//	             envoy_upgrade.go replaces an outdated Envoy
 //	Restarts     parent_setup.go runs the agent under a parent process; reload_check.go precedes a reload;
 //	             leases_restart.go keeps streams from continuing unverified
 //	Identity     enroll.go, attestation*.go, certificate_renewal.go, expired_certificates.go; sds*.go serve Envoy
@@ -76,6 +77,7 @@
 //	envoy-admin.sock  Envoy's admin interface
 //	envoy-reset.sock  Envoy's interface for resetting connections, if the agent lacks CAP_NET_ADMIN
 //	parent.sock       receives the requests of "ztagent reload" and "ztagent status" for the parent process
+//	new-*, old-*      the sockets and bootstrap configuration of the second Envoy process during an upgrade
 //	lock              locked by the running agent and its parent
 //	reserve           disk space for replacing the other files while the disk is full
 //

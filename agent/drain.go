@@ -37,9 +37,9 @@ func (a *Agent) drain(ctx context.Context) {
 	var leaving sync.WaitGroup
 	defer leaving.Wait()
 	leaving.Go(func() { a.leave(ctx) })
-	before, err := a.envoy.Activity(ctx)
+	before, err := a.activity(ctx)
 	if err == nil {
-		err = a.envoy.Post(ctx, "/healthcheck/fail")
+		err = a.eachEnvoy(func(envoy *envoyproc.Admin) error { return envoy.Post(ctx, "/healthcheck/fail") })
 	}
 	if err != nil {
 		a.log.Warn("envoy not drained", "error", err)
@@ -53,7 +53,7 @@ func (a *Agent) drain(ctx context.Context) {
 	waiting, stop := context.WithDeadline(ctx, end.Add(-lastRequests))
 	defer stop()
 	_ = wait.Sleep(waiting, notice)
-	remaining, err := a.envoy.Activity(ctx)
+	remaining, err := a.activity(ctx)
 	if err == nil {
 		remaining = a.waitForActivity(waiting, remaining)
 		err = a.envoy.Post(ctx, "/drain_listeners")
@@ -65,7 +65,7 @@ func (a *Agent) drain(ctx context.Context) {
 	closing, stop := context.WithTimeout(ctx, lastRequests)
 	defer stop()
 	for wait.Sleep(closing, drainPoll) == nil {
-		if now, err := a.envoy.Activity(closing); err != nil || now.Requests == 0 {
+		if now, err := a.activity(closing); err != nil || now.Requests == 0 {
 			break
 		}
 	}
@@ -92,7 +92,7 @@ func (a *Agent) undoDrain(ctx context.Context) error {
 		err = a.envoy.Post(ctx, "/quitquitquit")
 	default:
 		a.log.Info("Envoy passes its health checks again, after a drain that the previous agent did not finish", "pid", pid)
-		err = a.envoy.Post(ctx, "/healthcheck/ok")
+		err = a.eachEnvoy(func(envoy *envoyproc.Admin) error { return envoy.Post(ctx, "/healthcheck/ok") })
 	}
 	if err != nil && ctx.Err() == nil {
 		a.log.Error("Envoy is still draining for the previous agent; stop the agent and start it again", "error", err)
@@ -127,7 +127,7 @@ func (a *Agent) leave(ctx context.Context) {
 // total as the remaining count.
 func (a *Agent) waitForActivity(ctx context.Context, left envoyproc.Activity) envoyproc.Activity {
 	for logged := time.Now(); left.Any() && wait.Sleep(ctx, drainPoll) == nil; {
-		now, err := a.envoy.Activity(ctx)
+		now, err := a.activity(ctx)
 		if ctx.Err() != nil {
 			break
 		}

@@ -10,9 +10,10 @@ import (
 )
 
 // prepareEnvoy prepares the start of an Envoy process. The state of the disk may have changed since the previous start.
-func (a *Agent) prepareEnvoy(in *datadir.Instance) (l envoyproc.Launch, err error) {
+func (a *Agent) prepareEnvoy(in *datadir.Instance, process string) (l envoyproc.Launch, err error) {
+	a.ports.ReleaseAll() // the new process may get other listeners
 	l.Instance, l.AdminSocket = in.Instance, datadir.AdminSocket
-	l.Bootstrap, err = a.bootstrap(in, func(name string) (string, error) {
+	l.Bootstrap, err = a.bootstrap(in, process, func(name string) (string, error) {
 		if name == datadir.TerminateSocket {
 			l.ResetSocket = name
 		}
@@ -31,7 +32,7 @@ func (a *Agent) prepareEnvoy(in *datadir.Instance) (l envoyproc.Launch, err erro
 // sockets have moved to the spare directory, the configuration and Envoy's own sockets move with them.
 func (a *Agent) writeBootstrap(in *datadir.Instance) error {
 	place := filepath.Dir(a.runtime.Path(datadir.XDSSocket))
-	raw, err := a.bootstrap(in, func(name string) (string, error) { return filepath.Join(place, name), nil })
+	raw, err := a.bootstrap(in, "", func(name string) (string, error) { return filepath.Join(place, name), nil })
 	if err != nil {
 		return err
 	}
@@ -48,10 +49,13 @@ func (a *Agent) writeBootstrap(in *datadir.Instance) error {
 
 // The bootstrap method returns Envoy's bootstrap configuration. The socketPath function chooses the path of each socket
 // that Envoy creates.
-func (a *Agent) bootstrap(in *datadir.Instance, socketPath func(name string) (string, error)) ([]byte, error) {
+func (a *Agent) bootstrap(in *datadir.Instance, process string, socketPath func(name string) (string, error)) ([]byte, error) {
+	if !a.cfg.upgradesEnvoy() {
+		process = ""
+	}
 	admin, err := socketPath(datadir.AdminSocket)
 	var terminate string
-	if err == nil && (a.terminatesThroughEnvoy() || a.memoryGuard != nil) {
+	if err == nil && (a.terminatesThroughEnvoy() || a.memoryGuard != nil || a.cfg.upgradesEnvoy()) {
 		terminate, err = socketPath(datadir.TerminateSocket)
 	}
 	if err != nil {
@@ -73,6 +77,7 @@ func (a *Agent) bootstrap(in *datadir.Instance, socketPath func(name string) (st
 		PublicRoots:     a.cfg.PublicRoots,
 		SPIRESocket:     a.cfg.SPIRESocket,
 		MaxHeap:         a.cfg.Envoy.MaxHeap,
+		Process:         process,
 		FlushOnAdmin:    a.supervisor != nil, // an external Envoy's admin socket may be closed to the agent
 	})
 }

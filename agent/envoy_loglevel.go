@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 )
 
@@ -21,9 +22,21 @@ func (a *Agent) limitEnvoyLog(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, envoyproc.AdminTimeout)
 	defer cancel()
-	err := a.envoy.Post(ctx, "/logging?level=info")
+	limit := func(envoy *envoyproc.Admin) error {
+		if err := envoy.Post(ctx, "/logging?level=info"); err != nil {
+			return err
+		}
+		return envoy.Post(ctx, "/logging?paths="+strings.Join(quietComponents, ":"+level+",")+":"+level)
+	}
+	var err error
+	if a.supervisor.Starting() {
+		err = limit(envoyproc.NewAdmin(a.runtime, datadir.NewAdminSocket))
+	}
 	if err == nil {
-		err = a.envoy.Post(ctx, "/logging?paths="+strings.Join(quietComponents, ":"+level+",")+":"+level)
+		err = limit(a.envoy)
+	}
+	if old := a.oldEnvoy(); err == nil && old != nil {
+		err = limit(old)
 	}
 	if err != nil {
 		return fmt.Errorf("the value is withheld, because Envoy would log it: %w; set envoy-log-level to info", err)

@@ -172,12 +172,15 @@ func (a *Agent) placeListeners(ctx context.Context, listeners []*discoveryv3.Res
 	case err != nil:
 		return nil, err
 	case a.interceptor != nil:
-		return a.interceptor.PlaceListeners(ctx, listeners)
+		listeners, err = a.interceptor.PlaceListeners(ctx, listeners)
 	case a.podEgress != nil:
 		a.pod.ReleasePort() // as late as possible, because connections are refused until Envoy listens
 		return a.podEgress.PlaceListeners(listeners)
 	}
-	return listeners, nil
+	if err == nil && a.cfg.upgradesEnvoy() {
+		return a.ports.Share(ctx, listeners)
+	}
+	return listeners, err
 }
 
 // syncInterception returns when the interception rules match Envoy's current configuration and listeners.

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"runtime"
 	"slices"
 	"strings"
@@ -20,12 +21,24 @@ func (a *Agent) newMemoryGuard() *memory.Guard {
 	if a.supervisor == nil || a.cfg.Envoy.MaxHeap == 0 || runtime.GOOS != "linux" {
 		return nil
 	}
-	resetter := envoyproc.NewResetter(a.runtime)
+	return a.guardOf(a.supervisor.PID, a.envoy.Get, envoyproc.NewResetter(a.runtime).Reset)
+}
+
+// newOldMemoryGuard is like newMemoryGuard, but for the old process of an upgrade.
+func (a *Agent) newOldMemoryGuard() *memory.Guard {
+	if a.memoryGuard == nil || !a.cfg.upgradesEnvoy() {
+		return nil
+	}
+	return a.guardOf(a.supervisor.DrainingPID, a.getFromOld, a.resetInOld)
+}
+
+// guardOf returns the guard of one process.
+func (a *Agent) guardOf(pid func() int, get func(context.Context, string) ([]byte, error), reset func(context.Context, string) (string, error)) *memory.Guard {
 	return &memory.Guard{
-		Limit: a.cfg.Envoy.MaxHeap, PID: a.supervisor.PID, Admin: a.envoy.Get, Logger: a.log,
+		Limit: a.cfg.Envoy.MaxHeap, PID: pid, Admin: get, Logger: a.log,
 		MaxConnections: xds.DefaultMaxConnections,
 		Reset: func(ctx context.Context, selection string) (int, error) {
-			lines, err := resetter.Reset(ctx, selection)
+			lines, err := reset(ctx, selection)
 			return len(slices.Collect(strings.Lines(lines))), err
 		},
 	}
@@ -48,7 +61,9 @@ func (a *Agent) shedCloser() func(context.Context, []*accesslogdatav3.TCPAccessL
 		if lines == nil {
 			return
 		}
-		if _, err := resetter.Reset(ctx, strings.Join(lines, "\n")); err != nil && ctx.Err() == nil {
+		_, err := resetter.Reset(ctx, strings.Join(lines, "\n"))
+		_, oldErr := a.resetInOld(ctx, strings.Join(lines, "\n"))
+		if err := errors.Join(err, oldErr); err != nil && ctx.Err() == nil {
 			a.log.Warn("clients whose requests Envoy has reset must wait for the idle timeout", "connections", len(lines), "error", err)
 		}
 	}

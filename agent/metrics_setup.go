@@ -31,7 +31,7 @@ func (a *Agent) metricsHandler() *metrics.Handler {
 		Traffic: &a.traffic, TokenFile: a.cfg.MetricsTokenFile, Logger: a.log,
 	}
 	if !a.cfg.Proxyless {
-		cfg.Envoy = a.envoy.Get
+		cfg.Envoy, cfg.OldEnvoy = a.envoy.Get, a.getFromOld
 	}
 	return metrics.NewHandler(cfg)
 }
@@ -131,6 +131,12 @@ func (a *Agent) metricsState(started time.Time) metrics.State {
 	}
 	if p.MaxHeap = a.cfg.Envoy.MaxHeap; a.memoryGuard != nil {
 		p.ShedConnections = a.memoryGuard.Resets()
+	}
+	if a.oldMemoryGuard != nil {
+		p.ShedConnections += a.oldMemoryGuard.Resets()
+	}
+	if a.cfg.upgradesEnvoy() {
+		p.Processes = a.envoyStatus()
 	}
 	out.Instance.Proxy = p
 	return out

@@ -13,6 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/connections"
 	"github.com/ztmesh/ztmesh/agent/internal/credentials"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
 	"github.com/ztmesh/ztmesh/identity"
@@ -63,14 +64,17 @@ func (s *secretServer) publish(in *datadir.Instance) error {
 }
 
 // serve serves certificates on l until ctx is canceled. On the same socket, it receives Envoy's access log,
-// holds leases and serves the resources of a hostnet.DialServer.
-func (s *secretServer) serve(ctx context.Context, l net.Listener, monitor *connections.Monitor, dials *hostnet.DialServer) error {
+// holds leases and serves the resources of a hostnet.DialServer and of the supervisor, which may be nil.
+func (s *secretServer) serve(ctx context.Context, l net.Listener, monitor *connections.Monitor, dials *hostnet.DialServer, supervisor *envoyproc.Supervisor) error {
 	server := grpc.NewServer(grpc.Creds(peerCredentials()), grpc.ConnectionTimeout(10*time.Second), grpc.StreamInterceptor(s.credentials.Intercept))
 	s.fleet.RegisterSecrets(server)
 	monitor.Register(server)
 	dials.Register(server)
 	s.applications.Register(server)
 	s.leases.Register(server)
+	if supervisor != nil {
+		supervisor.Register(server)
+	}
 	stop := context.AfterFunc(ctx, func() {
 		s.fleet.Close()
 		server.Stop()

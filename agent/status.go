@@ -53,6 +53,8 @@ type Status struct {
 	// Ports has the state of the application behind each served port, by the port's name: "listening", "not-listening", or
 	// "unknown" if the socket table cannot tell. It is empty if no agent is running.
 	Ports map[string]string `json:"ports,omitempty"`
+	// Envoy describes the Envoy processes. It is nil unless an agent is running them.
+	Envoy *EnvoyStatus `json:"envoy,omitempty"`
 }
 
 // DiskStatus describes why a running agent cannot write to its data directory. It has the fields Error, Since and
@@ -104,9 +106,9 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 			return nil, err
 		}
 		out = statusOf(in, runtime, now)
-		out.Credentials = live.Credentials
 		out.DirectConnections = live.DirectConnections
 		out.Ports = live.Ports
+		out.Credentials, out.Envoy = live.Credentials, live.Envoy
 	}
 	if out.Parent = process; process == nil && !running {
 		for _, p := range envoyproc.Find(abs) {
@@ -146,6 +148,7 @@ func (a *Agent) serveStatus(w http.ResponseWriter, r *http.Request) {
 	out.Disk, out.Credentials = a.dir.Status(), a.credentialStatus()
 	out.DirectConnections = a.directConnections()
 	out.Ports = a.applicationStates(r.Context())
+	out.Envoy = a.envoyStatus()
 	if since, err := a.relay.StoreFailure(); err != nil {
 		out.Disk = cmp.Or(out.Disk, &DiskStatus{Error: err.Error(), Since: since})
 		out.Disk.Unsaved = append(out.Disk.Unsaved, filepath.Base(a.dir.AcceptedFile()))

@@ -11,6 +11,7 @@ import (
 	accesslogdatav3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/reporting"
 	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
@@ -73,7 +74,7 @@ func (a *Agent) flushLastCounts(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, lastFlushTimeout)
 	defer cancel()
-	if err := a.envoy.Flush(ctx); err != nil {
+	if err := a.eachEnvoy(func(envoy *envoyproc.Admin) error { return envoy.Flush(ctx) }); err != nil {
 		a.log.Debug("Envoy did not send its last traffic counts", "error", err)
 	}
 }

@@ -40,6 +40,7 @@ func (c *BootstrapConfig) Validate() error {
 	v.check(c.TerminateSocket == "" || strings.HasPrefix(c.TerminateSocket, "/"), "terminate socket %q must be an absolute path", c.TerminateSocket)
 	v.check(c.PortalSocket == "" || strings.HasPrefix(c.PortalSocket, "/"), "portal socket %q must be an absolute path", c.PortalSocket)
 	v.check(c.PublicRoots == "" || strings.HasPrefix(c.PublicRoots, "/"), "public roots file %q must be an absolute path", c.PublicRoots)
+	v.check(c.Process == "" || c.Instance.Secrets == FromAgent && c.Instance.InternalListeners, "a process name requires an agent and internal listeners")
 	v.check(c.MaxConnections >= 0, "max connections must not be negative, got %d", c.MaxConnections)
 	return errors.Join(append(v.errs, c.Instance.Validate())...)
 }
@@ -133,6 +134,7 @@ func (b *builder) bootstrap(c *BootstrapConfig) *bootstrapv3.Bootstrap {
 	}
 	b.limitHeap(bs, c.MaxHeap)
 	b.reportTraffic(bs, c)
+	b.prepareReplacement(bs, c.Process)
 	return bs
 }
 

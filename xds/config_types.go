@@ -682,6 +682,9 @@ type BootstrapConfig struct {
 	// If FlushOnAdmin is true, the proxy has no flush timer. It sends its traffic counts whenever a client of the admin
 	// interface reads statistics, which the agent must then do every FlushInterval.
 	FlushOnAdmin bool `yaml:"flushOnAdmin,omitempty"`
+	// Process is set if the agent can replace this Envoy with a second process, and tells the two apart (see ProcessOf).
+	// It requires an agent that serves StartupHold, and Instance.InternalListeners.
+	Process string `yaml:"process,omitempty"`
 }
 
 // Names of the files in BootstrapConfig.NodeDir.

@@ -22,7 +22,8 @@ import (
 //
 // SO_REUSEPORT is disabled on the listener. With that option, two proxies that run as the same user could
 // bind the same address, and the kernel could deliver one workload's connections to the other workload's
-// proxy. With the option disabled, the second proxy fails to start instead.
+// proxy. With the option disabled, the second proxy fails to start instead. An agent that upgrades Envoy enables the
+// option itself, and only for addresses that it has reserved.
 //
 // Do not add or remove socket options here, including keepalives. When SO_REUSEPORT is disabled, Envoy
 // rejects any update that changes a listener's socket options.

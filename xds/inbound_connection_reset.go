@@ -50,7 +50,10 @@ func (b *builder) terminateListeners(socket string) []*listenerv3.Listener {
 	if socket == "" {
 		return nil
 	}
-	const name = "zt_terminate"
+	return []*listenerv3.Listener{b.terminateListener("zt_terminate", socket)}
+}
+
+func (b *builder) terminateListener(name, socket string) *listenerv3.Listener {
 	script := &luav3.Lua{DefaultSourceCode: &corev3.DataSource{Specifier: &corev3.DataSource_InlineString{InlineString: terminateScript}}}
 	l := newListener(name)
 	l.Address = &corev3.Address{Address: &corev3.Address_Pipe{Pipe: &corev3.Pipe{Path: socket, Mode: 0o600}}}
@@ -65,7 +68,7 @@ func (b *builder) terminateListeners(socket string) []*listenerv3.Listener {
 		RouteSpecifier:        &hcmv3.HttpConnectionManager_RouteConfig{RouteConfig: &routev3.RouteConfiguration{Name: name}},
 		InternalAddressConfig: noInternalAddresses(),
 	})}
-	return []*listenerv3.Listener{l}
+	return l
 }
 
 // ReadShedConnection interprets an entry of the ConnectionLog. If the overload manager has reset an HTTP/1.1 request, it

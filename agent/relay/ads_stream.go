@@ -23,6 +23,7 @@ type envoyCall struct {
 	request   *http.Request
 	w         http.ResponseWriter
 	listeners func(context.Context, []*discoveryv3.Resource) ([]*discoveryv3.Resource, error) // see Config.Listeners
+	removed   func([]string)                                                                  // see Config.ListenersRemoved
 	demand    *demand                                                                         // nil without Config.OnDemand
 }
 
@@ -48,6 +49,9 @@ func (c *envoyCall) send(m *discoveryv3.DeltaDiscoveryResponse, raw []byte) (err
 			return err
 		}
 	}
+	if m.TypeUrl == xds.ListenerType && c.removed != nil {
+		c.removed(m.RemovedResources)
+	}
 	if c.demand != nil {
 		return c.demand.send(m, raw)
 	}
@@ -69,10 +73,11 @@ func (c *envoyCall) write(m *discoveryv3.DeltaDiscoveryResponse, raw []byte) (er
 
 // The stream type tracks an ADS stream that the relay forwards from Envoy to a server.
 type stream struct {
-	id      uint64
-	store   *store
-	logger  *slog.Logger
-	headers map[string]string // added to the request
+	id        uint64
+	store     *store
+	processes *processes
+	logger    *slog.Logger
+	headers   map[string]string // added to the request
 
 	mu         sync.Mutex                                     // guards the following fields
 	unanswered map[string]*discoveryv3.DeltaDiscoveryResponse // responses awaiting an ACK or NACK, keyed by nonce
@@ -181,6 +186,7 @@ func (s *stream) handleRequest(m *discoveryv3.DeltaDiscoveryRequest) (changed bo
 		}
 	}
 	logBindFailure(s.logger, m)
+	s.processes.noteRejection(m)
 	if answered != nil && m.ErrorDetail == nil {
 		if err := s.store.accept(s.id, answered, last && slices.Contains(wildcardTypes, m.TypeUrl)); err != nil {
 			return changed, err

@@ -10,6 +10,8 @@
 //     shortened (see package xdswire). If Envoy reconnects and lists resources that are
 //     not stored, the relay changes their versions so that the server resends them. With Config.OnDemand, the
 //     relay stores marked clusters and their endpoints, but withholds them until Envoy asks for them.
+//   - Only one Envoy process has a stream to a server. The old process of an upgrade receives the changes of the store,
+//     apart from the listeners with ports.
 //   - An ACK reaches the server only after the accepted resources are on disk. If the write fails, the file
 //     is removed before the ACK is forwarded. A proxy that starts without a server therefore never uses a
 //     configuration older than the last one that the control plane saw it ACK.

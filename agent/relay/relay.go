@@ -33,7 +33,7 @@ const statusPath = "/status"
 // LocalPath is the HTTP path at which the relay serves Config.Local.
 const LocalPath = "/local"
 
-// Config configures a Relay. All fields except Local, Handlers, Listeners, OnDemand and Preload are required.
+// Config configures a Relay. All fields except Local, Handlers, Listeners, ListenersRemoved, OnDemand and Preload are required.
 type Config struct {
 	Instance string // ID of the instance that the proxy belongs to
 	Path     string // file that stores the accepted configuration
@@ -52,6 +52,8 @@ type Config struct {
 	// Listeners adapts listeners to the host before Envoy receives them. It must not modify its argument. The relay
 	// stores the listeners as the server sent them.
 	Listeners func(context.Context, []*discoveryv3.Resource) ([]*discoveryv3.Resource, error)
+	// ListenersRemoved is called with the names of the listeners that a response removes, after the call of Listeners.
+	ListenersRemoved func(names []string)
 	// OnDemand withholds the clusters that xds.ReadOnDemand recognizes until Envoy asks for them.
 	OnDemand bool
 	// Preload is the threshold for OnDemand. The relay withholds nothing while at most this many marked clusters use EDS.
@@ -65,6 +67,8 @@ type Relay struct {
 	upstream *upstream
 	others   *httputil.ReverseProxy // for requests other than ADS
 	demand   atomic.Pointer[demand] // of the newest ADS stream; nil without Config.OnDemand
+
+	processes processes
 
 	mu       sync.Mutex // guards the following fields
 	calls    uint64     // number of ADS streams so far
@@ -103,6 +107,7 @@ func New(cfg Config) *Relay {
 		upstream: &upstream{client: cfg.Client, log: cfg.Logger, changed: broadcast.New()},
 		status:   Status{Source: FromNone, Since: cfg.Now()},
 	}
+	r.processes.changed, r.processes.forwarded = broadcast.New(), map[string]int{}
 	r.others = &httputil.ReverseProxy{
 		Rewrite:   func(*httputil.ProxyRequest) {}, // roundTripOther sets the address
 		Transport: roundTripperFunc(r.roundTripOther),
@@ -217,7 +222,7 @@ func (r *Relay) Serve(ctx context.Context, l net.Listener) error {
 func (r *Relay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	switch req.URL.Path {
 	case discoveryv3.AggregatedDiscoveryService_DeltaAggregatedResources_FullMethodName:
-		r.serveADS(&envoyCall{request: req, w: w, listeners: r.cfg.Listeners})
+		r.serveADS(&envoyCall{request: req, w: w, listeners: r.cfg.Listeners, removed: r.cfg.ListenersRemoved})
 	case statusPath:
 		_ = json.NewEncoder(w).Encode(r.Status()) // fails only if the client has disconnected
 	case LocalPath:
@@ -241,7 +246,6 @@ func (r *Relay) serveADS(c *envoyCall) {
 	c.w.WriteHeader(http.StatusOK)
 	if r.cfg.OnDemand {
 		c.demand = newDemand(c.request.Context(), c, r.store, r.cfg)
-		r.demand.Store(c.demand)
 	}
 	status, message := r.relayADS(c)
 	c.w.Header().Set(http.TrailerPrefix+"Grpc-Status", status)
@@ -257,6 +261,13 @@ func (r *Relay) relayADS(c *envoyCall) (status, message string) {
 	if err != nil {
 		return unavailable, "no request"
 	}
+	follows, leave := r.processes.join(c, first)
+	defer leave()
+	if follows {
+		r.cfg.Logger.Debug("the old Envoy no longer follows the store", "reason", r.serveFollower(c, first))
+		return unavailable, "the role of this process has changed"
+	}
+	r.demand.Store(c.demand)
 	r.mu.Lock()
 	r.calls++
 	id := r.calls
@@ -278,7 +289,7 @@ func (r *Relay) relayADS(c *envoyCall) (status, message string) {
 		return unavailable, "the agent cannot authenticate to the servers"
 	}
 	s := &stream{
-		id: id, store: r.store, logger: r.cfg.Logger, headers: client.Headers,
+		id: id, store: r.store, processes: &r.processes, logger: r.cfg.Logger, headers: client.Headers,
 		unanswered: map[string]*discoveryv3.DeltaDiscoveryResponse{}, complete: map[string]bool{},
 	}
 	r.setSource(id, Status{Source: FromServer, Server: to.address}, s)

@@ -51,6 +51,7 @@ func (r *Relay) serveStored(c *envoyCall, m *discoveryv3.DeltaDiscoveryRequest) 
 		if m.ErrorDetail != nil {
 			r.cfg.Logger.Error("the Envoy refuses its stored configuration", "type", m.TypeUrl, "error", m.ErrorDetail.Message)
 			logBindFailure(r.cfg.Logger, m)
+			r.processes.noteRejection(m)
 		}
 	}
 }

@@ -57,6 +57,7 @@ type config struct {
 	EnvoyMemory      uint32
 	EnvoyLogLevel    string
 	EnvoyGrace       time.Duration
+	EnvoyUpgrade     time.Duration
 	DrainTimeout     time.Duration
 	DeregisterOnExit bool
 	LogLevel         string
@@ -117,6 +118,7 @@ func keys(c *config) *pflag.FlagSet {
 		"(default: the cgroup's memory limit minus 64 MiB or a quarter, whichever is less, and at most half of the host's memory)")
 	f.StringVar(&c.EnvoyLogLevel, "envoy-log-level", "warning", "Envoy log level: trace, debug, info, warning, error, critical or off")
 	f.DurationVar(&c.EnvoyGrace, "envoy-grace", 10*time.Second, "how long to wait for Envoy to exit before killing it")
+	f.DurationVar(&c.EnvoyUpgrade, "envoy-upgrade-timeout", agent.DefaultUpgradeTimeout, "how long the old Envoy may keep its connections after an upgrade of Envoy")
 	f.DurationVar(&c.DrainTimeout, "drain-timeout", agent.DefaultDrainTimeout, "how long to wait for active requests and connections to finish when the agent stops; 0 disables draining")
 	f.BoolVar(&c.DeregisterOnExit, "deregister-on-exit", false, "deregister the instance when the agent stops; the next start then requires a new join token")
 	f.StringVar(&c.LogLevel, "log-level", "info", "log level: debug, info, warn or error")
@@ -174,7 +176,7 @@ func (p *program) readConfig(cmd *cobra.Command, read func(path string) ([]byte,
 }
 
 // agentConfig converts c to an agent.Config. In agent.Config, a zero duration selects the default, so an
-// explicit zero from the user needs a substitute. An Envoy grace period of zero becomes 1 ns. A drain timeout
+// explicit zero from the user needs a substitute. An Envoy grace period or upgrade timeout of zero becomes 1 ns. A drain timeout
 // of zero becomes a negative value, which disables draining.
 func (c config) agentConfig() agent.Config {
 	cfg := agent.Config{
@@ -189,6 +191,7 @@ func (c config) agentConfig() agent.Config {
 		Envoy:        agent.Envoy{Path: c.Envoy, Concurrency: c.EnvoyConcurrency, MaxHeap: uint64(c.EnvoyMemory) << 20, LogLevel: c.EnvoyLogLevel, Grace: cmp.Or(c.EnvoyGrace, 1)},
 		DrainTimeout: cmp.Or(c.DrainTimeout, -1), DeregisterOnExit: c.DeregisterOnExit,
 	}
+	cfg.Envoy.UpgradeTimeout = cmp.Or(c.EnvoyUpgrade, 1)
 	if c.OnDemand == "auto" {
 		cfg.Preload = autoPreload
 	}

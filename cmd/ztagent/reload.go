@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -23,6 +24,10 @@ the new agent. The command returns when the new agent is ready.
 
 The new executable first checks its configuration. If the check fails, the running agent
 keeps serving, and the command prints the reason and exits with 1.
+
+If Envoy's executable or settings have changed, the new agent also replaces Envoy. Open
+connections stay with the old process for up to --envoy-upgrade-timeout. If the new Envoy
+fails, the old one keeps serving, and the command prints the reason and exits with 1.
 
 The new agent has the flags and environment variables that "ztagent run" was started with.
 To change those, or data-dir, no-envoy or proxyless, stop the agent and start it again.
@@ -53,11 +58,26 @@ reloads the agent, but reports the result only in the log and in "ztagent status
 			case err != nil:
 				return err
 			}
-			_, err = fmt.Fprintf(p.out, "reloaded; the new agent is process %d\n", s.AgentPID)
-			return err
+			fmt.Fprintf(p.out, "reloaded; the new agent is process %d\n", s.AgentPID)
+			return p.reportEnvoyUpgrade(cfg.DataDir)
 		},
 	}
 	cmd.Flags().DurationVar(&timeout, "timeout", 2*time.Minute, "how long to wait for the new agent to become ready")
 	withConfig(cmd, "data-dir")
 	return cmd
+}
+
+// reportEnvoyUpgrade prints the state of an upgrade of Envoy, and returns an error if the upgrade has failed.
+func (p *program) reportEnvoyUpgrade(dataDir string) error {
+	s, err := agent.ReadStatus(dataDir, p.now())
+	if err != nil || s.Envoy == nil {
+		return err
+	}
+	if s.Envoy.Error != "" {
+		return cli.WithHint(fmt.Errorf("the upgrade of Envoy failed, so the previous Envoy keeps serving: %s", s.Envoy.Error),
+			"fix the cause or restore the previous executable and settings, and reload again")
+	}
+	w := tabwriter.NewWriter(p.out, 0, 0, 1, ' ', 0)
+	printEnvoy(w, s.Envoy)
+	return w.Flush()
 }

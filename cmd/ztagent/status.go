@@ -15,6 +15,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent"
 	"github.com/ztmesh/ztmesh/agent/relay"
+	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
 func (p *program) newStatus() *cobra.Command {
@@ -94,6 +95,7 @@ func (p *program) printStatus(s *agent.Status) error {
 	if p := s.Parent; p != nil {
 		printParent(w, p)
 	}
+	printEnvoy(w, s.Envoy)
 	if s.Disk != nil {
 		fmt.Fprintf(w, "data directory:\t%s\n", diskProblem(s.Disk))
 	}
@@ -137,6 +139,25 @@ func applicationState(state string) string {
 		return "the application is not listening"
 	}
 	return "the application counts as listening, because the agent cannot see its socket"
+}
+
+// printEnvoy prints the rows about an upgrade of Envoy, if there is one.
+func printEnvoy(w io.Writer, e *agent.EnvoyStatus) {
+	if e == nil {
+		return
+	}
+	switch e.Upgrade {
+	case agent.UpgradeStarting:
+		fmt.Fprintf(w, "envoy upgrade:\ta new process is starting (changed: %s)\n", e.Changed)
+	case agent.UpgradeWaiting:
+		fmt.Fprintf(w, "envoy upgrade:\twaiting until the old process has ended (changed: %s)\n", e.Changed)
+	case agent.UpgradeFailed:
+		fmt.Fprintf(w, "envoy upgrade:\tfailed, so the previous Envoy keeps serving: %s\n", strings.ReplaceAll(e.Error, "\n", "; "))
+	}
+	if d := e.Draining; d != nil {
+		fmt.Fprintf(w, "old envoy:\tprocess %d has %s, and stops by %s\n", d.PID,
+			phrase.Count(d.Connections, "open connection", "open connections"), d.Deadline.UTC().Format(time.RFC3339))
+	}
 }
 
 // credentialState returns a human-readable description of the value that the proxy uses for a credential.

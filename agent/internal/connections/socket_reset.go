@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -71,8 +70,21 @@ func KernelCanTerminate() bool {
 // terminateBatch is the maximum number of connections in one request to Envoy, which buffers the request.
 const terminateBatch = 10_000
 
-// ThroughEnvoy returns a terminator that needs no capability.
-func ThroughEnvoy(resetter envoyproc.Resetter) Terminator {
+// Either returns a terminator that passes the second terminator the connections that the first has not found.
+func Either(first, second Terminator) Terminator {
+	return func(ctx context.Context, all []ends) ([]ends, error) {
+		terminated, err := first(ctx, all)
+		found := make(map[ends]bool, len(terminated))
+		for _, at := range terminated {
+			found[at] = true
+		}
+		more, secondErr := second(ctx, slices.DeleteFunc(slices.Clone(all), func(at ends) bool { return found[at] }))
+		return append(terminated, more...), errors.Join(err, secondErr)
+	}
+}
+
+// ThroughEnvoy returns a terminator that needs no capability. The reset function is like envoyproc.Resetter.Reset.
+func ThroughEnvoy(reset func(ctx context.Context, lines string) (string, error)) Terminator {
 	return func(ctx context.Context, all []ends) (terminated []ends, err error) {
 		for some := range slices.Chunk(all, terminateBatch) {
 			byLine := map[string]ends{}
@@ -82,7 +94,7 @@ func ThroughEnvoy(resetter envoyproc.Resetter) Terminator {
 				byLine[line] = at
 				request.WriteString(line + "\n")
 			}
-			response, err := resetter.Reset(ctx, request.String())
+			response, err := reset(ctx, request.String())
 			if err != nil {
 				return terminated, fmt.Errorf("%w: ask Envoy to terminate connections: %w", errNotPermitted, err)
 			}

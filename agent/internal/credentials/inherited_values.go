@@ -3,6 +3,8 @@ package credentials
 import (
 	"fmt"
 	"time"
+
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // An Envoy that has outlived its agent still has values that the new agent does not know. Envoy lists the versions of its
@@ -42,4 +44,16 @@ func (h *Holder) keepsInherited(s *subscription) bool {
 		return e.latest.GetOauth() != nil && e.value.version == 0
 	}
 	return !h.answered && remaining(s.inheritedUntil) > 0
+}
+
+// Inherited returns a credential whose value only Envoy has, or "" if there is none.
+func (h *Holder) Inherited() string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for s := range h.subscriptions {
+		if h.keepsInherited(s) {
+			return xds.CredentialOf(s.secret)
+		}
+	}
+	return ""
 }

@@ -24,6 +24,13 @@ const (
 	PortalSocket    = "portal.sock" // serves a gateway's login pages
 	ParentSocket    = "parent.sock" // receives the requests of "ztagent reload"
 	BootstrapName   = "bootstrap.json"
+
+	// During an upgrade of Envoy, these names belong to the process that does not serve yet, or that no longer does.
+	NewAdminSocket   = "new-admin.sock"
+	NewResetSocket   = "new-reset.sock"
+	NewBootstrapName = "new-bootstrap.json"
+	OldAdminSocket   = "old-admin.sock"
+	OldResetSocket   = "old-reset.sock"
 )
 
 // spareParents lists the directories in which the agent tries to create its spare directory.

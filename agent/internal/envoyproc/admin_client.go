@@ -104,6 +104,11 @@ func NewResetter(files *datadir.RuntimeFiles) Resetter {
 	return Resetter{NewAdmin(files, datadir.TerminateSocket).http}
 }
 
+// NewOldResetter is like NewResetter, but for the old process of an upgrade.
+func NewOldResetter(files *datadir.RuntimeFiles) Resetter {
+	return Resetter{NewAdmin(files, datadir.OldResetSocket).http}
+}
+
 // Reset sends lines that select connections, such as xds.TerminateLine, and returns the body of the response. The body
 // has one line for each connection that Envoy has reset.
 func (r Resetter) Reset(ctx context.Context, lines string) (string, error) {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"os"
+	"slices"
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
@@ -16,57 +18,83 @@ const (
 	adoptionPoll  = 50 * time.Millisecond
 )
 
-// Adopt takes over the newest Envoy that an earlier agent has left running for the instance, and stops every other
-// Envoy of the data directory. The caller must have locked the directory, and must not have called Run.
+// Adopt takes over the Envoy that an earlier agent has left running for the instance, and the second process of an
+// upgrade. It stops every other Envoy of the data directory. The caller must have locked the directory, and must not
+// have called Run.
 func (s *Supervisor) Adopt(ctx context.Context, instance string) error {
-	if p := s.current.Swap(nil); p != nil {
-		p.Release()
-	}
+	s.Release()
+	s.current.Store(nil)
+	s.next.Store(nil)
+	s.draining.Store(nil)
 	var errs []error
 	for _, p := range Find(s.options.DataDir) {
-		err := s.checkAdoptable(ctx, p, instance)
-		if err == nil {
-			s.current.Store(p)
-			continue
+		err := errors.New("it belongs to an instance that the data directory no longer contains")
+		if p.Instance == instance {
+			if err = s.adopt(ctx, p); err == nil {
+				continue
+			}
 		}
 		s.log.Warn("stopping an Envoy that an earlier agent left running", "pid", p.PID(), "reason", err)
-		errs = append(errs, p.Stop(s.options.Grace, s.log))
+		grace := s.options.Grace
+		if errors.Is(err, errUnready) {
+			grace = abortGrace
+		}
+		errs = append(errs, p.Stop(grace, s.log))
 		p.Release()
 	}
 	return errors.Join(errs...)
 }
 
-// checkAdoptable returns the reason why the agent cannot use an Envoy, or nil.
-func (s *Supervisor) checkAdoptable(ctx context.Context, p *Process, instance string) error {
-	switch {
-	case p.Instance != instance:
-		return errors.New("it belongs to an instance that the data directory no longer contains")
-	case s.current.Load() != nil:
-		return errors.New("a newer Envoy is running")
-	}
+var errUnready = errors.New("it was still starting as the new process of an upgrade")
+
+// adopt gives a process the role that the name of its admin socket shows, or returns why the agent cannot use it.
+func (s *Supervisor) adopt(ctx context.Context, p *Process) error {
 	files := datadir.FindRuntimeFiles(datadir.Dir(s.options.DataDir))
 	starting, cancel := context.WithTimeout(ctx, min(adminPatience, time.Until(time.UnixMilli(p.Started).Add(adminPatience))))
 	defer cancel()
-	for !p.listensOn(files.Path(p.AdminSocket)) {
-		select {
-		case <-p.exited:
+	for !p.listensOn(files.Path(datadir.AdminSocket)) {
+		if old := files.Path(datadir.OldAdminSocket); s.options.Upgrade && p.listensOn(old) {
+			info, err := os.Stat(old)
+			if err == nil && !s.draining.CompareAndSwap(nil, newDraining(p, info.ModTime())) {
+				err = errors.New("a newer Envoy is draining")
+			}
+			return err
+		}
+		if p.AdminSocket == datadir.NewAdminSocket { // such a process has connections only if it is ready
+			if s.options.Upgrade && p.listensOn(files.Path(p.AdminSocket)) && NewAdmin(files, p.AdminSocket).Serves(context.WithoutCancel(ctx)) &&
+				s.next.CompareAndSwap(nil, p) {
+				return nil
+			}
+			return errUnready
+		}
+		if p.hasExited() {
 			return errors.New("it has exited")
-		default:
 		}
 		if wait.Sleep(starting, adoptionPoll) != nil {
 			if ctx.Err() != nil { // the agent is exiting, so the next one decides
-				return nil
+				break
 			}
 			return errors.New("its admin socket is gone")
 		}
 	}
+	if !s.current.CompareAndSwap(nil, p) {
+		return errors.New("a newer Envoy is running")
+	}
 	return nil
 }
 
-// Adopted reports whether the most recent Envoy was started by an earlier agent.
+// processes returns the most recent serving process, and the second process of an upgrade.
+func (s *Supervisor) processes() []*Process {
+	all := []*Process{s.current.Load(), s.next.Load()}
+	if d := s.draining.Load(); d != nil {
+		all = append(all, d.Process)
+	}
+	return slices.DeleteFunc(all, func(p *Process) bool { return p == nil })
+}
+
+// Adopted reports whether the supervisor has an Envoy that an earlier agent has started.
 func (s *Supervisor) Adopted() bool {
-	p := s.current.Load()
-	return p != nil && p.adopted
+	return slices.ContainsFunc(s.processes(), func(p *Process) bool { return p.adopted })
 }
 
 // StopAll stops the Envoy processes that agents have left running for a data directory. The caller must have locked

@@ -127,21 +127,32 @@ func waitForExit(pidfd *os.File) error {
 	})
 }
 
-// listensOn reports whether the process, or a child of a wrapper script, listens on a Unix socket. The kernel responds
-// even if Envoy is too busy to accept the connection.
+// listensOn reports whether the process, or a child of a wrapper script, listens on a Unix socket.
 func (p *Process) listensOn(path string) bool {
+	pid := listenerPID(path)
+	if pid <= 0 {
+		return pid < 0
+	}
+	group, err := unix.Getpgid(pid)
+	return err == nil && group == p.PID()
+}
+
+// listenerPID returns the ID of the process that listens on a Unix socket, 0 if there is none, or -1 if the accept queue
+// is full. The kernel responds even if Envoy is too busy to accept the connection.
+func listenerPID(path string) int {
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return false
+		return 0
 	}
 	defer unix.Close(fd)
-	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: path}); err != nil {
-		return errors.Is(err, unix.EAGAIN) // the accept queue is full
+	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: path}); errors.Is(err, unix.EAGAIN) {
+		return -1
+	} else if err != nil {
+		return 0
 	}
 	peer, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
-	if err != nil || peer.Pid == 0 {
-		return false
+	if err != nil {
+		return 0
 	}
-	group, err := unix.Getpgid(int(peer.Pid))
-	return err == nil && group == p.PID()
+	return int(peer.Pid)
 }

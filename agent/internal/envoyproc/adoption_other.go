@@ -6,3 +6,5 @@ package envoyproc
 func Find(string) []*Process { return nil }
 
 func (*Process) listensOn(string) bool { return false }
+
+func listenerPID(string) int { return 0 }

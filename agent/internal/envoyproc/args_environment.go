@@ -21,6 +21,9 @@ func (s *Supervisor) args() []string {
 		// Envoy 1.40 logs an error with the path and query of each request that exceeds maxBodyBytes.
 		args = append(args, "--component-log-level", "http:critical")
 	}
+	if s.options.Upgrade { // by default, a draining Envoy takes up to ten minutes to tell its HTTP clients to reconnect
+		args = append(args, "--drain-strategy", "immediate")
+	}
 	if s.options.Concurrency > 0 {
 		args = append(args, "--concurrency", strconv.Itoa(s.options.Concurrency))
 	}

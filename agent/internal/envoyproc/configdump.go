@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/url"
 	"slices"
 	"strings"
@@ -120,6 +121,15 @@ func (c *Admin) versions(ctx context.Context, resource, field string) (map[strin
 // them from Envoy's statistics, because the configuration dump omits runtime layers and some extensions. It
 // skips empty version statistics, which belong to resources that Envoy has not received yet.
 func (c *Admin) versionTexts(ctx context.Context) (extensions, layers map[string]string, err error) {
+	extensions, layers, err = c.requestedVersions(ctx)
+	for _, versions := range []map[string]string{extensions, layers} {
+		maps.DeleteFunc(versions, func(_, version string) bool { return version == "" })
+	}
+	return extensions, layers, err
+}
+
+// requestedVersions is like versionTexts, but includes the empty versions.
+func (c *Admin) requestedVersions(ctx context.Context) (extensions, layers map[string]string, err error) {
 	const discovery, text = "extension_config_discovery.", ".version_text"
 	body, err := c.Get(ctx, "/stats?type=TextReadouts&filter="+url.QueryEscape(`^(extension_config_discovery\..*|runtime)\.version_text$`))
 	if err != nil {
@@ -130,7 +140,7 @@ func (c *Admin) versionTexts(ctx context.Context) (extensions, layers map[string
 		stat, version, ok := strings.Cut(strings.TrimSpace(line), ": ")
 		name, isVersion := strings.CutSuffix(stat, text)
 		version = strings.Trim(version, `"`)
-		if !ok || !isVersion || version == "" {
+		if !ok || !isVersion {
 			continue
 		}
 		if name == "runtime" {

@@ -35,7 +35,7 @@ func onMainThread() bool { return unix.Gettid() == unix.Getpid() }
 //
 // The thread keeps CAP_NET_BIND_SERVICE if it has that capability, because the spec can add a listener on a
 // port below 1024 at any time. It keeps CAP_DAC_OVERRIDE only if Envoy could not reach its files otherwise.
-func (s *Supervisor) dropPrivileges() error {
+func (s *Supervisor) dropPrivileges(executable string) error {
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var held [2]unix.CapUserData // the second element holds the capabilities from number 32 on
 	if err := unix.Capget(&header, &held[0]); err != nil {
@@ -48,14 +48,14 @@ func (s *Supervisor) dropPrivileges() error {
 		if err := unix.Capset(&header, &trial[0]); err != nil {
 			return fmt.Errorf("drop capabilities: %w", err)
 		}
-		if path := s.inaccessible(); path != "" {
+		if path := s.inaccessible(executable); path != "" {
 			s.log.Warn("Envoy keeps CAP_DAC_OVERRIDE, because the permissions of a path do not admit the agent's user", "path", path)
 			keep |= 1 << unix.CAP_DAC_OVERRIDE
 		}
 	}
 	// An operator may have used setcap to let Envoy listen on low ports. The kernel would ignore the file's
 	// capabilities under no_new_privs, and would reject the file if they exceeded the bounding set.
-	_, err := unix.Getxattr(s.binary, "security.capability", nil)
+	_, err := unix.Getxattr(executable, "security.capability", nil)
 	hasFileCapabilities := err == nil
 	for c := uintptr(0); c < 64 && !hasFileCapabilities; c++ {
 		if uint64(keep)&(1<<c) == 0 && unix.Prctl(unix.PR_CAPBSET_DROP, c, 0, 0, 0) != nil {
@@ -76,12 +76,12 @@ func (s *Supervisor) dropPrivileges() error {
 }
 
 // inaccessible returns a path that Envoy needs but that the calling thread may not use, or "" if there is none.
-func (s *Supervisor) inaccessible() string {
+func (s *Supervisor) inaccessible(executable string) string {
 	for _, need := range []struct {
 		path string
 		mode uint32
 	}{
-		{s.binary, unix.X_OK},
+		{executable, unix.X_OK},
 		{s.options.DataDir, unix.W_OK | unix.X_OK},
 		{datadir.Dir(s.options.DataDir).BootstrapFile(), unix.R_OK},
 		{s.options.PublicRoots, unix.R_OK},

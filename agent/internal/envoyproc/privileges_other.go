@@ -12,7 +12,7 @@ func processAttributes(bool) *syscall.SysProcAttr { return &syscall.SysProcAttr{
 func onMainThread() bool { return false }
 
 // dropPrivileges does nothing, because capabilities exist only on Linux.
-func (*Supervisor) dropPrivileges() error { return nil }
+func (*Supervisor) dropPrivileges(string) error { return nil }
 
 // joinRootProxyGroup does nothing, because interception is supported only on Linux.
 func joinRootProxyGroup() {}

@@ -1,14 +1,18 @@
 package envoyproc
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"log/slog"
 	"os"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
 // A Process is a running Envoy, which either this agent or an earlier one has started.
@@ -28,20 +32,21 @@ type Record struct {
 	Inode    string    `json:"inode"` // of the data directory, which a copy or a replacement does not share
 	Instance string    `json:"instance"`
 	Started  int64     `json:"started"`           // Unix time in milliseconds
+	Wrapper  bool      `json:"wrapper,omitempty"` // the executable is a script
 	Lifeline [2]uint16 `json:"lifeline,omitzero"` // see Launch
 	Sockets
 	Identity
 }
 
-// Sockets holds the names of an Envoy's sockets among the datadir.RuntimeFiles.
+// Sockets holds the names of an Envoy's sockets among the datadir.RuntimeFiles, as of its start.
 type Sockets struct {
 	AdminSocket string `json:"admin"`
 	ResetSocket string `json:"reset,omitempty"` // empty if Envoy has none
 }
 
-// Identity holds digests of everything that cannot change while an Envoy runs.
+// Identity holds digests of everything that cannot change while an Envoy runs. It is empty without Options.Upgrade.
 type Identity struct {
-	Executable string `json:"executable"` // of the file's inode, size and modification time
+	Executable string `json:"executable"` // of the file's content
 	Arguments  string `json:"arguments"`
 	Bootstrap  string `json:"bootstrap"`
 }
@@ -61,15 +66,16 @@ type Launch struct {
 // recordFlag is the option whose value is the Record. Envoy ignores the option, because hot restart is disabled.
 const recordFlag, recordPrefix = "--socket-path", "@ztagent"
 
-// record describes the process that the supervisor would start now.
-func (s *Supervisor) record(l Launch) Record {
-	var file string
-	if info, err := os.Stat(s.binary); err == nil {
-		file = fmt.Sprint(inode(info), info.Size(), info.ModTime().UnixNano())
-	}
-	r := Record{
-		DataDir: s.options.DataDir, Instance: l.Instance, Started: time.Now().UnixMilli(), Lifeline: l.Lifeline, Sockets: l.Sockets,
-		Identity: Identity{Executable: digest(file), Arguments: digest(strings.Join(s.args(), "\x00")), Bootstrap: digest(string(l.Bootstrap))},
+// ID tells the processes of one instance apart.
+func (r Record) ID() string { return strconv.FormatInt(r.Started, 10) }
+
+// newRecord describes a process that starts now, without the fields that a Launch provides.
+func (s *Supervisor) newRecord(executable string, proven *provenExecutable) Record {
+	r := Record{DataDir: s.options.DataDir, Started: time.Now().UnixMilli(), Wrapper: proven == nil && isScript(executable)}
+	if proven != nil {
+		r.Identity = s.identity(proven.checksum)
+	} else if s.upgrades != nil {
+		r.Identity = s.identity(checksumOf(executable))
 	}
 	if info, err := os.Stat(r.DataDir); err == nil {
 		r.Inode = inode(info)
@@ -107,6 +113,33 @@ func (p *Process) PID() int { return p.handle.Pid }
 // Exited returns a channel that is closed when the process has exited.
 func (p *Process) Exited() <-chan struct{} { return p.exited }
 
+func (p *Process) hasExited() bool {
+	select {
+	case <-p.exited:
+		return true
+	default:
+		return false
+	}
+}
+
+// whileRunning returns a context that is also canceled when the process exits.
+func (p *Process) whileRunning(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		defer cancel()
+		_ = wait.For(ctx, p.exited) // either result ends the context
+	}()
+	return ctx, cancel
+}
+
+// signal sends a signal to the process. A wrapper script may run Envoy as a child, so its whole group receives the signal.
+func (p *Process) signal(sig syscall.Signal) error {
+	if p.Wrapper && !p.hasExited() {
+		return syscall.Kill(-p.PID(), sig)
+	}
+	return p.handle.Signal(sig)
+}
+
 // Release stops watching the process, which keeps running. The Process must not be used afterward.
 func (p *Process) Release() {
 	if p.adopted {
@@ -117,14 +150,14 @@ func (p *Process) Release() {
 // Stop sends SIGTERM, kills the process after the grace period, and returns when it has exited. It returns an error
 // if the caller may not signal the process.
 func (p *Process) Stop(grace time.Duration, log *slog.Logger) error {
-	if err := p.handle.Signal(syscall.SIGTERM); os.IsPermission(err) { // otherwise, the process has just exited
+	if err := p.signal(syscall.SIGTERM); os.IsPermission(err) { // otherwise, the process has just exited
 		return fmt.Errorf("stop Envoy (process %d): %w; run the command as root or as the agent's user", p.PID(), err)
 	}
 	select {
 	case <-p.exited: // The exit status is irrelevant after SIGTERM.
 	case <-time.After(grace):
 		log.Warn("envoy does not stop, killing it", "pid", p.PID())
-		_ = p.handle.Kill()
+		_ = p.signal(syscall.SIGKILL)
 		<-p.exited
 	}
 	return nil

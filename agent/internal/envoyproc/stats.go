@@ -61,19 +61,30 @@ func (c *Admin) Activity(ctx context.Context) (Activity, error) {
 	return now, nil
 }
 
+// openConnections returns the number of connections that would be cut if Envoy exited.
+func (c *Admin) openConnections(ctx context.Context) (uint64, error) {
+	const listener = `listener\.[^/]+_[0-9]+\.downstream_(pre_)?cx_active`
+	return c.sum(ctx, "Gauges", `^(`+listener+`|tcp\..+\.upstream_flush_active)$`)
+}
+
 // ApplicationCalls returns the number of requests and connections that Envoy has passed to the applications.
 func (c *Admin) ApplicationCalls(ctx context.Context) (uint64, error) {
 	return c.SumCounters(ctx, `^cluster\.app/.*\.upstream_(rq|cx)_total$`)
 }
 
 // SumCounters returns the sum of Envoy's counters whose names match a regular expression.
-func (c *Admin) SumCounters(ctx context.Context, filter string) (sum uint64, err error) {
-	body, err := c.Get(ctx, "/stats?format=json&type=Counters&filter="+url.QueryEscape(filter))
+func (c *Admin) SumCounters(ctx context.Context, filter string) (uint64, error) {
+	return c.sum(ctx, "Counters", filter)
+}
+
+func (c *Admin) sum(ctx context.Context, kind, filter string) (sum uint64, err error) {
+	body, err := c.Get(ctx, "/stats?format=json&type="+kind+"&filter="+url.QueryEscape(filter))
 	if err != nil {
 		return 0, err
 	}
 	var response struct {
 		Stats []struct {
+			Name  string `json:"name"`
 			Value uint64 `json:"value"`
 		} `json:"stats"`
 	}
@@ -81,7 +92,9 @@ func (c *Admin) SumCounters(ctx context.Context, filter string) (sum uint64, err
 		return 0, fmt.Errorf("parse Envoy statistics: %w", err)
 	}
 	for _, s := range response.Stats {
-		sum += s.Value
+		if !strings.Contains(s.Name, ".worker_") || !strings.HasPrefix(s.Name, "listener.") { // the listener's total includes these
+			sum += s.Value
+		}
 	}
 	return sum, nil
 }

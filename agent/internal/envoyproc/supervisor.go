@@ -6,10 +6,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
+	"os"
 	"os/exec"
 	"runtime"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -25,6 +28,9 @@ const (
 	stableRun = time.Minute
 )
 
+// firstExtraFile is the path under which a new process finds the first of its exec.Cmd.ExtraFiles.
+const firstExtraFile = "/proc/self/fd/3"
+
 const envoyFix = preflight.GetEnvoy + " and install it on the PATH as envoy, or set envoy to the path of a supported Envoy executable"
 
 // Options configures a Supervisor.
@@ -36,6 +42,7 @@ type Options struct {
 	Output      io.Writer     // receives Envoy's log and access log; nil discards them
 	Grace       time.Duration // delay between SIGTERM and SIGKILL
 	Adopt       bool          // Envoy may outlive the agent, and carries a Record for the next one
+	Upgrade     bool          // an outdated Envoy is replaced by a second process; requires Adopt and EnableUpgrades
 
 	// Envoy must still be able to use these paths after it has lost the agent's privileges.
 	DataDir, PublicRoots, SPIRESocket string
@@ -47,7 +54,6 @@ type Options struct {
 // Supervisor keeps an Envoy process running.
 type Supervisor struct {
 	options Options
-	binary  string
 	log     *slog.Logger
 	now     func() time.Time
 	exited  func() // if set, called each time Envoy has exited
@@ -55,20 +61,44 @@ type Supervisor struct {
 	restarts atomic.Uint64
 	current  atomic.Pointer[Process] // the most recent process
 	detached atomic.Bool
+
+	// The remaining fields are used only with Options.Upgrade.
+	upgrades *Upgrades
+	serving  *Admin
+	next     atomic.Pointer[Process]  // the new process of an upgrade, until it serves
+	draining atomic.Pointer[draining] // the old process of an upgrade, from then on
+	drains   sync.WaitGroup
+	proven   atomic.Pointer[provenExecutable]
+	hold     startupHold
+	settled  chan struct{}
+	settle   func()
+	mu       sync.Mutex // guards status, and serializes the calls of Upgrades.Assign
+	status   Status
 }
 
-// NewSupervisor returns an error if it cannot find the executable. It does not start Envoy.
+// NewSupervisor returns an error if it cannot find the executable, unless there is an Envoy to adopt. It does not start
+// Envoy.
 func NewSupervisor(o Options) (*Supervisor, error) {
-	binary, err := exec.LookPath(o.Path)
-	if err != nil {
+	if _, err := exec.LookPath(o.Path); err != nil && !(o.Upgrade && isRunning(o.DataDir)) {
 		return nil, preflight.SettingError("envoy", err, envoyFix+"; to start Envoy yourself, set no-envoy")
 	}
-	return &Supervisor{options: o, binary: binary, log: o.Logger, now: o.Now}, nil
+	s := &Supervisor{options: o, log: o.Logger, now: o.Now, settled: make(chan struct{})}
+	s.settle = sync.OnceFunc(func() { close(s.settled) })
+	return s, nil
+}
+
+// isRunning reports whether an agent has left an Envoy running for a data directory.
+func isRunning(dataDir string) bool {
+	found := Find(dataDir)
+	for _, p := range found {
+		p.Release()
+	}
+	return len(found) > 0
 }
 
 // CheckExecutable returns an error that includes a fix unless the executable is a supported version of Envoy.
 func (s *Supervisor) CheckExecutable(ctx context.Context) error {
-	return preflight.SettingError("envoy", preflight.Envoy(ctx, s.binary, s.runToEnd), envoyFix)
+	return preflight.SettingError("envoy", preflight.Envoy(ctx, s.executable(), s.runToEnd), envoyFix)
 }
 
 // OnExit sets the function that is called each time Envoy has exited. It must be called before Run.
@@ -90,24 +120,35 @@ func (s *Supervisor) Detach() { s.detached.Store(s.options.Adopt) }
 
 // Release stops watching an adopted Envoy. Run must not be running.
 func (s *Supervisor) Release() {
-	if p := s.current.Load(); p != nil {
+	for _, p := range s.processes() {
 		p.Release()
 	}
 }
 
 // Run starts Envoy, unless it has been adopted, and restarts it whenever it exits, until ctx is canceled. Unless Detach
-// was called, it returns after the last process has exited. The prepare function runs before each start.
-func (s *Supervisor) Run(ctx context.Context, prepare func() (Launch, error)) {
-	p := s.current.Load()
-	if p != nil {
+// was called, it returns after the last process has exited. The prepare function runs before each start, and
+// receives the ID of the process.
+func (s *Supervisor) Run(ctx context.Context, prepare func(process string) (Launch, error)) {
+	defer s.setProven(nil)
+	defer s.drains.Wait()
+	for _, p := range s.processes() {
 		s.log.Info("envoy adopted", "pid", p.PID())
 	}
+	if d := s.draining.Load(); d != nil {
+		s.startDrain(ctx, d)
+	}
+	if next := s.next.Load(); next != nil && s.current.Load() == nil {
+		s.promote(next)
+	}
+	p := s.current.Load()
 	backoff := wait.Backoff{First: firstRestart, Max: maxRestart}
 	for {
 		started := s.now()
 		var err error
 		if p == nil {
-			p, err = s.launch(prepare)
+			if p, err = s.launch(prepare, s.takeProven()); err == nil {
+				s.current.Store(p)
+			}
 		}
 		if err == nil {
 			err = s.supervise(ctx, p)
@@ -131,13 +172,18 @@ func (s *Supervisor) Run(ctx context.Context, prepare func() (Launch, error)) {
 	}
 }
 
-// launch starts a new Envoy.
-func (s *Supervisor) launch(prepare func() (Launch, error)) (*Process, error) {
-	l, err := prepare()
+// launch starts a new Envoy, from the configured executable if proven is nil.
+func (s *Supervisor) launch(prepare func(process string) (Launch, error), proven *provenExecutable) (*Process, error) {
+	if proven != nil {
+		defer proven.file.Close()
+	}
+	executable := s.executable()
+	p := &Process{Record: s.newRecord(executable, proven), exited: make(chan struct{})}
+	l, err := prepare(p.ID())
 	if err != nil {
 		return nil, err
 	}
-	p := &Process{Record: s.record(l), exited: make(chan struct{})}
+	p.Instance, p.Lifeline, p.Sockets = l.Instance, l.Lifeline, l.Sockets
 	args := []string{"-c", l.File}
 	if l.File == "" {
 		args = []string{"--config-yaml", string(l.Bootstrap)} // the configuration contains no secrets
@@ -145,9 +191,13 @@ func (s *Supervisor) launch(prepare func() (Launch, error)) (*Process, error) {
 	if args = append(args, s.args()...); s.options.Adopt {
 		args = append(args, p.args()...)
 	}
-	cmd := exec.Command(s.binary, args...)
+	cmd := exec.Command(executable, args...)
+	if proven != nil {
+		s.log.Warn("restarting Envoy from the executable that was running, because the file has changed since", "file", executable)
+		cmd = &exec.Cmd{Path: firstExtraFile, Args: cmd.Args, ExtraFiles: []*os.File{proven.file}}
+	}
 	cmd.Stdout, cmd.Stderr = s.options.Output, s.options.Output
-	cmd.WaitDelay, cmd.ExtraFiles = time.Second, l.Inherited
+	cmd.WaitDelay, cmd.ExtraFiles = time.Second, append(cmd.ExtraFiles, l.Inherited...)
 	for _, f := range l.Inherited {
 		defer f.Close()
 	}
@@ -160,7 +210,6 @@ func (s *Supervisor) launch(prepare func() (Launch, error)) (*Process, error) {
 		p.err = cmp.Or(<-exited, errors.New("exit status 0"))
 		close(p.exited)
 	}()
-	s.current.Store(p)
 	s.log.Info("envoy started", "pid", p.PID(), "max_heap_bytes", s.options.MaxHeap)
 	return p, nil
 }
@@ -168,6 +217,13 @@ func (s *Supervisor) launch(prepare func() (Launch, error)) (*Process, error) {
 // supervise waits for Envoy and returns an error that describes how it exited. If ctx is canceled, it stops Envoy,
 // unless Detach was called.
 func (s *Supervisor) supervise(ctx context.Context, p *Process) error {
+	for s.upgrades != nil {
+		next := s.upgrade(ctx, p)
+		if next == nil {
+			break
+		}
+		p = next
+	}
 	select {
 	case <-p.Exited():
 		p.Release()
@@ -184,14 +240,18 @@ func (s *Supervisor) supervise(ctx context.Context, p *Process) error {
 // start starts cmd without the agent's privileges. The returned channel delivers the result of cmd.Wait. The process
 // ends with the agent unless outlives is set.
 func (s *Supervisor) start(cmd *exec.Cmd, outlives bool) (<-chan error, error) {
-	cmd.Env = envoyEnvironment(cmd.Path)
+	executable := cmd.Path
+	if cmd.Path == firstExtraFile {
+		executable = fmt.Sprint("/proc/self/fd/", cmd.ExtraFiles[0].Fd())
+	}
+	cmd.Env = envoyEnvironment(executable)
 	cmd.SysProcAttr = processAttributes(outlives)
 	started, exited := make(chan error, 1), make(chan error, 1)
 	// A process inherits its privileges from the thread that starts it. With Pdeathsig, the kernel also kills
 	// the process when that thread exits, so the thread must wait for the process.
 	go onOwnThread(func() {
 		joinRootProxyGroup()
-		err := s.dropPrivileges()
+		err := s.dropPrivileges(executable)
 		if err == nil {
 			err = cmd.Start()
 		}

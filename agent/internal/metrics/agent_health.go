@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/internal/credentials"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
 	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/agent/internal/reporting"
@@ -42,6 +43,7 @@ type Proxy struct {
 	StartsUntil  time.Time // see agent.Outage
 	Supervised   bool      // whether the agent runs Envoy
 	Restarts     uint64
+	Processes    *envoyproc.Status // nil unless the agent upgrades Envoy
 	Interception Interception
 	Reports      reporting.Status
 	Credentials  []credentials.Status
@@ -139,6 +141,7 @@ func (p *Proxy) write(out output) {
 	out.timestamp("traffic_reports_oldest", "The start of the oldest overdue traffic report.", p.Reports.Oldest)
 	out.counter("traffic_dropped_total", "Requests and connections that are missing from the traffic reports because of a limit.", p.Reports.Dropped)
 	p.writeApplications(out)
+	p.writeUpgrade(out)
 	p.writeCredentials(out)
 	p.writeLeases(out)
 }
@@ -153,6 +156,20 @@ func (p *Proxy) writeApplications(out output) {
 		out.gauge("ports", "The served ports, by whether their application is listening.", count[state], "state", state)
 	}
 	out.counter("connects_refused_total", "The application's connections that were refused because their destination was dead.", p.RefusedConnects)
+}
+
+func (p *Proxy) writeUpgrade(out output) {
+	if p.Processes == nil {
+		return
+	}
+	const help = "Whether an upgrade of Envoy is in this state."
+	out.flag("envoy_upgrade", help, p.Processes.Upgrade == envoyproc.UpgradeStarting, "state", envoyproc.UpgradeStarting)
+	out.flag("envoy_upgrade", help, p.Processes.Upgrade == envoyproc.UpgradeWaiting, "state", envoyproc.UpgradeWaiting)
+	out.flag("envoy_upgrade", help, p.Processes.Error != "", "state", envoyproc.UpgradeFailed) // also during a retry
+	out.flag("envoy_upgrade", help, p.Processes.Draining != nil, "state", "draining")
+	if d := p.Processes.Draining; d != nil {
+		out.timestamp("envoy_upgrade_deadline", "When the agent stops the old Envoy, even if it has connections.", d.Deadline)
+	}
 }
 
 // writeCredentials omits the names of the credentials, because these metrics do not require the token.

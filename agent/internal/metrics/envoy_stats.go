@@ -17,10 +17,10 @@ const (
 	// envoyCacheTime is how long scrapes share one reading, so that clients cannot keep Envoy's main thread busy.
 	envoyCacheTime = 2 * time.Second
 
+	// usageFilter selects the statistics that are summed over both processes of an upgrade.
+	usageFilter = `^(server\.(memory_allocated|memory_physical_size|total_connections)|cluster\.app/.*\.upstream_(rq|cx)_active)$`
 	// statsFilter selects the statistics that envoyStats.add understands.
-	statsFilter = `^(server\.(memory_allocated|memory_physical_size|total_connections)` +
-		`|cluster\.(svc|ext)/.*\.membership_(healthy|total)` +
-		`|cluster\.app/.*\.upstream_(rq|cx)_active|` + heaplimit.ResetStreamsCounter + `)$`
+	statsFilter = usageFilter + `|^(cluster\.(svc|ext)/.*\.membership_(healthy|total)|` + heaplimit.ResetStreamsCounter + `)$`
 )
 
 // Admin sends a GET request to Envoy's admin interface. It returns an error unless the status is 200.
@@ -40,7 +40,7 @@ type envoyStats struct {
 
 // An envoyReader reads and caches Envoy's statistics. It is safe for concurrent use.
 type envoyReader struct {
-	get Admin
+	get, getOld Admin
 
 	mu     sync.Mutex // guards the following fields, and serializes readings
 	stats  envoyStats
@@ -57,29 +57,37 @@ func (r *envoyReader) read() envoyStats {
 	defer cancel()
 	r.stats = envoyStats{}
 	if body, err := r.get(ctx, "/stats?filter="+url.QueryEscape(statsFilter)); err == nil {
-		for line := range strings.Lines(string(body)) {
-			name, text, _ := strings.Cut(strings.TrimSpace(line), ": ")
-			if value, err := strconv.ParseFloat(text, 64); err == nil {
-				r.stats.add(name, value)
-			}
-		}
+		r.stats.addAll(body)
 		_, err = r.get(ctx, "/ready")
 		r.stats.up, r.stats.ready = true, err == nil
+	}
+	if r.getOld != nil {
+		body, _ := r.getOld(ctx, "/stats?filter="+url.QueryEscape(usageFilter)) // normally, there is no old process
+		r.stats.addAll(body)
 	}
 	r.readAt = time.Now()
 	return r.stats
 }
 
+func (s *envoyStats) addAll(body []byte) {
+	for line := range strings.Lines(string(body)) {
+		name, text, _ := strings.Cut(strings.TrimSpace(line), ": ")
+		if value, err := strconv.ParseFloat(text, 64); err == nil {
+			s.add(name, value)
+		}
+	}
+}
+
 func (s *envoyStats) add(name string, value float64) {
 	switch name[strings.LastIndexByte(name, '.')+1:] {
 	case "memory_allocated":
-		s.allocated = value
+		s.allocated += value
 	case "memory_physical_size":
-		s.physical = value
+		s.physical += value
 	case "count":
 		s.shedStreams = value
 	case "total_connections":
-		s.connections = value
+		s.connections += value
 	case "membership_total":
 		s.endpoints += value
 	case "membership_healthy":

@@ -32,7 +32,9 @@ type Config struct {
 	State   func() State // returns the agent's current state
 	Traffic *Traffic
 	// Envoy sends a GET request to Envoy's admin interface. It is nil if the instance has no proxy.
-	Envoy     Admin
+	Envoy Admin
+	// OldEnvoy, which may be nil, does the same for the old process of an upgrade. It fails if there is no such process.
+	OldEnvoy  Admin
 	TokenFile string // contains the bearer token; if empty, the traffic series are not served
 	Logger    *slog.Logger
 }
@@ -46,7 +48,7 @@ type Handler struct {
 
 // NewHandler returns a Handler.
 func NewHandler(cfg Config) *Handler {
-	envoy := &envoyReader{get: cfg.Envoy}
+	envoy := &envoyReader{get: cfg.Envoy, getOld: cfg.OldEnvoy}
 	serve := func(private bool) http.Handler {
 		registry := prometheus.NewRegistry()
 		registry.MustRegister(&collector{cfg, envoy, private})

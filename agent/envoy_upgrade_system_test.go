@@ -1,0 +1,132 @@
+//go:build system && linux
+
+package agent_test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/ztmesh/ztmesh/agent"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+)
+
+// TestEnvoyUpgradeUnderLoad replaces the Envoys of a caller and a callee while requests that cannot be retried flow
+// between them. It needs its own network namespace for the sysctl.
+func TestEnvoyUpgradeUnderLoad(t *testing.T) {
+	t.Parallel()
+	if os.Getenv(inNamespace) == "" {
+		runInNamespace(t)
+		return
+	}
+	ip(t, "link set lo up")
+	check(t, os.WriteFile("/proc/sys/net/ipv4/tcp_migrate_req", []byte("1"), 0o600))
+	c := newUpgradeCluster(t)
+	var agents []*running
+	for _, workload := range []string{"shop/web", "shop/orders"} {
+		cfg := c.upgradable(t, workload)
+		cfg.Preload, cfg.Envoy.Concurrency = 0, 2
+		agents = append(agents, start(t, cfg).waitReady(t))
+	}
+	egress := agents[0].cfg.EgressAddress
+	c.Until("a request succeeds", func() bool { return call(t.Context(), egress, "orders.shop.mesh", "/") == nil })
+	http.DefaultClient.CloseIdleConnections()
+	session(t, agents[0]).Close()
+
+	var requests, connections atomic.Uint64
+	requests.Add(1)
+	loading, stopLoad := context.WithCancel(t.Context())
+	var load sync.WaitGroup
+	defer load.Wait()
+	defer stopLoad()
+	repeat := func(count *atomic.Uint64, f func() error) {
+		load.Go(func() {
+			for ; loading.Err() == nil; time.Sleep(5 * time.Millisecond) {
+				if err := f(); err != nil {
+					t.Errorf("at %s: %v", time.Now().Format(time.StampMilli), err)
+					return
+				}
+				count.Add(1)
+			}
+		})
+	}
+	for _, keepAlive := range []bool{true, true, false} {
+		client := &http.Client{Transport: &http.Transport{DisableKeepAlives: !keepAlive}}
+		repeat(&requests, func() error {
+			req := must(http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+net.JoinHostPort(egress, "15001"), nil))(t)
+			req.Host = "orders.shop.mesh"
+			resp, err := client.Do(req)
+			if err == nil && (resp.Body.Close() != nil || resp.StatusCode != http.StatusOK) {
+				err = fmt.Errorf("POST: %s", resp.Status)
+			}
+			return err
+		})
+	}
+	repeat(&connections, func() error {
+		conn, err := net.Dial("tcp", net.JoinHostPort(egress, "7001"))
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		return echo(conn)
+	})
+
+	upgrade := func(i int, change func(*agent.Config)) {
+		t.Helper()
+		transaction, before, cfg := session(t, agents[0]), agents[i].envoys(t).PID, agents[i].cfg
+		change(&cfg)
+		agents[i] = agents[i].reload(t, cfg)
+		if s := agents[i].envoys(t); s.PID == before || s.Draining == nil {
+			t.Fatalf("%s: %+v", cfg.Workload, s)
+		}
+		check(t, echo(transaction))
+		transaction.Close()
+	}
+	finish := func() {
+		t.Helper()
+		for _, r := range agents {
+			c.Until("the old process has ended", func() bool { return r.envoys(t).Draining == nil })
+		}
+	}
+	build := func(name string) func(*agent.Config) {
+		return func(cfg *agent.Config) { installEnvoy(t, cfg.Envoy.Path, name) }
+	}
+	upgrade(1, build("second"))
+	upgrade(0, build("second"))
+	finish()
+	upgrade(0, func(cfg *agent.Config) { cfg.OnDemand = false }) // the processes need different listeners
+	finish()
+	stopLoad()
+	load.Wait()
+	var counted uint64
+	defer func() {
+		t.Logf("%d requests, of which the servers have counted %d, and %d TCP connections", requests.Load(), counted, connections.Load())
+	}()
+	c.Until("the servers have counted the requests of all processes", poll.Paced(func() bool {
+		resp, _ := c.Admin().GetTraffic(t.Context(), &ztv1.GetTrafficRequest{Query: &ztv1.TrafficQuery{Window: durationpb.New(10 * time.Minute)}})
+		if rows := resp.GetRows(); len(rows) == 1 {
+			counted = rows[0].Counts.Succeeded
+		}
+		return counted >= requests.Load()
+	}))
+	if counted != requests.Load() {
+		t.Errorf("the servers have counted %d of %d requests", counted, requests.Load())
+	}
+
+	// Rolling back also works without a server.
+	loading, stopLoad = context.WithCancel(t.Context())
+	defer stopLoad()
+	c.Servers[0].Stop()
+	repeat(&requests, func() error { return send(t.Context(), http.MethodPost, egress, "orders.shop.mesh", "/") })
+	upgrade(1, build(""))
+	upgrade(0, build(""))
+}
