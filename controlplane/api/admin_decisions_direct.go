@@ -40,6 +40,11 @@ func (d *directCallers) add(records []*ztv1.DecisionRecord) error {
 		if !r.Direct || r.Dialed != nil {
 			return false
 		}
+		if !r.Tcp {
+			// A client that does not know the direct field would skip a record without a request, and suggest closing the
+			// port. It leaves the Grant of a truncated record unchanged.
+			r.Method, r.Path, r.Truncated = "*", "/**", true
+		}
 		if r.ByCaller {
 			d.reported[directCall{r.Caller, r.Service, r.Port}] = true
 			return false

@@ -104,6 +104,9 @@ func FromRecord(d *ztv1.DecisionRecord) Entry {
 			r.Method, r.Path = "", ""
 		}
 	}
+	if r.Direct { // the record has placeholders for older clients
+		r.Method, r.Path, r.Truncated = "", "", false
+	}
 	if d.GetStillOpen() {
 		r.Count = 1 // this kind of record counts reports, not distinct connections or streams
 	}

@@ -126,12 +126,15 @@ func familyOf(a netip.AddrPort) byte {
 	return unix.AF_INET6
 }
 
-// eachSocket calls a function for the listening sockets, and for the sockets that can still carry data.
-func (s *netlinkSocket) eachSocket(each func(socket)) error {
+// These sets of states select the listening sockets, and the sockets that can still carry data.
+const listening, connected = 1 << stateListen, 1<<stateEstablished | 1<<stateFinWait1 | 1<<stateFinWait2 | 1<<stateCloseWait
+
+// eachSocket calls a function for the sockets in a set of states.
+func (s *netlinkSocket) eachSocket(states uint32, each func(socket)) error {
 	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
 		request := make([]byte, 56)
 		request[0], request[1] = family, unix.IPPROTO_TCP
-		binary.NativeEndian.PutUint32(request[4:], 1<<stateEstablished|1<<stateFinWait1|1<<stateFinWait2|1<<stateCloseWait|1<<stateListen)
+		binary.NativeEndian.PutUint32(request[4:], states)
 		err := s.ask(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP, request, func(m []byte) {
 			if c := parseSocket(m); c.owned || c.state == stateEstablished || c.state == stateCloseWait { // these may await accept
 				each(c)
@@ -197,7 +200,7 @@ func (s *netlinkSocket) destroy(local, peer netip.AddrPort) error {
 	if errors.Is(err, unix.ENOENT) || err == nil && found.peer != peer { // the kernel falls back to the listener
 		// The socket is closed, or it is bound to an interface, which the request must then name.
 		found = socket{}
-		err = s.eachSocket(func(c socket) {
+		err = s.eachSocket(connected, func(c socket) {
 			if c.local == local && c.peer == peer {
 				found = c
 			}

@@ -33,13 +33,13 @@ type scan struct {
 	intercept.State
 	diag, conntrack *netlinkSocket
 	own             map[netip.Addr]bool // the host's addresses
-	listeners       map[uint16][]netip.Addr
+	listeners       map[uint16][]socket // by port
 	passed          map[netip.AddrPort]passedCalls
 	found           []connection
 }
 
 func (k *kernel) connections(state intercept.State, passed map[netip.AddrPort]passedCalls) (_ []connection, err error) {
-	s := &scan{State: state, passed: passed, listeners: map[uint16][]netip.Addr{}}
+	s := &scan{State: state, passed: passed, listeners: map[uint16][]socket{}}
 	if s.own, err = ownAddresses(); err != nil {
 		return nil, err
 	}
@@ -54,17 +54,16 @@ func (k *kernel) connections(state intercept.State, passed map[netip.AddrPort]pa
 
 	var unknown []socket
 	origins := make(map[uint64]origin, len(k.origins))
-	err = s.diag.eachSocket(func(c socket) {
-		if c.state == stateListen {
-			s.listeners[c.local.Port()] = append(s.listeners[c.local.Port()], c.local.Addr())
-		} else if o, known := k.origins[c.cookie]; known {
+	listenerErr := s.diag.eachSocket(listening, func(c socket) { s.listeners[c.local.Port()] = append(s.listeners[c.local.Port()], c) })
+	err = s.diag.eachSocket(connected, func(c socket) {
+		if o, known := k.origins[c.cookie]; known {
 			origins[c.cookie] = o
 			s.add(c, o)
 		} else if s.mayBeInbound(c) || s.mayBeOutbound(c) {
 			unknown = append(unknown, c)
 		}
 	})
-	if err != nil {
+	if err := errors.Join(listenerErr, err); err != nil {
 		return nil, fmt.Errorf("list sockets: %w", err)
 	}
 	for _, c := range unknown {
@@ -109,7 +108,14 @@ func (s *scan) mayBeInbound(c socket) bool {
 
 // mayBeOutbound reports whether the rules may protect a socket's connection, provided that the socket was dialed.
 func (s *scan) mayBeOutbound(c socket) bool {
-	return c.owned && slices.Contains(s.Rules.Users, c.uid) && s.isCall(c.peer)
+	return c.owned && slices.Contains(s.Rules.Users, c.uid) && s.isCall(c.peer) &&
+		(!s.onHost(c.peer.Addr()) || !s.applicationListens(c.peer.Port()) && !s.applicationListens(c.local.Port()))
+}
+
+// applicationListens reports whether only the workload's users listen on a port.
+func (s *scan) applicationListens(port uint16) bool {
+	all := s.listeners[port]
+	return len(all) > 0 && !slices.ContainsFunc(all, func(l socket) bool { return !slices.Contains(s.Rules.Users, l.uid) })
 }
 
 // isCall reports whether a connection to a destination is subject to the Grants.
@@ -158,7 +164,7 @@ func (s *scan) originOf(c socket) (_ origin, known bool, _ error) {
 		return origin{}, false, nil
 	}
 	if !certain {
-		dialed = !slices.ContainsFunc(s.listeners[c.local.Port()], func(a netip.Addr) bool { return a.IsUnspecified() || a == c.local.Addr() })
+		dialed = !slices.ContainsFunc(s.listeners[c.local.Port()], func(l socket) bool { return l.local.Addr().IsUnspecified() || l.local.Addr() == c.local.Addr() })
 	}
 	return origin{accepted: !dialed, dialed: dialed}, true, err
 }

@@ -33,8 +33,9 @@ const (
 	// The Tracker checks at keptInterval while direct connections stay open, at retryInterval while it waits for a
 	// verdict, and otherwise at idleInterval. Changes of the rules and of Envoy's configuration cause further checks.
 	retryInterval, keptInterval, idleInterval = 2 * time.Second, 10 * time.Second, 30 * time.Second
-	// restFactor limits the background scans to one part in restFactor of the time.
-	restFactor = 50
+	// On a host with many sockets, the periodic scans take at most one part in restFactor of the time, but they are at most
+	// maxInterval apart. Other scans are at least a tenth of that pause apart, unless a receipt waits for them.
+	restFactor, maxInterval = 100, time.Minute
 	// callTimeout limits each request to the servers.
 	callTimeout = 5 * time.Second
 	// maxPerRequest and maxHosts are the limits of the fields of an EvaluateConnectionsRequest.
@@ -124,14 +125,17 @@ func (t *Tracker) Run(ctx context.Context) error {
 		if t.Table.State().Version != t.version || !t.Now().Before(t.due) {
 			_ = t.check(ctx) // check logs the errors
 		}
-		rest, pause := restFactor*t.scanTime, t.due.Sub(t.Now())
+		rest, pause := t.minInterval()/10, t.due.Sub(t.Now())
 		t.mu.Unlock()
 		// Sync may move the next check forward, so the pause is limited.
-		if wait.Sleep(ctx, min(rest, keptInterval)) != nil || wait.SleepUnless(ctx, max(0, min(pause, keptInterval)-rest), t.Table.Changed()) != nil {
+		if wait.Sleep(ctx, rest) != nil || wait.SleepUnless(ctx, max(0, min(pause, keptInterval)-rest), t.Table.Changed()) != nil {
 			return ctx.Err()
 		}
 	}
 }
+
+// minInterval returns the shortest time between periodic scans. The caller must hold t.mu.
+func (t *Tracker) minInterval() time.Duration { return min(restFactor*t.scanTime, maxInterval) }
 
 // Sync returns nil when no connection is open that the current spec denies.
 func (t *Tracker) Sync(ctx context.Context) error {
@@ -155,7 +159,7 @@ func (t *Tracker) check(ctx context.Context) error {
 	}
 	passed := t.passed.list(t.Now())
 	found, err := t.host.connections(state, passed)
-	t.scanTime, t.due = time.Since(started), t.Now().Add(idleInterval)
+	t.scanTime, t.due = time.Since(started), t.Now().Add(maxInterval)
 	if err != nil { // a kernel without sock_diag must not keep every receipt from completing
 		t.warn("cannot list the host's connections, so connections that bypass the proxy are neither reported nor terminated", err)
 		return nil
@@ -342,11 +346,11 @@ func (t *Tracker) schedule(failure error) {
 		}
 	}
 	t.open.Store(int64(open))
-	pause := idleInterval
+	pause := max(idleInterval, t.minInterval())
 	if errors.Is(failure, errUndecided) {
 		pause = retryInterval
 	} else if t.watching || len(t.rejected) > 0 {
-		pause = keptInterval
+		pause = max(keptInterval, t.minInterval())
 	}
 	if next := now.Add(pause); next.Before(t.due) {
 		t.due = next

@@ -150,9 +150,9 @@ type DecisionRecord struct {
 	// knew the pod.
 	SourcePod *SourcePod `protobuf:"bytes,27,opt,name=source_pod,json=sourcePod,proto3" json:"source_pod,omitempty"`
 	// Whether the record describes open connections that bypass the proxy; see DirectConnection. The mesh does not
-	// encrypt them, and the record has no method or path even on an HTTP port. If the host at `source` has joined
-	// the mesh, the servers list the record with the identity that the host's next connection will have in
-	// `caller`, and without `plaintext`.
+	// encrypt them. Their requests are unknown, so on a workload's HTTP port the method is "*", the path is "/**",
+	// and `truncated` is set. If the host at `source` has joined the mesh, `plaintext` is false, and `caller` is the
+	// identity that the host's next connection will have.
 	Direct        bool `protobuf:"varint,28,opt,name=direct,proto3" json:"direct,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

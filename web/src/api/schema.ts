@@ -1392,6 +1392,7 @@ export interface components {
             dialed?: components["schemas"]["v1alpha1DialedDestination"];
             notFound?: boolean;
             sourcePod?: components["schemas"]["v1alpha1SourcePod"];
+            direct?: boolean;
         };
         v1alpha1Denial: {
             service?: string;
@@ -1898,6 +1899,18 @@ export interface components {
         v1alpha1DemoteMemberResponse: Record<string, never>;
         v1alpha1DeregisterInstanceResponse: Record<string, never>;
         v1alpha1Detail: "DETAIL_UNSPECIFIED" | "DETAIL_ALL" | "DETAIL_DIFFERENCES" | "DETAIL_NAMES";
+        v1alpha1DirectConnection: {
+            instance?: string;
+            workload?: string;
+            outbound?: boolean;
+            peer?: string;
+            service?: string;
+            port?: string;
+            callers?: string[];
+            count?: number;
+            reason?: string;
+            last?: string;
+        };
         v1alpha1Document: {
             apiVersion?: string;
             kind?: string;
@@ -2251,6 +2264,7 @@ export interface components {
             unreachable?: string[];
             outdated?: string[];
             staleness?: components["schemas"]["v1alpha1Staleness"];
+            direct?: components["schemas"]["v1alpha1DirectConnection"][];
         };
         v1alpha1ListRevisionsResponse: {
             revisions?: components["schemas"]["v1alpha1Revision"][];
