@@ -167,7 +167,9 @@ func (p *Plaintext) conditions() *Conditions {
 func MarksName(workload, port string) string { return ExceptionsName(workload, port) + "/peers" }
 
 // IsMarksName reports whether a name may be a result of MarksName.
-func IsMarksName(name string) bool { return name != PeersName && strings.HasSuffix(name, "/peers") }
+func IsMarksName(name string) bool {
+	return strings.HasPrefix(name, "exceptions/") && strings.HasSuffix(name, "/peers")
+}
 
 // marks returns the listener filter that marks the connections from the peers of a port's Exceptions.
 //

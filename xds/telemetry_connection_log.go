@@ -95,7 +95,7 @@ func ConnectionReports(name string, listener *anypb.Any) (inbound bool, interval
 	has := func(text string) bool { return listener == nil || bytes.Contains(listener.GetValue(), []byte(text)) }
 	switch inbound = strings.HasPrefix(name, InboundListener("")) || name == podInbound; {
 	case !inbound:
-		return false, OpenCallInterval // the listener may pass its connections to an internal listener
+		return false, plaintextInterval // the listener may pass its connections to an internal listener
 	case has(openedKey):
 		return true, plaintextInterval
 	case has(string(proto.MessageName(&tcpproxyv3.TcpProxy{}))):
