@@ -121,8 +121,15 @@ func TestUnwritableDisk(t *testing.T) {
 			r.stop()
 			check(t, r.err)
 
-			r = start(t, cfg)
+			r = start(t, adopting(t, cfg))
 			presented("8081")
+			r.detach(t)
+			r = start(t, r.cfg).waitReady(t)
+			first = presented("8081")
+			mesh.Until(t, "the adopted Envoy presents a renewed certificate", func() bool { return presented("8081") != first })
+			if len(r.lines("envoy started")) > 0 {
+				t.Error("the agent did not adopt Envoy")
+			}
 			s := r.waitServing(t)
 			repair()
 			mesh.Until(t, "everything is saved", func() bool {
