@@ -33,7 +33,7 @@ func Connect() (*Link, error) {
 	if !ok {
 		return nil, nil
 	}
-	os.Unsetenv(variable)
+	_ = os.Unsetenv(variable) // fails only for an invalid name
 	l := &Link{stop: make(chan struct{}), detach: make(chan struct{}), held: map[string]*os.File{}}
 	err := json.Unmarshal([]byte(text), &l.from)
 	if err == nil {

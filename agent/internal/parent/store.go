@@ -37,7 +37,7 @@ func (s store) drop(match func(name string) bool) {
 			continue
 		}
 		if now, err := os.Lstat(f.path); err == nil && os.SameFile(now, f.info) {
-			os.Remove(f.path)
+			_ = os.Remove(f.path) // the next agent replaces a stale socket
 		}
 		syscall.Close(f.fd)
 		delete(s, name)
