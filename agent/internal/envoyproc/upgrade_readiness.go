@@ -206,6 +206,7 @@ func (r *readiness) policies(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	delete(has, xds.DialedNamesName)          // the agent sends this listener filter without a version
 	had, _, _ := r.old.requestedVersions(ctx) // an old process that does not respond must not prevent its replacement
 	for _, name := range slices.Sorted(maps.Keys(has)) {
 		if version, known := had[name]; has[name] == "" && (!known || version != "") {

@@ -56,6 +56,7 @@ cd /packages/0.2.0
 if [ "$systemd" ]; then
   page Upgrade.1
   ztctl version | grep '^server: 0.2.0 '
+  nft list tables | grep ztmesh/shop/web # the reload has turned interception on
   await eval 'ztctl status | grep "^shop/web .* current "'
   test -z "$(comm -12 <(sort <<<"$before") <(pids | sort) | grep .)"
   # Proxies on one host reach each other through the interception rules, although they run as different users.
