@@ -375,6 +375,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 	if a.interceptor != nil {
 		run(serving, a.interceptor.Run)
 		run(working, a.direct.Run)
+		run(working, a.syncFurtherAddresses)
 		run(working, func(ctx context.Context) error { return a.monitor.WatchUDP(ctx, a.interceptor.RefusedUDP) })
 	}
 	if a.podEgress != nil {

@@ -63,7 +63,7 @@ func (a *Agent) newInterceptor(in *datadir.Instance) (*hostnet.Interceptor, erro
 	}
 	return hostnet.NewInterceptor(hostnet.InterceptorOptions{
 		Applications: a.applications, Identity: a.peerIdentity, Source: source,
-		Base: base, Egress: egress, Accepted: a.relay, Apps: a.apps, Resolver: a.resolver, External: a.external,
+		Base: base, Egress: egress, Accepted: a.relay, Apps: a.apps, Own: a.ownAddresses, Resolver: a.resolver, External: a.external,
 		Envoy: a.envoy, Supervisor: a.supervisor, Disk: a.dir, Logger: a.log,
 	})
 }

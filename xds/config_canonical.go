@@ -143,7 +143,7 @@ func canonicalBlocks(blocks []Block) []Block {
 func canonicalRefusals(refusals []Refusal) []Refusal {
 	out := slices.Clone(refusals)
 	for i := range out {
-		out[i].Addresses = sortedSet(out[i].Addresses)
+		out[i].Addresses, out[i].Tolerated, out[i].ToleratedAt = sortedSet(out[i].Addresses), sortedSet(out[i].Tolerated), sortedSet(out[i].ToleratedAt)
 	}
 	slices.SortFunc(out, func(a, b Refusal) int { return strings.Compare(a.Block, b.Block) })
 	return out
@@ -300,7 +300,7 @@ func (d *Destination) equal(o *Destination) bool {
 		d.Number == o.Number && d.BesideTCP == o.BesideTCP && d.PortNumber == o.PortNumber && d.ServerFirst == o.ServerFirst &&
 		d.PerConnection == o.PerConnection && d.Affinity == o.Affinity && d.Forwarded == o.Forwarded && d.Limits == o.Limits &&
 		slices.Equal(d.Aliases, o.Aliases) && slices.Equal(d.IDs, o.IDs) && slices.Equal(d.Upgrades, o.Upgrades) &&
-		slices.Equal(d.Ungranted, o.Ungranted) && slices.Equal(d.ServiceNames, o.ServiceNames)
+		d.Further == o.Further && d.Floating == o.Floating && slices.Equal(d.Ungranted, o.Ungranted) && slices.Equal(d.ServiceNames, o.ServiceNames)
 }
 
 func (c *KubernetesCall) equal(o *KubernetesCall) bool {

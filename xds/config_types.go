@@ -186,6 +186,10 @@ type Plaintext struct {
 type Refusal struct {
 	Block     string   `yaml:"block,omitempty"` // the Block that applies to the workload at Addresses; empty if the addresses are denied because they use interception
 	Addresses []string `yaml:"addresses"`       // single IP addresses in canonical CIDR form
+	// Tolerated lists the Addresses that are not denied if they have dialed an address in ToleratedAt. Both lists have the
+	// form of Addresses, and are empty for a Block.
+	Tolerated   []string `yaml:"tolerated,omitempty"`
+	ToleratedAt []string `yaml:"toleratedAt,omitempty"`
 }
 
 // Provider describes an identity provider and how to verify its JWTs (RFC 7519).
@@ -369,6 +373,10 @@ type Destination struct {
 	// Forwarded is true if the proxy forwards intercepted connections without parsing their requests. This requires
 	// PerConnection and Config.ByAddress, because the Host header can neither select the service nor be replaced.
 	Forwarded bool `yaml:"forwarded,omitempty"`
+	// Further is true if the workload's instances have further addresses, and Floating if one of them may move between
+	// instances.
+	Further  bool `yaml:"further,omitempty"`
+	Floating bool `yaml:"floating,omitempty"`
 
 	Limits `yaml:",inline"`
 }

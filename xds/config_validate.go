@@ -406,7 +406,7 @@ func (v *validation) plaintext(in *Inbound) {
 	for _, r := range in.Refusals {
 		v.check(r.Block == "" || isRef(r.Block), "block %q must have the form namespace/name", r.Block)
 		v.check(len(r.Addresses) > 0, "refusal for block %q: at least one address is required", r.Block)
-		for _, a := range r.Addresses {
+		for _, a := range slices.Concat(r.Addresses, r.Tolerated, r.ToleratedAt) {
 			prefix, err := netip.ParsePrefix(a)
 			v.check(err == nil && prefix.IsSingleIP(), "refusal for block %q: %q must be a single IP address in CIDR form", r.Block, a)
 		}

@@ -104,6 +104,13 @@ func AddIPv6Loopback(l *listenerv3.Listener) {
 	l.AdditionalAddresses = []*listenerv3.AdditionalAddress{{Address: socketAddress("::1", l.GetAddress().GetSocketAddress().GetPortValue())}}
 }
 
+// ListenInBothFamilies makes a listener accept connections to every IPv4 and IPv6 address, with the same port. Each family has
+// its own socket, so that an IPv4 caller never appears with an IPv4-mapped address. Envoy sets IPV6_V6ONLY itself.
+func ListenInBothFamilies(l *listenerv3.Listener) {
+	port := l.GetAddress().GetSocketAddress().GetPortValue()
+	l.Address, l.AdditionalAddresses = socketAddress("0.0.0.0", port), []*listenerv3.AdditionalAddress{{Address: socketAddress("::", port)}}
+}
+
 // BindHint returns the fix for an error in which Envoy reports that it cannot open a listener's socket. It returns ""
 // for any other error. Envoy does not try again until the listener changes, so each fix ends with a restart.
 func BindHint(message string) string {

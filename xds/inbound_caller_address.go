@@ -2,7 +2,9 @@ package xds
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -151,19 +153,53 @@ func (d Dial) Resource(instance, standIn netip.Addr) *Resource {
 	if d.Kind == DialHealth {
 		return mustResource(d.String(), staticCluster(d.String(), socketAddress(standIn.String(), uint32(d.Port))).LoadAssignment)
 	}
-	const caller = "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%"
-	format := netip.AddrPortFrom(standIn, d.Port).String()
-	switch {
-	case instance.Is4() && standIn.Is4():
-		format = fmt.Sprintf("%s:%d", caller, d.Port)
-	case instance.Is6() && standIn.Is6():
-		format = fmt.Sprintf("[%s]:%d", caller, d.Port)
+	if instance.Is4() != standIn.Is4() {
+		return d.filter(netip.AddrPortFrom(standIn, d.Port).String())
 	}
-	value := filterStateValue("envoy.network.transport_socket.original_dst_address", format)
-	value.FactoryKey = "" // use the factory that is registered for the object key
-	var filter proto.Message = &networkstatev3.Config{OnNewConnection: []*setstatev3.FilterStateValue{value}}
+	return d.filter(callerAt(standIn.Is6(), strconv.Itoa(int(d.Port))))
+}
+
+// HostResource is like Resource, for a proxy that accepts calls in both IP families. The aliases parameter maps a further
+// address of the host to the port that Envoy dials instead of the application's port if the caller has dialed that address.
+func (d Dial) HostResource(standIn netip.Addr, aliases map[netip.Addr]uint16) *Resource {
+	if d.Kind == DialHealth {
+		return d.Resource(standIn, standIn)
+	}
+	formats := []string{netip.AddrPortFrom(standIn, d.Port).String(), callerAt(standIn.Is6(), strconv.Itoa(int(d.Port)))}
+	for _, ipv6 := range []bool{false, true} {
+		var entries []string
+		for _, a := range slices.SortedFunc(maps.Keys(aliases), netip.Addr.Compare) {
+			if a.Is6() == ipv6 {
+				entries = append(entries, fmt.Sprintf("'%s':'%d'", netip.AddrPortFrom(a, d.Port), aliases[a]))
+			}
+		}
+		if entries != nil {
+			formats = append(formats, callerAt(ipv6, "%CEL({"+strings.Join(entries, ",")+"}[destination.address])%"))
+		}
+	}
+	return d.filter(formats...)
+}
+
+// callerAt returns the format of the caller's address with a port. The result is not a valid address for a caller in the
+// other IP family.
+func callerAt(ipv6 bool, port string) string {
+	const caller = "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%"
+	if ipv6 {
+		return "[" + caller + "]:" + port
+	}
+	return caller + ":" + port
+}
+
+// filter returns the filter that selects the address to dial. The last format that yields a valid address and port wins,
+// because Envoy skips the others.
+func (d Dial) filter(formats ...string) *Resource {
+	var values []*setstatev3.FilterStateValue
+	for _, format := range formats {
+		values = append(values, forEnvoy(filterStateValue("envoy.network.transport_socket.original_dst_address", format)))
+	}
+	var filter proto.Message = &networkstatev3.Config{OnNewConnection: values}
 	if d.Kind == DialHTTP {
-		filter = &httpstatev3.Config{OnRequestHeaders: []*setstatev3.FilterStateValue{value}}
+		filter = &httpstatev3.Config{OnRequestHeaders: values}
 	}
 	return mustResource(d.String(), &corev3.TypedExtensionConfig{Name: d.String(), TypedConfig: new(builder).any(filter)})
 }

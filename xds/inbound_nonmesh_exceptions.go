@@ -13,6 +13,8 @@ import (
 	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
 	httprbacv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/rbac/v3"
 	listenerstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/set_filter_state/v3"
+	networkinputv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/common_inputs/network/v3"
+	ipv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/matching/input_matchers/ip/v3"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 )
@@ -72,7 +74,7 @@ func (b *builder) exceptionMatcher(in *Inbound) *onMatch {
 	}
 	for _, r := range in.Refusals {
 		if r.Block == "" {
-			fields = append(fields, &fieldMatch{Predicate: b.sourcePredicate(r.Addresses), OnMatch: b.action(ActionIntercepts, rbacv3.RBAC_DENY)})
+			fields = append(fields, &fieldMatch{Predicate: b.refusalPredicate(r), OnMatch: b.action(ActionIntercepts, rbacv3.RBAC_DENY)})
 		}
 	}
 	for _, p := range in.Plaintext {
@@ -82,6 +84,16 @@ func (b *builder) exceptionMatcher(in *Inbound) *onMatch {
 		})
 	}
 	return asOnMatch(matcherList(b.action(ActionDefault, rbacv3.RBAC_DENY), fields...))
+}
+
+// refusalPredicate matches the requests that a Refusal denies.
+func (b *builder) refusalPredicate(r Refusal) *predicate {
+	if len(r.Tolerated) == 0 || len(r.ToleratedAt) == 0 {
+		return b.sourcePredicate(r.Addresses)
+	}
+	dialed := b.customMatch(b.typedConfig("dialed", &networkinputv3.DestinationIPInput{}), "envoy.matching.matchers.ip",
+		&ipv3.Ip{CidrRanges: ranges(r.ToleratedAt), StatPrefix: "zt"})
+	return allOf(b.sourcePredicate(r.Addresses), not(allOf(b.sourcePredicate(r.Tolerated), dialed)))
 }
 
 // exceptionPolicies is the equivalent of exceptionMatcher for TCP connections. It uses RBAC policies, because
@@ -193,7 +205,7 @@ func (b *builder) marks(in *Inbound) *listenerstatev3.Config {
 	m.mark(markPlaintext, b.spiffeClients(in), fmt.Sprintf("'%s' in filter_state", markKey))
 	for _, r := range in.Refusals {
 		if r.Block == "" {
-			m.mark(markIntercepts, r.Addresses, "true")
+			m.markRefusal(r)
 		} else {
 			m.mark(markBlocked, r.Addresses, "true")
 		}
@@ -254,6 +266,26 @@ func (m *marker) mark(mark string, cidrs []string, condition string) {
 			m.OnAccept = append(m.OnAccept, value)
 		}
 	}
+}
+
+// markRefusal marks the connections that a Refusal without a Block denies.
+func (m *marker) markRefusal(r Refusal) {
+	if len(r.Tolerated) == 0 || len(r.ToleratedAt) == 0 {
+		m.mark(markIntercepts, r.Addresses, "true")
+		return
+	}
+	const dialedKey = markKey + "/dialed"
+	var dialed []string
+	for _, p := range r.ToleratedAt {
+		address, _, _ := strings.Cut(p, "/")
+		dialed = append(dialed, address)
+	}
+	m.OnAccept = append(m.OnAccept, filterStateValue(dialedKey, "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%"))
+	m.mark(markIntercepts, r.Tolerated, fmt.Sprintf("!(filter_state['%s'] in [b'%s'])", dialedKey, strings.Join(dialed, "',b'")))
+	m.mark(markIntercepts, slices.DeleteFunc(slices.Clone(r.Addresses), func(a string) bool {
+		_, tolerated := slices.BinarySearch(r.Tolerated, a)
+		return tolerated
+	}), "true")
 }
 
 // markPattern extracts the ranges, the expiration time if there is one, and the mark from a result of marker.mark.

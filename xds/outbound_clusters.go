@@ -46,6 +46,7 @@ func (b *builder) plannedCluster(p plannedCluster) (c *clusterv3.Cluster) {
 	if p.byAddress {
 		if c = b.originalCluster(p.name, p.to); p.name == p.to.peerCluster() {
 			c.CleanupInterval = durationpb.New(peerIdleTimeout)
+			b.callFurtherAddresses(c, p.to)
 		}
 	} else {
 		c = b.destinationCluster(p.to)

@@ -39,6 +39,13 @@ func (r Rules) callerSection() section {
 		}
 		*deliver = append(*deliver, rule{toOnePort(p), dnat(netip.AddrPortFrom(r.Listening[p], p))})
 	}
+	for _, alias := range slices.Sorted(maps.Keys(r.Aliases)) {
+		deliver := &deliver4
+		if r.Aliases[alias].Addr().Is6() {
+			deliver = &deliver6
+		}
+		*deliver = append(*deliver, rule{toOnePort(alias), dnat(r.Aliases[alias])})
+	}
 	// When an application changes its IP family, Envoy may dial IPv4 just before the rules have the new address.
 	// Refuse such a connection, so that the caller retries without waiting for a timeout.
 	deliver4 = append(deliver4, rule{toPort("served"), dnat(netip.AddrPortFrom(r.CallerSource, downPort))})

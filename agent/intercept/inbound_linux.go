@@ -20,7 +20,7 @@ func (r Rules) inboundSection() section {
 			},
 			{
 				"Reject connections that would bypass Envoy.", "guard_served", "filter", input, beforeFirewalls - 1,
-				slices.Concat(own, []rule{
+				slices.Concat(own, r.rejectClosed(), []rule{
 					{fromOutside, toPort("served"), syn, reset},
 					{fromOutside, toPort("listeners"), syn, notDNAT, reset},
 				}),
@@ -64,6 +64,19 @@ func (r Rules) redirectServed(down uint16, matches ...part) []rule {
 			listener = cmp.Or(down, served)
 		}
 		rules = append(rules, slices.Concat(matches, rule{toOnePort(served), syn, dnatToPort(listener)}))
+	}
+	return rules
+}
+
+// rejectClosed returns the rules that reject the connections to Rules.Closed. The connections are redirected first, so that
+// no other program's rule can send them to the application.
+func (r Rules) rejectClosed() (rules []rule) {
+	for _, at := range r.Closed {
+		family := family4
+		if at.Addr().Is6() {
+			family = family6
+		}
+		rules = append(rules, rule{family.to(at.Addr()), toPort("listeners"), syn, dialed(at.Port()), reset})
 	}
 	return rules
 }

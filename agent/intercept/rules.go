@@ -112,6 +112,11 @@ type Rules struct {
 	// value, there are no such rules.
 	CallerSource netip.Addr            `json:",omitzero"`
 	Listening    map[uint16]netip.Addr `json:",omitempty"`
+	// Aliases maps further ports that Envoy may dial in this way to the address and port at which to deliver them.
+	Aliases map[uint16]netip.AddrPort `json:",omitempty"`
+
+	// Closed lists served ports at single addresses of the host where the rules reject new connections.
+	Closed []netip.AddrPort `json:",omitempty"`
 
 	// EnvoyLifeline identifies a result of OpenLifeline that Envoy has inherited. If it is set, the rules keep redirecting
 	// connections after the agent has ended, until Envoy has ended too.

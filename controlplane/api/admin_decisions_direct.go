@@ -85,7 +85,7 @@ func (d *directCallers) candidates(r *ztv1.DecisionRecord) (ids []string) {
 	service, _ := spec.ParseRef(r.Service, "")
 	source, _ := netip.ParseAddr(r.Source)
 	instances := d.instances()[source]
-	for _, w := range d.index.JoinedAt(service.Namespace, source, instances) {
+	for _, w := range d.index.JoinedAt(service, source, instances) {
 		ids = append(ids, policy.ID(d.index.TrustDomain(), w))
 	}
 	if ids != nil || !strings.HasPrefix(r.Reason, "grant:") {
@@ -97,7 +97,7 @@ func (d *directCallers) candidates(r *ztv1.DecisionRecord) (ids []string) {
 		return nil
 	}
 	for _, i := range instances {
-		if id := policy.ID(d.index.TrustDomain(), i.Workload); (!i.Claimed || i.Workload.Namespace == service.Namespace) && !slices.Contains(ids, id) {
+		if id := policy.ID(d.index.TrustDomain(), i.Workload); (d.index.Attributes(i, service) || i.Workload.Namespace == service.Namespace) && !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
 	}

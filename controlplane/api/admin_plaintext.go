@@ -35,12 +35,13 @@ func (s *Server) ListPlaintext(ctx context.Context, req *ztv1.ListPlaintextReque
 	for _, c := range calls {
 		callers[[2]string{c.Workload, c.Port}] = append(callers[[2]string{c.Workload, c.Port}], c.Caller)
 	}
-	resident := residents(st)
+	resident, sources := residents(st), view.InstancesByAddress(st)
 	for _, p := range v.Index.PlaintextPorts(s.cfg.Now()) {
 		if req.Namespace != "" && req.Namespace != p.Workload.Namespace || req.Service != "" && !isPartOf(v.Index, p.Workload, req.Service) {
 			continue
 		}
 		port := plaintextPort(v, p, callers[[2]string{p.Workload.String(), p.Port}], resident)
+		explainFurther(st, v.Index, p.Workload, port.Callers, sources)
 		if !sees(p.Workload.Namespace) {
 			port.Callers = slices.DeleteFunc(port.Callers, func(c *ztv1.PlaintextCaller) bool {
 				return !slices.ContainsFunc(c.Workloads, func(w string) bool { return sees(namespaceOf(w)) })

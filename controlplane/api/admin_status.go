@@ -68,6 +68,10 @@ func (s *Server) proxy(i *logv1.Instance) *ztv1.Proxy {
 	p.Instance, p.Workload, p.Address, p.Withdrawn = i.Id, i.Workload, state.DialAddress(i), !state.Serving(i)
 	p.Zone, p.Weight, p.Intercepts = i.Zone, cmp.Or(i.Weight, 100), i.Intercepts
 	p.Proxyless = i.Proxyless
+	p.FurtherAddresses = nil
+	for _, a := range i.FurtherAddresses {
+		p.FurtherAddresses = append(p.FurtherAddresses, a.Address)
+	}
 	if i.Pod != nil {
 		p.Pod = i.Pod.Cluster + "/" + i.Pod.Namespace + "/" + i.Pod.Name
 	}

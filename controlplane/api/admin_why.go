@@ -201,6 +201,26 @@ func (q *whyQuery) instancesAt(address netip.Addr, reveals func(*logv1.Instance)
 	return out
 }
 
+// instancesAtFurther returns the instances that report a further address. If there are none, it returns the instances of
+// the Workloads that list the address itself, because any of them may hold it.
+func (q *whyQuery) instancesAtFurther(ix *policy.Index, address netip.Addr, reveals func(workload string) bool) (out []*why.Instance) {
+	var possible []*why.Instance
+	for i := range q.state.Instances() {
+		if !reveals(i.Workload) {
+			continue
+		}
+		if slices.Contains(view.ReportedAddresses(i), address) {
+			out = append(out, q.instance(i))
+		} else if w, ok := ix.Workload(view.Instance(i).Workload); ok && view.AcceptsEverywhere(i) && slices.Contains(w.ListedAddresses(), address) {
+			possible = append(possible, q.instance(i))
+		}
+	}
+	if out == nil {
+		return possible
+	}
+	return out
+}
+
 // hasWorkload reports whether any workload behind a Kubernetes Service satisfies a condition.
 func hasWorkload(s *logv1.KubernetesService, wanted func(workload string) bool) bool {
 	for e := range view.PodsWithoutSidecar(s) {
@@ -239,6 +259,11 @@ func (q *whyQuery) network(ix *policy.Index, caller spec.Ref) why.Network {
 	n.At = func(a netip.Addr) []*why.Instance {
 		if _, known := at[a]; !known {
 			at[a] = q.instancesAt(a, func(i *logv1.Instance) bool { return visible(i.Workload) || hosts[i.Address] })
+			for _, i := range q.instancesAtFurther(ix, a, visible) {
+				if !slices.ContainsFunc(at[a], func(o *why.Instance) bool { return o.Instance == i.Instance }) {
+					at[a] = append(at[a], i)
+				}
+			}
 		}
 		return at[a]
 	}

@@ -113,6 +113,7 @@ func (e *connectionEvaluator) evaluate(c *ztv1.OpenConnections) (decisions.Direc
 	case !declared:
 	case !c.Outbound:
 		r = e.inbound(w, peer)
+		r.Local = c.Source
 	case w.Intercept.Mode != policy.InterceptOff:
 		r = e.outbound(w, c, peer)
 	}
@@ -165,6 +166,13 @@ func (e *connectionEvaluator) outbound(w *policy.Workload, c *ztv1.OpenConnectio
 		dialed = netip.AddrPortFrom(own, peer.Port())
 	}
 	callee, found := e.directory().Owner(e.index, e.caller(), dialed)
+	if !found && !c.OnHost {
+		for _, p := range e.directory().PeersWith(e.index, e.caller(), dialed.Addr(), view.ClaimsAt(e.addressIndex.state, e.index, dialed.Addr())) {
+			if p.Port.Number == uint32(dialed.Port()) {
+				callee, found = p, true
+			}
+		}
+	}
 	switch {
 	case c.OnHost && (!found || !e.index.RoutesByAddress() || callee.Workload == w.Ref || peer.Addr().IsLoopback() && callee.Workload.Namespace != w.Ref.Namespace):
 		return connectionResult{ignored: true} // a new connection would be direct too

@@ -4,6 +4,7 @@ import (
 	"context"
 	"hash/crc32"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -45,6 +47,7 @@ func (s *Server) Place(ctx context.Context, req *ztv1.PlaceRequest) (*ztv1.Place
 	servers, near := s.nodeAddresses(req.Zone)
 	return &ztv1.PlaceResponse{
 		Servers: servers, Near: near, Address: next.Address, Intercepts: next.Intercepts, Proxyless: next.Proxyless, EgressAddress: next.EgressAddress,
+		RecordsFurtherAddresses: s.cfg.Cluster.Readable(state.FurtherAddresses) == nil,
 	}, nil
 }
 
@@ -76,10 +79,31 @@ func (s *Server) requested(ctx context.Context, i *logv1.Instance, req *ztv1.Pla
 			return nil, err
 		}
 	}
+	if i.Intercepts && !next.Intercepts {
+		next.FurtherAddresses = nil
+	} else if req.FurtherAddresses != nil && next.Pod == nil && s.cfg.Cluster.Readable(state.FurtherAddresses) == nil {
+		if next.FurtherAddresses, err = furtherAddresses(req.FurtherAddresses); err != nil {
+			return nil, err
+		}
+	}
 	if req.EgressAddress != "" && s.cfg.Cluster.Readable(state.EgressAddresses) == nil {
 		next.EgressAddress, err = egressAddress(req.EgressAddress)
 	}
 	return next, err
+}
+
+// furtherAddresses validates the further addresses in a PlaceRequest, and returns them sorted.
+func furtherAddresses(reported *ztv1.FurtherAddresses) (out []*logv1.FurtherAddress, err error) {
+	for _, a := range reported.Addresses {
+		if p, err := spec.ParseHostAddresses(a.Address); err != nil {
+			return nil, apierr.Errorf(codes.InvalidArgument, "further_addresses: %s", err)
+		} else if !p.IsSingleIP() {
+			return nil, apierr.Errorf(codes.InvalidArgument, "further_addresses: %s is a range; report single IP addresses", p)
+		}
+		out = append(out, &logv1.FurtherAddress{Address: a.Address, ClosedPorts: slices.Compact(slices.Sorted(slices.Values(a.ClosedPorts)))})
+	}
+	slices.SortStableFunc(out, func(a, b *logv1.FurtherAddress) int { return strings.Compare(a.Address, b.Address) })
+	return slices.CompactFunc(out, func(a, b *logv1.FurtherAddress) bool { return a.Address == b.Address }), nil
 }
 
 // placementOf returns the request that would register an instance's current placement. The request is empty
@@ -121,10 +145,18 @@ func (s *Server) move(ctx context.Context, from, to *logv1.Instance) error {
 		place.EgressAddress = to.EgressAddress
 		needs = state.EgressAddresses
 	}
+	limit := to.Id
+	if !proto.Equal(&logv1.FurtherAddresses{Addresses: from.FurtherAddresses}, &logv1.FurtherAddresses{Addresses: to.FurtherAddresses}) {
+		if needs == state.Places && from.Zone == to.Zone && from.Weight == to.Weight {
+			limit += "/further" // an address that moves often must not delay the instance's other requests
+		}
+		place.FurtherAddresses = &logv1.FurtherAddresses{Addresses: to.FurtherAddresses}
+		needs = state.FurtherAddresses
+	}
 	if err := s.cfg.Cluster.Readable(needs); err != nil {
 		return err
 	}
-	if err := s.limits.Move(to.Id); err != nil {
+	if err := s.limits.Move(limit); err != nil {
 		return err
 	}
 	defer s.placing.lock(to.Id)()

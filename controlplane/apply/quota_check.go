@@ -112,7 +112,11 @@ func culprit(r quota.Resource, old *view.View, puts []put, after quota.Usage) *s
 		return after.LargestGrant
 	}
 	for _, d := range slices.Backward(puts) {
-		if _, exists := old.Document(d.Key()); r == quota.Documents && !exists || r != quota.Documents && addsService(old, d.Document) {
+		if r == quota.FurtherAddresses {
+			if len(d.GetWorkload().GetAddresses()) > 0 {
+				return d.Document
+			}
+		} else if _, exists := old.Document(d.Key()); r == quota.Documents && !exists || r != quota.Documents && addsService(old, d.Document) {
 			return d.Document
 		}
 	}

@@ -145,7 +145,30 @@ func RefusePlaintext(c *xds.Config, ix *policy.Index, ref spec.Ref, instances fu
 			for _, a := range r.Addresses {
 				refusal.Addresses = append(refusal.Addresses, netip.PrefixFrom(a, a.BitLen()).String())
 			}
+			for _, a := range r.Tolerated {
+				refusal.Tolerated = append(refusal.Tolerated, netip.PrefixFrom(a, a.BitLen()).String())
+			}
 			in.Refusals = append(in.Refusals, refusal)
+		}
+	}
+}
+
+// maxFurtherAddresses keeps the list of a workload's further addresses within the limits of Envoy's CEL parser.
+const maxFurtherAddresses = 1000
+
+// AddFurtherAddresses completes the result of RefusePlaintext with the further addresses of the workload's instances.
+func AddFurtherAddresses(c *xds.Config, addresses []netip.Addr) {
+	for i := range c.Inbound {
+		for n := range c.Inbound[i].Refusals {
+			r := &c.Inbound[i].Refusals[n]
+			for _, a := range addresses[:min(len(addresses), maxFurtherAddresses)] {
+				if len(r.Tolerated) > 0 {
+					r.ToleratedAt = append(r.ToleratedAt, netip.PrefixFrom(a, a.BitLen()).String())
+				}
+			}
+			if r.ToleratedAt == nil {
+				r.Tolerated = nil
+			}
 		}
 	}
 }

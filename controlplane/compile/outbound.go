@@ -20,6 +20,7 @@ func (c *compiler) destinations(reached []policy.Destination, otherNames [][]str
 			Host: d.Hosts[0], PortNumber: d.Port.Number, Upgrades: upgrades(d.Port), ServerFirst: d.Port.ServerFirst,
 			BesideTCP: d.BesideTCP, Ungranted: d.Ungranted, PerConnection: d.Port.PerConnection, Affinity: xds.Affinity(d.Port.Affinity), Limits: xds.Limits(d.Port.Limits),
 			Forwarded: d.Port.PerConnection && c.ix.RoutesByAddress(),
+			Further:   d.Port.Further && d.ID != "", Floating: d.Port.Floating && d.ID != "",
 		}
 		if d.ServiceHost != "" { // the port has no other name of its own
 			to.ServiceNames = append([]string{d.ServiceHost}, otherNames[i]...)

@@ -30,6 +30,7 @@ const (
 // Direct describes open connections that bypass a proxy, and the verdict about them.
 type Direct struct {
 	Source  netip.Addr  // the caller's address; zero if the reporting workload is the caller
+	Local   string      // the address that a caller at Source has dialed; empty if unknown
 	Dialed  policy.Dial // zero unless the connections leave the mesh
 	Peer    string      // see ztv1.DirectConnection
 	Service spec.Ref    // may be zero if Dialed is set
@@ -81,6 +82,7 @@ func (r *Receiver) RecordDirect(who Reporter, all []Direct, continued bool) {
 			r.addDenial(who, denial, 0)
 		case d.Source.IsValid() && strings.HasPrefix(d.Reason, "exception:"):
 			r.plaintext.add(plaintextPort{who.Workload, d.Port}, record.Source, 0, now)
+			r.plaintext.addDialed(plaintextPort{who.Workload, d.Port}, record.Source, d.Local)
 		}
 		if r.cfg.Keep != nil {
 			r.cfg.Keep(bounded(record))

@@ -3,6 +3,7 @@ package decisions
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -47,6 +48,7 @@ func (r *Receiver) recordPlaintext(who Reporter, common *accesslogv3.AccessLogCo
 	}
 	r.plaintextCalls.WithLabelValues(service, port).Add(float64(calls))
 	r.plaintext.add(plaintextPort{service, port}, address, calls, r.cfg.Now())
+	r.plaintext.addDialed(plaintextPort{service, port}, address, common.GetDownstreamLocalAddress().GetSocketAddress().GetAddress())
 }
 
 // Plaintext returns the callers that have connected without TLS since the given time. It also returns the
@@ -60,10 +62,18 @@ func (r *Receiver) Started() time.Time { return r.started }
 
 type plaintextPort struct{ workload, port string }
 
+// maxDialed limits the dialed addresses that are kept for a caller.
+const maxDialed = 8
+
+type plaintextCaller struct {
+	counter
+	dialed []string // most recent first; replaced instead of modified
+}
+
 // plaintextCallers holds the plaintext callers that proxies have reported to this server.
 type plaintextCallers struct {
-	mu      sync.Mutex                            // guards the fields below
-	byPort  map[plaintextPort]map[string]*counter // the inner map is keyed by caller address
+	mu      sync.Mutex                                    // guards the fields below
+	byPort  map[plaintextPort]map[string]*plaintextCaller // the inner map is keyed by caller address
 	total   int
 	usage   usage
 	dropped uint64
@@ -74,7 +84,7 @@ func (c *plaintextCallers) add(port plaintextPort, address string, calls uint64,
 	defer c.mu.Unlock()
 	callers := c.byPort[port]
 	if callers == nil {
-		callers = map[string]*counter{}
+		callers = map[string]*plaintextCaller{}
 		c.byPort[port] = callers
 	}
 	n := callers[address]
@@ -85,13 +95,33 @@ func (c *plaintextCallers) add(port plaintextPort, address string, calls uint64,
 			c.dropped++
 			return
 		}
-		n = &counter{first: now}
+		n = &plaintextCaller{counter: counter{first: now}}
 		callers[address] = n
 		c.total++
 		c.usage.add(port.workload, 1)
 	}
 	n.count += calls
 	n.last = now
+}
+
+// addDialed records the address that a known caller has dialed.
+func (c *plaintextCallers) addDialed(port plaintextPort, address, dialed string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	a, err := netip.ParseAddr(dialed)
+	if n := c.byPort[port][address]; n != nil && err == nil && !a.IsLoopback() && !a.IsUnspecified() {
+		n.dialed = joinDialed([]string{a.Unmap().WithZone("").String()}, n.dialed)
+	}
+}
+
+// joinDialed returns the first maxDialed distinct addresses of two lists.
+func joinDialed(newer, older []string) (out []string) {
+	for _, a := range slices.Concat(newer, older) {
+		if len(out) < maxDialed && !slices.Contains(out, a) {
+			out = append(out, a)
+		}
+	}
+	return out
 }
 
 // makeRoom drops the older callers of a namespace that crowds out a workload. It returns false if there is no
@@ -128,7 +158,7 @@ func (c *plaintextCallers) list(since time.Time) (out []*ztv1.PlaintextCalls, dr
 		for address, n := range callers {
 			if !n.last.Before(since) {
 				out = append(out, &ztv1.PlaintextCalls{Workload: at.workload, Port: at.port, Caller: &ztv1.PlaintextCaller{
-					Address: address, Count: max(n.count, 1), First: timestamppb.New(n.first), Last: timestamppb.New(n.last),
+					Address: address, Count: max(n.count, 1), First: timestamppb.New(n.first), Last: timestamppb.New(n.last), Dialed: n.dialed,
 				}})
 			}
 		}
@@ -151,7 +181,9 @@ func MergePlaintext(lists ...[]*ztv1.PlaintextCalls) []*ztv1.PlaintextCalls {
 			to.First = from.First
 		}
 		if from.GetLast().AsTime().After(to.Last.AsTime()) {
-			to.Last = from.Last
+			to.Last, to.Dialed = from.Last, joinDialed(from.Dialed, to.Dialed)
+		} else {
+			to.Dialed = joinDialed(to.Dialed, from.GetDialed())
 		}
 	})
 }

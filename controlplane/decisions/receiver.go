@@ -94,7 +94,7 @@ func New(cfg Config) *Receiver {
 	r := &Receiver{
 		cfg: cfg, counters: newCounters(), denials: newDenials(), nonMesh: newDenials(), warnings: rate.NewLimiter(1, 10),
 		leaving: newDenials(), passed: newDenials(),
-		streams: map[string]int{}, plaintext: &plaintextCallers{byPort: map[plaintextPort]map[string]*counter{}, usage: usage{}},
+		streams: map[string]int{}, plaintext: &plaintextCallers{byPort: map[plaintextPort]map[string]*plaintextCaller{}, usage: usage{}},
 		started: cfg.Now(),
 		entries: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "zt_decisions_entries_total",

@@ -48,6 +48,7 @@ type openPort struct {
 	kept      []netip.Prefix   // the peers of the other Exceptions that outlive the temporary Exceptions
 	inPod     bool             // whether the workload runs in Kubernetes
 	plain     map[source]*activity
+	hosts     *joinedHosts
 	meshed    map[netip.Addr]*activity // the calls with TLS
 	joined    map[netip.Addr]bool      // the hosts that had a direct connection, and whose next connection has an identity
 }
@@ -92,6 +93,7 @@ func NewOutsideCallers(j *Judge, namespace string, now time.Time) *OutsideCaller
 		}
 	}
 	for at, p := range o.ports {
+		p.hosts = &joinedHosts{workloads: map[netip.Addr][]string{}, meshed: map[string]*activity{}}
 		p.inPod = inPod[at.workload]
 		for _, d := range kept[at] {
 			if !hasExpired(d, now) && !hasExpired(d, p.temporary[0].GetException().GetUntil().AsTime().Add(-time.Second)) {
@@ -127,6 +129,7 @@ func (o *OutsideCallers) Add(r traffic.Request) {
 		return
 	}
 	if !r.Plaintext {
+		p.hosts.add(o.judge.ix, r)
 		if p.meshed[r.Source] == nil && len(p.meshed) < maxSources {
 			p.meshed[r.Source] = &activity{}
 		}
@@ -266,6 +269,8 @@ func (o *OutsideCallers) split(p *openPort) (remaining, joined []source) {
 		case identified[s.from] && s.from.IsSingleIP(): // a server that did not know the pod recorded some of its calls
 		case meshed != nil && s.from.IsSingleIP() && meshed.last.After(plain.last) && plain.last.Before(meshed.first.Add(switchTime)):
 			joined = append(joined, s) // the machine now makes its calls through a proxy
+		case s.from.IsSingleIP() && p.hosts.switched(s.from.Addr(), plain):
+			joined = append(joined, s)
 		default:
 			remaining = append(remaining, s)
 		}

@@ -23,6 +23,10 @@ func TestOutsideCallers(t *testing.T) {
 		}
 	}
 	meshed := func(r traffic.Request) traffic.Request { r.Plaintext = false; return r }
+	asWeb := func(r traffic.Request) traffic.Request {
+		r.Caller = request("web GET orders /").Caller
+		return meshed(r)
+	}
 	denied := func(r traffic.Request) traffic.Request { r.Verdict = traffic.Denied; return r }
 	var nobody traffic.Pod
 	var visitors []traffic.Request
@@ -48,11 +52,16 @@ func TestOutsideCallers(t *testing.T) {
 			recorded:   requests{plain("front", "10.244.0.6", pod("shop", "front", true), 0)},
 			unrecorded: requests{plain("front", "10.244.0.6", nobody, 0), plain("front", "35.191.3.4", nobody, 0)}, want: "outside-front-http [35.191.0.0/16]",
 		},
-		"one public address":       {recorded: visitors[:1], want: "outside-front-http [203.0.113.0/32]"},
-		"the internet":             {recorded: visitors, want: "outside-front-http [0.0.0.0/0]"},
-		"a machine":                {recorded: requests{plain("orders", "10.1.1.1", nobody, 0)}, want: "outside-orders-http [10.1.1.1/32]"},
-		"a machine that joined":    {recorded: requests{plain("orders", "10.1.1.1", nobody, 0), meshed(plain("orders", "10.1.1.1", nobody, 5))}},
-		"a machine that does both": {recorded: requests{meshed(plain("orders", "10.1.1.1", nobody, 0)), plain("orders", "10.1.1.1", nobody, 5), meshed(plain("orders", "10.1.1.1", nobody, 9))}, want: "outside-orders-http [10.1.1.1/32]"},
+		"one public address":                       {recorded: visitors[:1], want: "outside-front-http [203.0.113.0/32]"},
+		"the internet":                             {recorded: visitors, want: "outside-front-http [0.0.0.0/0]"},
+		"a machine":                                {recorded: requests{plain("orders", "10.1.1.1", nobody, 0)}, want: "outside-orders-http [10.1.1.1/32]"},
+		"a machine that joined":                    {recorded: requests{plain("orders", "10.1.1.1", nobody, 0), meshed(plain("orders", "10.1.1.1", nobody, 5))}},
+		"a machine that does both":                 {recorded: requests{meshed(plain("orders", "10.1.1.1", nobody, 0)), plain("orders", "10.1.1.1", nobody, 5), meshed(plain("orders", "10.1.1.1", nobody, 9))}, want: "outside-orders-http [10.1.1.1/32]"},
+		"a machine that joined at another address": {recorded: requests{plain("orders", "10.9.1.1", nobody, 0), asWeb(plain("orders", "10.1.1.1", nobody, 5))}},
+		"an address that was listed late":          {recorded: requests{asWeb(plain("orders", "10.1.1.1", nobody, 0)), plain("orders", "10.9.1.1", nobody, 5), asWeb(plain("orders", "10.1.1.1", nobody, 15))}},
+		"a further address that stays in use": {
+			recorded: requests{asWeb(plain("orders", "10.1.1.1", nobody, 0)), plain("orders", "10.9.1.1", nobody, 14), asWeb(plain("orders", "10.1.1.1", nobody, 15))}, want: "outside-orders-http [10.9.1.1/32]",
+		},
 		"another Exception": {
 			recorded: requests{plain("orders", "10.1.1.1", nobody, 0), plain("orders", "10.2.2.2", nobody, 0)}, want: "outside-orders-http-2 [10.2.2.2/32]",
 			more: `Exception shop/outside-orders-http {finding: plaintext, subject: "orders:http", peers: [10.1.0.0/16], owner: o, reason: r, until: 2027-01-01T00:00:00Z}`,
@@ -75,6 +84,7 @@ func TestOutsideCallers(t *testing.T) {
 			for _, r := range test.unrecorded {
 				outside.AddUnrecorded(r)
 			}
+			outside.Attribute(spec.Ref{Namespace: "shop", Name: "orders"}, "http", netip.MustParseAddr("10.9.1.1"), []string{"shop/web"})
 			outside.Suggest(s, inPlace, now)
 			got, closed := "", 0
 			for _, c := range s.Exceptions {

@@ -55,8 +55,13 @@ func reroutes(before, after version, changed []spec.Key, touched []spec.Ref) []R
 	}
 	add(before.aliases(names), after.aliases(names))
 	add(before.forwardProxy(), after.forwardProxy())
+	hasFurther := before.hasFurtherAddresses() || after.hasFurtherAddresses() // listing every caller's destinations is slow
 	for _, caller := range touched {
 		add(before.routes(caller), after.routes(caller), caller.String())
+		if hasFurther {
+			was, is := furtherAddresses(before, after, caller)
+			add(was, is, caller.String())
+		}
 	}
 	out := []Reroute{}
 	for m, who := range callers {
@@ -198,6 +203,48 @@ func (v version) routes(caller spec.Ref) map[string]string {
 	}
 	for _, c := range v.Calls(caller) {
 		out[fmt.Sprint("local port ", c.LocalPort)] = c.Service.String() + ":" + c.Port
+	}
+	return out
+}
+
+// hasFurtherAddresses reports whether any Workload has further addresses.
+func (v version) hasFurtherAddresses() (found bool) {
+	v.Workloads(func(w *policy.Workload) bool {
+		found = len(w.Addresses) > 0
+		return !found
+	})
+	return found
+}
+
+// furtherAddresses describes who receives a workload's calls to the further addresses that apply to it in either version.
+func furtherAddresses(before, after version, caller spec.Ref) (was, is map[string]string) {
+	_, existed := before.Workload(caller)
+	if _, exists := after.Workload(caller); !existed || !exists {
+		return nil, nil
+	}
+	was, is = before.furtherAddresses(caller), after.furtherAddresses(caller)
+	for _, side := range [][2]map[string]string{{was, is}, {is, was}} {
+		for called := range side[0] {
+			side[1][called] = cmp.Or(side[1][called], "that address without mutual TLS")
+		}
+	}
+	return was, is
+}
+
+// furtherAddresses maps each port at a further address that a workload may call to the workloads that claim it.
+func (v version) furtherAddresses(caller spec.Ref) map[string]string {
+	out := map[string]string{}
+	for _, d := range v.Destinations(caller) {
+		for _, p := range v.AcceptedAddresses(caller, d.Service) {
+			called := fmt.Sprintf("port %d at %s", d.Port.Number, p.Addr())
+			if !p.IsSingleIP() {
+				called = fmt.Sprintf("port %d at the addresses of %s in %s", d.Port.Number, d.Service, p)
+			}
+			if out[called] != "" {
+				out[called] += " or "
+			}
+			out[called] += d.Service.String()
+		}
 	}
 	return out
 }

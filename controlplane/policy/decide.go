@@ -189,7 +189,7 @@ func (e *evaluation) checkBlocks() *Decision {
 	if e.request.Plaintext {
 		instances := e.request.instancesAtSource()
 		listsCaller = func(b Block) bool {
-			return slices.ContainsFunc(instances, func(i Instance) bool { return e.index.deniedByBlock(i, e.callee.ref.Namespace, b) })
+			return slices.ContainsFunc(instances, func(i Instance) bool { return e.index.deniedByBlock(i, e.callee.ref, b) })
 		}
 	}
 	return e.denyBlocked(func(b Block) bool { return b.Users == nil && (b.Callers == nil || listsCaller(b)) })
@@ -396,7 +396,8 @@ func (e *evaluation) checkExceptions() *Decision {
 // checkInterception denies plaintext calls from an instance whose outbound calls are intercepted.
 func (e *evaluation) checkInterception() *Decision {
 	for _, i := range e.request.instancesAtSource() {
-		if e.index.deniedByInterception(i, e.callee.ref.Namespace) {
+		tolerated := (i.Further || e.request.ToFurther) && e.index.mayCallAnything(e.index.Rules(e.callee.ref, e.port.Name), i)
+		if !tolerated && e.index.deniedByInterception(i, e.callee.ref) {
 			return deny(ReasonIntercepts, interceptionHint(e.request.source().String(), i.Workload))
 		}
 	}

@@ -47,7 +47,7 @@ func (ix *Index) DecideDirect(r Request) DirectDecision {
 	var callers []principal
 	if r.Plaintext {
 		for _, i := range r.instancesAtSource() {
-			if !i.Claimed || i.Workload.Namespace == r.Service.Namespace {
+			if ix.Attributes(i, r.Service) || i.Workload.Namespace == r.Service.Namespace {
 				callers = append(callers, ix.identityOf(i))
 			}
 		}
@@ -123,12 +123,12 @@ func (ix *Index) DecideDirectDial(caller spec.Ref, d Dial, now time.Time) (spec.
 	return service, out
 }
 
-// JoinedAt returns the workloads whose identity a new connection from an address to a namespace can have, because
+// JoinedAt returns the workloads whose identity a new connection from an address to a workload can have, because
 // their instances at that address intercept their calls. The result is sorted.
-func (ix *Index) JoinedAt(namespace string, source netip.Addr, instances []Instance) (out []spec.Ref) {
+func (ix *Index) JoinedAt(callee spec.Ref, source netip.Addr, instances []Instance) (out []spec.Ref) {
 	r := Request{Source: source, Instances: instances}
 	for _, i := range r.instancesAtSource() {
-		if ix.deniedByInterception(i, namespace) && ix.declared(ix.identityOf(i)) {
+		if ix.intercepts(i) && ix.countsAt(i, callee, i.Workload.Namespace) && ix.declared(ix.identityOf(i)) {
 			out = append(out, i.Workload)
 		}
 	}

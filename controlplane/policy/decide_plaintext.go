@@ -24,11 +24,18 @@ type Instance struct {
 	// SharedWith lists the namespaces that have instances of their own at these addresses, for example behind
 	// the same NAT. Another namespace cannot close their ports to these addresses.
 	SharedWith []string
+	// Further marks one further address of an instance, which is the only element of Addresses. Claimed is set too, but the
+	// address also counts at the ports of the workloads that have accepted it.
+	Further bool
 }
 
-// countsAt reports whether the instance's addresses may be denied at the ports of a namespace. The "by"
+// countsAt reports whether the instance's addresses may be denied at the ports of a workload. The "by"
 // parameter is the namespace that causes the denial, either with a Block or by intercepting calls.
-func (i Instance) countsAt(namespace, by string) bool {
+func (ix *Index) countsAt(i Instance, callee spec.Ref, by string) bool {
+	if i.Further {
+		return ix.furtherCountsAt(i, callee)
+	}
+	namespace := callee.Namespace
 	if i.Workload.Namespace == namespace {
 		return true
 	}
@@ -38,7 +45,7 @@ func (i Instance) countsAt(namespace, by string) bool {
 // Equal reports whether two instances are equal in all fields.
 func (i Instance) Equal(o Instance) bool {
 	return i.Workload == o.Workload && i.Intercepts == o.Intercepts && slices.Equal(i.Addresses, o.Addresses) &&
-		i.Proxyless == o.Proxyless && i.Claimed == o.Claimed && slices.Equal(i.SharedWith, o.SharedWith)
+		i.Proxyless == o.Proxyless && i.Claimed == o.Claimed && i.Further == o.Further && slices.Equal(i.SharedWith, o.SharedWith)
 }
 
 // instancesAtSource returns the instances at the caller's address. Behind a NAT there may be several.
@@ -63,16 +70,18 @@ func (ix *Index) intercepts(i Instance) bool {
 	return i.Intercepts && ix.interception(i.Workload).Mode != InterceptOff
 }
 
-// deniedByInterception reports whether the ports of a namespace deny plaintext calls from an instance's
-// addresses because the instance intercepts its calls.
-func (ix *Index) deniedByInterception(i Instance, namespace string) bool {
-	return ix.intercepts(i) && i.countsAt(namespace, i.Workload.Namespace)
+// deniedByInterception reports whether the ports of a workload deny plaintext calls from an instance's
+// addresses because the instance intercepts its calls. See mayCallAnything for the calls that are exempt.
+//
+// A further address counts only if the Workload lists it, so that upgrading an agent denies no call.
+func (ix *Index) deniedByInterception(i Instance, callee spec.Ref) bool {
+	return ix.intercepts(i) && ix.countsAt(i, callee, i.Workload.Namespace) && (!i.Further || ix.covers(i))
 }
 
-// deniedByBlock reports whether a Block that lists callers makes the ports of a namespace deny plaintext calls
+// deniedByBlock reports whether a Block that lists callers makes the ports of a workload deny plaintext calls
 // from an instance's addresses.
-func (ix *Index) deniedByBlock(i Instance, namespace string, b Block) bool {
-	return b.Callers.contains(ix.identityOf(i)) && i.countsAt(namespace, b.Name.Namespace)
+func (ix *Index) deniedByBlock(i Instance, callee spec.Ref, b Block) bool {
+	return b.Callers.contains(ix.identityOf(i)) && ix.countsAt(i, callee, b.Name.Namespace)
 }
 
 // InterceptionDiffers reports whether a workload's interception was turned on or off between the two indexes.
@@ -103,6 +112,8 @@ func (ix *Index) plaintextBlocks(t target) []Block {
 type Refusal struct {
 	Block     spec.Ref     // the Block that denies a workload at these addresses; zero if interception causes the denial
 	Addresses []netip.Addr // sorted
+	// Tolerated lists the Addresses that are not denied if they call a further address of the workload; sorted.
+	Tolerated []netip.Addr
 }
 
 // PlaintextRefusals returns the source addresses from which a port denies plaintext calls even though an
@@ -115,7 +126,8 @@ func (ix *Index) PlaintextRefusals(ref spec.Ref, port string, instances iter.Seq
 		return nil
 	}
 	blocks := ix.plaintextBlocks(c.target)
-	refused := map[spec.Ref][]netip.Addr{}
+	refused, rules := map[spec.Ref][]netip.Addr{}, ix.Rules(ref, port)
+	strict := map[netip.Addr]bool{} // the addresses that interception denies at every destination
 	for i := range instances {
 		var addresses []netip.Addr
 		for _, a := range i.Addresses {
@@ -126,11 +138,16 @@ func (ix *Index) PlaintextRefusals(ref spec.Ref, port string, instances iter.Seq
 		if addresses == nil {
 			continue
 		}
-		if ix.deniedByInterception(i, ref.Namespace) {
-			refused[spec.Ref{}] = append(refused[spec.Ref{}], addresses...)
+		if ix.deniedByInterception(i, ref) {
+			tolerated := ix.mayCallAnything(rules, i)
+			for _, a := range addresses {
+				if !tolerated || !i.Further {
+					refused[spec.Ref{}], strict[a] = append(refused[spec.Ref{}], a), strict[a] || !tolerated
+				}
+			}
 		}
 		for _, b := range blocks {
-			if ix.deniedByBlock(i, ref.Namespace, b) {
+			if ix.deniedByBlock(i, ref, b) {
 				refused[b.Name] = append(refused[b.Name], addresses...)
 			}
 		}
@@ -138,7 +155,13 @@ func (ix *Index) PlaintextRefusals(ref spec.Ref, port string, instances iter.Seq
 	var out []Refusal
 	for block, addresses := range refused {
 		slices.SortFunc(addresses, netip.Addr.Compare)
-		out = append(out, Refusal{block, slices.Compact(addresses)})
+		r := Refusal{Block: block, Addresses: slices.Compact(addresses)}
+		for _, a := range r.Addresses {
+			if block == (spec.Ref{}) && !strict[a] {
+				r.Tolerated = append(r.Tolerated, a)
+			}
+		}
+		out = append(out, r)
 	}
 	slices.SortFunc(out, func(a, b Refusal) int { return a.Block.Compare(b.Block) })
 	return out

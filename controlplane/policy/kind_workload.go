@@ -3,6 +3,7 @@ package policy
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -42,10 +43,13 @@ type Workload struct {
 	DNSServers []string // DNS servers that may be queried although other destinations are refused; sorted
 	// UDPDestinations lists the destinations that are exempt if Index.RefusesUDP is true; sorted.
 	UDPDestinations []string
+	// Addresses lists the further addresses of the workload's hosts, as single addresses and ranges; sorted.
+	Addresses []netip.Prefix
 
 	otherUDP  string              // empty means the cluster's default
 	accessLog string              // empty means the Mesh default
 	accepted  []string            // the acceptExternal field; sorted
+	consent   Consent             // the acceptAddresses field
 	identity  string              // the issuer of the workload's certificates; empty means the Mesh default
 	entry     *Entry              // nil if the workload has no SPIRE registration entry
 	hosts     [][]string          // parallel to Ports
@@ -67,6 +71,9 @@ type Port struct {
 	PerConnection  bool   // each client connection gets its own connection to the application; unused for TCP
 	Continuous     bool   // the agent authorizes open streams again; unused for TCP
 	Affinity       Affinity
+	// Further is true if the workload has further addresses, and Floating if one of them may move between instances.
+	// Both are set only in the ports of a Destination.
+	Further, Floating bool
 	Limits
 }
 
@@ -111,6 +118,7 @@ func newWorkload(trustDomain string, ref spec.Ref, w *ztv1.Workload) *Workload {
 	out := &Workload{Ref: ref, ID: ID(trustDomain, ref), Aliases: sortedSet(w.GetAliases()), Intercept: interceptionOf(w), identity: w.GetIdentity()}
 	out.accepted, out.DNSServers = sortedSet(w.GetAcceptExternal()), sortedSet(w.GetDnsServers())
 	out.accessLog = w.GetAccessLog()
+	out.Addresses, out.consent = hostAddresses(w.GetAddresses()), newConsent(w.GetAcceptAddresses())
 	out.otherUDP, out.UDPDestinations = w.GetOtherUdp(), sortedSet(w.GetUdpDestinations())
 	if e := w.GetAttest().GetSpire(); e != nil {
 		out.entry = &Entry{Parent: e.GetParent(), Selectors: sortedSet(e.GetSelectors())}
@@ -139,6 +147,7 @@ func newWorkload(trustDomain string, ref spec.Ref, w *ztv1.Workload) *Workload {
 	slices.SortFunc(out.Ports, comparePorts)
 	for _, p := range out.Ports {
 		out.hosts = append(out.hosts, hosts(ref, out.Ports, p.Name))
+		p.Further, p.Floating = len(out.Addresses) > 0, len(out.ListedAddresses()) > 0
 		out.forPeers = append(out.forPeers, p.forPeers())
 	}
 	for _, c := range w.GetTcpCalls() {

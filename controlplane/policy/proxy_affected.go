@@ -18,7 +18,7 @@ import (
 //	Calls                the workload's TCP calls
 //	SPIRE                the issuer of the workload's certificates
 //	Interception         which connections agents redirect through the workload's proxies
-//	destinations         the services that the workload may call, compared for each callee
+//	destinations         the services that the workload may call and their further addresses, compared for each callee
 //	UngrantedExternals   the external services that the workload's proxies recognize in order to deny them
 //	trust domains        the accepted trust domains, which affect all workloads
 //	routing              the routing mode, which affects all workloads
@@ -225,6 +225,9 @@ func sameOutbound(old, now *Index, e edge) (same, sameNames bool) {
 				list[i].shortNames, list[i].aliases = nil, nil
 			}
 		}
+	}
+	if len(is) > 0 && !slices.Equal(old.AcceptedAddresses(e.caller.workload, e.callee), now.AcceptedAddresses(e.caller.workload, e.callee)) {
+		return false, sameNames
 	}
 	if before.Credential != (spec.Ref{}) && before.Via == (spec.Ref{}) && !sameCredential(old, now, e.callee) {
 		return false, sameNames

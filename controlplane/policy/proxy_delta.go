@@ -147,13 +147,14 @@ func (d *delta) workload(ref spec.Ref) {
 			declared[i], ports[i], aliases[i], accepted[i] = true, w.forPeers, w.Aliases, w.accepted
 		}
 	}
-	if declared[0] != declared[1] || !slices.Equal(accepted[0], accepted[1]) {
+	readdressed := d.now.AddressesDiffer(d.old, ref)
+	if declared[0] != declared[1] || !slices.Equal(accepted[0], accepted[1]) || readdressed {
 		for _, side := range d.sides() { // the workload's grants have a different effect in each index
 			p := principal{workload: ref, domain: side.trustDomain}
 			side.grantsFrom(p, func(g *grant) { d.connect([]principal{p}, side.namesOf(g)...) })
 		}
 	}
-	if declared[0] == declared[1] && slices.Equal(ports[0], ports[1]) && slices.Equal(aliases[0], aliases[1]) {
+	if declared[0] == declared[1] && slices.Equal(ports[0], ports[1]) && slices.Equal(aliases[0], aliases[1]) && !readdressed {
 		return
 	}
 	d.callee(ref)

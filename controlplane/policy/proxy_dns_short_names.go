@@ -45,10 +45,11 @@ type naming struct {
 	virtual  netip.Prefix
 	suffixes map[string]string // maps each DNS suffix to the namespace that owns it
 	accepted []string          // the acceptExternal field; sorted
+	consent  Consent           // the acceptAddresses field
 }
 
 func newNaming(m *ztv1.Mesh) naming {
-	n := naming{virtual: spec.DefaultVirtualRange, accepted: sortedSet(m.GetAcceptExternal())}
+	n := naming{virtual: spec.DefaultVirtualRange, accepted: sortedSet(m.GetAcceptExternal()), consent: newConsent(m.GetAcceptAddresses())}
 	if p, err := spec.ParseCIDR(m.GetVirtualCidr()); err == nil {
 		n.virtual = p
 	}

@@ -38,10 +38,12 @@ type peerKey [sha256.Size]byte
 // peerList holds the instance addresses that one or more workloads may call.
 type peerList struct {
 	caller   view.Caller
-	callees  []string                // the workloads that have a granted port
+	callees  []string                // the workloads that have a granted port; sorted
 	targets  map[workloadPort]string // the xds.Peer.Target of each granted port
 	peers    map[netip.Addr][]xds.Peer
-	resource *xds.Resource // the encoded peers; nil if they have changed
+	claims   map[netip.Addr][]view.Claim // the further addresses of the callees
+	claimed  map[spec.Ref][]netip.Addr   // the keys of claims, by callee
+	resource *xds.Resource               // the encoded peers; nil if they have changed
 }
 
 type workloadPort struct {
@@ -53,7 +55,7 @@ type workloadPort struct {
 func (ls *peerLists) listFor(s *servedState, ref spec.Ref, c *xds.Config) *peerList {
 	r := ls.recent[ref.Namespace]
 	if len(c.Destinations) > 0 && len(r.destinations) == len(c.Destinations) && &r.destinations[0] == &c.Destinations[0] &&
-		r.virtual == c.Interception.Virtual && r.caller.Cluster == s.clusterOf(ref) {
+		r.virtual == c.Interception.Virtual && r.caller.Cluster == s.clusterOf(ref) && r.caller.Consent == nil && s.index.ConsentOf(ref) == nil {
 		return r.peerList
 	}
 	l := ls.findOrBuild(s, ref, c)
@@ -64,11 +66,12 @@ func (ls *peerLists) listFor(s *servedState, ref spec.Ref, c *xds.Config) *peerL
 // findOrBuild is like listFor, but always computes the peerKey.
 func (ls *peerLists) findOrBuild(s *servedState, ref spec.Ref, c *xds.Config) *peerList {
 	l := &peerList{targets: map[workloadPort]string{}, peers: map[netip.Addr][]xds.Peer{}}
-	l.caller = view.Caller{Namespace: ref.Namespace, Cluster: s.clusterOf(ref), Granted: func(workload string, port uint32) bool {
+	l.claims, l.claimed = map[netip.Addr][]view.Claim{}, map[spec.Ref][]netip.Addr{}
+	l.caller = view.Caller{Namespace: ref.Namespace, Cluster: s.clusterOf(ref), Consent: s.index.ConsentOf(ref), Granted: func(workload string, port uint32) bool {
 		return l.targets[workloadPort{workload, port}] != ""
 	}}
 	hash := sha256.New()
-	fmt.Fprintln(hash, l.caller.Namespace, l.caller.Cluster, c.Interception.Virtual)
+	fmt.Fprintln(hash, l.caller.Namespace, l.caller.Cluster, c.Interception.Virtual, l.caller.Consent)
 	var callees []string
 	for i := range c.Destinations {
 		d := &c.Destinations[i]
@@ -84,8 +87,11 @@ func (ls *peerLists) findOrBuild(s *servedState, ref spec.Ref, c *xds.Config) *p
 	if ls.directory == nil {
 		ls.directory, ls.shared, ls.recent = view.NewDirectory(s.state), map[peerKey]*peerList{}, map[string]recentList{}
 	}
+	slices.Sort(callees)
 	l.callees = slices.Compact(callees)
 	for _, callee := range l.callees {
+		owner, _ := spec.ParseRef(callee, "") // valid, because it comes from the index
+		l.setClaims(s, ls.directory, owner, view.Claims(s.state, s.index, owner))
 		for i := range s.state.InstancesOf(callee) {
 			if a, ok := view.CallableAddress(i); ok && l.peers[a] == nil {
 				l.evaluate(s, ls.directory, a)
@@ -98,7 +104,7 @@ func (ls *peerLists) findOrBuild(s *servedState, ref spec.Ref, c *xds.Config) *p
 
 // evaluate updates the peers at one address, and reports whether they changed.
 func (l *peerList) evaluate(s *servedState, d view.Directory, address netip.Addr) bool {
-	peers := l.convert(d.Peers(s.index, l.caller, address), address)
+	peers := l.convert(d.PeersWith(s.index, l.caller, address, l.claims[address]), address)
 	if slices.Equal(peers, l.peers[address]) {
 		return false
 	}
@@ -112,7 +118,7 @@ func (l *peerList) evaluate(s *servedState, d view.Directory, address netip.Addr
 func (l *peerList) convert(peers []view.Peer, dialed netip.Addr) (out []xds.Peer) {
 	for _, p := range peers {
 		peer := xds.Peer{Address: netip.AddrPortFrom(dialed, uint16(p.Port.Number)), Target: l.targets[workloadPort{p.Instance.Workload, p.Port.Number}]}
-		if own, _ := view.CallableAddress(p.Instance); own != dialed {
+		if own, _ := view.CallableAddress(p.Instance); own != dialed && !p.Further {
 			peer.Via = own
 		}
 		peer.Proxyless = p.Instance.Proxyless
@@ -160,6 +166,7 @@ func (r *Reconciler) updatePeers(u *update) {
 		r.dropUnusedLists()
 	}
 	changed := r.peers.reevaluate(u, addresses)
+	r.peers.updateClaims(u, addresses, changed)
 
 	configOf := func(p *proxy) *configuration { return cmp.Or(u.configs[p.workload], r.configs[p.workload]) }
 	needsPeers := func(p *proxy) bool { return configOf(p) != nil && configOf(p).InterceptsPeers(p.features) }
@@ -220,8 +227,9 @@ func (ls *peerLists) changedAddresses(u *update) (out []netip.Addr) {
 // unless one of its callees has or had an instance there. A large update would otherwise take time in proportion
 // to the number of instances times the number of lists.
 func (ls *peerLists) reevaluate(u *update, addresses []netip.Addr) (changed map[*peerList]bool) {
+	changed = map[*peerList]bool{}
 	if len(addresses) == 0 {
-		return nil
+		return changed
 	}
 	byWorkload := map[string]map[netip.Addr]bool{}
 	add := func(i *logv1.Instance) {
@@ -241,7 +249,6 @@ func (ls *peerLists) reevaluate(u *update, addresses []netip.Addr) (changed map[
 			add(i)
 		}
 	}
-	changed = map[*peerList]bool{}
 	for _, l := range ls.shared {
 		for _, callee := range l.callees {
 			for a := range byWorkload[callee] {

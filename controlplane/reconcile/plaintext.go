@@ -21,7 +21,7 @@ func (u *update) plaintextAffected() []spec.Ref {
 			}
 		}
 	}
-	var out []spec.Ref
+	out := u.furtherAffected()
 	for _, id := range changed {
 		was, _ := u.old.state.Instance(id)
 		is, _ := u.next.state.Instance(id)

@@ -93,6 +93,7 @@ const (
 	codeAffinity         = "ZT1316"
 	codeDNSServer        = "ZT1317"
 	codeUDPDestination   = "ZT1318"
+	codeHostAddress      = "ZT1319"
 )
 
 // Problems with Grant documents, reported by Parse and Check (kind_grant.go, kind_grant_requests.go,
@@ -400,6 +401,8 @@ var codeGroups = []codeGroup{
 		{codeDNSServer, "The value is not the IP address of a DNS server", "Use an IP address without a port, such as 10.0.0.53 or fd00::53."},
 		{codeUDPDestination, "The value is not a valid UDP destination", "Use an IP address or a CIDR range without host bits, followed by a port, such as " +
 			"10.0.0.5:123 or 10.2.0.0/16:8125. Put an IPv6 address or range in brackets, as in [fd00::/8]:514."},
+		{codeHostAddress, "The value is not a valid further address", "Use an IP address or a CIDR range without host bits, such as 10.0.0.100 or fd00::/64, and list it once. " +
+			"Loopback, link-local, multicast and virtual addresses cannot identify a host."},
 	}},
 	{"Grant", "", []codeInfo{
 		{codeCaller, "A caller must set exactly one of workloads, namespaces, segments, spiffeIDs, anyWorkload and gateways", "Set exactly one of these fields. To use several, write a separate grant for each field."},

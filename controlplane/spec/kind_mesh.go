@@ -96,7 +96,7 @@ func (meshKind) summary(d *Document, _ time.Time) string {
 }
 
 func (meshKind) trustChanges(before, after *Document) []string {
-	changed := changedFields(before.GetMesh(), after.GetMesh(), "acceptExternal", "adminLogins", "federation", "forwardProxy", "kubernetes", "returnWithin", "routing", "spire", "vaultPaths")
+	changed := changedFields(before.GetMesh(), after.GetMesh(), "acceptAddresses", "acceptExternal", "adminLogins", "federation", "forwardProxy", "kubernetes", "returnWithin", "routing", "spire", "vaultPaths")
 	if collectorChanged(before.GetMesh(), after.GetMesh()) {
 		changed = append(changed, "tracing")
 	}
@@ -142,6 +142,7 @@ func (r *documentChecker) checkMesh(m *ztv1.Mesh) {
 	r.checkClusters(m)
 	r.checkQuotas(m.GetQuotas())
 	r.checkAcceptExternal(m.GetAcceptExternal())
+	r.checkAcceptAddresses(m.GetAcceptAddresses())
 	for i, l := range m.GetAdminLogins() {
 		r.checkAdminLogin(itemPath("spec.adminLogins", i), l)
 	}
@@ -260,6 +261,7 @@ func (r *documentChecker) checkQuotas(quotas []*ztv1.Quota) {
 			{"pairs", q.GetPairs() > 0},
 			{"virtualAddressPercent", q.GetVirtualAddressPercent() > 0},
 			{"kubernetesPorts", q.GetKubernetesPorts() > 0},
+			{"addresses", q.GetAddresses() > 0},
 		} {
 			if at := path + "." + limit.name; !limit.set && r.document.hasValueAt(at) && !r.document.hasProblemNear(at) {
 				r.report(codeBadValue, at, "Use a limit of at least 1, or remove the field to get the default.", "%s cannot be 0", limit.name)

@@ -84,11 +84,13 @@ func (workloadKind) summary(d *Document, _ time.Time) string {
 }
 
 func (workloadKind) trustChanges(before, after *Document) []string {
-	return changedFields(before.GetWorkload(), after.GetWorkload(), "acceptExternal", "attest", "dnsServers", "otherUDP", "udpDestinations")
+	return changedFields(before.GetWorkload(), after.GetWorkload(), "acceptAddresses", "acceptExternal", "addresses", "attest", "dnsServers", "otherUDP", "udpDestinations")
 }
 
 func (r *documentChecker) checkWorkload(w *ztv1.Workload) {
 	r.checkAcceptExternal(w.GetAcceptExternal())
+	r.checkAcceptAddresses(w.GetAcceptAddresses())
+	r.checkHostAddresses("spec.addresses", w.GetAddresses())
 	names, numbers, targets := map[string]int{}, map[uint32]int{}, map[uint32]string{}
 	for i, p := range w.GetServes() {
 		path := itemPath("spec.serves", i)
@@ -243,6 +245,7 @@ func (c *setChecker) checkWorkload(d *Document, w *ztv1.Workload) {
 	c.checkAttest(d, w.GetAttest())
 	c.checkWorkloadSPIRE(d, w)
 	c.checkPods(d)
+	c.checkNotVirtual(d)
 	for i, call := range w.GetTcpCalls() {
 		c.checkTCPCall(d, itemPath("spec.tcpCalls", i)+".service", call.GetService())
 	}

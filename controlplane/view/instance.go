@@ -26,6 +26,7 @@ func ProvenAddresses(i *logv1.Instance) []netip.Addr {
 
 // Instances returns the instances of a state in the form that package policy uses. An instance appears once
 // as the result of Instance. If its claims go further than that, it appears again with the Claimed field set.
+// It also appears once for each of its further addresses.
 func Instances(st *state.State) iter.Seq[policy.Instance] {
 	return func(yield func(policy.Instance) bool) {
 		namespaces := namespacesByAddress(st)
@@ -39,6 +40,11 @@ func Instances(st *state.State) iter.Seq[policy.Instance] {
 			}
 			if !yield(i) || !covered && !yield(claimed) {
 				return
+			}
+			for _, further := range furtherInstances(stored, namespaces) {
+				if !yield(further) {
+					return
+				}
 			}
 		}
 	}

@@ -18,12 +18,14 @@ type Peer struct {
 	Instance *logv1.Instance
 	Workload spec.Ref
 	Port     *policy.Port
+	Further  bool // the caller dials a further address; see Claim
 }
 
 // Caller holds the properties of a calling workload that determine which instance an address selects.
 type Caller struct {
 	Namespace string
-	Cluster   string // the Kubernetes cluster of the workload's pods; empty if it has none
+	Cluster   string         // the Kubernetes cluster of the workload's pods; empty if it has none
+	Consent   policy.Consent // the further addresses that the workload accepts
 	// Granted reports whether a grant lets the workload connect to a port of another workload.
 	Granted func(workload string, port uint32) bool
 }
@@ -94,7 +96,7 @@ func (d Directory) owners(ix *policy.Index, c Caller, address netip.Addr) (out [
 		}
 		for n := range w.Ports {
 			if p := &w.Ports[n]; w.Ref.Namespace == c.Namespace || c.Granted(i.Workload, p.Number) {
-				out = append(out, Peer{i, w.Ref, p})
+				out = append(out, Peer{Instance: i, Workload: w.Ref, Port: p})
 			}
 		}
 	}
@@ -177,7 +179,8 @@ func (v *View) PeerAt(st *state.State, ix *policy.Index, workload spec.Ref, from
 		return Peer{}, noPeer("%s is an IPv6 address, and the IPv6 calls of a pod bypass its proxy; call an IPv4 address or a name", address)
 	}
 	atPort := func(p Peer) bool { return p.Port.Number == port }
-	peers := d.Peers(ix, c, address)
+	claims := ClaimsAt(st, ix, address)
+	peers := d.PeersWith(ix, c, address, claims)
 	if address == Localhost() {
 		peers = d.Neighbors(ix, c, from)
 	}
@@ -194,15 +197,22 @@ func (v *View) PeerAt(st *state.State, ix *policy.Index, workload spec.Ref, from
 		return Peer{}, noPeer("%s is a virtual address, which selects a service instead of an instance", address)
 	}
 	c.Granted = func(string, uint32) bool { return true }
-	if peers = slices.DeleteFunc(d.Peers(ix, c, address), func(p Peer) bool { return !atPort(p) }); len(peers) > 0 {
+	if peers = slices.DeleteFunc(d.PeersWith(ix, c, address, claims), func(p Peer) bool { return !atPort(p) }); len(peers) > 0 {
 		return Peer{}, &NoPeerError{&peers[0], fmt.Sprintf("no grant lets %s call the instance at %s; add a Grant for its workload", workload, dialed)}
+	}
+	for _, to := range destinations {
+		if to.Port.Number == port {
+			if err := unclaimed(st, ix, workload, to.Service, netip.AddrPortFrom(address, dialed.Port())); err != nil {
+				return Peer{}, err
+			}
+		}
 	}
 	for i := range st.Instances() {
 		proven, _ := CallableAddress(i)
 		claims := slices.Contains(ClaimedInstance(i).Addresses, address)
 		if claims && proven != address && slices.ContainsFunc(destinations, func(d policy.Destination) bool { return d.Service.String() == i.Workload }) {
 			return Peer{}, noPeer("instance %s of %s has not proven the address %s, because its connections to the servers do not come from that "+
-				"address; let the instance reach the servers from that address, or call the service by name", i.Id, i.Workload, address)
+				"address; let the instance reach the servers from that address, list it in the Workload's addresses, or call the service by name", i.Id, i.Workload, address)
 		}
 	}
 	return Peer{}, noPeer("no instance serves port %d at %s", port, address)

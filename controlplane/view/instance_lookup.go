@@ -14,7 +14,7 @@ import (
 func (v *View) CallerOf(ix *policy.Index, workload spec.Ref) Caller {
 	account, _ := v.ServiceAccount(workload)
 	destinations := ix.Destinations(workload)
-	return Caller{Namespace: workload.Namespace, Cluster: account.Cluster, Granted: func(callee string, port uint32) bool {
+	return Caller{Namespace: workload.Namespace, Cluster: account.Cluster, Consent: ix.ConsentOf(workload), Granted: func(callee string, port uint32) bool {
 		return slices.ContainsFunc(destinations, func(d policy.Destination) bool { return d.Port.Number == port && d.Service.String() == callee })
 	}}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 
 // pathsToAddress returns the paths of a call to an IP address.
@@ -62,12 +63,16 @@ func (w *trace) pathToInstance(from *Instance, dialed netip.AddrPort) path {
 	}
 	pathTo := func(t transport, i *Instance) path {
 		p := to(t, i.workload(), w.portNumbered(i.workload(), uint32(dialed.Port()))).at(i)
-		p.authority = w.target.authority()
+		p.authority, p.further = w.target.authority(), i.isFurther(dialed.Addr())
 		return p
 	}
 	callee := serving[max(0, slices.IndexFunc(serving, func(i *Instance) bool { return i.Connected }))]
 	if sameHost && find(from.Instance) >= 0 {
 		callee = from
+	}
+	if callee.closes(dialed) && !slices.ContainsFunc(serving, func(i *Instance) bool { return !i.closes(dialed) }) {
+		return path{}.says(wrong, "call another address of the host, or let the application listen on this one",
+			"the application of instance %s of %s does not listen on %s, so the connection is refused", callee.Instance, callee.Workload, dialed)
 	}
 	// The rules of a host leave a call alone unless they keep workloads apart.
 	isolated := sameHost && callee != from && w.intercepts(from) && callee.Intercepts && w.routesByAddress(from) && callee.isCurrent()
@@ -128,7 +133,7 @@ func (w *trace) instancesAt(from *Instance, address netip.Addr) (there []*Instan
 	}
 	own, err := netip.ParseAddr(from.Record.GetAddress())
 	if len(there) > 0 || !address.IsLoopback() || err != nil {
-		return there, own == address
+		return there, own == address || slices.Contains(from.reported(), address)
 	}
 	return w.Network.At(own), true
 }
@@ -136,6 +141,12 @@ func (w *trace) instancesAt(from *Instance, address netip.Addr) (there []*Instan
 func (w *trace) peerPath(from *Instance, p path, dialed netip.AddrPort) path {
 	if !w.routesByAddress(from) { // the proxy replaces a Host that the callee might not know
 		p.authority = ""
+	}
+	if held := slices.Contains(p.only[0].reported(), dialed.Addr()); p.further && !held {
+		return p.says(unknown, "check that one of the workload's hosts holds the address, and upgrade its agent",
+			"the call is intercepted, and goes to port %s of whichever instance of %s holds %s, but no instance reports that address", p.portName, p.service, dialed.Addr())
+	} else if p.further {
+		return p.says(ok, "", "the call is intercepted, and %s is a further address of %s that instance %s holds", dialed.Addr(), p.service, p.only[0].Instance)
 	}
 	return p.says(ok, "", "the call is intercepted, and %s selects port %s of instance %s of %s", dialed, p.portName, p.only[0].Instance, p.service)
 }
@@ -182,4 +193,26 @@ func (w *trace) hasTarget(workload spec.Ref, number uint16) bool {
 		}
 	}
 	return false
+}
+
+// reported returns the further addresses that the instance's agent reports.
+func (i *Instance) reported() (out []netip.Addr) {
+	for _, f := range i.Record.GetFurtherAddresses() {
+		if a, err := netip.ParseAddr(f.Address); err == nil {
+			out = append(out, a)
+		}
+	}
+	return out
+}
+
+// isFurther reports whether an address at which the instance was found is not the instance's own.
+func (i *Instance) isFurther(a netip.Addr) bool {
+	return i.Record != nil && !a.IsLoopback() && a.String() != i.Record.Address && a.String() != i.Record.DialAddress
+}
+
+// closes reports whether the instance's host rejects the connections to a port at a further address.
+func (i *Instance) closes(dialed netip.AddrPort) bool {
+	return slices.ContainsFunc(i.Record.GetFurtherAddresses(), func(f *logv1.FurtherAddress) bool {
+		return f.Address == dialed.Addr().String() && slices.Contains(f.ClosedPorts, uint32(dialed.Port()))
+	})
 }

@@ -26,9 +26,10 @@ func TestGoldenEntries(t *testing.T) {
 		"format-6-vault": sampleCredentialLimits(t), "format-6-holders": sampleProxyHolders(t),
 		"format-6-pods": samplePodDefault(t),
 		"format-6-urls": sampleURLTests(t), "format-6-refresh": sampleRefreshClients(t),
-		"format-6-exposure": sampleExposure(t),
-		"format-6-names":    sampleVerifiedName(t),
-		"format-6-consent":  sampleConsent(t),
+		"format-6-exposure":  sampleExposure(t),
+		"format-6-names":     sampleVerifiedName(t),
+		"format-6-consent":   sampleConsent(t),
+		"format-6-addresses": sampleFurtherAddresses(t),
 	} {
 		file := filepath.Join("testdata", name+".entries")
 		if _, err := os.Stat(file); *update && errors.Is(err, os.ErrNotExist) {

@@ -184,3 +184,45 @@ func samplePodDefault(t testing.TB) *cluster {
 	c.must(e)
 	return c
 }
+
+// sampleFurtherAddresses returns a cluster with further addresses in a Workload and in an instance.
+func sampleFurtherAddresses(t testing.TB) *cluster {
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&ztv1.Document{
+		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "Workload", Metadata: &ztv1.Metadata{Namespace: "shop", Name: "db"},
+		Spec: &ztv1.Document_Workload{Workload: &ztv1.Workload{
+			Addresses:       []string{"10.0.0.100", "fd00::/64"},
+			AcceptAddresses: []*ztv1.AcceptedAddresses{{Workload: "bank/*", Addresses: []string{"10.8.0.0/16"}}},
+		}},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := sampleIntercepts(t)
+	c.must(reportAddresses(&logv1.FurtherAddress{Address: "10.0.0.100"}, &logv1.FurtherAddress{Address: "fd00::2", ClosedPorts: []uint32{7000}}))
+	e := c.put(doc("Workload", "shop", "db", string(b)))
+	e.GetApply().DocumentsFormat = 6
+	c.must(e)
+	return c
+}
+
+func reportAddresses(addresses ...*logv1.FurtherAddress) *logv1.Entry {
+	return &logv1.Entry{Op: &logv1.Entry_Place{Place: &logv1.Place{Instance: "i", FurtherAddresses: &logv1.FurtherAddresses{Addresses: addresses}}}}
+}
+
+// TestFurtherAddresses checks that only an entry of format 6 changes an instance's further addresses.
+func TestFurtherAddresses(t *testing.T) {
+	c := sampleFurtherAddresses(t)
+	count := func() int {
+		i, _ := c.s.Instance("i")
+		return len(i.GetFurtherAddresses())
+	}
+	if c.must(intercepts("i", true)); count() != 2 {
+		t.Errorf("an entry without further addresses left %d of them, want 2", count())
+	}
+	if format := state.FormatOf(reportAddresses()); format != 6 {
+		t.Errorf("an entry that removes the addresses has format %d, want 6", format)
+	}
+	if c.must(reportAddresses()); count() != 0 {
+		t.Errorf("an empty list left %d addresses", count())
+	}
+}

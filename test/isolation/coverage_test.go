@@ -26,6 +26,7 @@ const (
 	claimSPIRE       = "SPIRE entry"
 	claimMachine     = "attested machine"
 	claimAddress     = "instance address"
+	claimFurther     = "further address"
 	claimKey         = "idempotency key"
 	claimPodName     = "Kubernetes service account"
 	claimService     = "Kubernetes Service name"
@@ -41,7 +42,7 @@ const (
 
 var claimCategories = []string{
 	claimName, claimHost, claimShortName, claimDomain, claimGrantee, claimAccount, claimCA, claimSubject, claimSPIRE,
-	claimMachine, claimAddress, claimKey, claimPodName, claimService, claimReleased, claimPod, claimSource, claimCredential,
+	claimMachine, claimAddress, claimFurther, claimKey, claimPodName, claimService, claimReleased, claimPod, claimSource, claimCredential,
 	claimPublicHost, claimCertificate, claimGateway, claimEgress,
 }
 

@@ -108,6 +108,7 @@ func (g *generator) mesh(string) string {
 	return mapping("trustDomain: "+trustDomain, "virtualCIDR: 240.0.0.0/22", g.maybe(70, "routing: address"),
 		g.maybe(80, "dnsSuffixes: [%s]", strings.Join(suffixes, ", ")),
 		g.maybe(g.acceptsPercent/3, "acceptExternal: [%q]", g.accepted()),
+		g.acceptAddresses(g.acceptsPercent/3),
 		g.maybe(20, "accessLog: errors"),
 		g.maybe(40, "tracing: {collector: %q}", g.pick("http://web.shop.mesh:8080/v1/traces", "https://"+g.pick(g.hosts...)+":4317")),
 		g.maybe(30, "federation: [{trustDomain: bank.example, bundle: $CA}]"),
@@ -150,6 +151,7 @@ func (g *generator) workload(name string) string {
 		g.maybe(20, "accessLog: %q", g.pick("all", "errors", "off")),
 		g.maybe(60, "addressCIDRs: [10.0.0.0/8]"),
 		g.maybe(g.acceptsPercent, "acceptExternal: [%q]", g.accepted()),
+		g.addresses(), g.acceptAddresses(g.acceptsPercent),
 	}
 	if g.chance(25) {
 		fields = append(fields, "aliases: ["+g.host(name)+"]")

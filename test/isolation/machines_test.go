@@ -28,16 +28,16 @@ func (i instance) id() string { return fmt.Sprintf("%032x", i.number) }
 
 // A placement is the address from which a machine really connects, and what the machine says about itself.
 type placement struct {
-	source, address, dial, zone string
-	intercepts                  bool
+	source, address, dial, further, zone string
+	intercepts                           bool
 }
 
 func (p placement) String() string {
-	return fmt.Sprintf("from %s (address %q, dial address %q, zone %q, intercepts %t)", p.source, p.address, p.dial, p.zone, p.intercepts)
+	return fmt.Sprintf("from %s (address %q, dial address %q, further address %q, zone %q, intercepts %t)", p.source, p.address, p.dial, p.further, p.zone, p.intercepts)
 }
 
 func (g *generator) placement() placement {
-	p := placement{source: g.pick(sharedAddresses...), zone: g.pick("", "north", "south"), intercepts: g.chance(50)}
+	p := placement{source: g.pick(sharedAddresses...), further: g.furtherAddress(), zone: g.pick("", "north", "south"), intercepts: g.chance(50)}
 	if g.rival && g.chance(60) {
 		p.source = fmt.Sprint("10.0.9.", g.next())
 	}
@@ -91,22 +91,25 @@ func (g *generator) enroll(action string) {
 		req := &ztv1.EnrolRequest{Workload: workload, Instance: i.id(), Address: p.address, DialAddress: p.dial, Zone: p.zone, Intercepts: p.intercepts}
 		if method != "token" {
 			req.Evidence = w.attest(req, method, namespace, machine)
-			return w.enroll(p.source, req)
+			return w.enroll(p, req)
 		}
 		token, err := w.admin.CreateToken(w.as(editor), &ztv1.CreateTokenRequest{Workload: workload})
 		if err != nil {
 			return outcome{err: err}
 		}
 		req.Token = token.Token
-		return w.enroll(p.source, req)
+		return w.enroll(p, req)
 	})
 }
 
-func (w *world) enroll(source string, req *ztv1.EnrolRequest) outcome {
+func (w *world) enroll(p placement, req *ztv1.EnrolRequest) outcome {
 	req.NodeCsr, req.SvidCsr = []byte(req.Instance), []byte(req.Instance)
-	_, err := w.node.Enrol(w.from(source, ""), req)
+	_, err := w.node.Enrol(w.from(p.source, ""), req)
 	if err == nil {
-		w.sources[req.Instance] = source
+		w.sources[req.Instance] = p.source
+		if p.further != "" { // the instance may be refused, as any Place request may
+			_, _ = w.node.Place(w.from(p.source, req.Instance), &ztv1.PlaceRequest{Zone: p.zone, FurtherAddresses: p.report()})
+		}
 	}
 	return outcome{err: err}
 }
@@ -147,7 +150,7 @@ func (g *generator) move(action string) {
 		if namespaceOf(before.GetWorkload()) != i.namespace {
 			return outcome{err: fmt.Errorf("the machine has no certificate for instance %d", i.number)}
 		}
-		_, err := w.node.Place(w.from(p.source, i.id()), &ztv1.PlaceRequest{Address: p.address, DialAddress: p.dial, Zone: p.zone, Intercepts: proto.Bool(p.intercepts)})
+		_, err := w.node.Place(w.from(p.source, i.id()), &ztv1.PlaceRequest{Address: p.address, DialAddress: p.dial, Zone: p.zone, Intercepts: proto.Bool(p.intercepts), FurtherAddresses: p.report()})
 		if after, _ := w.log.State().Instance(i.id()); after.Address != before.Address || after.DialAddress != before.DialAddress {
 			w.sources[i.id()] = p.source
 		}

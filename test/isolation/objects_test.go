@@ -50,7 +50,7 @@ func (g *generator) start(account, address string) object {
 		if err := w.cluster.put(o); err != nil {
 			return outcome{err: err}
 		}
-		return w.enroll(address, &ztv1.EnrolRequest{
+		return w.enroll(placement{source: address}, &ztv1.EnrolRequest{
 			Workload: workload, Instance: i.id(), Address: claimed, Intercepts: true,
 			Evidence: &ztv1.Evidence{Proof: &ztv1.Evidence_Kubernetes{Kubernetes: &ztv1.PodToken{Cluster: clusterName, Token: o.key()}}},
 		})

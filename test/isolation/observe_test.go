@@ -54,6 +54,8 @@ type fact struct {
 	// For an outbound call, the cause is the service that receives the call. For a denied plaintext call, it is a
 	// Block outside the rival's namespaces that denies the call, if there is one.
 	cause string
+	// further is true if a call goes to its cause because of a further address.
+	further bool
 }
 
 // An observer collects the facts of one world.
@@ -103,7 +105,7 @@ func (o *observer) add(property, workload, key, cause string, values ...any) {
 	text, err := json.Marshal(values)
 	o.check(err)
 	s := subject{property, workload, key}
-	o.facts[s] = fact{o.facts[s].text + string(text), cause}
+	o.facts[s] = fact{text: o.facts[s].text + string(text), cause: cause}
 }
 
 // proposed returns the policy with all shadow proposals applied, or nil if there are none.
@@ -224,7 +226,7 @@ func (o *observer) verdicts(ref spec.Ref, in xds.Inbound) {
 	}
 	request.CallerID, request.Plaintext, request.Instances = "", true, o.instances
 	refused, trustedBlocks := map[string]bool{}, map[string]string{} // by address
-	for _, address := range sharedAddresses {
+	for _, address := range append([]string{floatingAddress}, sharedAddresses...) {
 		refused[address] = false
 	}
 	for _, r := range in.Refusals {
@@ -270,13 +272,18 @@ func (o *observer) addresses(c *xds.Config) {
 
 // peers records the instance that each address and port selects.
 func (o *observer) peers(c *xds.Config, cluster string) {
-	caller := view.Caller{Namespace: shop, Cluster: cluster, Granted: func(workload string, port uint32) bool {
+	ref, _ := spec.ParseRef(c.Workload, "")
+	caller := view.Caller{Namespace: shop, Cluster: cluster, Consent: o.view.Index.ConsentOf(ref), Granted: func(workload string, port uint32) bool {
 		return slices.ContainsFunc(c.Destinations, func(d xds.Destination) bool { return d.Service == workload && d.PortNumber == port })
 	}}
-	directory := view.NewDirectory(o.log.State())
+	directory, claims := view.NewDirectory(o.log.State()), o.claimsTo()
 	for address := range directory {
-		for _, p := range directory.Peers(o.view.Index, caller, address) {
-			o.add(instanceCall, c.Workload, fmt.Sprint(address, ":", p.Port.Number), p.Instance.Workload, p.Instance.Workload, p.Port.Name)
+		claims[address] = slices.Clip(claims[address]) // adds the key
+	}
+	for address := range claims {
+		for _, p := range directory.PeersWith(o.view.Index, caller, address, claims[address]) {
+			s := subject{instanceCall, c.Workload, fmt.Sprint(address, ":", p.Port.Number)}
+			o.facts[s] = fact{fmt.Sprint(p.Instance.Workload, ":", p.Port.Name), p.Instance.Workload, p.Further}
 		}
 	}
 }

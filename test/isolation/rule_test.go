@@ -196,13 +196,15 @@ func (r rule) mayChange(s subject, without, with fact) bool {
 	case instanceCall:
 		holder, _ := r.shared.cluster.holder(addressIn(s.key))
 		hasAddress := r.isRival(holder.namespace) || slices.ContainsFunc(r.shared.namespacesAt(addressIn(s.key)), r.isRival)
-		return r.allow("the rival's instance has the dialed address and grants access", hasAddress && r.isRival(with.cause) && !isShop(namespaceOf(without.cause)))
+		return r.allow("the rival's instance has the dialed address and grants access", hasAddress && r.isRival(with.cause) && !with.further && !isShop(namespaceOf(without.cause))) ||
+			r.mayChangeFurther(s, without, with)
 	case plainCall:
 		return r.allow("the rival has an Exception for its own port", r.isRival(cmp.Or(without.cause, with.cause)))
 	case plaintext:
 		namespaces := r.shared.namespacesAt(addressIn(s.key))
 		return r.allow("the rival's instance really has the address",
-			without.text == "" && slices.ContainsFunc(namespaces, r.isRival) && (!slices.Contains(namespaces, shop) || with.cause != ""))
+			without.text == "" && slices.ContainsFunc(namespaces, r.isRival) && (!slices.Contains(namespaces, shop) || with.cause != "")) ||
+			r.mayChangeFurther(s, without, with)
 	}
 	return false
 }

@@ -54,6 +54,7 @@ var table = map[string]row{
 	"internal/failpoint":         {},
 	"internal/net/bearer":        {imports: []string{"internal/disk/textfile"}},
 	"internal/net/egressaddr":    {pure: true},
+	"internal/net/hostaddr":      {},
 	"internal/net/jwtscan":       {pure: true},
 	"internal/net/openid":        {},
 	"internal/net/reach":         {},
@@ -282,7 +283,7 @@ var table = map[string]row{
 	"agent/internal/hostnet": {imports: []string{
 		"agent/internal/direct", "agent/internal/parent",
 		"agent/intercept", "agent/internal/datadir", "agent/internal/envoyproc", "agent/internal/lookups", "agent/names",
-		"internal/util/broadcast", "internal/util/wait", "xds",
+		"internal/net/hostaddr", "internal/util/broadcast", "internal/util/wait", "xds",
 	}},
 	"agent/internal/parent":  {imports: []string{"agent/workloadapi", "internal/util/wait"}},
 	"agent/internal/lookups": {imports: []string{"xds"}},
@@ -354,12 +355,12 @@ var table = map[string]row{
 		"internal/version", "internal/wire/trafficstats", "xds",
 	}},
 	"cmd/ztctl/internal/onboard": {imports: []string{
-		"controlplane/spec", "identity/names", "internal/disk/textfile", "internal/net/wellknown", "internal/util/phrase",
+		"controlplane/spec", "identity/names", "internal/disk/textfile", "internal/net/hostaddr", "internal/net/wellknown", "internal/util/phrase",
 	}},
 	"cmd/ztctl/internal/policycmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/onboard", "cmd/ztctl/internal/resolve",
 		"cmd/ztctl/internal/shell", "controlplane/compile", "controlplane/importer", "controlplane/policy",
-		"controlplane/spec", "identity", "identity/names", "internal/util/parallel", "internal/util/phrase",
+		"controlplane/spec", "identity", "identity/names", "internal/net/hostaddr", "internal/util/parallel", "internal/util/phrase",
 	}},
 	"cmd/ztctl/internal/promotion": {pure: true, imports: []string{"controlplane/learn", "controlplane/spec"}},
 	"cmd/ztctl/internal/proxywait": {imports: []string{

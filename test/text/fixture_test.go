@@ -60,6 +60,7 @@ const (
 var fixture = zttest.Documents{
 	"Mesh mesh/mesh": `{trustDomain: shop.example, trustDomainAliases: [oldzz.example], federation: [{trustDomain: ally.example, bundle: $CA}, {trustDomain: zz.example, bundle: $CA}],
 		virtualCIDR: 240.240.0.0/16, dnsSuffixes: [{suffix: zz.wiki.test, namespace: wiki}], acceptExternal: [wiki/api],
+		acceptAddresses: [{workload: wiki/wiki, addresses: [10.0.0.100]}],
 		tracing: {collector: "https://zz.collector.test/v1/traces", protocol: http, ca: $CA},
 		forwardProxy: {url: "https://proxy.test:3128", noProxy: [127.0.0.1/32, zz.direct.test], ca: $CA, credential: proxy}}`,
 	"Credential mesh/proxy": "{hosts: [proxy.test], header: {name: proxy-authorization, prefix: zz}}",
@@ -82,8 +83,9 @@ var fixture = zttest.Documents{
 			requestHeaders: {set: {x-d: v}, add: {x-e: v}, remove: [x-f]}, responseHeaders: {set: {x-g: v}, add: {x-h: v}, remove: [x-i]}},
 		{to: [{service: wiki, port: http}]}]}`,
 
-	"Workload " + caller: `{tcpCalls: [{service: "wiki:db", localPort: 15432}], acceptExternal: [wiki/api], addressCIDRs: [127.0.0.0/8]}`,
-	"Workload " + callee: `{aliases: [zz.wiki.test], serves: [
+	"Workload " + caller: `{tcpCalls: [{service: "wiki:db", localPort: 15432}], acceptExternal: [wiki/api], addressCIDRs: [127.0.0.0/8],
+		acceptAddresses: [{workload: wiki/wiki, addresses: [10.0.0.100]}]}`,
+	"Workload " + callee: `{aliases: [zz.wiki.test], addresses: [10.0.0.100], serves: [
 		{name: http, port: 8080, protocol: http, target: $APP, healthPath: /health, encodedSlashes: allow, upgrades: [websocket], hosts: [zz.host.test], affinity: {cookie: c}},
 		{name: $LONG, port: 8081, protocol: http2, target: $APP, affinity: {header: x-j}}, {name: db, port: 5432, protocol: tcp, target: $APP}]}`,
 	"Workload wiki/checked":  "{serves: [{name: http, port: 8080, protocol: http, target: $APP}], externalAuthorizer: {target: $APP, headers: [x-k]}}",

@@ -21,14 +21,14 @@ type groupKey struct {
 	Outbound bool       `json:"outbound,omitempty"`
 	Peer     netip.Addr `json:"peer"`
 	Port     uint16     `json:"port"`            // the port that the caller dialed
-	Source   netip.Addr `json:"source,omitzero"` // the local address of outbound connections
+	Source   netip.Addr `json:"source,omitzero"` // the local address
 	OnHost   bool       `json:"onHost,omitempty"`
 	Passed   bool       `json:"passed,omitempty"` // Envoy passed the connections through
 }
 
 func keyOf(c connection) groupKey {
 	k := groupKey{Outbound: c.outbound, Peer: c.Peer.Addr(), Port: c.port, OnHost: c.onHost, Passed: c.envoy.IsValid()}
-	if c.outbound && !c.Forwarded {
+	if !c.Forwarded {
 		k.Source = c.Local.Addr()
 	}
 	return k

@@ -44,13 +44,14 @@ type AppTracker struct {
 	users    []uint32 // the applications' Unix users; empty in a pod
 	list     func() ([]Socket, error)
 	announce func(netip.AddrPort) error // updates a pod's rules; nil on other hosts
-	changed  *broadcast.Signal          // signaled when the sockets or the instance's address change
+	changed  *broadcast.Signal          // signaled when the sockets, the aliases or the instance's address change
 	log      *slog.Logger
 
 	mu       sync.Mutex // guards the following fields
 	instance netip.Addr
 	sockets  []Socket
-	streams  map[xds.Dial]int // the number of streams on which Envoy requests each resource
+	streams  map[xds.Dial]int          // the number of streams on which Envoy requests each resource
+	aliases  map[uint16]netip.AddrPort // see setAliases
 }
 
 // TrackHostApps returns the tracker for the applications of the given Unix users on a host with interception. It logs a

@@ -3,6 +3,7 @@ package hostnet
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -87,13 +88,14 @@ func (t *AppTracker) serveDial(stream dialStream) error {
 		t.logRejections(stream, d)
 	}()
 	t.refresh()
+	var lastAliases map[netip.Addr]uint16
 	for last := (netip.Addr{}); ; {
 		changed := t.next()
-		if address := t.of(d.Port).address; address != last {
-			if err := t.sendDial(stream, d, address); err != nil {
+		if address, aliases := t.of(d.Port).address, t.aliasesOf(d.Port); address != last || !maps.Equal(aliases, lastAliases) {
+			if err := t.sendDial(stream, d, address, aliases); err != nil {
 				return err
 			}
-			last = address
+			last, lastAliases = address, aliases
 		}
 		select {
 		case <-changed:
@@ -103,14 +105,17 @@ func (t *AppTracker) serveDial(stream dialStream) error {
 	}
 }
 
-func (t *AppTracker) sendDial(stream dialStream, d xds.Dial, address netip.Addr) error {
+func (t *AppTracker) sendDial(stream dialStream, d xds.Dial, address netip.Addr, aliases map[netip.Addr]uint16) error {
 	if t.announce != nil {
 		if err := t.announce(netip.AddrPortFrom(address, d.Port)); err != nil {
 			t.log.Error("Envoy cannot reach the application", "port", d.Port, "error", err)
 			return err // Envoy opens a new stream, which tries again
 		}
 	}
-	r := d.Resource(t.instanceAddress(), intercept.StandInFor(address))
+	r := d.HostResource(intercept.StandInFor(address), aliases)
+	if t.announce != nil {
+		r = d.Resource(t.instanceAddress(), intercept.StandInFor(address))
+	}
 	return stream.Send(&discoveryv3.DiscoveryResponse{TypeUrl: r.Type, VersionInfo: r.Version, Nonce: r.Version, Resources: []*anypb.Any{r.Any()}})
 }
 

@@ -44,6 +44,7 @@ type Interceptor struct {
 	egress      netip.Addr
 	accepted    Accepted
 	apps        *AppTracker // may be nil
+	further     *furtherAddresses
 	table       *intercept.Table
 	resolver    *Resolver
 	external    *ExternalHosts
@@ -80,7 +81,8 @@ type InterceptorOptions struct {
 	Base       intercept.Rules // the parts of the rules that do not depend on Envoy's configuration
 	Egress     netip.Addr      // the address of Envoy's outbound listeners
 	Accepted   Accepted
-	Apps       *AppTracker // nil if the rules cannot show callers' addresses
+	Apps       *AppTracker     // nil if the rules cannot show callers' addresses
+	Own        func() []string // returns the instance's listening and dial addresses
 	Resolver   *Resolver
 	External   *ExternalHosts
 	Envoy      *envoyproc.Admin
@@ -111,6 +113,9 @@ func NewInterceptor(o InterceptorOptions) (*Interceptor, error) {
 		i.envoyPID = o.Supervisor.PID
 		o.Supervisor.OnExit(func() { wait.Wake(i.wake) })
 	}
+	saved, _ := SavedRules(i.dir.String()) // a first run has no aliases to keep
+	i.further = newFurtherAddresses(o.Own, saved.Aliases, o.Logger)
+	i.apps.setAliases(saved.Aliases)
 	i.resolver.stopSaved()
 	return i, nil
 }
@@ -127,6 +132,10 @@ func (i *Interceptor) Run(ctx context.Context) error {
 		g.Go(func() error { return i.checkConnects(ctx, checks) })
 		g.Go(func() error { return i.watchClosedPorts(ctx) })
 	}
+	g.Go(func() error {
+		i.further.run(ctx, func() { wait.Wake(i.wake) })
+		return nil
+	})
 	g.Go(func() error {
 		if i.supervised {
 			if err := i.table.EndWithProcess(); err != nil {
@@ -172,6 +181,7 @@ func (i *Interceptor) stop() {
 			i.log.Error("connections are still redirected to the ports of the stopped Envoy", "error", err)
 		}
 	}
+	i.further.release()
 	i.table.Close()
 }
 
@@ -204,6 +214,7 @@ func (i *Interceptor) update(ctx context.Context) error {
 	i.ports = ports
 	rules := i.rules(i.to)
 	if reflect.DeepEqual(rules, i.applied) && i.served.Load() != nil {
+		i.further.loaded()
 		return nil
 	}
 	if i.served.Load() == nil || !reflect.DeepEqual(withoutLearned(rules), withoutLearned(i.applied)) {
@@ -215,6 +226,8 @@ func (i *Interceptor) update(ctx context.Context) error {
 	i.external.release()
 	i.applied = rules
 	i.served.Store(&rules.Served)
+	i.apps.setAliases(rules.Aliases)
+	i.further.loaded()
 	return i.dir.SaveJSON(i.dir.InterceptionFile(), rules)
 }
 

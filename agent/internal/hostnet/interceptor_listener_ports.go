@@ -51,6 +51,10 @@ func (i *Interceptor) PlaceListeners(ctx context.Context, listeners []*discovery
 		if err := xds.MoveListener(&l, port, hasIPv6Loopback()); err != nil {
 			return nil, err
 		}
+		// Changing the addresses of an active listener would drain it, so the listener of an earlier agent stays as it is.
+		if at := active[l.Name]; isInbound(l.Name) && (len(at) == 0 || at[0].Port() != port || len(at) > 1) && hasIPv6() {
+			xds.ListenInBothFamilies(&l)
+		}
 		if out[n], err = envoyproc.WithListener(resource, &l); err != nil {
 			return nil, err
 		}
@@ -73,8 +77,13 @@ func (i *Interceptor) isApplicationPort(port uint16) bool {
 
 func isInbound(listener string) bool { return strings.HasPrefix(listener, xds.InboundListener("")) }
 
-func hasIPv6Loopback() bool {
-	l, err := net.Listen("tcp6", "[::1]:0")
+func hasIPv6Loopback() bool { return canListen6("[::1]:0") }
+
+// hasIPv6 reports whether the kernel supports IPv6, even if no interface uses it yet.
+func hasIPv6() bool { return canListen6("[::]:0") }
+
+func canListen6(address string) bool {
+	l, err := net.Listen("tcp6", address)
 	if err == nil {
 		l.Close()
 	}

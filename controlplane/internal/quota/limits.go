@@ -23,6 +23,7 @@ const (
 	Pairs
 	Addresses
 	KubernetesPorts
+	FurtherAddresses
 	numResources
 )
 
@@ -34,11 +35,12 @@ var resources = [numResources]struct {
 	value         func(*ztv1.Quota) uint32
 	byDefault     uint32
 }{
-	Documents:       {"documents", "documents", (*ztv1.Quota).GetDocuments, 50_000},
-	Services:        {"services", "services", (*ztv1.Quota).GetServices, 8_000},
-	Pairs:           {"caller-port pairs", "pairs", (*ztv1.Quota).GetPairs, 250_000},
-	Addresses:       {"virtual addresses", "virtualAddressPercent", (*ztv1.Quota).GetVirtualAddressPercent, 25},
-	KubernetesPorts: {"Kubernetes ports", "kubernetesPorts", (*ztv1.Quota).GetKubernetesPorts, 10_000},
+	Documents:        {"documents", "documents", (*ztv1.Quota).GetDocuments, 50_000},
+	Services:         {"services", "services", (*ztv1.Quota).GetServices, 8_000},
+	Pairs:            {"caller-port pairs", "pairs", (*ztv1.Quota).GetPairs, 250_000},
+	Addresses:        {"virtual addresses", "virtualAddressPercent", (*ztv1.Quota).GetVirtualAddressPercent, 25},
+	KubernetesPorts:  {"Kubernetes ports", "kubernetesPorts", (*ztv1.Quota).GetKubernetesPorts, 10_000},
+	FurtherAddresses: {"further addresses", "addresses", (*ztv1.Quota).GetAddresses, 4096},
 }
 
 // String returns the plural noun for the resource.

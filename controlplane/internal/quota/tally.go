@@ -15,6 +15,7 @@ type Tally struct {
 
 	services, workloads int64
 	serviceDocuments    int64
+	furtherAddresses    int64
 	ports               int64 // of workloads and external services
 	// These fields count pairs as if each Service had one workload. A group is a namespace or a Segment.
 	namedPairs, groupPairs int64
@@ -36,6 +37,7 @@ func (t *Tally) count(d *spec.Document, sign int64) {
 	switch w, s, g := d.GetWorkload(), d.GetService(), d.GetGrant(); {
 	case w != nil:
 		t.workloads += sign
+		t.furtherAddresses += sign * int64(len(w.GetAddresses()))
 		t.ports += sign * int64(len(w.GetServes()))
 		t.mostPorts = max(t.mostPorts, int64(len(w.GetServes())))
 	case s != nil:
@@ -65,7 +67,7 @@ func (t *Tally) Within(limits Amounts, segments iter.Seq[*spec.Document]) bool {
 	}
 	pairs := (float64(t.namedPairs) + float64(t.groupPairs)*float64(group)) * float64(max(1, t.mostMembers)) // cannot overflow
 	return t.Documents <= limits[Documents] && t.services <= limits[Services] && pairs <= float64(limits[Pairs]) &&
-		t.offered() <= MaxOffered(limits)
+		t.furtherAddresses <= limits[FurtherAddresses] && t.offered() <= MaxOffered(limits)
 }
 
 // offered returns an upper bound for Offered.

@@ -21,7 +21,7 @@ type Usage struct {
 	LargestGrant *spec.Document
 }
 
-// Measure counts the documents, services, and pairs of a namespace. It reads the namespace's documents twice
+// Measure counts the documents, services, pairs, and further addresses of a namespace. It reads the namespace's documents twice
 // and never enumerates pairs, so its cost is linear in the size of the documents. The documents do not have to
 // be valid.
 //
@@ -38,6 +38,7 @@ func Measure(namespace string, docs, segments iter.Seq[*spec.Document]) (u Usage
 		}
 		if d.GetWorkload() != nil {
 			c.workloads++
+			u.Amounts[FurtherAddresses] += int64(len(d.GetWorkload().GetAddresses()))
 		}
 		if n := len(d.GetService().GetWorkloads()); n > 1 {
 			c.members[d.Ref().Name] = int64(n)

@@ -284,7 +284,7 @@ type OpenConnections struct {
 	Port uint32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
 	// The number of connections.
 	Count uint32 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
-	// The source address of outbound connections. Empty if unknown.
+	// The local address, which is the source of outbound connections and the destination of inbound ones. Empty if unknown.
 	Source string `protobuf:"bytes,5,opt,name=source,proto3" json:"source,omitempty"`
 	// Whether the destination of outbound connections is on the instance's host.
 	OnHost bool `protobuf:"varint,6,opt,name=on_host,json=onHost,proto3" json:"on_host,omitempty"`

@@ -111,6 +111,13 @@ func (a runner) printPlaintext(resp *ztv1.ListPlaintextResponse, since time.Time
 			return err
 		}
 	}
+	for _, p := range resp.Ports {
+		for _, c := range p.Callers {
+			if c.AddressHint != "" {
+				a.Note("hint: %s has joined the mesh, but still calls %s without TLS; %s", app.Printable(c.Address), app.Printable(p.Workload+":"+p.Port), app.Printable(c.AddressHint))
+			}
+		}
+	}
 	known := resp.KnownSince.AsTime()
 	sure := len(resp.Unreachable)+len(resp.Outdated) == 0 && resp.Dropped == 0
 	for _, p := range quiet {

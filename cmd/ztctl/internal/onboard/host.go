@@ -31,6 +31,8 @@ type HostOptions struct {
 	Users []string
 	// Name puts all ports into one Workload. By default, each user gets a Workload.
 	Name string
+	// Addresses describes the host's addresses, which every Workload gets.
+	Addresses HostAddresses
 }
 
 // infrastructure lists the programs that stay outside the mesh, so that an expired Exception cannot lock the
@@ -112,6 +114,7 @@ func Host(listeners []Listener, h HostOptions, opts Options) (*Result, error) {
 		return nil, err
 	}
 	for _, a := range list {
+		g.addAddresses(a.ref, h.Addresses)
 		names := sortedSet(users[a])
 		if slices.Contains(names, "root") {
 			g.notes.add(Warning, "run the application as its own user", "Workload %s has ports of root, but an agent cannot tell root's applications from the system", a.ref)

@@ -31,6 +31,8 @@ type onboardFlags struct {
 	onboard.HostOptions
 	paths, ports, base      []string
 	host, probe, offline    bool
+	addresses               []string
+	discover                bool
 	kubeconfig, kubeContext string
 	period                  time.Duration
 }
@@ -54,9 +56,13 @@ as tcp unless the input shows that it carries only HTTP or only gRPC. With
 --host, a port that the kernel probably chose is left out with a warning,
 because its number changes when the program restarts.
 
+With --host, the Workloads also get the host's further addresses: its networks
+if it has several addresses, and its floating addresses, including those in
+keepalived's configuration. Name any other floating address with --address.
+
 onboard adds only what is new. Existing Workloads keep their settings and gain
-only missing ports. A port keeps its learned, imported or edited policy, even
-with --renew, unless you pass --reopen.
+only missing ports and addresses. A port keeps its learned, imported or edited
+policy, even with --renew, unless you pass --reopen.
 
 onboard reads the cluster with kubectl, or with the service account of the pod
 in which it runs. It needs no login. It finds the existing documents in the
@@ -104,6 +110,8 @@ check if the --base files differ from the stored documents of a namespace.`,
 	flags.StringSliceVar(&f.Users, "user", nil, "with --host, onboard only this Unix `USER`; repeatable")
 	flags.StringVar(&f.Name, "name", "", "with --host, put all ports into one Workload with this `NAME` (default: one Workload per user)")
 	flags.BoolVar(&f.probe, "probe", false, "with --host, connect to the ports of unknown programs to detect their protocols")
+	flags.StringSliceVar(&f.addresses, "address", nil, "with --host, add this floating `ADDRESS` or range to the Workloads' addresses; repeatable")
+	flags.BoolVar(&f.discover, "discover-addresses", true, "with --host, read the further addresses from the interfaces and from keepalived's configuration")
 	return cmd
 }
 
@@ -115,7 +123,7 @@ func (a runner) checkOnboardFlags(cmd *cobra.Command, f *onboardFlags) error {
 		problem string
 	}{
 		{f.host, []string{"file", "calls", "cluster", "kubeconfig", "kube-context"}, "cannot be combined with --host"},
-		{!f.host, []string{"user", "name", "probe"}, "requires --host"},
+		{!f.host, []string{"user", "name", "probe", "address", "discover-addresses"}, "requires --host"},
 		{f.paths != nil && f.offline, []string{"kubeconfig", "kube-context"}, "cannot be combined with --file and --offline"},
 		{f.Reopen != onboard.ReopenOutside && f.Reopen != onboard.ReopenAll, []string{"reopen"}, "must be outside or all"},
 	} {
@@ -168,6 +176,9 @@ func (a runner) onboard(ctx context.Context, f *onboardFlags) (r *onboard.Result
 		}
 	}
 	if f.host {
+		if f.Addresses, err = a.hostAddresses(ctx, f); err != nil {
+			return nil, err
+		}
 		return onboardHost(ctx, f)
 	}
 	objects, err := a.kubernetesObjects(ctx, f)

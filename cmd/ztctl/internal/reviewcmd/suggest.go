@@ -142,7 +142,7 @@ func (a runner) learnFromTraffic(ctx context.Context, s *suggested, o suggestOpt
 	j, requests := s.before, newSpool()
 	defer requests.close()
 	learner := learn.NewLearner(j, o.learn)
-	seen := &observed{learn.NewOutsideCallers(j, o.learn.Namespace, a.Now()), map[string]bool{}, map[spec.Ref]bool{}, map[spec.Ref]bool{}}
+	seen := &observed{learn.NewOutsideCallers(j, o.learn.Namespace, a.Now()), map[string]bool{}, map[spec.Ref]bool{}, map[spec.Ref]bool{}, map[spec.Ref]string{}}
 	if seen.nonMesh.PodNetworks, err = parsePodNetworks(o.podNetworks); err != nil {
 		return err
 	}
@@ -162,7 +162,7 @@ func (a runner) learnFromTraffic(ctx context.Context, s *suggested, o suggestOpt
 	}
 	fromCluster := len(o.traffic.Files) == 0
 	if s.read.Outside > 0 && fromCluster {
-		owners, err := a.servedAddresses(ctx, j)
+		owners, err := a.servedAddresses(ctx, j, o.learn.Namespace)
 		if err != nil {
 			return err
 		}

@@ -1,12 +1,14 @@
 package reviewcmd
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/controlplane/learn"
+	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -14,7 +16,7 @@ import (
 
 // servedAddresses returns the workload that serves each address and port of the mesh's instances. A call to such an
 // address needs a Grant instead of an external Service.
-func (a runner) servedAddresses(ctx context.Context, j *learn.Judge) (owners map[netip.AddrPort]string, err error) {
+func (a runner) servedAddresses(ctx context.Context, j *learn.Judge, namespace string) (owners map[netip.AddrPort]string, err error) {
 	owners = map[netip.AddrPort]string{}
 	return owners, a.WithClient(func(c *client.Client) error {
 		st, err := app.Call(ctx, a.App, c.GetStatus, &ztv1.GetStatusRequest{})
@@ -25,10 +27,26 @@ func (a runner) servedAddresses(ctx context.Context, j *learn.Judge) (owners map
 				if address.IsValid() {
 					owners[netip.AddrPortFrom(address, uint16(b.Number))] = p.Workload
 				}
+				for _, text := range p.FurtherAddresses {
+					further, _ := netip.ParseAddr(text)
+					if w, ok := j.Index().Workload(workload); ok && w.Covers(further) && appliesIn(j.Index(), namespace, workload, further) {
+						owners[netip.AddrPortFrom(further, uint16(b.Number))] = p.Workload
+					}
+				}
 			}
 		}
 		return err
 	})
+}
+
+// appliesIn reports whether a further address of a workload applies to any workload of a namespace, or of the mesh if the
+// namespace is empty. An address that nobody has accepted must not hide another namespace's destinations.
+func appliesIn(ix *policy.Index, namespace string, owner spec.Ref, address netip.Addr) (applies bool) {
+	ix.Workloads(func(w *policy.Workload) bool {
+		applies = cmp.Or(namespace, w.Ref.Namespace) == w.Ref.Namespace && ix.AcceptsAddress(w.Ref.Namespace, ix.ConsentOf(w.Ref), owner, address)
+		return !applies
+	})
+	return applies
 }
 
 // destinationComments returns the comments for the documents other than grants that a change suggests.

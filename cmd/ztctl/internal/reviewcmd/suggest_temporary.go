@@ -61,6 +61,8 @@ type observed struct {
 	called  map[string]bool   // the namespaces that received an allowed request
 	sampled map[spec.Ref]bool // the grants of which only a sample of the requests was recorded
 	waiting map[spec.Ref]bool // the workloads that still have pods or callers without a sidecar
+	// unlisted holds the fix for each workload whose callers in the mesh dial a further address that does not apply to them.
+	unlisted map[spec.Ref]string
 }
 
 func (t *observed) add(r traffic.Request) {
@@ -83,6 +85,8 @@ func (t *observed) postpone(service spec.Ref) string {
 	case t.waiting[service]:
 		return fmt.Sprintf("%s still has pods without a sidecar, or callers in its namespace that have not restarted; restart those pods (or give them "+
 			"another service account), and run suggest again later; if they no longer exist, exclude their calls with --since", service)
+	case t.unlisted[service] != "":
+		return fmt.Sprintf("a host that has joined the mesh still calls %s without TLS; %s, and run suggest again later", service, t.unlisted[service])
 	case !t.called[service.Namespace]:
 		return fmt.Sprintf("no call to namespace %s has been recorded yet; run suggest again after the applications have had traffic", service.Namespace)
 	}
@@ -101,6 +105,10 @@ func (a runner) queryNonMeshCallers(ctx context.Context, t *observed, o suggestO
 			for _, caller := range p.Callers {
 				address, _ := netip.ParseAddr(caller.Address)
 				t.called[workload.Namespace] = true
+				t.unlisted[workload] = cmp.Or(t.unlisted[workload], caller.AddressHint)
+				if len(caller.Workloads) > 0 {
+					t.nonMesh.Attribute(workload, p.Port, address.Unmap(), caller.Workloads)
+				}
 				t.nonMesh.AddUnrecorded(traffic.Request{
 					Plaintext: true, Source: address.Unmap(), Service: workload, Port: p.Port, Verdict: traffic.Allowed,
 					Count: caller.Count, First: caller.First.AsTime(), Last: caller.Last.AsTime(),

@@ -1,0 +1,38 @@
+package api
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/view"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/store/state"
+)
+
+// explainFurther completes a port's plaintext callers with the workloads that call from a further address, and with
+// the fix for the calls to a further address that a caller's proxy passes through.
+func explainFurther(st *state.State, ix *policy.Index, callee spec.Ref, callers []*ztv1.PlaintextCaller, sources map[netip.Addr][]policy.Instance) {
+	w, ok := ix.Workload(callee)
+	if !ok || len(callers) == 0 {
+		return
+	}
+	known := view.KnownAddresses(st, w)
+	for _, c := range callers {
+		source, _ := netip.ParseAddr(c.Address)
+		for _, i := range sources[source.Unmap()] {
+			if !ix.Attributes(i, callee) {
+				continue
+			}
+			if name := i.Workload.String(); !slices.Contains(c.Workloads, name) {
+				c.Workloads = slices.Sorted(slices.Values(append(slices.Clone(c.Workloads), name)))
+			}
+			for _, text := range c.Dialed {
+				if dialed, _ := netip.ParseAddr(text); i.Intercepts && c.AddressHint == "" && slices.Contains(known, dialed) {
+					c.AddressHint = ix.AddressHint(i.Workload, callee, dialed)
+				}
+			}
+		}
+	}
+}
