@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent"
+	"github.com/ztmesh/ztmesh/internal/zttest/credmesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -270,12 +272,12 @@ func TestFailedEnvoyUpgrade(t *testing.T) {
 	cfg := c.upgradable(t, "shop/orders")
 	cfg.MetricsListen = cfg.Address + ":15020"
 	orders := start(t, cfg).waitReady(t)
-	pid, transaction, real := orders.envoyPID(t, 1), session(t, web), must(envoy.Find())(t)
+	pid, transaction, working := orders.envoyPID(t, 1), session(t, web), must(envoy.Find())(t)
 	for _, broken := range []struct{ script, want string }{
 		{"", "no such file"},
 		{"echo 'envoy  version: 0/1.20.0/Clean'", "too old"},
-		{`[ "$1" = --version ] && exec ` + real + ` "$@"; exit 3`, "exit status 3"},
-		{"exec " + real + ` --disable-extensions envoy.filters.network/envoy.filters.network.tcp_proxy "$@"`, "rejects its configuration"},
+		{`[ "$1" = --version ] && exec ` + working + ` "$@"; exit 3`, "exit status 3"},
+		{"exec " + working + ` --disable-extensions envoy.filters.network/envoy.filters.network.tcp_proxy "$@"`, "rejects its configuration"},
 	} {
 		if install(t, cfg.Envoy.Path, strings.NewReader("#!/bin/sh\n"+broken.script+"\n")); broken.script == "" {
 			check(t, os.Remove(cfg.Envoy.Path))
@@ -297,6 +299,9 @@ func TestFailedEnvoyUpgrade(t *testing.T) {
 	// A crash does not expose the broken file.
 	check(t, syscall.Kill(pid, syscall.SIGKILL))
 	transaction = session(t, web)
+	if name := must(os.ReadFile(fmt.Sprintf("/proc/%d/comm", orders.envoys(t).PID)))(t); string(name) != "envoy\n" {
+		t.Errorf("the restarted process is named %q", name)
+	}
 
 	// A wrapper script counts as changed when its Envoy has.
 	wrapped := filepath.Join(t.TempDir(), "envoy")
@@ -316,6 +321,37 @@ func TestFailedEnvoyUpgrade(t *testing.T) {
 	}
 	if echo(transaction) == nil {
 		t.Error("a connection has outlived its process")
+	}
+}
+
+// TestEnvoyUpgradeWaitsForCredentials upgrades while the servers are down, so that only the old process has a value.
+func TestEnvoyUpgradeWaitsForCredentials(t *testing.T) {
+	t.Parallel()
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header.Get("Authorization")) }))
+	t.Cleanup(api.Close)
+	m := credmesh.New(t, "127.0.0.1", credmesh.Workload+credmesh.Service("api", "[api.example]", api.Listener.Addr(), "header: {name: authorization}"))
+	m.Set("api", "KEY")
+	works := func() bool { return m.Call("GET", "http://api.example/").Body == "KEY" }
+	cfg := adopting(t, m.Agent)
+	r := start(t, cfg).waitReady(t)
+	m.Until("the call has its credential", works)
+	old := r.envoyPID(t, 1)
+	m.Servers[0].Stop()
+	r.detach(t)
+	cfg.Envoy.Concurrency = 2
+	r = start(t, cfg)
+	next := r.envoyPID(t, 1)
+	m.Until("the new process has its listeners", func() bool {
+		n, _ := envoy.NewAdmin(filepath.Join(cfg.DataDir, "new-admin.sock")).Stat(t.Context(), "listener_manager.lds.update_success")
+		return n > 0
+	})
+	time.Sleep(2 * time.Second) // enough to start listening
+	if s := r.envoys(t); s.PID != old || s.Upgrade != agent.UpgradeStarting || len(listeningPorts(t, next)) > 0 || !works() {
+		t.Fatalf("without a server: %+v; the new process listens on %v", s, listeningPorts(t, next))
+	}
+	m.Servers[0].Start()
+	if s := r.waitReady(t).envoys(t); s.PID != next || !works() {
+		t.Errorf("with a server: %+v", s)
 	}
 }
 

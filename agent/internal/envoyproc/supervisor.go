@@ -195,13 +195,19 @@ func (s *Supervisor) launch(prepare func(process string) (Launch, error), proven
 	if proven != nil {
 		s.log.Warn("restarting Envoy from the executable that was running, because the file has changed since", "file", executable)
 		cmd = &exec.Cmd{Path: firstExtraFile, Args: cmd.Args, ExtraFiles: []*os.File{proven.file}}
+		executable = fmt.Sprint("/proc/self/fd/", proven.file.Fd())
+		link := s.upgradePath("envoy") // the kernel names a process after the path that it has executed
+		if err := os.Symlink(firstExtraFile, link); err == nil {
+			cmd.Path = link
+			defer os.Remove(link)
+		}
 	}
 	cmd.Stdout, cmd.Stderr = s.options.Output, s.options.Output
 	cmd.WaitDelay, cmd.ExtraFiles = time.Second, append(cmd.ExtraFiles, l.Inherited...)
 	for _, f := range l.Inherited {
 		defer f.Close()
 	}
-	exited, err := s.start(cmd, s.options.Adopt)
+	exited, err := s.start(cmd, executable, s.options.Adopt)
 	if err != nil {
 		return nil, err
 	}
@@ -238,12 +244,8 @@ func (s *Supervisor) supervise(ctx context.Context, p *Process) error {
 }
 
 // start starts cmd without the agent's privileges. The returned channel delivers the result of cmd.Wait. The process
-// ends with the agent unless outlives is set.
-func (s *Supervisor) start(cmd *exec.Cmd, outlives bool) (<-chan error, error) {
-	executable := cmd.Path
-	if cmd.Path == firstExtraFile {
-		executable = fmt.Sprint("/proc/self/fd/", cmd.ExtraFiles[0].Fd())
-	}
+// ends with the agent unless outlives is set. The executable is the path under which the agent finds cmd's file.
+func (s *Supervisor) start(cmd *exec.Cmd, executable string, outlives bool) (<-chan error, error) {
 	cmd.Env = envoyEnvironment(executable)
 	cmd.SysProcAttr = processAttributes(outlives)
 	started, exited := make(chan error, 1), make(chan error, 1)
@@ -265,7 +267,7 @@ func (s *Supervisor) start(cmd *exec.Cmd, outlives bool) (<-chan error, error) {
 
 // runToEnd is like cmd.Run, but runs cmd without the agent's privileges.
 func (s *Supervisor) runToEnd(cmd *exec.Cmd) error {
-	exited, err := s.start(cmd, false)
+	exited, err := s.start(cmd, cmd.Path, false)
 	if err != nil {
 		return err
 	}

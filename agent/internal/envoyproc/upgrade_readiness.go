@@ -99,11 +99,12 @@ func (s *Supervisor) awaitReady(ctx context.Context, next *Process, release func
 
 // readiness compares a new process with the old one.
 type readiness struct {
-	upgrades    *Upgrades
-	old, next   *Admin
-	loading     map[string]bool // the clusters that the new process was told to load
-	rejectedAt  time.Time       // when the new process was first seen to have rejected a resource
-	lastMissing string
+	upgrades     *Upgrades
+	old, next    *Admin
+	loading      map[string]bool // the clusters that the new process was told to load
+	lacking      string          // the last result of compare
+	lackingSince time.Time
+	lastMissing  string
 }
 
 // await polls until the check finds nothing missing.
@@ -118,12 +119,12 @@ func (r *readiness) await(ctx context.Context, p *Process, check func(context.Co
 		if err == nil {
 			r.lastMissing = missing
 		}
-		if !r.rejectedAt.IsZero() && time.Since(r.rejectedAt) > rejectionPatience && r.upgrades.Missing() == "" {
+		if r.lacking != "" && time.Since(r.lackingSince) > rejectionPatience {
 			reason := cmp.Or(phrase.Truncate(strings.TrimSpace(r.upgrades.Rejection()), 500, "..."), "Envoy's log has the cause")
 			if hint := xds.BindHint(reason); hint != "" {
 				reason += "; " + hint
 			}
-			return fmt.Errorf("the new Envoy rejects its configuration, and lacks %s: %s", r.lastMissing, reason)
+			return fmt.Errorf("the new Envoy rejects its configuration, and lacks %s: %s", r.lacking, reason)
 		}
 		switch err := wait.Sleep(ctx, readinessPoll); {
 		case p.hasExited():
@@ -144,6 +145,7 @@ func (r *readiness) missing(ctx context.Context) (string, error) {
 	if n, err := r.next.SumCounters(ctx, `^listener_manager\.lds\.update_(success|rejected)$`); n == 0 {
 		return "its clusters and listeners", err
 	}
+	// Rejections come first, because they also leave the other checks waiting. They come last, because one may be new.
 	for _, check := range []func(context.Context) (string, error){r.rejected, r.warming, r.policies, r.onDemand, r.rejected} {
 		if missing, err := check(ctx); missing != "" || err != nil {
 			return missing, err
@@ -158,12 +160,18 @@ func (r *readiness) rejected(ctx context.Context) (string, error) {
 	if n, err := r.next.SumCounters(ctx, `\.update_rejected$|^listener_manager\.listener_create_failure$`); n == 0 {
 		return "", err
 	}
-	if r.rejectedAt.IsZero() {
-		r.rejectedAt = time.Now()
-	}
 	if missing, err := r.onDemand(ctx); missing != "" || err != nil {
 		return missing, err
 	}
+	lacking, err := r.compare(ctx)
+	if lacking != r.lacking {
+		r.lacking, r.lackingSince = lacking, time.Now()
+	}
+	return lacking, err
+}
+
+// compare returns a resource that only the old process has.
+func (r *readiness) compare(ctx context.Context) (string, error) {
 	had, err1 := r.old.resourceNames(ctx)
 	has, err2 := r.next.resourceNames(ctx)
 	if err := errors.Join(err1, err2); err != nil {
