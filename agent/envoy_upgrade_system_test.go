@@ -4,6 +4,8 @@ package agent_test
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"net"
 	"net/http"
@@ -16,7 +18,9 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/ztmesh/ztmesh/agent"
+	"github.com/ztmesh/ztmesh/internal/zttest/credmesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/poll"
+	"github.com/ztmesh/ztmesh/internal/zttest/webca"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -129,4 +133,52 @@ func TestEnvoyUpgradeUnderLoad(t *testing.T) {
 	repeat(&requests, func() error { return send(t.Context(), http.MethodPost, egress, "orders.shop.mesh", "/") })
 	upgrade(1, build(""))
 	upgrade(0, build(""))
+}
+
+// TestGatewayEnvoyUpgrade upgrades a gateway that clients keep visiting, with and without a server.
+func TestGatewayEnvoyUpgrade(t *testing.T) {
+	t.Parallel()
+	if os.Getenv(inNamespace) == "" {
+		runInNamespace(t)
+		return
+	}
+	ip(t, "link set lo up")
+	check(t, os.WriteFile("/proc/sys/net/ipv4/tcp_migrate_req", []byte("1"), 0o600))
+	ca, m := webca.New(t), credmesh.New(t, "127.0.0.1", credmesh.Gateway([]string{"host: shop.example, certificate: shop"}, "", "[shop.example]")+
+		credmesh.Document("Credential", "shop", "{hosts: [shop.example], certificate: {}}"))
+	chain, key := ca.IssuePEM("shop.example")
+	m.Set("shop", chain+key)
+	cfg := adopting(t, m.Agent)
+	r := start(t, cfg).waitReady(t)
+	m.AwaitVisit("shop.example", ca.PEM(), nil).Close()
+
+	visiting, stop := context.WithCancel(t.Context())
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer stop()
+	for _, keepAlive := range []bool{true, false} {
+		config := &tls.Config{ServerName: "shop.example", RootCAs: x509.NewCertPool()}
+		config.RootCAs.AppendCertsFromPEM([]byte(ca.PEM()))
+		transport := &http.Transport{TLSClientConfig: config, DisableKeepAlives: !keepAlive, ForceAttemptHTTP2: keepAlive}
+		clients.Go(func() {
+			for ; visiting.Err() == nil; time.Sleep(10 * time.Millisecond) {
+				req := must(http.NewRequestWithContext(t.Context(), http.MethodPost, fmt.Sprintf("https://%s:%d", cfg.Address, credmesh.HTTPSPort), nil))(t)
+				req.Host = "shop.example"
+				if resp, err := transport.RoundTrip(req); err != nil || resp.Body.Close() != nil || resp.StatusCode != http.StatusFound {
+					t.Errorf("a visit: %v, %v", resp, err)
+					return
+				}
+			}
+		})
+	}
+	for range 2 {
+		before := r.envoys(t).PID
+		cfg.Envoy.Concurrency++
+		r = r.reload(t, cfg)
+		if s := r.envoys(t); s.PID == before {
+			t.Fatalf("after the reload: %+v", s)
+		}
+		m.Until("the old process has ended", func() bool { return !alive(before) })
+		m.Servers[0].Stop()
+	}
 }
