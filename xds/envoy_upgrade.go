@@ -1,8 +1,6 @@
 package xds
 
 import (
-	"errors"
-
 	bootstrapv3 "github.com/envoyproxy/go-control-plane/envoy/config/bootstrap/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
@@ -20,8 +18,6 @@ const (
 	// until the agent has responded. Envoy's own warming is not enough, because it waits for no policy and tolerates
 	// rejected resources.
 	StartupHold = "zt.startup_hold"
-	// DrainingResetListener is the name of the result of ResetListener.
-	DrainingResetListener = "zt_terminate_draining"
 
 	processMetadata = "ztmesh_process"
 )
@@ -53,12 +49,4 @@ func (b *builder) prepareReplacement(bs *bootstrapv3.Bootstrap, process string) 
 	for _, suffix := range []string{".downstream_pre_cx_active", ".upstream_flush_active"} {
 		keep.Patterns = append(keep.Patterns, &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Suffix{Suffix: suffix}})
 	}
-}
-
-// ResetListener returns a listener like the one for BootstrapConfig.TerminateSocket. Envoy cannot stop its inbound and
-// outbound listeners without stopping that listener too, so a draining process needs a new one.
-func ResetListener(socket string) (*Resource, error) {
-	b := new(builder)
-	r, err := newResource(DrainingResetListener, b.terminateListener(DrainingResetListener, socket))
-	return r, errors.Join(append(b.errs, err)...)
 }

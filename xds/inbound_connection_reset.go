@@ -2,6 +2,7 @@ package xds
 
 import (
 	_ "embed"
+	"errors"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -69,6 +70,17 @@ func (b *builder) terminateListener(name, socket string) *listenerv3.Listener {
 		InternalAddressConfig: noInternalAddresses(),
 	})}
 	return l
+}
+
+// DrainingResetListener is the name of the result of ResetListener.
+const DrainingResetListener = "zt_terminate_draining"
+
+// ResetListener returns a listener like the one for BootstrapConfig.TerminateSocket. Envoy cannot stop its inbound and
+// outbound listeners without stopping that listener too, so a draining process needs a new one.
+func ResetListener(socket string) (*Resource, error) {
+	b := new(builder)
+	r, err := newResource(DrainingResetListener, b.terminateListener(DrainingResetListener, socket))
+	return r, errors.Join(append(b.errs, err)...)
 }
 
 // ReadShedConnection interprets an entry of the ConnectionLog. If the overload manager has reset an HTTP/1.1 request, it

@@ -277,7 +277,7 @@ var table = map[string]row{
 	}},
 	"agent/internal/direct": {imports: []string{"agent/intercept", "agent/internal/datadir", "internal/util/wait", "xds"}},
 	"agent/internal/envoyproc": {imports: []string{
-		"agent/internal/datadir", "internal/preflight", "internal/util/phrase", "internal/util/wait",
+		"agent/internal/datadir", "internal/disk/privatefile", "internal/preflight", "internal/util/phrase", "internal/util/wait",
 		"internal/wire/trafficstats", "xds",
 	}},
 	"agent/internal/hostnet": {imports: []string{
@@ -306,8 +306,8 @@ var table = map[string]row{
 	"cmd/cli/clitest":       {imports: []string{"cmd/cli"}},
 	"cmd/internal/settings": {imports: []string{"internal/disk/textfile", "internal/util/typo"}},
 	"cmd/ztagent": {imports: []string{
-		"agent", "agent/cni", "agent/relay", "cmd/cli", "cmd/internal/settings", "internal/secret", "internal/util/wait",
-		"internal/version", "internal/wire/heaplimit",
+		"agent", "agent/cni", "agent/relay", "cmd/cli", "cmd/internal/settings", "internal/secret", "internal/util/phrase",
+		"internal/util/wait", "internal/version", "internal/wire/heaplimit",
 	}},
 	"cmd/ztctl": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/accesscmd", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clustercmd",
