@@ -29,9 +29,9 @@ func TestEnvoyPrivileges(t *testing.T) {
 		return string(status)
 	}
 	before := field(ownStatus(), "CapEff")
-	s := &Supervisor{options: Options{DataDir: t.TempDir()}, binary: "/bin/cat", log: slog.New(slog.DiscardHandler)}
+	s := &Supervisor{options: Options{DataDir: t.TempDir()}, log: slog.New(slog.DiscardHandler)}
 	var child strings.Builder
-	cmd := exec.Command(s.binary, "/proc/self/status")
+	cmd := exec.Command("/bin/cat", "/proc/self/status")
 	cmd.Stdout = &child
 	if err := s.runToEnd(cmd); err != nil {
 		t.Fatal(err)
@@ -55,9 +55,9 @@ func TestEnvoyEnvironment(t *testing.T) {
 	for name := range want {
 		t.Setenv(name, "value")
 	}
-	s := &Supervisor{options: Options{DataDir: t.TempDir()}, binary: "/usr/bin/env", log: slog.New(slog.DiscardHandler)}
+	s := &Supervisor{options: Options{DataDir: t.TempDir()}, log: slog.New(slog.DiscardHandler)}
 	out := &strings.Builder{}
-	cmd := exec.Command(s.binary)
+	cmd := exec.Command("/usr/bin/env")
 	cmd.Stdout = out
 	if err := s.runToEnd(cmd); err != nil {
 		t.Fatal(err)

@@ -19,6 +19,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
+	"github.com/ztmesh/ztmesh/agent/internal/parent"
 	"github.com/ztmesh/ztmesh/agent/internal/reporting"
 	"github.com/ztmesh/ztmesh/agent/relay"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -32,12 +34,13 @@ func fullConfig(t *testing.T) Config {
 	cert := &x509.Certificate{NotBefore: at, NotAfter: at.Add(time.Second)}
 	cfg := Config{
 		State: func() State {
-			return State{Workload: "shop/orders", Started: at, Instance: &Instance{
+			return State{Workload: "shop/orders", Started: at, Restarts: &parent.Restarts{}, Instance: &Instance{
 				SVID: cert, Node: cert, SVIDRenewal: &Renewals{}, NodeRenewal: &Renewals{},
 				Roots: []*x509.Certificate{{NotAfter: time.Unix(3000, 0)}, {NotAfter: time.Unix(2000, 0)}},
 				Proxy: &Proxy{
 					Config: relay.Status{Source: relay.FromStore, Since: at}, Confirmed: at, StartsUntil: at, Supervised: true, MaxHeap: 448 << 20,
 					Interception: Active, Reports: reporting.Status{Pending: 1, Oldest: at},
+					Processes: &envoyproc.Status{Draining: &envoyproc.DrainingStatus{Deadline: at}},
 				},
 			}}
 		},
