@@ -63,6 +63,28 @@ func TestCredentialsOutliveAgent(t *testing.T) {
 	m.Until("the credential is erased", func() bool { return m.Call("GET", "http://header.example/").Reason == xds.ReasonCredentialMissing })
 }
 
+// TestCredentialStaysOutOfAdoptedLog gives the first credential to an Envoy that an earlier agent started at the trace
+// level, and that keeps serving because its replacement fails.
+func TestCredentialStaysOutOfAdoptedLog(t *testing.T) {
+	t.Parallel()
+	api := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	t.Cleanup(api.Close)
+	m := credmesh.New(t, "127.0.0.1", credmesh.Workload)
+	cfg := adopting(t, m.Agent)
+	cfg.Envoy.LogLevel = "trace"
+	first := start(t, cfg).waitReady(t)
+	first.detach(t)
+	cfg.Envoy.LogLevel, cfg.Envoy.Path = "", "false"
+	start(t, cfg).waitServing(t)
+	m.Apply(credmesh.Workload + credmesh.Service("header", "[header.example]", api.Listener.Addr(), "header: {name: authorization}"))
+	m.Set("header", "CANARY")
+	m.Until("the call has its credential", func() bool { return m.Call("GET", "http://header.example/").Status == http.StatusOK })
+	m.Until("Envoy has logged the call", func() bool { return strings.Contains(first.log.String(), `"status":200`) })
+	if strings.Contains(first.log.String(), "CANARY") {
+		t.Error("Envoy has logged the value")
+	}
+}
+
 // TestCountsOutliveAgent checks that each request is counted once, wherever its count is when the agent ends.
 func TestCountsOutliveAgent(t *testing.T) {
 	t.Parallel()

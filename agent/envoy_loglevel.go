@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"strings"
 
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
@@ -17,11 +18,19 @@ var quietComponents = []string{"conn_handler", "connection", "dns", "filter", "h
 // limit is not set on Envoy's command line, so that a proxy without credentials logs everything.
 func (a *Agent) limitEnvoyLog(ctx context.Context) error {
 	level := a.cfg.Envoy.LogLevel
-	if a.supervisor == nil || level != "debug" && level != "trace" {
+	if a.supervisor == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, envoyproc.AdminTimeout)
 	defer cancel()
+	if level != "debug" && level != "trace" {
+		if !a.adopted {
+			return nil
+		}
+		// An adopted Envoy may run at the level of an earlier configuration.
+		_ = a.eachEnvoy(func(envoy *envoyproc.Admin) error { return lowerLogLevel(ctx, envoy) }) // Envoy may be restarting
+		return nil
+	}
 	limit := func(envoy *envoyproc.Admin) error {
 		if err := envoy.Post(ctx, "/logging?level=info"); err != nil {
 			return err
@@ -43,4 +52,15 @@ func (a *Agent) limitEnvoyLog(ctx context.Context) error {
 	}
 	a.log.Warn("most of Envoy's components now log at the info level, because they would log the values of credentials")
 	return nil
+}
+
+var verboseOption = regexp.MustCompile(`"log_level": "(debug|trace)"`)
+
+// lowerLogLevel sets the info level in an Envoy that was started at the debug or trace level.
+func lowerLogLevel(ctx context.Context, envoy *envoyproc.Admin) error {
+	info, err := envoy.Get(ctx, "/server_info")
+	if err != nil || !verboseOption.Match(info) {
+		return err
+	}
+	return envoy.Post(ctx, "/logging?level=info")
 }
