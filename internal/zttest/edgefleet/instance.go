@@ -2,6 +2,7 @@ package edgefleet
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"os"
 	"os/exec"
@@ -66,7 +67,7 @@ func (w *World) StartAgent(i *Instance) {
 	if i.OwnEnvoy {
 		args = append(args, "--no-envoy")
 	} else {
-		args = append(args, "--envoy", w.envoy, "--envoy-concurrency", "1")
+		args = append(args, "--envoy", w.envoyProgram(i), "--envoy-concurrency", "1")
 	}
 	i.Agent = w.Daemon(i.Name, w.agentProgram(), args...)
 	if i.OwnEnvoy && i.envoy == nil {
@@ -93,6 +94,23 @@ func (w *World) ReinstallAgent() {
 	w.T.Helper()
 	w.Check(exec.Command("cp", w.Program("ztagent"), w.Path("ztagent.new")).Run()) // see zttest.CopyPrograms
 	w.Check(os.Rename(w.Path("ztagent.new"), w.agentProgram()))
+}
+
+// envoyProgram returns the path from which an instance's agent starts Envoy. It is a link until ReinstallEnvoy.
+func (w *World) envoyProgram(i *Instance) string {
+	w.T.Helper()
+	path := w.Path(i.Name + ".envoy")
+	if err := os.Symlink(w.envoy, path); !os.IsExist(err) {
+		w.Check(err)
+	}
+	return path
+}
+
+// ReinstallEnvoy replaces an instance's Envoy executable with a unique script that runs the same program.
+func (w *World) ReinstallEnvoy(i *Instance) {
+	w.T.Helper()
+	w.Check(os.WriteFile(w.Path("envoy.new"), fmt.Appendf(nil, "#!/bin/sh\n# %s\nexec %q \"$@\"\n", rand.Text(), w.envoy), 0o700))
+	w.Check(os.Rename(w.Path("envoy.new"), w.envoyProgram(i)))
 }
 
 // AgentPID returns the ID of an instance's agent, which is a child of Instance.Agent.

@@ -8,8 +8,8 @@
 //  1. Every probe whose verdict changed was announced by the plan or the dry run, and "ztctl can" agrees with the
 //     proxies. Long responses that lose their access at the gateway end.
 //  2. Exit code 0 means that the change is in effect on every required proxy, and lagging optional proxies are listed.
-//  3. No bystander failed, apart from those of a proxy that the step stopped. An agent that crashes or is upgraded
-//     may end only continuously verified streams.
+//  3. No bystander failed, apart from those of a proxy that the step stopped. A crash of an agent, or an
+//     upgrade of an agent or of Envoy, may end only continuously verified streams.
 //  4. Undoing a step restores the earlier verdicts, apart from announced erasures, ended logins and tombstones.
 //
 // To cover a new feature, add an entry to the table in operations_test.go. ZT_STEPS sets the number of steps, and

@@ -22,9 +22,56 @@ func (d *day) upgradeAgent(i *edgefleet.Instance) {
 	d.journal.note("the agent of %s is upgraded", i.Workload)
 	d.replaceAgent(i, func() {
 		d.ReinstallAgent()
-		_, err := d.Command(d.Context(), "ztagent", "reload", "--data-dir", d.Path(i.Name))
-		d.Check(err)
+		d.reload(i)
 	})
+}
+
+func (d *day) reload(i *edgefleet.Instance) {
+	_, err := d.Command(d.Context(), "ztagent", "reload", "--data-dir", d.Path(i.Name))
+	d.Check(err)
+}
+
+// upgradeEnvoy replaces Envoy while the bystanders' connections stay with the old process, also through a crash of the
+// agent. It then stops the old process, as the deadline would.
+func (d *day) upgradeEnvoy(i *edgefleet.Instance) {
+	d.journal.note("the Envoy of %s is upgraded", i.Workload)
+	before := d.envoyStatus(i)
+	d.replaceAgent(i, func() {
+		d.ReinstallEnvoy(i)
+		d.reload(i)
+	})
+	d.crashAgent(i)
+	now := d.envoyStatus(i)
+	if now.PID == before.PID || now.Upgrade != "" {
+		d.failf("got the Envoy status %+v, want a process other than %d", now, before.PID)
+	}
+	if now.Draining == nil { // the instance had no lasting connection
+		return
+	}
+	d.journal.note("  the old Envoy is stopped")
+	reconnect := d.excuseBystanders(i)
+	_ = syscall.Kill(now.Draining.PID, syscall.SIGTERM) // it may have just finished
+	d.await("the end of the old Envoy", func() error {
+		if s := d.envoyStatus(i); s.Draining != nil {
+			return fmt.Errorf("process %d is draining", s.Draining.PID)
+		}
+		return nil
+	})
+	d.awaitVerdicts()
+	reconnect()
+	d.checkQuiet()
+}
+
+func (d *day) envoyStatus(i *edgefleet.Instance) (envoy *agent.EnvoyStatus) {
+	d.await("the status of Envoy", func() error {
+		s, err := agent.ReadStatus(d.Path(i.Name), time.Now())
+		if err != nil || s.Envoy == nil {
+			return fmt.Errorf("status %+v, error %w", s, err)
+		}
+		envoy = s.Envoy
+		return nil
+	})
+	return envoy
 }
 
 // replaceAgent checks that no bystander notices the replacement of an agent, apart from the continuously verified streams

@@ -57,6 +57,7 @@ var operations = []operation{
 	{"crash the gateway's agent and block a person", 1, hasFreePeople, (*day).blockAcrossCrash},
 	{"crash a sidecar's agent", 2, nil, func(d *day) { d.crashAgent(pick(d, d.instances()[1:]...)) }},
 	{"upgrade an agent", 2, nil, func(d *day) { d.upgradeAgent(pick(d, d.instances()...)) }},
+	{"upgrade Envoy", 1, nil, func(d *day) { d.upgradeEnvoy(pick(d, d.gateway, d.orders, d.ledger, d.clerk)) }},
 	{"pause a required proxy's agent", 1, hasFreePeople, (*day).pauseRequired},
 	{"pause the gateway's agent and change a route", 1, nil, func(d *day) { d.do(d.applying(d.otherRules()).pausing(d.gateway)) }},
 	{"pause an optional proxy's agent", 1, (*day).webCallsLedger, func(d *day) { d.blockWorkload(d.web, d.ledger) }},
