@@ -45,7 +45,8 @@ func (h HostOptions) Selects(l Listener) bool {
 }
 
 func (l Listener) isInfrastructure() bool {
-	return l.Address.Port() == 22 || slices.Contains(infrastructure, l.Process) || slices.Contains(infrastructure, l.User)
+	return l.Address.Port() == 22 || slices.Contains(infrastructure, l.Process) || slices.Contains(infrastructure, l.User) ||
+		strings.HasPrefix(l.User, "ztagent-") // the packages run each agent and its Envoy as such a user
 }
 
 func (l Listener) String() string {

@@ -11,6 +11,7 @@ func TestHostUsers(t *testing.T) {
 		{Address: netip.MustParseAddrPort("0.0.0.0:80"), User: "www-data", Process: "nginx"},
 		{Address: netip.MustParseAddrPort("[::]:80"), User: "www-data", Process: "nginx"},
 		{Address: netip.MustParseAddrPort("10.0.0.1:13306"), User: "_mysql", Process: "mysqld"},
+		{Address: netip.MustParseAddrPort("10.0.0.1:41234"), User: "ztagent-shop-web"},
 	}
 	for _, test := range []struct{ users, want []string }{
 		{nil, []string{"mysql 13306/server-first", "www-data 80/tcp"}},

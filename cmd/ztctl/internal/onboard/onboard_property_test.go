@@ -30,8 +30,10 @@ func TestMain(m *testing.M) {
 func TestRepeatedOnboarding(t *testing.T) {
 	seen := map[string]bool{}
 	rapidtest.CheckUntil(t, func() bool { return len(seen) == 5 }, func(t *rapid.T) {
-		s := &site{T: t, seen: seen, now: start, onHost: rapid.Bool().Draw(t, "on a host"), docs: map[spec.Key]*spec.Document{},
-			listening: map[string]map[uint32]bool{"api": {8080: true}, "web": {}}}
+		s := &site{
+			T: t, seen: seen, now: start, onHost: rapid.Bool().Draw(t, "on a host"), docs: map[spec.Key]*spec.Document{},
+			listening: map[string]map[uint32]bool{"api": {8080: true}, "web": {}},
+		}
 		s.apply(s.parse(document("Workload ops/probe", ""))...)
 		steps := []func(){s.onboard, s.onboard, s.onboard, s.suggest, s.importPolicy, s.write, s.write, s.edit, s.edit, s.togglePort, s.togglePort, s.wait}
 		for range rapid.IntRange(4, 20).Draw(t, "steps") {

@@ -18,12 +18,16 @@ func TestPortChanges(t *testing.T) {
 		note               string
 	}{
 		{
-			"a protocol that rules out fields", webGrant, gains("containerPort: 5432"), []PortSetting{{"web", 8080, "tcp"}},
-			[]string{"default", "web 8080/http 5432/tcp"}, "warning: port 8080 of Workload shop/web stays http, because the change conflicts with Workload shop/web (spec.serves[0].timeout",
+			"a protocol that rules out fields", webGrant, gains("containerPort: 5432"),
+			[]PortSetting{{"web", 8080, "tcp"}},
+			[]string{"default", "web 8080/http 5432/tcp"},
+			"warning: port 8080 of Workload shop/web stays http, because the change conflicts with Workload shop/web (spec.serves[0].timeout",
 		},
 		{
-			"all Workloads of a Service", twin, webPods + deployment("api", "api", "image: api"), []PortSetting{{"web", 8080, "http2"}, {"api", 8080, "http2"}},
-			[]string{"api 8080/http2", "default", "web 8080/http2"}, "",
+			"all Workloads of a Service", twin, webPods + deployment("api", "api", "image: api"),
+			[]PortSetting{{"web", 8080, "http2"}, {"api", 8080, "http2"}},
+			[]string{"api 8080/http2", "default", "web 8080/http2"},
+			"",
 		},
 		{"a lower HTTP port", webGrant, gains("name: http, containerPort: 3000"), nil, []string{"default", "web 8080/http 3000/tcp"}, "would receive the calls that name no port"},
 		{"a name that a Grant for all services uses", scraper, gains("name: metrics, containerPort: 9000"), nil, []string{"default", "node 9100/http", "web 8080/http 9000/tcp"}, ""},
