@@ -142,7 +142,10 @@ func (a runner) learnFromTraffic(ctx context.Context, s *suggested, o suggestOpt
 	j, requests := s.before, newSpool()
 	defer requests.close()
 	learner := learn.NewLearner(j, o.learn)
-	seen := &observed{learn.NewOutsideCallers(j, o.learn.Namespace, a.Now()), map[string]bool{}, map[spec.Ref]bool{}, map[spec.Ref]bool{}, map[spec.Ref]string{}}
+	seen := &observed{
+		nonMesh: learn.NewOutsideCallers(j, o.learn.Namespace, a.Now()), called: map[string]bool{}, sampled: map[spec.Ref]bool{},
+		waiting: map[spec.Ref]bool{}, unlisted: map[spec.Ref]string{}, enrolled: map[string][]string{},
+	}
 	if seen.nonMesh.PodNetworks, err = parsePodNetworks(o.podNetworks); err != nil {
 		return err
 	}
@@ -188,6 +191,7 @@ func (a runner) learnFromTraffic(ctx context.Context, s *suggested, o suggestOpt
 	s.proof = learn.NewProof(j, s.Suggestion)
 	if s.read.Requests > 0 && fromCluster { // an access log may cover only some of the callers
 		seen.nonMesh.Suggest(s.Suggestion, rollout, a.Now())
+		s.read.Warnings = append(s.read.Warnings, seen.enrolledCallers(s.Exceptions)...)
 	}
 	s.read.WarnOfSamples(s.recordedIn(seen))
 	if err := s.proof.AddAll(requests.all(ctx)); err != nil {

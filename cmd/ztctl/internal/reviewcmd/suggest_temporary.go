@@ -63,6 +63,8 @@ type observed struct {
 	waiting map[spec.Ref]bool // the workloads that still have pods or callers without a sidecar
 	// unlisted holds the fix for each workload whose callers in the mesh dial a further address that does not apply to them.
 	unlisted map[spec.Ref]string
+	// enrolled lists the workloads that have an instance at the address of a caller without TLS.
+	enrolled map[string][]string
 }
 
 func (t *observed) add(r traffic.Request) {
@@ -93,6 +95,19 @@ func (t *observed) postpone(service spec.Ref) string {
 	return ""
 }
 
+// enrolledCallers returns a warning for each caller that keeps an Exception although its host has an agent.
+func (t *observed) enrolledCallers(changes []learn.ExceptionChange) (warnings []string) {
+	for _, c := range changes {
+		for _, address := range c.Callers {
+			if workloads := t.enrolled[address]; workloads != nil {
+				warnings = append(warnings, fmt.Sprintf("%s has an instance of %s, but has called %s without TLS; if that instance intercepts its calls, "+
+					"its new connections need a Grant instead of the Exception", address, firstFew(workloads), c.Subject))
+			}
+		}
+	}
+	return warnings
+}
+
 // queryNonMeshCallers adds to t the information about non-mesh callers and pods that decision records lack.
 func (a runner) queryNonMeshCallers(ctx context.Context, t *observed, o suggestOptions, since *timestamppb.Timestamp) error {
 	return a.WithClient(func(c *client.Client) error {
@@ -107,6 +122,7 @@ func (a runner) queryNonMeshCallers(ctx context.Context, t *observed, o suggestO
 				t.called[workload.Namespace] = true
 				t.unlisted[workload] = cmp.Or(t.unlisted[workload], caller.AddressHint)
 				if len(caller.Workloads) > 0 {
+					t.enrolled[caller.Address] = caller.Workloads
 					t.nonMesh.Attribute(workload, p.Port, address.Unmap(), caller.Workloads)
 				}
 				t.nonMesh.AddUnrecorded(traffic.Request{
