@@ -214,7 +214,7 @@ func TestStream(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "accepted.xds")
 	s := openStore(files.OS{}, path, func() time.Time { return noon })
 	connect := func(id uint64) (request func(m *discoveryv3.DeltaDiscoveryRequest) bool, send func(nonce, typeURL string, removed []string, sent ...string)) {
-		st := &stream{id: id, store: s, unanswered: map[string]*discoveryv3.DeltaDiscoveryResponse{}, complete: map[string]bool{}}
+		st := &stream{id: id, store: s, processes: &processes{}, unanswered: map[string]*discoveryv3.DeltaDiscoveryResponse{}, complete: map[string]bool{}}
 		return func(m *discoveryv3.DeltaDiscoveryRequest) bool {
 				t.Helper()
 				changed, err := st.handleRequest(m)

@@ -199,7 +199,7 @@ func (s *Supervisor) launch(prepare func(process string) (Launch, error), proven
 		link := s.upgradePath("envoy") // the kernel names a process after the path that it has executed
 		if err := os.Symlink(firstExtraFile, link); err == nil {
 			cmd.Path = link
-			defer os.Remove(link)
+			defer func() { _ = os.Remove(link) }() // a leftover link only costs the next process its name
 		}
 	}
 	cmd.Stdout, cmd.Stderr = s.options.Output, s.options.Output
