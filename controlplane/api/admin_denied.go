@@ -61,11 +61,12 @@ type denialQuery struct {
 	named map[[2]string][2]string // caches the service and port for each host and caller
 	// instances returns the instances at each address.
 	instances func() map[netip.Addr][]policy.Instance
+	state     *state.State
 }
 
 func newDenialQuery(req *ztv1.ListDeniedRequest, ix *policy.Index, st *state.State) denialQuery {
 	instances := sync.OnceValue(func() map[netip.Addr][]policy.Instance { return view.InstancesByAddress(st) })
-	return denialQuery{req, ix, map[[2]string][2]string{}, instances}
+	return denialQuery{req, ix, map[[2]string][2]string{}, instances, st}
 }
 
 // The "complete" method fills in a denial's service and port, if they are missing, by looking up the denial's
@@ -138,7 +139,7 @@ func (q denialQuery) hints(d *ztv1.Denial, now time.Time) []string {
 	r := policy.Request{CallerID: d.Caller, Service: service, Port: d.Port, Method: d.Method, Path: d.LastPath, Time: now}
 	if a, nonMesh := callerAddress(d); nonMesh {
 		r.CallerID, r.Plaintext, r.Source, r.Instances = "", true, a, q.instances()[a]
-		return nonMeshHints(q.index, d, r)
+		return append(furtherHints(q.state, q.index, r), nonMeshHints(q.index, d, r)...)
 	}
 	return q.index.Remedy(r)
 }

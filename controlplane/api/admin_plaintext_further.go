@@ -1,6 +1,7 @@
 package api
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 
@@ -35,4 +36,21 @@ func explainFurther(st *state.State, ix *policy.Index, callee spec.Ref, callers 
 			}
 		}
 	}
+}
+
+// furtherHints returns a hint if a denied plaintext call comes from a host that has joined the mesh, and the callee has
+// a further address that does not apply to that host. A denial does not record which address the caller dialed.
+func furtherHints(st *state.State, ix *policy.Index, r policy.Request) []string {
+	w, ok := ix.Workload(r.Service)
+	if !ok {
+		return nil
+	}
+	for _, caller := range ix.JoinedAt(r.Service, r.Source, r.Instances) {
+		for _, a := range view.KnownAddresses(st, w) {
+			if hint := ix.AddressHint(caller, r.Service, a); hint != "" && a.Is4() == r.Source.Is4() {
+				return []string{fmt.Sprintf("if %s dials %s, its proxy passes the call through without TLS; %s", caller, a, hint)}
+			}
+		}
+	}
+	return nil
 }

@@ -48,7 +48,7 @@ func TestPlaintext(t *testing.T) {
 	}
 	caller := func(address string, count uint64) *ztv1.PlaintextCalls {
 		return &ztv1.PlaintextCalls{Workload: "shop/orders", Port: "http", Caller: &ztv1.PlaintextCaller{
-			Address: address, Count: count, First: timestamppb.New(when), Last: timestamppb.New(when),
+			Address: address, Count: count, First: timestamppb.New(when), Last: timestamppb.New(when), Dialed: []string{"192.0.2.1"},
 		}}
 	}
 	got, dropped := r.Plaintext(when)

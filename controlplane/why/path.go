@@ -63,9 +63,9 @@ type path struct {
 
 	selects   bool // the call reaches only the instances in the "only" field
 	only      []*Instance
-	byAddress bool // the dialed address selects the instances, so their readiness is irrelevant
-	further   bool // the dialed address is a further address of the instance
-	plainPods int  // the number of pods without a sidecar that also receive the calls
+	byAddress bool       // the dialed address selects the instances, so their readiness is irrelevant
+	further   netip.Addr // the dialed address, if it is a further address of the instance
+	plainPods int        // the number of pods without a sidecar that also receive the calls
 }
 
 // to returns a path to a port of a service.

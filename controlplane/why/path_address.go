@@ -63,7 +63,9 @@ func (w *trace) pathToInstance(from *Instance, dialed netip.AddrPort) path {
 	}
 	pathTo := func(t transport, i *Instance) path {
 		p := to(t, i.workload(), w.portNumbered(i.workload(), uint32(dialed.Port()))).at(i)
-		p.authority, p.further = w.target.authority(), i.isFurther(dialed.Addr())
+		if p.authority = w.target.authority(); i.isFurther(dialed.Addr()) {
+			p.further = dialed.Addr()
+		}
 		return p
 	}
 	callee := serving[max(0, slices.IndexFunc(serving, func(i *Instance) bool { return i.Connected }))]
@@ -142,10 +144,10 @@ func (w *trace) peerPath(from *Instance, p path, dialed netip.AddrPort) path {
 	if !w.routesByAddress(from) { // the proxy replaces a Host that the callee might not know
 		p.authority = ""
 	}
-	if held := slices.Contains(p.only[0].reported(), dialed.Addr()); p.further && !held {
+	if held := slices.Contains(p.only[0].reported(), dialed.Addr()); p.further.IsValid() && !held {
 		return p.says(unknown, "check that one of the workload's hosts holds the address, and upgrade its agent",
 			"the call is intercepted, and goes to port %s of whichever instance of %s holds %s, but no instance reports that address", p.portName, p.service, dialed.Addr())
-	} else if p.further {
+	} else if p.further.IsValid() {
 		return p.says(ok, "", "the call is intercepted, and %s is a further address of %s that instance %s holds", dialed.Addr(), p.service, p.only[0].Instance)
 	}
 	return p.says(ok, "", "the call is intercepted, and %s selects port %s of instance %s of %s", dialed, p.portName, p.only[0].Instance, p.service)
@@ -203,6 +205,21 @@ func (i *Instance) reported() (out []netip.Addr) {
 		}
 	}
 	return out
+}
+
+// sourceFor returns the address from which the instance probably calls a further address, which may be the zero value.
+// That is the address that shares the longest prefix with the dialed address.
+func (i *Instance) sourceFor(dialed netip.Addr) string {
+	own, _ := netip.ParseAddr(i.Address)
+	candidates := append([]netip.Addr{own}, i.reported()...)
+	for bits := dialed.BitLen(); dialed.IsValid() && bits >= 0; bits-- {
+		if n := slices.IndexFunc(candidates, netip.PrefixFrom(dialed, bits).Contains); n > 0 {
+			return candidates[n].String()
+		} else if n == 0 {
+			break
+		}
+	}
+	return i.Address
 }
 
 // isFurther reports whether an address at which the instance was found is not the instance's own.

@@ -247,7 +247,7 @@ func (w *trace) testOf(p path, from *Instance) *ztv1.Test {
 		t.Request = "TCP " + p.service.String() + ":" + p.portName // a TCP port carries any protocol
 	}
 	if t.Source == "" && from != nil {
-		t.Source = from.Address
+		t.Source = from.sourceFor(p.further)
 	}
 	if w.nonMesh.IsValid() {
 		t.As = &ztv1.Subject{Workload: p.service.String(), User: t.As.GetUser()} // a plaintext request ignores the caller

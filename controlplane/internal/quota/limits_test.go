@@ -22,9 +22,9 @@ func TestLimits(t *testing.T) {
 		namespace string
 		want      quota.Amounts
 	}{
-		{nil, "shop", quota.Amounts{50_000, 8_000, 250_000, 8_191, 10_000}},
-		{mesh, "shop", quota.Amounts{1, 3, 250_000, 510, 10_000}},
-		{mesh, "lab", quota.Amounts{2, 3, 250_000, 127, 10_000}},
+		{nil, "shop", quota.Amounts{50_000, 8_000, 250_000, 8_191, 10_000, 4096}},
+		{mesh, "shop", quota.Amounts{1, 3, 250_000, 510, 10_000, 4096}},
+		{mesh, "lab", quota.Amounts{2, 3, 250_000, 127, 10_000, 4096}},
 	} {
 		if got := quota.Limits(c.mesh, c.namespace); got != c.want {
 			t.Errorf("%s with %v: got %v, want %v", c.namespace, c.mesh, got, c.want)
@@ -73,6 +73,24 @@ func TestPairs(t *testing.T) {
 		}), segments)
 		if want := (quota.Usage{Amounts: quota.Amounts{5, 3, c.want}, LargestGrant: grant}); got != want {
 			t.Errorf("from %s to %s: got %v, want %v", c.from, c.to, got.Amounts, want.Amounts)
+		}
+	}
+}
+
+// TestFurtherAddresses checks that the running totals do not hide a namespace that exceeds its addresses quota.
+func TestFurtherAddresses(t *testing.T) {
+	docs := []*spec.Document{
+		parse(t, "Workload", "shop", "a", "{addresses: [10.0.0.100, 10.9.0.0/24]}"), parse(t, "Workload", "shop", "b", "{addresses: [10.0.0.100]}"),
+	}
+	none := slices.Values([]*spec.Document(nil))
+	if got := quota.Measure("shop", slices.Values(docs), none).Amounts[quota.FurtherAddresses]; got != 3 {
+		t.Errorf("counted %d addresses, want 3", got)
+	}
+	limits := quota.Limits(&ztv1.Mesh{Quotas: []*ztv1.Quota{{Namespaces: []string{"*"}, Addresses: 2}}}, "shop")
+	var tally quota.Tally
+	for n, d := range docs {
+		if tally.Add(d); tally.Within(limits, none) != (n == 0) {
+			t.Errorf("with %d Workloads, Within returns %t", n+1, n != 0)
 		}
 	}
 }

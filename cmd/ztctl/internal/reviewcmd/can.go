@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/netip"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -69,6 +70,10 @@ the user in the request's verified JWT.`,
 }
 
 func (a runner) can(ctx context.Context, q resolve.Query) error {
+	if words := strings.Fields(q.Request); len(words) > 1 && isAddress(words[1]) {
+		return cli.WithHint(fmt.Errorf("%s is an address, but can takes the name of a service", words[1]),
+			`a Grant applies at every address of a service; to check which service an address selects, run "ztctl why" with the same arguments`)
+	}
 	t, err := q.ToTest(a.Now())
 	if err != nil {
 		return err
@@ -98,6 +103,13 @@ func (a runner) can(ctx context.Context, q resolve.Query) error {
 		return app.WithExitCode(app.ExitDenied, nil)
 	}
 	return nil
+}
+
+// isAddress reports whether a request's target is an IP address, with or without a port.
+func isAddress(target string) bool {
+	_, withPort := netip.ParseAddrPort(target)
+	_, without := netip.ParseAddr(target)
+	return withPort == nil || without == nil
 }
 
 // printGrounds prints the grants and the external authorizer that allow a request, or the hints for a denied request.

@@ -175,6 +175,13 @@ import sys
 print("---\n".join(d for d in sys.stdin.read().split("---\n") if "kind: Exception" not in d))' | ztctl apply -f - >apply.log 2>&1
 await not from_root "[fd00::2]:5432"
 everywhere 4 2 meshed
+gets 5 "[fd00::2]:5432" "error *"
+agree fails front/app "TCP [fd00::2]:5432" -- gets 5 "[fd00::2]:5432" "2 *"
+ip netns exec h5 sysctl -qw net.ipv4.conf.all.rp_filter=0
+ip -n h5 route replace 10.9.0.0/24 dev eth1 src 10.0.0.5
+denied() { ! gets 5 10.9.0.2:5432 "2 *" && says "to acceptAddresses in Workload front/app" ztctl denied; }
+await denied
+says 'run "ztctl why"' ztctl can front/app "TCP $floating:5432"
 kill -KILL $server
 # The new holder drops the packets of unknown connections, so a pooled connection to the former holder would hang.
 ip netns exec h3 nft -f - <<'END'
