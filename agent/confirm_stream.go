@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/nodeclient"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/nodeheader"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -142,6 +144,17 @@ func (a *Agent) confirmTo(ctx context.Context, c *nodeclient.Client, server stri
 			a.podEgress.Admitted()
 			defer a.reporter.Connected(server, conn)()
 		}
+		var sending sync.Mutex
+		send := func(m *ztv1.ConfirmRequest) error {
+			sending.Lock()
+			defer sending.Unlock()
+			return stream.Send(m)
+		}
+		if headers.Get(nodeheader.AcceptsListening) != nil {
+			reporting, stop := context.WithCancel(ctx)
+			defer stop()
+			go a.reportListening(reporting, send)
+		}
 		for first := true; ; first = false {
 			request, err := stream.Recv()
 			if err != nil {
@@ -156,7 +169,7 @@ func (a *Agent) confirmTo(ctx context.Context, c *nodeclient.Client, server stri
 				redirect = request.Elsewhere
 				return nil
 			}
-			if err := stream.Send(a.respond(ctx, request)); err != nil {
+			if err := send(a.respond(ctx, request)); err != nil {
 				return err
 			}
 		}

@@ -28,6 +28,9 @@ func (s *Server) Confirm(stream ztv1.NodeService_ConfirmServer) error {
 		if claims.InService(i, c.claimant()) {
 			headers.Set(nodeheader.InService, "true")
 		}
+		if !i.Proxyless {
+			headers.Set(nodeheader.AcceptsListening, "true")
+		}
 		if err := stream.SendHeader(headers); err != nil {
 			return err
 		}

@@ -2,6 +2,7 @@ package proxies
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -30,7 +31,7 @@ var (
 )
 
 // agentCall is a NodeService.Confirm stream, over which an instance's agent responds to the server's queries.
-// Only the goroutine that handles the RPC uses the stream.
+// Only the goroutine that handles the RPC sends on the stream.
 type agentCall struct {
 	stream    ztv1.NodeService_ConfirmServer
 	changed   chan struct{} // signals that the proxy's status has changed; capacity 1
@@ -38,6 +39,7 @@ type agentCall struct {
 	renew     chan struct{} // signals that the instance must renew its certificates; capacity 1
 	end       context.CancelCauseFunc
 	ended     <-chan struct{}
+	receive   func() (*ztv1.ConfirmRequest, error) // returns the agent's next response
 }
 
 // Confirm implements api.Proxies. Each time the instance's Envoy sends an ACK to this server, Confirm polls
@@ -47,6 +49,7 @@ func (t *Tracker) Confirm(stream ztv1.NodeService_ConfirmServer, instance string
 	defer end(nil)
 	c := t.beginCall(ctx, instance, stream, end)
 	defer t.endCall(instance, c)
+	notListening := c.receiveReports()
 	asked, backoff := uint64(0), wait.Backoff{First: firstConfirmPause, Max: maxConfirmPause}
 	for {
 		if err := allowed(); err != nil {
@@ -56,6 +59,7 @@ func (t *Tracker) Confirm(stream ztv1.NodeService_ConfirmServer, instance string
 			return c.send(ctx, &ztv1.ConfirmResponse{Elsewhere: address})
 		}
 		t.cfg.Fleet.SetAgentConnected(instance, true) // repeated because the fleet does not carry this flag over to a new ADS stream
+		t.cfg.Fleet.SetNotListening(instance, notListening.Load().GetNotListening())
 		var again <-chan time.Time
 		if ack, ok := t.cfg.Fleet.Unconfirmed(instance); ok {
 			if ack != asked {
@@ -87,6 +91,48 @@ func (t *Tracker) Confirm(stream ztv1.NodeService_ConfirmServer, instance string
 		case <-again:
 		}
 	}
+}
+
+// reportInterval limits how often one agent's reports change its proxy's status, which the other servers also receive.
+const reportInterval = time.Second
+
+// receiveReports separates the agent's reports from its responses. The result holds the latest report.
+func (c *agentCall) receiveReports() *atomic.Pointer[ztv1.ListeningReport] {
+	var latest atomic.Pointer[ztv1.ListeningReport]
+	var failure error // set before responses is closed
+	responses := make(chan *ztv1.ConfirmRequest)
+	c.receive = func() (*ztv1.ConfirmRequest, error) {
+		if m, open := <-responses; open {
+			return m, nil
+		}
+		return nil, failure
+	}
+	go func() {
+		defer close(responses)
+		for next := time.Now(); ; {
+			m, err := c.stream.Recv()
+			var deliver chan<- *ztv1.ConfirmRequest
+			var due <-chan time.Time
+			if failure = err; err != nil {
+				return
+			} else if m.Listening == nil {
+				deliver = responses
+			} else {
+				due = time.After(time.Until(next))
+			}
+			select {
+			case deliver <- m:
+			case <-due:
+				latest.Store(m.Listening)
+				wait.Wake(c.changed)
+				next = time.Now().Add(reportInterval)
+			case <-c.ended:
+				failure = context.Canceled
+				return
+			}
+		}
+	}()
+	return &latest
 }
 
 // confirm asks the agent once for Envoy's active configuration, and reports whether everything that Envoy has
@@ -125,6 +171,7 @@ func (t *Tracker) otherServer(instance string) string {
 func (t *Tracker) beginCall(ctx context.Context, instance string, stream ztv1.NodeService_ConfirmServer, end context.CancelCauseFunc) *agentCall {
 	c := &agentCall{
 		stream: stream, changed: make(chan struct{}, 1), inquiries: make(chan *inquiry), renew: make(chan struct{}, 1), end: end, ended: ctx.Done(),
+		receive: stream.Recv,
 	}
 	t.mu.Lock()
 	previous := t.agents[instance]
@@ -149,6 +196,7 @@ func (t *Tracker) endCall(instance string, c *agentCall) {
 	t.mu.Unlock()
 	if newest {
 		t.cfg.Fleet.SetAgentConnected(instance, false)
+		t.cfg.Fleet.SetNotListening(instance, nil)
 	}
 }
 
@@ -176,7 +224,7 @@ func (c *agentCall) ask(ctx context.Context, query *ztv1.ConfirmResponse) (*ztv1
 	if err := c.send(ctx, query); err != nil {
 		return nil, err
 	}
-	return withContext(ctx, c.stream.Recv)
+	return withContext(ctx, c.receive)
 }
 
 func (c *agentCall) send(ctx context.Context, m *ztv1.ConfirmResponse) error {

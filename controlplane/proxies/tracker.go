@@ -171,7 +171,7 @@ func (t *Tracker) newStatus(s serve.ProxyStatus) *ztv1.HeldProxy {
 	proxy := &ztv1.Proxy{
 		Instance: s.Instance, Connected: true, Server: t.cfg.Self, ConnectedSince: timestamppb.New(s.Since), Agent: s.Agent, Differs: s.Differs,
 		CutsSilent: s.Features.CutsSilent, Spire: s.Features.SPIRE, Transparent: s.Features.Transparent, CallerAddress: s.Features.CallerAddress,
-		SocketLoadBalancing: s.Features.SocketLoadBalancing,
+		SocketLoadBalancing: s.Features.SocketLoadBalancing, NotListening: s.NotListening,
 	}
 	if !s.AckedAt.IsZero() {
 		proxy.AckedAt = timestamppb.New(s.AckedAt)

@@ -36,6 +36,25 @@ func (f *Fleet) SetAgentConnected(instance string, connected bool) {
 	}
 }
 
+// SetNotListening records the served ports whose application is not listening, as reported by an instance's agent. The
+// call has no effect if the instance has no stream.
+func (f *Fleet) SetNotListening(instance string, ports []string) {
+	var names []string
+	for _, name := range ports[:min(len(ports), maxDiffers)] {
+		names = append(names, sanitize(name[:min(len(name), maxDiffersName)]))
+	}
+	if p := f.find(instance); p != nil {
+		p.mu.Lock()
+		changed := !slices.Equal(p.notListening, names)
+		p.notListening = names
+		p.mu.Unlock()
+		if changed {
+			p.markChanged()
+			f.notify()
+		}
+	}
+}
+
 // Unconfirmed reports whether an instance's configuration is awaiting confirmation. In that state, the proxy
 // has ACKed the entire configuration, except for any resources that it rejects, but the agent has not yet
 // confirmed that the configuration is active. The returned number identifies the ACK and must be passed to

@@ -57,6 +57,8 @@ type proxy struct {
 	rest        rest     // the progress without the resources in nacks
 	differs     []string // differences in the live configuration, as reported by the agent
 	hasAgent    bool     // an agent can confirm the configuration; independent of the stream
+
+	notListening []string // see SetNotListening
 }
 
 func (f *Fleet) newProxy(instance string) *proxy {
@@ -312,8 +314,10 @@ func (p *proxy) status() (ProxyStatus, bool) {
 		Rest:     p.restStatus(),
 		Agent:    p.hasAgent,
 		Differs:  p.differs,
-		Trust:    p.trust,
-		Features: s.features,
+
+		NotListening: p.notListening,
+		Trust:        p.trust,
+		Features:     s.features,
 	}, true
 }
 

@@ -38,6 +38,8 @@ type ProxyStatus struct {
 	// resources.
 	Agent   bool
 	Differs []string
+	// NotListening lists the served ports whose application is not listening, as reported by the agent.
+	NotListening []string
 
 	// Trust is the version of the trust bundle that the proxy has accepted. The field is empty until the
 	// proxy has accepted all of its subscribed secrets.

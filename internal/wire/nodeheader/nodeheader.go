@@ -22,6 +22,8 @@ const (
 	// InService is a response header of NodeService.Confirm. It is present if the caller runs at the instance's
 	// registered addresses.
 	InService = "zt-in-service"
+	// AcceptsListening is a response header of NodeService.Confirm. It is present if the agent may send a ListeningReport.
+	AcceptsListening = "zt-accepts-listening"
 )
 
 // WithTenure returns the Session header of an agent process that has been running its instance since the given

@@ -2859,6 +2859,8 @@ type Proxy struct {
 	CallerAddress bool `protobuf:"varint,32,opt,name=caller_address,json=callerAddress,proto3" json:"caller_address,omitempty"`
 	// Whether the pod's network plugin replaces ClusterIPs with pod addresses before the sidecar sees a connection.
 	SocketLoadBalancing bool `protobuf:"varint,33,opt,name=socket_load_balancing,json=socketLoadBalancing,proto3" json:"socket_load_balancing,omitempty"`
+	// The names of the served ports whose application is not listening. Empty while the agent is not connected.
+	NotListening []string `protobuf:"bytes,34,rep,name=not_listening,json=notListening,proto3" json:"not_listening,omitempty"`
 	// The other addresses that the instance's agent reports for its host, whether or not the Workload's `addresses`
 	// field covers them.
 	FurtherAddresses []string `protobuf:"bytes,40,rep,name=further_addresses,json=furtherAddresses,proto3" json:"further_addresses,omitempty"`
@@ -3076,6 +3078,13 @@ func (x *Proxy) GetSocketLoadBalancing() bool {
 		return x.SocketLoadBalancing
 	}
 	return false
+}
+
+func (x *Proxy) GetNotListening() []string {
+	if x != nil {
+		return x.NotListening
+	}
+	return nil
 }
 
 func (x *Proxy) GetFurtherAddresses() []string {
@@ -9526,7 +9535,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnamed_by\x18\x02 \x03(\tR\anamedBy\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xbb\a\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xe0\a\n" +
 	"\x05Proxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -9557,7 +9566,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x03pod\x18\x1e \x01(\tR\x03pod\x12 \n" +
 	"\vtransparent\x18\x1f \x01(\bR\vtransparent\x12%\n" +
 	"\x0ecaller_address\x18  \x01(\bR\rcallerAddress\x122\n" +
-	"\x15socket_load_balancing\x18! \x01(\bR\x13socketLoadBalancing\x12+\n" +
+	"\x15socket_load_balancing\x18! \x01(\bR\x13socketLoadBalancing\x12#\n" +
+	"\rnot_listening\x18\" \x03(\tR\fnotListening\x12+\n" +
 	"\x11further_addresses\x18( \x03(\tR\x10furtherAddresses\"\xa1\x01\n" +
 	"\x04Nack\x12\x19\n" +
 	"\btype_url\x18\x01 \x01(\tR\atypeUrl\x12\x1a\n" +

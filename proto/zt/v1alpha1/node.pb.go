@@ -2126,7 +2126,10 @@ type ConfirmRequest struct {
 	// The reply to ConfirmResponse.lifetimes. If it is set, the other fields are empty.
 	Lifetimes *Lifetimes `protobuf:"bytes,8,opt,name=lifetimes,proto3" json:"lifetimes,omitempty"`
 	// The reply to ConfirmResponse.sockets. If it is set, the other fields are empty.
-	Sockets       *HostSockets `protobuf:"bytes,9,opt,name=sockets,proto3" json:"sockets,omitempty"`
+	Sockets *HostSockets `protobuf:"bytes,9,opt,name=sockets,proto3" json:"sockets,omitempty"`
+	// A report that answers no query. The agent sends it only if the stream has the response header
+	// zt-accepts-listening. If it is set, the other fields are empty.
+	Listening     *ListeningReport `protobuf:"bytes,20,opt,name=listening,proto3" json:"listening,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2224,6 +2227,59 @@ func (x *ConfirmRequest) GetSockets() *HostSockets {
 	return nil
 }
 
+func (x *ConfirmRequest) GetListening() *ListeningReport {
+	if x != nil {
+		return x.Listening
+	}
+	return nil
+}
+
+// ListeningReport describes the applications behind an instance's served ports.
+type ListeningReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The names of the ports whose application is not listening. The server uses at most 20 names.
+	NotListening  []string `protobuf:"bytes,1,rep,name=not_listening,json=notListening,proto3" json:"not_listening,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListeningReport) Reset() {
+	*x = ListeningReport{}
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListeningReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListeningReport) ProtoMessage() {}
+
+func (x *ListeningReport) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListeningReport.ProtoReflect.Descriptor instead.
+func (*ListeningReport) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *ListeningReport) GetNotListening() []string {
+	if x != nil {
+		return x.NotListening
+	}
+	return nil
+}
+
 type ConfirmResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A query for the agent. If the instance runs Envoy, a nonzero value asks the agent to read and report
@@ -2253,7 +2309,7 @@ type ConfirmResponse struct {
 
 func (x *ConfirmResponse) Reset() {
 	*x = ConfirmResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2265,7 +2321,7 @@ func (x *ConfirmResponse) String() string {
 func (*ConfirmResponse) ProtoMessage() {}
 
 func (x *ConfirmResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2278,7 +2334,7 @@ func (x *ConfirmResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{30}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ConfirmResponse) GetAsk() uint64 {
@@ -2344,7 +2400,7 @@ type Lifetimes struct {
 
 func (x *Lifetimes) Reset() {
 	*x = Lifetimes{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2356,7 +2412,7 @@ func (x *Lifetimes) String() string {
 func (*Lifetimes) ProtoMessage() {}
 
 func (x *Lifetimes) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2369,7 +2425,7 @@ func (x *Lifetimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lifetimes.ProtoReflect.Descriptor instead.
 func (*Lifetimes) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{31}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Lifetimes) GetSvidNotAfter() *timestamppb.Timestamp {
@@ -2424,7 +2480,7 @@ type ProxyReading struct {
 
 func (x *ProxyReading) Reset() {
 	*x = ProxyReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2436,7 +2492,7 @@ func (x *ProxyReading) String() string {
 func (*ProxyReading) ProtoMessage() {}
 
 func (x *ProxyReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2449,7 +2505,7 @@ func (x *ProxyReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProxyReading.ProtoReflect.Descriptor instead.
 func (*ProxyReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{32}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ProxyReading) GetError() string {
@@ -2494,7 +2550,7 @@ type ClusterReading struct {
 
 func (x *ClusterReading) Reset() {
 	*x = ClusterReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2506,7 +2562,7 @@ func (x *ClusterReading) String() string {
 func (*ClusterReading) ProtoMessage() {}
 
 func (x *ClusterReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2519,7 +2575,7 @@ func (x *ClusterReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterReading.ProtoReflect.Descriptor instead.
 func (*ClusterReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{33}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ClusterReading) GetName() string {
@@ -2559,7 +2615,7 @@ type ConnectFailure struct {
 
 func (x *ConnectFailure) Reset() {
 	*x = ConnectFailure{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2571,7 +2627,7 @@ func (x *ConnectFailure) String() string {
 func (*ConnectFailure) ProtoMessage() {}
 
 func (x *ConnectFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2584,7 +2640,7 @@ func (x *ConnectFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectFailure.ProtoReflect.Descriptor instead.
 func (*ConnectFailure) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{34}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ConnectFailure) GetServer() string {
@@ -2640,7 +2696,7 @@ type HostReading struct {
 
 func (x *HostReading) Reset() {
 	*x = HostReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2652,7 +2708,7 @@ func (x *HostReading) String() string {
 func (*HostReading) ProtoMessage() {}
 
 func (x *HostReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2665,7 +2721,7 @@ func (x *HostReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReading.ProtoReflect.Descriptor instead.
 func (*HostReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{35}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *HostReading) GetAddress() string {
@@ -2883,7 +2939,7 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x12key_encryption_key\x18\x04 \x01(\fR\x10keyEncryptionKey\x12\x14\n" +
 	"\x05peers\x18\x05 \x03(\tR\x05peers\x12\x15\n" +
 	"\x06key_id\x18\x06 \x01(\tR\x05keyId\x12\x14\n" +
-	"\x05epoch\x18\a \x01(\tR\x05epoch\"\xdf\x05\n" +
+	"\x05epoch\x18\a \x01(\tR\x05epoch\"\x9b\x06\n" +
 	"\x0eConfirmRequest\x12\x10\n" +
 	"\x03ask\x18\x01 \x01(\x04R\x03ask\x12B\n" +
 	"\adigests\x18\x02 \x03(\v2(.zt.v1alpha1.ConfirmRequest.DigestsEntryR\adigests\x12\x18\n" +
@@ -2895,7 +2951,8 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x06layers\x18\x06 \x03(\v2'.zt.v1alpha1.ConfirmRequest.LayersEntryR\x06layers\x123\n" +
 	"\areading\x18\a \x01(\v2\x19.zt.v1alpha1.ProxyReadingR\areading\x124\n" +
 	"\tlifetimes\x18\b \x01(\v2\x16.zt.v1alpha1.LifetimesR\tlifetimes\x122\n" +
-	"\asockets\x18\t \x01(\v2\x18.zt.v1alpha1.HostSocketsR\asockets\x1a:\n" +
+	"\asockets\x18\t \x01(\v2\x18.zt.v1alpha1.HostSocketsR\asockets\x12:\n" +
+	"\tlistening\x18\x14 \x01(\v2\x1c.zt.v1alpha1.ListeningReportR\tlistening\x1a:\n" +
 	"\fDigestsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
@@ -2907,7 +2964,9 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
 	"\vLayersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xab\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"6\n" +
+	"\x0fListeningReport\x12#\n" +
+	"\rnot_listening\x18\x01 \x03(\tR\fnotListening\"\xab\x01\n" +
 	"\x0fConfirmResponse\x12\x10\n" +
 	"\x03ask\x18\x01 \x01(\x04R\x03ask\x12\x1c\n" +
 	"\telsewhere\x18\x02 \x01(\tR\telsewhere\x12\x1a\n" +
@@ -2973,7 +3032,7 @@ func file_zt_v1alpha1_node_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_node_proto_rawDescData
 }
 
-var file_zt_v1alpha1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_zt_v1alpha1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_zt_v1alpha1_node_proto_goTypes = []any{
 	(*EnrolRequest)(nil),                // 0: zt.v1alpha1.EnrolRequest
 	(*Evidence)(nil),                    // 1: zt.v1alpha1.Evidence
@@ -3005,25 +3064,26 @@ var file_zt_v1alpha1_node_proto_goTypes = []any{
 	(*EnrolServerRequest)(nil),          // 27: zt.v1alpha1.EnrolServerRequest
 	(*EnrolServerResponse)(nil),         // 28: zt.v1alpha1.EnrolServerResponse
 	(*ConfirmRequest)(nil),              // 29: zt.v1alpha1.ConfirmRequest
-	(*ConfirmResponse)(nil),             // 30: zt.v1alpha1.ConfirmResponse
-	(*Lifetimes)(nil),                   // 31: zt.v1alpha1.Lifetimes
-	(*ProxyReading)(nil),                // 32: zt.v1alpha1.ProxyReading
-	(*ClusterReading)(nil),              // 33: zt.v1alpha1.ClusterReading
-	(*ConnectFailure)(nil),              // 34: zt.v1alpha1.ConnectFailure
-	(*HostReading)(nil),                 // 35: zt.v1alpha1.HostReading
-	nil,                                 // 36: zt.v1alpha1.AuthorizeRequest.HeadersEntry
-	nil,                                 // 37: zt.v1alpha1.ConfirmRequest.DigestsEntry
-	nil,                                 // 38: zt.v1alpha1.ConfirmRequest.RoutesEntry
-	nil,                                 // 39: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
-	nil,                                 // 40: zt.v1alpha1.ConfirmRequest.LayersEntry
-	(*timestamppb.Timestamp)(nil),       // 41: google.protobuf.Timestamp
-	(*HostSockets)(nil),                 // 42: zt.v1alpha1.HostSockets
-	(*EvaluateConnectionsRequest)(nil),  // 43: zt.v1alpha1.EvaluateConnectionsRequest
-	(*ReportTrafficRequest)(nil),        // 44: zt.v1alpha1.ReportTrafficRequest
-	(*WatchCredentialsRequest)(nil),     // 45: zt.v1alpha1.WatchCredentialsRequest
-	(*EvaluateConnectionsResponse)(nil), // 46: zt.v1alpha1.EvaluateConnectionsResponse
-	(*ReportTrafficResponse)(nil),       // 47: zt.v1alpha1.ReportTrafficResponse
-	(*WatchCredentialsResponse)(nil),    // 48: zt.v1alpha1.WatchCredentialsResponse
+	(*ListeningReport)(nil),             // 30: zt.v1alpha1.ListeningReport
+	(*ConfirmResponse)(nil),             // 31: zt.v1alpha1.ConfirmResponse
+	(*Lifetimes)(nil),                   // 32: zt.v1alpha1.Lifetimes
+	(*ProxyReading)(nil),                // 33: zt.v1alpha1.ProxyReading
+	(*ClusterReading)(nil),              // 34: zt.v1alpha1.ClusterReading
+	(*ConnectFailure)(nil),              // 35: zt.v1alpha1.ConnectFailure
+	(*HostReading)(nil),                 // 36: zt.v1alpha1.HostReading
+	nil,                                 // 37: zt.v1alpha1.AuthorizeRequest.HeadersEntry
+	nil,                                 // 38: zt.v1alpha1.ConfirmRequest.DigestsEntry
+	nil,                                 // 39: zt.v1alpha1.ConfirmRequest.RoutesEntry
+	nil,                                 // 40: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
+	nil,                                 // 41: zt.v1alpha1.ConfirmRequest.LayersEntry
+	(*timestamppb.Timestamp)(nil),       // 42: google.protobuf.Timestamp
+	(*HostSockets)(nil),                 // 43: zt.v1alpha1.HostSockets
+	(*EvaluateConnectionsRequest)(nil),  // 44: zt.v1alpha1.EvaluateConnectionsRequest
+	(*ReportTrafficRequest)(nil),        // 45: zt.v1alpha1.ReportTrafficRequest
+	(*WatchCredentialsRequest)(nil),     // 46: zt.v1alpha1.WatchCredentialsRequest
+	(*EvaluateConnectionsResponse)(nil), // 47: zt.v1alpha1.EvaluateConnectionsResponse
+	(*ReportTrafficResponse)(nil),       // 48: zt.v1alpha1.ReportTrafficResponse
+	(*WatchCredentialsResponse)(nil),    // 49: zt.v1alpha1.WatchCredentialsResponse
 }
 var file_zt_v1alpha1_node_proto_depIdxs = []int32{
 	1,  // 0: zt.v1alpha1.EnrolRequest.evidence:type_name -> zt.v1alpha1.Evidence
@@ -3031,71 +3091,72 @@ var file_zt_v1alpha1_node_proto_depIdxs = []int32{
 	5,  // 2: zt.v1alpha1.Evidence.spire:type_name -> zt.v1alpha1.KeyProof
 	2,  // 3: zt.v1alpha1.Evidence.kubernetes:type_name -> zt.v1alpha1.PodToken
 	2,  // 4: zt.v1alpha1.FindWorkloadRequest.token:type_name -> zt.v1alpha1.PodToken
-	41, // 5: zt.v1alpha1.KeyProof.signed_at:type_name -> google.protobuf.Timestamp
+	42, // 5: zt.v1alpha1.KeyProof.signed_at:type_name -> google.protobuf.Timestamp
 	7,  // 6: zt.v1alpha1.EnrolResponse.certificates:type_name -> zt.v1alpha1.Issued
-	41, // 7: zt.v1alpha1.Issued.node_not_after:type_name -> google.protobuf.Timestamp
-	41, // 8: zt.v1alpha1.Issued.svid_not_after:type_name -> google.protobuf.Timestamp
+	42, // 7: zt.v1alpha1.Issued.node_not_after:type_name -> google.protobuf.Timestamp
+	42, // 8: zt.v1alpha1.Issued.svid_not_after:type_name -> google.protobuf.Timestamp
 	2,  // 9: zt.v1alpha1.RenewRequest.pod:type_name -> zt.v1alpha1.PodToken
 	7,  // 10: zt.v1alpha1.RenewResponse.certificates:type_name -> zt.v1alpha1.Issued
 	5,  // 11: zt.v1alpha1.ReturnRequest.proof:type_name -> zt.v1alpha1.KeyProof
 	7,  // 12: zt.v1alpha1.ReturnResponse.certificates:type_name -> zt.v1alpha1.Issued
-	41, // 13: zt.v1alpha1.IssueJWTResponse.not_after:type_name -> google.protobuf.Timestamp
+	42, // 13: zt.v1alpha1.IssueJWTResponse.not_after:type_name -> google.protobuf.Timestamp
 	16, // 14: zt.v1alpha1.GetTrustResponse.domains:type_name -> zt.v1alpha1.TrustedDomain
-	36, // 15: zt.v1alpha1.AuthorizeRequest.headers:type_name -> zt.v1alpha1.AuthorizeRequest.HeadersEntry
+	37, // 15: zt.v1alpha1.AuthorizeRequest.headers:type_name -> zt.v1alpha1.AuthorizeRequest.HeadersEntry
 	20, // 16: zt.v1alpha1.PlaceRequest.further_addresses:type_name -> zt.v1alpha1.FurtherAddresses
 	21, // 17: zt.v1alpha1.FurtherAddresses.addresses:type_name -> zt.v1alpha1.FurtherAddress
-	37, // 18: zt.v1alpha1.ConfirmRequest.digests:type_name -> zt.v1alpha1.ConfirmRequest.DigestsEntry
-	38, // 19: zt.v1alpha1.ConfirmRequest.routes:type_name -> zt.v1alpha1.ConfirmRequest.RoutesEntry
-	39, // 20: zt.v1alpha1.ConfirmRequest.extensions:type_name -> zt.v1alpha1.ConfirmRequest.ExtensionsEntry
-	40, // 21: zt.v1alpha1.ConfirmRequest.layers:type_name -> zt.v1alpha1.ConfirmRequest.LayersEntry
-	32, // 22: zt.v1alpha1.ConfirmRequest.reading:type_name -> zt.v1alpha1.ProxyReading
-	31, // 23: zt.v1alpha1.ConfirmRequest.lifetimes:type_name -> zt.v1alpha1.Lifetimes
-	42, // 24: zt.v1alpha1.ConfirmRequest.sockets:type_name -> zt.v1alpha1.HostSockets
-	41, // 25: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
-	41, // 26: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
-	41, // 27: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
-	41, // 28: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
-	33, // 29: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
-	41, // 30: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
-	41, // 31: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
-	35, // 32: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
-	34, // 33: zt.v1alpha1.ClusterReading.failure:type_name -> zt.v1alpha1.ConnectFailure
-	41, // 34: zt.v1alpha1.ConnectFailure.last:type_name -> google.protobuf.Timestamp
-	0,  // 35: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
-	3,  // 36: zt.v1alpha1.NodeService.FindWorkload:input_type -> zt.v1alpha1.FindWorkloadRequest
-	27, // 37: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
-	8,  // 38: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
-	19, // 39: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
-	23, // 40: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
-	10, // 41: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
-	12, // 42: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
-	14, // 43: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
-	17, // 44: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
-	43, // 45: zt.v1alpha1.NodeService.EvaluateConnections:input_type -> zt.v1alpha1.EvaluateConnectionsRequest
-	25, // 46: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
-	29, // 47: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
-	44, // 48: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
-	45, // 49: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
-	6,  // 50: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
-	4,  // 51: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
-	28, // 52: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
-	9,  // 53: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
-	22, // 54: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
-	24, // 55: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
-	11, // 56: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
-	13, // 57: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
-	15, // 58: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
-	18, // 59: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
-	46, // 60: zt.v1alpha1.NodeService.EvaluateConnections:output_type -> zt.v1alpha1.EvaluateConnectionsResponse
-	26, // 61: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
-	30, // 62: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
-	47, // 63: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
-	48, // 64: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
-	50, // [50:65] is the sub-list for method output_type
-	35, // [35:50] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	38, // 18: zt.v1alpha1.ConfirmRequest.digests:type_name -> zt.v1alpha1.ConfirmRequest.DigestsEntry
+	39, // 19: zt.v1alpha1.ConfirmRequest.routes:type_name -> zt.v1alpha1.ConfirmRequest.RoutesEntry
+	40, // 20: zt.v1alpha1.ConfirmRequest.extensions:type_name -> zt.v1alpha1.ConfirmRequest.ExtensionsEntry
+	41, // 21: zt.v1alpha1.ConfirmRequest.layers:type_name -> zt.v1alpha1.ConfirmRequest.LayersEntry
+	33, // 22: zt.v1alpha1.ConfirmRequest.reading:type_name -> zt.v1alpha1.ProxyReading
+	32, // 23: zt.v1alpha1.ConfirmRequest.lifetimes:type_name -> zt.v1alpha1.Lifetimes
+	43, // 24: zt.v1alpha1.ConfirmRequest.sockets:type_name -> zt.v1alpha1.HostSockets
+	30, // 25: zt.v1alpha1.ConfirmRequest.listening:type_name -> zt.v1alpha1.ListeningReport
+	42, // 26: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
+	42, // 27: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
+	42, // 28: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
+	42, // 29: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
+	34, // 30: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
+	42, // 31: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
+	42, // 32: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
+	36, // 33: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
+	35, // 34: zt.v1alpha1.ClusterReading.failure:type_name -> zt.v1alpha1.ConnectFailure
+	42, // 35: zt.v1alpha1.ConnectFailure.last:type_name -> google.protobuf.Timestamp
+	0,  // 36: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
+	3,  // 37: zt.v1alpha1.NodeService.FindWorkload:input_type -> zt.v1alpha1.FindWorkloadRequest
+	27, // 38: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
+	8,  // 39: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
+	19, // 40: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
+	23, // 41: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
+	10, // 42: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
+	12, // 43: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
+	14, // 44: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
+	17, // 45: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
+	44, // 46: zt.v1alpha1.NodeService.EvaluateConnections:input_type -> zt.v1alpha1.EvaluateConnectionsRequest
+	25, // 47: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
+	29, // 48: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
+	45, // 49: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
+	46, // 50: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
+	6,  // 51: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
+	4,  // 52: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
+	28, // 53: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
+	9,  // 54: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
+	22, // 55: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
+	24, // 56: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
+	11, // 57: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
+	13, // 58: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
+	15, // 59: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
+	18, // 60: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
+	47, // 61: zt.v1alpha1.NodeService.EvaluateConnections:output_type -> zt.v1alpha1.EvaluateConnectionsResponse
+	26, // 62: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
+	31, // 63: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
+	48, // 64: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
+	49, // 65: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
+	51, // [51:66] is the sub-list for method output_type
+	36, // [36:51] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_node_proto_init() }
@@ -3121,7 +3182,7 @@ func file_zt_v1alpha1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_node_proto_rawDesc), len(file_zt_v1alpha1_node_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   41,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

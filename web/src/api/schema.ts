@@ -1477,6 +1477,7 @@ export interface components {
             transparent?: boolean;
             callerAddress?: boolean;
             socketLoadBalancing?: boolean;
+            notListening?: string[];
             furtherAddresses?: string[];
         };
         v1alpha1ProxyReceipt: {

@@ -134,7 +134,7 @@ func (a runner) printStatus(st *ztv1.GetStatusResponse) error {
 
 func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 	var rows [][]string
-	var rejected, limited []string
+	var rejected, stopped, limited []string
 	header, pods := "WORKLOAD INSTANCE ADDRESS STATE SENT ACKED CONNECTED SERVER SECRETS", len(st.Kubernetes) > 0
 	if pods {
 		header += " POD"
@@ -147,6 +147,9 @@ func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 		if pods {
 			rows[len(rows)-1] = append(rows[len(rows)-1], p.Pod)
 		}
+		if len(p.NotListening) > 0 {
+			stopped = append(stopped, app.Printable(fmt.Sprintf("the application of instance %s is not listening on port %s", p.Instance, strings.Join(p.NotListening, ", "))))
+		}
 		if p.TcpConnectionAge != nil {
 			limited = append(limited, app.Printable(fmt.Sprintf("%s %s terminates TCP connections after %s (maxConnectionAge); to remove this limit, %s",
 				p.Workload, p.Instance, p.TcpConnectionAge.AsDuration(), unlimitedAgeHint(p))))
@@ -158,7 +161,7 @@ func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 	if err := a.PrintTable(header, rows); err != nil {
 		return err
 	}
-	for _, lines := range [][]string{rejected, limited} {
+	for _, lines := range [][]string{rejected, stopped, limited} {
 		if len(lines) > 0 {
 			fmt.Fprintf(a.Out, "\n%s\n", strings.Join(lines, "\n"))
 		}

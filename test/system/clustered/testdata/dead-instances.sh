@@ -64,6 +64,7 @@ step the tools show an application that is not listening
 prints '*port pg: *is not listening*' agent_status m1
 prints '*port pg: *is listening*' agent_status m2
 await prints '*1 of 2 instances of shop/db are not listening on port pg*' ztctl why shop/web "TCP db:pg"
+await prints '*is not listening on port idle, pg, site*' ztctl status
 kill $server
 wait $server || true
 
