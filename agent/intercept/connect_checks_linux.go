@@ -54,8 +54,8 @@ type ConnectChecks struct {
 	firstPort uint16 // the lowest port in whose name this process may send
 }
 
-// CheckConnects activates Rules.Checked and Rules.NotListening for as long as the result's Run method runs. Call it once,
-// before Apply.
+// CheckConnects activates Rules.Checked and Rules.NotListening for as long as the result's Run method runs. Call it
+// only once.
 func (t *Table) CheckConnects() (_ *ConnectChecks, err error) {
 	var name unix.Utsname
 	var major, minor int
@@ -84,11 +84,14 @@ func (t *Table) CheckConnects() (_ *ConnectChecks, err error) {
 		try := table{name: fmt.Sprint("ztmesh-try-", c.group), chains: []chain{{"", "try", "filter", output, 0, []rule{{c.report("")}}}}}
 		err = t.send(nil, try.messages(), true)
 	}
+	if t.checks = c; err == nil && t.rules.Workload != "" {
+		err = t.load(t.rules)
+	}
 	if err != nil {
+		t.checks = nil
 		c.close()
 		return nil, err
 	}
-	t.checks = c
 	return c, nil
 }
 

@@ -13,6 +13,7 @@ import (
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	authv3 "github.com/envoyproxy/go-control-plane/envoy/service/auth/v3"
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/types/known/anypb"
@@ -53,7 +54,7 @@ type Applications struct {
 	authv3.UnimplementedAuthorizationServer
 	options    ApplicationOptions
 	list       func() ([]Socket, error)
-	translates func() bool
+	translates func() bool // requires mu
 
 	mu    sync.Mutex
 	ports map[string]applicationState // by the name of the port
@@ -67,7 +68,11 @@ type applicationState struct {
 
 // NewApplications returns the applications of a workload.
 func NewApplications(o ApplicationOptions) *Applications {
-	return &Applications{options: o, list: acceptingSockets, translates: translatesLoopback, ports: map[string]applicationState{}}
+	reading, translates := rate.Sometimes{Interval: time.Second}, false // a host may have hundreds of interfaces
+	return &Applications{options: o, list: acceptingSockets, ports: map[string]applicationState{}, translates: func() bool {
+		reading.Do(func() { translates = translatesLoopback() })
+		return translates
+	}}
 }
 
 // Register adds the service that Envoy calls for each health check to the gRPC server on the agent's socket.

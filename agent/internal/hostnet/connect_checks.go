@@ -1,6 +1,7 @@
 package hostnet
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"maps"
@@ -28,6 +29,9 @@ const (
 	maxHeld = 1024
 	// firstRetransmission is a little less than the time after which a client retransmits its first SYN.
 	firstRetransmission = 900 * time.Millisecond
+	// resumedTime is how long a resumed connection is remembered at least, unless maxResumed others follow it.
+	resumedTime = 30 * time.Second
+	maxResumed  = 16384
 )
 
 // connectRules is the part of intercept.ConnectChecks that acts on the result of a check.
@@ -53,6 +57,9 @@ type connectChecker struct {
 	dialed  []netip.AddrPort                       // the keys of ports, sorted
 	held    map[netip.AddrPort][]intercept.Connect // has a key for each destination that is being checked
 	last    map[string]netip.AddrPort              // the instance of each cluster that passed the last check
+	// The resumed field holds the start of each resumed connection's first check, in a newer and an older generation.
+	resumed [2]map[intercept.Connect]time.Time
+	renewed time.Time // when the newer generation began
 }
 
 func newConnectChecker(accepted Accepted, alive func(context.Context, netip.AddrPort, xds.PeerCheck) bool, log *slog.Logger) *connectChecker {
@@ -103,6 +110,10 @@ func (c *connectChecker) settle(ctx context.Context, rules connectRules, dialed 
 	c.mu.Lock()
 	held := c.held[dialed]
 	delete(c.held, dialed)
+	var pause time.Duration
+	if reachable {
+		pause = c.nextSYN(held, start)
+	}
 	c.mu.Unlock()
 	if !reachable && len(held) > 0 {
 		c.refused.Add(uint64(len(held)))
@@ -113,13 +124,26 @@ func (c *connectChecker) settle(ctx context.Context, rules connectRules, dialed 
 	for _, connect := range held {
 		c.warn(dialed, finish(connect))
 	}
-	// After a slow check, the clients cannot be hurried, and they double the pause before each retransmission. The result
-	// must last until their next SYN, or that SYN would start another slow check.
-	if waited := time.Since(start); reachable && len(held) > 0 && waited > firstRetransmission {
-		for end := time.Now().Add(waited + time.Second); time.Now().Before(end) && wait.Sleep(ctx, firstRetransmission/2) == nil; {
-			c.warn(dialed, rules.Reachable(dialed))
+	// The rules' result must last until the clients' next SYN, or that SYN would be held again.
+	for end := time.Now().Add(pause); time.Now().Before(end) && wait.Sleep(ctx, firstRetransmission/2) == nil; {
+		c.warn(dialed, rules.Reachable(dialed))
+	}
+}
+
+// nextSYN records that connections are resumed after a check that began at the given time, and returns how long their
+// clients may take to send their next SYN. A client can be hurried only before its first retransmission. After that, it
+// doubles the pause before each SYN. The caller must hold c.mu.
+func (c *connectChecker) nextSYN(held []intercept.Connect, start time.Time) (pause time.Duration) {
+	if time.Since(c.renewed) > resumedTime || len(c.resumed[0]) > maxResumed {
+		c.resumed, c.renewed = [2]map[intercept.Connect]time.Time{{}, c.resumed[0]}, time.Now()
+	}
+	for _, connect := range held {
+		first := cmp.Or(c.resumed[0][connect], c.resumed[1][connect], start)
+		if c.resumed[0][connect] = first; first.Before(start) || time.Since(first) > firstRetransmission {
+			pause = max(pause, time.Since(first)+3*time.Second) // the first SYN may have waited for the agent
 		}
 	}
+	return pause
 }
 
 func (c *connectChecker) warn(dialed netip.AddrPort, err error) {

@@ -168,3 +168,26 @@ func TestProxylessPeersAreNotChecked(t *testing.T) {
 		t.Errorf("the rules hold %v, want only %v", got, virtual)
 	}
 }
+
+// TestResumedConnectionIsHeldAgain covers a client that does not retransmit its SYN when it is resumed, and whose pauses
+// are longer than the result of a check lasts.
+func TestResumedConnectionIsHeldAgain(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		dialed := netip.MustParseAddrPort("10.0.0.2:5432")
+		accepted, _ := callerOf(t, []xds.Peer{{Address: dialed}}, nil)
+		checker := newConnectChecker(accepted, func(context.Context, netip.AddrPort, xds.PeerCheck) bool { return true }, slog.New(slog.DiscardHandler))
+		checker.destinations()
+		rules := &fakeConnectRules{}
+		for _, pause := range []time.Duration{2 * time.Second, 4 * time.Second} {
+			checker.handle(t.Context(), rules, intercept.Connect{Dialed: dialed, Held: true})
+			time.Sleep(pause)
+		}
+		third := time.Now()
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		if rules.reachable.Before(third) {
+			t.Errorf("the result was last renewed %v before the client's third SYN", third.Sub(rules.reachable))
+		}
+	})
+}
