@@ -9,7 +9,7 @@ m1=${address[m1]} m2=${address[m2]}
 
 document() { echo "---"; echo "{apiVersion: ztmesh.dev/v1alpha1, kind: $1, metadata: {namespace: shop, name: $2}, spec: {$3}}"; }
 exception() { # PORT
-    document Exception "$1" "finding: plaintext, subject: 'db:$1', peers: [10.0.0.16/28], owner: shop, reason: test, until: '2099-01-01T00:00:00Z'"
+    document Exception "$1" "finding: plaintext, subject: 'db:$1', peers: [10.0.0.16/28, 'fd00::30/128'], owner: shop, reason: test, until: '2099-01-01T00:00:00Z'"
 }
 serve() { start "$1" db python3 /run/peer.py serve "$1" 5432; await listens "$1" 5432; } # HOST
 listens() { on "$1" ss -Hltn "sport = $2" | grep -q .; } # HOST PORT
@@ -36,12 +36,13 @@ ip -n container address add 172.18.0.2/24 dev eth0
 ip -n container route add default via 172.18.0.1
 
 step the mesh
+for host in m1 m2 edge outside; do ip -n $host address add "fd00::${address[$host]##*.}/64" dev eth0 nodad; done
 ztd --dev --data-dir ztd --node-listen 10.0.0.1:7401 >ztd.log 2>&1 &
 server=$!
 await ztctl status
 {
     document Workload db "serves: [{name: pg, port: 5432, protocol: tcp}, {name: site, port: 8080, protocol: http},
-        {name: api, port: 8081, protocol: http, healthPath: /missing}, {name: idle, port: 8082, protocol: http}]"
+        {name: api, port: 8081, protocol: http, healthPath: /missing}, {name: idle, port: 8082, protocol: http}], addresses: ['fd00::/64']"
     document Workload web ""
     document Workload job ""
     document Grant whole "from: {workloads: [web, job]}, to: {services: [db], ports: [pg, api, idle]}"
@@ -59,6 +60,7 @@ start_agent m2 db
 await prints '*current*current*current*current*' ztctl status
 await prints m2 call edge "$m2"
 await prints m2 job "$m2"
+await prints m2 call edge fd00::12
 
 step the tools show an application that is not listening
 prints '*port pg: *is not listening*' agent_status m1
@@ -70,6 +72,8 @@ wait $server || true
 
 step connects fail, starting with the first
 prints 'failed m2' call edge "$m1" "$m2"
+prints 'failed m2' call edge fd00::11 fd00::12
+await prints 'failed m2' call outside fd00::11 fd00::12
 prints 'failed m2' call container "$m1" "$m2"
 prints 'failed m2' job "$m1" "$m2"
 prints 'failed m2' job 127.0.0.1 "$m2"
@@ -95,7 +99,8 @@ prints m1 call container "$m1"
 prints m1 job "$m1"
 prints m1 job 127.0.0.1
 await prints m1 call outside "$m1"
-prints 5 grep -c accepted m1-db.log
+prints m1 call edge fd00::11
+prints 6 grep -c accepted m1-db.log
 
 step the rules can be saved and restored
 nsenter --net=/run/netns/edge nft list ruleset >edge.nft

@@ -16,7 +16,8 @@ document() { echo "---"; echo "{apiVersion: ztmesh.dev/v1alpha1, kind: $1, metad
 now() { echo $((${EPOCHREALTIME/./} / 1000)); }
 sql() { on "$1" psql -XqAt -h "$data/$1" -U postgres -c "$2"; } # HOST STATEMENT
 run_postgres() { # HOST
-    start "$1" postgres postgres -D postgres -c 'listen_addresses=*' -c unix_socket_directories="$data/$1" -c shared_buffers=8MB
+    start "$1" postgres postgres -D postgres -c 'listen_addresses=*' -c unix_socket_directories="$data/$1" -c shared_buffers=8MB \
+        -c wal_sender_timeout=5s # a primary that is off the network waits this long before it stops
     await sql "$1" 'select 1'
 }
 start_standby() {
