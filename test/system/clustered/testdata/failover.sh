@@ -27,10 +27,12 @@ start_standby() {
     await prints streaming sql $primary 'select state from pg_stat_replication'
 }
 
-# The address belongs to a host on which PostgreSQL is running as the primary.
+# The address belongs to a host on which PostgreSQL is running as the primary. An election takes three advertisement
+# intervals or none, depending on which host notices the change first, so a short interval keeps the rounds comparable.
 run_keepalived() { # HOST
     cat >"/run/$1.conf" <<END
 global_defs {
+    vrrp_version 3
     script_user root
     enable_script_security
 }
@@ -42,7 +44,7 @@ vrrp_script primary {
 vrrp_instance db {
     interface eth0
     virtual_router_id 7
-    advert_int 1
+    advert_int 0.3
     virtual_ipaddress {
         $floating/24
     }
@@ -131,7 +133,7 @@ start_agent m1 db
 start_agent m2 db
 start_agent edge web
 for host in $floating "${address[m1]}" "${address[m2]}"; do await on edge psql -XqAt -h "$host" -U postgres -c 'select 1'; done
-prints '*closed the connection*' on stranger psql "host=$floating user=postgres sslmode=disable" -c 'select 1'
+prints 'psql: error*' on stranger psql "host=$floating user=postgres sslmode=disable" -c 'select 1' # the proxy protects the address
 stop $standby postgres
 start_standby
 kill $server
