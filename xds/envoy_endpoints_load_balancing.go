@@ -10,6 +10,7 @@ import (
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
+	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
@@ -276,4 +277,29 @@ func plainEndpoint(e Endpoint) *endpointv3.LbEndpoint {
 
 func plainSocketMatch() *structpb.Struct {
 	return &structpb.Struct{Fields: map[string]*structpb.Value{"plain": structpb.NewBoolValue(true)}}
+}
+
+// ReadEndpoints returns the addresses of the proxies in an encoded endpoints resource. The complete result is false if
+// the resource is missing, or if it also has endpoints without a proxy.
+func ReadEndpoints(resource *anypb.Any) (proxies []netip.AddrPort, complete bool) {
+	var assignment endpointv3.ClusterLoadAssignment
+	if resource.UnmarshalTo(&assignment) != nil {
+		return nil, false
+	}
+	return readEndpoints(&assignment)
+}
+
+func readEndpoints(assignment *endpointv3.ClusterLoadAssignment) (proxies []netip.AddrPort, complete bool) {
+	complete = true
+	for _, group := range assignment.GetEndpoints() {
+		for _, e := range group.LbEndpoints {
+			at := e.GetEndpoint().GetAddress().GetSocketAddress()
+			if address, err := netip.ParseAddr(at.GetAddress()); err == nil && !e.GetEndpoint().GetHealthCheckConfig().GetDisableActiveHealthCheck() {
+				proxies = append(proxies, netip.AddrPortFrom(address, uint16(at.GetPortValue())))
+			} else {
+				complete = false
+			}
+		}
+	}
+	return proxies, complete
 }

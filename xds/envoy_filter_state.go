@@ -9,8 +9,10 @@ import (
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	setfilterstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/set_filter_state/v3"
 	httpsetstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/set_filter_state/v3"
+	listenerstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/set_filter_state/v3"
 	networkfilterstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/set_filter_state/v3"
 	celformatterv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/formatter/cel/v3"
+	"google.golang.org/protobuf/types/known/anypb"
 )
 
 // This file holds the helpers that set and read filter state, including lookup tables in CEL.
@@ -156,4 +158,14 @@ func lookupDialed(key string, entries []lookupEntry) []*setfilterstatev3.FilterS
 		out = append(out, celState(key, expression))
 	}
 	return out
+}
+
+// readListenerState returns the values that an encoded set_filter_state listener filter sets, or nil for any other resource.
+func readListenerState(resource *anypb.Any) []*setfilterstatev3.FilterStateValue {
+	var extension corev3.TypedExtensionConfig
+	var filter listenerstatev3.Config
+	if resource.UnmarshalTo(&extension) != nil || extension.GetTypedConfig().UnmarshalTo(&filter) != nil {
+		return nil
+	}
+	return filter.OnAccept
 }

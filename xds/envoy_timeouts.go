@@ -67,3 +67,12 @@ func tcpKeepalive() *corev3.TcpKeepalive {
 		KeepaliveTime: wrapperspb.UInt32(30), KeepaliveInterval: wrapperspb.UInt32(10), KeepaliveProbes: wrapperspb.UInt32(3),
 	}
 }
+
+// lostHostKeepalive returns the keepalive settings that end an idle connection to a peer after 13 seconds of silence. The
+// application's own keepalives cannot do that, because the local proxy's socket answers them.
+//
+// TCP_USER_TIMEOUT would also cover a connection with unacknowledged data, but Linux applies it to a peer that is only
+// slow to read. The agent ends such connections instead.
+func lostHostKeepalive() *corev3.TcpKeepalive {
+	return &corev3.TcpKeepalive{KeepaliveTime: wrapperspb.UInt32(5), KeepaliveInterval: wrapperspb.UInt32(1), KeepaliveProbes: wrapperspb.UInt32(8)}
+}

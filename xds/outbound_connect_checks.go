@@ -6,13 +6,9 @@ import (
 	"strings"
 
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
-	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
-	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
 	setstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/set_filter_state/v3"
-	listenerstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/set_filter_state/v3"
 	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
 	"google.golang.org/protobuf/types/known/anypb"
-	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
 // An agent checks a destination before it lets an application's connect succeed. This file reads what the agent needs
@@ -81,16 +77,6 @@ func ReadDialedPorts(peers, targets *anypb.Any) map[netip.AddrPort]DialedPort {
 	return out
 }
 
-// readListenerState returns the values that an encoded set_filter_state listener filter sets, or nil for any other resource.
-func readListenerState(resource *anypb.Any) []*setstatev3.FilterStateValue {
-	var extension corev3.TypedExtensionConfig
-	var filter listenerstatev3.Config
-	if resource.UnmarshalTo(&extension) != nil || extension.GetTypedConfig().UnmarshalTo(&filter) != nil {
-		return nil
-	}
-	return filter.OnAccept
-}
-
 // PeerCheck describes the health check that a proxy sends to the instances of a destination.
 type PeerCheck struct {
 	Host       string // the request's authority
@@ -127,38 +113,4 @@ func ReadPeerCheck(cluster, dialing *anypb.Any) (PeerCheck, bool) {
 		out.IDs = append(out.IDs, san.GetMatcher().GetExact())
 	}
 	return out, true
-}
-
-// ReadEndpoints returns the addresses of the proxies in an encoded endpoints resource. The complete result is false if
-// the resource is missing, or if it also has endpoints without a proxy.
-func ReadEndpoints(resource *anypb.Any) (proxies []netip.AddrPort, complete bool) {
-	var assignment endpointv3.ClusterLoadAssignment
-	if resource.UnmarshalTo(&assignment) != nil {
-		return nil, false
-	}
-	return readEndpoints(&assignment)
-}
-
-func readEndpoints(assignment *endpointv3.ClusterLoadAssignment) (proxies []netip.AddrPort, complete bool) {
-	complete = true
-	for _, group := range assignment.GetEndpoints() {
-		for _, e := range group.LbEndpoints {
-			at := e.GetEndpoint().GetAddress().GetSocketAddress()
-			if address, err := netip.ParseAddr(at.GetAddress()); err == nil && !e.GetEndpoint().GetHealthCheckConfig().GetDisableActiveHealthCheck() {
-				proxies = append(proxies, netip.AddrPortFrom(address, uint16(at.GetPortValue())))
-			} else {
-				complete = false
-			}
-		}
-	}
-	return proxies, complete
-}
-
-// lostHostKeepalive returns the keepalive settings that end an idle connection to a peer after 13 seconds of silence. The
-// application's own keepalives cannot do that, because the local proxy's socket answers them.
-//
-// TCP_USER_TIMEOUT would also cover a connection with unacknowledged data, but Linux applies it to a peer that is only
-// slow to read. The agent ends such connections instead.
-func lostHostKeepalive() *corev3.TcpKeepalive {
-	return &corev3.TcpKeepalive{KeepaliveTime: wrapperspb.UInt32(5), KeepaliveInterval: wrapperspb.UInt32(1), KeepaliveProbes: wrapperspb.UInt32(8)}
 }
