@@ -361,7 +361,8 @@ func (r Rules) addNotListening(s section) section {
 				rules = append(rules, rule{
 					syn, fromOutside, toPort("listeners"), dialed(served), checking,
 					{f.name + " saddr " + p.String(), join(source, mask(net.CIDRMask(p.Bits(), p.Addr().BitLen())), compare(unix.NFT_CMP_EQ, p.Addr().AsSlice()))},
-					{f.name + " saddr != @" + denied.name, join(source, lookup(denied.name, inverted))}, reset,
+					{f.name + " saddr != @" + denied.name, join(source, lookup(denied.name, inverted))},
+					reset,
 				})
 			}
 		}

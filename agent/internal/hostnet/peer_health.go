@@ -14,8 +14,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/net/http2"
-
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -50,7 +48,7 @@ type peerKey struct {
 }
 
 type idlePeer struct {
-	conn   *http2.ClientConn
+	conn   *http.ClientConn
 	expiry *time.Timer
 }
 
@@ -83,7 +81,7 @@ func (p *peerHealth) alive(ctx context.Context, at netip.AddrPort, how xds.PeerC
 	return listening || err != nil
 }
 
-func (p *peerHealth) handshake(ctx context.Context, raw net.Conn, how xds.PeerCheck) (*http2.ClientConn, error) {
+func (p *peerHealth) handshake(ctx context.Context, raw net.Conn, how xds.PeerCheck) (*http.ClientConn, error) {
 	own, roots := p.identity()
 	config := &tls.Config{
 		MinVersion: tls.VersionTLS13, ServerName: how.ServerName, NextProtos: how.Protocols, CurvePreferences: []tls.CurveID{tls.X25519, tls.CurveP256},
@@ -100,7 +98,12 @@ func (p *peerHealth) handshake(ctx context.Context, raw net.Conn, how xds.PeerCh
 	if err := conn.HandshakeContext(ctx); err != nil {
 		return nil, err
 	}
-	return new(http2.Transport).NewClientConn(conn)
+	// A TCP port has its own ALPN protocol, so the transport must not see the TLS layer.
+	t := &http.Transport{Protocols: new(http.Protocols), DialContext: func(context.Context, string, string) (net.Conn, error) {
+		return struct{ net.Conn }{conn}, nil
+	}}
+	t.Protocols.SetUnencryptedHTTP2(true)
+	return t.NewClientConn(ctx, "http", raw.RemoteAddr().String())
 }
 
 func verifyPeer(chain, roots []*x509.Certificate, ids []string) error {
@@ -119,10 +122,10 @@ func verifyPeer(chain, roots []*x509.Certificate, ids []string) error {
 }
 
 // ask sends one health check, and then keeps or closes the connection.
-func (p *peerHealth) ask(ctx context.Context, key peerKey, conn *http2.ClientConn, timeout time.Duration) (listening bool, err error) {
+func (p *peerHealth) ask(ctx context.Context, key peerKey, conn *http.ClientConn, timeout time.Duration) (listening bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+key.host+xds.HealthPath, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+key.host+xds.HealthPath, nil)
 	var resp *http.Response
 	if err == nil {
 		resp, err = conn.RoundTrip(req)
@@ -137,7 +140,7 @@ func (p *peerHealth) ask(ctx context.Context, key peerKey, conn *http2.ClientCon
 }
 
 // take returns an open connection, or nil.
-func (p *peerHealth) take(key peerKey) *http2.ClientConn {
+func (p *peerHealth) take(key peerKey) *http.ClientConn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	idle, ok := p.idle[key]
@@ -148,7 +151,7 @@ func (p *peerHealth) take(key peerKey) *http2.ClientConn {
 }
 
 // keep stores a connection for peerIdleTime.
-func (p *peerHealth) keep(key peerKey, conn *http2.ClientConn) {
+func (p *peerHealth) keep(key peerKey, conn *http.ClientConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if _, exists := p.idle[key]; exists || len(p.idle) >= maxIdlePeers {
