@@ -50,10 +50,17 @@ func (j *Judge) evaluateDirect(r traffic.Request) outcome {
 // must keep all the access that it has to the port.
 func (l *Learner) addDirect(r traffic.Request, o outcome) {
 	caller := l.judge.callerName(r)
+	call := directCall{caller, r.Service, r.Port}
+	if !r.Source.IsValid() { // only the callee's agent records an address
+		l.reported[call] = true
+	}
 	whole := func(grant, service spec.Ref, upgrade string) {
 		at := l.route(r, service, r.Service)
 		at.upgrade = upgrade
 		c := l.callsOf(grant, at)
+		if r.Source.IsValid() {
+			c.direct, c.directFrom = call, r.Source
+		}
 		if c.whole = true; !r.TCP {
 			c.note(fmt.Sprintf("%s keeps all methods and paths of %s:%s, because the requests on its direct connection are not visible; "+
 				"reopen the connection, and later run suggest with a --since that excludes it", caller, r.Service, r.Port))
@@ -86,4 +93,32 @@ func (l *Learner) addDirect(r traffic.Request, o outcome) {
 	if asked && !active && !strings.HasPrefix(o.reason, "block:") && cmp.Or(l.options.Namespace, r.Service.Namespace) == r.Service.Namespace {
 		whole(spec.Ref{}, r.Service, "")
 	}
+}
+
+// directCall identifies the direct connections from a workload to a port.
+type directCall struct {
+	caller  string
+	service spec.Ref
+	port    string
+}
+
+// presumedCaller returns a note if only an address identifies the caller of a direct connection.
+func (l *Learner) presumedCaller(c *calls) []string {
+	if !c.directFrom.IsValid() || l.reported[c.direct] {
+		return nil
+	}
+	return []string{fmt.Sprintf("%s is presumed to be the caller of %s:%s, because it runs at %s, but its agent has not reported the "+
+		"direct connection; check that no other program on that host has opened it", c.direct.caller, c.direct.service, c.direct.port, c.directFrom)}
+}
+
+// presumedCallers returns the notes of presumedCaller for a new grant.
+func (l *Learner) presumedCallers(s shape) (notes []string) {
+	for at, c := range l.seen[spec.Ref{}] {
+		if c.directFrom.IsValid() && at.service.Namespace == s.namespace &&
+			slices.Contains(s.services, at.service.Name) && slices.Contains(s.ports, at.port) && slices.Contains(s.callers, at.caller) {
+			notes = append(notes, l.presumedCaller(c)...)
+		}
+	}
+	slices.Sort(notes)
+	return notes[:min(len(notes), maxNotes)]
 }

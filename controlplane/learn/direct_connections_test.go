@@ -73,6 +73,24 @@ func TestSuggestForDirectConnections(t *testing.T) {
 	}
 }
 
+func TestSuggestNotesPresumedCallers(t *testing.T) {
+	byCaller := directToOrders()
+	byCaller.Source = netip.Addr{}
+	for want, recorded := range map[bool][]traffic.Request{true: {directToOrders()}, false: {directToOrders(), byCaller}} {
+		l := learn.NewLearner(shop(t, exceptedOrders), learn.Options{})
+		for _, r := range recorded {
+			l.Add(r)
+		}
+		var notes []string
+		for _, c := range l.Suggest(now).Changes {
+			notes = append(notes, c.Notes...)
+		}
+		if strings.Contains(strings.Join(notes, "\n"), "is presumed to be the caller") != want {
+			t.Errorf("got the notes %q, want a presumed caller = %t", notes, want)
+		}
+	}
+}
+
 func TestReplayOfDirectConnections(t *testing.T) {
 	for name, test := range map[string]struct {
 		before, after []string

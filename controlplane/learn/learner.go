@@ -40,6 +40,8 @@ type Learner struct {
 
 	servers  map[server]map[use]bool // the calls that leave the mesh without a grant
 	excluded map[netip.AddrPort]string
+
+	reported map[directCall]bool // the direct connections that the callers' own agents have reported
 }
 
 // route identifies a caller and the service port that it calls. Suggested grants are assembled from routes.
@@ -56,6 +58,10 @@ type calls struct {
 	paths map[origin]*pathSet
 	notes []string
 	whole bool // the caller needs all methods and paths, because it has a direct connection
+
+	// These fields describe a direct connection that the callee's agent has reported.
+	direct     directCall
+	directFrom netip.Addr
 }
 
 // origin pairs a request's method with the existing grant's path pattern that the request matched.
@@ -68,7 +74,7 @@ type origin struct {
 func NewLearner(j *Judge, o Options) *Learner {
 	l := &Learner{
 		judge: j, options: o, seen: map[spec.Ref]map[route]*calls{}, counts: map[spec.Ref]uint64{}, pinned: map[spec.Ref]string{},
-		servers: map[server]map[use]bool{}, entering: map[spec.Ref]bool{}, names: map[grantedPort][]spec.Ref{},
+		servers: map[server]map[use]bool{}, entering: map[spec.Ref]bool{}, names: map[grantedPort][]spec.Ref{}, reported: map[directCall]bool{},
 	}
 	l.batch.evaluate = l.evaluate
 	return l

@@ -102,7 +102,7 @@ func (l *Learner) SuggestFor(rollout Rollout, now time.Time) *Suggestion {
 		if l.options.Shadow {
 			d.GetGrant().Mode = modeShadow
 		}
-		changes = append(changes, Change{Grants: []*spec.Document{d}})
+		changes = append(changes, Change{Grants: []*spec.Document{d}, Notes: l.presumedCallers(shape)})
 	}
 	for _, ref := range slices.SortedFunc(maps.Keys(l.entering), spec.Ref.Compare) {
 		s.Skipped = append(s.Skipped, Skipped{Grant: ref, Why: whyNoGatewayGrant})
@@ -147,6 +147,7 @@ func (l *Learner) replacement(old *spec.Document, names namer, inPlace bool) Cha
 	}
 	for _, calls := range l.seen[old.Ref()] {
 		c.Notes = append(c.Notes, calls.notes...)
+		c.Notes = append(c.Notes, l.presumedCaller(calls)...)
 	}
 	c.Notes = sortedSet(c.Notes)
 	c.Notes = c.Notes[:min(len(c.Notes), maxNotes)]
