@@ -39,7 +39,7 @@ func (s *Server) ListDecisions(req *ztv1.ListDecisionsRequest, stream ztv1.Admin
 	if err != nil {
 		return err
 	}
-	direct := newDirectCallers(st, v.Index, selectRecords(req, v.Index, sees, func(records []*ztv1.DecisionRecord) error {
+	direct := newDirectCallers(st, v.Index, selectRecords(req, v.Index, sees, false, func(records []*ztv1.DecisionRecord) error {
 		return stream.Send(&ztv1.ListDecisionsResponse{Records: records})
 	}))
 	coverage, err := s.cfg.Records.All(ctx, req, direct.add)
@@ -65,7 +65,7 @@ func (s *Server) ReadDecisions(req *ztv1.ReadDecisionsRequest, stream ztv1.PeerS
 		return err
 	}
 	query, everything := cmp.Or(req.Query, &ztv1.ListDecisionsRequest{}), func(...string) bool { return true }
-	coverage, err := s.cfg.Records.Local(stream.Context(), query, selectRecords(query, v.Index, everything, func(records []*ztv1.DecisionRecord) error {
+	coverage, err := s.cfg.Records.Local(stream.Context(), query, selectRecords(query, v.Index, everything, true, func(records []*ztv1.DecisionRecord) error {
 		return stream.Send(&ztv1.ReadDecisionsResponse{Records: records})
 	}))
 	if err != nil {
@@ -76,11 +76,15 @@ func (s *Server) ReadDecisions(req *ztv1.ReadDecisionsRequest, stream ztv1.PeerS
 
 // selectRecords returns a function that filters decision records and sends the matching records through the
 // callback. A record matches if the admin may see it and it satisfies the request's namespace, service and
-// caller filters. The filters work as in ListDenied.
-func selectRecords(req *ztv1.ListDecisionsRequest, ix *policy.Index, sees func(...string) bool, send func([]*ztv1.DecisionRecord) error) func([]*ztv1.DecisionRecord) error {
+// caller filters. The filters work as in ListDenied. If unnamed is true, directCallers has not named the callers of
+// inbound direct connections yet, so their records always match.
+func selectRecords(req *ztv1.ListDecisionsRequest, ix *policy.Index, sees func(...string) bool, unnamed bool, send func([]*ztv1.DecisionRecord) error) func([]*ztv1.DecisionRecord) error {
 	q := denialQuery{ListDeniedRequest: &ztv1.ListDeniedRequest{Namespace: req.Namespace, Service: req.Service, Caller: req.Caller}, index: ix}
 	return func(records []*ztv1.DecisionRecord) error {
 		records = slices.DeleteFunc(records, func(r *ztv1.DecisionRecord) bool {
+			if unnamed && r.Direct && !r.ByCaller {
+				return false
+			}
 			d := &ztv1.Denial{Service: r.Service, Caller: cmp.Or(r.Caller, r.Source)}
 			return !trafficFilter{ix, sees}.showsRecord(r) || !q.matches(d, namespaceOf(d.Service), q.namespaceOfCaller(d))
 		})

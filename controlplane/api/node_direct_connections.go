@@ -62,28 +62,66 @@ func (s *Server) EvaluateConnections(ctx context.Context, req *ztv1.EvaluateConn
 		return nil, apierr.Errorf(codes.Unimplemented, "this server does not evaluate open connections")
 	}
 	current := direct.Current() // before reading the state, which is then at least as new
-	a, err := s.application(ctx)
+	who, results, verdicts, err := s.evaluateConnections(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	e := &connectionEvaluator{application: a, addressIndex: direct.addressesOf(a.state), now: s.cfg.Now(), resolved: req.ResolvedHosts}
+	var newest []*ztv1.ConnectionVerdict
+	if current && slices.ContainsFunc(verdicts, terminates) {
+		newest = s.newestVerdicts(ctx, req)
+	}
+	var found []decisions.Direct
+	for i, d := range results {
+		if terminates(verdicts[i]) && (i >= len(newest) || !terminates(newest[i])) {
+			verdicts[i] = &ztv1.ConnectionVerdict{}
+		}
+		if terminates(verdicts[i]) || verdicts[i].Action == ztv1.ConnectionAction_CONNECTION_ACTION_KEEP && !d.Proxied {
+			found = append(found, d)
+		}
+	}
+	if !callOf(ctx).forwarded { // the agent's own server keeps the records
+		direct.Record(who, found, req.Continued)
+	}
+	return &ztv1.EvaluateConnectionsResponse{Verdicts: verdicts}, nil
+}
+
+func terminates(v *ztv1.ConnectionVerdict) bool {
+	return v.Action == ztv1.ConnectionAction_CONNECTION_ACTION_TERMINATE
+}
+
+// evaluateConnections evaluates a request on this server's state. It returns one result and one verdict for each element.
+func (s *Server) evaluateConnections(ctx context.Context, req *ztv1.EvaluateConnectionsRequest) (_ decisions.Reporter, results []decisions.Direct, verdicts []*ztv1.ConnectionVerdict, _ error) {
+	a, err := s.application(ctx)
+	if err != nil {
+		return decisions.Reporter{}, nil, nil, err
+	}
+	e := &connectionEvaluator{application: a, addressIndex: s.cfg.Direct.addressesOf(a.state), now: s.cfg.Now(), resolved: req.ResolvedHosts}
 	e.index, _ = a.view.Index.WithoutExpired(e.now)
 	e.id = policy.ID(e.index.TrustDomain(), a.workload)
 	e.caller = sync.OnceValue(func() view.Caller { return a.view.CallerOf(e.index, a.workload) })
-	resp := &ztv1.EvaluateConnectionsResponse{}
-	var found []decisions.Direct
 	for _, c := range req.Connections {
 		d, verdict := e.evaluate(c)
-		if verdict.Action == ztv1.ConnectionAction_CONNECTION_ACTION_TERMINATE && !current {
-			verdict = &ztv1.ConnectionVerdict{}
-		}
-		if verdict.Action == ztv1.ConnectionAction_CONNECTION_ACTION_TERMINATE || verdict.Action == ztv1.ConnectionAction_CONNECTION_ACTION_KEEP && !d.Proxied {
-			found = append(found, d)
-		}
-		resp.Verdicts = append(resp.Verdicts, verdict)
+		results, verdicts = append(results, d), append(verdicts, verdict)
 	}
-	direct.Record(decisions.Reporter{Instance: a.instance.Id, Workload: a.instance.Workload, ID: e.id}, found, req.Continued)
-	return resp, nil
+	return decisions.Reporter{Instance: a.instance.Id, Workload: a.instance.Workload, ID: e.id}, results, verdicts, nil
+}
+
+// newestVerdicts evaluates a request on a state that has every committed change, which only the leader can guarantee.
+// It returns nil if that fails.
+func (s *Server) newestVerdicts(ctx context.Context, req *ztv1.EvaluateConnectionsRequest) []*ztv1.ConnectionVerdict {
+	const method = ztv1.NodeService_EvaluateConnections_FullMethodName
+	switch c := callOf(ctx); {
+	case s.cfg.Log.IsLeader():
+		if s.barrier(ctx) == nil {
+			_, _, verdicts, _ := s.evaluateConnections(ctx, req) // an error leaves no verdicts
+			return verdicts
+		}
+	case !c.forwarded:
+		if reply, err := s.forward(ctx, c, methods[method], method, req); err == nil {
+			return reply.(*ztv1.EvaluateConnectionsResponse).Verdicts
+		}
+	}
+	return nil
 }
 
 // connectionEvaluator evaluates the open connections of one instance.
@@ -103,6 +141,8 @@ type connectionResult struct {
 	decision policy.DirectDecision
 	ignored  bool // the spec does not restrict the connections
 	pending  bool // the agent must resolve more hosts first
+	// sharesGrant is true if the callee's agent would keep the connections because of another workload's Grant.
+	sharesGrant bool
 }
 
 func (e *connectionEvaluator) evaluate(c *ztv1.OpenConnections) (decisions.Direct, *ztv1.ConnectionVerdict) {
@@ -167,11 +207,7 @@ func (e *connectionEvaluator) outbound(w *policy.Workload, c *ztv1.OpenConnectio
 	}
 	callee, found := e.directory().Owner(e.index, e.caller(), dialed)
 	if !found && !c.OnHost {
-		for _, p := range e.directory().PeersWith(e.index, e.caller(), dialed.Addr(), view.ClaimsAt(e.addressIndex.state, e.index, dialed.Addr())) {
-			if p.Port.Number == uint32(dialed.Port()) {
-				callee, found = p, true
-			}
-		}
+		callee, found = e.peerAt(e.caller(), dialed)
 	}
 	switch {
 	case c.OnHost && (!found || !e.index.RoutesByAddress() || callee.Workload == w.Ref || peer.Addr().IsLoopback() && callee.Workload.Namespace != w.Ref.Namespace):
@@ -181,10 +217,38 @@ func (e *connectionEvaluator) outbound(w *policy.Workload, c *ztv1.OpenConnectio
 	}
 	// Without a grant, the rules treat an instance's address like any other address.
 	r := e.toOutside(w, c, peer)
-	if found && (r.ignored || r.decision.Reason == policy.ReasonPassed) {
+	switch {
+	case r.decision.Reason != policy.ReasonPassed:
+		return r
+	case found:
 		return e.toInstance(c, peer, callee)
 	}
+	// The address may belong to a callee that only a Grant would reveal. The callee's agent decides then, unless it cannot
+	// tell this workload from another one at the same address.
+	anywhere := e.caller()
+	anywhere.Granted = func(string, uint32) bool { return true }
+	if callee, found = e.peerAt(anywhere, dialed); !found {
+		return r
+	}
+	switch own := e.toInstance(c, peer, callee); {
+	case own.decision.Allowed || !own.sharesGrant:
+	case callee.Workload.Namespace == w.Ref.Namespace:
+		return own
+	default: // the record names only the address, because the workload's namespace may not be allowed to see the callee
+		r.decision, r.ignored = own.decision, false
+		r.decision.Reason = policy.ReasonDefault
+	}
 	return r
+}
+
+// peerAt returns the instance that a caller may call at a proven or further address.
+func (e *connectionEvaluator) peerAt(caller view.Caller, dialed netip.AddrPort) (view.Peer, bool) {
+	for _, p := range e.directory().PeersWith(e.index, caller, dialed.Addr(), view.ClaimsAt(e.addressIndex.state, e.index, dialed.Addr())) {
+		if p.Port.Number == uint32(dialed.Port()) {
+			return p, true
+		}
+	}
+	return view.Peer{}, false
 }
 
 // toInstance evaluates connections to a port of another instance. That instance's agent evaluates them too, but cannot
@@ -197,17 +261,16 @@ func (e *connectionEvaluator) toInstance(c *ztv1.OpenConnections, peer netip.Add
 	if source, err := netip.ParseAddr(c.Source); err == nil && !source.IsLoopback() {
 		sources = append(sources, source)
 	}
-	sharesGrant := false // whether the callee would keep the connection because of another workload's Grant
 	for _, source := range sources {
 		request := policy.Request{Service: callee.Workload, Port: callee.Port.Name, Source: source, Instances: e.instances()[source], Time: e.now}
-		sharesGrant = sharesGrant || e.index.DecideDirect(request).Allowed
+		r.sharesGrant = r.sharesGrant || e.index.DecideDirect(request).Allowed
 		request.CallerID = e.id
 		if r.decision = e.index.DecideDirect(request); r.decision.Allowed {
 			return r
 		}
 	}
 	// Behind a NAT, an Exception may list an address that only the callee sees.
-	r.ignored = !c.OnHost && !sharesGrant && r.decision.Blocks == nil && e.index.Plaintext(callee.Workload, callee.Port.Name) != nil
+	r.ignored = !c.OnHost && !r.sharesGrant && r.decision.Blocks == nil && e.index.Plaintext(callee.Workload, callee.Port.Name) != nil
 	return r
 }
 

@@ -280,16 +280,20 @@ func (s *Server) onNewest(ctx context.Context, check func(*state.State) error) e
 	if check(s.cfg.Log.State()) == nil {
 		return nil
 	}
+	if err := s.barrier(ctx); err != nil {
+		return err
+	}
+	return check(s.cfg.Log.State())
+}
+
+// The "barrier" method waits until the leader has applied all committed entries. It fails on other servers.
+func (s *Server) barrier(ctx context.Context) error {
 	// Other callers wait for the same Raft barrier, so canceling this call must not cancel the barrier.
-	err := s.barriers.wait(ctx, func() error {
+	return s.barriers.wait(ctx, func() error {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.cfg.Deadline)
 		defer cancel()
 		return s.cfg.Log.Barrier(ctx)
 	})
-	if err != nil {
-		return err
-	}
-	return check(s.cfg.Log.State())
 }
 
 // The barriers type lets concurrent callers share a Raft barrier, which is a wait for this server to apply
