@@ -30,11 +30,11 @@ func (a *Agent) restoreConnections() {
 	if !a.cfg.Envoy.Adopt {
 		return
 	}
-	a.savedConnections = datadir.NewCheckpoint(a.dir.ConnectionsFile(), func() any { return a.monitor.Save() })
+	a.savedConnections = datadir.NewCheckpoint(a.dir.ConnectionsFile(), func() any { return append(a.monitor.Save(), a.savePassed()...) })
 	if a.adopted {
 		var saved []connections.SavedConnection
 		if a.savedConnections.Load(&saved) {
-			a.monitor.Restore(saved)
+			a.monitor.Restore(a.restorePassed(saved))
 		}
 		a.inherited = inheritedPolicy{since: time.Now(), callers: a.callersVersion()}
 		a.inherited.services, a.inherited.known = a.openServices()

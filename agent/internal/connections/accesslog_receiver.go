@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
@@ -33,8 +34,8 @@ type Options struct {
 	Terminate   Terminator
 	// NameOf returns the name that an application resolved to an address, or "".
 	NameOf func(netip.Addr) string
-	// OnOutgoing, which may be nil, receives the calls in xds.EgressLog.
-	OnOutgoing func(xds.Outgoing)
+	// OnOutgoing, which may be nil, receives the calls in xds.EgressLog, each with the application's end of its connection.
+	OnOutgoing func(application netip.AddrPort, o xds.Outgoing)
 	// CountBytes receives each entry, and reports whether the entry belongs to xds.BytesLog.
 	CountBytes func(*accesslogdatav3.TCPAccessLogEntry) bool
 	// CloseShed, which may be nil, receives each batch of entries (see xds.ReadShedConnection).
@@ -103,7 +104,8 @@ func (m *Monitor) record(e *accesslogdatav3.TCPAccessLogEntry) {
 	case m.options.CountBytes(e):
 	case m.egressCounts.record(e):
 		if o, _ := xds.ReadOutgoing(e.GetCommonProperties()); m.options.OnOutgoing != nil {
-			m.options.OnOutgoing(o)
+			application, _ := envoyproc.AddrPort(e.GetCommonProperties().GetDownstreamRemoteAddress())
+			m.options.OnOutgoing(application, o)
 		}
 	case m.failures.record(e, m.options.Now()):
 	case m.refused.record(e):

@@ -25,6 +25,10 @@ type SavedConnection struct {
 	// These fields describe a connection to an external service.
 	ID      string `json:"id,omitempty"`
 	Service string `json:"service,omitempty"`
+
+	// These fields describe a connection that Envoy has passed through to Local. The monitor does not handle it.
+	PassedAs string `json:"passedAs,omitempty"`
+	Host     string `json:"host,omitempty"`
 }
 
 // Save returns the connections that the monitor may have to terminate.

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ztmesh/ztmesh/agent/intercept"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -24,10 +25,13 @@ type groupKey struct {
 	Source   netip.Addr `json:"source,omitzero"` // the local address
 	OnHost   bool       `json:"onHost,omitempty"`
 	Passed   bool       `json:"passed,omitempty"` // Envoy passed the connections through
+	// PassedAs and Host are the protocol and the name of passed connections.
+	PassedAs string `json:"passedAs,omitempty"`
+	Host     string `json:"host,omitempty"`
 }
 
 func keyOf(c connection) groupKey {
-	k := groupKey{Outbound: c.outbound, Peer: c.Peer.Addr(), Port: c.port, OnHost: c.onHost, Passed: c.envoy.IsValid()}
+	k := groupKey{Outbound: c.outbound, Peer: c.Peer.Addr(), Port: c.port, OnHost: c.onHost, Passed: c.envoy.IsValid(), PassedAs: c.passedAs, Host: c.host}
 	if !c.Forwarded {
 		k.Source = c.Local.Addr()
 	}
@@ -47,6 +51,7 @@ type group struct {
 	Tolerance *tolerance `json:"tolerance,omitempty"`
 
 	open      []connection
+	lost      time.Time             // when a scan first found no connection; valid only while open is nil
 	action    ztv1.ConnectionAction // the verdict of the current check
 	reason    string
 	evaluated bool // a server has decided about the group in this run of the agent
@@ -60,7 +65,7 @@ type tolerance struct {
 
 // compare orders groups, with inbound connections first.
 func (g *group) compare(o *group) int {
-	kind := func(g *group) string { return fmt.Sprint(g.Outbound, g.Passed, g.OnHost) }
+	kind := func(g *group) string { return fmt.Sprint(g.Outbound, g.Passed, g.OnHost, g.PassedAs, " ", g.Host) }
 	if c := cmp.Or(g.Source.Compare(o.Source), g.Peer.Compare(o.Peer), cmp.Compare(g.Port, o.Port)); c != 0 {
 		return c
 	}
@@ -68,7 +73,7 @@ func (g *group) compare(o *group) int {
 }
 
 // request describes the group to a server. The hosts parameter lists the hosts of external services at its address.
-func (g *group) request(hosts []string, passed passedCalls) *ztv1.OpenConnections {
+func (g *group) request(hosts []string) *ztv1.OpenConnections {
 	c := &ztv1.OpenConnections{Outbound: g.Outbound, Peer: g.Peer.String(), Port: uint32(g.Port), Count: uint32(len(g.open)), OnHost: g.OnHost}
 	if g.Source.IsValid() {
 		c.Source = g.Source.String()
@@ -76,10 +81,9 @@ func (g *group) request(hosts []string, passed passedCalls) *ztv1.OpenConnection
 	if g.Tolerance != nil {
 		c.Tolerance = &ztv1.Tolerance{Evaluated: g.Tolerance.Evaluated, Blocks: g.Tolerance.Blocks}
 	}
-	if g.Passed {
-		c.PassedAs, c.Hosts = passed.protocol, passed.hosts
-	}
-	if g.Outbound && c.Hosts == nil {
+	if c.PassedAs = g.PassedAs; g.Host != "" {
+		c.Hosts = []string{g.Host}
+	} else if g.Outbound {
 		c.Hosts = slices.DeleteFunc(append([]string{g.Name}, hosts...), func(name string) bool { return name == "" })
 		c.Hosts = c.Hosts[:min(len(c.Hosts), maxHosts)]
 	}
@@ -107,6 +111,8 @@ type savedState struct {
 	// Upgraded is true from the upgrade of an agent that had no Tracker until the first scan.
 	Upgraded bool    `json:"upgraded,omitempty"`
 	Groups   []group `json:"groups,omitempty"`
+	// Rejected lists the terminated connections whose sockets the agent could not close.
+	Rejected []intercept.Flow `json:"rejected,omitempty"`
 
 	written *savedState
 }
@@ -125,7 +131,7 @@ func (t *Tracker) restore() {
 			t.Logger.Warn("cannot read the saved connections that bypass the proxy, so those that are open now are only reported", "error", err)
 		}
 	}
-	t.groups = map[groupKey]*group{}
+	t.groups, t.rejected = map[groupKey]*group{}, t.saved.Rejected
 	for _, g := range t.saved.Groups {
 		t.groups[g.groupKey] = &g
 	}
@@ -134,7 +140,7 @@ func (t *Tracker) restore() {
 
 // save writes the state if it has changed.
 func (t *Tracker) save() {
-	next := &savedState{Upgraded: t.saved.Upgraded}
+	next := &savedState{Upgraded: t.saved.Upgraded, Rejected: t.rejected}
 	for _, g := range slices.SortedFunc(maps.Values(t.groups), (*group).compare) {
 		if g.Tolerance != nil || !g.Until.IsZero() || g.Kept {
 			next.Groups = append(next.Groups, group{groupKey: g.groupKey, Name: g.Name, Kept: g.Kept, Until: g.Until, Tolerance: g.Tolerance})

@@ -83,7 +83,7 @@ type socket struct {
 	local, peer netip.AddrPort
 	state       uint8
 	owned       bool // a process has the socket, so that uid is valid
-	uid         uint32
+	uid, inode  uint32
 	device      uint32 // the interface to which the socket is bound, or 0
 	cookie      uint64
 	unacked     uint32 // the bytes that the application has written and the peer has not acknowledged
@@ -102,7 +102,7 @@ func parseSocket(m []byte) socket {
 	number := func(at int) uint32 { return binary.NativeEndian.Uint32(m[at:]) }
 	return socket{
 		state: m[1], local: end(m[4:], m[8:]), peer: end(m[6:], m[24:]), device: number(40), cookie: binary.NativeEndian.Uint64(m[44:]),
-		unacked: number(60), uid: number(64), owned: number(68) != 0,
+		unacked: number(60), uid: number(64), inode: number(68), owned: number(68) != 0,
 	}
 }
 

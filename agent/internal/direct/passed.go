@@ -3,68 +3,95 @@ package direct
 import (
 	"maps"
 	"net/netip"
-	"slices"
 	"sync"
-	"time"
 
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-const (
-	// maxPassed limits the destinations in passedDestinations.
-	maxPassed = 4096
-	// passedLifetime is how long a destination counts after its last log entry. Envoy logs each open connection again
-	// at xds.OpenCallInterval, so a restarted agent needs no saved list.
-	passedLifetime = 2 * xds.OpenCallInterval
-)
+// maxPassed limits the entries in passedConnections. An entry outlasts its connection by two scans.
+const maxPassed = 1 << 16
 
-// passedCalls describes the connections that Envoy has passed through to one address and port.
-type passedCalls struct {
-	hosts    []string // the names that the connections have sent
-	protocol string
-	last     time.Time
+// A PassedConnection is a connection that Envoy has passed through to a destination that belongs to no service.
+type PassedConnection struct {
+	Application, Dialed netip.AddrPort
+	Protocol            string // see xds.Outgoing
+	Host                string // the name that the application has sent or resolved, or ""
 }
 
-// passedDestinations holds the destinations to which passed connections may be open.
-type passedDestinations struct {
+// ends identifies a connection by the application's address and the dialed address.
+type ends struct{ application, dialed netip.AddrPort }
+
+type passedEntry struct {
+	protocol, host string
+	missed         bool // the last scan did not find the connection
+}
+
+// passedConnections holds the passed connections that may be open.
+type passedConnections struct {
 	mu  sync.Mutex
-	all map[netip.AddrPort]passedCalls
+	all map[ends]passedEntry
 }
 
-// NotePassed receives the entries of Envoy's xds.EgressLog. It ignores passed requests, because Envoy checks each
-// further request on their connections.
-func (t *Tracker) NotePassed(o xds.Outgoing) {
+// NotePassed receives the entries of Envoy's xds.EgressLog, each with the application's end of the connection. It ignores
+// passed requests, because Envoy checks each further request on their connections.
+func (t *Tracker) NotePassed(application netip.AddrPort, o xds.Outgoing) {
 	if o.Verdict != xds.VerdictPassed || o.Method != "" || !o.Address.IsValid() {
 		return
 	}
-	p := &t.passed
+	limit := maxPassed
+	if o.StillOpen { // short connections cannot crowd out long ones
+		limit *= 2
+	}
+	t.passed.add(PassedConnection{application, netip.AddrPortFrom(o.Address, o.Port), o.Protocol, o.Host}, limit)
+}
+
+// Passed returns the passed connections that may be open.
+func (t *Tracker) Passed() (all []PassedConnection) {
+	for at, e := range t.passed.list() {
+		all = append(all, PassedConnection{at.application, at.dialed, e.protocol, e.host})
+	}
+	return all
+}
+
+// RestorePassed adds a connection that Passed returned in the agent from which this agent has adopted Envoy.
+func (t *Tracker) RestorePassed(c PassedConnection) { t.passed.add(c, 2*maxPassed) }
+
+func (p *passedConnections) add(c PassedConnection, limit int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.all == nil {
-		p.all = map[netip.AddrPort]passedCalls{}
+		p.all = map[ends]passedEntry{}
 	}
-	at := netip.AddrPortFrom(o.Address, o.Port)
-	calls, known := p.all[at]
-	if !known && len(p.all) >= maxPassed && (!o.StillOpen || len(p.all) >= 2*maxPassed) { // short connections cannot crowd out long ones
-		return
+	at := ends{c.Application, c.Dialed}
+	if _, known := p.all[at]; known || len(p.all) < limit {
+		p.all[at] = passedEntry{protocol: c.Protocol, host: c.Host}
 	}
-	if o.Host != "" && len(calls.hosts) < maxHosts && !slices.Contains(calls.hosts, o.Host) {
-		calls.hosts = append(slices.Clip(calls.hosts), o.Host)
-	}
-	calls.protocol, calls.last = o.Protocol, t.Now()
-	p.all[at] = calls
 }
 
-// list returns a copy of the destinations.
-func (p *passedDestinations) list(now time.Time) map[netip.AddrPort]passedCalls {
+// list returns a copy of the entries.
+func (p *passedConnections) list() map[ends]passedEntry {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.all, func(_ netip.AddrPort, c passedCalls) bool { return now.Sub(c.last) > passedLifetime })
 	return maps.Clone(p.all)
 }
 
-func (p *passedDestinations) forget(at netip.AddrPort) {
+// prune drops the entries that two consecutive scans have not found. The sought parameter is the result of list from
+// before the scan.
+func (p *passedConnections) prune(sought map[ends]passedEntry, found []connection) {
+	open := map[ends]bool{}
+	for _, c := range found {
+		if c.envoy.IsValid() {
+			open[ends{c.Local, c.Peer}] = true
+		}
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	delete(p.all, at)
+	for at := range sought {
+		if e := p.all[at]; e.missed && !open[at] {
+			delete(p.all, at)
+		} else {
+			e.missed = !open[at]
+			p.all[at] = e
+		}
+	}
 }

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
+	"sync"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
@@ -17,10 +19,11 @@ import (
 // kernel finds connections in the kernel's socket and connection tracking tables.
 type kernel struct {
 	// origins caches the origin of each socket by its cookie, because it costs up to three queries and never changes.
-	origins map[uint64]origin
+	origins   map[uint64]origin
+	envoyPIDs func() []int
 }
 
-func newKernel() host { return &kernel{} }
+func newKernel(envoyPIDs func() []int) host { return &kernel{envoyPIDs: envoyPIDs} }
 
 // origin describes how a socket's connection came about. The zero value means that Envoy opened it.
 type origin struct {
@@ -34,12 +37,20 @@ type scan struct {
 	diag, conntrack *netlinkSocket
 	own             map[netip.Addr]bool // the host's addresses
 	listeners       map[uint16][]socket // by port
-	passed          map[netip.AddrPort]passedCalls
+	passed          map[ends]passedEntry
+	envoySockets    func() map[uint32]bool // see socketsOf
 	found           []connection
 }
 
-func (k *kernel) connections(state intercept.State, passed map[netip.AddrPort]passedCalls) (_ []connection, err error) {
+func (k *kernel) connections(state intercept.State, passed map[ends]passedEntry) (_ []connection, err error) {
+	defer func() {
+		// The kernel responds with these errors if it lacks a module, or if a sandbox denies the request.
+		if n, ok := errors.AsType[unix.Errno](err); ok && slices.Contains([]unix.Errno{unix.EPROTONOSUPPORT, unix.EAFNOSUPPORT, unix.ENOENT, unix.EINVAL, unix.EPERM, unix.EACCES}, n) {
+			err = fmt.Errorf("%w: %w", errors.ErrUnsupported, err)
+		}
+	}()
 	s := &scan{State: state, passed: passed, listeners: map[uint16][]socket{}}
+	s.envoySockets = sync.OnceValue(func() map[uint32]bool { return socketsOf(k.envoyPIDs()) })
 	if s.own, err = ownAddresses(); err != nil {
 		return nil, err
 	}
@@ -106,6 +117,42 @@ func (s *scan) mayBeInbound(c socket) bool {
 	return s.Rules.Served[c.local.Port()] != 0 && !s.onHost(c.peer.Addr()) && !within(s.Containers, c.peer.Addr())
 }
 
+// mayBeEnvoys reports whether Envoy may have accepted a socket. Without interception, Envoy listens on the served ports
+// itself, and it keeps those connections when interception is turned on.
+func (s *scan) mayBeEnvoys(c socket) bool {
+	if !c.owned || !slices.Contains(s.Rules.EnvoyUsers, c.uid) || slices.Contains(s.Rules.Users, c.uid) {
+		return false
+	}
+	return c.uid != 0 || s.envoySockets() == nil || s.envoySockets()[c.inode] // applications run as root too
+}
+
+// socketsOf returns the inodes of the sockets that some processes hold, or nil if they are unknown.
+func socketsOf(pids []int) (inodes map[uint32]bool) {
+	for _, pid := range pids {
+		dir := fmt.Sprintf("/proc/%d/fd/", pid)
+		files, err := os.ReadDir(dir)
+		if errors.Is(err, os.ErrNotExist) {
+			continue
+		} else if err != nil {
+			return nil
+		}
+		if inodes == nil {
+			inodes = map[uint32]bool{}
+		}
+		for _, f := range files {
+			target, err := os.Readlink(dir + f.Name())
+			if errors.Is(err, os.ErrPermission) {
+				return nil
+			}
+			var inode uint32
+			if _, err := fmt.Sscanf(target, "socket:[%d]", &inode); err == nil {
+				inodes[inode] = true
+			}
+		}
+	}
+	return inodes
+}
+
 // mayBeOutbound reports whether the rules may protect a socket's connection, provided that the socket was dialed.
 func (s *scan) mayBeOutbound(c socket) bool {
 	return c.owned && slices.Contains(s.Rules.Users, c.uid) && s.isCall(c.peer) &&
@@ -129,7 +176,7 @@ func (s *scan) isCall(to netip.AddrPort) bool {
 func (s *scan) add(c socket, o origin) {
 	flow := intercept.Flow{Local: c.local, Peer: c.peer}
 	switch {
-	case o.accepted && s.mayBeInbound(c):
+	case o.accepted && s.mayBeInbound(c) && !s.mayBeEnvoys(c):
 		s.found = append(s.found, connection{Flow: flow, port: c.local.Port()})
 	case o.dialed && s.mayBeOutbound(c):
 		s.addOutbound(flow, o.envoy)
@@ -137,9 +184,15 @@ func (s *scan) add(c socket, o origin) {
 }
 
 func (s *scan) addOutbound(flow intercept.Flow, envoy netip.AddrPort) {
-	if _, passed := s.passed[flow.Peer]; passed || !envoy.IsValid() {
-		s.found = append(s.found, connection{Flow: flow, outbound: true, onHost: s.onHost(flow.Peer.Addr()), port: flow.Peer.Port(), envoy: envoy})
+	c := connection{Flow: flow, outbound: true, onHost: s.onHost(flow.Peer.Addr()), port: flow.Peer.Port(), envoy: envoy}
+	if envoy.IsValid() {
+		e, passed := s.passed[ends{flow.Local, flow.Peer}]
+		if !passed {
+			return
+		}
+		c.passedAs, c.host = e.protocol, e.host
 	}
+	s.found = append(s.found, c)
 }
 
 // originOf determines the origin of a socket. The result is unknown if the connection is closing.

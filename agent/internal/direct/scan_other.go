@@ -3,4 +3,4 @@
 package direct
 
 // newKernel returns no host. A Tracker needs interception rules, which only Linux has.
-func newKernel() host { return nil }
+func newKernel(func() []int) host { return nil }

@@ -42,6 +42,8 @@ const (
 	maxPerRequest, maxHosts = 1024, 16
 	// maxRejected limits the connections that the rules reject at one time, because each adds two rules.
 	maxRejected = 1024
+	// toleranceLinger is how long a tolerated group outlasts its connections, because a scan can miss a connection.
+	toleranceLinger = 2 * maxInterval
 )
 
 // Table provides the interception rules. It is implemented by intercept.Table.
@@ -64,9 +66,11 @@ type Options struct {
 	Hosts func() (byAddress map[netip.Addr][]string, resolved []string)
 	// Authorized reports whether Envoy has checked a redirected connection against the grants of an external service.
 	Authorized func(envoy, application netip.AddrPort) bool
-	Disk       *datadir.Disk
-	Logger     *slog.Logger
-	Now        func() time.Time
+	// EnvoyPIDs returns the IDs of the Envoy processes that the agent runs. An ID of 0 stands for no process.
+	EnvoyPIDs func() []int
+	Disk      *datadir.Disk
+	Logger    *slog.Logger
+	Now       func() time.Time
 }
 
 // A connection is an open connection that the rules protect, but that Envoy has not authorized.
@@ -76,12 +80,15 @@ type connection struct {
 	onHost   bool           // both ends are on this host
 	port     uint16         // the port that the caller dialed
 	envoy    netip.AddrPort // the listener to which the rules redirected the connection; zero if it is direct
+
+	passedAs, host string // the protocol and the name of a connection that Envoy has passed through
 }
 
 // A host lists and closes connections.
 type host interface {
-	// connections returns the direct connections, and the redirected connections to the given destinations.
-	connections(s intercept.State, passed map[netip.AddrPort]passedCalls) ([]connection, error)
+	// connections returns the direct connections, and those of the passed connections that are open. The error wraps
+	// errors.ErrUnsupported if the kernel lacks a feature.
+	connections(s intercept.State, passed map[ends]passedEntry) ([]connection, error)
 	// close closes a socket of this host, and sends a reset to its peer. A missing socket is not an error.
 	close(local, peer netip.AddrPort) error
 }
@@ -90,26 +97,26 @@ type host interface {
 type Tracker struct {
 	Options
 	host     host
-	passed   passedDestinations
+	passed   passedConnections
 	open     atomic.Int64
 	warnings rate.Sometimes
 
 	mu       sync.Mutex // serializes checks, and guards the following fields
 	saved    savedState
 	groups   map[groupKey]*group
-	version  uint64                  // the version of the rules at the last complete check
-	due      time.Time               // when the next check is due
-	scanTime time.Duration           // the duration of the last scan
-	watching bool                    // a change of the spec may affect a connection of the last check
-	listed   bool                    // the servers may list connections of this instance
-	served   map[uint16]uint16       // the served ports at the last scan
-	earlier  map[intercept.Flow]bool // the inbound connections that predate the protection of their port, or that a server has seen
+	version  uint64                    // the version of the rules at the last complete check
+	due      time.Time                 // when the next check is due
+	scanTime time.Duration             // the duration of the last scan
+	watching bool                      // a change of the spec may affect a connection of the last check
+	listed   bool                      // the servers may list connections of this instance
+	served   map[uint16]uint16         // the served ports at the last scan
+	earlier  map[intercept.Flow]*group // the inbound connections that predate the protection of their port, or that a server has seen
 	rejected []intercept.Flow
 }
 
 // NewTracker returns a Tracker. Call it before this run of the agent saves its interception rules.
 func NewTracker(o Options) *Tracker {
-	t := &Tracker{Options: o, host: newKernel(), warnings: rate.Sometimes{Interval: 10 * time.Minute}}
+	t := &Tracker{Options: o, host: newKernel(o.EnvoyPIDs), warnings: rate.Sometimes{Interval: 10 * time.Minute}}
 	t.restore()
 	t.listed = len(t.groups) > 0
 	return t
@@ -141,7 +148,7 @@ func (t *Tracker) minInterval() time.Duration { return min(restFactor*t.scanTime
 func (t *Tracker) Sync(ctx context.Context) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.watching && t.Table.State().Version == t.version && len(t.passed.list(t.Now())) == 0 {
+	if !t.watching && t.Table.State().Version == t.version && len(t.passed.list()) == 0 {
 		return nil
 	}
 	return t.check(ctx)
@@ -157,15 +164,23 @@ func (t *Tracker) check(ctx context.Context) error {
 		t.watching = true
 		return nil
 	}
-	passed := t.passed.list(t.Now())
-	found, err := t.host.connections(state, passed)
+	passed := t.passed.list()
+	found, scanErr := t.host.connections(state, passed)
 	t.scanTime, t.due = time.Since(started), t.Now().Add(maxInterval)
-	if err != nil { // a kernel without sock_diag must not keep every receipt from completing
-		t.warn("cannot list the host's connections, so connections that bypass the proxy are neither reported nor terminated", err)
+	stillRejected := slices.Clone(t.rejected)
+	switch {
+	case scanErr == nil:
+		t.passed.prune(passed, found)
+		stillRejected = t.group(state, found)
+	case errors.Is(scanErr, errors.ErrUnsupported) && len(t.openGroups()) == 0: // such a kernel must not keep every receipt from completing
+		t.warn("cannot list the host's connections, so connections that bypass the proxy are neither reported nor terminated", scanErr)
+		t.watching = false
 		return nil
+	default: // the connections of the last scan still get their verdicts
+		t.warn("cannot list the host's connections, so changes are not confirmed", scanErr)
+		t.due = t.Now().Add(max(retryInterval, t.minInterval()))
 	}
-	stillRejected := t.group(state, found)
-	failure := t.evaluate(ctx, passed)
+	failure := t.evaluate(ctx)
 	if failure != nil && ctx.Err() == nil && !errors.Is(failure, errUndecided) {
 		t.warn("no server has evaluated the connections that bypass the proxy; they stay open until their last known permission expires", failure)
 	}
@@ -173,6 +188,7 @@ func (t *Tracker) check(ctx context.Context) error {
 		t.warn("cannot terminate connections that the spec denies", err)
 		failure = err
 	}
+	failure = cmp.Or(failure, scanErr)
 	t.schedule(failure)
 	t.save()
 	return failure
@@ -186,9 +202,11 @@ func (t *Tracker) warn(message string, err error) {
 // already reject.
 func (t *Tracker) group(state intercept.State, found []connection) (rejected []intercept.Flow) {
 	for _, g := range t.groups {
-		g.open, g.action = nil, ztv1.ConnectionAction_CONNECTION_ACTION_UNSPECIFIED
+		if g.open != nil || g.lost.IsZero() {
+			g.open, g.lost = nil, t.Now()
+		}
 	}
-	isRejected, earlier := map[intercept.Flow]bool{}, map[intercept.Flow]bool{}
+	isRejected, earlier := map[intercept.Flow]bool{}, map[intercept.Flow]*group{}
 	for _, f := range t.rejected {
 		isRejected[f] = true
 	}
@@ -208,22 +226,37 @@ func (t *Tracker) group(state intercept.State, found []connection) (rejected []i
 			}
 		}
 		t.groups[k].open = append(t.groups[k].open, c)
-		if !c.outbound && (t.earlier[c.Flow] || t.served[c.port] == 0 || !state.Repaired) {
-			earlier[c.Flow] = true
+		if !c.outbound && (t.earlier[c.Flow] != nil || t.served[c.port] == 0 || !state.Repaired) {
+			earlier[c.Flow] = t.groups[k]
 		}
 	}
-	maps.DeleteFunc(t.groups, func(_ groupKey, g *group) bool { return g.open == nil })
+	maps.DeleteFunc(t.groups, func(_ groupKey, g *group) bool {
+		return g.open == nil && (g.Tolerance == nil || t.Now().Sub(g.lost) > toleranceLinger)
+	})
+	for f, g := range t.earlier {
+		if g.open == nil && t.groups[g.groupKey] == g {
+			earlier[f] = g
+		}
+	}
 	t.saved.Upgraded, t.served, t.earlier = false, state.Rules.Served, earlier
 	return rejected
 }
 
+// openGroups returns the groups in which the last scan has found connections, in order.
+func (t *Tracker) openGroups() []*group {
+	return slices.DeleteFunc(slices.SortedFunc(maps.Values(t.groups), (*group).compare), func(g *group) bool { return len(g.open) == 0 })
+}
+
 // evaluate asks a server for a verdict about each group.
-func (t *Tracker) evaluate(ctx context.Context, passed map[netip.AddrPort]passedCalls) error {
-	if len(t.groups) == 0 && !t.listed {
+func (t *Tracker) evaluate(ctx context.Context) error {
+	groups := t.openGroups()
+	if len(groups) == 0 && !t.listed {
 		return nil
 	}
+	for _, g := range groups {
+		g.action = ztv1.ConnectionAction_CONNECTION_ACTION_UNSPECIFIED
+	}
 	hosts, resolved := t.Hosts()
-	groups := slices.SortedFunc(maps.Values(t.groups), (*group).compare)
 	var undecided error
 	for first := 0; first == 0 || first < len(groups); first += maxPerRequest {
 		some := groups[first:min(first+maxPerRequest, len(groups))]
@@ -232,15 +265,14 @@ func (t *Tracker) evaluate(ctx context.Context, passed map[netip.AddrPort]passed
 			if g.Outbound {
 				g.Name = cmp.Or(g.Name, t.NameOf(g.Peer))
 			}
-			req.Connections = append(req.Connections, g.request(hosts[g.Peer], passed[netip.AddrPortFrom(g.Peer, g.Port)]))
+			req.Connections = append(req.Connections, g.request(hosts[g.Peer]))
 		}
 		call, cancel := context.WithTimeout(ctx, callTimeout)
 		resp, err := t.Evaluate(call, req)
 		cancel()
 		switch {
 		case status.Code(err) == codes.Unimplemented:
-			t.tolerateUnevaluated()
-			return nil
+			return t.tolerateUnevaluated(groups)
 		case err != nil && len(groups) == 0: // the servers drop an outdated list by themselves
 			t.listed = false
 			return nil
@@ -260,21 +292,25 @@ func (t *Tracker) evaluate(ctx context.Context, passed map[netip.AddrPort]passed
 }
 
 // tolerateUnevaluated is called if the servers are too old to evaluate connections. Upgrading them must not terminate
-// connections either.
-func (t *Tracker) tolerateUnevaluated() {
+// connections either. It returns an error if a newer server has evaluated a group before, because the operator then
+// relies on the verdicts.
+func (t *Tracker) tolerateUnevaluated(groups []*group) (err error) {
 	t.listed = false
-	for _, g := range t.groups {
-		if !g.evaluated && !g.Kept && g.Tolerance == nil {
+	for _, g := range groups {
+		if g.evaluated || g.Kept {
+			err = errors.New("the reachable servers are too old to evaluate open connections; upgrade them")
+		} else if g.Tolerance == nil {
 			g.Tolerance = &tolerance{}
 		}
 	}
+	return err
 }
 
 // enforce terminates the connections that have no permission. The rejected parameter lists the connections that the
 // rules must keep rejecting.
 func (t *Tracker) enforce(state intercept.State, rejected []intercept.Flow) error {
 	var errs []error
-	for k, g := range t.groups {
+	for _, g := range t.openGroups() {
 		g.open = slices.DeleteFunc(g.open, func(c connection) bool {
 			reason, denied := t.denial(g, c, state)
 			if !denied {
@@ -291,10 +327,7 @@ func (t *Tracker) enforce(state intercept.State, rejected []intercept.Flow) erro
 			return true
 		})
 		if len(g.open) == 0 {
-			delete(t.groups, k)
-			if g.Passed {
-				t.passed.forget(netip.AddrPortFrom(g.Peer, g.Port))
-			}
+			delete(t.groups, g.groupKey)
 		}
 	}
 	slices.SortFunc(rejected, func(a, b intercept.Flow) int { return cmp.Or(a.Local.Compare(b.Local), a.Peer.Compare(b.Peer)) })
@@ -307,17 +340,21 @@ func (t *Tracker) enforce(state intercept.State, rejected []intercept.Flow) erro
 
 // denial returns why a connection of a group must be terminated.
 func (t *Tracker) denial(g *group, c connection, state intercept.State) (reason string, denied bool) {
+	const leak = "it was opened while the interception rules were missing"
+	leaked := state.Repaired && !c.outbound && t.earlier[c.Flow] == nil
 	switch {
 	case c.onHost:
 		return "", false
+	case leaked && g.Tolerance != nil: // the tolerance is meant for the group's older connections
+		return leak, true
 	case g.action != ztv1.ConnectionAction_CONNECTION_ACTION_UNSPECIFIED:
-		t.earlier[c.Flow] = true
+		t.earlier[c.Flow] = g
 		return g.reason, g.action == ztv1.ConnectionAction_CONNECTION_ACTION_TERMINATE
 	case !g.Until.IsZero() && !t.Now().Before(g.Until):
 		return "its permission has expired", true
 	}
 	// Without a verdict, a connection that got past missing rules must try again through Envoy.
-	return "it was opened while the interception rules were missing", state.Repaired && !c.outbound && !t.earlier[c.Flow] && (!g.Kept || g.Tolerance != nil)
+	return leak, leaked && !g.Kept
 }
 
 var errInContainer = errors.New("its socket belongs to a container")

@@ -3,6 +3,7 @@ package hostnet
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"log/slog"
 	"maps"
 	"net"
@@ -29,6 +30,9 @@ const (
 	hostLookupInterval, podLookupInterval = 15 * time.Second, 3 * time.Second
 	// lookupTimeout limits each of those lookups, and maxLookups limits how many run at once.
 	lookupTimeout, maxLookups = 5 * time.Second, 16
+	// lookupPatience is how long the lookups of a host must fail before the agent assumes that it knows all of the host's
+	// addresses. Until then, a direct connection to any address may belong to that host.
+	lookupPatience = 2 * time.Minute
 	// externalWait is how long a DNS response or a configuration change waits for the routes to external services.
 	externalWait = 2 * time.Second
 )
@@ -58,7 +62,7 @@ type ExternalHosts struct {
 	published uint64                       // the version of the book that was last published
 	lookedUp  context.Context              // ends when the hosts of the current services have been looked up, or after externalWait
 	endWait   context.CancelFunc           // ends lookedUp
-	tried     []string                     // the hosts of the last complete round of lookups
+	settled   map[string]time.Time         // for each host of the last round of lookups, the time from which it counts as resolved
 }
 
 // ExternalOptions configures the tracking of external hosts.
@@ -96,10 +100,15 @@ func (e *ExternalHosts) Hold() {
 // NameOf returns the name that an application has recently resolved to an address, or "".
 func (e *ExternalHosts) NameOf(address netip.Addr) string { return e.recent.Name(address) }
 
-// Hosts returns the hosts of external services by address, and the exact hosts that the agent has tried to look up.
+// Hosts returns the hosts of external services by address, and the exact hosts whose lookup has had an answer or
+// has kept failing.
 func (e *ExternalHosts) Hosts() (byAddress map[netip.Addr][]string, resolved []string) {
 	e.mu.Lock()
-	resolved = e.tried // before reading the book, which then has the results
+	for _, host := range slices.Sorted(maps.Keys(e.settled)) { // before reading the book, which then has the results
+		if !e.now().Before(e.settled[host]) {
+			resolved = append(resolved, host)
+		}
+	}
 	e.mu.Unlock()
 	byAddress = map[netip.Addr][]string{}
 	sightings := e.book.Sightings()
@@ -240,11 +249,14 @@ func (e *ExternalHosts) lookUpAll(ctx context.Context) {
 	defer done()
 	var g errgroup.Group
 	g.SetLimit(maxLookups)
-	for _, host := range hosts {
+	answered := make([]bool, len(hosts))
+	for n, host := range hosts {
 		g.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 			defer cancel()
-			addresses, _ := e.lookup(ctx, "ip", host+".") // the final dot disables the search domains
+			addresses, err := e.lookup(ctx, "ip", host+".") // the final dot disables the search domains
+			dnsErr, _ := errors.AsType[*net.DNSError](err)
+			answered[n] = err == nil || dnsErr != nil && dnsErr.IsNotFound
 			for i, a := range addresses {
 				addresses[i] = a.Unmap().WithZone("")
 			}
@@ -256,5 +268,15 @@ func (e *ExternalHosts) lookUpAll(ctx context.Context) {
 	_ = g.Wait() // no task fails
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.tried = hosts
+	settled := map[string]time.Time{}
+	for n, host := range hosts {
+		if at, known := e.settled[host]; answered[n] {
+			settled[host] = time.Time{}
+		} else if known {
+			settled[host] = at
+		} else {
+			settled[host] = e.now().Add(lookupPatience)
+		}
+	}
+	e.settled = settled
 }

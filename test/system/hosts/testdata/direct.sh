@@ -202,11 +202,19 @@ ended unserved
 prints 'shop/db +10.0.0.11:5000 +1 +passed' ctl plaintext
 hold passed 3 "${user[db]}" 10.0.0.1 5000
 hold passed-ledger 3 "${user[db]}" 10.0.0.11 5000
+await prints '10.0.0.1:5000' cat db/connections.json
+await prints '10.0.0.11:5000' cat db/connections.json
+crashed=$(pgrep -P "${agents[db]}" -x ztagent)
+kill -KILL "$crashed" # the next agent must know the passed connections before Envoy logs them again
+await lacks "^$crashed$" pgrep -x ztagent
+await prints 'direct connections: +[1-9]' ztagent status --data-dir db
+await current db
 {
     db ', {name: admin, port: 7000, protocol: tcp}' ', intercept: all, otherDestinations: refuse'
     document Service ledger '{external: {hosts: [ledger.example], port: 5000, protocol: tcp, tls: {passthrough: true}}}'
     document Grant ledger '{from: {workloads: [db]}, to: {services: [ledger]}}'
 } | apply
+lacks "uid:${user[db]} " on 3 ss -Htne 'dst 10.0.0.1:5000' # as soon as the receipt is complete
 ended from-served-port passed
 alive ledger passed-ledger web-pg "${bystanders[@]}"
 prints 'shop/db +10.0.0.1:5000 .*refused \(open connection terminated' ctl denied
