@@ -60,7 +60,7 @@ func (a *Agent) configured(r datadir.Record) datadir.Record {
 	r.EgressAddress = cmp.Or(nodeclient.CanonicalIP(a.cfg.EgressAddress), r.EgressAddress)
 	r.Zone, r.Weight = cmp.Or(a.cfg.Zone, r.Zone), cmp.Or(a.cfg.Weight, r.Weight)
 	// Peers deny the plaintext calls of a host that intercepts, so a running application needs the rules to be loaded first.
-	r.Intercepts = a.features().Intercepts && (r.Intercepts || a.isReady()) || a.cfg.inPod()
+	r.Intercepts = a.features().Intercepts && (r.Intercepts || a.isReady() && !a.interceptionIsPending()) || a.cfg.inPod()
 	r.Proxyless = a.cfg.Proxyless
 	return r
 }

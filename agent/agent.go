@@ -99,6 +99,8 @@ type Agent struct {
 	memoryGuard *memory.Guard
 	// oldMemoryGuard does the same for the old process of an upgrade. It is nil unless the agent upgrades Envoy.
 	oldMemoryGuard *memory.Guard
+	// derivedHeap is the limit of Envoy's heap if the agent upgrades Envoy and the configuration sets no limit.
+	derivedHeap uint64
 	// canTerminate reports whether the kernel permits this process to terminate Envoy's connections.
 	canTerminate bool
 	claim        *claim
@@ -129,11 +131,15 @@ func New(cfg Config) (*Agent, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
+	derivesHeap := cfg.Envoy.MaxHeap == 0
 	cfg = cfg.withDefaults()
 	runtime := datadir.NewRuntimeFiles(datadir.Dir(cfg.DataDir), cfg.Logger)
 	a := &Agent{
 		cfg: cfg, claim: newClaim(), dir: datadir.NewDisk(datadir.Dir(cfg.DataDir), cfg.Logger, cfg.Now), log: cfg.Logger, now: cfg.Now,
 		runtime: runtime, envoy: envoyproc.NewAdmin(runtime, datadir.AdminSocket), ready: make(chan struct{}), renewNow: make(chan chan<- error, 1),
+	}
+	if derivesHeap && cfg.upgradesEnvoy() {
+		a.keepDerivedHeap()
 	}
 	a.ports.Listening = a.envoy.ListenerAddresses
 	a.detached, a.detach = context.WithCancel(context.Background())
@@ -155,7 +161,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer context.AfterFunc(a.detached, func() { cancel(errDetached) })()
 	if a.cfg.Envoy.Path != "" {
 		var err error
-		if a.supervisor, err = envoyproc.NewSupervisor(a.cfg.supervisorOptions()); err != nil {
+		if a.supervisor, err = envoyproc.NewSupervisor(a.supervisorOptions()); err != nil {
 			return err
 		}
 	}
@@ -167,6 +173,8 @@ func (a *Agent) Run(ctx context.Context) error {
 		return err
 	}
 	defer unlock()
+	loaded := limitLeaseWait()
+	defer loaded()
 	defer a.finishEnvoy(ctx)
 	if err := a.adoptEnvoy(ctx); err != nil {
 		return err
@@ -192,7 +200,6 @@ func (a *Agent) Run(ctx context.Context) error {
 		return err
 	}
 	defer stopResolver()
-	loaded := limitLeaseWait()
 	err = a.loadOrEnroll(ctx)
 	if loaded(); err != nil {
 		if ctx.Err() != nil {
@@ -270,8 +277,8 @@ func (a *Agent) serve(ctx context.Context) error {
 			return err
 		}
 		a.direct = a.newDirectTracker()
-	} else if err := StopIntercepting(a.cfg.DataDir, a.log); err != nil && !errors.Is(err, ErrNotIntercepting) {
-		a.log.Error("connections are still intercepted as configured before", "error", err)
+	} else if !a.interceptionIsPending() {
+		a.removeUnusedRules()
 	}
 	var workloadAPI net.Listener
 	if a.cfg.WorkloadAPI != "" {

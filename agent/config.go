@@ -236,11 +236,12 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-func (c Config) supervisorOptions() envoyproc.Options {
-	e := c.Envoy
+func (a *Agent) supervisorOptions() envoyproc.Options {
+	c, e := a.cfg, a.cfg.Envoy
 	return envoyproc.Options{
 		Path: e.Path, Concurrency: e.Concurrency, MaxHeap: e.MaxHeap, LogLevel: e.LogLevel, Output: e.Output, Grace: e.Grace, Adopt: e.Adopt,
 		Upgrade: c.upgradesEnvoy(), DataDir: c.DataDir, PublicRoots: c.PublicRoots, SPIRESocket: c.SPIRESocket, Logger: c.Logger, Now: c.Now,
+		Intercepts: c.intercepts(), DerivedHeap: a.derivedHeap,
 	}
 }
 

@@ -320,6 +320,18 @@ func TestShortResponsesNeedNoAgent(t *testing.T) {
 	}
 }
 
+// TestLongResponsesNeedAgent checks that responses which no agent can verify end.
+func TestLongResponsesNeedAgent(t *testing.T) {
+	t.Parallel()
+	w := newResponseWorld(t)
+	token := w.token("anna", time.Hour)
+	w.awaitWhole(token)
+	for _, a := range []*running{w.gateways[0], w.app} {
+		check(t, os.Remove(filepath.Join(a.cfg.DataDir, "sds.sock")))
+	}
+	stream.WantEnded(t, w.openEach("/lines", token)...)
+}
+
 // wantShortResponses checks chunked responses that take longer than the delay of a lease, and responses that start late.
 func (w responseWorld) wantShortResponses(token string) {
 	results := make(chan string)

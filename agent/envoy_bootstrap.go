@@ -12,6 +12,9 @@ import (
 // prepareEnvoy prepares the start of an Envoy process. The state of the disk may have changed since the previous start.
 func (a *Agent) prepareEnvoy(in *datadir.Instance, process string) (l envoyproc.Launch, err error) {
 	a.ports.ReleaseAll() // the new process may get other listeners
+	if a.adopted {
+		a.removeUnusedRules() // they may have been kept for the previous process
+	}
 	l.Instance, l.AdminSocket = in.Instance, datadir.AdminSocket
 	l.Bootstrap, err = a.bootstrap(in, process, func(name string) (string, error) {
 		if name == datadir.TerminateSocket {

@@ -2,9 +2,11 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"strings"
+	"syscall"
 
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
@@ -24,12 +26,10 @@ func (a *Agent) limitEnvoyLog(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, envoyproc.AdminTimeout)
 	defer cancel()
 	if level != "debug" && level != "trace" {
-		if !a.adopted {
+		if !a.supervisor.HasVerbose() { // an adopted Envoy may run at the level of an earlier configuration
 			return nil
 		}
-		// An adopted Envoy may run at the level of an earlier configuration.
-		_ = a.eachEnvoy(func(envoy *envoyproc.Admin) error { return lowerLogLevel(ctx, envoy) }) // Envoy may be restarting
-		return nil
+		return a.lowerLogLevels(ctx)
 	}
 	limit := func(envoy *envoyproc.Admin) error {
 		if err := envoy.Post(ctx, "/logging?level=info"); err != nil {
@@ -54,11 +54,26 @@ func (a *Agent) limitEnvoyLog(ctx context.Context) error {
 	return nil
 }
 
+// lowerLogLevels sets the info level in each Envoy that was started at the debug or trace level.
+func (a *Agent) lowerLogLevels(ctx context.Context) error {
+	err := lowerLogLevel(ctx, a.envoy)
+	if old := a.oldEnvoy(); err == nil && old != nil {
+		err = lowerLogLevel(ctx, old)
+	}
+	if err != nil {
+		return fmt.Errorf("the value is withheld, because an Envoy that was started at the debug or trace level may log it: %w", err)
+	}
+	return nil
+}
+
 var verboseOption = regexp.MustCompile(`"log_level": "(debug|trace)"`)
 
 // lowerLogLevel sets the info level in an Envoy that was started at the debug or trace level.
 func lowerLogLevel(ctx context.Context, envoy *envoyproc.Admin) error {
 	info, err := envoy.Get(ctx, "/server_info")
+	if errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED) { // the next process has the configured level
+		return nil
+	}
 	if err != nil || !verboseOption.Match(info) {
 		return err
 	}

@@ -53,7 +53,10 @@ func (a *Agent) enableUpgrades(ctx context.Context, in *datadir.Instance) {
 			return a.bootstrap(in, process, socketPath)
 		},
 		AddLifeline: a.addLifeline, Assign: a.assignProcesses, Load: a.relay.Load, Missing: a.missingCredential(), Rejection: a.relay.Rejection,
-		Redirect: func(ctx context.Context) { _ = a.syncInterception(ctx) }, // the interceptor logs the error
+		Redirect: func(ctx context.Context) {
+			a.removeUnusedRules()
+			_ = a.syncInterception(ctx) // the interceptor logs the error
+		},
 	})
 }
 
@@ -114,12 +117,27 @@ func (a *Agent) envoyStatus() *EnvoyStatus {
 	return new(a.supervisor.Status())
 }
 
+// upgradeFailure describes a failed upgrade of Envoy, or returns "".
+func (a *Agent) upgradeFailure() string {
+	s := a.envoyStatus()
+	if s == nil || s.Error == "" {
+		return ""
+	}
+	return "the upgrade of Envoy failed, so the previous Envoy keeps serving: " + s.Error +
+		"\nfix the cause or restore the previous executable and settings, and reload again"
+}
+
+// isDraining is like hasOldEnvoy, for a process that does not supervise Envoy.
+func isDraining(files *datadir.RuntimeFiles) bool {
+	old, err := os.Stat(files.Path(datadir.OldAdminSocket))
+	serving, _ := os.Stat(files.Path(datadir.AdminSocket))
+	return err == nil && !os.SameFile(old, serving)
+}
+
 // hasOldEnvoy reports whether the old process of an upgrade is draining.
 func (a *Agent) hasOldEnvoy() bool {
 	if a.cfg.Envoy.Path == "" { // the parent process drains without a supervisor
-		old, err := os.Stat(a.runtime.Path(datadir.OldAdminSocket))
-		serving, _ := os.Stat(a.runtime.Path(datadir.AdminSocket))
-		return err == nil && !os.SameFile(old, serving)
+		return isDraining(a.runtime)
 	}
 	return a.prepared.Load() && a.supervisor.DrainingPID() != 0
 }

@@ -10,6 +10,8 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -133,6 +135,53 @@ func TestEnvoyUpgradeUnderLoad(t *testing.T) {
 	repeat(&requests, func() error { return send(t.Context(), http.MethodPost, egress, "orders.shop.mesh", "/") })
 	upgrade(1, build(""))
 	upgrade(0, build(""))
+}
+
+// TestInterceptionWaitsForEnvoy turns interception on and off while the upgrade of Envoy fails or waits.
+func TestInterceptionWaitsForEnvoy(t *testing.T) {
+	t.Parallel()
+	if os.Getenv(inNamespace) == "" {
+		runInNamespace(t)
+		return
+	}
+	ip(t, "link set lo up")
+	ip(t, "address add 10.0.0.1 dev lo")
+	ip(t, "address add 10.0.0.2 dev lo")
+	c := upgradeCluster{cluster: newClusterAt(t, "10.0.0.1")}
+	c.app, c.echo = newBlockingApp(c.cluster), c.NewTCPApp()
+	c.Apply(c.spec("", "GET, POST"))
+	caller, cfg := withEnvoy(t, c.config(t, "shop/web")), adopting(t, c.config(t, "shop/orders"))
+	caller.Address, cfg.Address = "10.0.0.1", "10.0.0.2"
+	web := start(t, caller)
+	orders, working := start(t, cfg).waitReady(t), cfg.Envoy.Path
+	wantRules := func(upgrade string, want bool) {
+		t.Helper()
+		c.Until("the upgrade is "+upgrade, func() bool { return orders.envoys(t).Upgrade == upgrade })
+		if _, err := agent.InterceptionRules(cfg.DataDir); (err == nil) != want {
+			t.Fatalf("intercept %v, upgrade %q: reading the rules returns the error %v", cfg.Intercept, upgrade, err)
+		}
+		session(t, web).Close()
+	}
+	held := session(t, web)
+	cfg.Envoy.Concurrency++
+	orders = orders.reload(t, cfg)
+	cfg.Intercept = []string{"12345"}
+	orders = orders.reload(t, cfg)
+	wantRules(agent.UpgradeWaiting, false)
+	held.Close()
+	wantRules("", true)
+
+	// This Envoy fails only after it has replaced the stored configuration.
+	cfg.Intercept, cfg.Envoy.UpgradeTimeout, cfg.Envoy.Path = nil, time.Millisecond, filepath.Join(t.TempDir(), "envoy")
+	install(t, cfg.Envoy.Path, strings.NewReader("#!/bin/sh\nexec "+working+
+		` --disable-extensions envoy.filters.network/envoy.filters.network.tcp_proxy "$@"`))
+	orders = orders.reload(t, cfg)
+	c.Until("the upgrade has failed", func() bool { return orders.envoys(t).Upgrade == agent.UpgradeFailed })
+	c.Apply(c.spec("", "GET"))
+	wantRules(agent.UpgradeFailed, true)
+	cfg.Envoy.Path = working
+	orders = orders.reload(t, cfg)
+	wantRules("", false)
 }
 
 // TestGatewayEnvoyUpgrade upgrades a gateway that clients keep visiting, with and without a server.

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/netip"
@@ -33,6 +34,22 @@ func LoadInterception(dataDir string, log *slog.Logger) error {
 // copy saved in dataDir. Unloading them terminates every connection that was redirected through Envoy.
 func StopIntercepting(dataDir string, log *slog.Logger) error {
 	return hostnet.RemoveSavedRules(dataDir, log)
+}
+
+// interceptionIsPending reports whether interception was turned on or off, but the serving Envoy predates that change.
+// The rules must then stay as they are until an upgrade has replaced Envoy.
+func (a *Agent) interceptionIsPending() bool {
+	return a.supervisor != nil && a.supervisor.InterceptionIsPending()
+}
+
+// removeUnusedRules removes the rules of an earlier run, unless the agent intercepts connections.
+func (a *Agent) removeUnusedRules() {
+	if a.cfg.intercepts() {
+		return
+	}
+	if err := StopIntercepting(a.cfg.DataDir, a.log); err != nil && !errors.Is(err, ErrNotIntercepting) {
+		a.log.Error("connections are still intercepted as configured before", "error", err)
+	}
 }
 
 // startResolver sets a.resolver and serves DNS until the returned function is called. It does nothing unless the
@@ -171,6 +188,10 @@ func (a *Agent) placeListeners(ctx context.Context, listeners []*discoveryv3.Res
 	switch {
 	case err != nil:
 		return nil, err
+	case a.interceptionIsPending() && !a.supervisor.Starting(): // the listeners are for the Envoy with the previous setting
+		if a.interceptor == nil {
+			listeners, err = hostnet.KeepListenerPorts(ctx, a.envoy, listeners)
+		}
 	case a.interceptor != nil:
 		listeners, err = a.interceptor.PlaceListeners(ctx, listeners)
 	case a.podEgress != nil:

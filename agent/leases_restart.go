@@ -16,15 +16,16 @@ import (
 // leaseRole names datadir.SDSSocket in the parent process, which closes the socket if the agents keep crashing.
 var leaseRole = parent.Brief(datadir.SDSSocket)
 
-// maxLeaseWait is how long Envoy's calls wait for an agent that is starting, for example because it lacks its address.
+// maxLeaseWait is how long Envoy's calls wait for the next agent, which may lack its address or crash while it starts.
 const maxLeaseWait = 5 * time.Second
 
-// limitLeaseWait closes the socket of the previous agent, unless the returned function is called within maxLeaseWait.
+// limitLeaseWait closes the socket of the previous agent, unless the returned function is called within maxLeaseWait
+// after the exit of the last agent that was ready.
 func limitLeaseWait() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var waiting sync.WaitGroup
 	waiting.Go(func() {
-		if wait.Sleep(ctx, maxLeaseWait) == nil {
+		if wait.Sleep(ctx, max(0, maxLeaseWait-parent.Absence())) == nil {
 			parent.Release(leaseRole, nil)
 		}
 	})

@@ -16,6 +16,18 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
+// keepDerivedHeap replaces the default limit of Envoy's heap with the default that a running Envoy has received. Otherwise,
+// a change of the available memory would make the next restart of the agent replace Envoy.
+func (a *Agent) keepDerivedHeap() {
+	for i, p := range envoyproc.Find(a.cfg.DataDir) {
+		if i == 0 && p.DerivedHeap != 0 {
+			a.cfg.Envoy.MaxHeap = p.DerivedHeap
+		}
+		p.Release()
+	}
+	a.derivedHeap = a.cfg.Envoy.MaxHeap
+}
+
 // newMemoryGuard returns nil unless the agent runs Envoy on Linux, with a heap limit.
 func (a *Agent) newMemoryGuard() *memory.Guard {
 	if a.supervisor == nil || a.cfg.Envoy.MaxHeap == 0 || runtime.GOOS != "linux" {

@@ -17,7 +17,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 )
 
-// metricsRetry is how often the agent tries to open the metrics port while the host lacks the configured address.
+// metricsRetry is how often the agent tries to open the metrics port while it is unavailable.
 const metricsRetry = 2 * time.Second
 
 // metricsHandler returns a handler for the instance's Prometheus metrics.
@@ -49,6 +49,8 @@ func (a *Agent) startMetrics() (stop func(), err error) {
 	// At boot, an enrolled agent starts before the host has its addresses, and the proxy must not wait for them.
 	if _, statErr := os.Stat(a.dir.RecordFile()); statErr == nil && errors.Is(err, syscall.EADDRNOTAVAIL) {
 		a.log.Warn("the metrics are not served until this host has the address in metrics-listen", "error", err)
+	} else if parent.IsSuccessor() && errors.Is(err, syscall.EADDRINUSE) { // checkMetrics cannot always tell, and an error would stop Envoy
+		a.log.Error("the metrics are not served until the port in metrics-listen is free", "error", err)
 	} else if err != nil {
 		return nil, fmt.Errorf("metrics-listen: %w", err)
 	}

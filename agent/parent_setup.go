@@ -86,7 +86,7 @@ func (a *Agent) runUnder(signaled context.Context, link *parent.Link) error {
 	defer stop()
 	go func() {
 		if wait.For(ctx, a.ready) == nil {
-			link.Ready()
+			link.Ready(a.upgradeFailure())
 		}
 	}()
 	go func() {
@@ -173,7 +173,8 @@ func finishInstance(ctx context.Context, e parent.Ending) error {
 }
 
 // Reload makes the parent process that uses dataDir replace its agent, and waits until the new agent is ready. If the
-// new executable or configuration cannot run, the previous agent keeps serving and Reload returns the reason.
+// new executable or configuration cannot run, the previous agent keeps serving and Reload returns the reason. It also
+// returns an error if the new agent has failed to upgrade Envoy.
 func Reload(ctx context.Context, dataDir string) (ParentStatus, error) {
 	abs, err := filepath.Abs(dataDir)
 	if err != nil {

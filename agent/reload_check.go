@@ -8,6 +8,7 @@ import (
 	"syscall"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
 	"github.com/ztmesh/ztmesh/agent/internal/parent"
@@ -24,11 +25,11 @@ func (a *Agent) checkReload(ctx context.Context, running *parent.Settings) error
 	}
 	if a.cfg.Envoy.Path != "" {
 		var err error
-		if a.supervisor, err = envoyproc.NewSupervisor(a.cfg.supervisorOptions()); err != nil {
+		if a.supervisor, err = envoyproc.NewSupervisor(a.supervisorOptions()); err != nil {
 			return err
 		}
 	}
-	errs := []error{a.checkEnvoy(ctx), a.checkWorkloadAPI(), a.checkMetrics()}
+	errs := []error{a.checkEnvoy(ctx), a.checkWorkloadAPI(), a.checkMetrics(), a.checkInterceptionOff()}
 	in, err := a.dir.Load()
 	if errors.Is(err, ErrNotEnrolled) { // the running agent is not serving either
 		return errors.Join(errs...)
@@ -52,6 +53,16 @@ func (a *Agent) checkReload(ctx context.Context, running *parent.Settings) error
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// checkInterceptionOff returns an error if the reload turns interception off while the upgrade of Envoy would have to wait.
+// No agent would maintain the rules until then.
+func (a *Agent) checkInterceptionOff() error {
+	if _, err := InterceptionRules(a.cfg.DataDir); err == nil && !a.cfg.intercepts() && isDraining(datadir.FindRuntimeFiles(datadir.Dir(a.cfg.DataDir))) {
+		return errors.New("turning interception off needs a new Envoy, but the old Envoy of the previous upgrade is still draining; " +
+			"reload when \"ztagent status\" no longer shows it, or restart the agent")
+	}
+	return nil
 }
 
 // checkSameInstance returns an error unless the agent uses the data directory that its parent has locked.

@@ -313,8 +313,9 @@ const (
 	leaseDelay = 500 * time.Millisecond
 	// leaseBackoff is the longest pause before a retry.
 	leaseBackoff = 100 * time.Millisecond
-	// leaseGrace is how long a response lasts at least while the agent is not running.
-	leaseGrace = 30 * time.Second
+	// leaseGrace is about how long a response lasts while the agent's socket is closed. It lets short responses finish.
+	// Each restart of the agent also uses up one leaseDelay of it. The agent's maxAbsence depends on it.
+	leaseGrace = 3 * time.Second
 )
 
 // delayLease makes the call of a lease filter wait, while the request and the response continue.

@@ -34,11 +34,12 @@ type processes struct {
 
 	mu        sync.Mutex // guards the following fields
 	upgrade   Upgrade
-	connected bool           // upgrade.New has opened a stream
-	forwarded map[string]int // the number of open streams that do not follow the store, by process
-	features  xds.Features   // of the newest such stream
-	rejection string         // of the last NACK on such a stream since the upgrade began
-	follower  *follower      // nil unless the old process has a stream that follows the store
+	connected bool               // upgrade.New has opened a stream
+	forwarded map[string]int     // the number of open streams that do not follow the store, by process
+	features  xds.Features       // of the newest such stream
+	rejection string             // of the last NACK on such a stream since the upgrade began
+	known     map[[2]string]bool // the types and names that the store had when upgrade.Old got its role
+	follower  *follower          // nil unless the old process has a stream that follows the store
 }
 
 // SetUpgrade tells the relay which processes run. It ends the stream of a process whose role changes, which makes
@@ -49,6 +50,17 @@ func (r *Relay) SetUpgrade(u Upgrade) {
 	defer p.mu.Unlock()
 	if u.New != p.upgrade.New {
 		p.connected, p.rejection = false, ""
+	}
+	if u.Old != p.upgrade.Old {
+		p.known = nil
+	}
+	if u.Old != "" && p.known == nil {
+		p.known = map[[2]string]bool{}
+		for _, typeURL := range followedTypes {
+			for _, resource := range r.store.all(typeURL) {
+				p.known[[2]string{typeURL, resource.Name}] = true
+			}
+		}
 	}
 	p.upgrade = u
 	p.changed.Send()
@@ -146,6 +158,7 @@ var followedTypes = []string{
 type follower struct {
 	store    *store
 	features xds.Features
+	known    map[[2]string]bool // see processes; reveals the removals that have preceded the stream
 
 	mu       sync.Mutex                      // guards the following fields
 	types    map[string]map[string]*followed // by type and name; has a type once Envoy has requested it
@@ -162,10 +175,18 @@ type followed struct {
 	rejected bool
 }
 
+func (r *Relay) newFollower(features xds.Features) *follower {
+	r.processes.mu.Lock()
+	defer r.processes.mu.Unlock()
+	return &follower{
+		store: r.store, features: features, known: r.processes.known, types: map[string]map[string]*followed{}, pending: map[string][]*followed{},
+	}
+}
+
 // serveFollower serves the old process until its stream ends.
 func (r *Relay) serveFollower(c *envoyCall, m *discoveryv3.DeltaDiscoveryRequest) error {
 	p := &r.processes
-	f := &follower{store: r.store, features: xds.FeaturesOf(m.GetNode()), types: map[string]map[string]*followed{}, pending: map[string][]*followed{}}
+	f := r.newFollower(xds.FeaturesOf(m.GetNode()))
 	c.listeners, c.removed = nil, nil // the old process receives no listener with a port
 	f.handle(m)
 	p.mu.Lock()
@@ -224,7 +245,7 @@ func (f *follower) handle(m *discoveryv3.DeltaDiscoveryRequest) {
 		f.types[m.TypeUrl], f.outdated = byName, nil
 	}
 	for name, version := range m.InitialResourceVersions {
-		byName[name] = &followed{version: version}
+		byName[name] = &followed{version: version, stored: f.known[[2]string{m.TypeUrl, name}]}
 	}
 	for _, name := range m.ResourceNamesSubscribe {
 		if _, has := m.InitialResourceVersions[name]; !has && name != "*" {

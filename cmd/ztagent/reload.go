@@ -67,15 +67,11 @@ reloads the agent, but reports the result only in the log and in "ztagent status
 	return cmd
 }
 
-// reportEnvoyUpgrade prints the state of an upgrade of Envoy, and returns an error if the upgrade has failed.
+// reportEnvoyUpgrade prints the state of an upgrade of Envoy.
 func (p *program) reportEnvoyUpgrade(dataDir string) error {
 	s, err := agent.ReadStatus(dataDir, p.now())
 	if err != nil || s.Envoy == nil {
 		return err
-	}
-	if s.Envoy.Error != "" {
-		return cli.WithHint(fmt.Errorf("the upgrade of Envoy failed, so the previous Envoy keeps serving: %s", s.Envoy.Error),
-			"fix the cause or restore the previous executable and settings, and reload again")
 	}
 	w := tabwriter.NewWriter(p.out, 0, 0, 1, ' ', 0)
 	printEnvoy(w, s.Envoy)

@@ -73,7 +73,8 @@ spec: {from: {workloads: [web]}, to: {services: [web]}}
 		if h.run != nil {
 			h.run.Kill()
 		}
-		for _, pid := range h.envoys() {
+		upgraded, _ := processes(filepath.Join(h.data, "new-bootstrap.json")) // h.envoys reports the same error
+		for _, pid := range append(h.envoys(), upgraded...) {
 			_ = syscall.Kill(pid, syscall.SIGKILL) // the process may have just exited
 		}
 		if t.Failed() {
@@ -366,16 +367,60 @@ func TestReloadIsRejected(t *testing.T) {
 	}
 	h.await("the previous executable", func(p agent.ParentStatus) bool { return p.State == "ready" })
 	h.check(errors.Join(h.call(t.Context(), "/"), h.fetchSVID(t.Context())))
+	h.installScript(`case $ZTAGENT_PARENT in *'"check":true'*) exec "$real" "$@";; esac; exec "$real" "$@" --metrics-token-file "$0.missing"`)
+	if out, err := h.ztagent("reload"); err == nil || !strings.Contains(out, "metrics-token-file") || !strings.Contains(out, "Envoy keeps serving") {
+		t.Errorf("reload: %v\n%s", err, out)
+	}
+	h.await("the previous executable", func(p agent.ParentStatus) bool { return p.State == "ready" })
 	h.install(h.program)
 	h.reload()
 	if p := h.status(); p.ReloadError != nil {
 		t.Errorf("after a successful reload: %+v", p.ReloadError)
 	}
 
-	// A configuration error still ends the command.
+	// A configuration error still ends the command, once both executables have reported it.
+	h.installScript(`exec "$real" "$@"`)
 	h.configure("wokload: shop/web")
 	h.check(syscall.Kill(h.status().AgentPID, syscall.SIGKILL))
 	h.exits("exit status 1")
+}
+
+// TestReloadAfterItsCheck covers the problems that a new agent meets only when it runs.
+func TestReloadAfterItsCheck(t *testing.T) {
+	h := newHost(t, "")
+	h.start()
+	finish := h.hold()
+
+	// The check cannot tell another program from the running agent if both have the port.
+	taken, err := net.Listen("tcp", h.egress+":15020")
+	h.check(err)
+	h.configure("metrics-listen: " + taken.Addr().String())
+	h.reload()
+	taken.Close()
+	poll.Wait(h, mesh.Patience, "the metrics", func() error {
+		_, err := get(t.Context(), "http://"+taken.Addr().String()+"/metrics", "")
+		return err
+	})
+
+	// The parent learns of a failed upgrade of Envoy.
+	working, err := envoy.Find()
+	h.check(err)
+	h.installScript(`[ "$1" = --version ] && exec ` + working + ` "$@"; exit 3`)
+	h.check(os.Rename(h.path("ztagent"), h.path("envoy")))
+	h.install(h.program)
+	h.configure("envoy: " + h.path("envoy"))
+	if out, err := h.ztagent("reload"); err == nil || !strings.Contains(out, "exit status 3") || h.status().ReloadError == nil {
+		t.Errorf("reload: %v, %+v\n%s", err, h.status(), out)
+	}
+
+	// Interception cannot end while an old Envoy drains.
+	h.configure("envoy-concurrency: 2")
+	h.reload()
+	h.check(os.WriteFile(filepath.Join(h.data, "interception.json"), []byte("{}"), 0o600))
+	if out, err := h.ztagent("reload"); err == nil || !strings.Contains(out, "is still draining") {
+		t.Errorf("reload: %v\n%s", err, out)
+	}
+	h.check(finish())
 }
 
 func TestStopWithoutAgent(t *testing.T) {

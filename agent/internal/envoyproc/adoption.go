@@ -97,6 +97,11 @@ func (s *Supervisor) Adopted() bool {
 	return slices.ContainsFunc(s.processes(), func(p *Process) bool { return p.adopted })
 }
 
+// HasVerbose reports whether a running process was started at the debug or trace level.
+func (s *Supervisor) HasVerbose() bool {
+	return slices.ContainsFunc(s.processes(), func(p *Process) bool { return p.Verbose && !p.hasExited() })
+}
+
 // StopAll stops the Envoy processes that agents have left running for a data directory. The caller must have locked
 // the directory.
 func StopAll(dataDir string, grace time.Duration, log *slog.Logger) error {

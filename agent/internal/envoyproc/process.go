@@ -28,12 +28,15 @@ type Process struct {
 // A Record describes an Envoy process. An Envoy that may outlive its agent carries the record in its command line.
 // Unlike a file, that record appears and disappears with the process, and needs no disk space.
 type Record struct {
-	DataDir  string    `json:"dataDir"`
-	Inode    string    `json:"inode"` // of the data directory, which a copy or a replacement does not share
-	Instance string    `json:"instance"`
-	Started  int64     `json:"started"`           // Unix time in milliseconds
-	Wrapper  bool      `json:"wrapper,omitempty"` // the executable is a script
-	Lifeline [2]uint16 `json:"lifeline,omitzero"` // see Launch
+	DataDir     string    `json:"dataDir"`
+	Inode       string    `json:"inode"` // of the data directory, which a copy or a replacement does not share
+	Instance    string    `json:"instance"`
+	Started     int64     `json:"started"`               // Unix time in milliseconds
+	Wrapper     bool      `json:"wrapper,omitempty"`     // the executable is a script
+	Lifeline    [2]uint16 `json:"lifeline,omitzero"`     // see Launch
+	Intercepts  bool      `json:"intercepts,omitempty"`  // see Options
+	DerivedHeap uint64    `json:"derivedHeap,omitempty"` // see Options
+	Verbose     bool      `json:"verbose,omitempty"`     // the log level is debug or trace
 	Sockets
 	Identity
 }
@@ -72,6 +75,8 @@ func (r Record) ID() string { return strconv.FormatInt(r.Started, 10) }
 // newRecord describes a process that starts now, without the fields that a Launch provides.
 func (s *Supervisor) newRecord(executable string, proven *provenExecutable) Record {
 	r := Record{DataDir: s.options.DataDir, Started: time.Now().UnixMilli(), Wrapper: proven == nil && isScript(executable)}
+	r.Intercepts, r.DerivedHeap = s.options.Intercepts, s.options.DerivedHeap
+	r.Verbose = s.options.LogLevel == "debug" || s.options.LogLevel == "trace"
 	if proven != nil {
 		r.Identity = s.identity(proven.checksum)
 	} else if s.upgrades != nil {

@@ -44,6 +44,10 @@ type Options struct {
 	Adopt       bool          // Envoy may outlive the agent, and carries a Record for the next one
 	Upgrade     bool          // an outdated Envoy is replaced by a second process; requires Adopt and EnableUpgrades
 
+	// These fields are only recorded for the next agent.
+	Intercepts  bool   // Envoy's listeners depend on interception rules
+	DerivedHeap uint64 // MaxHeap if that is a default, and otherwise 0
+
 	// Envoy must still be able to use these paths after it has lost the agent's privileges.
 	DataDir, PublicRoots, SPIRESocket string
 

@@ -114,6 +114,12 @@ func (s *Supervisor) Status() Status {
 // Starting reports whether the new process of an upgrade runs beside the serving one.
 func (s *Supervisor) Starting() bool { return s.next.Load() != nil }
 
+// InterceptionIsPending reports whether the serving process was started with another value of Options.Intercepts.
+func (s *Supervisor) InterceptionIsPending() bool {
+	p := s.current.Load()
+	return s.options.Upgrade && p != nil && !p.hasExited() && p.Intercepts != s.options.Intercepts
+}
+
 func (s *Supervisor) setStatus(status Status) {
 	s.mu.Lock()
 	s.status = status

@@ -49,12 +49,13 @@ type Interceptor struct {
 	resolver    *Resolver
 	external    *ExternalHosts
 	envoy       *envoyproc.Admin
-	supervised  bool          // the agent runs Envoy
-	envoyPID    func() int    // nil unless supervised
-	wake        chan struct{} // signaled when Envoy's listeners may have changed
-	nominal     sync.Map      // maps the name of each relayed internal listener to the port that the servers gave it
-	listenerOf  sync.Map      // maps each port that was ever served to the latest port of its listener, or to 0
-	ready       chan struct{} // closed by becomeReady once the first rules are applied
+	supervised  bool                  // the agent runs Envoy
+	supervisor  *envoyproc.Supervisor // nil unless supervised
+	envoyPID    func() int            // nil unless supervised
+	wake        chan struct{}         // signaled when Envoy's listeners may have changed
+	nominal     sync.Map              // maps the name of each relayed internal listener to the port that the servers gave it
+	listenerOf  sync.Map              // maps each port that was ever served to the latest port of its listener, or to 0
+	ready       chan struct{}         // closed by becomeReady once the first rules are applied
 	becomeReady sync.Once
 	served      atomic.Pointer[map[uint16]uint16] // applied.Served, for other goroutines
 	failed      atomic.Bool                       // whether the last periodic update failed
@@ -110,7 +111,7 @@ func NewInterceptor(o InterceptorOptions) (*Interceptor, error) {
 	i.excepted.Store(new([]exceptedPort))
 	i.closed.Store(new([]exceptedPort))
 	if i.supervised {
-		i.envoyPID = o.Supervisor.PID
+		i.supervisor, i.envoyPID = o.Supervisor, o.Supervisor.PID
 		o.Supervisor.OnExit(func() { wait.Wake(i.wake) })
 	}
 	saved, _ := SavedRules(i.dir.String()) // a first run has no aliases to keep
@@ -195,6 +196,10 @@ func (i *Interceptor) Sync(ctx context.Context) error {
 func (i *Interceptor) update(ctx context.Context) error {
 	i.updating.Lock()
 	defer i.updating.Unlock()
+	if i.awaitsUpgrade() {
+		i.becomeReady.Do(func() { close(i.ready) })
+		return nil
+	}
 	routes := i.accepted.Resource(xds.RouteType, xds.OutboundHTTP)
 	if routes != nil {
 		if err := errors.Join(i.readRoutes(routes), i.readPeers()); err != nil {
@@ -229,6 +234,11 @@ func (i *Interceptor) update(ctx context.Context) error {
 	i.apps.setAliases(rules.Aliases)
 	i.further.loaded()
 	return i.dir.SaveJSON(i.dir.InterceptionFile(), rules)
+}
+
+// awaitsUpgrade reports whether the serving Envoy was started without interception, so that rules would cut it off.
+func (i *Interceptor) awaitsUpgrade() bool {
+	return i.supervisor != nil && i.supervisor.InterceptionIsPending()
 }
 
 // resume loads the rules of the agent's previous run while there is no configuration. The kernel may have lost
@@ -288,7 +298,7 @@ func (i *Interceptor) readPeers() error {
 }
 
 // Ready returns a channel that is closed once the first rules are applied, or the servers prove to be too old for
-// interception.
+// interception, or the rules must wait for an upgrade of Envoy.
 func (i *Interceptor) Ready() <-chan struct{} { return i.ready }
 
 // Loaded reports whether the interceptor has loaded rules for a configuration that Envoy has accepted.

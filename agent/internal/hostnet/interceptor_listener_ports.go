@@ -31,6 +31,9 @@ func (i *Interceptor) PlaceListeners(ctx context.Context, listeners []*discovery
 	if isSlow(err) {
 		return nil, fmt.Errorf("read the ports of Envoy's listeners: %w", err)
 	}
+	if i.awaitsUpgrade() { // the serving Envoy listens on the served ports themselves
+		active = nil
+	}
 	ports := portPicker{avoid: i.isApplicationPort}
 	defer ports.release()
 	out := slices.Clone(listeners)
@@ -61,6 +64,11 @@ func (i *Interceptor) PlaceListeners(ctx context.Context, listeners []*discovery
 	}
 	wait.Wake(i.wake)
 	return out, nil
+}
+
+// KeepListenerPorts is like PlaceListeners, for an Envoy that still depends on the rules of an earlier agent.
+func KeepListenerPorts(ctx context.Context, envoy *envoyproc.Admin, listeners []*discoveryv3.Resource) ([]*discoveryv3.Resource, error) {
+	return (&Interceptor{envoy: envoy}).PlaceListeners(ctx, listeners)
 }
 
 // isInternal reports whether only redirected connections reach a listener.
@@ -177,6 +185,11 @@ func (i *Interceptor) ActualAddress(dialed netip.AddrPort) netip.AddrPort {
 func (p envoyPorts) outbound(name string, nominal netip.AddrPort) (netip.AddrPort, bool) {
 	for _, at := range p.byName[name] {
 		if at.Addr() == nominal.Addr() {
+			return at, true
+		}
+	}
+	for _, at := range p.byName[name] { // Envoy keeps its egress address until the servers have registered the new one
+		if at.Addr().Is4() == nominal.Addr().Is4() {
 			return at, true
 		}
 	}

@@ -35,6 +35,8 @@ const (
 	unaryTime = 250 * time.Millisecond
 	// verdictTimeout is how long the start of a response waits for a server's verdict. A later verdict still applies.
 	verdictTimeout = 1500 * time.Millisecond
+	// maxAbsence exceeds the time for which Envoy keeps a stream while it retries the stream's call without reaching an agent.
+	maxAbsence = 15 * time.Second
 )
 
 // Config configures a Holder. All fields are required.
@@ -92,7 +94,7 @@ func (h *Holder) Process(call extprocv3.ExternalProcessor_ProcessServer) error {
 		h.cfg.Logger.Error("a stream is denied, because the agent cannot read its description", "error", err)
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
-	s := &stream{holder: h, call: call, request: r, waiting: !first.GetObservabilityMode()}
+	s := &stream{holder: h, call: call, request: r, waiting: !first.GetObservabilityMode(), retryable: first.GetObservabilityMode()}
 	if !s.waiting && wait.Sleep(call.Context(), unaryTime) != nil {
 		return nil
 	}
@@ -105,6 +107,8 @@ type stream struct {
 	call    extprocv3.ExternalProcessor_ProcessServer
 	request *request
 	waiting bool // Envoy holds back the response until the agent replies
+	// Until the agent has sent the call's headers, Envoy repeats a broken call, which moves the stream to the next agent.
+	retryable bool
 }
 
 // hold registers the lease, and returns when the stream ends or must end.
@@ -126,7 +130,7 @@ func (s *stream) hold() error {
 			return s.terminate(cause, reason)
 		}
 		if deadline.Stop(); cause != "" {
-			deadline.Reset(time.Until(at))
+			deadline.Reset(s.prepareEnd(time.Until(at)))
 		}
 		if s.waiting && (proceed || v != nil && !v.GetUndecided()) {
 			s.waiting = false
@@ -147,6 +151,19 @@ func (s *stream) hold() error {
 			h.setPeer(l, attribute(m, leasecall.Callee))
 		}
 	}
+}
+
+// prepareEnd takes the time that the stream has left, and returns when to look at the stream again. A stream that could
+// expire while no agent is running must end with this agent.
+func (s *stream) prepareEnd(left time.Duration) time.Duration {
+	if s.retryable && left > maxAbsence {
+		return left - maxAbsence
+	}
+	if s.retryable {
+		s.retryable = false
+		_ = s.call.SendHeader(nil) // after a failure, Recv fails too
+	}
+	return left
 }
 
 // receive returns a channel with Envoy's further messages, which is closed when the call ends.

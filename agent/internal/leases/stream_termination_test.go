@@ -13,6 +13,7 @@ import (
 	extprocv3 "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/structpb"
@@ -124,6 +125,14 @@ type envoyCall struct {
 
 	mu    sync.Mutex
 	state string // "waiting", "open", "denied", "ended" or "released"
+	final bool   // the call has its headers, so Envoy would not retry it
+}
+
+func (c *envoyCall) SendHeader(metadata.MD) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.final = true
+	return nil
 }
 
 func (c *envoyCall) Context() context.Context { return c.ctx }
@@ -307,6 +316,26 @@ func TestUnaryCallsStayLocal(t *testing.T) {
 		long := b.start(m)
 		b.after(time.Second, func() { b.verdicts["/a.B/C"] = &edgev1.LeaseVerdict{Cause: leasecall.Grant} })
 		b.want("ended", long)
+	})
+}
+
+// TestExpiringStreamEndsWithAgent checks that a stream can move to the next agent only while its token would outlast the move.
+func TestExpiringStreamEndsWithAgent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBed(t)
+		m := eventStream("/", time.Minute)
+		m.ObservabilityMode = true
+		c := b.start(m)
+		for i, pause := range []time.Duration{time.Minute - maxAbsence - time.Second, 2 * time.Second} {
+			b.after(pause, func() {})
+			c.mu.Lock()
+			if want := i == 1; c.final != want || c.state == "ended" {
+				t.Errorf("step %d: the stream is %s, and final is %t; want a running stream and %t", i, c.state, c.final, want)
+			}
+			c.mu.Unlock()
+		}
+		b.after(maxAbsence, func() {})
+		b.want("ended", c)
 	})
 }
 

@@ -10,11 +10,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 )
 
 // A Link is an agent's connection to its parent.
 type Link struct {
 	from         inheritance
+	connected    time.Time
 	conn         *net.UnixConn
 	stop, detach chan struct{}
 
@@ -34,7 +36,7 @@ func Connect() (*Link, error) {
 		return nil, nil
 	}
 	_ = os.Unsetenv(variable) // fails only for an invalid name
-	l := &Link{stop: make(chan struct{}), detach: make(chan struct{}), held: map[string]*os.File{}}
+	l := &Link{connected: time.Now(), stop: make(chan struct{}), detach: make(chan struct{}), held: map[string]*os.File{}}
 	err := json.Unmarshal([]byte(text), &l.from)
 	if err == nil {
 		l.conn, err = messageConn(l.from.Socket)
@@ -104,10 +106,11 @@ func (l *Link) Stop() <-chan struct{} { return l.stop }
 // Detach returns a channel that is closed when the agent must exit and leave Envoy to the next agent.
 func (l *Link) Detach() <-chan struct{} { return l.detach }
 
-// Ready reports that the agent is ready. It also closes the inherited files that this agent has no use for.
-func (l *Link) Ready() {
+// Ready reports that the agent is ready. It also closes the inherited files that this agent has no use for. A
+// failure, unless it is empty, becomes the error of the reload that has started this agent.
+func (l *Link) Ready(failure string) {
 	l.drop(func(_ string, unclaimed bool) bool { return unclaimed })
-	l.send(verbReady, "")
+	l.send(verbReady, failure)
 }
 
 // Stopping reports that the agent is stopping, so that the parent does not start another.
@@ -135,6 +138,14 @@ func Restarted() (Restarts, bool) {
 func IsSuccessor() bool {
 	r, _ := Restarted()
 	return r != Restarts{}
+}
+
+// Absence returns the time since the exit of the last agent that was ready, or since the start of the first agent.
+func Absence() time.Duration {
+	if l := link.Load(); l != nil {
+		return l.from.Absence + time.Since(l.connected)
+	}
+	return 0
 }
 
 // Detaching reports whether the parent is replacing this agent.

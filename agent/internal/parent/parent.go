@@ -75,6 +75,8 @@ type parent struct {
 	backoff   wait.Backoff
 	unstable  bool             // an agent has crashed, and none has run for stableRun since
 	fallBack  bool             // the next agent runs the working executable, because the one on disk has failed
+	rejected  bool             // the working executable has exited with an error since an agent was last ready
+	vacated   time.Time        // when the last agent that was ready has exited
 	restart   <-chan time.Time // ends the pause after a crash
 	reload    reload
 
@@ -147,7 +149,11 @@ func Run(ctx context.Context, o Options) error {
 }
 
 func (p *parent) inheritance() inheritance {
-	return inheritance{Files: p.files.descriptors(), Restarts: p.status.Restarts, Settings: p.settings}
+	from := inheritance{Files: p.files.descriptors(), Restarts: p.status.Restarts, Settings: p.settings}
+	if !p.vacated.IsZero() {
+		from.Absence = time.Since(p.vacated)
+	}
+	return from
 }
 
 func (p *parent) response(err error) response {
@@ -199,7 +205,7 @@ func (p *parent) handle(c *child, m message, ok bool) {
 	case m.verb == verbStopping:
 		p.stop()
 	case m.verb == verbReady && !c.ready:
-		p.becameReady(c)
+		p.becameReady(c, m.argument)
 	}
 	if ok && m.fd >= 0 {
 		syscall.Close(m.fd)
@@ -227,10 +233,10 @@ func (p *parent) keep(name string, fd int) {
 	go p.serveControl(p.control)
 }
 
-func (p *parent) becameReady(c *child) {
+func (p *parent) becameReady(c *child, failure string) {
 	first := p.working == nil
 	p.working.Close()
-	c.ready, p.working, c.executable, p.fallBack = true, c.executable, nil, false
+	c.ready, p.working, c.executable, p.fallBack, p.rejected = true, c.executable, nil, false, false
 	if c.replaced || p.status.State == Stopping {
 		return
 	}
@@ -242,7 +248,11 @@ func (p *parent) becameReady(c *child) {
 		p.notified = true
 		p.notify(daemon.SdNotifyReady)
 	}
-	p.endReload(&p.reload.replacing, nil)
+	var err error
+	if failure != "" {
+		err = errors.New(failure)
+	}
+	p.endReload(&p.reload.replacing, err)
 }
 
 // announce updates the text that "systemctl status" shows. The package scripts rely on the text to recognize a parent.
@@ -297,8 +307,16 @@ func (p *parent) readLastMessages(c *child) *child {
 }
 
 func (p *parent) agentExited(c *child, status syscall.WaitStatus) {
-	switch stopping := p.status.State == Stopping; {
-	case c.exit != nil && *c.exit != "" && p.fallBack && !stopping && !c.replaced: // the configuration may be meant for the new executable
+	if c.ready {
+		p.vacated = time.Now()
+	}
+	stopping := p.status.State == Stopping
+	failed := c.exit != nil && *c.exit != "" && !stopping && !c.replaced
+	switch {
+	case failed && p.fallBack: // the configuration may be meant for the new executable
+		p.rejected = true
+		p.crashed(c, *c.exit)
+	case failed && !c.ready && !p.rejected && p.hasNewExecutable(): // the error may be that of the new release
 		p.crashed(c, *c.exit)
 	case c.exit != nil && (stopping || !c.replaced):
 		var result error
@@ -325,6 +343,11 @@ func (p *parent) agentExited(c *child, status syscall.WaitStatus) {
 	}
 }
 
+// hasNewExecutable reports whether the executable on disk differs from one that has worked.
+func (p *parent) hasNewExecutable() bool {
+	return p.working != nil && !isSameFile(p.path, pinnedPath(p.working))
+}
+
 // crashed schedules the start of the next agent.
 func (p *parent) crashed(c *child, how string) {
 	p.status.Crashes++
@@ -339,7 +362,7 @@ func (p *parent) crashed(c *child, how string) {
 	}
 	p.unstable = true
 	// If both executables fail, they take turns.
-	p.fallBack = !c.ready && !p.fallBack && p.working != nil && !isSameFile(p.path, pinnedPath(p.working))
+	p.fallBack = !c.ready && !p.fallBack && p.hasNewExecutable()
 	if c.ready || p.fallBack {
 		pause = min(pause, briefPause)
 	}

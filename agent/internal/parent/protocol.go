@@ -29,6 +29,7 @@ type inheritance struct {
 	Check    bool           `json:"check,omitempty"` // the process must only report whether it could replace the agent
 	Restarts Restarts       `json:"restarts"`
 	Settings *Settings      `json:"settings,omitempty"` // from the most recent agent
+	Absence  time.Duration  `json:"absence,omitempty"`  // the time since the exit of the last agent that was ready
 }
 
 // The verbs that an agent sends.
@@ -36,7 +37,7 @@ const (
 	verbKeep     = "keep"     // hold the attached descriptor under a name
 	verbDrop     = "drop"     // close the descriptor with a name
 	verbSettings = "settings" // the agent owns its data directory; the argument is a Settings in JSON
-	verbReady    = "ready"
+	verbReady    = "ready"    // the argument describes the part of a reload that has failed, if any
 	verbStopping = "stopping" // the agent has received a signal
 	// The agent exits on purpose, and the argument is its error, if any. Every other exit is a crash. The exit code
 	// cannot tell them apart, because a broken executable may exit with any code.
