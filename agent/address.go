@@ -26,6 +26,9 @@ const (
 	placementCheck = 5 * time.Second
 	// placementTimeout limits one attempt to register a placement.
 	placementTimeout = 10 * time.Second
+	// joinTime is how long a new instance stays joining after it is registered as intercepting. Its callers must switch
+	// to mutual TLS within this time.
+	joinTime = 20 * time.Second
 
 	firstRetry = 500 * time.Millisecond
 	maxRetry   = 30 * time.Second
@@ -61,6 +64,7 @@ func (a *Agent) configured(r datadir.Record) datadir.Record {
 	r.Zone, r.Weight = cmp.Or(a.cfg.Zone, r.Zone), cmp.Or(a.cfg.Weight, r.Weight)
 	// Peers deny the plaintext calls of a host that intercepts, so a running application needs the rules to be loaded first.
 	r.Intercepts = a.features().Intercepts && (r.Intercepts || a.isReady() && !a.interceptionIsPending()) || a.cfg.inPod()
+	r.Joining = r.Joining && a.features().Intercepts && !a.cfg.inPod() && !a.joined.Load()
 	r.Proxyless = a.cfg.Proxyless
 	return r
 }
@@ -79,9 +83,14 @@ func (a *Agent) isReady() bool {
 // registration, so the agent can serve without the control plane.
 func (a *Agent) syncPlacement(ctx context.Context) error {
 	backoff := wait.Backoff{First: firstRetry, Max: maxRetry}
-	var ignored time.Time // when the servers last ignored a setting
+	var ignored time.Time  // when the servers last ignored a setting
+	starting := time.Now() // when the instance was last seen without interception
 	for {
 		pause := placementCheck
+		if !a.instance.Load().Intercepts {
+			starting = time.Now()
+		}
+		a.joined.Store(time.Since(starting) >= joinTime)
 		err := a.updatePlacement(ctx, a.now().Sub(ignored) >= ignoredRetry)
 		if errors.Is(err, errIgnored) {
 			a.log.Warn("the servers are too old for this instance: upgrade them", "error", err, "retry_in", ignoredRetry)
@@ -194,7 +203,7 @@ func (a *Agent) saveRequested(p datadir.Placement) {
 // callPlace asks the servers to register placement p. The request includes addresses only if they have
 // changed, because older servers do not support the address fields.
 func (a *Agent) callPlace(ctx context.Context, in *datadir.Instance, p datadir.Placement, egress string, moved bool) (*ztv1.PlaceResponse, error) {
-	req := &ztv1.PlaceRequest{Zone: p.Zone, Weight: p.Weight, Intercepts: &p.Intercepts, Proxyless: &p.Proxyless, EgressAddress: egress}
+	req := &ztv1.PlaceRequest{Zone: p.Zone, Weight: p.Weight, Intercepts: &p.Intercepts, Proxyless: &p.Proxyless, EgressAddress: egress, Joining: p.Joining}
 	if moved {
 		req.Address, req.DialAddress = p.Address, p.DialAddress
 	}

@@ -105,6 +105,7 @@ type Agent struct {
 	canTerminate bool
 	claim        *claim
 	ready        chan struct{}   // closed when the instance is ready to serve
+	joined       atomic.Bool     // the instance has been intercepting for joinTime
 	detached     context.Context // canceled by Detach
 	detach       context.CancelFunc
 	adopted      bool // Run has found an Envoy that an earlier agent started

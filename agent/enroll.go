@@ -88,7 +88,7 @@ func (a *Agent) enrollNew(ctx context.Context, workload string) error {
 	}
 	r := a.configured(datadir.Record{
 		Instance: pending.ID, Workload: workload, EgressAddress: a.cfg.EgressAddress,
-		ServerList: nodeclient.ServerList{Servers: a.cfg.Servers},
+		ServerList: nodeclient.ServerList{Servers: a.cfg.Servers}, Placement: datadir.Placement{Joining: true},
 	})
 	if err := a.waitForAddress(ctx, r); err != nil {
 		return err
@@ -111,9 +111,9 @@ func (a *Agent) enroll(ctx context.Context, token identity.Token, nodeKey identi
 		Instance: nodeclient.Instance{ID: r.Instance, Key: nodeKey}, SVIDKey: svidKey,
 		Workload: r.Workload, TrustDomain: r.TrustDomain,
 		Address: r.Address, DialAddress: r.DialAddress, EgressAddress: r.EgressAddress, Zone: r.Zone, Weight: r.Weight,
-		Intercepts: r.Intercepts,
-		Now:        a.now,
-		OnRetry:    a.warnUnreachable,
+		Intercepts: r.Intercepts, Joining: r.Joining,
+		Now:     a.now,
+		OnRetry: a.warnUnreachable,
 	}
 	if a.cfg.Attest.Method != "" {
 		req.Evidence = a.attestationData
@@ -126,7 +126,7 @@ func (a *Agent) enroll(ctx context.Context, token identity.Token, nodeKey identi
 		return err
 	}
 	r.TrustDomain, r.Address, r.EgressAddress = enrolled.TrustDomain, enrolled.Address, enrolled.EgressAddress
-	r.ServerList, r.Token, r.Intercepts = enrolled.ServerList, token.ID, enrolled.Intercepts
+	r.ServerList, r.Token, r.Intercepts, r.Joining = enrolled.ServerList, token.ID, enrolled.Intercepts, enrolled.Joining
 	r.Proxyless = false // registered later, as part of the placement
 	failpoint.Hit("agent.enrol.answered")
 	if err := a.replace(&datadir.Instance{Record: r, Certificates: enrolled.Certificates}); err != nil {

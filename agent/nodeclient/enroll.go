@@ -46,6 +46,7 @@ type Request struct {
 	Zone          string
 	Weight        uint32 // relative load balancing weight; 0 means 100
 	Intercepts    bool   // the agent redirects connections through Envoy
+	Joining       bool   // the agent will intercept, but has never been ready
 
 	Now     func() time.Time
 	OnRetry func(err error, pause time.Duration) // called before each retry delay; may be nil
@@ -55,6 +56,7 @@ type Request struct {
 type Enrolled struct {
 	TrustDomain, Address, EgressAddress string
 	Intercepts                          bool // as registered; older servers always report false
+	Joining                             bool // as registered
 	ServerList
 	Certificates
 }
@@ -132,7 +134,7 @@ func (r Request) message() (*ztv1.EnrolRequest, error) {
 	req := &ztv1.EnrolRequest{
 		Workload: r.Workload, Instance: r.Instance.ID,
 		Address: r.Address, DialAddress: r.DialAddress, EgressAddress: r.EgressAddress,
-		NodeCsr: nodeCSR, SvidCsr: svidCSR, Zone: r.Zone, Weight: r.Weight, Intercepts: r.Intercepts,
+		NodeCsr: nodeCSR, SvidCsr: svidCSR, Zone: r.Zone, Weight: r.Weight, Intercepts: r.Intercepts, Joining: r.Joining,
 	}
 	if r.Evidence == nil {
 		req.Token = r.Token.Reveal()
@@ -178,7 +180,7 @@ func (r Request) accept(resp *ztv1.EnrolResponse, pin identity.Pin) (*Enrolled, 
 	}
 	return &Enrolled{
 		TrustDomain: resp.TrustDomain, Address: resp.Address, EgressAddress: resp.EgressAddress, Intercepts: resp.Intercepts,
-		ServerList: ServerList{Servers: r.Servers}.Updated(resp), Certificates: certificates,
+		ServerList: ServerList{Servers: r.Servers}.Updated(resp), Certificates: certificates, Joining: resp.Joining,
 	}, nil
 }
 

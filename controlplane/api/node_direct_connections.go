@@ -182,7 +182,7 @@ func (e *connectionEvaluator) evaluate(c *ztv1.OpenConnections) (decisions.Direc
 		verdict.Action = ztv1.ConnectionAction_CONNECTION_ACTION_TERMINATE
 	}
 	r.Count, r.Reason, r.Kept = max(c.Count, 1), verdict.Reason, verdict.Action == ztv1.ConnectionAction_CONNECTION_ACTION_KEEP
-	r.Proxied = c.PassedAs != ""
+	r.Proxied, r.Brief = c.PassedAs != "", c.Brief
 	return r.Direct, verdict
 }
 

@@ -84,6 +84,7 @@ func (s *Server) Enrol(ctx context.Context, req *ztv1.EnrolRequest) (*ztv1.Enrol
 	} else if err := s.setAddresses(ctx, instance, req.Address, req.DialAddress); err != nil {
 		return nil, err
 	}
+	instance.Joining = req.Joining && s.mayJoin(instance, workload)
 	if had, ok := s.cfg.Log.State().Instance(instance.Id); ok && !sameAddresses(had, instance) { // a copy has the same ID and key
 		if err := s.mayChange(ctx, had, instance); err != nil {
 			return nil, err
@@ -110,7 +111,18 @@ func (s *Server) Enrol(ctx context.Context, req *ztv1.EnrolRequest) (*ztv1.Enrol
 	return &ztv1.EnrolResponse{
 		Instance: instance.Id, TrustDomain: s.cfg.Issuer.TrustDomain(), Certificates: issued,
 		Address: instance.Address, EgressAddress: instance.EgressAddress, Servers: servers, Near: near, Intercepts: instance.Intercepts,
+		Joining: instance.Joining,
 	}, nil
+}
+
+// mayJoin reports whether a new instance may be registered as joining. That state has an effect only under an Exception.
+func (s *Server) mayJoin(i *logv1.Instance, workload spec.Ref) bool {
+	v, err := s.cfg.Views.At(s.cfg.Log.State())
+	if err != nil || i.Pod != nil || i.Intercepts || s.cfg.Cluster.Readable(state.JoiningInstances) != nil {
+		return false
+	}
+	w, ok := v.Index.Workload(workload)
+	return ok && v.Index.HasPlaintextPort(w)
 }
 
 // resumeEnrollment returns the existing registration for a retried enrollment. If the machine's addresses have

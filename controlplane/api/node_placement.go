@@ -72,6 +72,7 @@ func (s *Server) requested(ctx context.Context, i *logv1.Instance, req *ztv1.Pla
 	}
 	if req.Intercepts != nil && s.cfg.Cluster.Readable(state.Interception) == nil {
 		next.Intercepts = req.GetIntercepts()
+		next.Joining = i.Joining && req.Joining
 	}
 	if req.Proxyless != nil && s.cfg.Cluster.Readable(state.Proxyless) == nil {
 		next.Proxyless = req.GetProxyless()
@@ -114,7 +115,7 @@ func placementOf(i *logv1.Instance) *ztv1.PlaceRequest {
 	}
 	return &ztv1.PlaceRequest{
 		Zone: i.Zone, Weight: i.Weight, Address: i.Address, DialAddress: i.DialAddress, EgressAddress: i.EgressAddress,
-		Intercepts: proto.Bool(i.Intercepts), Proxyless: proto.Bool(i.Proxyless),
+		Intercepts: proto.Bool(i.Intercepts), Proxyless: proto.Bool(i.Proxyless), Joining: i.Joining,
 	}
 }
 
@@ -144,6 +145,10 @@ func (s *Server) move(ctx context.Context, from, to *logv1.Instance) error {
 	if from.EgressAddress != to.EgressAddress {
 		place.EgressAddress = to.EgressAddress
 		needs = state.EgressAddresses
+	}
+	if from.Joining && !to.Joining {
+		place.Joined = true
+		needs = state.JoiningInstances
 	}
 	limit := to.Id
 	if !proto.Equal(&logv1.FurtherAddresses{Addresses: from.FurtherAddresses}, &logv1.FurtherAddresses{Addresses: to.FurtherAddresses}) {

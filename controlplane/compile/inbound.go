@@ -156,7 +156,8 @@ func RefusePlaintext(c *xds.Config, ix *policy.Index, ref spec.Ref, instances fu
 // maxFurtherAddresses keeps the list of a workload's further addresses within the limits of Envoy's CEL parser.
 const maxFurtherAddresses = 1000
 
-// AddFurtherAddresses completes the result of RefusePlaintext with the further addresses of the workload's instances.
+// AddFurtherAddresses completes the result of RefusePlaintext with the further addresses of the workload's instances,
+// and the addresses of those that are joining.
 func AddFurtherAddresses(c *xds.Config, addresses []netip.Addr) {
 	for i := range c.Inbound {
 		for n := range c.Inbound[i].Refusals {

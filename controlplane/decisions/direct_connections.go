@@ -43,6 +43,8 @@ type Direct struct {
 	Unlisted bool
 	// Proxied is true if the proxy passed the connections through, so that they do not bypass it.
 	Proxied bool
+	// Brief is true if the connections are not known to outlast a request.
+	Brief bool
 }
 
 // directConnections holds the latest report of each instance.
@@ -84,7 +86,8 @@ func (r *Receiver) RecordDirect(who Reporter, all []Direct, continued bool) {
 			r.plaintext.add(plaintextPort{who.Workload, d.Port}, record.Source, 0, now)
 			r.plaintext.addDialed(plaintextPort{who.Workload, d.Port}, record.Source, d.Local)
 		}
-		if r.cfg.Keep != nil {
+		// A record would let the caller keep all methods and paths of an HTTP port.
+		if inFlight := d.Brief && d.Kept && !d.TCP && record.Dialed == nil; r.cfg.Keep != nil && !inFlight {
 			r.cfg.Keep(bounded(record))
 		}
 	}

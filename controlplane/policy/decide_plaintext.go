@@ -107,12 +107,28 @@ func (ix *Index) plaintextBlocks(t target) []Block {
 	return out
 }
 
+// HasPlaintextPort reports whether any port of a workload has an Exception.
+func (ix *Index) HasPlaintextPort(w *Workload) bool {
+	return slices.ContainsFunc(w.Ports, func(p Port) bool { return ix.Plaintext(w.Ref, p.Name) != nil })
+}
+
+// OpenWhileJoining reports whether the workloads of a namespace may call a port without TLS while the called instance has
+// no interception rules yet. The port needs an Exception. Nothing would enforce a Block on such calls, so no Block may
+// deny the port to any workload of the namespace.
+func (ix *Index) OpenWhileJoining(ref spec.Ref, port, namespace string) bool {
+	c, ok := ix.callee(ref)
+	return ok && ix.Plaintext(ref, port) != nil && !slices.ContainsFunc(ix.blocksAt(c.target), func(b Block) bool {
+		return b.Users == nil && (b.Callers == nil || b.Callers.overlaps(Callers{Namespaces: []string{namespace}}, ix.domains()))
+	})
+}
+
 // Refusal lists source addresses from which a port denies plaintext calls, even though an Exception covers
 // those addresses.
 type Refusal struct {
 	Block     spec.Ref     // the Block that denies a workload at these addresses; zero if interception causes the denial
 	Addresses []netip.Addr // sorted
-	// Tolerated lists the Addresses that are not denied if they call a further address of the workload; sorted.
+	// Tolerated lists the Addresses that are not denied if they call a further address of the workload, or one of its
+	// joining instances; sorted.
 	Tolerated []netip.Addr
 }
 

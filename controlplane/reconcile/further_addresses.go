@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 
@@ -95,6 +96,9 @@ func (u *update) furtherAffected() (out []spec.Ref) {
 	for _, id := range u.instances {
 		was, _ := u.old.state.Instance(id)
 		is, _ := u.next.state.Instance(id)
+		if was.GetJoining() != is.GetJoining() || is.GetJoining() && was.GetAddress() != is.GetAddress() {
+			out = append(out, view.Instance(cmp.Or(is, was)).Workload) // see view.JoiningAddresses
+		}
 		before, after := view.ReportedAddresses(was), view.ReportedAddresses(is)
 		if slices.Equal(before, after) && was.GetWithdrawn() == is.GetWithdrawn() && was.GetAddress() == is.GetAddress() &&
 			was.GetIntercepts() == is.GetIntercepts() {
@@ -102,7 +106,7 @@ func (u *update) furtherAffected() (out []spec.Ref) {
 		}
 		addresses = slices.Concat(addresses, before, after)
 		for _, ref := range []spec.Ref{view.Instance(was).Workload, view.Instance(is).Workload} {
-			if w, ok := ix.Workload(ref); ok && len(before)+len(after)+len(w.Addresses) > 0 && takesPlaintext(ix, w) {
+			if w, ok := ix.Workload(ref); ok && len(before)+len(after)+len(w.Addresses) > 0 && ix.HasPlaintextPort(w) {
 				out = append(out, ref) // see view.KnownAddresses
 			}
 		}
@@ -125,8 +129,4 @@ func (u *update) furtherAffected() (out []spec.Ref) {
 		out = append(out, ix.TakesPlaintextFrom(addresses)...)
 	}
 	return out
-}
-
-func takesPlaintext(ix *policy.Index, w *policy.Workload) bool {
-	return slices.ContainsFunc(w.Ports, func(p policy.Port) bool { return ix.Plaintext(w.Ref, p.Name) != nil })
 }

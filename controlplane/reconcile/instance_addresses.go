@@ -219,6 +219,14 @@ func (ls *peerLists) changedAddresses(u *update) (out []netip.Addr) {
 			}
 		}
 	}
+	// Exceptions and Blocks determine whether an address selects a joining instance.
+	if len(u.documents)+len(u.workloads) > 0 {
+		for a, instances := range ls.directory {
+			if slices.ContainsFunc(instances, (*logv1.Instance).GetJoining) {
+				out = append(out, a)
+			}
+		}
+	}
 	slices.SortFunc(out, netip.Addr.Compare)
 	return slices.Compact(out)
 }

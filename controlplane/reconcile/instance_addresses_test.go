@@ -250,3 +250,52 @@ func BenchmarkInstanceChange(b *testing.B) {
 		}
 	}
 }
+
+// TestJoiningInstance checks how a caller reaches an instance whose agent starts for the first time.
+func TestJoiningInstance(t *testing.T) {
+	m := newPeerLoop(t)
+	m.declare("Workload", "shop/web", "")
+	m.declare("Workload", "shop/db", servesDB)
+	m.declare("Grant", "shop/g", "from: {workloads: [web]}, to: {services: [db]}")
+	m.enroll("web", "shop/web", "10.0.0.9")
+	m.enroll("old", "shop/db", "10.0.0.3")
+	m.step()
+	m.intercept("web")
+	m.intercept("old")
+	joining := func(i *logv1.Instance) { i.Joining, i.Intercepts = true, false }
+	tolerates := func(want ...string) {
+		t.Helper()
+		m.step()
+		if got := m.loop.configs[spec.Ref{Namespace: "shop", Name: "db"}].Inbound[0].Refusals[0].ToleratedAt; !slices.Equal(got, want) {
+			t.Errorf("callers that have joined may call %v without TLS, want %v", got, want)
+		}
+	}
+	const direct = "starting for the first time"
+
+	m.enroll("a", "shop/db", "10.0.0.2", joining)
+	m.selects("10.0.0.2:5432", "shop/db") // the port has no Exception
+	m.declare("Exception", "shop/open", openDB)
+	m.selects("10.0.0.2:5432", direct)
+	tolerates("10.0.0.2/32")
+
+	intercepts := true
+	m.apply(&logv1.Entry{Op: &logv1.Entry_Place{Place: &logv1.Place{Instance: "a", Intercepts: &intercepts}}})
+	m.selects("10.0.0.2:5432", "shop/db")
+	tolerates("10.0.0.2/32")
+	m.apply(&logv1.Entry{Op: &logv1.Entry_Place{Place: &logv1.Place{Instance: "a", Joined: true}}})
+	tolerates()
+	m.withdraw("a")
+	m.selects("10.0.0.2:5432", "shop/db")
+
+	t.Log("a joining instance does not turn off TLS for another instance, or for a blocked caller")
+	m.enroll("same", "shop/db", "10.0.0.2", joining)
+	m.selects("10.0.0.2:5432", "shop/db")
+	m.enroll("b", "shop/db", "10.0.0.4", joining)
+	m.selects("10.0.0.4:5432", direct)
+	tolerates("10.0.0.2/32", "10.0.0.4/32")
+	m.declare("Workload", "bank/app", "")
+	m.declare("Block", "bank/b", "workloads: [app], reason: r")
+	m.selects("10.0.0.4:5432", direct)
+	m.declare("Block", "shop/b", "workloads: [web], reason: r")
+	m.selects("10.0.0.4:5432", "shop/db")
+}

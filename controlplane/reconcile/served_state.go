@@ -125,8 +125,8 @@ func (s *servedState) compile(ref spec.Ref) (*xds.Config, error) {
 	s.addCertificates(c, ref)
 	c.SPIRE = c.SPIRE && s.trustsSPIRE()
 	compile.RefusePlaintext(c, s.index, ref, s.instances)
-	if w, ok := s.index.Workload(ref); ok && takesPlaintext(s.index, w) {
-		compile.AddFurtherAddresses(c, view.KnownAddresses(s.state, w))
+	if w, ok := s.index.Workload(ref); ok && s.index.HasPlaintextPort(w) {
+		compile.AddFurtherAddresses(c, append(view.JoiningAddresses(s.state, ref), view.KnownAddresses(s.state, w)...))
 	}
 	s.addLoginKeys(c)
 	compile.AddPermits(c, s.index, s.at)

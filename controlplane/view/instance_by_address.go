@@ -85,6 +85,7 @@ func (d Directory) Peers(ix *policy.Index, c Caller, address netip.Addr) []Peer 
 // Any namespace can write a grant for the caller, and can prove an address that it shares with other hosts. The
 // instances of the caller's own namespace therefore compete for a port even without a grant. Other instances
 // without a grant do not compete, because they could otherwise turn off TLS for calls to a third namespace.
+// For the same reason, an instance does not compete while its calls stay direct.
 func (d Directory) owners(ix *policy.Index, c Caller, address netip.Addr) (out []Peer) {
 	if ix.VirtualRange().Contains(address) {
 		return nil
@@ -95,7 +96,7 @@ func (d Directory) owners(ix *policy.Index, c Caller, address netip.Addr) (out [
 			continue
 		}
 		for n := range w.Ports {
-			if p := &w.Ports[n]; w.Ref.Namespace == c.Namespace || c.Granted(i.Workload, p.Number) {
+			if p := &w.Ports[n]; (w.Ref.Namespace == c.Namespace || c.Granted(i.Workload, p.Number)) && !staysDirect(ix, c, i, p) {
 				out = append(out, Peer{Instance: i, Workload: w.Ref, Port: p})
 			}
 		}
@@ -199,6 +200,13 @@ func (v *View) PeerAt(st *state.State, ix *policy.Index, workload spec.Ref, from
 	c.Granted = func(string, uint32) bool { return true }
 	if peers = slices.DeleteFunc(d.PeersWith(ix, c, address, claims), func(p Peer) bool { return !atPort(p) }); len(peers) > 0 {
 		return Peer{}, &NoPeerError{&peers[0], fmt.Sprintf("no grant lets %s call the instance at %s; add a Grant for its workload", workload, dialed)}
+	}
+	for _, i := range d[address] {
+		if w, ok := ix.Workload(workloadOf(i)); ok &&
+			slices.ContainsFunc(w.Ports, func(p policy.Port) bool { return p.Number == port && staysDirect(ix, c, i, &p) }) {
+			return Peer{}, noPeer("the agent at %s is starting for the first time, so calls go directly to the application; "+
+				"if this lasts, run \"ztagent status\" on that host", address)
+		}
 	}
 	for _, to := range destinations {
 		if to.Port.Number == port {

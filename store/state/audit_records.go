@@ -252,6 +252,9 @@ func (a *about) addInstances(before *State, e *logv1.Entry) {
 		if op.Place.Intercepts != nil {
 			a.detail += fmt.Sprintf(", intercepts %v", op.Place.GetIntercepts())
 		}
+		if op.Place.GetJoined() {
+			a.detail += ", joined"
+		}
 		if op.Place.Proxyless != nil {
 			a.detail += fmt.Sprintf(", proxyless %v", op.Place.GetProxyless())
 		}

@@ -113,7 +113,7 @@ func formatOfOperation(e *logv1.Entry) uint32 {
 	case *logv1.Entry_Restored, *logv1.Entry_AnchorJournal, *logv1.Entry_Access, *logv1.Entry_AcceptJournal:
 		return 3
 	case *logv1.Entry_Place:
-		if op.Place.GetFurtherAddresses() != nil {
+		if op.Place.GetFurtherAddresses() != nil || op.Place.GetJoined() {
 			return 6
 		}
 		if op.Place.GetProvenAddress() != "" || op.Place.GetEgressAddress() != "" {
@@ -201,7 +201,7 @@ func formatOfServer(v *logv1.Server) uint32 {
 
 func formatOfInstance(in *logv1.Instance) uint32 {
 	switch {
-	case len(in.GetFurtherAddresses()) > 0:
+	case len(in.GetFurtherAddresses()) > 0, in.GetJoining():
 		return 6
 	case in.GetProvenAddress() != "":
 		return 5

@@ -58,6 +58,7 @@ const (
 	RefreshClients   Feature = "recording which OAuth clients have received refresh tokens"
 	VerifiedNames    Feature = "recording whether the name in an access request is verified"
 	FurtherAddresses Feature = "the further addresses of instances"
+	JoiningInstances Feature = "recording that an instance is joining"
 )
 
 // Format returns the oldest format that supports the feature.
@@ -73,7 +74,7 @@ func (f Feature) Format() uint32 {
 	case NewerFields, ReleasedAddresses, AdminOrigins, ProvenAddresses, ScopedEvidence, ScopedKeys, EgressAddresses, DefaultRouting, ServiceEndpoints,
 		CredentialValues, EdgeState, ReplacedEvidence:
 		return 5
-	case Format6Fields, RefreshClients, VerifiedNames, FurtherAddresses:
+	case Format6Fields, RefreshClients, VerifiedNames, FurtherAddresses, JoiningInstances:
 		return 6
 	}
 	return Format + 1 // No server supports an unknown feature.

@@ -226,3 +226,26 @@ func TestFurtherAddresses(t *testing.T) {
 		t.Errorf("an empty list left %d addresses", count())
 	}
 }
+
+// sampleJoining returns a cluster with an instance that is joining, and one that has joined.
+func sampleJoining(t testing.TB) *cluster {
+	c := sampleCluster4(t)
+	for _, id := range []string{"joining", "joined"} {
+		c.must(c.token(id, "shop/web"))
+		e := redeem(id, id, "shop/web")
+		e.GetRedeem().Instance.Joining = true
+		c.must(e)
+		c.must(intercepts(id, true))
+	}
+	c.must(&logv1.Entry{Op: &logv1.Entry_Place{Place: &logv1.Place{Instance: "joined", Joined: true}}})
+	return c
+}
+
+func TestJoining(t *testing.T) {
+	c := sampleJoining(t)
+	for id, want := range map[string]bool{"joining": true, "joined": false} {
+		if i, _ := c.s.Instance(id); i.GetJoining() != want {
+			t.Errorf("instance %s: got joining = %t", id, !want)
+		}
+	}
+}

@@ -141,6 +141,7 @@ func (s *State) applyPlace(op *logv1.Place) Result {
 	if op.Proxyless != nil {
 		next.Proxyless = op.GetProxyless()
 	}
+	next.Joining = in.GetJoining() && !op.GetJoined()
 	next.ProvenAddress = cmp.Or(op.GetProvenAddress(), in.GetProvenAddress())
 	next.EgressAddress = cmp.Or(op.GetEgressAddress(), in.GetEgressAddress())
 	if further := op.GetFurtherAddresses(); further != nil {

@@ -41,13 +41,14 @@ type Record struct {
 
 // Placement describes where an instance runs and how peers reach it.
 type Placement struct {
-	Address     string `json:"address"`     // address that Envoy listens on
-	BindAddress bool   `json:"bindAddress"` // Address was set explicitly and is the agent's source address
-	DialAddress string `json:"dialAddress"` // address that peers dial; empty means Address
-	Zone        string `json:"zone"`        // empty if unknown
-	Weight      uint32 `json:"weight"`      // relative load balancing weight; 0 means 100
-	Intercepts  bool   `json:"intercepts"`  // the agent redirects connections through Envoy
-	Proxyless   bool   `json:"proxyless"`   // the application has no proxy
+	Address     string `json:"address"`           // address that Envoy listens on
+	BindAddress bool   `json:"bindAddress"`       // Address was set explicitly and is the agent's source address
+	DialAddress string `json:"dialAddress"`       // address that peers dial; empty means Address
+	Zone        string `json:"zone"`              // empty if unknown
+	Weight      uint32 `json:"weight"`            // relative load balancing weight; 0 means 100
+	Intercepts  bool   `json:"intercepts"`        // the agent redirects connections through Envoy
+	Proxyless   bool   `json:"proxyless"`         // the application has no proxy
+	Joining     bool   `json:"joining,omitempty"` // callers may still dial the application directly
 }
 
 // Registered returns the part of p that the control plane stores.

@@ -55,6 +55,9 @@ type group struct {
 	action    ztv1.ConnectionAction // the verdict of the current check
 	reason    string
 	evaluated bool // a server has decided about the group in this run of the agent
+
+	briefUntil time.Time
+	brief      bool // the current check is before briefUntil
 }
 
 // tolerance is the stored form of ztv1.Tolerance.
@@ -74,7 +77,7 @@ func (g *group) compare(o *group) int {
 
 // request describes the group to a server. The hosts parameter lists the hosts of external services at its address.
 func (g *group) request(hosts []string) *ztv1.OpenConnections {
-	c := &ztv1.OpenConnections{Outbound: g.Outbound, Peer: g.Peer.String(), Port: uint32(g.Port), Count: uint32(len(g.open)), OnHost: g.OnHost}
+	c := &ztv1.OpenConnections{Outbound: g.Outbound, Peer: g.Peer.String(), Port: uint32(g.Port), Count: uint32(len(g.open)), OnHost: g.OnHost, Brief: g.brief}
 	if g.Source.IsValid() {
 		c.Source = g.Source.String()
 	}

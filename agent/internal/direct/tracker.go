@@ -36,6 +36,8 @@ const (
 	// On a host with many sockets, the periodic scans take at most one part in restFactor of the time, but they are at most
 	// maxInterval apart. Other scans are at least a tenth of that pause apart, unless a receipt waits for them.
 	restFactor, maxInterval = 100, time.Minute
+	// briefTime is how long connections must stay open before they count as more than requests in flight.
+	briefTime = 3 * time.Second
 	// callTimeout limits each request to the servers.
 	callTimeout = 5 * time.Second
 	// maxPerRequest and maxHosts are the limits of the fields of an EvaluateConnectionsRequest.
@@ -220,7 +222,7 @@ func (t *Tracker) group(state intercept.State, found []connection) (rejected []i
 		}
 		k := keyOf(c)
 		if t.groups[k] == nil {
-			t.groups[k] = &group{groupKey: k}
+			t.groups[k] = &group{groupKey: k, briefUntil: t.Now().Add(briefTime)}
 			if t.saved.Upgraded {
 				t.groups[k].Tolerance = &tolerance{}
 			}
@@ -265,6 +267,7 @@ func (t *Tracker) evaluate(ctx context.Context) error {
 			if g.Outbound {
 				g.Name = cmp.Or(g.Name, t.NameOf(g.Peer))
 			}
+			g.brief = t.Now().Before(g.briefUntil)
 			req.Connections = append(req.Connections, g.request(hosts[g.Peer]))
 		}
 		call, cancel := context.WithTimeout(ctx, callTimeout)
@@ -377,6 +380,9 @@ func (t *Tracker) schedule(failure error) {
 	for _, g := range t.groups {
 		if g.Kept {
 			t.watching, open = true, open+len(g.open)
+		}
+		if g.brief && g.Kept && g.action == ztv1.ConnectionAction_CONNECTION_ACTION_KEEP && g.briefUntil.Before(t.due) {
+			t.due = g.briefUntil
 		}
 		if g.Until.After(now) && g.Until.Before(t.due) {
 			t.due = g.Until

@@ -225,3 +225,16 @@ func TestPassedConnectionsToOneAddress(t *testing.T) {
 		t.Errorf("the tracker lists %v, want only the open connection", got)
 	}
 }
+
+// TestBriefConnections checks that the agent reports a new connection as brief, and checks it again soon.
+func TestBriefConnections(t *testing.T) {
+	h := newFakeHost(t)
+	h.verdict = &ztv1.ConnectionVerdict{Action: ztv1.ConnectionAction_CONNECTION_ACTION_KEEP}
+	tracker, start := h.start(), h.now
+	for _, want := range []bool{true, false} {
+		if err := tracker.check(t.Context()); err != nil || h.asked.Brief != want || h.now.Sub(start) > briefTime {
+			t.Errorf("after %v: got the error %v and the request %v, want brief = %t", h.now.Sub(start), err, h.asked, want)
+		}
+		h.now = tracker.due
+	}
+}

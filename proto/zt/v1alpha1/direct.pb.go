@@ -295,7 +295,9 @@ type OpenConnections struct {
 	PassedAs string `protobuf:"bytes,8,opt,name=passed_as,json=passedAs,proto3" json:"passed_as,omitempty"`
 	// Set if the connections were open when the agent or the servers were upgraded, and the spec has not allowed
 	// them since.
-	Tolerance     *Tolerance `protobuf:"bytes,9,opt,name=tolerance,proto3" json:"tolerance,omitempty"`
+	Tolerance *Tolerance `protobuf:"bytes,9,opt,name=tolerance,proto3" json:"tolerance,omitempty"`
+	// Whether the agent has only just found the connections, so that each may be a single request in flight.
+	Brief         bool `protobuf:"varint,10,opt,name=brief,proto3" json:"brief,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -391,6 +393,13 @@ func (x *OpenConnections) GetTolerance() *Tolerance {
 		return x.Tolerance
 	}
 	return nil
+}
+
+func (x *OpenConnections) GetBrief() bool {
+	if x != nil {
+		return x.Brief
+	}
+	return false
 }
 
 // Tolerance lets connections stay open although the spec denies them, until a further Block applies to them.
@@ -585,7 +594,7 @@ const file_zt_v1alpha1_direct_proto_rawDesc = "" +
 	"\x1aEvaluateConnectionsRequest\x12I\n" +
 	"\vconnections\x18\x01 \x03(\v2\x1c.zt.v1alpha1.OpenConnectionsB\t\xbaH\x06\x92\x01\x03\x10\x80\bR\vconnections\x12\x1c\n" +
 	"\tcontinued\x18\x02 \x01(\bR\tcontinued\x12%\n" +
-	"\x0eresolved_hosts\x18\x03 \x03(\tR\rresolvedHosts\"\xb7\x02\n" +
+	"\x0eresolved_hosts\x18\x03 \x03(\tR\rresolvedHosts\"\xcd\x02\n" +
 	"\x0fOpenConnections\x12\x1a\n" +
 	"\boutbound\x18\x01 \x01(\bR\boutbound\x12\x1b\n" +
 	"\x04peer\x18\x02 \x01(\tB\a\xbaH\x04r\x02p\x01R\x04peer\x12\x1f\n" +
@@ -595,7 +604,9 @@ const file_zt_v1alpha1_direct_proto_rawDesc = "" +
 	"\aon_host\x18\x06 \x01(\bR\x06onHost\x12\x1e\n" +
 	"\x05hosts\x18\a \x03(\tB\b\xbaH\x05\x92\x01\x02\x10\x10R\x05hosts\x12$\n" +
 	"\tpassed_as\x18\b \x01(\tB\a\xbaH\x04r\x02\x18\bR\bpassedAs\x124\n" +
-	"\ttolerance\x18\t \x01(\v2\x16.zt.v1alpha1.ToleranceR\ttolerance\"A\n" +
+	"\ttolerance\x18\t \x01(\v2\x16.zt.v1alpha1.ToleranceR\ttolerance\x12\x14\n" +
+	"\x05brief\x18\n" +
+	" \x01(\bR\x05brief\"A\n" +
 	"\tTolerance\x12\x1c\n" +
 	"\tevaluated\x18\x01 \x01(\bR\tevaluated\x12\x16\n" +
 	"\x06blocks\x18\x02 \x03(\tR\x06blocks\"Y\n" +

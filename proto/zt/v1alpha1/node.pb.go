@@ -55,7 +55,9 @@ type EnrolRequest struct {
 	// Whether the agent redirects its host's calls through Envoy.
 	Intercepts bool `protobuf:"varint,11,opt,name=intercepts,proto3" json:"intercepts,omitempty"`
 	// Attestation data that is used instead of a join token.
-	Evidence      *Evidence `protobuf:"bytes,12,opt,name=evidence,proto3" json:"evidence,omitempty"`
+	Evidence *Evidence `protobuf:"bytes,12,opt,name=evidence,proto3" json:"evidence,omitempty"`
+	// Whether the agent will intercept its host's connections, but has never been ready.
+	Joining       bool `protobuf:"varint,13,opt,name=joining,proto3" json:"joining,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -172,6 +174,13 @@ func (x *EnrolRequest) GetEvidence() *Evidence {
 		return x.Evidence
 	}
 	return nil
+}
+
+func (x *EnrolRequest) GetJoining() bool {
+	if x != nil {
+		return x.Joining
+	}
+	return false
 }
 
 // Evidence is attestation data. It proves which machine an instance runs on, and which Unix user the instance
@@ -561,7 +570,10 @@ type EnrolResponse struct {
 	Near uint32 `protobuf:"varint,7,opt,name=near,proto3" json:"near,omitempty"`
 	// Whether the instance is registered as using interception, in which the agent redirects its host's calls
 	// through Envoy. It is always false while any server runs a version that does not support interception.
-	Intercepts    bool `protobuf:"varint,8,opt,name=intercepts,proto3" json:"intercepts,omitempty"`
+	Intercepts bool `protobuf:"varint,8,opt,name=intercepts,proto3" json:"intercepts,omitempty"`
+	// Whether the instance is registered as joining, which requires an Exception for one of the workload's ports.
+	// The agent must end this state with a PlaceRequest.
+	Joining       bool `protobuf:"varint,9,opt,name=joining,proto3" json:"joining,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -648,6 +660,13 @@ func (x *EnrolResponse) GetNear() uint32 {
 func (x *EnrolResponse) GetIntercepts() bool {
 	if x != nil {
 		return x.Intercepts
+	}
+	return false
+}
+
+func (x *EnrolResponse) GetJoining() bool {
+	if x != nil {
+		return x.Joining
 	}
 	return false
 }
@@ -1473,8 +1492,11 @@ type PlaceRequest struct {
 	EgressAddress string `protobuf:"bytes,7,opt,name=egress_address,json=egressAddress,proto3" json:"egress_address,omitempty"`
 	// The other addresses of an intercepting host. If this field is unset, the registered addresses do not change.
 	FurtherAddresses *FurtherAddresses `protobuf:"bytes,8,opt,name=further_addresses,json=furtherAddresses,proto3" json:"further_addresses,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Whether an instance that enrolled as joining stays in that state. This field applies only if `intercepts` is
+	// set. An instance cannot return to the state.
+	Joining       bool `protobuf:"varint,9,opt,name=joining,proto3" json:"joining,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlaceRequest) Reset() {
@@ -1561,6 +1583,13 @@ func (x *PlaceRequest) GetFurtherAddresses() *FurtherAddresses {
 		return x.FurtherAddresses
 	}
 	return nil
+}
+
+func (x *PlaceRequest) GetJoining() bool {
+	if x != nil {
+		return x.Joining
+	}
+	return false
 }
 
 // FurtherAddresses lists the addresses that a host has in addition to its instance's address.
@@ -2777,7 +2806,7 @@ var File_zt_v1alpha1_node_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x16zt/v1alpha1/node.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x19zt/v1alpha1/traffic.proto\"\x8c\x04\n" +
+	"\x16zt/v1alpha1/node.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x19zt/v1alpha1/traffic.proto\"\xa6\x04\n" +
 	"\fEnrolRequest\x12\x1e\n" +
 	"\x05token\x18\x01 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x04R\x05token\x12%\n" +
 	"\bworkload\x18\x02 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18\x7fR\bworkload\x12!\n" +
@@ -2794,7 +2823,8 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\n" +
 	"intercepts\x18\v \x01(\bR\n" +
 	"intercepts\x121\n" +
-	"\bevidence\x18\f \x01(\v2\x15.zt.v1alpha1.EvidenceR\bevidence\"\x87\x02\n" +
+	"\bevidence\x18\f \x01(\v2\x15.zt.v1alpha1.EvidenceR\bevidence\x12\x18\n" +
+	"\ajoining\x18\r \x01(\bR\ajoining\"\x87\x02\n" +
 	"\bEvidence\x12\x1b\n" +
 	"\x04user\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18 R\x04user\x12+\n" +
 	"\x04x509\x18\x02 \x01(\v2\x15.zt.v1alpha1.KeyProofH\x00R\x04x509\x12!\n" +
@@ -2817,7 +2847,7 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\bKeyProof\x12\x1e\n" +
 	"\x05chain\x18\x01 \x03(\fB\b\xbaH\x05\x92\x01\x02\x10\bR\x05chain\x127\n" +
 	"\tsigned_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bsignedAt\x12&\n" +
-	"\tsignature\x18\x03 \x01(\fB\b\xbaH\x05z\x03\x18\x80\bR\tsignature\"\x96\x02\n" +
+	"\tsignature\x18\x03 \x01(\fB\b\xbaH\x05z\x03\x18\x80\bR\tsignature\"\xb0\x02\n" +
 	"\rEnrolResponse\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12!\n" +
 	"\ftrust_domain\x18\x02 \x01(\tR\vtrustDomain\x127\n" +
@@ -2828,7 +2858,8 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x04near\x18\a \x01(\rR\x04near\x12\x1e\n" +
 	"\n" +
 	"intercepts\x18\b \x01(\bR\n" +
-	"intercepts\"\xe0\x01\n" +
+	"intercepts\x12\x18\n" +
+	"\ajoining\x18\t \x01(\bR\ajoining\"\xe0\x01\n" +
 	"\x06Issued\x12\x1d\n" +
 	"\n" +
 	"node_chain\x18\x01 \x03(\fR\tnodeChain\x12@\n" +
@@ -2888,7 +2919,7 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
 	"\aheaders\x18\x04 \x03(\tR\aheaders\x12\x14\n" +
-	"\x05timed\x18\x05 \x01(\bR\x05timed\"\xa4\x03\n" +
+	"\x05timed\x18\x05 \x01(\bR\x05timed\"\xbe\x03\n" +
 	"\fPlaceRequest\x12B\n" +
 	"\x04zone\x18\x01 \x01(\tB.\xbaH+r)2'^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)?$R\x04zone\x12 \n" +
 	"\x06weight\x18\x02 \x01(\rB\b\xbaH\x05*\x03\x18\xe8\aR\x06weight\x12!\n" +
@@ -2899,7 +2930,8 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"intercepts\x88\x01\x01\x12!\n" +
 	"\tproxyless\x18\x06 \x01(\bH\x01R\tproxyless\x88\x01\x01\x12.\n" +
 	"\x0eegress_address\x18\a \x01(\tB\a\xbaH\x04r\x02\x18-R\regressAddress\x12J\n" +
-	"\x11further_addresses\x18\b \x01(\v2\x1d.zt.v1alpha1.FurtherAddressesR\x10furtherAddressesB\r\n" +
+	"\x11further_addresses\x18\b \x01(\v2\x1d.zt.v1alpha1.FurtherAddressesR\x10furtherAddresses\x12\x18\n" +
+	"\ajoining\x18\t \x01(\bR\ajoiningB\r\n" +
 	"\v_interceptsB\f\n" +
 	"\n" +
 	"_proxyless\"W\n" +

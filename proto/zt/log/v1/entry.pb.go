@@ -3415,8 +3415,12 @@ type Instance struct {
 	ProvenAddress string `protobuf:"bytes,24,opt,name=proven_address,json=provenAddress,proto3" json:"proven_address,omitempty"`
 	// The other addresses that the instance's agent reports for its host, sorted. Since format 6.
 	FurtherAddresses []*FurtherAddress `protobuf:"bytes,25,rep,name=further_addresses,json=furtherAddresses,proto3" json:"further_addresses,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Whether the instance's agent is starting for the first time, next to an application that may already receive
+	// calls. Callers dial the application directly until `intercepts` is set, and the agent clears this field a
+	// little later. Since format 6.
+	Joining       bool `protobuf:"varint,26,opt,name=joining,proto3" json:"joining,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Instance) Reset() {
@@ -3615,6 +3619,13 @@ func (x *Instance) GetFurtherAddresses() []*FurtherAddress {
 		return x.FurtherAddresses
 	}
 	return nil
+}
+
+func (x *Instance) GetJoining() bool {
+	if x != nil {
+		return x.Joining
+	}
+	return false
 }
 
 // FurtherAddress is an address that a host has in addition to its instance's address. Since format 6.
@@ -4043,8 +4054,10 @@ type Place struct {
 	EgressAddress string `protobuf:"bytes,10,opt,name=egress_address,json=egressAddress,proto3" json:"egress_address,omitempty"`
 	// The new value of Instance.further_addresses. If unset, the value is unchanged. Since format 6.
 	FurtherAddresses *FurtherAddresses `protobuf:"bytes,11,opt,name=further_addresses,json=furtherAddresses,proto3" json:"further_addresses,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// If true, Instance.joining is cleared. Since format 6.
+	Joined        bool `protobuf:"varint,12,opt,name=joined,proto3" json:"joined,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Place) Reset() {
@@ -4145,6 +4158,13 @@ func (x *Place) GetFurtherAddresses() *FurtherAddresses {
 		return x.FurtherAddresses
 	}
 	return nil
+}
+
+func (x *Place) GetJoined() bool {
+	if x != nil {
+		return x.Joined
+	}
+	return false
 }
 
 type Admin struct {
@@ -5073,7 +5093,7 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\vsecret_hash\x18\x02 \x01(\fR\n" +
 	"secretHash\x12/\n" +
 	"\binstance\x18\x03 \x01(\v2\x13.zt.log.v1.InstanceR\binstance\x12)\n" +
-	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\x86\a\n" +
+	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\xa0\a\n" +
 	"\bInstance\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -5101,7 +5121,8 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\tproxyless\x18\x16 \x01(\bR\tproxyless\x12 \n" +
 	"\x03pod\x18\x17 \x01(\v2\x0e.zt.log.v1.PodR\x03pod\x12%\n" +
 	"\x0eproven_address\x18\x18 \x01(\tR\rprovenAddress\x12F\n" +
-	"\x11further_addresses\x18\x19 \x03(\v2\x19.zt.log.v1.FurtherAddressR\x10furtherAddresses\"M\n" +
+	"\x11further_addresses\x18\x19 \x03(\v2\x19.zt.log.v1.FurtherAddressR\x10furtherAddresses\x12\x18\n" +
+	"\ajoining\x18\x1a \x01(\bR\ajoining\"M\n" +
 	"\x0eFurtherAddress\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12!\n" +
 	"\fclosed_ports\x18\x02 \x03(\rR\vclosedPorts\"K\n" +
@@ -5127,7 +5148,7 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\n" +
 	"Deregister\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12G\n" +
-	"\x11certificate_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x10certificateUntil\"\x89\x03\n" +
+	"\x11certificate_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x10certificateUntil\"\xa1\x03\n" +
 	"\x05Place\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x16\n" +
@@ -5141,7 +5162,8 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\x0eproven_address\x18\t \x01(\tR\rprovenAddress\x12%\n" +
 	"\x0eegress_address\x18\n" +
 	" \x01(\tR\regressAddress\x12H\n" +
-	"\x11further_addresses\x18\v \x01(\v2\x1b.zt.log.v1.FurtherAddressesR\x10furtherAddressesB\r\n" +
+	"\x11further_addresses\x18\v \x01(\v2\x1b.zt.log.v1.FurtherAddressesR\x10furtherAddresses\x12\x16\n" +
+	"\x06joined\x18\f \x01(\bR\x06joinedB\r\n" +
 	"\v_interceptsB\f\n" +
 	"\n" +
 	"_proxyless\"\xe9\x02\n" +

@@ -12,7 +12,7 @@ source "$here/products/etcd.sh"
 export HOME=$PWD ZTCTL_CONFIG=$PWD/ztd.admin.yaml
 
 declare -A uid=([root]=0 [etcd]=2001 [web]=2002 [ztagent]=2100) application=([m1]=etcd [m2]=etcd [m3]=etcd [edge]=web)
-hosts=("${members[@]}" edge)
+hosts=(m1 edge m2 m3) # the clients join after one member, and before the others
 for name in "${!uid[@]}"; do echo "$name:x:${uid[$name]}:${uid[$name]}::/:/bin/false"; done >/run/passwd
 mount --bind /run/passwd /etc/passwd # affects only the test's mount namespace
 app=${uid[web]}
@@ -84,14 +84,16 @@ sessions() { nsenter --net=/run/netns/edge ss -Htnp state established dport 2379
 step start the cluster and the load
 for host in "${members[@]}"; do start_member "$host"; done
 user=${uid[etcd]} start m1 admin python3 -um http.server 0 # a port that the kernel chose
-user=${uid[etcd]} start m1 site python3 -m http.server 8000
+for host in m1 m2; do user=${uid[etcd]} start $host site python3 -m http.server 8000; done
 await new_clients stranger
 await get edge http://m1:8000/
+await get edge http://m2:8000/
 await grep -o 'port [0-9]*' m1-admin.log
 admin=$(cut -d' ' -f2 await.log)
 start edge watch etcdctl --endpoints m1:2379 watch --prefix --rev 1 load/
 for host in "${members[@]}"; do start edge "writer-$host" python3 etcd_writer.py "${address[$host]}"; done
-start edge visitor sh -c 'until [ -e stop ]; do curl -fsSI -o /dev/null -m 120 http://m1:8000/ || exit; sleep 0.2; done'
+start edge visitor sh -c 'until [ -e stop ]; do
+    for url in m1:8000/ m2:8000/ m3:2379/metrics; do curl -fsSI -o /dev/null -m 120 $url || exit; done; sleep 0.05; done'
 await grep -q load/ edge-watch.log
 await_writes
 pids=$(member_pids)
@@ -108,6 +110,8 @@ for host in "${hosts[@]}"; do
     step "start the agent of $host"
     guide start "$host" >/dev/null
     await is_current "$host"
+    # The rules leave root alone, so its calls resemble those of a caller that has not learned of the new instance yet.
+    [ "$host" != m2 ] || nsenter --net=/run/netns/edge curl -q -fsSI --noproxy '*' -m 20 m2:8000/ m2:2379/metrics >/dev/null
     await_writes
     # This connection is newer than the callee's agent, but older than the caller's. No other call uses its port.
     [ "$host" != m1 ] || start edge idle bash -c 'exec 3<>/dev/tcp/m1/2381 && printf "GET /health HTTP/1.1\r\nHost: m1\r\n\r\n" >&3 && cat <&3'
@@ -119,6 +123,7 @@ await prints "$all_direct" direct
 await prints '*http-8000 is replaced*tcp-2381 is replaced*' ztctl suggest -n shop # agents report in batches
 guide replace edge
 cat learned.yaml
+grep -qF 'methods: [HEAD]' learned.yaml
 grep -q 'Warning: 10.0.0.20 has an instance of shop/web, but has called shop/etcd:tcp-2381 without TLS' learned.yaml
 await_writes
 guide verify edge

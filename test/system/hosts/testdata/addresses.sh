@@ -136,7 +136,8 @@ fix="add 10.8.0.2 or its network to addresses in Workload shop/db"
 says "$fix" ztctl why shop/web http://10.8.0.2:8080/
 await says "$fix" ztctl plaintext
 await says "$fix" ztctl suggest -n shop
-if ip netns exec h4 curl -q -sf -m 20 --noproxy '*' http://10.0.0.2:8080/; then exit 1; fi # root still cannot bypass the proxy
+denies_root() { ! ip netns exec h4 curl -q -sf -m 20 --noproxy '*' http://10.0.0.2:8080/; }
+await denies_root # once the instance has joined, root cannot bypass the proxy
 onboard 2 db
 await gets 4 10.8.0.2:8080 "2 10.8.0.2 10.0.0.4 meshed"
 

@@ -177,6 +177,8 @@ prints 'direct-connection' ctl audit
 hold proxied 2 "${user[web]}" 10.0.0.3 5432
 
 step suggest keeps the ports open for the right callers
+await prints 'shop/web keeps all methods' ctl suggest -n shop # a connection counts after a few seconds
+await lacks 'shop/batch keeps all methods' ctl suggest -n shop
 ctl suggest -n shop >suggested.yaml 2>suggest.log
 prints 'shop/web keeps all methods and paths of shop/db:http' cat suggest.log
 prints 'shop/db:pg stays open without TLS to 10.0.0.1/32, fd00::1/128,' cat suggest.log
