@@ -56,10 +56,14 @@ func (a *Agent) peerIdentity() (*tls.Certificate, []*x509.Certificate) {
 	return in.SVID.TLS(), in.Roots
 }
 
+// DefaultLostHostTimeout is the default of Config.LostHostTimeout, and its lowest positive value.
+const DefaultLostHostTimeout = 12 * time.Second
+
 // endLostConnections terminates Envoy's connections to instances whose hosts are lost, until ctx is canceled.
 func (a *Agent) endLostConnections(ctx context.Context) error {
-	terminate := a.terminator()
-	return hostnet.EndLostConnections(ctx, a.relay, func(ctx context.Context, c hostnet.SilentConnection) error {
-		return terminate.One(ctx, c.Local, c.Peer)
-	}, a.log)
+	lost := hostnet.LostHosts{
+		Accepted: a.relay, Timeout: a.cfg.LostHostTimeout, End: a.terminator().One, Logger: a.log,
+		Intercepted: func(uid uint32) bool { return a.cfg.inPod() || a.interceptor != nil && a.interceptor.Intercepts(uid) },
+	}
+	return lost.Run(ctx)
 }

@@ -282,13 +282,16 @@ func portParts(c *Config) []portPart {
 		add := func(name string, in Inbound, build func(*builder, *Inbound)) {
 			all = append(all, portPart{name + " " + port.Name, in, build})
 		}
-		bare := port.with(false, false, false)
+		bare, excepted := port.with(false, false, false), port.with(false, len(port.Plaintext) > 0 && !port.Protocol.IsHTTP(), true)
 		if port.deniesRequests() {
 			bare.Rules = []Rule{{}} // stands for all such rules, so that editing them does not rebuild the part
+			if len(port.Plaintext) > 0 {
+				excepted.Rules = bare.Rules
+			}
 		}
 		add("port", bare, (*builder).port)
 		add("gate", port.with(true, false, false), (*builder).addGate)
-		add("exceptions", port.with(false, len(port.Plaintext) > 0 && !port.Protocol.IsHTTP(), true), (*builder).exceptionResources)
+		add("exceptions", excepted, (*builder).exceptionResources)
 		if !port.Protocol.IsHTTP() {
 			add("policy", port.with(false, true, true), func(b *builder, in *Inbound) {
 				b.addExtension(TCPPolicyName(b.c.Workload, in.Name), b.tcpPolicy(in))
@@ -327,7 +330,7 @@ func (in Inbound) with(gate, rules, blocks bool) Inbound {
 // The port method builds the listener, the routes and the application cluster of a served port. The port has a rule
 // only if it may deny requests.
 func (b *builder) port(in *Inbound) {
-	refusable := in.Rules == nil && b.c.Authorizer == nil && len(in.ListedHosts) == 0
+	refusable := b.refusable(in)
 	in.Rules = nil
 	listener := b.inboundListener(in)
 	b.logClosedHTTPConnections(listener, in)

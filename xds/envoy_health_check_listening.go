@@ -30,8 +30,9 @@ const (
 	RefusableKey = "zt-refusable"
 
 	listeningFilter = "zt.listening"
-	// listeningTimeout must be well below healthTimeout, so that a hanging agent fails no health check.
-	listeningTimeout = 500 * time.Millisecond
+	// listeningTimeout must be well below healthTimeout, so that a hanging agent fails no health check. It must also
+	// leave a caller's agent the time to resume a held connect within a second, while this proxy's agent is restarting.
+	listeningTimeout = 250 * time.Millisecond
 )
 
 func (b *builder) checksListening() bool {

@@ -68,11 +68,11 @@ func tcpKeepalive() *corev3.TcpKeepalive {
 	}
 }
 
-// lostHostKeepalive returns the keepalive settings that end an idle connection to a peer after 13 seconds of silence. The
-// application's own keepalives cannot do that, because the local proxy's socket answers them.
+// lostHostKeepalive returns keepalive settings that end an idle connection no sooner than those of tcpKeepalive, but probe
+// more often. The unanswered probes let the agent end the connection early for an application that has asked for that.
 //
 // TCP_USER_TIMEOUT would also cover a connection with unacknowledged data, but Linux applies it to a peer that is only
 // slow to read. The agent ends such connections instead.
 func lostHostKeepalive() *corev3.TcpKeepalive {
-	return &corev3.TcpKeepalive{KeepaliveTime: wrapperspb.UInt32(5), KeepaliveInterval: wrapperspb.UInt32(1), KeepaliveProbes: wrapperspb.UInt32(8)}
+	return &corev3.TcpKeepalive{KeepaliveTime: wrapperspb.UInt32(5), KeepaliveInterval: wrapperspb.UInt32(2), KeepaliveProbes: wrapperspb.UInt32(28)}
 }

@@ -20,6 +20,12 @@ func (in *Inbound) deniesRequests() bool {
 	return in.Protocol.IsHTTP() && (slices.ContainsFunc(in.Rules, narrow) || slices.ContainsFunc(in.Blocks, func(k Block) bool { return k.Users != nil }))
 }
 
+// refusable reports whether connections to a port may be refused while its application is not listening, because no caller
+// would miss a denial. The port must come from portParts, which gives it a rule only if it deniesRequests.
+func (b *builder) refusable(in *Inbound) bool {
+	return in.Rules == nil && b.c.Authorizer == nil && len(in.ListedHosts) == 0
+}
+
 // Application describes where a proxy reaches the application behind a served port. Both fields are zero for a Unix socket.
 type Application struct {
 	Target netip.AddrPort // the loopback address that the proxy dials
@@ -60,7 +66,7 @@ const admittedKey = "zt.admitted"
 // markAdmitted extends the marks of an HTTP port with the callers that its Exceptions admit. The marks that Envoy reads
 // also cover the callers that get a 403.
 func (b *builder) markAdmitted(m *marker, in *Inbound) {
-	if _, blocked := in.blockedForAll(); blocked || len(in.Plaintext) == 0 || !b.checksListening() || !b.host.Intercepts {
+	if _, blocked := in.blockedForAll(); blocked || len(in.Plaintext) == 0 || !b.refusable(in) || !b.checksListening() || !b.host.Intercepts {
 		return
 	}
 	own := &marker{prefixKeys: m.prefixKeys}

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -35,6 +36,8 @@ const (
 	recheckTime   = 400 * time.Millisecond // after this time, a connection that passes starts another check
 	// checkingTime is how long the rules rely on an agent that hangs. They stop at once when the agent exits.
 	checkingTime = 2 * time.Second
+	// suspendTime is how long the agent sends no heartbeats after it has failed to let connections pass.
+	suspendTime = 10 * time.Second
 
 	checkingSet = "checking" // has one element while the agent is running
 	heldPrefix  = "held"
@@ -52,6 +55,15 @@ type ConnectChecks struct {
 	log       *os.File // receives the SYNs
 	group     uint16
 	firstPort uint16 // the lowest port in whose name this process may send
+
+	failed   atomic.Pointer[time.Time] // when Reachable last failed
+	handling atomic.Pointer[time.Time] // when Run called its function, until that returns
+}
+
+// working reports whether held connections get a result. Otherwise the rules must let connections pass unchecked.
+func (c *ConnectChecks) working() bool {
+	failed, handling := c.failed.Load(), c.handling.Load()
+	return (failed == nil || time.Since(*failed) > suspendTime) && (handling == nil || time.Since(*handling) < checkingTime/4)
 }
 
 // CheckConnects activates Rules.Checked and Rules.NotListening for as long as the result's Run method runs. Call it
@@ -137,6 +149,9 @@ func (c *ConnectChecks) Run(ctx context.Context, handle func(Connect)) error {
 	context.AfterFunc(ctx, c.close)
 	go func() {
 		for beat := []byte{0}; wait.Sleep(ctx, checkingTime/4) == nil; {
+			if !c.working() {
+				continue
+			}
 			_, _ = c.alive.client.Write(beat) // after an error, the rules stop holding connections
 			_, _ = c.alive.server.Read(beat)
 		}
@@ -158,7 +173,9 @@ func (c *ConnectChecks) Run(ctx context.Context, handle func(Connect)) error {
 			content := attributes(m.Data[4:])
 			if connect, ok := parseSYN(content[payloadAttribute]); ok {
 				connect.Held = unix.ByteSliceToString(content[prefixAttribute]) == heldPrefix
+				c.handling.Store(new(time.Now()))
 				handle(connect)
+				c.handling.Store(nil)
 			}
 		}
 	}
@@ -186,17 +203,22 @@ func parseSYN(packet []byte) (Connect, bool) {
 
 // Reachable lets the connections to a destination pass for a second. It edits the sets with a packet that the rules
 // drop, because a transaction would make every agent on the host examine its table.
-func (c *ConnectChecks) Reachable(dialed netip.AddrPort) error {
+func (c *ConnectChecks) Reachable(dialed netip.AddrPort) (err error) {
+	defer func() {
+		if err != nil {
+			c.failed.Store(new(time.Now()))
+		}
+	}()
 	family, to := socketAddress(dialed)
 	fd, err := unix.Socket(family, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(fd)
-	if err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PRIORITY, c.priority()); err == nil {
-		err = unix.Sendto(fd, nil, 0, to)
+	if err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PRIORITY, c.priority()); err != nil {
+		return err
 	}
-	if errors.Is(err, unix.EPERM) { // dropped, as intended
+	if err = unix.Sendto(fd, nil, 0, to); errors.Is(err, unix.EPERM) { // dropped, as intended
 		return nil
 	}
 	return err

@@ -59,6 +59,7 @@ type config struct {
 	EnvoyGrace       time.Duration
 	EnvoyUpgrade     time.Duration
 	DrainTimeout     time.Duration
+	LostHostTimeout  time.Duration
 	DeregisterOnExit bool
 	LogLevel         string
 }
@@ -120,6 +121,8 @@ func keys(c *config) *pflag.FlagSet {
 	f.DurationVar(&c.EnvoyGrace, "envoy-grace", 10*time.Second, "how long to wait for Envoy to exit before killing it")
 	f.DurationVar(&c.EnvoyUpgrade, "envoy-upgrade-timeout", agent.DefaultUpgradeTimeout, "how long the old Envoy may keep its connections after an upgrade of Envoy")
 	f.DurationVar(&c.DrainTimeout, "drain-timeout", agent.DefaultDrainTimeout, "how long to wait for active requests and connections to finish when the agent stops; 0 disables draining")
+	f.DurationVar(&c.LostHostTimeout, "lost-host-timeout", agent.DefaultLostHostTimeout, "how long another instance's host may leave data or an application's "+
+		"frequent keepalives unanswered before the agent ends the connection; at least 12s, or 0 to leave that to the kernel")
 	f.BoolVar(&c.DeregisterOnExit, "deregister-on-exit", false, "deregister the instance when the agent stops; the next start then requires a new join token")
 	f.StringVar(&c.LogLevel, "log-level", "info", "log level: debug, info, warn or error")
 	return f
@@ -154,6 +157,7 @@ func (p *program) readConfig(cmd *cobra.Command, read func(path string) ([]byte,
 		if err := s.Err(); err != nil {
 			return agent.Config{}, err
 		}
+		s.Require(c.LostHostTimeout >= 0, "lost-host-timeout", "must not be negative, but is %s (use 0 to turn it off)", c.LostHostTimeout)
 		s.Require(c.DrainTimeout >= 0, "drain-timeout", "must not be negative, but is %s (use 0 to disable draining)", c.DrainTimeout)
 		s.Require(c.EnvoyConcurrency <= 1024, "envoy-concurrency", "%d exceeds the maximum of 1024", c.EnvoyConcurrency)
 		s.Require(c.EnvoyMemory == 0 || c.EnvoyMemory >= heaplimit.MinMiB, "envoy-memory", "%d MiB is below the minimum of %d MiB", c.EnvoyMemory, heaplimit.MinMiB)
@@ -189,7 +193,7 @@ func (c config) agentConfig() agent.Config {
 		WorkloadAPI: strings.TrimPrefix(c.WorkloadAPI, "unix://"), User: c.User, Proxyless: c.Proxyless, OnDemand: c.OnDemand != "never",
 		MetricsListen: c.MetricsListen, MetricsTokenFile: c.MetricsTokenFile,
 		Envoy:        agent.Envoy{Path: c.Envoy, Concurrency: c.EnvoyConcurrency, MaxHeap: uint64(c.EnvoyMemory) << 20, LogLevel: c.EnvoyLogLevel, Grace: cmp.Or(c.EnvoyGrace, 1)},
-		DrainTimeout: cmp.Or(c.DrainTimeout, -1), DeregisterOnExit: c.DeregisterOnExit,
+		DrainTimeout: cmp.Or(c.DrainTimeout, -1), LostHostTimeout: cmp.Or(c.LostHostTimeout, -1), DeregisterOnExit: c.DeregisterOnExit,
 	}
 	cfg.Envoy.UpgradeTimeout = cmp.Or(c.EnvoyUpgrade, 1)
 	if c.OnDemand == "auto" {

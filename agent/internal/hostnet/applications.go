@@ -33,7 +33,7 @@ const (
 )
 
 // listeningTime is how long an application counts as listening without another look at the socket table. The opposite
-// result is never reused, so that an application can be called as soon as it has started.
+// result is never used for a later request, so that an application can be called as soon as it has started.
 const listeningTime = 100 * time.Millisecond
 
 // ApplicationOptions configures Applications.
@@ -64,6 +64,7 @@ type applicationState struct {
 	at     xds.Application
 	seen   time.Time // when a listening socket was last found; zero if never
 	closed bool      // the last result was NotListening
+	looked time.Time // when the last look at the socket table began
 }
 
 // NewApplications returns the applications of a workload.
@@ -107,6 +108,7 @@ func (a *Applications) State(ctx context.Context, port string) Listening {
 	if !known || at == (xds.Application{}) {
 		return MayBeListening
 	}
+	asked := time.Now()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	state := a.ports[port]
@@ -116,6 +118,10 @@ func (a *Applications) State(ctx context.Context, port string) Listening {
 	if time.Since(state.seen) < listeningTime {
 		return IsListening
 	}
+	if state.closed && state.looked.After(asked) { // the requests of a burst share one look
+		return NotListening
+	}
+	state.looked = time.Now()
 	result := a.look(ctx, state)
 	if result == NotListening && !state.closed { // the kernel may skip a socket while others are being closed
 		result = a.look(ctx, state)

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"sync"
 	"testing"
 	"time"
 
@@ -100,4 +101,26 @@ func TestPublishedPortStops(t *testing.T) {
 	}
 	sockets[0].Close()
 	poll.Wait(t, time.Minute, "the application stops", poll.Equal(NotListening, func() Listening { return a.State(t.Context(), "db") }))
+}
+
+func TestWaitingRequestsShareOneLook(t *testing.T) {
+	t.Parallel()
+	const requests = 100
+	a, looks := applicationsAt(t, netip.AddrPortFrom(localhost, 5432), ApplicationOptions{}), 0
+	a.list = func() ([]Socket, error) {
+		looks++
+		time.Sleep(20 * time.Millisecond) // the other requests arrive meanwhile
+		return []Socket{{Address: netip.AddrPortFrom(localhost, 15001)}}, nil
+	}
+	var all sync.WaitGroup
+	for range requests {
+		all.Go(func() { a.State(t.Context(), "db") })
+	}
+	if all.Wait(); looks >= requests {
+		t.Errorf("%d requests read the socket table %d times", requests, looks)
+	}
+	before := looks
+	if a.State(t.Context(), "db"); looks == before {
+		t.Error("a later request got an old result")
+	}
 }

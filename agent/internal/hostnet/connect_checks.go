@@ -25,6 +25,8 @@ const (
 	nextInstanceDelay = 100 * time.Millisecond
 	// maxCheckedInstances limits the check of a service. A service with more dead instances counts as reachable.
 	maxCheckedInstances = 16
+	// staleCheck is the age of a running check from which a SYN starts another one, because the destination may be back.
+	staleCheck = 500 * time.Millisecond
 	// maxHeld limits the connections that wait for one destination. Further clients retransmit their SYN.
 	maxHeld = 1024
 	// firstRetransmission is a little less than the time after which a client retransmits its first SYN.
@@ -55,17 +57,30 @@ type connectChecker struct {
 	sources [2]*discoveryv3.Resource // the resources from which ports was read
 	ports   map[netip.AddrPort]xds.DialedPort
 	dialed  []netip.AddrPort                       // the keys of ports, sorted
-	held    map[netip.AddrPort][]intercept.Connect // has a key for each destination that is being checked
+	held    map[netip.AddrPort]*checkedDestination // has a key for each destination that is being checked
 	last    map[string]netip.AddrPort              // the instance of each cluster that passed the last check
-	// The resumed field holds the start of each resumed connection's first check, in a newer and an older generation.
+	// The resumed field holds the first arrival of each resumed connection, in a newer and an older generation.
 	resumed [2]map[intercept.Connect]time.Time
 	renewed time.Time // when the newer generation began
+}
+
+// A checkedDestination has running checks, and the connections that wait for them.
+type checkedDestination struct {
+	connects         []heldConnect // in the order of their arrival
+	started, running int           // numbers of checks
+	newest           time.Time     // when the last check began
+}
+
+type heldConnect struct {
+	intercept.Connect
+	arrived time.Time
+	missed  int // the number of checks that began before it arrived, and therefore cannot refuse it
 }
 
 func newConnectChecker(accepted Accepted, alive func(context.Context, netip.AddrPort, xds.PeerCheck) bool, log *slog.Logger) *connectChecker {
 	return &connectChecker{
 		accepted: accepted, alive: alive, log: log, logging: rate.Sometimes{Interval: 10 * time.Second},
-		held: map[netip.AddrPort][]intercept.Connect{}, last: map[string]netip.AddrPort{},
+		held: map[netip.AddrPort]*checkedDestination{}, last: map[string]netip.AddrPort{},
 	}
 }
 
@@ -82,22 +97,33 @@ func (c *connectChecker) destinations() []netip.AddrPort {
 	return c.dialed
 }
 
-// handle starts a check of a connection's destination, unless one is running.
+// handle starts a check of a connection's destination, unless one has just begun.
 func (c *connectChecker) handle(ctx context.Context, rules connectRules, connect intercept.Connect) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	held, running := c.held[connect.Dialed]
-	if connect.Held && len(held) < maxHeld && !slices.Contains(held, connect) {
-		held = append(held, connect)
+	d := c.held[connect.Dialed]
+	if d == nil {
+		d = &checkedDestination{}
+		c.held[connect.Dialed] = d
 	}
-	if c.held[connect.Dialed] = held; !running {
-		go c.settle(ctx, rules, connect.Dialed)
+	if connect.Held && len(d.connects) < maxHeld && !slices.ContainsFunc(d.connects, func(h heldConnect) bool { return h.Connect == connect }) {
+		d.connects = append(d.connects, heldConnect{connect, time.Now(), d.started})
+	}
+	if time.Since(d.newest) >= staleCheck {
+		c.start(ctx, rules, connect.Dialed)
 	}
 }
 
-// settle checks a destination, and then resumes or refuses the connections that are waiting for it.
-func (c *connectChecker) settle(ctx context.Context, rules connectRules, dialed netip.AddrPort) {
-	start := time.Now()
+// start begins a check. The caller must hold c.mu.
+func (c *connectChecker) start(ctx context.Context, rules connectRules, dialed netip.AddrPort) {
+	d := c.held[dialed]
+	d.started, d.running, d.newest = d.started+1, d.running+1, time.Now()
+	go c.settle(ctx, rules, dialed, d.started)
+}
+
+// settle runs a destination's check with the given number. It then resumes all waiting connections, or refuses those
+// that arrived before the check began.
+func (c *connectChecker) settle(ctx context.Context, rules connectRules, dialed netip.AddrPort, number int) {
 	reachable := c.check(ctx, dialed)
 	if ctx.Err() != nil {
 		return
@@ -108,11 +134,23 @@ func (c *connectChecker) settle(ctx context.Context, rules connectRules, dialed 
 		c.warn(dialed, rules.Reachable(dialed))
 	}
 	c.mu.Lock()
-	held := c.held[dialed]
-	delete(c.held, dialed)
+	d := c.held[dialed]
+	held := d.connects
+	if n := slices.IndexFunc(held, func(h heldConnect) bool { return h.missed >= number }); !reachable && n >= 0 {
+		held = held[:n]
+	}
+	d.connects, d.running = d.connects[len(held):], d.running-1
+	if number == d.started {
+		d.newest = time.Time{} // the next SYN needs a check of its own
+	}
+	if number == d.started && len(d.connects) > 0 {
+		c.start(ctx, rules, dialed)
+	} else if d.running == 0 {
+		delete(c.held, dialed)
+	}
 	var pause time.Duration
 	if reachable {
-		pause = c.nextSYN(held, start)
+		pause = c.nextSYN(held)
 	}
 	c.mu.Unlock()
 	if !reachable && len(held) > 0 {
@@ -122,7 +160,7 @@ func (c *connectChecker) settle(ctx context.Context, rules connectRules, dialed 
 		})
 	}
 	for _, connect := range held {
-		c.warn(dialed, finish(connect))
+		c.warn(dialed, finish(connect.Connect))
 	}
 	// The rules' result must last until the clients' next SYN, or that SYN would be held again.
 	for end := time.Now().Add(pause); time.Now().Before(end) && wait.Sleep(ctx, firstRetransmission/2) == nil; {
@@ -130,14 +168,15 @@ func (c *connectChecker) settle(ctx context.Context, rules connectRules, dialed 
 	}
 }
 
-// nextSYN records that connections are resumed after a check that began at the given time, and returns how long their
+// nextSYN records that connections are resumed, and returns how long their
 // clients may take to send their next SYN. A client can be hurried only before its first retransmission. After that, it
 // doubles the pause before each SYN. The caller must hold c.mu.
-func (c *connectChecker) nextSYN(held []intercept.Connect, start time.Time) (pause time.Duration) {
+func (c *connectChecker) nextSYN(held []heldConnect) (pause time.Duration) {
 	if time.Since(c.renewed) > resumedTime || len(c.resumed[0]) > maxResumed {
 		c.resumed, c.renewed = [2]map[intercept.Connect]time.Time{{}, c.resumed[0]}, time.Now()
 	}
-	for _, connect := range held {
+	for _, h := range held {
+		connect, start := h.Connect, h.arrived
 		first := cmp.Or(c.resumed[0][connect], c.resumed[1][connect], start)
 		if c.resumed[0][connect] = first; first.Before(start) || time.Since(first) > firstRetransmission {
 			pause = max(pause, time.Since(first)+3*time.Second) // the first SYN may have waited for the agent

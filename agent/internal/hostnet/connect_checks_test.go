@@ -191,3 +191,37 @@ func TestResumedConnectionIsHeldAgain(t *testing.T) {
 		}
 	})
 }
+
+// TestConnectIsNotRefusedByOlderCheck covers a destination that comes back while a check that will fail is running.
+func TestConnectIsNotRefusedByOlderCheck(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		failing, back time.Duration
+		want          []string
+	}{
+		{peerDialTimeout, 4 * time.Second, []string{"resumed", "resumed"}},
+		{10 * time.Millisecond, 5 * time.Millisecond, []string{"refused", "resumed"}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			dialed, start := netip.MustParseAddrPort("10.0.0.2:5432"), time.Now()
+			accepted, _ := callerOf(t, []xds.Peer{{Address: dialed}}, nil)
+			checker := newConnectChecker(accepted, func(context.Context, netip.AddrPort, xds.PeerCheck) bool {
+				back := time.Since(start) >= c.back
+				if !back {
+					time.Sleep(c.failing)
+				}
+				return back
+			}, slog.New(slog.DiscardHandler))
+			checker.destinations()
+			rules := &fakeConnectRules{}
+			for port, pause := range []time.Duration{c.back, time.Minute} {
+				checker.handle(t.Context(), rules, intercept.Connect{Client: netip.AddrPortFrom(localhost, uint16(port)), Dialed: dialed, Held: true})
+				time.Sleep(pause)
+			}
+			synctest.Wait()
+			if !slices.Equal(rules.results, c.want) || len(checker.held) != 0 {
+				t.Errorf("back after %v: got %v with %d destinations left, want %v", c.back, rules.results, len(checker.held), c.want)
+			}
+		})
+	}
+}

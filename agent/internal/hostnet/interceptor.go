@@ -203,7 +203,7 @@ func (i *Interceptor) update(ctx context.Context) error {
 	routes := i.accepted.Resource(xds.RouteType, xds.OutboundHTTP)
 	if routes != nil {
 		if err := errors.Join(i.readRoutes(routes), i.readPeers()); err != nil {
-			return err
+			return errors.Join(err, i.updateClosedPorts(i.table.Apply))
 		}
 	}
 	if i.to == nil {
@@ -214,7 +214,7 @@ func (i *Interceptor) update(ctx context.Context) error {
 	}
 	ports, err := i.readEnvoyPorts(ctx)
 	if err != nil {
-		return errors.Join(err, i.resume())
+		return errors.Join(err, i.resume(), i.updateClosedPorts(i.table.Apply))
 	}
 	i.ports = ports
 	rules := i.rules(i.to)

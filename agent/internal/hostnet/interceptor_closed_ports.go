@@ -3,6 +3,7 @@ package hostnet
 import (
 	"context"
 	"maps"
+	"reflect"
 	"slices"
 	"time"
 
@@ -45,6 +46,20 @@ func (i *Interceptor) watchClosedPorts(ctx context.Context) error {
 			return nil
 		}
 	}
+}
+
+// updateClosedPorts changes only the closed ports of the loaded rules. It keeps an update that fails for another reason
+// from refusing the callers of an application that is listening again. The caller must hold i.updating.
+func (i *Interceptor) updateClosedPorts(apply func(intercept.Rules) error) error {
+	next := i.applied
+	if next.NotListening = i.closedPorts(); len(i.applied.NotListening) == 0 || reflect.DeepEqual(next, i.applied) {
+		return nil
+	}
+	err := apply(next)
+	if err == nil {
+		i.applied = next
+	}
+	return err
 }
 
 // closedPorts returns the value of intercept.Rules.NotListening.

@@ -4,4 +4,4 @@ package hostnet
 
 import "errors"
 
-func silentConnections() ([]SilentConnection, error) { return nil, errors.ErrUnsupported }
+func tcpConnections(bool) ([]tcpConnection, error) { return nil, errors.ErrUnsupported }

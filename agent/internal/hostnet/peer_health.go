@@ -24,6 +24,8 @@ const (
 	peerResponseTimeout = 2 * time.Second
 	// reusedTimeout limits a health check on an open connection, whose peer may be gone. A new connection then decides.
 	reusedTimeout = 500 * time.Millisecond
+	// holdTime limits the wait for a proxy that has accepted the connection, so that the client can still be hurried.
+	holdTime = firstRetransmission - 100*time.Millisecond
 	// peerIdleTime is how long a connection stays open for further checks, and maxIdlePeers limits these connections.
 	peerIdleTime = 20 * time.Second
 	maxIdlePeers = 128
@@ -56,7 +58,7 @@ type idlePeer struct {
 // unreachable or refuses the connection, or if the proxy reports that its application is not listening. An instance that
 // is not ready, is draining or denies this caller is alive.
 func (p *peerHealth) alive(ctx context.Context, at netip.AddrPort, how xds.PeerCheck) bool {
-	key := peerKey{at, how.Host}
+	key, start := peerKey{at, how.Host}, time.Now()
 	if conn := p.take(key); conn != nil {
 		if listening, err := p.ask(ctx, key, conn, reusedTimeout); err == nil {
 			return listening
@@ -72,13 +74,33 @@ func (p *peerHealth) alive(ctx context.Context, at netip.AddrPort, how xds.PeerC
 			syscall.ECONNREFUSED, syscall.EHOSTUNREACH, syscall.ENETUNREACH, context.DeadlineExceeded, os.ErrDeadlineExceeded,
 		}, func(dead error) bool { return errors.Is(err, dead) })
 	}
-	conn, err := p.handshake(ctx, raw, how)
-	if err != nil {
-		raw.Close()
+	result := make(chan bool, 1)
+	go func() { // a late result still leaves a connection for the next check
+		conn, err := p.handshake(ctx, raw, how)
+		if err != nil {
+			raw.Close()
+			result <- true
+			return
+		}
+		listening, err := p.ask(ctx, key, conn, peerResponseTimeout)
+		result <- listening || err != nil
+	}()
+	return awaitListening(result, start)
+}
+
+// awaitListening returns the result of a check that began at the given time, or true once holdTime has passed. If the
+// dial alone took that long, the client keeps to its own schedule anyway, so the result is worth the wait.
+func awaitListening(result <-chan bool, start time.Time) bool {
+	var late <-chan time.Time
+	if left := holdTime - time.Since(start); left > 0 {
+		late = time.After(left)
+	}
+	select {
+	case listening := <-result:
+		return listening
+	case <-late:
 		return true
 	}
-	listening, err := p.ask(ctx, key, conn, peerResponseTimeout)
-	return listening || err != nil
 }
 
 func (p *peerHealth) handshake(ctx context.Context, raw net.Conn, how xds.PeerCheck) (*http.ClientConn, error) {

@@ -49,6 +49,7 @@ await ztctl status
     document Grant reads "from: {workloads: [web]}, to: {services: [db], ports: [site], methods: [GET]}"
     exception pg
     exception site
+    exception idle
 } >shop.yaml
 ztctl apply -f shop.yaml
 serve m2
@@ -86,7 +87,8 @@ prints closed call stranger "$m2"
 
 step HTTP ports
 port=8082 prints failed call edge "$m1"
-port=8080 await prints failed call outside "$m1"
+port=8082 await prints failed call outside "$m1"
+prints '*503' get outside -o /dev/null -w '%{http_code}' "http://$m1:8080/" # the port can deny single requests
 prints 403 status -X POST "http://$m1:8080/"
 prints 403 status -X POST http://db.shop.mesh:8080/
 prints 503 status "http://$m1:8080/"
@@ -127,17 +129,32 @@ await prints m2 call edge db.shop.mesh
 stop m1 db
 serve m1
 
-step a lost host
-for session in idle:- busy:/run/busy; do
-    start edge "${session%:*}" python3 /run/peer.py session 5432 "$m1" "${session#*:}"
-    await prints m1 cat "edge-${session%:*}.log"
-done
+step connections survive a short outage
+session() { start edge "$1" python3 /run/peer.py session 5432 "$2" "$3"; await prints m1 cat "edge-$1.log"; } # NAME HOST FILE
+session idle fd00::11 /run/idle # no application sends keepalives to this address
+session probing "$m1" -
+session busy "$m1" /run/busy
+session brief "$m1" /run/brief
+ip link set v-m1 nomaster
+touch /run/brief
+sleep 4
+ip link set v-m1 master hosts
+await prints '*then*' cat edge-brief.log
+prints '*then m1' cat edge-brief.log
+prints m1 cat edge-probing.log
+
+step a lost host ends only the connections that send data or frequent keepalives
 ip link set v-m1 nomaster
 touch /run/busy
 await prints 'failed m2' call edge "$m1" "$m2"
-await prints '*then closed*' cat edge-idle.log
+await prints '*then closed*' cat edge-probing.log
 await prints '*then closed' cat edge-busy.log
+sleep 2
 ip link set v-m1 master hosts
+await prints m1 call edge fd00::11
+touch /run/idle
+await prints '*then*' cat edge-idle.log
+prints '*then m1' cat edge-idle.log
 await prints m1 call edge "$m1"
 
 step a stopped proxy

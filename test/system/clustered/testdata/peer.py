@@ -2,7 +2,8 @@
 
 serve NAME PORT         answers each line with NAME, and logs each connection. SIGUSR1 closes only the listening socket.
 call PORT HOST...       like libpq, tries the next host only if the connect fails, and prints what happened at each host
-session PORT HOST FILE  exchanges a line, and another one when FILE exists. With the FILE "-", it only waits for data.
+session PORT HOST FILE  exchanges a line, and another one when FILE exists. With the FILE "-", it only waits for data,
+                        and sends frequent keepalives.
 """
 import os, signal, socket, sys, threading, time
 
@@ -41,6 +42,10 @@ elif mode == "call":
     print(*results)
 else:
     c = socket.create_connection((args[1], int(args[0])))
+    if args[2] == "-":
+        c.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 2)
+        c.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
+        c.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     print(exchange(c), flush=True)
     while args[2] != "-" and not os.path.exists(args[2]):
         time.sleep(0.05)

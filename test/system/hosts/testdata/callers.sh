@@ -172,7 +172,7 @@ kill "${apps[@]}"
 wait "${apps[@]}" || true
 unset apps
 refused() { on 1 curl -s -m 10 "http://10.0.0.$1:8080/" && grep 'Connection_refused.*"peer":"10.0.0.1:' "$2.log"; } # HOST WORKLOAD
-await refused 3 vm
+await says 7 on 1 sh -c 'curl -s -m 10 -o /dev/null http://10.0.0.3:8080/; echo $?' # the VM's rules refuse the connect
 await refused 4 pod
 
 step applications that listen only on loopback

@@ -1,0 +1,85 @@
+package hostnet
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"os"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+func TestLostHosts(t *testing.T) {
+	t.Parallel()
+	const s = time.Second
+	db, other := netip.MustParseAddrPort("10.0.0.2:5432"), netip.MustParseAddrPort("10.0.0.3:5432")
+	own := uint32(os.Getuid())
+	// An application returns the state of its socket at a time after the start of the outage.
+	type application func(time.Duration) tcpConnection
+	keepalives := func(uid uint32, to netip.AddrPort, idle, interval time.Duration) application {
+		return func(now time.Duration) tcpConnection {
+			c := tcpConnection{connectionID: connectionID{peer: to, timer: keepaliveTimer}, uid: uid, silence: now % idle}
+			if c.expires = idle - c.silence; c.silence < interval {
+				c.expires = interval - c.silence
+			}
+			return c
+		}
+	}
+	for name, c := range map[string]struct {
+		timer                 byte
+		app                   application
+		quiet, outage         time.Duration // the silence before the outage, and the time until the next answer
+		timeout, from, before time.Duration // the connection ends between from and before, or never
+	}{
+		"data":                            {timer: retransmitTimer, from: 12 * s, before: 15 * s},
+		"data, with a longer timeout":     {timer: retransmitTimer, timeout: 30 * s, from: 30 * s, before: 33 * s},
+		"data after a long silence":       {timer: retransmitTimer, quiet: 25 * s, outage: 11 * s},
+		"idle":                            {timer: keepaliveTimer},
+		"frequent keepalives":             {timer: keepaliveTimer, app: keepalives(own+1, db, 2*s, s), from: 12 * s, before: 14 * s},
+		"keepalives and a short outage":   {timer: keepaliveTimer, app: keepalives(own+1, db, 2*s, s), outage: 11 * s},
+		"keepalives every 10 seconds":     {timer: keepaliveTimer, app: keepalives(own+1, db, 10*s, 3*s), from: 20 * s, before: 22 * s},
+		"keepalives to a cluster IP":      {timer: keepaliveTimer, app: keepalives(own+1, netip.MustParseAddrPort("10.96.0.9:5432"), 2*s, s), from: 12 * s, before: 14 * s},
+		"the keepalives of Go":            {timer: keepaliveTimer, app: keepalives(own+1, db, 15*s, 15*s)},
+		"only a short interval":           {timer: keepaliveTimer, app: keepalives(own+1, db, 60*s, 10*s)},
+		"keepalives to another instance":  {timer: keepaliveTimer, app: keepalives(own+1, other, 2*s, s)},
+		"the keepalives of another proxy": {timer: keepaliveTimer, app: keepalives(own+2, db, 5*s, 2*s)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				accepted, _ := callerOf(t, []xds.Peer{{Address: db}, {Address: other}}, nil)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				start, ended := time.Now(), time.Duration(0)
+				l := LostHosts{
+					Accepted: accepted, Timeout: max(c.timeout, 12*s), Logger: slog.New(slog.DiscardHandler),
+					Intercepted: func(uid uint32) bool { return uid == own+1 },
+					End: func(context.Context, netip.AddrPort, netip.AddrPort) error {
+						ended = time.Since(start)
+						cancel()
+						return nil
+					},
+				}
+				_ = l.run(ctx, func(bool) (all []tcpConnection, _ error) {
+					now := time.Since(start)
+					unanswered := int(now / (s / 2))
+					if c.timer == keepaliveTimer {
+						unanswered = int((now - 3*s) / (2 * s))
+					}
+					if c.outage == 0 || now < c.outage {
+						all = append(all, tcpConnection{connectionID: connectionID{peer: db, timer: c.timer}, uid: own, unanswered: unanswered, silence: c.quiet + now})
+					}
+					if c.app != nil {
+						all = append(all, c.app(now))
+					}
+					return all, nil
+				})
+				if ended < c.from || ended > c.before {
+					t.Errorf("the connection ended after %v, want %v to %v", ended, c.from, c.before)
+				}
+			})
+		})
+	}
+}
