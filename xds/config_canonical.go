@@ -145,7 +145,9 @@ func canonicalRefusals(refusals []Refusal) []Refusal {
 	for i := range out {
 		out[i].Addresses, out[i].Tolerated, out[i].ToleratedAt = sortedSet(out[i].Addresses), sortedSet(out[i].Tolerated), sortedSet(out[i].ToleratedAt)
 	}
-	slices.SortFunc(out, func(a, b Refusal) int { return strings.Compare(a.Block, b.Block) })
+	slices.SortFunc(out, func(a, b Refusal) int {
+		return cmp.Or(strings.Compare(a.Block, b.Block), slices.Compare(a.Addresses, b.Addresses))
+	})
 	return out
 }
 

@@ -24,6 +24,10 @@ type Interception struct {
 	Served       []uint32 `yaml:"served,omitempty"`     // the ports that the workload serves
 	DNSServers   []string `yaml:"dnsServers,omitempty"` // IP addresses that may be queried although RefuseOthers is set
 
+	// ListsIPv4 and ListsIPv6 are true if the workload has further addresses in that IP family.
+	ListsIPv4 bool `yaml:"listsIPv4,omitempty"`
+	ListsIPv6 bool `yaml:"listsIPv6,omitempty"`
+
 	// RefuseUDP is true if the agent rejects UDP packets other than DNS queries and those to UDPDestinations.
 	RefuseUDP bool `yaml:"refuseUDP,omitempty"`
 	// UDPDestinations has entries such as "10.2.0.0/16:8125" and "[fd00::/8]:514".

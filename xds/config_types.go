@@ -373,8 +373,8 @@ type Destination struct {
 	// Forwarded is true if the proxy forwards intercepted connections without parsing their requests. This requires
 	// PerConnection and Config.ByAddress, because the Host header can neither select the service nor be replaced.
 	Forwarded bool `yaml:"forwarded,omitempty"`
-	// Further is true if the workload's instances have further addresses, and Floating if one of them may move between
-	// instances.
+	// Further is true if the workload's instances have further addresses that apply to the caller, and Floating if one of
+	// them may move between instances.
 	Further  bool `yaml:"further,omitempty"`
 	Floating bool `yaml:"floating,omitempty"`
 

@@ -402,7 +402,9 @@ func (v *validation) plaintext(in *Inbound) {
 		}
 		v.check(!p.Until.IsZero(), "exception %s: an expiration time is required", p.Exception)
 	}
-	v.distinct(len(in.Refusals), func(i int) string { return in.Refusals[i].Block })
+	v.distinct(len(in.Refusals), func(i int) string { // interception has one Refusal for each ToleratedAt
+		return in.Refusals[i].Block + strings.Join(in.Refusals[i].ToleratedAt, " ")
+	})
 	for _, r := range in.Refusals {
 		v.check(r.Block == "" || isRef(r.Block), "block %q must have the form namespace/name", r.Block)
 		v.check(len(r.Addresses) > 0, "refusal for block %q: at least one address is required", r.Block)

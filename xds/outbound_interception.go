@@ -123,6 +123,8 @@ const (
 	interceptRefuse  = "refuse"
 	interceptAddress = "byAddress"
 	interceptDNS     = "dnsServers"
+	interceptIPv4    = "listsIPv4"
+	interceptIPv6    = "listsIPv6"
 )
 
 // informsAgent reports whether the outbound routes have the result of interceptionMetadata.
@@ -164,6 +166,12 @@ func (b *builder) interceptionMetadata(hosts string) *corev3.Metadata {
 	if len(i.DNSServers) > 0 {
 		fields[interceptDNS] = words(i.DNSServers)
 	}
+	if i.ListsIPv4 {
+		fields[interceptIPv4] = structpb.NewBoolValue(true)
+	}
+	if i.ListsIPv6 {
+		fields[interceptIPv6] = structpb.NewBoolValue(true)
+	}
 	b.addExternalMetadata(fields)
 	return &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{nodeMetadata: {Fields: fields}}}
 }
@@ -184,6 +192,8 @@ type Intercepted struct {
 	DNSServers []netip.Addr
 	// ByAddress is true if the mesh routes by address. The TCP port then receives both halves of Virtual.
 	ByAddress bool
+	// ListsIPv4 and ListsIPv6 are true if the workload has further addresses in that IP family.
+	ListsIPv4, ListsIPv6 bool
 	// Peers lists the instance addresses that the workload may call. The TCP port receives these calls too.
 	// ReadIntercepted leaves the field empty. Fill it with ReadPeers from the extension named PeersName.
 	Peers []netip.AddrPort
@@ -217,6 +227,7 @@ func ReadIntercepted(routes *anypb.Any) (*Intercepted, error) {
 		Hosts: fields[interceptHosts].GetStringValue(), Served: map[uint16]uint16{}, Refuse: fields[interceptRefuse].GetBoolValue(),
 		TCP: uint16(fields[interceptTCP].GetNumberValue()), Other: uint16(fields[interceptOther].GetNumberValue()),
 		ByAddress: fields[interceptAddress].GetBoolValue(),
+		ListsIPv4: fields[interceptIPv4].GetBoolValue(), ListsIPv6: fields[interceptIPv6].GetBoolValue(),
 	}
 	for text := range strings.FieldsSeq(fields[interceptDNS].GetStringValue()) {
 		if server, err := netip.ParseAddr(text); err == nil { // an invalid address allows nothing

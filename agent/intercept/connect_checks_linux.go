@@ -368,24 +368,10 @@ func (r Rules) addNotListening(s section) section {
 	var rules []rule
 	for _, served := range slices.Sorted(maps.Keys(r.NotListening)) {
 		for _, f := range []ipFamily{family4, family6} {
-			denied := set{name: fmt.Sprintf("denied_%d_%s", served, f.name), key: f.address}
-			for _, a := range slices.Compact(slices.SortedFunc(slices.Values(r.NotListening[served].Denied), netip.Addr.Compare)) {
-				if a.BitLen() == 8*f.address.size {
-					denied.elements = append(denied.elements, element{text: a.String(), key: a.AsSlice()})
-				}
-			}
+			denied, sources := r.NotListening[served].sources(f, fmt.Sprintf("denied_%d_%s", served, f.name))
 			s.sets = append(s.sets, denied)
-			source := join(f.match().code, payload(unix.NFT_PAYLOAD_NETWORK_HEADER, f.source, f.address.size))
-			for _, p := range r.NotListening[served].Ranges {
-				if p.Addr().BitLen() != 8*f.address.size {
-					continue
-				}
-				rules = append(rules, rule{
-					syn, fromOutside, toPort("listeners"), dialed(served), checking,
-					{f.name + " saddr " + p.String(), join(source, mask(net.CIDRMask(p.Bits(), p.Addr().BitLen())), compare(unix.NFT_CMP_EQ, p.Addr().AsSlice()))},
-					{f.name + " saddr != @" + denied.name, join(source, lookup(denied.name, inverted))},
-					reset,
-				})
+			for _, source := range sources {
+				rules = append(rules, slices.Concat(rule{syn, fromOutside, toPort("listeners"), dialed(served), checking}, source, rule{reset}))
 			}
 		}
 	}
@@ -395,4 +381,24 @@ func (r Rules) addNotListening(s section) section {
 		})
 	}
 	return s
+}
+
+// sources returns one match for each range of an IP family, and the set of denied addresses that the matches refer to.
+func (a Admitted) sources(f ipFamily, setName string) (denied set, matches []rule) {
+	denied = set{name: setName, key: f.address}
+	for _, address := range slices.Compact(slices.SortedFunc(slices.Values(a.Denied), netip.Addr.Compare)) {
+		if address.BitLen() == 8*f.address.size {
+			denied.elements = append(denied.elements, element{text: address.String(), key: address.AsSlice()})
+		}
+	}
+	source := join(f.match().code, payload(unix.NFT_PAYLOAD_NETWORK_HEADER, f.source, f.address.size))
+	for _, p := range a.Ranges {
+		if p.Addr().BitLen() == 8*f.address.size {
+			matches = append(matches, rule{
+				{f.name + " saddr " + p.String(), join(source, mask(net.CIDRMask(p.Bits(), p.Addr().BitLen())), compare(unix.NFT_CMP_EQ, p.Addr().AsSlice()))},
+				{f.name + " saddr != @" + denied.name, join(source, lookup(denied.name, inverted))},
+			})
+		}
+	}
+	return denied, matches
 }

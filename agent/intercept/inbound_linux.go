@@ -2,6 +2,7 @@ package intercept
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -40,6 +41,31 @@ func (r Rules) inboundSection() section {
 		}
 		s.chains = append(s.chains, chain{"Reject connections to ports that Envoy is not serving.", "guard_down", "filter", input, beforeFirewalls - 1, rules})
 	}
+	return r.addClosedFamily(s)
+}
+
+// addClosedFamily adds the rules for Rules.ClosedFamily to a section.
+func (r Rules) addClosedFamily(s section) section {
+	if r.ClosedFamily == nil || len(r.Served) == 0 {
+		return s
+	}
+	family := family4
+	if r.ClosedFamily.IPv6 {
+		family = family6
+	}
+	var rules []rule
+	for _, served := range slices.Sorted(maps.Keys(r.Served)) {
+		connects := rule{syn, toPort("listeners"), dialed(served)}
+		if admitted, ok := r.ClosedFamily.Admitted[served]; ok {
+			denied, sources := admitted.sources(family, fmt.Sprint("family_denied_", served))
+			s.sets = append(s.sets, denied)
+			for _, source := range sources {
+				rules = append(rules, slices.Concat(connects, source, rule{accept}))
+			}
+		}
+		rules = append(rules, slices.Concat(rule{family.match()}, connects, rule{reset}))
+	}
+	s.chains = append(s.chains, chain{"Reject connections in the IP family that the Workload does not use.", "guard_family", "filter", input, beforeFirewalls - 1, rules})
 	return s
 }
 

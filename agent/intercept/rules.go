@@ -118,6 +118,12 @@ type Rules struct {
 	// Closed lists served ports at single addresses of the host where the rules reject new connections.
 	Closed []netip.AddrPort `json:",omitempty"`
 
+	// ClosedFamily rejects new connections to the served ports in one IP family. It may be nil.
+	ClosedFamily *ClosedFamily `json:",omitempty"`
+	// DualStack is false in the rules of a host that has only ever accepted one IP family. It is a note for the agent's
+	// next run, and has no effect on the kernel's rules.
+	DualStack bool `json:",omitempty"`
+
 	// EnvoyLifeline identifies a result of OpenLifeline that Envoy has inherited. If it is set, the rules keep redirecting
 	// connections after the agent has ended, until Envoy has ended too.
 	EnvoyLifeline LeasePorts `json:",omitzero"`
@@ -135,6 +141,12 @@ type Rules struct {
 	rejected []Flow   // see Table.Reject
 
 	lifeline *lifeline // nil unless Table.EndWithProcess was called
+}
+
+// ClosedFamily is an IP family in which only some callers may connect to the served ports.
+type ClosedFamily struct {
+	IPv6     bool                // false means IPv4
+	Admitted map[uint16]Admitted `json:",omitempty"` // the callers that may connect, by served port
 }
 
 // Isolation separates a workload from the other workloads on its host. It takes effect between two workloads

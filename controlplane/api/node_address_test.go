@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"net/netip"
 	"slices"
@@ -192,6 +193,30 @@ func TestWhoClosesAnException(t *testing.T) {
 		})
 		if (len(refusals) > 0) != tt.denied || d.Allowed == tt.denied {
 			t.Errorf("%s: refusals %v and verdict %+v, want denied = %v", tt.name, refusals, d, tt.denied)
+		}
+	}
+}
+
+// TestBlockedInstanceKeepsFurtherAddresses checks that an agent cannot lift a Block by retracting its addresses.
+func TestBlockedInstanceKeepsFurtherAddresses(t *testing.T) {
+	t.Parallel()
+	const block = "---\n{apiVersion: ztmesh.dev/v1alpha1, kind: Block, metadata: {namespace: mesh, name: k}, spec: {workloads: [b/web], reason: r}}\n"
+	s, _ := twoNamespaces(t, block+strings.NewReplacer("mesh, name", "c, name", "[b/web]", "[a/web], services: [c/web]").Replace(block)) // c cannot affect a
+	moved := &ztv1.PlaceRequest{FurtherAddresses: &ztv1.FurtherAddresses{Addresses: []*ztv1.FurtherAddress{{Address: "fd00::9"}}}}
+	for _, tt := range []struct {
+		workload string
+		request  *ztv1.PlaceRequest
+		want     string
+	}{
+		{"a/web", moved, "[fd00::9]"},
+		{"a/web", &ztv1.PlaceRequest{Intercepts: new(false)}, "[]"},
+		{"b/web", moved, "[fd00::8 fd00::9]"},
+		{"b/web", &ztv1.PlaceRequest{Intercepts: new(false)}, "[fd00::8]"},
+	} {
+		i := &logv1.Instance{Workload: tt.workload, Intercepts: true, FurtherAddresses: []*logv1.FurtherAddress{{Address: "fd00::8"}}}
+		next, err := s.requested(t.Context(), i, tt.request)
+		if got := fmt.Sprint(view.ReportedAddresses(next)); err != nil || got != tt.want {
+			t.Errorf("%s requests %v: got %s and %v, want %s", tt.workload, tt.request, got, err, tt.want)
 		}
 	}
 }

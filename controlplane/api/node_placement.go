@@ -13,6 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/view"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -87,6 +88,9 @@ func (s *Server) requested(ctx context.Context, i *logv1.Instance, req *ztv1.Pla
 			return nil, err
 		}
 	}
+	if next.FurtherAddresses, err = s.keepBlockedAddresses(i, next.FurtherAddresses); err != nil {
+		return nil, err
+	}
 	if req.EgressAddress != "" && s.cfg.Cluster.Readable(state.EgressAddresses) == nil {
 		next.EgressAddress, err = egressAddress(req.EgressAddress)
 	}
@@ -105,6 +109,35 @@ func furtherAddresses(reported *ztv1.FurtherAddresses) (out []*logv1.FurtherAddr
 	}
 	slices.SortStableFunc(out, func(a, b *logv1.FurtherAddress) int { return strings.Compare(a.Address, b.Address) })
 	return slices.CompactFunc(out, func(a, b *logv1.FurtherAddress) bool { return a.Address == b.Address }), nil
+}
+
+// keepBlockedAddresses returns the further addresses to record for an instance that reports the given list. A blocked
+// instance keeps its earlier addresses, because its agent could otherwise lift the Block from them.
+func (s *Server) keepBlockedAddresses(i *logv1.Instance, reported []*logv1.FurtherAddress) ([]*logv1.FurtherAddress, error) {
+	const most = 64 // the limit of a PlaceRequest
+	in := func(list []*logv1.FurtherAddress) func(*logv1.FurtherAddress) bool {
+		return func(a *logv1.FurtherAddress) bool {
+			return slices.ContainsFunc(list, func(b *logv1.FurtherAddress) bool { return a.Address == b.Address })
+		}
+	}
+	out := slices.DeleteFunc(slices.Clone(i.FurtherAddresses), in(reported))
+	if len(out) == 0 {
+		return reported, nil
+	}
+	v, err := s.cfg.Views.At(s.cfg.Log.State())
+	if err != nil || !v.Index.IsBlocked(view.Instance(i).Workload) {
+		return reported, err
+	}
+	room := most - len(i.FurtherAddresses)
+	for _, a := range reported {
+		if in(i.FurtherAddresses)(a) {
+			out = append(out, a)
+		} else if room > 0 {
+			out, room = append(out, a), room-1
+		}
+	}
+	slices.SortFunc(out, func(a, b *logv1.FurtherAddress) int { return strings.Compare(a.Address, b.Address) })
+	return out, nil
 }
 
 // placementOf returns the request that would register an instance's current placement. The request is empty

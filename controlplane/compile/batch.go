@@ -77,7 +77,7 @@ func cached[T any](memo Memo, key any, compute func() T) T {
 // callable returns the workload's destinations. The second result is not nil if other workloads share the list.
 func (c *compiler) callable(externals []policy.External) ([]xds.Destination, *sharedList) {
 	ref, key := c.w.Ref, ""
-	if c.batch != nil {
+	if c.batch != nil && c.ix.ConsentOf(ref) == nil { // consent changes the settings of shared destinations
 		key = c.ix.WideClass(ref)
 	}
 	if key == "" {
@@ -85,7 +85,7 @@ func (c *compiler) callable(externals []policy.External) ([]xds.Destination, *sh
 	}
 	class := cached(c.batch.memo, classKey(key), func() *wideClass {
 		wide := c.ix.Wide(ref)
-		return &wideClass{wide, c.numbered(c.destinations(wide.Destinations, wide.OtherNames))}
+		return &wideClass{wide, c.numbered(c.destinations(spec.Ref{}, wide.Destinations, wide.OtherNames))}
 	})
 	shared := cached(c.batch.memo, listKey{key, ref.Namespace}, func() *sharedList {
 		local := class.wide.Local(ref)
@@ -104,7 +104,7 @@ func (c *compiler) callable(externals []policy.External) ([]xds.Destination, *sh
 
 // named translates destinations, with the names that do not conflict with each other or with external hosts.
 func (c *compiler) named(reached []policy.Destination, externals []policy.External) []xds.Destination {
-	return c.numbered(c.destinations(reached, policy.OtherNames(reached, externals)))
+	return c.numbered(c.destinations(c.w.Ref, reached, policy.OtherNames(reached, externals)))
 }
 
 func (c *compiler) numbered(list []xds.Destination) []xds.Destination {

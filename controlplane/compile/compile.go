@@ -13,6 +13,7 @@ package compile
 
 import (
 	"fmt"
+	"net/netip"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -76,6 +77,7 @@ func (c *compiler) workload(ref spec.Ref) (*xds.Config, error) {
 		Interception: xds.Interception{
 			Mode: w.Intercept.Mode, RefuseOthers: w.Intercept.RefuseOthers, Virtual: ix.VirtualRange().String(), DNSServers: w.DNSServers,
 			RefuseUDP: ix.RefusesUDP(w), UDPDestinations: w.UDPDestinations,
+			ListsIPv4: w.ListsFamilyOf(netip.IPv4Unspecified()), ListsIPv6: w.ListsFamilyOf(netip.IPv6Unspecified()),
 		},
 	}
 	out.UngrantedEgress = c.ungrantedEgress(externals)

@@ -1,6 +1,7 @@
 package compile
 
 import (
+	"fmt"
 	"net/netip"
 	"reflect"
 	"slices"
@@ -156,22 +157,66 @@ func RefusePlaintext(c *xds.Config, ix *policy.Index, ref spec.Ref, instances fu
 // maxFurtherAddresses keeps the list of a workload's further addresses within the limits of Envoy's CEL parser.
 const maxFurtherAddresses = 1000
 
-// AddFurtherAddresses completes the result of RefusePlaintext with the further addresses of the workload's instances,
-// and the addresses of those that are joining.
-func AddFurtherAddresses(c *xds.Config, addresses []netip.Addr) {
+// AddFurtherAddresses completes the result of RefusePlaintext with the further addresses of the workload's instances. A
+// tolerated caller may call such an address without TLS while its proxy may pass the call through:
+//
+//   - The address does not apply to the caller.
+//   - The address is in the joining list, which may also have the own addresses of instances.
+//   - The port is open to all, so the address may have just moved from a host that has not joined.
+func AddFurtherAddresses(c *xds.Config, ix *policy.Index, ref spec.Ref, instances func() []policy.Instance, addresses, joining []netip.Addr) {
+	addresses = slices.Concat(joining, addresses)
+	addresses = addresses[:min(len(addresses), maxFurtherAddresses)]
+	var callersAt map[netip.Addr][]spec.Ref
 	for i := range c.Inbound {
-		for n := range c.Inbound[i].Refusals {
-			r := &c.Inbound[i].Refusals[n]
-			for _, a := range addresses[:min(len(addresses), maxFurtherAddresses)] {
-				if len(r.Tolerated) > 0 {
-					r.ToleratedAt = append(r.ToleratedAt, netip.PrefixFrom(a, a.BitLen()).String())
+		in := &c.Inbound[i]
+		n := slices.IndexFunc(in.Refusals, func(r xds.Refusal) bool { return len(r.Tolerated) > 0 })
+		if n < 0 {
+			continue
+		}
+		if callersAt == nil && len(addresses) > 0 {
+			callersAt = ix.InterceptedAt(ref, instances())
+		}
+		unsettled := map[netip.Addr]bool{}
+		for _, a := range addresses {
+			unsettled[a] = slices.Contains(joining, a) || ix.OpenToAll(ref, in.Name, a)
+		}
+		byCallers := map[string][]string{}
+		split := splitRefusal(in.Refusals[n], func(source netip.Addr) []string {
+			callers := callersAt[source]
+			key := fmt.Sprint(callers)
+			if _, known := byCallers[key]; !known {
+				byCallers[key] = nil
+				for _, a := range addresses {
+					if unsettled[a] || !slices.ContainsFunc(callers, func(caller spec.Ref) bool { return ix.AddressApplies(caller, ref, a) }) {
+						byCallers[key] = append(byCallers[key], netip.PrefixFrom(a, a.BitLen()).String())
+					}
 				}
 			}
-			if r.ToleratedAt == nil {
-				r.Tolerated = nil
-			}
+			return byCallers[key]
+		})
+		in.Refusals = slices.Replace(in.Refusals, n, n+1, split...)
+	}
+}
+
+// splitRefusal returns one Refusal for each distinct list of addresses at which the sources in r.Tolerated are tolerated.
+// The first result also has the sources that are tolerated nowhere.
+func splitRefusal(r xds.Refusal, toleratedAt func(source netip.Addr) []string) []xds.Refusal {
+	out, moved := []xds.Refusal{{}}, map[string]bool{}
+	for _, source := range r.Tolerated {
+		at := toleratedAt(netip.MustParsePrefix(source).Addr())
+		if at == nil {
+			continue
+		}
+		n := slices.IndexFunc(out, func(o xds.Refusal) bool { return o.ToleratedAt == nil || slices.Equal(o.ToleratedAt, at) })
+		if n < 0 {
+			n, out = len(out), append(out, xds.Refusal{})
+		}
+		if out[n].Tolerated, out[n].ToleratedAt = append(out[n].Tolerated, source), at; n > 0 {
+			out[n].Addresses, moved[source] = append(out[n].Addresses, source), true
 		}
 	}
+	out[0].Addresses = slices.DeleteFunc(r.Addresses, func(source string) bool { return moved[source] })
+	return out
 }
 
 // providers returns the identity providers whose JWTs the proxies verify. The result includes providers that

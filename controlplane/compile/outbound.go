@@ -1,6 +1,7 @@
 package compile
 
 import (
+	"net/netip"
 	"slices"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
@@ -8,7 +9,9 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-func (c *compiler) destinations(reached []policy.Destination, otherNames [][]string) []xds.Destination {
+// destinations translates the destinations of a caller. The zero caller stands for the workloads that have accepted no further
+// addresses themselves.
+func (c *compiler) destinations(caller spec.Ref, reached []policy.Destination, otherNames [][]string) []xds.Destination {
 	if len(reached) == 0 {
 		return nil
 	}
@@ -20,7 +23,10 @@ func (c *compiler) destinations(reached []policy.Destination, otherNames [][]str
 			Host: d.Hosts[0], PortNumber: d.Port.Number, Upgrades: upgrades(d.Port), ServerFirst: d.Port.ServerFirst,
 			BesideTCP: d.BesideTCP, Ungranted: d.Ungranted, PerConnection: d.Port.PerConnection, Affinity: xds.Affinity(d.Port.Affinity), Limits: xds.Limits(d.Port.Limits),
 			Forwarded: d.Port.PerConnection && c.ix.RoutesByAddress(),
-			Further:   d.Port.Further && d.ID != "", Floating: d.Port.Floating && d.ID != "",
+		}
+		if d.ID != "" {
+			accepted := c.ix.AcceptedAddresses(caller, d.Service)
+			to.Further, to.Floating = len(accepted) > 0, slices.ContainsFunc(accepted, netip.Prefix.IsSingleIP)
 		}
 		if d.ServiceHost != "" { // the port has no other name of its own
 			to.ServiceNames = append([]string{d.ServiceHost}, otherNames[i]...)

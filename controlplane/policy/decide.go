@@ -395,9 +395,11 @@ func (e *evaluation) checkExceptions() *Decision {
 
 // checkInterception denies plaintext calls from an instance whose outbound calls are intercepted.
 func (e *evaluation) checkInterception() *Decision {
+	ix, callee, dialed := e.index, e.callee.ref, e.request.ToFurther
 	for _, i := range e.request.instancesAtSource() {
-		tolerated := (i.Further || e.request.ToFurther) && e.index.mayCallAnything(e.index.Rules(e.callee.ref, e.port.Name), i)
-		if !tolerated && e.index.deniedByInterception(i, e.callee.ref) {
+		passed := dialed.IsValid() && (!ix.AddressApplies(i.Workload, callee, dialed) || ix.OpenToAll(callee, e.port.Name, dialed))
+		tolerated := (passed || ix.toleratedFrom(i, e.callee.workload, e.port.Name)) && ix.mayCallAnything(e.port, ix.Rules(callee, e.port.Name), i)
+		if !tolerated && ix.deniedByInterception(i, callee) {
 			return deny(ReasonIntercepts, interceptionHint(e.request.source().String(), i.Workload))
 		}
 	}

@@ -32,10 +32,10 @@ type Instance struct {
 // countsAt reports whether the instance's addresses may be denied at the ports of a workload. The "by"
 // parameter is the namespace that causes the denial, either with a Block or by intercepting calls.
 func (ix *Index) countsAt(i Instance, callee spec.Ref, by string) bool {
+	namespace := callee.Namespace
 	if i.Further {
 		return ix.furtherCountsAt(i, callee)
 	}
-	namespace := callee.Namespace
 	if i.Workload.Namespace == namespace {
 		return true
 	}
@@ -81,7 +81,10 @@ func (ix *Index) deniedByInterception(i Instance, callee spec.Ref) bool {
 // deniedByBlock reports whether a Block that lists callers makes the ports of a workload deny plaintext calls
 // from an instance's addresses.
 func (ix *Index) deniedByBlock(i Instance, callee spec.Ref, b Block) bool {
-	return b.Callers.contains(ix.identityOf(i)) && ix.countsAt(i, callee, b.Name.Namespace)
+	by := b.Name.Namespace
+	// A Block of the callee's namespace or of the mesh stands in for the consent to the further addresses.
+	consents := i.Further && len(i.SharedWith) == 0 && (by == callee.Namespace || by == spec.MeshNamespace)
+	return b.Callers.contains(ix.identityOf(i)) && (consents || ix.countsAt(i, callee, by))
 }
 
 // InterceptionDiffers reports whether a workload's interception was turned on or off between the two indexes.
@@ -127,8 +130,8 @@ func (ix *Index) OpenWhileJoining(ref spec.Ref, port, namespace string) bool {
 type Refusal struct {
 	Block     spec.Ref     // the Block that denies a workload at these addresses; zero if interception causes the denial
 	Addresses []netip.Addr // sorted
-	// Tolerated lists the Addresses that are not denied if they call a further address of the workload, or one of its
-	// joining instances; sorted.
+	// Tolerated lists the Addresses that are not denied if they call a further address that their proxies may pass
+	// through, or a joining instance; sorted.
 	Tolerated []netip.Addr
 }
 
@@ -155,9 +158,9 @@ func (ix *Index) PlaintextRefusals(ref spec.Ref, port string, instances iter.Seq
 			continue
 		}
 		if ix.deniedByInterception(i, ref) {
-			tolerated := ix.mayCallAnything(rules, i)
+			tolerated := ix.mayCallAnything(c.workload.port(port), rules, i)
 			for _, a := range addresses {
-				if !tolerated || !i.Further {
+				if !tolerated || !ix.toleratedFrom(i, c.workload, port) {
 					refused[spec.Ref{}], strict[a] = append(refused[spec.Ref{}], a), strict[a] || !tolerated
 				}
 			}

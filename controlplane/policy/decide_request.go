@@ -21,7 +21,7 @@ type Request struct {
 	Authority    string   // empty means one of the port's host names
 
 	Plaintext bool       // sent without TLS; CallerID is empty
-	ToFurther bool       // sent to a further address of the service; matters only for plaintext requests
+	ToFurther netip.Addr // the dialed address, if it is a further address of the service; matters only for plaintext requests
 	Instances []Instance // the mesh's instances; only those at Source matter, and only for plaintext requests
 	Source    netip.Addr // the proxy's TCP peer; zero means 127.0.0.1
 	Headers   []Header   // as sent, in order; excludes pseudo-headers, host, and authorization

@@ -71,9 +71,6 @@ type Port struct {
 	PerConnection  bool   // each client connection gets its own connection to the application; unused for TCP
 	Continuous     bool   // the agent authorizes open streams again; unused for TCP
 	Affinity       Affinity
-	// Further is true if the workload has further addresses, and Floating if one of them may move between instances.
-	// Both are set only in the ports of a Destination.
-	Further, Floating bool
 	Limits
 }
 
@@ -147,7 +144,6 @@ func newWorkload(trustDomain string, ref spec.Ref, w *ztv1.Workload) *Workload {
 	slices.SortFunc(out.Ports, comparePorts)
 	for _, p := range out.Ports {
 		out.hosts = append(out.hosts, hosts(ref, out.Ports, p.Name))
-		p.Further, p.Floating = len(out.Addresses) > 0, len(out.ListedAddresses()) > 0
 		out.forPeers = append(out.forPeers, p.forPeers())
 	}
 	for _, c := range w.GetTcpCalls() {

@@ -65,6 +65,11 @@ func anyContains(ranges []netip.Prefix, a netip.Addr) bool {
 // Covers reports whether the workload's addresses field lists an address or a range that contains it.
 func (w *Workload) Covers(a netip.Addr) bool { return anyContains(w.Addresses, a) }
 
+// ListsFamilyOf reports whether the workload's addresses field has an entry in the IP family of an address.
+func (w *Workload) ListsFamilyOf(a netip.Addr) bool {
+	return slices.ContainsFunc(w.Addresses, func(p netip.Prefix) bool { return p.Addr().Is4() == a.Is4() })
+}
+
 // ListedAddresses returns the single addresses in the workload's addresses field.
 func (w *Workload) ListedAddresses() (out []netip.Addr) {
 	for _, p := range w.Addresses {
@@ -114,6 +119,12 @@ func (ix *Index) AcceptedAddresses(caller, owner spec.Ref) (out []netip.Prefix) 
 	}
 	slices.SortFunc(out, comparePrefix)
 	return slices.Compact(out)
+}
+
+// AddressApplies reports whether a Workload lists a further address, and a caller has accepted it.
+func (ix *Index) AddressApplies(caller, owner spec.Ref, a netip.Addr) bool {
+	w, ok := ix.Workload(owner)
+	return ok && w.Covers(a) && ix.AcceptsAddress(caller.Namespace, ix.ConsentOf(caller), owner, a)
 }
 
 // AddressHint names the change to the spec that makes a further address of a workload apply to a caller. It returns "" if
@@ -172,10 +183,44 @@ func (ix *Index) Attributes(i Instance, callee spec.Ref) bool {
 	return !i.Claimed
 }
 
-// mayCallAnything reports whether the rules of a port allow a workload every ordinary call. An Exception gives such a
-// workload no further access, so it may stand in for TLS at an address that the workload's proxy does not intercept.
-func (ix *Index) mayCallAnything(rules []Rule, i Instance) bool {
-	return slices.ContainsFunc(rules, func(r Rule) bool {
-		return r.Callers.contains(ix.identityOf(i)) && r.Unrestricted() && r.Upgrades == nil && r.Sources == nil
+// IsBlocked reports whether a Block of the mesh or of a workload's own namespace denies the workload's calls to others.
+func (ix *Index) IsBlocked(workload spec.Ref) (blocked bool) {
+	walk(ix.blocks, nil, func(b *block) bool {
+		if b.ref.Namespace == workload.Namespace || b.ref.Namespace == spec.MeshNamespace {
+			callers := ix.callersOf(b)
+			blocked = blocked || b.everyone && !b.hasServices || callers.contains(ix.identityOf(Instance{Workload: workload}))
+		}
+		return !blocked
 	})
+	return blocked
+}
+
+// mayCallAnything reports whether the rules of a port allow a workload every call. An Exception gives such a workload no
+// further access, so it may stand in for TLS at an address that the workload's proxy does not intercept.
+func (ix *Index) mayCallAnything(port *Port, rules []Rule, i Instance) bool {
+	allows := func(upgrades bool) bool {
+		return slices.ContainsFunc(rules, func(r Rule) bool {
+			return r.Callers.contains(ix.identityOf(i)) && r.Unrestricted() && (r.Upgrades != nil) == upgrades && r.Sources == nil
+		})
+	}
+	return allows(false) && (!port.WebSocket || allows(true))
+}
+
+// toleratedFrom reports whether a caller that mayCallAnything is exempt from interception's denial at all addresses of a
+// port. That holds for a call from a further address if the callee's own further addresses may still be unknown.
+func (ix *Index) toleratedFrom(i Instance, callee *Workload, port string) bool {
+	return i.Further && (len(callee.Addresses) == 0 || ix.OpenToAll(callee.Ref, port, i.Addresses[0]))
+}
+
+// InterceptedAt returns the workloads whose interception denies plaintext calls from each address to a callee.
+func (ix *Index) InterceptedAt(callee spec.Ref, instances []Instance) map[netip.Addr][]spec.Ref {
+	out := map[netip.Addr][]spec.Ref{}
+	for _, i := range instances {
+		if ix.deniedByInterception(i, callee) {
+			for _, a := range i.Addresses {
+				out[a] = sortedRefs(append(out[a], i.Workload))
+			}
+		}
+	}
+	return out
 }

@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"net/netip"
 	"slices"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -172,7 +173,9 @@ func sameInterception(old, now *Index, ref spec.Ref) bool {
 		return old.interception(ref) == now.interception(ref)
 	}
 	return before.Intercept == after.Intercept && slices.Equal(before.DNSServers, after.DNSServers) &&
-		old.RefusesUDP(before) == now.RefusesUDP(after) && slices.Equal(before.UDPDestinations, after.UDPDestinations)
+		old.RefusesUDP(before) == now.RefusesUDP(after) && slices.Equal(before.UDPDestinations, after.UDPDestinations) &&
+		before.ListsFamilyOf(netip.IPv4Unspecified()) == after.ListsFamilyOf(netip.IPv4Unspecified()) &&
+		before.ListsFamilyOf(netip.IPv6Unspecified()) == after.ListsFamilyOf(netip.IPv6Unspecified())
 }
 
 // sameGate reports whether the callee's gates treat the caller the same way in both indexes.

@@ -116,14 +116,15 @@ func (u *update) furtherAffected() (out []spec.Ref) {
 			(ix.AddressesDiffer(u.old.index, ref) || ix.InterceptionDiffers(u.old.index, ref)) {
 			out = append(out, ref)
 			for i := range u.next.state.InstancesOf(ref.String()) {
-				addresses = append(addresses, view.ReportedAddresses(i)...)
+				addresses = slices.Concat(addresses, view.ReportedAddresses(i), view.Instance(i).Addresses, view.ClaimedInstance(i).Addresses)
 			}
 		}
 	}
-	if ix.MeshAddressesDiffer(u.old.index) {
-		for _, p := range ix.PlaintextPorts(u.next.at) {
-			out = append(out, p.Workload)
-		}
+	if ix.MeshAddressesDiffer(u.old.index) { // the consent affects both the callers' clusters and the callees' refusals
+		ix.WorkloadsAndGateways(func(w *policy.Workload) bool {
+			out = append(out, w.Ref)
+			return true
+		})
 	}
 	if len(addresses) > 0 {
 		out = append(out, ix.TakesPlaintextFrom(addresses)...)

@@ -126,7 +126,7 @@ func (s *servedState) compile(ref spec.Ref) (*xds.Config, error) {
 	c.SPIRE = c.SPIRE && s.trustsSPIRE()
 	compile.RefusePlaintext(c, s.index, ref, s.instances)
 	if w, ok := s.index.Workload(ref); ok && s.index.HasPlaintextPort(w) {
-		compile.AddFurtherAddresses(c, append(view.JoiningAddresses(s.state, ref), view.KnownAddresses(s.state, w)...))
+		compile.AddFurtherAddresses(c, s.index, ref, s.instances, view.KnownAddresses(s.state, w), view.JoiningAddresses(s.state, ref))
 	}
 	s.addLoginKeys(c)
 	compile.AddPermits(c, s.index, s.at)

@@ -69,7 +69,8 @@ type Claim struct {
 //   - A range yields the addresses that instances report, apart from the ports that are closed there. A call to a
 //     closed port must fail as a connect, so that the client tries the host's next address.
 //   - A single address is claimed even while no instance reports it, because it may move while the servers are down. The
-//     exception is a port that is still open to all, whose address may be on a host that has not joined yet.
+//     exception is a port that is still open to all, whose address may be on a host that has not joined yet. The report
+//     of a withdrawn instance does not count, because a lost host cannot retract it.
 func Claims(st *state.State, ix *policy.Index, workload spec.Ref) (out []Claim) {
 	w, ok := ix.Workload(workload)
 	if !ok || len(w.Addresses) == 0 {
@@ -93,7 +94,7 @@ func Claims(st *state.State, ix *policy.Index, workload spec.Ref) (out []Claim) 
 		}
 		// The instance's own address counts too, because it may be unproven, as behind a NAT.
 		for _, reported := range slices.Concat(i.FurtherAddresses, []*logv1.FurtherAddress{{Address: i.Address}}) {
-			if a, err := netip.ParseAddr(reported.Address); err == nil && w.Covers(a) {
+			if a, err := netip.ParseAddr(reported.Address); err == nil && w.Covers(a) && !(i.Withdrawn && slices.Contains(listed, a)) {
 				held[a] = true
 				add(a, i, func(p *policy.Port) bool {
 					return slices.Contains(reported.ClosedPorts, p.Number) && !slices.Contains(listed, a)
@@ -121,7 +122,8 @@ func ClaimsAt(st *state.State, ix *policy.Index, address netip.Addr) (out []Clai
 }
 
 // PeersWith is like Peers, but adds the given claims to the address. A claim counts only if the caller has accepted the
-// address and may call the port, and if no instance owns the port by a proven address.
+// address and may call the port, and if no instance owns the port by a proven address. A claim of another namespace
+// yields all ports of an address that a different namespace has proven.
 func (d Directory) PeersWith(ix *policy.Index, c Caller, address netip.Addr, claims []Claim) []Peer {
 	out := d.Peers(ix, c, address)
 	if len(claims) == 0 {
@@ -133,12 +135,20 @@ func (d Directory) PeersWith(ix *policy.Index, c Caller, address netip.Addr, cla
 	for _, claim := range claims {
 		owned := slices.ContainsFunc(taken, func(p Peer) bool { return p.Port.Number == claim.Port.Number })
 		if claim.Address == address && !owned && c.Granted(claim.Workload.String(), claim.Port.Number) &&
-			ix.AcceptsAddress(c.Namespace, c.Consent, claim.Workload, address) {
+			ix.AcceptsAddress(c.Namespace, c.Consent, claim.Workload, address) && !d.provenByOthers(c.Namespace, claim.Workload, address) {
 			out, taken = append(out, claim.Peer), append(taken, claim.Peer)
 		}
 	}
 	slices.SortFunc(out, func(a, b Peer) int { return cmp.Compare(a.Port.Number, b.Port.Number) })
 	return out
+}
+
+// provenByOthers reports whether a further address of a workload gives way, for the callers in a namespace, to a connected
+// instance that has proven the address. A namespace's own further addresses never do.
+func (d Directory) provenByOthers(namespace string, owner spec.Ref, address netip.Addr) bool {
+	return owner.Namespace != namespace && slices.ContainsFunc(d[address], func(i *logv1.Instance) bool {
+		return !i.Withdrawn && workloadOf(i).Namespace != owner.Namespace
+	})
 }
 
 // preferClaim orders the claims to one address and port. The claim that sorts first owns the port.
@@ -158,7 +168,7 @@ func (c Caller) preferClaim(a, b Claim) int {
 
 // unclaimed explains why a further address of a workload that a caller may call selects no instance. It returns nil if
 // the address is not one of that workload's.
-func unclaimed(st *state.State, ix *policy.Index, caller, callee spec.Ref, dialed netip.AddrPort) error {
+func (d Directory) unclaimed(st *state.State, ix *policy.Index, caller, callee spec.Ref, dialed netip.AddrPort) error {
 	address := dialed.Addr()
 	w, ok := ix.Workload(callee)
 	if !ok || !slices.Contains(KnownAddresses(st, w), address) {
@@ -167,9 +177,12 @@ func unclaimed(st *state.State, ix *policy.Index, caller, callee spec.Ref, diale
 	if hint := ix.AddressHint(caller, callee, address); hint != "" {
 		return noPeer("%s", hint)
 	}
+	if d.provenByOthers(caller.Namespace, callee, address) {
+		return noPeer("an instance of another namespace has proven the address %s, so it does not apply to %s; call the service by name", address, callee)
+	}
 	joined := false
 	for i := range st.InstancesOf(callee.String()) {
-		if joined = joined || AcceptsEverywhere(i); slices.Contains(ReportedAddresses(i), address) {
+		if joined = joined || AcceptsEverywhere(i); !i.Withdrawn && slices.Contains(ReportedAddresses(i), address) {
 			return noPeer("the application of instance %s does not listen on %s; call another address, or let the application listen there", i.Id, dialed)
 		}
 	}

@@ -210,7 +210,7 @@ func (v *View) PeerAt(st *state.State, ix *policy.Index, workload spec.Ref, from
 	}
 	for _, to := range destinations {
 		if to.Port.Number == port {
-			if err := unclaimed(st, ix, workload, to.Service, netip.AddrPortFrom(address, dialed.Port())); err != nil {
+			if err := d.unclaimed(st, ix, workload, to.Service, netip.AddrPortFrom(address, dialed.Port())); err != nil {
 				return Peer{}, err
 			}
 		}

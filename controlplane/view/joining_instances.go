@@ -20,11 +20,15 @@ func staysDirect(ix *policy.Index, c Caller, i *logv1.Instance, p *policy.Port) 
 	return i.Joining && !i.Intercepts && ix.OpenWhileJoining(workloadOf(i), p.Name, c.Namespace)
 }
 
-// JoiningAddresses returns the addresses on which the joining instances of a workload listen.
+// JoiningAddresses returns the addresses on which the joining instances of a workload listen. It includes the further
+// addresses of every instance that does not intercept yet, because callers still dial them without TLS.
 func JoiningAddresses(st *state.State, workload spec.Ref) (out []netip.Addr) {
 	for i := range st.InstancesOf(workload.String()) {
 		if i.Joining {
 			out = append(out, parseAddresses(i.Address)...)
+		}
+		if i.Joining || !AcceptsEverywhere(i) {
+			out = append(out, ReportedAddresses(i)...)
 		}
 	}
 	return out

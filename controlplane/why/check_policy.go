@@ -178,7 +178,7 @@ func (w *trace) requestOf(p path, from *Instance) (policy.Request, error) {
 		r.Authority = p.authority
 	}
 	if p.transport == plaintext {
-		if r.CallerID, r.Plaintext, r.ToFurther = "", true, p.further.IsValid(); w.Network.Sources != nil {
+		if r.CallerID, r.Plaintext, r.ToFurther = "", true, p.further; w.Network.Sources != nil {
 			r.Instances = w.Network.Sources(r.Source)
 		}
 	}

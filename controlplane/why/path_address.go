@@ -73,6 +73,11 @@ func (w *trace) pathToInstance(from *Instance, dialed netip.AddrPort) path {
 		callee = from
 	}
 	if callee.closes(dialed) && !slices.ContainsFunc(serving, func(i *Instance) bool { return !i.closes(dialed) }) {
+		own, _ := netip.ParseAddr(callee.Record.GetAddress())
+		if workload, known := w.Index.Workload(callee.workload()); known && own.Is4() != dialed.Addr().Is4() && !workload.ListsFamilyOf(dialed.Addr()) {
+			return path{}.says(wrong, fmt.Sprintf("add %s or its network to addresses in Workload %s, and check that the application listens there", dialed.Addr(), callee.Workload),
+				"instance %s refuses connections to %s, and Workload %s lists no address of that IP family", callee.Instance, dialed, callee.Workload)
+		}
 		return path{}.says(wrong, "call another address of the host, or let the application listen on this one",
 			"the application of instance %s of %s does not listen on %s, so the connection is refused", callee.Instance, callee.Workload, dialed)
 	}

@@ -61,6 +61,16 @@ func acceptsAddress(v *view.View, workload, address string, selected func(string
 	})
 }
 
+// rivalReports reports whether an instance of the rival reports a further address.
+func (r rule) rivalReports(address string) bool {
+	for i := range r.shared.log.State().Instances() {
+		if r.isRival(i.Workload) && slices.Contains(view.ReportedAddresses(i), netip.MustParseAddr(address)) {
+			return true
+		}
+	}
+	return false
+}
+
 // mayChangeFurther reports whether further addresses explain a change of what an address selects, or of whether the
 // address may call without TLS.
 func (r rule) mayChangeFurther(s subject, without, with fact) bool {
@@ -69,8 +79,13 @@ func (r rule) mayChangeFurther(s subject, without, with fact) bool {
 	proven := r.isRival(holder.namespace) || slices.ContainsFunc(r.shared.namespacesAt(address), r.isRival)
 	if s.property == plaintext {
 		return r.allow("the callee accepted the rival's further address", without.text == "" && acceptsAddress(v, s.workload, address, r.isRival)) ||
+			r.allow("a Block of the callee or the mesh covers the rival's further address", without.text == "" && with.cause != "" && r.rivalReports(address)) ||
+			r.allow("the rival's proven address beats a blocked further address", proven && without.cause != "" && !slices.ContainsFunc(r.shared.namespacesAt(address), isShop)) ||
 			r.allow("the rival's proven address beats a third namespace's further address",
 				proven && acceptsAddress(v, s.workload, address, func(w string) bool { return namespaceOf(w) == pay }))
+	}
+	if proven && without.further && !isShop(namespaceOf(without.cause)) && with.text == "" {
+		return r.allow("the rival's proven address beats a further address", true)
 	}
 	if !r.isRival(with.cause) {
 		return false

@@ -36,7 +36,7 @@ const (
 // A FurtherAddress is an address that the host has in addition to the instance's own.
 type FurtherAddress struct {
 	Address netip.Addr
-	Closed  []uint16 // the served ports whose applications listen only on other addresses; sorted
+	Closed  []uint16 // the served ports that refuse every connection at the address; sorted
 }
 
 // furtherAddresses tracks the host's further addresses, and their part of the interception rules.
@@ -48,6 +48,7 @@ type furtherAddresses struct {
 	mu      sync.Mutex // guards the following fields
 	host    []netip.Addr
 	aliases map[netip.AddrPort]alias
+	closed  []netip.AddrPort // the latest value of Rules.Closed
 	planned []FurtherAddress // the addresses in the latest result of addTo
 	current []FurtherAddress // the addresses in the loaded rules; nil until there are any rules
 }
@@ -59,9 +60,9 @@ type alias struct {
 
 // newFurtherAddresses returns a tracker that keeps the aliases of the agent's previous run, which a running Envoy still
 // dials.
-func newFurtherAddresses(own func() []string, saved map[uint16]netip.AddrPort, log *slog.Logger) *furtherAddresses {
-	f := &furtherAddresses{own: own, log: log, changed: broadcast.New(), aliases: map[netip.AddrPort]alias{}}
-	for port, to := range saved {
+func newFurtherAddresses(own func() []string, saved intercept.Rules, log *slog.Logger) *furtherAddresses {
+	f := &furtherAddresses{own: own, log: log, changed: broadcast.New(), aliases: map[netip.AddrPort]alias{}, closed: saved.Closed}
+	for port, to := range saved.Aliases {
 		if lock, err := lockAlias(port); err == nil {
 			f.aliases[to] = alias{port, lock}
 		}
@@ -111,13 +112,20 @@ func (f *furtherAddresses) addTo(r *intercept.Rules, apps *AppTracker) {
 	for n := range f.planned {
 		further := &f.planned[n]
 		for _, port := range ports {
-			if at := netip.AddrPortFrom(further.Address, port); apps.closes(at) {
-				further.Closed, r.Closed = append(further.Closed, port), append(r.Closed, at)
+			at := netip.AddrPortFrom(further.Address, port)
+			// A port keeps its state while nothing listens, so that restarting an application changes no report.
+			closed := apps.closes(at) || apps != nil && len(apps.listeners(port)) == 0 && slices.Contains(f.closed, at)
+			if closed {
+				r.Closed = append(r.Closed, at)
+			}
+			if closed || closesToAll(r.ClosedFamily, at) {
+				further.Closed = append(further.Closed, port)
 			} else if apps != nil && len(open) < maxAliases {
 				open = append(open, at)
 			}
 		}
 	}
+	f.closed = r.Closed
 	f.assignAliases(open, r.Served, apps)
 	for to, a := range f.aliases {
 		if r.Aliases == nil {

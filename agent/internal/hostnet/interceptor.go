@@ -73,6 +73,7 @@ type Interceptor struct {
 	peers       []netip.AddrPort      // parsed from dialed
 	ports       envoyPorts
 	applied     intercept.Rules
+	dualStack   bool                 // see addClosedFamily
 	lifeline    intercept.LeasePorts // of the Envoy process lifelinePID
 	lifelinePID int
 }
@@ -114,8 +115,9 @@ func NewInterceptor(o InterceptorOptions) (*Interceptor, error) {
 		i.supervisor, i.envoyPID = o.Supervisor, o.Supervisor.PID
 		o.Supervisor.OnExit(func() { wait.Wake(i.wake) })
 	}
-	saved, _ := SavedRules(i.dir.String()) // a first run has no aliases to keep
-	i.further = newFurtherAddresses(o.Own, saved.Aliases, o.Logger)
+	saved, err := SavedRules(i.dir.String()) // a first run has no aliases to keep
+	i.dualStack = saved.DualStack || errors.Is(err, ErrNotIntercepting)
+	i.further = newFurtherAddresses(o.Own, saved, o.Logger)
 	i.apps.setAliases(saved.Aliases)
 	i.resolver.stopSaved()
 	return i, nil

@@ -9,7 +9,6 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
-	"github.com/ztmesh/ztmesh/xds"
 )
 
 // Callers outside the mesh send no health checks, so the rules refuse their connections while the application is not
@@ -66,9 +65,7 @@ func (i *Interceptor) updateClosedPorts(apply func(intercept.Rules) error) error
 func (i *Interceptor) closedPorts() map[uint16]intercept.Admitted {
 	out := map[uint16]intercept.Admitted{}
 	for _, p := range *i.closed.Load() {
-		var a intercept.Admitted
-		a.Ranges, a.Denied = xds.ReadAdmitted(i.accepted.Resource(xds.ExtensionType, xds.MarksName(i.base.Workload, p.name)).GetResource(), time.Now())
-		out[p.number] = a
+		out[p.number] = i.admitted(p)
 	}
 	maps.DeleteFunc(out, func(_ uint16, a intercept.Admitted) bool { return a.Ranges == nil })
 	return out

@@ -29,6 +29,7 @@ func (i *Interceptor) rules(to *xds.Intercepted) intercept.Rules {
 	}
 	r.Applications = addressesOnly(to.Served, i.applied.Applications)
 	i.apps.addTo(&r)
+	i.addClosedFamily(&r, to)
 	i.further.addTo(&r, i.apps)
 	return r
 }

@@ -44,11 +44,15 @@ document() { echo "---"; echo "{apiVersion: ztmesh.dev/v1alpha1, kind: $1, metad
 apply() { ztctl apply --merge -f - >apply.log 2>&1 || { cat apply.log; return 1; }; }
 onboard() { ip netns exec "h$1" ztctl onboard --host -n shop --user $user --name "${@:2}" 2>onboard.log | apply; } # HOST NAME [FLAG...]
 current() { ztctl status | grep " 10.0.0.$1 .* current "; }
-agent() { # HOST WORKLOAD [FLAG...]
-    ztctl token create --workload "$2" --out "$1.token" >/dev/null 2>&1
+start() { # HOST WORKLOAD [FLAG...]
     ip netns exec "h$1" ztagent run --workload "$2" --server 10.0.0.1:7401 --token-file "$1.token" --data-dir "agent$1" \
         --envoy "$ZT_ENVOY" --envoy-concurrency 1 --intercept $user "${@:3}" >"agent$1.log" 2>&1 &
+    agents[$1]=$!
     await current "$1"
+}
+agent() { # HOST WORKLOAD [FLAG...]
+    ztctl token create --workload "$2" --out "$1.token" >/dev/null 2>&1
+    start "$@"
 }
 # The application responds with its host's number, the address at which it was called, and the caller's address. On the
 # HTTP port, it adds "meshed" to the response if the request came through the caller's proxy.
@@ -169,6 +173,40 @@ await everywhere 4 2 meshed
 
 attributed() { ztctl plaintext | grep -E ' fd00::4 +shop/web '; }
 await attributed
+
+step the tolerance ends when the Exceptions are no longer open to all
+edit() { ztctl get -n shop -o yaml | sed -E "$1" | ztctl apply -f - >apply.log 2>&1 || { cat apply.log; return 1; }; } # SCRIPT
+edit 's|0\.0\.0\.0/0|10.0.0.0/8|'
+await not from_root "10.9.0.2:8080"
+await not from_root "10.9.0.2:5432"
+everywhere 4 2 meshed
+everywhere 5 2
+
+step the other IP family refuses the callers that the spec does not mention
+edit 's|fd00::/64|10.7.0.0/24|; s|::/0|fd00::5/128|'
+await gets 4 "[fd00::2]:5432" "$refused"
+gets 4 "[fd00::2]:8080" "$refused"
+await gets 5 "[fd00::2]:5432" "2 fd00::2 fd00::5"
+await gets 5 "[fd00::2]:8080" "2 fd00::2 fd00::5"
+as 4 curl -q -sf -m 20 --noproxy '*' --resolve "db:8080:[fd00::2],10.0.0.2" http://db:8080/ | grep -q meshed
+
+step an Exception does not open the other IP family of a host that an earlier release has intercepted
+await gets 5 "[fd00::3]:5432" "3 fd00::3 fd00::5"
+kill "${agents[3]}"
+wait "${agents[3]}" || true
+python3 -c '
+import json
+rules = json.load(open("agent3/interception.json"))
+del rules["DualStack"], rules["ClosedFamily"]
+json.dump(rules, open("agent3/interception.json", "w"))'
+start 3 shop/db
+await gets 5 10.0.0.3:8080 "3 10.0.0.3 10.0.0.5 meshed"
+gets 5 "[fd00::3]:5432" "$refused"
+await says "add fd00::3 or its network to addresses in Workload shop/db" ztctl why front/app "http://[fd00::3]:8080/"
+edit 's|10\.7\.0\.0/24|fd00::/64|; s|fd00::5/128|::/0|'
+await everywhere 4 2 meshed
+await everywhere 4 3 meshed
+await from_root "[fd00::2]:5432"
 
 step the floating address moves while the server is down
 ztctl get -n shop -o yaml | python3 -c '
