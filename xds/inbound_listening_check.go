@@ -60,13 +60,16 @@ func ServedPortOf(listener string) (string, bool) {
 	return port, ok && !strings.Contains(port, "/")
 }
 
-// admittedKey is the filter state key of the marks that only the agent reads.
-const admittedKey = "zt.admitted"
+// These are the filter state keys of the marks that only the agent reads. A port that is not refusable uses the second.
+const (
+	admittedKey       = "zt.admitted"
+	alwaysAdmittedKey = "zt.admitted.always"
+)
 
 // markAdmitted extends the marks of an HTTP port with the callers that its Exceptions admit. The marks that Envoy reads
 // also cover the callers that get a 403.
 func (b *builder) markAdmitted(m *marker, in *Inbound) {
-	if _, blocked := in.blockedForAll(); blocked || len(in.Plaintext) == 0 || !b.refusable(in) || !b.checksListening() || !b.host.Intercepts {
+	if _, blocked := in.blockedForAll(); blocked || len(in.Plaintext) == 0 || !b.checksListening() || !b.host.Intercepts {
 		return
 	}
 	own := &marker{prefixKeys: m.prefixKeys}
@@ -76,30 +79,40 @@ func (b *builder) markAdmitted(m *marker, in *Inbound) {
 	for _, r := range in.Refusals {
 		own.mark(markBlocked, r.Addresses, "true")
 	}
+	key := alwaysAdmittedKey
+	if b.refusable(in) {
+		key = admittedKey
+	}
 	for _, v := range own.OnAccept {
 		if v.GetObjectKey() == markKey {
-			v.Key = filterStateValue(admittedKey, "").Key
+			v.Key = filterStateValue(key, "").Key
 		}
 	}
 	m.OnAccept = append(m.OnAccept, own.OnAccept...)
 }
 
 // ReadAdmitted returns the ranges from which a port's Exceptions admit callers at the given time, and the addresses
-// that are denied nevertheless. The resource is the port's MarksName. An unreadable resource admits nobody.
-func ReadAdmitted(resource *anypb.Any, now time.Time) (ranges []netip.Prefix, denied []netip.Addr) {
+// that are denied nevertheless. It also reports whether the callers may be refused while the application is not listening.
+// The resource is the port's MarksName. An unreadable resource admits nobody.
+func ReadAdmitted(resource *anypb.Any, now time.Time) (ranges []netip.Prefix, denied []netip.Addr, refusable bool) {
+	refusable = true
 	for _, v := range readListenerState(resource) {
-		if key := v.GetObjectKey(); key != markKey && key != admittedKey {
+		switch v.GetObjectKey() {
+		case markKey, admittedKey:
+		case alwaysAdmittedKey:
+			refusable = false
+		default:
 			continue
 		}
 		match := markPattern.FindStringSubmatch(v.GetFormatString().GetTextFormatSource().GetInlineString())
 		if match == nil {
-			return nil, nil
+			return nil, nil, false
 		}
 		until, _ := time.Parse(time.RFC3339Nano, match[2]) // only markAnything has a time
 		for text := range strings.SplitSeq(match[1], "',b'") {
 			switch p, err := netip.ParsePrefix(text); {
 			case err != nil:
-				return nil, nil
+				return nil, nil, false
 			case match[3] == markAnything && now.Before(until):
 				ranges = append(ranges, p)
 			case match[3] == markBlocked, match[3] == markIntercepts:
@@ -107,5 +120,5 @@ func ReadAdmitted(resource *anypb.Any, now time.Time) (ranges []netip.Prefix, de
 			}
 		}
 	}
-	return ranges, denied
+	return ranges, denied, refusable
 }

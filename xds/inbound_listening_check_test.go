@@ -9,9 +9,9 @@ func TestPortThatDeniesRequestsRefusesNobody(t *testing.T) {
 	t.Parallel()
 	const caller = "spiffe://td.example/ns/shop/sa/web"
 	for name, c := range map[string]struct {
-		methods []string
-		refused int
-	}{"the whole port": {nil, 1}, "one method": {[]string{"GET"}, 0}} {
+		methods   []string
+		refusable bool
+	}{"the whole port": {nil, true}, "one method": {[]string{"GET"}, false}} {
 		built, err := Build(&Config{
 			TrustDomain: "td.example", Workload: "shop/db", ID: "spiffe://td.example/ns/shop/sa/db", MaxConnectionAge: time.Hour,
 			Interception: Interception{Mode: InterceptMesh, Virtual: "240.77.0.0/16"},
@@ -27,8 +27,10 @@ func TestPortThatDeniesRequestsRefusesNobody(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if ranges, _ := ReadAdmitted((*built)[ExtensionType][MarksName("shop/db", "site")].Any(), time.Now()); len(ranges) != c.refused {
-			t.Errorf("with a Grant for %s, the rules refuse %v", name, ranges)
+		// The rules need the admitted callers in both cases, in order to open the host's other IP family to them.
+		ranges, _, refusable := ReadAdmitted((*built)[ExtensionType][MarksName("shop/db", "site")].Any(), time.Now())
+		if len(ranges) != 1 || refusable != c.refusable {
+			t.Errorf("with a Grant for %s, the port admits %v, and refusable is %t", name, ranges, refusable)
 		}
 	}
 }

@@ -2,7 +2,6 @@ package hostnet
 
 import (
 	"context"
-	"maps"
 	"reflect"
 	"slices"
 	"time"
@@ -65,8 +64,9 @@ func (i *Interceptor) updateClosedPorts(apply func(intercept.Rules) error) error
 func (i *Interceptor) closedPorts() map[uint16]intercept.Admitted {
 	out := map[uint16]intercept.Admitted{}
 	for _, p := range *i.closed.Load() {
-		out[p.number] = i.admitted(p)
+		if a, refusable := i.admitted(p); refusable && a.Ranges != nil {
+			out[p.number] = a
+		}
 	}
-	maps.DeleteFunc(out, func(_ uint16, a intercept.Admitted) bool { return a.Ranges == nil })
 	return out
 }

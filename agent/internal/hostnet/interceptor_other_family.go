@@ -22,16 +22,17 @@ func (i *Interceptor) addClosedFamily(r *intercept.Rules, to *xds.Intercepted) {
 	admitted := map[uint16]intercept.Admitted{}
 	if i.dualStack = i.dualStack || listsOtherFamily(to, own); i.dualStack && !listsOtherFamily(to, own) {
 		for _, p := range *i.excepted.Load() {
-			admitted[p.number] = i.admitted(p)
+			admitted[p.number], _ = i.admitted(p)
 		}
 	}
 	r.ClosedFamily, r.DualStack = closedFamily(to, own, admitted), i.dualStack
 }
 
-// admitted returns the callers that the Exceptions of a port admit.
-func (i *Interceptor) admitted(p exceptedPort) (a intercept.Admitted) {
-	a.Ranges, a.Denied = xds.ReadAdmitted(i.accepted.Resource(xds.ExtensionType, xds.MarksName(i.base.Workload, p.name)).GetResource(), time.Now())
-	return a
+// admitted returns the callers that the Exceptions of a port admit, and whether the rules may refuse them while the application
+// is not listening.
+func (i *Interceptor) admitted(p exceptedPort) (a intercept.Admitted, refusable bool) {
+	a.Ranges, a.Denied, refusable = xds.ReadAdmitted(i.accepted.Resource(xds.ExtensionType, xds.MarksName(i.base.Workload, p.name)).GetResource(), time.Now())
+	return a, refusable
 }
 
 func listsOtherFamily(to *xds.Intercepted, own netip.Addr) bool {
