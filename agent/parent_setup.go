@@ -85,7 +85,7 @@ func (a *Agent) runUnder(signaled context.Context, link *parent.Link) error {
 	ctx, stop := context.WithCancel(context.WithoutCancel(signaled))
 	defer stop()
 	go func() {
-		if wait.For(ctx, a.ready) == nil {
+		if wait.For(ctx, a.Ready()) == nil {
 			link.Ready(a.upgradeFailure())
 		}
 	}()

@@ -71,7 +71,7 @@ func (c *Checkpoint) Save() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.write() != nil {
-		os.Remove(c.path)
+		_ = os.Remove(c.path) // the file may not exist, or the disk may be read-only
 	}
 }
 
