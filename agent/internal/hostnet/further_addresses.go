@@ -102,9 +102,12 @@ func (f *furtherAddresses) refresh() (changed bool) {
 	return changed
 }
 
-// addTo adds the aliases and the closed ports to the rules. The apps parameter may be nil.
-func (f *furtherAddresses) addTo(r *intercept.Rules, apps *AppTracker) {
+// addTo adds the aliases and the closed ports to the rules. The apps parameter may be nil, and listed is true if
+// the Workload lists any address. Otherwise, the proxy delivers the calls to every address in the instance's own IP family,
+// wherever the application listens.
+func (f *furtherAddresses) addTo(r *intercept.Rules, apps *AppTracker, listed bool) {
 	own, ports := f.own(), slices.Sorted(maps.Keys(r.Served))
+	listening, _ := netip.ParseAddr(own[0]) // the instance's listening address is always valid
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.planned = f.others(own)
@@ -115,6 +118,9 @@ func (f *furtherAddresses) addTo(r *intercept.Rules, apps *AppTracker) {
 			at := netip.AddrPortFrom(further.Address, port)
 			// A port keeps its state while nothing listens, so that restarting an application changes no report.
 			closed := apps.closes(at) || apps != nil && len(apps.listeners(port)) == 0 && slices.Contains(f.closed, at)
+			if closed && !listed && further.Address.Is6() == listening.Is6() {
+				continue
+			}
 			if closed {
 				r.Closed = append(r.Closed, at)
 			}

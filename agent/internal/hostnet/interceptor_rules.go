@@ -30,7 +30,7 @@ func (i *Interceptor) rules(to *xds.Intercepted) intercept.Rules {
 	r.Applications = addressesOnly(to.Served, i.applied.Applications)
 	i.apps.addTo(&r)
 	i.addClosedFamily(&r, to)
-	i.further.addTo(&r, i.apps)
+	i.further.addTo(&r, i.apps, to.ListsIPv4 || to.ListsIPv6)
 	return r
 }
 

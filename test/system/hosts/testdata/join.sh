@@ -159,7 +159,7 @@ spec:
   until: $(date -u -d '+1 day' +%Y-%m-%dT%H:%M:%SZ)
 SPEC
 ctl apply -f plaintext.yaml
-for address in 10.0.0.5 10.0.0.55; do # the service is reachable on all addresses, as it was without the mesh
+for address in 10.0.0.5 10.0.0.55; do # the Workload lists no addresses, so the proxy delivers the calls to all of them
     await says 200 on 6 curl -s -m 5 -o /dev/null -w '%{http_code}' -H 'Host: orders' "http://$address:8080/7"
 done
 fails says 200 as 4 9999 curl -s -m 2 -o /dev/null -w '%{http_code}' -H 'Host: orders' http://10.0.0.5:8080/7 # the Exception excludes hosts that intercept calls
