@@ -100,8 +100,8 @@ func (g *generator) policyOf(t target) (p portPolicy) {
 }
 
 // The open method adds the temporary documents for one port of an application. It opens only a new port, or a port whose
-// policy has evidently not been written yet, so that a later run cannot undo least privilege. In particular, a missing
-// document does not show that the port needs one, because the operator may have deleted it.
+// policy has evidently not been written yet, so that a later run cannot undo least privilege. In particular, it does not
+// restore a missing document, because the operator may have deleted it on purpose.
 func (g *generator) open(a *application, t target, isNew bool, public []string) {
 	p := g.policyOf(t)
 	lapsed := g.keep(p.temporary, p.granted)
