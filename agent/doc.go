@@ -46,6 +46,7 @@
 //	workloadapi           the SPIFFE Workload API
 //	internal/credentials  the values that Envoy adds to requests for external services
 //	internal/direct       reports and terminates the open connections that bypass Envoy
+//	internal/handover     leaves a listening socket to the next agent without losing a request
 //	internal/leases       ends open streams that have lost their permission
 //	internal/lookups      the addresses that external hosts have resolved to
 //	internal/memory       limits Envoy's memory

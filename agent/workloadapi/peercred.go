@@ -6,6 +6,8 @@ import (
 	"net"
 
 	"google.golang.org/grpc/credentials"
+
+	"github.com/ztmesh/ztmesh/agent/internal/handover"
 )
 
 // The user type identifies the process at the other end of a Unix socket.
@@ -18,13 +20,16 @@ type user struct {
 // AuthType implements credentials.AuthInfo.
 func (user) AuthType() string { return "peercred" }
 
-// anyUser implements transport credentials for a limitedListener. It accepts connections from every process
-// and gives the handlers the connecting process's Unix user.
+// anyUser implements transport credentials for a handover.Listener that wraps a limitedListener. It accepts
+// connections from every process and gives the handlers the connecting process's Unix user.
 type anyUser struct{}
 
 func (anyUser) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	c, ok := conn.(*userConn)
-	if !ok {
+	var c *userConn
+	if accepted, ok := conn.(*handover.Conn); ok {
+		c, _ = accepted.Conn.(*userConn)
+	}
+	if c == nil {
 		return nil, nil, errors.New("the connection's Unix user is unknown")
 	}
 	return conn, user{credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}, c.uid, c.pid}, nil

@@ -28,6 +28,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/agent/internal/handover"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/util/broadcast"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -62,7 +63,10 @@ type Server struct {
 	// These fields limit log messages that other users and remote callers can trigger at will.
 	limitLog, failureLog rate.Sometimes
 
-	serving atomic.Pointer[grpc.Server] // nil until Serve is called
+	serving  sync.Mutex         // guards the following three fields
+	server   *grpc.Server       // nil until Serve is called
+	listener *handover.Listener // nil until Serve is called
+	shutDown bool
 
 	mu       sync.Mutex // guards the following fields
 	svid     *identity.KeyPair
@@ -138,22 +142,36 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	)
 	workload.RegisterSpiffeWorkloadAPIServer(server, s)
 	authv3.RegisterAuthorizationServer(server, s)
-	s.serving.Store(server)
+	listener := handover.NewListener(&limitedListener{Listener: l, server: s, open: map[int64]int{}})
+	s.serving.Lock()
+	s.server, s.listener = server, listener
+	if s.shutDown {
+		server.Stop()
+	}
+	s.serving.Unlock()
 	stop := context.AfterFunc(ctx, server.Stop)
 	defer stop()
-	if err := server.Serve(&limitedListener{Listener: l, server: s, open: map[int64]int{}}); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
+	if err := server.Serve(listener); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
 		return err
 	}
 	return nil
 }
 
-// Shutdown makes Serve return. Calls in progress get the grace period to finish, and clients are told to reconnect for
-// further calls. Streams that are still open then end.
+// Shutdown makes Serve return, even if Serve is called later. The calls on accepted connections get the grace period to
+// finish, and clients are told to reconnect for further calls. Streams that are still open then end.
 func (s *Server) Shutdown(grace time.Duration) {
-	if server := s.serving.Load(); server != nil {
-		defer time.AfterFunc(grace, server.Stop).Stop()
-		server.GracefulStop()
+	s.serving.Lock()
+	server, listener := s.server, s.listener
+	s.shutDown = true
+	s.serving.Unlock()
+	if server == nil {
+		return
 	}
+	ctx, cancel := context.WithTimeout(context.Background(), grace)
+	defer cancel()
+	defer context.AfterFunc(ctx, server.Stop)()
+	listener.Drain(ctx)
+	server.GracefulStop()
 }
 
 // admit returns an error unless the calling process may use this socket.

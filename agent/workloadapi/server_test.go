@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -82,6 +83,95 @@ func TestWhoMayCall(t *testing.T) {
 		if (tt.want == codes.PermissionDenied) != strings.Contains(logged.String(), "--user") {
 			t.Errorf("log: %s", &logged)
 		}
+	}
+}
+
+// lateListener withholds an accepted connection until the listener is closed.
+type lateListener struct {
+	net.Listener
+	accepted, closed chan struct{}
+	closing          sync.Once
+}
+
+func (l *lateListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err == nil {
+		l.accepted <- struct{}{}
+		<-l.closed
+	}
+	return conn, err
+}
+
+func (l *lateListener) Close() error {
+	defer l.closing.Do(func() { close(l.closed) })
+	return l.Listener.Close()
+}
+
+// TestShutdown checks that a call succeeds if its connection is accepted just as the shutdown starts. The parent
+// process's copy of the socket lets the next agent serve a client that is told to reconnect.
+func TestShutdown(t *testing.T) {
+	t.Parallel()
+	serve := func(s *workloadapi.Server, l net.Listener) <-chan error {
+		ended := make(chan error, 1)
+		go func() { ended <- s.Serve(t.Context(), l) }()
+		return ended
+	}
+	newServer := func() *workloadapi.Server {
+		return workloadapi.New(workloadapi.Config{
+			TrustDomain: "shop.example", SPIFFEID: web, Users: []uint32{uint32(os.Geteuid())}, Logger: slog.New(slog.DiscardHandler),
+			Now: time.Now, BeforeCall: func(context.Context) {},
+		})
+	}
+	socket, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(t.TempDir(), "s")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	socket.SetUnlinkOnClose(false)
+	held, err := socket.File()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer held.Close()
+	inherit := func() net.Listener {
+		l, err := net.FileListener(held)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return l
+	}
+	first, late := newServer(), &lateListener{Listener: socket, accepted: make(chan struct{}), closed: make(chan struct{})}
+	ended := serve(first, late)
+	conn, err := grpc.NewClient("unix://"+socket.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	called := make(chan error, 1)
+	go func() {
+		ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(t.Context(), "workload.spiffe.io", "true"))
+		defer cancel()
+		stream, err := workload.NewSpiffeWorkloadAPIClient(conn).FetchX509Bundles(ctx, &workload.X509BundlesRequest{})
+		if err == nil {
+			_, err = stream.Recv()
+		}
+		called <- err
+	}()
+	<-late.accepted
+	first.Shutdown(time.Minute)
+	if err := <-ended; err != nil {
+		t.Error(err)
+	}
+
+	// An agent that is replaced before it has started to serve accepts nothing.
+	second := newServer()
+	second.Shutdown(time.Minute)
+	if err := <-serve(second, inherit()); err != nil {
+		t.Error(err)
+	}
+
+	serve(newServer(), inherit())
+	if err := <-called; err != nil {
+		t.Error(err)
 	}
 }
 

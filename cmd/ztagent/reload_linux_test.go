@@ -241,6 +241,24 @@ func (h *host) fetchSVID(ctx context.Context) error {
 	return err
 }
 
+func (h *host) scrape(ctx context.Context) error {
+	_, err := get(ctx, "http://"+h.address+":15020/metrics", "")
+	return err
+}
+
+// withinGrace makes a test independent of the machine's speed. A reload gives an accepted call half a second, so a call that
+// takes longer may fail. The next agent must then serve it. A call that fails sooner is an error.
+func withinGrace(call func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		for {
+			started := time.Now()
+			if err := call(ctx); err == nil || ctx.Err() != nil || time.Since(started) < 500*time.Millisecond {
+				return err
+			}
+		}
+	}
+}
+
 // exits checks how "ztagent run" exits, and that it leaves neither Envoy nor its sockets behind.
 func (h *host) exits(want string) {
 	h.Helper()
@@ -272,7 +290,8 @@ func TestRestartsKeepEnvoy(t *testing.T) {
 	h.crash(syscall.SIGABRT) // exits with 2, like a panic
 
 	// A reload runs the executable that the link now selects, and finishes the calls that the agent has accepted.
-	fetches := zttest.StartCalls(t.Context(), 2, 10*time.Millisecond, h.fetchSVID)
+	fetches := zttest.StartCalls(t.Context(), 8, time.Millisecond, withinGrace(h.fetchSVID))
+	scrapes := zttest.StartCalls(t.Context(), 4, time.Millisecond, withinGrace(h.scrape))
 	h.installScript(`echo "the new release" >&2; exec "$real" "$@"`)
 	h.reload()
 	if p := h.status(); p.State != "ready" || p.Reloads != 1 || !h.logged("the new release") {
@@ -282,6 +301,9 @@ func TestRestartsKeepEnvoy(t *testing.T) {
 	h.await("the second reload", func(p agent.ParentStatus) bool { return p.State == "ready" && p.Reloads == 2 })
 	if n, err := fetches.Stop(); n == 0 || err != nil {
 		t.Errorf("%d Workload API calls passed: %v", n, err)
+	}
+	if _, err := scrapes.Stop(); err != nil {
+		t.Errorf("metrics scrapes: %v", err)
 	}
 
 	// The parent gives up a socket that the new agent does not use.

@@ -285,9 +285,10 @@ var table = map[string]row{
 		"agent/intercept", "agent/internal/datadir", "agent/internal/envoyproc", "agent/internal/lookups", "agent/names",
 		"internal/net/hostaddr", "internal/util/broadcast", "internal/util/wait", "xds",
 	}},
-	"agent/internal/parent":  {imports: []string{"agent/workloadapi", "internal/util/wait"}},
-	"agent/internal/lookups": {imports: []string{"xds"}},
-	"agent/names":            {imports: []string{"internal/util/wait"}},
+	"agent/internal/handover": {imports: []string{"internal/util/wait"}},
+	"agent/internal/parent":   {imports: []string{"agent/internal/handover", "agent/workloadapi", "internal/util/wait"}},
+	"agent/internal/lookups":  {imports: []string{"xds"}},
+	"agent/names":             {imports: []string{"internal/util/wait"}},
 	"agent/nodeclient": {imports: []string{
 		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait", "xds",
 	}},
@@ -296,7 +297,7 @@ var table = map[string]row{
 		"agent/nodeclient", "internal/disk/files", "internal/net/reach", "internal/util/broadcast", "internal/util/wait",
 		"internal/wire/xdswire", "xds",
 	}},
-	"agent/workloadapi": {imports: []string{"identity", "internal/util/broadcast"}},
+	"agent/workloadapi": {imports: []string{"agent/internal/handover", "identity", "internal/util/broadcast"}},
 	"client": {imports: []string{
 		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait",
 	}},

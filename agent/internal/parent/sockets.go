@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// Grace is how long an agent that is being replaced keeps working on the requests that it has already read. New
+// Grace is how long an agent that is being replaced keeps working on the requests that it has already accepted. New
 // requests wait during that time.
 const Grace = 500 * time.Millisecond
 
