@@ -28,6 +28,17 @@ import (
 
 const web = "spiffe://shop.example/ns/shop/sa/web"
 
+// socketPath returns a temporary path that is short enough for a Unix socket.
+func socketPath(t *testing.T) string {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "zt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return filepath.Join(dir, "s")
+}
+
 // TestWhoMayCall checks that other Unix users are rejected, that the log names the flag to set, and that
 // requests require the security header.
 func TestWhoMayCall(t *testing.T) {
@@ -48,12 +59,7 @@ func TestWhoMayCall(t *testing.T) {
 			BeforeCall: func(context.Context) {},
 		})
 		s.SetTrust([]*ztv1.TrustedDomain{{TrustDomain: "shop.example", X509Authorities: [][]byte{{1}, {2}}}})
-		dir, err := os.MkdirTemp("", "zt")
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = os.RemoveAll(dir) })
-		l, err := net.Listen("unix", filepath.Join(dir, "s"))
+		l, err := net.Listen("unix", socketPath(t))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -122,7 +128,7 @@ func TestShutdown(t *testing.T) {
 			Now: time.Now, BeforeCall: func(context.Context) {},
 		})
 	}
-	socket, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(t.TempDir(), "s")})
+	socket, err := net.ListenUnix("unix", &net.UnixAddr{Name: socketPath(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -156,7 +162,11 @@ func TestShutdown(t *testing.T) {
 		}
 		called <- err
 	}()
-	<-late.accepted
+	select {
+	case <-late.accepted:
+	case err := <-called:
+		t.Fatal("the call has ended before the shutdown: ", err)
+	}
 	first.Shutdown(time.Minute)
 	if err := <-ended; err != nil {
 		t.Error(err)

@@ -247,7 +247,7 @@ func (h *host) scrape(ctx context.Context) error {
 }
 
 // withinGrace makes a test independent of the machine's speed. A reload gives an accepted call half a second, so a call that
-// takes longer may fail. The next agent must then serve it. A call that fails sooner is an error.
+// fails after that time is repeated. TestStopWithoutAgent covers the calls that wait longer for the next agent.
 func withinGrace(call func(context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
 		for {

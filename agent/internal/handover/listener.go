@@ -19,6 +19,8 @@ type Listener struct {
 	closeSocket func() error
 	closed      chan struct{}
 	closing     sync.Once
+	expired     context.Context // done when the context of Drain is done
+	expire      context.CancelFunc
 
 	mu       sync.Mutex // guards draining, and orders pending.Add before pending.Wait
 	draining bool
@@ -27,7 +29,8 @@ type Listener struct {
 
 // NewListener wraps a listener.
 func NewListener(l net.Listener) *Listener {
-	return &Listener{Listener: l, closeSocket: sync.OnceValue(l.Close), closed: make(chan struct{})}
+	expired, expire := context.WithCancel(context.Background())
+	return &Listener{Listener: l, closeSocket: sync.OnceValue(l.Close), closed: make(chan struct{}), expired: expired, expire: expire}
 }
 
 // Accept implements net.Listener, and returns a *Conn. After Drain, it blocks until Close is called, so that the server
@@ -36,7 +39,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 	if l.addPending() {
 		conn, err := l.Listener.Accept()
 		if err == nil {
-			return &Conn{Conn: conn, served: sync.OnceFunc(l.pending.Done)}, nil
+			return &Conn{Conn: conn, served: sync.OnceFunc(l.pending.Done), untrack: context.AfterFunc(l.expired, func() { conn.Close() })}, nil
 		}
 		l.pending.Done()
 		if !l.isDraining() {
@@ -65,7 +68,11 @@ func (l *Listener) isDraining() bool {
 
 // Drain closes this process's copy of the socket. It then waits until the server has written to or closed each accepted
 // connection, or until ctx is done.
+//
+// All connections are closed when ctx is done, even if Drain has returned. Otherwise, a client that never completes its
+// handshake would delay the shutdown of a gRPC server.
 func (l *Listener) Drain(ctx context.Context) {
+	context.AfterFunc(ctx, l.expire)
 	l.mu.Lock()
 	l.draining = true
 	l.mu.Unlock()
@@ -75,7 +82,7 @@ func (l *Listener) Drain(ctx context.Context) {
 		l.pending.Wait()
 		close(served)
 	}()
-	_ = wait.For(ctx, served) // the server's shutdown ends the connections that are left
+	_ = wait.For(ctx, served) // the connections that are left are being closed
 }
 
 // Close implements net.Listener.
@@ -87,7 +94,8 @@ func (l *Listener) Close() error {
 // A Conn is a connection that a Listener has accepted.
 type Conn struct {
 	net.Conn
-	served func()
+	served  func()
+	untrack func() bool
 }
 
 // Write implements net.Conn.
@@ -99,5 +107,6 @@ func (c *Conn) Write(b []byte) (int, error) {
 // Close implements net.Conn.
 func (c *Conn) Close() error {
 	defer c.served()
+	c.untrack()
 	return c.Conn.Close()
 }

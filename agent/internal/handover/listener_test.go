@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"testing"
@@ -48,9 +49,9 @@ func TestDrain(t *testing.T) {
 			return resp.Body.Close()
 		},
 		"the client leaves": net.Conn.Close,
-		"the grace period ends": func(net.Conn) error {
-			time.Sleep(time.Second)
-			return nil
+		"the grace period ends": func(client net.Conn) error {
+			_, err := io.ReadAll(client) // returns once the connection is closed
+			return err
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

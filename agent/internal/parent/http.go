@@ -18,6 +18,7 @@ func ServeHTTP(ctx context.Context, server *http.Server, l net.Listener) error {
 		if Detaching() {
 			grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), Grace)
 			defer cancel()
+			server.SetKeepAlivesEnabled(false) // further requests go to the next agent
 			listener.Drain(grace)
 			_ = server.Shutdown(grace) // Close ends the requests that are left
 		}
