@@ -20,25 +20,29 @@ import (
 // namespace.
 const inNamespace = "ZT_AGENT_NAMESPACE"
 
-// runInNamespace reruns the current test in a new network namespace.
-func runInNamespace(t *testing.T) {
+// enterNamespace reruns the current test in a new network namespace, and returns false. In that second run, it brings up
+// the loopback interface and returns true.
+func enterNamespace(t *testing.T) bool {
 	t.Helper()
+	if os.Getenv(inNamespace) != "" {
+		ip(t, "link set lo up")
+		return true
+	}
 	cmd := exec.CommandContext(t.Context(), "unshare", "--map-root-user", "--net", os.Args[0], "-test.run", "^"+t.Name()+"$", "-test.v")
 	cmd.Env = append(os.Environ(), inNamespace+"=1")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("in a namespace: %v\n%s", err, out)
 	}
+	return false
 }
 
 // TestNewAddress checks that peers can still call an instance after its host's IP address changes. The
 // address changes both while the agent is running and while it is stopped.
 func TestNewAddress(t *testing.T) {
 	t.Parallel()
-	if os.Getenv(inNamespace) == "" {
-		runInNamespace(t)
+	if !enterNamespace(t) {
 		return
 	}
-	ip(t, "link set lo up")
 	for _, network := range []struct{ name, server, prefix string }{
 		{"IPv4", "10.0.0.1", "10.0.1."}, {"IPv6", "fd00::1", "fd00::1:"},
 	} {
@@ -50,11 +54,9 @@ func TestNewAddress(t *testing.T) {
 // calls.
 func TestInterceptionIsTold(t *testing.T) {
 	t.Parallel()
-	if os.Getenv(inNamespace) == "" {
-		runInNamespace(t)
+	if !enterNamespace(t) {
 		return
 	}
-	ip(t, "link set lo up")
 	ip(t, "address add 10.0.0.1 dev lo")
 	c := newClusterAt(t, "10.0.0.1")
 	cfg := c.config(t, "shop/web")

@@ -30,11 +30,9 @@ import (
 // between them. It needs its own network namespace for the sysctl.
 func TestEnvoyUpgradeUnderLoad(t *testing.T) {
 	t.Parallel()
-	if os.Getenv(inNamespace) == "" {
-		runInNamespace(t)
+	if !enterNamespace(t) {
 		return
 	}
-	ip(t, "link set lo up")
 	check(t, os.WriteFile("/proc/sys/net/ipv4/tcp_migrate_req", []byte("1"), 0o600))
 	c := newUpgradeCluster(t)
 	var agents []*running
@@ -140,11 +138,9 @@ func TestEnvoyUpgradeUnderLoad(t *testing.T) {
 // TestInterceptionWaitsForEnvoy turns interception on and off while the upgrade of Envoy fails or waits.
 func TestInterceptionWaitsForEnvoy(t *testing.T) {
 	t.Parallel()
-	if os.Getenv(inNamespace) == "" {
-		runInNamespace(t)
+	if !enterNamespace(t) {
 		return
 	}
-	ip(t, "link set lo up")
 	ip(t, "address add 10.0.0.1 dev lo")
 	ip(t, "address add 10.0.0.2 dev lo")
 	c := upgradeCluster{cluster: newClusterAt(t, "10.0.0.1")}
@@ -187,11 +183,9 @@ func TestInterceptionWaitsForEnvoy(t *testing.T) {
 // TestGatewayEnvoyUpgrade upgrades a gateway that clients keep visiting, with and without a server.
 func TestGatewayEnvoyUpgrade(t *testing.T) {
 	t.Parallel()
-	if os.Getenv(inNamespace) == "" {
-		runInNamespace(t)
+	if !enterNamespace(t) {
 		return
 	}
-	ip(t, "link set lo up")
 	check(t, os.WriteFile("/proc/sys/net/ipv4/tcp_migrate_req", []byte("1"), 0o600))
 	ca, m := webca.New(t), credmesh.New(t, "127.0.0.1", credmesh.Gateway([]string{"host: shop.example, certificate: shop"}, "", "[shop.example]")+
 		credmesh.Document("Credential", "shop", "{hosts: [shop.example], certificate: {}}"))
