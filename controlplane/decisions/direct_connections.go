@@ -39,7 +39,7 @@ type Direct struct {
 	Count   uint32
 	Kept    bool
 	Reason  string
-	// Unlisted is true if the callee's agent reports the same connections.
+	// Unlisted keeps the connections out of the list of open ones, because the callee's agent also reports them.
 	Unlisted bool
 	// Proxied is true if the proxy passed the connections through, so that they do not bypass it.
 	Proxied bool

@@ -46,8 +46,8 @@ func (j *Judge) evaluateDirect(r traffic.Request) outcome {
 	return o
 }
 
-// addDirect records a direct connection from a workload to a port in the mesh. Its requests are unknown, so the caller
-// must keep all the access that it has to the port.
+// addDirect records a direct connection from a workload to a port in the mesh. No proxy sees the requests on that
+// connection, so a suggestion must keep all of the caller's access to the port.
 func (l *Learner) addDirect(r traffic.Request, o outcome) {
 	caller := l.judge.callerName(r)
 	call := directCall{caller, r.Service, r.Port}

@@ -123,8 +123,8 @@ func (ix *Index) DecideDirectDial(caller spec.Ref, d Dial, now time.Time) (spec.
 	return service, out
 }
 
-// JoinedAt returns the workloads whose identity a new connection from an address to a workload can have, because
-// their instances at that address intercept their calls. The result is sorted.
+// JoinedAt returns the workloads that have an intercepting instance at the source address, in sorted order. A new
+// connection from that address to the callee can carry the identity of any of them.
 func (ix *Index) JoinedAt(callee spec.Ref, source netip.Addr, instances []Instance) (out []spec.Ref) {
 	r := Request{Source: source, Instances: instances}
 	for _, i := range r.instancesAtSource() {

@@ -75,7 +75,8 @@ func (g *group) compare(o *group) int {
 	return cmp.Compare(kind(g), kind(o))
 }
 
-// request describes the group to a server. The hosts parameter lists the hosts of external services at its address.
+// request returns the group's entry in an evaluation request. The hosts parameter lists the external services' host
+// names that resolve to the peer's address.
 func (g *group) request(hosts []string) *ztv1.OpenConnections {
 	c := &ztv1.OpenConnections{Outbound: g.Outbound, Peer: g.Peer.String(), Port: uint32(g.Port), Count: uint32(len(g.open)), OnHost: g.OnHost, Brief: g.brief}
 	if g.Source.IsValid() {

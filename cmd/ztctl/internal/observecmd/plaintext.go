@@ -40,9 +40,9 @@ Exception expires. plaintext also lists the ports that have received no
 plaintext calls, which you can close.
 
 A second table lists the open connections that bypass a proxy, usually because
-they are older than the agent. The mesh does not encrypt them until you reopen
-them. Their reason is "tolerated" if the spec denies them, but they were already
-open when the agent was upgraded.
+they were opened before the agent started. The mesh does not encrypt them until
+you reopen them. The reason "tolerated" marks a connection that the spec denies,
+but that was already open when the agent was upgraded.
 
 An active connection counts as one call per minute. The servers track callers in
 memory, so they have no data from before they started. If a server started

@@ -3632,7 +3632,8 @@ func (x *Instance) GetJoining() bool {
 type FurtherAddress struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	// The served ports that reject connections at this address, because the application listens only on other addresses.
+	// The served ports that reject connections at this address, either because the application listens only on other
+	// addresses, or because the port is closed to this address's IP family.
 	ClosedPorts   []uint32 `protobuf:"varint,2,rep,packed,name=closed_ports,json=closedPorts,proto3" json:"closed_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
