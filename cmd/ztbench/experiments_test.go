@@ -76,6 +76,37 @@ func TestRun(t *testing.T) {
 	}
 }
 
+// TestRestartWithTakenPort checks that a port at 127.0.0.1 is no obstacle to a restart, and that a failed restart
+// returns its cause.
+func TestRestartWithTakenPort(t *testing.T) {
+	t.Parallel()
+	m, err := startMesh(t.Context(), t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.conn.Close()
+	own := m.addresses.Plain
+	restartBeside := func(address string) error {
+		if err := m.stop(); err != nil {
+			t.Fatal(err)
+		}
+		if l, err := net.Listen("tcp", address); err == nil { // otherwise, another program has the port
+			defer l.Close()
+		}
+		return m.start(t.Context())
+	}
+	_, port, _ := net.SplitHostPort(own)
+	if err := restartBeside(net.JoinHostPort("127.0.0.1", port)); err != nil || m.addresses.Plain != own {
+		t.Errorf("the server restarted at %q, want %s: %v", m.addresses.Plain, own, err)
+	}
+	if err := restartBeside(own); err == nil || !strings.Contains(err.Error(), "address already in use") {
+		t.Errorf("a restart without the server's port returned %v", err)
+	}
+	if err := m.stop(); err != nil {
+		t.Error(err)
+	}
+}
+
 // TestParseWorkload checks that invalid workloads are rejected.
 func TestParseWorkload(t *testing.T) {
 	for text, want := range map[string]workload{"100x10": {100, 10}, "10x1": {10, 1}} {

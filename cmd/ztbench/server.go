@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"log/slog"
 	"net"
@@ -59,13 +60,14 @@ func serveMesh(ctx context.Context, dir string, in io.Reader, out io.Writer) err
 	}
 	c := controlplane.Default()
 	c.DataDir = dir
-	c.AdminListen, c.NodeListen, c.ClusterListen, c.LocalListen = anyPort, anyPort, anyPort, anyPort
+	address := serverAddress(dir)
+	c.AdminListen, c.NodeListen, c.ClusterListen, c.LocalListen = address, address, address, anyPort
 	c.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	s, err := controlplane.New(c)
 	if err != nil {
 		return err
 	}
-	plain, err := listenAgain(filepath.Join(dir, "plain-address"))
+	plain, err := listenAgain(filepath.Join(dir, "plain-address"), address)
 	if err != nil {
 		return err
 	}
@@ -91,10 +93,16 @@ func serveMesh(ctx context.Context, dir string, in io.Reader, out io.Writer) err
 	return <-done
 }
 
+// serverAddress returns port 0 at a loopback address that is derived from a server's data directory. A restarted server
+// needs its ports back, and at 127.0.0.1, any local listener or outgoing connection could take them in the meantime.
+func serverAddress(dir string) string {
+	n := crc32.ChecksumIEEE([]byte(dir))
+	return fmt.Sprintf("127.98.%d.%d:0", n>>8&0xff, 1+n%254)
+}
+
 // listenAgain listens on the address stored in the given file, so that proxies can find the server after a
-// restart. If the file does not exist, listenAgain picks a free port and stores the address in the file.
-func listenAgain(file string) (net.Listener, error) {
-	address := anyPort
+// restart. If the file does not exist, listenAgain listens on the given address and stores the result in the file.
+func listenAgain(file, address string) (net.Listener, error) {
 	if b, err := os.ReadFile(file); err == nil {
 		address = string(b)
 	}

@@ -167,6 +167,9 @@ func (c *child) call(o request) (response, error) {
 // The stop method closes the child's standard input, which tells the child to exit. It then waits for the
 // child.
 func (c *child) stop() error {
+	if c == nil { // a restart has failed
+		return nil
+	}
 	_ = c.in.Close() // the child may have exited already
 	kill := time.AfterFunc(time.Minute, func() { _ = c.command.Process.Kill() })
 	defer kill.Stop()
