@@ -41,11 +41,16 @@ type savedCounts struct {
 	Totals     trafficstats.SavedTotals `json:"totals"`
 }
 
-// countsState returns the current savedCounts. It reads the reporter first, so that a count that arrives meanwhile
+// countsState returns the current savedCounts. It reads the totals last, so that bytes that are logged meanwhile
 // cannot be counted twice.
 func (a *Agent) countsState() any {
-	unreported, _ := a.reporter.Snapshot() // the messages can always be encoded
-	return savedCounts{unreported, a.receiver.Seen(), a.longConnections.Save()}
+	var state savedCounts
+	a.receiver.WithSeen(func(seen []uint64) {
+		state.Flushes = seen
+		state.Unreported, _ = a.reporter.Snapshot() // the messages can always be encoded
+	})
+	state.Totals = a.longConnections.Save()
+	return state
 }
 
 // count adds Envoy's counts to the next report and to the instance's metrics.
@@ -97,6 +102,7 @@ func (a *Agent) sendLastReports(ctx context.Context) {
 
 // saveReports stores the counts that no server has acknowledged, for the agent's next run.
 func (a *Agent) saveReports() {
+	a.receiver.Close()
 	a.savedCounts.Save()
 	saved, err := a.reporter.Save()
 	if err == nil && saved != nil {

@@ -43,8 +43,9 @@ type Receiver struct {
 	receive func(trafficstats.Flush)
 	active  atomic.Int64 // open connections and running handlers
 
-	mu   sync.Mutex // guards seen
-	seen []uint64   // the IDs of recent flushes
+	mu     sync.Mutex // guards the following fields, and is held during calls of receive
+	seen   []uint64   // the IDs of recent flushes
+	closed bool
 }
 
 // NewReceiver returns a Receiver that calls the receive function once for each flush.
@@ -61,8 +62,9 @@ func (r *Receiver) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 		w.Header().Set("Grpc-Message", err.Error())
 		return
 	}
-	if f := trafficstats.Read(export); !f.Time.IsZero() && r.isNew(f.ID) {
-		r.receive(f)
+	if !r.accept(trafficstats.Read(export)) {
+		w.Header().Set("Grpc-Status", strconv.Itoa(int(codes.Unavailable))) // Envoy retries
+		return
 	}
 	_, _ = w.Write(make([]byte, 5)) // an empty message; the write fails only if Envoy has disconnected
 	w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")
@@ -88,29 +90,41 @@ func readExport(body io.Reader) (*collectorv1.ExportMetricsServiceRequest, error
 	return export, proto.Unmarshal(raw, export)
 }
 
-// isNew records the ID of a flush, and reports whether the flush is not a retry of an earlier one.
-func (r *Receiver) isNew(id uint64) bool {
+// accept passes on a flush, unless it is empty or a retry of an earlier one. It returns false after Close.
+func (r *Receiver) accept(f trafficstats.Flush) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if slices.Contains(r.seen, id) {
+	if r.closed {
 		return false
 	}
-	r.seen = append(r.seen[max(0, len(r.seen)+1-rememberedFlushes):], id)
+	if !f.Time.IsZero() && !slices.Contains(r.seen, f.ID) {
+		r.seen = append(r.seen[max(0, len(r.seen)+1-rememberedFlushes):], f.ID)
+		r.receive(f)
+	}
 	return true
 }
 
-// Seen returns the IDs of the recent flushes, which Envoy may send again to the next agent.
-func (r *Receiver) Seen() []uint64 {
+// WithSeen calls save with the IDs of the recent flushes, which Envoy may send again to the next agent. No flush is
+// received during the call, so the counts that save reads match the IDs.
+func (r *Receiver) WithSeen(save func(seen []uint64)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Clone(r.seen)
+	save(slices.Clone(r.seen))
 }
 
 // Restore makes the Receiver ignore the flushes that an earlier agent has seen.
 func (r *Receiver) Restore(seen []uint64) {
-	for _, id := range seen {
-		r.isNew(id)
-	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.seen = slices.Concat(seen, r.seen)
+}
+
+// Close leaves all further flushes to the next agent. Closing the HTTP server does not suffice, because its handlers
+// keep running.
+func (r *Receiver) Close() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.closed = true
 }
 
 // Drain waits until the Receiver has handled all requests of an Envoy that has exited, or until ctx is canceled.

@@ -8,8 +8,11 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -103,5 +106,47 @@ func TestRetriedFlush(t *testing.T) {
 	}
 	if !slices.Equal(got, []int64{2, 3, 1}) {
 		t.Errorf("received the flushes %v", got)
+	}
+}
+
+// TestFlushesAcrossAgents closes a Receiver while flushes arrive, and repeats all of them to its successor.
+func TestFlushesAcrossAgents(t *testing.T) {
+	t.Parallel()
+	const flushes = 100
+	post := func(r *Receiver, i uint64) string {
+		w := httptest.NewRecorder()
+		r.ServeHTTP(w, httptest.NewRequest(http.MethodPost, ExportPath, bytes.NewReader(exportBody(t, i+1))))
+		return w.Header().Get("Grpc-Status")
+	}
+	var counted atomic.Int64
+	count := func(trafficstats.Flush) {
+		runtime.Gosched()
+		counted.Add(1)
+	}
+	first, second := NewReceiver(count), NewReceiver(count)
+	var envoy sync.WaitGroup
+	envoy.Go(func() {
+		for i := range uint64(flushes) {
+			post(first, i)
+		}
+	})
+	for counted.Load() < flushes/2 && !t.Failed() {
+		first.WithSeen(func(seen []uint64) {
+			if n := counted.Load(); n != int64(len(seen)) {
+				t.Errorf("a checkpoint has %d IDs, but the counts of %d flushes", len(seen), n)
+			}
+		})
+	}
+	first.Close()
+	first.WithSeen(second.Restore)
+	envoy.Wait()
+	if status := post(first, flushes); status != "14" {
+		t.Errorf("a flush after Close has the status %q, which Envoy does not retry", status)
+	}
+	for i := range uint64(flushes) {
+		post(second, i)
+	}
+	if n := counted.Load(); n != flushes {
+		t.Errorf("counted %d flushes, want %d", n, flushes)
 	}
 }
