@@ -117,6 +117,25 @@ func TestCountsOutliveAgent(t *testing.T) {
 	load.waitCounted("after the restarts")
 }
 
+// TestStopAwaitsRetriedCounts stops an agent while Envoy is waiting to retry the counts that it sent between two agents.
+func TestStopAwaitsRetriedCounts(t *testing.T) {
+	t.Parallel()
+	c := cluster{mesh.New(t, mesh.Config{})}
+	load := newLoadGenerator(t, c)
+	cfg := adopting(t, c.config(t, "shop/orders"))
+	r := start(t, cfg).waitReady(t)
+	admin := r.admin(t)
+	load.send(1)
+	r.detach(t)
+	for range 20 { // each flush has its own random delay
+		load.send(1)
+		must(admin.Get(t.Context(), "/stats?filter=none"))(t)
+	}
+	start(t, cfg).waitReady(t).stop()
+	start(t, cfg) // the agent may have saved its last report
+	load.waitCounted("after the stop")
+}
+
 // TestFirstCallDuringRestart makes the first call to a port while no agent can load its cluster and no server is up.
 func TestFirstCallDuringRestart(t *testing.T) {
 	t.Parallel()

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/ztmesh/ztmesh/internal/wire/heaplimit"
+	"github.com/ztmesh/ztmesh/internal/wire/statsflush"
 )
 
 // FlushInterval is how often a proxy sends its traffic counts. A proxy sends nothing while it has no traffic.
@@ -27,12 +28,10 @@ const (
 	// pointsPerRequest splits a flush into requests of less than 64 KiB, because Envoy cannot retry larger ones.
 	pointsPerRequest = 64
 
-	// A request that cannot be delivered is retried for about five minutes. Envoy keeps each such request in memory, and
-	// discards new ones while maxPendingFlushes are waiting. That limit leaves room for the cluster's other streams.
-	flushRetries      = 64
-	flushRetryBase    = time.Second
-	flushRetryMax     = 10 * time.Second // each delay is random, so it is half as long on average
-	maxPendingFlushes = 512
+	// A request that cannot be delivered is retried for about five minutes.
+	flushRetries   = 64
+	flushRetryBase = time.Second
+	flushRetryMax  = 10 * time.Second // each delay is random, so it is half as long on average
 
 	// serverTableSize is the size of the hash table for choosing a server. It must be a prime number.
 	serverTableSize = 251
@@ -48,11 +47,13 @@ func (b *builder) reportTraffic(bs *bootstrapv3.Bootstrap, c *BootstrapConfig) {
 	}
 	for _, cluster := range bs.StaticResources.Clusters {
 		if cluster.Name == b.reportsCluster() {
-			cluster.CircuitBreakers = &clusterv3.CircuitBreakers{Thresholds: []*clusterv3.CircuitBreakers_Thresholds{{MaxRetries: wrapperspb.UInt32(maxPendingFlushes)}}}
+			cluster.CircuitBreakers = &clusterv3.CircuitBreakers{Thresholds: []*clusterv3.CircuitBreakers_Thresholds{{
+				MaxRetries: wrapperspb.UInt32(statsflush.MaxPending), TrackRemaining: c.FlushOnAdmin,
+			}}}
 		}
 	}
 	bs.StatsSinks = []*metricsv3.StatsSink{{
-		Name: "envoy.stat_sinks.open_telemetry", ConfigType: &metricsv3.StatsSink_TypedConfig{TypedConfig: b.any(b.trafficSink())},
+		Name: "envoy.stat_sinks.open_telemetry", ConfigType: &metricsv3.StatsSink_TypedConfig{TypedConfig: b.any(b.trafficSink(c))},
 	}}
 	interval := FlushInterval
 	if c.FlushInterval > 0 {
@@ -93,12 +94,16 @@ func (b *builder) oneServerCluster(c *BootstrapConfig) *clusterv3.Cluster {
 	return cluster
 }
 
-func (b *builder) trafficSink() *otelsinkv3.SinkConfig {
+func (b *builder) trafficSink(c *BootstrapConfig) *otelsinkv3.SinkConfig {
+	retries, maxDelay := uint32(flushRetries), flushRetryMax
+	if c.FlushOnAdmin { // the agent waits for the retries before it stops Envoy, so their delay must stay short
+		retries, maxDelay = uint32(flushRetries*flushRetryMax/flushRetryBase), flushRetryBase
+	}
 	service := grpcService(b.reportsCluster())
 	service.RetryPolicy = &corev3.RetryPolicy{
 		RetryOn:      "connect-failure,refused-stream,reset,unavailable,resource-exhausted",
-		NumRetries:   wrapperspb.UInt32(flushRetries),
-		RetryBackOff: &corev3.BackoffStrategy{BaseInterval: durationpb.New(flushRetryBase), MaxInterval: durationpb.New(flushRetryMax)},
+		NumRetries:   wrapperspb.UInt32(retries),
+		RetryBackOff: &corev3.BackoffStrategy{BaseInterval: durationpb.New(flushRetryBase), MaxInterval: durationpb.New(maxDelay)},
 	}
 	name := b.typedConfig("name", &statsinputv3.StatFullNameMatchInput{})
 	others := &fieldMatch{

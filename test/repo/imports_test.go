@@ -76,6 +76,7 @@ var table = map[string]row{
 	"internal/wire/leasecall":    {pure: true, imports: []string{"internal/wire/logintoken"}},
 	"internal/wire/logintoken":   {pure: true},
 	"internal/wire/nodeheader":   {},
+	"internal/wire/statsflush":   {pure: true},
 	"internal/wire/trafficstats": {imports: []string{"xds"}},
 	"internal/wire/xdswire":      {imports: []string{"xds"}},
 
@@ -95,7 +96,7 @@ var table = map[string]row{
 	"store/disk":  {imports: []string{"internal/disk/files", "internal/failpoint"}},
 	"store/state": {pure: true, imports: []string{"internal/util/radix"}},
 	"xds": {pure: true, mutex: true, imports: []string{
-		"identity/names", "internal/net/egressaddr", "internal/net/wellknown", "internal/wire/heaplimit",
+		"identity/names", "internal/net/egressaddr", "internal/net/wellknown", "internal/wire/heaplimit", "internal/wire/statsflush",
 		"internal/wire/leasecall", "internal/wire/logintoken",
 	}},
 	"xds/serve": {imports: []string{"internal/util/wait", "internal/wire/xdswire", "xds"}},
@@ -278,7 +279,7 @@ var table = map[string]row{
 	"agent/internal/direct": {imports: []string{"agent/intercept", "agent/internal/datadir", "internal/util/wait", "xds"}},
 	"agent/internal/envoyproc": {imports: []string{
 		"agent/internal/datadir", "internal/disk/privatefile", "internal/preflight", "internal/util/phrase", "internal/util/wait",
-		"internal/wire/trafficstats", "xds",
+		"internal/wire/statsflush", "internal/wire/trafficstats", "xds",
 	}},
 	"agent/internal/hostnet": {imports: []string{
 		"agent/internal/direct", "agent/internal/parent",

@@ -6,12 +6,15 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/url"
+	"regexp"
 	"strings"
 	"time"
 
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/statsflush"
 	"github.com/ztmesh/ztmesh/internal/wire/trafficstats"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // Activity counts the connections and requests that Envoy is serving.
@@ -117,11 +120,31 @@ func (c *Admin) FlushPeriodically(ctx context.Context) error {
 	return nil
 }
 
-// Flush returns when Envoy has sent all counts that it had at the time of the call.
+// Flush returns when Envoy has sent all counts that it had at the time of the call. They include the counts that
+// Envoy is retrying because no agent was running when it first sent them.
+func (c *Admin) Flush(ctx context.Context) error {
+	if err := c.flushNew(ctx); err != nil {
+		return err
+	}
+	gauge := "cluster." + xds.XDSCluster + "." + statsflush.RemainingGauge
+	idle := fmt.Sprintf("%s: %d", gauge, statsflush.MaxPending)
+	for {
+		body, err := c.Get(ctx, "/stats?type=Gauges&filter="+url.QueryEscape("^"+regexp.QuoteMeta(gauge)+"$"))
+		// An Envoy that does not count traffic has no such gauge.
+		if line := string(bytes.TrimSpace(body)); err != nil || line == "" || line == idle {
+			return err
+		}
+		if err := wait.Sleep(ctx, flushPoll); err != nil {
+			return err
+		}
+	}
+}
+
+// flushNew returns when Envoy has made its first attempt to send the counts that it had at the time of the call.
 //
 // A flush is asynchronous, and Envoy skips a flush while another is running. If the number of skipped flushes is the
 // same in three responses, then the second request has started a flush, which had finished before the third request.
-func (c *Admin) Flush(ctx context.Context) error {
+func (c *Admin) flushNew(ctx context.Context) error {
 	var last []byte
 	for same := 0; ; {
 		skipped, err := c.Get(ctx, "/stats?type=Counters&filter="+url.QueryEscape(`^server\.dropped_stat_flushes$`))
