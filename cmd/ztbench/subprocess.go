@@ -102,7 +102,7 @@ type child struct {
 	command *exec.Cmd
 	in      io.WriteCloser
 	out     *bufio.Reader
-	errs    bytes.Buffer
+	errs    bytes.Buffer // must not be read before the child has been waited for
 }
 
 // startChild runs this program with the given arguments and reads its first response.
@@ -145,7 +145,7 @@ func (c *child) receive() (response, error) {
 	var a response
 	line, err := c.out.ReadBytes('\n')
 	if err != nil {
-		return a, fmt.Errorf("%s exited: %w\n%s", c.name, err, c.errs.String())
+		return a, fmt.Errorf("%s exited: %w", c.name, err)
 	}
 	if err := json.Unmarshal(line, &a); err != nil {
 		return a, fmt.Errorf("%s: %w", c.name, err)
