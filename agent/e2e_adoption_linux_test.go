@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent"
+	"github.com/ztmesh/ztmesh/internal/wire/statsflush"
 	"github.com/ztmesh/ztmesh/internal/zttest/credmesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/envoy"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
@@ -131,6 +132,10 @@ func TestStopAwaitsRetriedCounts(t *testing.T) {
 		load.send(1)
 		must(admin.Get(t.Context(), "/stats?filter=none"))(t)
 	}
+	c.Until("Envoy shows its pending retries", func() bool {
+		remaining := must(admin.Stat(t.Context(), "cluster."+xds.XDSCluster+"."+statsflush.RemainingGauge))(t)
+		return remaining > 0 && remaining < statsflush.MaxPending
+	})
 	start(t, cfg).waitReady(t).stop()
 	start(t, cfg) // the agent may have saved its last report
 	load.waitCounted("after the stop")

@@ -18,7 +18,7 @@ import (
 )
 
 // These constants limit how long a stopping agent waits for Envoy to send its last counts, for those counts to arrive,
-// and for a server to accept them. Each step normally takes milliseconds.
+// and for a server to accept them. Each step normally takes milliseconds, and up to a second if Envoy is retrying counts.
 const (
 	lastFlushTimeout  = 5 * time.Second
 	lastCountsTimeout = 2 * time.Second

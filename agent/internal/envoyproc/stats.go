@@ -106,8 +106,12 @@ func (c *Admin) sum(ctx context.Context, kind, filter string) (sum uint64, err e
 // xds.BootstrapConfig.FlushOnAdmin). With a timer, the agent could not get the last counts before it stops Envoy,
 // because the flush of an exiting Envoy omits the histograms that count requests.
 
-// flushPoll is the interval between the requests that wait for a flush to finish.
-const flushPoll = 10 * time.Millisecond
+const (
+	// flushPoll is the interval between the requests that wait for a flush to finish.
+	flushPoll = 10 * time.Millisecond
+	// retryPoll is the interval between the requests that wait for a retry. Each of them starts another flush.
+	retryPoll = 100 * time.Millisecond
+)
 
 // FlushPeriodically makes Envoy send its traffic counts at regular intervals, until ctx is canceled.
 func (c *Admin) FlushPeriodically(ctx context.Context) error {
@@ -134,7 +138,7 @@ func (c *Admin) Flush(ctx context.Context) error {
 		if line := string(bytes.TrimSpace(body)); err != nil || line == "" || line == idle {
 			return err
 		}
-		if err := wait.Sleep(ctx, flushPoll); err != nil {
+		if err := wait.Sleep(ctx, retryPoll); err != nil {
 			return err
 		}
 	}
