@@ -15,8 +15,12 @@ declare -A took # by MESH/METHOD/FAULT/CLIENT, in milliseconds
 document() { echo "---"; echo "{apiVersion: ztmesh.dev/v1alpha1, kind: $1, metadata: {namespace: shop, name: $2}, spec: {$3}}"; }
 now() { echo $((${EPOCHREALTIME/./} / 1000)); }
 sql() { on "$1" psql -XqAt -h "$data/$1" -U postgres -c "$2"; } # HOST STATEMENT
+
+# A standby that is promoted while it reconnects to its primary first sleeps for wal_retrieve_retry_interval. The default
+# would add 5 seconds to a random round, with or without the mesh.
 run_postgres() { # HOST
     start "$1" postgres postgres -D postgres -c 'listen_addresses=*' -c unix_socket_directories="$data/$1" -c shared_buffers=8MB \
+        -c wal_retrieve_retry_interval=100ms \
         -c wal_sender_timeout=5s # a primary that is off the network waits this long before it stops
     await sql "$1" 'select 1'
 }
