@@ -118,7 +118,7 @@ func TestCountsOutliveAgent(t *testing.T) {
 	load.waitCounted("after the restarts")
 }
 
-// TestStopAwaitsRetriedCounts stops an agent while Envoy is waiting to retry the counts that it sent between two agents.
+// TestStopAwaitsRetriedCounts stops an agent before Envoy has retried the flushes that failed during a restart.
 func TestStopAwaitsRetriedCounts(t *testing.T) {
 	t.Parallel()
 	c := cluster{mesh.New(t, mesh.Config{})}

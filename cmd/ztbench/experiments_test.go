@@ -76,8 +76,8 @@ func TestRun(t *testing.T) {
 	}
 }
 
-// TestRestartWithTakenPort checks that a port at 127.0.0.1 is no obstacle to a restart, and that a failed restart
-// returns its cause.
+// TestRestartWithTakenPort checks that the server can restart while its port number is in use on 127.0.0.1, and that
+// a failed restart reports the cause.
 func TestRestartWithTakenPort(t *testing.T) {
 	t.Parallel()
 	m, err := startMesh(t.Context(), t.TempDir())

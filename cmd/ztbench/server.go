@@ -93,15 +93,15 @@ func serveMesh(ctx context.Context, dir string, in io.Reader, out io.Writer) err
 	return <-done
 }
 
-// serverAddress returns port 0 at a loopback address that is derived from a server's data directory. A restarted server
-// needs its ports back, and at 127.0.0.1, any local listener or outgoing connection could take them in the meantime.
+// serverAddress returns a listen address with a loopback IP derived from the data directory. It avoids 127.0.0.1,
+// where another process could take the server's ports during a restart.
 func serverAddress(dir string) string {
 	n := crc32.ChecksumIEEE([]byte(dir))
 	return fmt.Sprintf("127.98.%d.%d:0", n>>8&0xff, 1+n%254)
 }
 
 // listenAgain listens on the address stored in the given file, so that proxies can find the server after a
-// restart. If the file does not exist, listenAgain listens on the given address and stores the result in the file.
+// restart. If the file does not exist, it uses the address argument and saves the bound address to the file.
 func listenAgain(file, address string) (net.Listener, error) {
 	if b, err := os.ReadFile(file); err == nil {
 		address = string(b)

@@ -102,7 +102,7 @@ type child struct {
 	command *exec.Cmd
 	in      io.WriteCloser
 	out     *bufio.Reader
-	errs    bytes.Buffer // must not be read before the child has been waited for
+	errs    bytes.Buffer // safe to read only after command.Wait returns
 }
 
 // startChild runs this program with the given arguments and reads its first response.

@@ -109,7 +109,7 @@ func (c *Admin) sum(ctx context.Context, kind, filter string) (sum uint64, err e
 const (
 	// flushPoll is the interval between the requests that wait for a flush to finish.
 	flushPoll = 10 * time.Millisecond
-	// retryPoll is the interval between the requests that wait for a retry. Each of them starts another flush.
+	// retryPoll is how often Flush checks for pending retries. Each check triggers another flush.
 	retryPoll = 100 * time.Millisecond
 )
 
@@ -124,8 +124,8 @@ func (c *Admin) FlushPeriodically(ctx context.Context) error {
 	return nil
 }
 
-// Flush returns when Envoy has sent all counts that it had at the time of the call. They include the counts that
-// Envoy is retrying because no agent was running when it first sent them.
+// Flush returns when Envoy has sent all counts that it had at the time of the call. It also waits for Envoy to retry
+// any flushes that failed while the agent was down.
 func (c *Admin) Flush(ctx context.Context) error {
 	if err := c.flushNew(ctx); err != nil {
 		return err

@@ -90,7 +90,7 @@ func readExport(body io.Reader) (*collectorv1.ExportMetricsServiceRequest, error
 	return export, proto.Unmarshal(raw, export)
 }
 
-// accept passes on a flush, unless it is empty or a retry of an earlier one. It returns false after Close.
+// accept passes a flush to r.receive, unless it is empty or a duplicate. It returns false after Close.
 func (r *Receiver) accept(f trafficstats.Flush) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -119,8 +119,8 @@ func (r *Receiver) Restore(seen []uint64) {
 	r.seen = slices.Concat(seen, r.seen)
 }
 
-// Close leaves all further flushes to the next agent. Closing the HTTP server does not suffice, because its handlers
-// keep running.
+// Close rejects further flushes, so that Envoy resends them to the next agent. Closing the HTTP server is not enough,
+// because handlers that have already started keep running.
 func (r *Receiver) Close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -2,9 +2,9 @@
 package statsflush
 
 const (
-	// MaxPending is the number of undelivered requests that Envoy keeps in memory. It discards new ones while that many
-	// are waiting. The limit leaves room for the cluster's other streams.
+	// MaxPending is the maximum number of failed flush requests that Envoy keeps in memory to retry. Envoy drops any
+	// further failed requests, so that retries cannot crowd out other gRPC streams on the same Envoy cluster.
 	MaxPending = 512
-	// RemainingGauge is the statistic of the receiving cluster whose value is MaxPending minus the waiting requests.
+	// RemainingGauge names the cluster gauge that counts free retry slots. It equals MaxPending if no retry is pending.
 	RemainingGauge = "circuit_breakers.default.remaining_retries"
 )

@@ -16,8 +16,8 @@ document() { echo "---"; echo "{apiVersion: ztmesh.dev/v1alpha1, kind: $1, metad
 now() { echo $((${EPOCHREALTIME/./} / 1000)); }
 sql() { on "$1" psql -XqAt -h "$data/$1" -U postgres -c "$2"; } # HOST STATEMENT
 
-# A standby that is promoted while it reconnects to its primary first sleeps for wal_retrieve_retry_interval. The default
-# would add 5 seconds to a random round, with or without the mesh.
+# If a standby is reconnecting to its primary, promotion is delayed by wal_retrieve_retry_interval. The default would
+# occasionally add 5 seconds to a round, with or without the mesh.
 run_postgres() { # HOST
     start "$1" postgres postgres -D postgres -c 'listen_addresses=*' -c unix_socket_directories="$data/$1" -c shared_buffers=8MB \
         -c wal_retrieve_retry_interval=100ms \
