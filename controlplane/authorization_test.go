@@ -55,6 +55,8 @@ var rights = map[string]struct{ admin, node, cluster []string }{
 	"AdminService/GetStatus":          {admin: viewers},
 	"AdminService/WatchReceipt":       {admin: viewers},
 	"AdminService/Can":                {admin: viewers},
+	"AdminService/Check":              {admin: viewers},
+	"AdminService/GetProxyConfig":     {admin: viewers},
 	"AdminService/Why":                {admin: viewers},
 	"AdminService/WhoCan":             {admin: viewers},
 	"AdminService/WhatCan":            {admin: viewers},

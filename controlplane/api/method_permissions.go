@@ -95,6 +95,8 @@ var methods = map[string]method{
 	ztv1.AdminService_WatchReceipt_FullMethodName:       {RoleAdmin, rightViewer, false, recordNone, readsRedacted},
 	ztv1.AdminService_Can_FullMethodName:                {RoleAdmin, rightViewer, true, recordNone, readsShared},
 	ztv1.AdminService_Why_FullMethodName:                {RoleAdmin, rightViewer, true, recordNone, readsOwn},
+	ztv1.AdminService_Check_FullMethodName:              {RoleAdmin, rightViewer, true, recordNone, readsOwn},
+	ztv1.AdminService_GetProxyConfig_FullMethodName:     {RoleAdmin, rightViewer, true, recordNone, readsOwn},
 	ztv1.AdminService_WhoCan_FullMethodName:             {RoleAdmin, rightViewer, true, recordNone, readsShared},
 	ztv1.AdminService_WhatCan_FullMethodName:            {RoleAdmin, rightViewer, true, recordNone, readsShared},
 	ztv1.AdminService_CreateToken_FullMethodName:        {RoleAdmin, rightEditor, true, recordEntry, readsNothing},

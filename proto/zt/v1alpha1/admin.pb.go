@@ -2864,8 +2864,11 @@ type Proxy struct {
 	// The other addresses that the instance's agent reports for its host, whether or not the Workload's `addresses`
 	// field covers them.
 	FurtherAddresses []string `protobuf:"bytes,40,rep,name=further_addresses,json=furtherAddresses,proto3" json:"further_addresses,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The problems of the proxy and its applications, most severe first. Set only by GetStatus and Check. For an API
+	// client with the editor role, the problems in other namespaces have no details about the traffic.
+	Problems      []*Diagnosis `protobuf:"bytes,41,rep,name=problems,proto3" json:"problems,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Proxy) Reset() {
@@ -3090,6 +3093,13 @@ func (x *Proxy) GetNotListening() []string {
 func (x *Proxy) GetFurtherAddresses() []string {
 	if x != nil {
 		return x.FurtherAddresses
+	}
+	return nil
+}
+
+func (x *Proxy) GetProblems() []*Diagnosis {
+	if x != nil {
+		return x.Problems
 	}
 	return nil
 }
@@ -4063,7 +4073,7 @@ func (x *WhyResponse) GetStaleness() *Staleness {
 type WayCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The part that was checked: names, caller, policy, route, clock, certificate, callee, application,
-	// connection or denied. A request through a gateway also has the parts listener, login and gateway.
+	// connection, traffic or denied. A request through a gateway also has the parts listener, login and gateway.
 	Part string `protobuf:"bytes,1,opt,name=part,proto3" json:"part,omitempty"`
 	// The result: "ok", "wrong" (every call fails), "partly" (calls fail for some instances), "unknown" (could
 	// not be determined) or "note" (informational).
@@ -4073,7 +4083,9 @@ type WayCheck struct {
 	Hint string `protobuf:"bytes,4,opt,name=hint,proto3" json:"hint,omitempty"`
 	// A Grant that would allow the call, as YAML. Empty if the call is already allowed or a grant would not
 	// help.
-	Grant         string `protobuf:"bytes,5,opt,name=grant,proto3" json:"grant,omitempty"`
+	Grant string `protobuf:"bytes,5,opt,name=grant,proto3" json:"grant,omitempty"`
+	// The kind of problem, as in Diagnosis.code. Empty if the check passed, or if Check does not report such problems.
+	Code          string `protobuf:"bytes,6,opt,name=code,proto3" json:"code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4143,6 +4155,316 @@ func (x *WayCheck) GetGrant() string {
 	return ""
 }
 
+func (x *WayCheck) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+type CheckRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Check only this namespace.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// Check only this workload, gateway or Service, given as namespace/name.
+	Workload string `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
+	// If true, the server responds from its local state, which may be out of date.
+	Stale bool `protobuf:"varint,3,opt,name=stale,proto3" json:"stale,omitempty"`
+	// If true, the response includes the status and the agents' versions.
+	Details       bool `protobuf:"varint,4,opt,name=details,proto3" json:"details,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckRequest) Reset() {
+	*x = CheckRequest{}
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckRequest) ProtoMessage() {}
+
+func (x *CheckRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
+func (*CheckRequest) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *CheckRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *CheckRequest) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
+}
+
+func (x *CheckRequest) GetStale() bool {
+	if x != nil {
+		return x.Stale
+	}
+	return false
+}
+
+func (x *CheckRequest) GetDetails() bool {
+	if x != nil {
+		return x.Details
+	}
+	return false
+}
+
+type CheckResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if no problem has the severity "error".
+	Ok bool `protobuf:"varint,1,opt,name=ok,proto3" json:"ok,omitempty"`
+	// The problems and the incomplete checks, most severe first.
+	Problems []*Diagnosis `protobuf:"bytes,2,rep,name=problems,proto3" json:"problems,omitempty"`
+	// The number of servers, instances, and pairs of a caller and a service's port that were checked.
+	Servers     uint32 `protobuf:"varint,3,opt,name=servers,proto3" json:"servers,omitempty"`
+	Instances   uint32 `protobuf:"varint,4,opt,name=instances,proto3" json:"instances,omitempty"`
+	Connections uint32 `protobuf:"varint,5,opt,name=connections,proto3" json:"connections,omitempty"`
+	// The namespaces that were checked. Empty for the whole mesh.
+	Namespaces []string `protobuf:"bytes,6,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	Revision   uint64   `protobuf:"varint,7,opt,name=revision,proto3" json:"revision,omitempty"`
+	// How old the data may be. Set only if the server responded from its local state.
+	Staleness *Staleness `protobuf:"bytes,8,opt,name=staleness,proto3" json:"staleness,omitempty"`
+	// The parts of the status that concern the checked namespaces or workload. Set only for CheckRequest.details.
+	Status *GetStatusResponse `protobuf:"bytes,9,opt,name=status,proto3" json:"status,omitempty"`
+	// The versions of the agents that responded, by instance ID. Set only for CheckRequest.details.
+	AgentVersions map[string]string `protobuf:"bytes,10,rep,name=agent_versions,json=agentVersions,proto3" json:"agent_versions,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The ports whose responses could not be checked, because they had no calls in the last five minutes. Each has the form
+	// namespace/name:port.
+	IdlePorts     []string `protobuf:"bytes,11,rep,name=idle_ports,json=idlePorts,proto3" json:"idle_ports,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckResponse) Reset() {
+	*x = CheckResponse{}
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckResponse) ProtoMessage() {}
+
+func (x *CheckResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
+func (*CheckResponse) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *CheckResponse) GetOk() bool {
+	if x != nil {
+		return x.Ok
+	}
+	return false
+}
+
+func (x *CheckResponse) GetProblems() []*Diagnosis {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+func (x *CheckResponse) GetServers() uint32 {
+	if x != nil {
+		return x.Servers
+	}
+	return 0
+}
+
+func (x *CheckResponse) GetInstances() uint32 {
+	if x != nil {
+		return x.Instances
+	}
+	return 0
+}
+
+func (x *CheckResponse) GetConnections() uint32 {
+	if x != nil {
+		return x.Connections
+	}
+	return 0
+}
+
+func (x *CheckResponse) GetNamespaces() []string {
+	if x != nil {
+		return x.Namespaces
+	}
+	return nil
+}
+
+func (x *CheckResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *CheckResponse) GetStaleness() *Staleness {
+	if x != nil {
+		return x.Staleness
+	}
+	return nil
+}
+
+func (x *CheckResponse) GetStatus() *GetStatusResponse {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+func (x *CheckResponse) GetAgentVersions() map[string]string {
+	if x != nil {
+		return x.AgentVersions
+	}
+	return nil
+}
+
+func (x *CheckResponse) GetIdlePorts() []string {
+	if x != nil {
+		return x.IdlePorts
+	}
+	return nil
+}
+
+type GetProxyConfigRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
+	// If true, the server responds from its local state, which may be out of date.
+	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetProxyConfigRequest) Reset() {
+	*x = GetProxyConfigRequest{}
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetProxyConfigRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetProxyConfigRequest) ProtoMessage() {}
+
+func (x *GetProxyConfigRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetProxyConfigRequest.ProtoReflect.Descriptor instead.
+func (*GetProxyConfigRequest) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *GetProxyConfigRequest) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
+}
+
+func (x *GetProxyConfigRequest) GetStale() bool {
+	if x != nil {
+		return x.Stale
+	}
+	return false
+}
+
+type GetProxyConfigResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Envoy's version and the sections of its configuration dump, as JSON that is compressed with gzip.
+	Config        []byte `protobuf:"bytes,1,opt,name=config,proto3" json:"config,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetProxyConfigResponse) Reset() {
+	*x = GetProxyConfigResponse{}
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetProxyConfigResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetProxyConfigResponse) ProtoMessage() {}
+
+func (x *GetProxyConfigResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetProxyConfigResponse.ProtoReflect.Descriptor instead.
+func (*GetProxyConfigResponse) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *GetProxyConfigResponse) GetConfig() []byte {
+	if x != nil {
+		return x.Config
+	}
+	return nil
+}
+
 // WayProxy describes the proxy of one instance on a call's path.
 type WayProxy struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -4161,7 +4483,7 @@ type WayProxy struct {
 
 func (x *WayProxy) Reset() {
 	*x = WayProxy{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4173,7 +4495,7 @@ func (x *WayProxy) String() string {
 func (*WayProxy) ProtoMessage() {}
 
 func (x *WayProxy) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4186,7 +4508,7 @@ func (x *WayProxy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WayProxy.ProtoReflect.Descriptor instead.
 func (*WayProxy) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{48}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *WayProxy) GetInstance() string {
@@ -4233,7 +4555,7 @@ type WhoCanRequest struct {
 
 func (x *WhoCanRequest) Reset() {
 	*x = WhoCanRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4245,7 +4567,7 @@ func (x *WhoCanRequest) String() string {
 func (*WhoCanRequest) ProtoMessage() {}
 
 func (x *WhoCanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4258,7 +4580,7 @@ func (x *WhoCanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoCanRequest.ProtoReflect.Descriptor instead.
 func (*WhoCanRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{49}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *WhoCanRequest) GetRequest() string {
@@ -4306,7 +4628,7 @@ type WhoCanResponse struct {
 
 func (x *WhoCanResponse) Reset() {
 	*x = WhoCanResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4318,7 +4640,7 @@ func (x *WhoCanResponse) String() string {
 func (*WhoCanResponse) ProtoMessage() {}
 
 func (x *WhoCanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4331,7 +4653,7 @@ func (x *WhoCanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoCanResponse.ProtoReflect.Descriptor instead.
 func (*WhoCanResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{50}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *WhoCanResponse) GetCallers() []*CallerAccess {
@@ -4392,7 +4714,7 @@ type CallerAccess struct {
 
 func (x *CallerAccess) Reset() {
 	*x = CallerAccess{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4404,7 +4726,7 @@ func (x *CallerAccess) String() string {
 func (*CallerAccess) ProtoMessage() {}
 
 func (x *CallerAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4417,7 +4739,7 @@ func (x *CallerAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerAccess.ProtoReflect.Descriptor instead.
 func (*CallerAccess) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{51}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CallerAccess) GetCaller() string {
@@ -4501,7 +4823,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4513,7 +4835,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4526,7 +4848,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{52}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Access) GetReason() string {
@@ -4644,7 +4966,7 @@ type BlockedAccess struct {
 
 func (x *BlockedAccess) Reset() {
 	*x = BlockedAccess{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4656,7 +4978,7 @@ func (x *BlockedAccess) String() string {
 func (*BlockedAccess) ProtoMessage() {}
 
 func (x *BlockedAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4669,7 +4991,7 @@ func (x *BlockedAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedAccess.ProtoReflect.Descriptor instead.
 func (*BlockedAccess) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{53}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *BlockedAccess) GetCaller() string {
@@ -4727,7 +5049,7 @@ type WhatCanRequest struct {
 
 func (x *WhatCanRequest) Reset() {
 	*x = WhatCanRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4739,7 +5061,7 @@ func (x *WhatCanRequest) String() string {
 func (*WhatCanRequest) ProtoMessage() {}
 
 func (x *WhatCanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4752,7 +5074,7 @@ func (x *WhatCanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatCanRequest.ProtoReflect.Descriptor instead.
 func (*WhatCanRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{54}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *WhatCanRequest) GetCaller() string {
@@ -4792,7 +5114,7 @@ type WhatCanResponse struct {
 
 func (x *WhatCanResponse) Reset() {
 	*x = WhatCanResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4804,7 +5126,7 @@ func (x *WhatCanResponse) String() string {
 func (*WhatCanResponse) ProtoMessage() {}
 
 func (x *WhatCanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4817,7 +5139,7 @@ func (x *WhatCanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatCanResponse.ProtoReflect.Descriptor instead.
 func (*WhatCanResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{55}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *WhatCanResponse) GetCaller() string {
@@ -4870,7 +5192,7 @@ type BlockRequest struct {
 
 func (x *BlockRequest) Reset() {
 	*x = BlockRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4882,7 +5204,7 @@ func (x *BlockRequest) String() string {
 func (*BlockRequest) ProtoMessage() {}
 
 func (x *BlockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4895,7 +5217,7 @@ func (x *BlockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockRequest.ProtoReflect.Descriptor instead.
 func (*BlockRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{56}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *BlockRequest) GetNamespace() string {
@@ -4944,7 +5266,7 @@ type BlockResponse struct {
 
 func (x *BlockResponse) Reset() {
 	*x = BlockResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4956,7 +5278,7 @@ func (x *BlockResponse) String() string {
 func (*BlockResponse) ProtoMessage() {}
 
 func (x *BlockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4969,7 +5291,7 @@ func (x *BlockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockResponse.ProtoReflect.Descriptor instead.
 func (*BlockResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{57}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *BlockResponse) GetRevision() uint64 {
@@ -4997,7 +5319,7 @@ type UnblockRequest struct {
 
 func (x *UnblockRequest) Reset() {
 	*x = UnblockRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5009,7 +5331,7 @@ func (x *UnblockRequest) String() string {
 func (*UnblockRequest) ProtoMessage() {}
 
 func (x *UnblockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5022,7 +5344,7 @@ func (x *UnblockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnblockRequest.ProtoReflect.Descriptor instead.
 func (*UnblockRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{58}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *UnblockRequest) GetNamespace() string {
@@ -5056,7 +5378,7 @@ type UnblockResponse struct {
 
 func (x *UnblockResponse) Reset() {
 	*x = UnblockResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5068,7 +5390,7 @@ func (x *UnblockResponse) String() string {
 func (*UnblockResponse) ProtoMessage() {}
 
 func (x *UnblockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5081,7 +5403,7 @@ func (x *UnblockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnblockResponse.ProtoReflect.Descriptor instead.
 func (*UnblockResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{59}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *UnblockResponse) GetRevision() uint64 {
@@ -5113,7 +5435,7 @@ type GetShadowRequest struct {
 
 func (x *GetShadowRequest) Reset() {
 	*x = GetShadowRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5125,7 +5447,7 @@ func (x *GetShadowRequest) String() string {
 func (*GetShadowRequest) ProtoMessage() {}
 
 func (x *GetShadowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5138,7 +5460,7 @@ func (x *GetShadowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShadowRequest.ProtoReflect.Descriptor instead.
 func (*GetShadowRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{60}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetShadowRequest) GetNamespace() string {
@@ -5179,7 +5501,7 @@ type GetShadowResponse struct {
 
 func (x *GetShadowResponse) Reset() {
 	*x = GetShadowResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5191,7 +5513,7 @@ func (x *GetShadowResponse) String() string {
 func (*GetShadowResponse) ProtoMessage() {}
 
 func (x *GetShadowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5204,7 +5526,7 @@ func (x *GetShadowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShadowResponse.ProtoReflect.Descriptor instead.
 func (*GetShadowResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{61}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetShadowResponse) GetProposals() []*Proposal {
@@ -5258,7 +5580,7 @@ type Proposal struct {
 
 func (x *Proposal) Reset() {
 	*x = Proposal{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5270,7 +5592,7 @@ func (x *Proposal) String() string {
 func (*Proposal) ProtoMessage() {}
 
 func (x *Proposal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5283,7 +5605,7 @@ func (x *Proposal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proposal.ProtoReflect.Descriptor instead.
 func (*Proposal) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{62}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Proposal) GetNamespace() string {
@@ -5346,7 +5668,7 @@ type ShadowDifference struct {
 
 func (x *ShadowDifference) Reset() {
 	*x = ShadowDifference{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5358,7 +5680,7 @@ func (x *ShadowDifference) String() string {
 func (*ShadowDifference) ProtoMessage() {}
 
 func (x *ShadowDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5371,7 +5693,7 @@ func (x *ShadowDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShadowDifference.ProtoReflect.Descriptor instead.
 func (*ShadowDifference) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{63}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ShadowDifference) GetService() string {
@@ -5481,7 +5803,7 @@ type ListDeniedRequest struct {
 
 func (x *ListDeniedRequest) Reset() {
 	*x = ListDeniedRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5493,7 +5815,7 @@ func (x *ListDeniedRequest) String() string {
 func (*ListDeniedRequest) ProtoMessage() {}
 
 func (x *ListDeniedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5506,7 +5828,7 @@ func (x *ListDeniedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeniedRequest.ProtoReflect.Descriptor instead.
 func (*ListDeniedRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{64}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListDeniedRequest) GetNamespace() string {
@@ -5570,7 +5892,7 @@ type ListDeniedResponse struct {
 
 func (x *ListDeniedResponse) Reset() {
 	*x = ListDeniedResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5582,7 +5904,7 @@ func (x *ListDeniedResponse) String() string {
 func (*ListDeniedResponse) ProtoMessage() {}
 
 func (x *ListDeniedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5595,7 +5917,7 @@ func (x *ListDeniedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeniedResponse.ProtoReflect.Descriptor instead.
 func (*ListDeniedResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{65}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListDeniedResponse) GetDenied() []*Denial {
@@ -5673,7 +5995,7 @@ type Denial struct {
 
 func (x *Denial) Reset() {
 	*x = Denial{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5685,7 +6007,7 @@ func (x *Denial) String() string {
 func (*Denial) ProtoMessage() {}
 
 func (x *Denial) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5698,7 +6020,7 @@ func (x *Denial) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Denial.ProtoReflect.Descriptor instead.
 func (*Denial) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{66}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Denial) GetService() string {
@@ -5824,7 +6146,7 @@ type ListPlaintextRequest struct {
 
 func (x *ListPlaintextRequest) Reset() {
 	*x = ListPlaintextRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5836,7 +6158,7 @@ func (x *ListPlaintextRequest) String() string {
 func (*ListPlaintextRequest) ProtoMessage() {}
 
 func (x *ListPlaintextRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5849,7 +6171,7 @@ func (x *ListPlaintextRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlaintextRequest.ProtoReflect.Descriptor instead.
 func (*ListPlaintextRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{67}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListPlaintextRequest) GetNamespace() string {
@@ -5906,7 +6228,7 @@ type ListPlaintextResponse struct {
 
 func (x *ListPlaintextResponse) Reset() {
 	*x = ListPlaintextResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5918,7 +6240,7 @@ func (x *ListPlaintextResponse) String() string {
 func (*ListPlaintextResponse) ProtoMessage() {}
 
 func (x *ListPlaintextResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5931,7 +6253,7 @@ func (x *ListPlaintextResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlaintextResponse.ProtoReflect.Descriptor instead.
 func (*ListPlaintextResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{68}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListPlaintextResponse) GetPorts() []*PlaintextPort {
@@ -5999,7 +6321,7 @@ type PlaintextPort struct {
 
 func (x *PlaintextPort) Reset() {
 	*x = PlaintextPort{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6011,7 +6333,7 @@ func (x *PlaintextPort) String() string {
 func (*PlaintextPort) ProtoMessage() {}
 
 func (x *PlaintextPort) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6024,7 +6346,7 @@ func (x *PlaintextPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaintextPort.ProtoReflect.Descriptor instead.
 func (*PlaintextPort) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{69}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *PlaintextPort) GetWorkload() string {
@@ -6069,7 +6391,7 @@ type PlaintextException struct {
 
 func (x *PlaintextException) Reset() {
 	*x = PlaintextException{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6081,7 +6403,7 @@ func (x *PlaintextException) String() string {
 func (*PlaintextException) ProtoMessage() {}
 
 func (x *PlaintextException) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6094,7 +6416,7 @@ func (x *PlaintextException) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaintextException.ProtoReflect.Descriptor instead.
 func (*PlaintextException) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{70}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *PlaintextException) GetName() string {
@@ -6149,7 +6471,7 @@ type PlaintextCaller struct {
 
 func (x *PlaintextCaller) Reset() {
 	*x = PlaintextCaller{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6161,7 +6483,7 @@ func (x *PlaintextCaller) String() string {
 func (*PlaintextCaller) ProtoMessage() {}
 
 func (x *PlaintextCaller) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6174,7 +6496,7 @@ func (x *PlaintextCaller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaintextCaller.ProtoReflect.Descriptor instead.
 func (*PlaintextCaller) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{71}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *PlaintextCaller) GetAddress() string {
@@ -6245,7 +6567,7 @@ type EndShadowRequest struct {
 
 func (x *EndShadowRequest) Reset() {
 	*x = EndShadowRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6257,7 +6579,7 @@ func (x *EndShadowRequest) String() string {
 func (*EndShadowRequest) ProtoMessage() {}
 
 func (x *EndShadowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6270,7 +6592,7 @@ func (x *EndShadowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndShadowRequest.ProtoReflect.Descriptor instead.
 func (*EndShadowRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{72}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *EndShadowRequest) GetNamespace() string {
@@ -6295,7 +6617,7 @@ type EndShadowResponse struct {
 
 func (x *EndShadowResponse) Reset() {
 	*x = EndShadowResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6307,7 +6629,7 @@ func (x *EndShadowResponse) String() string {
 func (*EndShadowResponse) ProtoMessage() {}
 
 func (x *EndShadowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6320,7 +6642,7 @@ func (x *EndShadowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndShadowResponse.ProtoReflect.Descriptor instead.
 func (*EndShadowResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{73}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 type CreateTokenRequest struct {
@@ -6339,7 +6661,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6351,7 +6673,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6364,7 +6686,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{74}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *CreateTokenRequest) GetWorkload() string {
@@ -6407,7 +6729,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6419,7 +6741,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6432,7 +6754,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{75}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -6462,7 +6784,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6474,7 +6796,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6487,7 +6809,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{76}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -6535,7 +6857,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6547,7 +6869,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6560,7 +6882,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{77}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ListTokensRequest) GetStale() bool {
@@ -6581,7 +6903,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6593,7 +6915,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6606,7 +6928,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{78}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -6635,7 +6957,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6647,7 +6969,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6660,7 +6982,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{79}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DeleteTokenRequest) GetId() string {
@@ -6685,7 +7007,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6697,7 +7019,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6710,7 +7032,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{80}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 type DeregisterInstanceRequest struct {
@@ -6725,7 +7047,7 @@ type DeregisterInstanceRequest struct {
 
 func (x *DeregisterInstanceRequest) Reset() {
 	*x = DeregisterInstanceRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6737,7 +7059,7 @@ func (x *DeregisterInstanceRequest) String() string {
 func (*DeregisterInstanceRequest) ProtoMessage() {}
 
 func (x *DeregisterInstanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6750,7 +7072,7 @@ func (x *DeregisterInstanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeregisterInstanceRequest.ProtoReflect.Descriptor instead.
 func (*DeregisterInstanceRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{81}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *DeregisterInstanceRequest) GetInstance() string {
@@ -6775,7 +7097,7 @@ type DeregisterInstanceResponse struct {
 
 func (x *DeregisterInstanceResponse) Reset() {
 	*x = DeregisterInstanceResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6787,7 +7109,7 @@ func (x *DeregisterInstanceResponse) String() string {
 func (*DeregisterInstanceResponse) ProtoMessage() {}
 
 func (x *DeregisterInstanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6800,7 +7122,7 @@ func (x *DeregisterInstanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeregisterInstanceResponse.ProtoReflect.Descriptor instead.
 func (*DeregisterInstanceResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{82}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 type ListMembersRequest struct {
@@ -6814,7 +7136,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6826,7 +7148,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6839,7 +7161,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{83}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ListMembersRequest) GetStale() bool {
@@ -6860,7 +7182,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6872,7 +7194,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6885,7 +7207,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{84}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ListMembersResponse) GetMembers() []*Member {
@@ -6943,7 +7265,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6955,7 +7277,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6968,7 +7290,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{85}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Member) GetId() string {
@@ -7105,7 +7427,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7117,7 +7439,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7130,7 +7452,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{86}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *RemoveMemberRequest) GetId() string {
@@ -7162,7 +7484,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7174,7 +7496,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7187,7 +7509,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{87}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 type PromoteMemberRequest struct {
@@ -7201,7 +7523,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7213,7 +7535,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7226,7 +7548,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{88}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *PromoteMemberRequest) GetId() string {
@@ -7251,7 +7573,7 @@ type PromoteMemberResponse struct {
 
 func (x *PromoteMemberResponse) Reset() {
 	*x = PromoteMemberResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7263,7 +7585,7 @@ func (x *PromoteMemberResponse) String() string {
 func (*PromoteMemberResponse) ProtoMessage() {}
 
 func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7276,7 +7598,7 @@ func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*PromoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{89}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 type DemoteMemberRequest struct {
@@ -7290,7 +7612,7 @@ type DemoteMemberRequest struct {
 
 func (x *DemoteMemberRequest) Reset() {
 	*x = DemoteMemberRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7302,7 +7624,7 @@ func (x *DemoteMemberRequest) String() string {
 func (*DemoteMemberRequest) ProtoMessage() {}
 
 func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7315,7 +7637,7 @@ func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*DemoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{90}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DemoteMemberRequest) GetId() string {
@@ -7340,7 +7662,7 @@ type DemoteMemberResponse struct {
 
 func (x *DemoteMemberResponse) Reset() {
 	*x = DemoteMemberResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7352,7 +7674,7 @@ func (x *DemoteMemberResponse) String() string {
 func (*DemoteMemberResponse) ProtoMessage() {}
 
 func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7365,7 +7687,7 @@ func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*DemoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{91}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 type TransferLeadershipRequest struct {
@@ -7378,7 +7700,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7390,7 +7712,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7403,7 +7725,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{92}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *TransferLeadershipRequest) GetId() string {
@@ -7421,7 +7743,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7433,7 +7755,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7446,7 +7768,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{93}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 type GetKeysRequest struct {
@@ -7457,7 +7779,7 @@ type GetKeysRequest struct {
 
 func (x *GetKeysRequest) Reset() {
 	*x = GetKeysRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7469,7 +7791,7 @@ func (x *GetKeysRequest) String() string {
 func (*GetKeysRequest) ProtoMessage() {}
 
 func (x *GetKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7482,7 +7804,7 @@ func (x *GetKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeysRequest.ProtoReflect.Descriptor instead.
 func (*GetKeysRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{94}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 type GetKeysResponse struct {
@@ -7499,7 +7821,7 @@ type GetKeysResponse struct {
 
 func (x *GetKeysResponse) Reset() {
 	*x = GetKeysResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7511,7 +7833,7 @@ func (x *GetKeysResponse) String() string {
 func (*GetKeysResponse) ProtoMessage() {}
 
 func (x *GetKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7524,7 +7846,7 @@ func (x *GetKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeysResponse.ProtoReflect.Descriptor instead.
 func (*GetKeysResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{95}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *GetKeysResponse) GetCurrent() string {
@@ -7578,7 +7900,7 @@ type ServerKeys struct {
 
 func (x *ServerKeys) Reset() {
 	*x = ServerKeys{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7590,7 +7912,7 @@ func (x *ServerKeys) String() string {
 func (*ServerKeys) ProtoMessage() {}
 
 func (x *ServerKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7603,7 +7925,7 @@ func (x *ServerKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerKeys.ProtoReflect.Descriptor instead.
 func (*ServerKeys) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{96}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ServerKeys) GetServer() string {
@@ -7689,7 +8011,7 @@ type RotateKeyRequest struct {
 
 func (x *RotateKeyRequest) Reset() {
 	*x = RotateKeyRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7701,7 +8023,7 @@ func (x *RotateKeyRequest) String() string {
 func (*RotateKeyRequest) ProtoMessage() {}
 
 func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7714,7 +8036,7 @@ func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{97}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *RotateKeyRequest) GetTo() string {
@@ -7751,7 +8073,7 @@ type RotateKeyResponse struct {
 
 func (x *RotateKeyResponse) Reset() {
 	*x = RotateKeyResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7763,7 +8085,7 @@ func (x *RotateKeyResponse) String() string {
 func (*RotateKeyResponse) ProtoMessage() {}
 
 func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7776,7 +8098,7 @@ func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateKeyResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{98}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *RotateKeyResponse) GetFrom() string {
@@ -7813,7 +8135,7 @@ type DropKeyRequest struct {
 
 func (x *DropKeyRequest) Reset() {
 	*x = DropKeyRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7825,7 +8147,7 @@ func (x *DropKeyRequest) String() string {
 func (*DropKeyRequest) ProtoMessage() {}
 
 func (x *DropKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7838,7 +8160,7 @@ func (x *DropKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyRequest.ProtoReflect.Descriptor instead.
 func (*DropKeyRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{99}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *DropKeyRequest) GetKeyId() string {
@@ -7874,7 +8196,7 @@ type DropKeyResponse struct {
 
 func (x *DropKeyResponse) Reset() {
 	*x = DropKeyResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7886,7 +8208,7 @@ func (x *DropKeyResponse) String() string {
 func (*DropKeyResponse) ProtoMessage() {}
 
 func (x *DropKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7899,7 +8221,7 @@ func (x *DropKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyResponse.ProtoReflect.Descriptor instead.
 func (*DropKeyResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{100}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *DropKeyResponse) GetServers() []*ServerKeys {
@@ -7919,7 +8241,7 @@ type ListAdminsRequest struct {
 
 func (x *ListAdminsRequest) Reset() {
 	*x = ListAdminsRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7931,7 +8253,7 @@ func (x *ListAdminsRequest) String() string {
 func (*ListAdminsRequest) ProtoMessage() {}
 
 func (x *ListAdminsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7944,7 +8266,7 @@ func (x *ListAdminsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAdminsRequest.ProtoReflect.Descriptor instead.
 func (*ListAdminsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{101}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ListAdminsRequest) GetStale() bool {
@@ -7965,7 +8287,7 @@ type ListAdminsResponse struct {
 
 func (x *ListAdminsResponse) Reset() {
 	*x = ListAdminsResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7977,7 +8299,7 @@ func (x *ListAdminsResponse) String() string {
 func (*ListAdminsResponse) ProtoMessage() {}
 
 func (x *ListAdminsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7990,7 +8312,7 @@ func (x *ListAdminsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAdminsResponse.ProtoReflect.Descriptor instead.
 func (*ListAdminsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{102}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ListAdminsResponse) GetAdmins() []*AdminInfo {
@@ -8036,7 +8358,7 @@ type AdminInfo struct {
 
 func (x *AdminInfo) Reset() {
 	*x = AdminInfo{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8048,7 +8370,7 @@ func (x *AdminInfo) String() string {
 func (*AdminInfo) ProtoMessage() {}
 
 func (x *AdminInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8061,7 +8383,7 @@ func (x *AdminInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminInfo.ProtoReflect.Descriptor instead.
 func (*AdminInfo) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{103}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *AdminInfo) GetName() string {
@@ -8145,7 +8467,7 @@ type AddAdminRequest struct {
 
 func (x *AddAdminRequest) Reset() {
 	*x = AddAdminRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8157,7 +8479,7 @@ func (x *AddAdminRequest) String() string {
 func (*AddAdminRequest) ProtoMessage() {}
 
 func (x *AddAdminRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8170,7 +8492,7 @@ func (x *AddAdminRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAdminRequest.ProtoReflect.Descriptor instead.
 func (*AddAdminRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{104}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *AddAdminRequest) GetName() string {
@@ -8221,7 +8543,7 @@ type AddAdminResponse struct {
 
 func (x *AddAdminResponse) Reset() {
 	*x = AddAdminResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8233,7 +8555,7 @@ func (x *AddAdminResponse) String() string {
 func (*AddAdminResponse) ProtoMessage() {}
 
 func (x *AddAdminResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8246,7 +8568,7 @@ func (x *AddAdminResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAdminResponse.ProtoReflect.Descriptor instead.
 func (*AddAdminResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{105}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *AddAdminResponse) GetChain() [][]byte {
@@ -8282,7 +8604,7 @@ type RemoveAdminRequest struct {
 
 func (x *RemoveAdminRequest) Reset() {
 	*x = RemoveAdminRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8294,7 +8616,7 @@ func (x *RemoveAdminRequest) String() string {
 func (*RemoveAdminRequest) ProtoMessage() {}
 
 func (x *RemoveAdminRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8307,7 +8629,7 @@ func (x *RemoveAdminRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAdminRequest.ProtoReflect.Descriptor instead.
 func (*RemoveAdminRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{106}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *RemoveAdminRequest) GetName() string {
@@ -8332,7 +8654,7 @@ type RemoveAdminResponse struct {
 
 func (x *RemoveAdminResponse) Reset() {
 	*x = RemoveAdminResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8344,7 +8666,7 @@ func (x *RemoveAdminResponse) String() string {
 func (*RemoveAdminResponse) ProtoMessage() {}
 
 func (x *RemoveAdminResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8357,7 +8679,7 @@ func (x *RemoveAdminResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAdminResponse.ProtoReflect.Descriptor instead.
 func (*RemoveAdminResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{107}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 type BackupRequest struct {
@@ -8368,7 +8690,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8380,7 +8702,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8393,7 +8715,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{108}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 type BackupResponse struct {
@@ -8409,7 +8731,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8421,7 +8743,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8434,7 +8756,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{109}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *BackupResponse) GetChunk() []byte {
@@ -8466,7 +8788,7 @@ type GetServerInfoRequest struct {
 
 func (x *GetServerInfoRequest) Reset() {
 	*x = GetServerInfoRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8478,7 +8800,7 @@ func (x *GetServerInfoRequest) String() string {
 func (*GetServerInfoRequest) ProtoMessage() {}
 
 func (x *GetServerInfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8491,7 +8813,7 @@ func (x *GetServerInfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerInfoRequest.ProtoReflect.Descriptor instead.
 func (*GetServerInfoRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{110}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 type GetServerInfoResponse struct {
@@ -8512,7 +8834,7 @@ type GetServerInfoResponse struct {
 
 func (x *GetServerInfoResponse) Reset() {
 	*x = GetServerInfoResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8524,7 +8846,7 @@ func (x *GetServerInfoResponse) String() string {
 func (*GetServerInfoResponse) ProtoMessage() {}
 
 func (x *GetServerInfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8537,7 +8859,7 @@ func (x *GetServerInfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerInfoResponse.ProtoReflect.Descriptor instead.
 func (*GetServerInfoResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{111}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *GetServerInfoResponse) GetVersion() string {
@@ -8609,7 +8931,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8621,7 +8943,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8634,7 +8956,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{112}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ListAuditRequest) GetPageSize() uint32 {
@@ -8698,7 +9020,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8710,7 +9032,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8723,7 +9045,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{113}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ListAuditResponse) GetRecords() []*v1.AuditRecord {
@@ -8752,7 +9074,7 @@ type ReadAuditRequest struct {
 
 func (x *ReadAuditRequest) Reset() {
 	*x = ReadAuditRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8764,7 +9086,7 @@ func (x *ReadAuditRequest) String() string {
 func (*ReadAuditRequest) ProtoMessage() {}
 
 func (x *ReadAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8777,7 +9099,7 @@ func (x *ReadAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAuditRequest.ProtoReflect.Descriptor instead.
 func (*ReadAuditRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{114}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *ReadAuditRequest) GetFrom() uint64 {
@@ -8806,7 +9128,7 @@ type ReadAuditResponse struct {
 
 func (x *ReadAuditResponse) Reset() {
 	*x = ReadAuditResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8818,7 +9140,7 @@ func (x *ReadAuditResponse) String() string {
 func (*ReadAuditResponse) ProtoMessage() {}
 
 func (x *ReadAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8831,7 +9153,7 @@ func (x *ReadAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAuditResponse.ProtoReflect.Descriptor instead.
 func (*ReadAuditResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{115}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *ReadAuditResponse) GetStatus() *AuditStatus {
@@ -8866,7 +9188,7 @@ type AuditStatus struct {
 
 func (x *AuditStatus) Reset() {
 	*x = AuditStatus{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8878,7 +9200,7 @@ func (x *AuditStatus) String() string {
 func (*AuditStatus) ProtoMessage() {}
 
 func (x *AuditStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8891,7 +9213,7 @@ func (x *AuditStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditStatus.ProtoReflect.Descriptor instead.
 func (*AuditStatus) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{116}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *AuditStatus) GetServer() string {
@@ -8939,7 +9261,7 @@ type AuditRange struct {
 
 func (x *AuditRange) Reset() {
 	*x = AuditRange{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8951,7 +9273,7 @@ func (x *AuditRange) String() string {
 func (*AuditRange) ProtoMessage() {}
 
 func (x *AuditRange) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8964,7 +9286,7 @@ func (x *AuditRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRange.ProtoReflect.Descriptor instead.
 func (*AuditRange) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{117}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *AuditRange) GetFirst() uint64 {
@@ -8989,7 +9311,7 @@ type ReadJournalRequest struct {
 
 func (x *ReadJournalRequest) Reset() {
 	*x = ReadJournalRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9001,7 +9323,7 @@ func (x *ReadJournalRequest) String() string {
 func (*ReadJournalRequest) ProtoMessage() {}
 
 func (x *ReadJournalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9014,7 +9336,7 @@ func (x *ReadJournalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadJournalRequest.ProtoReflect.Descriptor instead.
 func (*ReadJournalRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{118}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 type ReadJournalResponse struct {
@@ -9036,7 +9358,7 @@ type ReadJournalResponse struct {
 
 func (x *ReadJournalResponse) Reset() {
 	*x = ReadJournalResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9048,7 +9370,7 @@ func (x *ReadJournalResponse) String() string {
 func (*ReadJournalResponse) ProtoMessage() {}
 
 func (x *ReadJournalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9061,7 +9383,7 @@ func (x *ReadJournalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadJournalResponse.ProtoReflect.Descriptor instead.
 func (*ReadJournalResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{119}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ReadJournalResponse) GetAnchor() *v1.JournalAnchor {
@@ -9109,7 +9431,7 @@ type AcceptJournalRequest struct {
 
 func (x *AcceptJournalRequest) Reset() {
 	*x = AcceptJournalRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9121,7 +9443,7 @@ func (x *AcceptJournalRequest) String() string {
 func (*AcceptJournalRequest) ProtoMessage() {}
 
 func (x *AcceptJournalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9134,7 +9456,7 @@ func (x *AcceptJournalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptJournalRequest.ProtoReflect.Descriptor instead.
 func (*AcceptJournalRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{120}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *AcceptJournalRequest) GetServer() string {
@@ -9159,7 +9481,7 @@ type AcceptJournalResponse struct {
 
 func (x *AcceptJournalResponse) Reset() {
 	*x = AcceptJournalResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9171,7 +9493,7 @@ func (x *AcceptJournalResponse) String() string {
 func (*AcceptJournalResponse) ProtoMessage() {}
 
 func (x *AcceptJournalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9184,7 +9506,7 @@ func (x *AcceptJournalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptJournalResponse.ProtoReflect.Descriptor instead.
 func (*AcceptJournalResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{121}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 type ReadRefusalsRequest struct {
@@ -9195,7 +9517,7 @@ type ReadRefusalsRequest struct {
 
 func (x *ReadRefusalsRequest) Reset() {
 	*x = ReadRefusalsRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9207,7 +9529,7 @@ func (x *ReadRefusalsRequest) String() string {
 func (*ReadRefusalsRequest) ProtoMessage() {}
 
 func (x *ReadRefusalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9220,7 +9542,7 @@ func (x *ReadRefusalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRefusalsRequest.ProtoReflect.Descriptor instead.
 func (*ReadRefusalsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{122}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 type ReadRefusalsResponse struct {
@@ -9240,7 +9562,7 @@ type ReadRefusalsResponse struct {
 
 func (x *ReadRefusalsResponse) Reset() {
 	*x = ReadRefusalsResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9252,7 +9574,7 @@ func (x *ReadRefusalsResponse) String() string {
 func (*ReadRefusalsResponse) ProtoMessage() {}
 
 func (x *ReadRefusalsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9265,7 +9587,7 @@ func (x *ReadRefusalsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRefusalsResponse.ProtoReflect.Descriptor instead.
 func (*ReadRefusalsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{123}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *ReadRefusalsResponse) GetServer() string {
@@ -9300,7 +9622,7 @@ var File_zt_v1alpha1_admin_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x17zt/v1alpha1/admin.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1cgoogle/api/annotations.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15zt/log/v1/audit.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x16zt/v1alpha1/edge.proto\x1a\x1azt/v1alpha1/expected.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x1azt/v1alpha1/identity.proto\x1a\x16zt/v1alpha1/spec.proto\x1a\x19zt/v1alpha1/traffic.proto\x1a\x19zt/v1alpha1/warning.proto\"4\n" +
+	"\x17zt/v1alpha1/admin.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1cgoogle/api/annotations.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15zt/log/v1/audit.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x1bzt/v1alpha1/diagnosis.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x16zt/v1alpha1/edge.proto\x1a\x1azt/v1alpha1/expected.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x1azt/v1alpha1/identity.proto\x1a\x16zt/v1alpha1/spec.proto\x1a\x19zt/v1alpha1/traffic.proto\x1a\x19zt/v1alpha1/warning.proto\"4\n" +
 	"\x04File\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\acontent\x18\x02 \x01(\fR\acontent\"\xdc\x03\n" +
@@ -9535,7 +9857,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnamed_by\x18\x02 \x03(\tR\anamedBy\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xe0\a\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\x94\b\n" +
 	"\x05Proxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -9568,7 +9890,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x0ecaller_address\x18  \x01(\bR\rcallerAddress\x122\n" +
 	"\x15socket_load_balancing\x18! \x01(\bR\x13socketLoadBalancing\x12#\n" +
 	"\rnot_listening\x18\" \x03(\tR\fnotListening\x12+\n" +
-	"\x11further_addresses\x18( \x03(\tR\x10furtherAddresses\"\xa1\x01\n" +
+	"\x11further_addresses\x18( \x03(\tR\x10furtherAddresses\x122\n" +
+	"\bproblems\x18) \x03(\v2\x16.zt.v1alpha1.DiagnosisR\bproblems\"\xa1\x01\n" +
 	"\x04Nack\x12\x19\n" +
 	"\btype_url\x18\x01 \x01(\tR\atypeUrl\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x18\n" +
@@ -9656,13 +9979,43 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x06checks\x18\x02 \x03(\v2\x15.zt.v1alpha1.WayCheckR\x06checks\x12/\n" +
 	"\aproxies\x18\x03 \x03(\v2\x15.zt.v1alpha1.WayProxyR\aproxies\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x124\n" +
-	"\tstaleness\x18\x05 \x01(\v2\x16.zt.v1alpha1.StalenessR\tstaleness\"x\n" +
+	"\tstaleness\x18\x05 \x01(\v2\x16.zt.v1alpha1.StalenessR\tstaleness\"\x8c\x01\n" +
 	"\bWayCheck\x12\x12\n" +
 	"\x04part\x18\x01 \x01(\tR\x04part\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x12\n" +
 	"\x04hint\x18\x04 \x01(\tR\x04hint\x12\x14\n" +
-	"\x05grant\x18\x05 \x01(\tR\x05grant\"\x8e\x01\n" +
+	"\x05grant\x18\x05 \x01(\tR\x05grant\x12\x12\n" +
+	"\x04code\x18\x06 \x01(\tR\x04code\"\x8a\x01\n" +
+	"\fCheckRequest\x12%\n" +
+	"\tnamespace\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18?R\tnamespace\x12#\n" +
+	"\bworkload\x18\x02 \x01(\tB\a\xbaH\x04r\x02\x18\x7fR\bworkload\x12\x14\n" +
+	"\x05stale\x18\x03 \x01(\bR\x05stale\x12\x18\n" +
+	"\adetails\x18\x04 \x01(\bR\adetails\"\x8e\x04\n" +
+	"\rCheckResponse\x12\x0e\n" +
+	"\x02ok\x18\x01 \x01(\bR\x02ok\x122\n" +
+	"\bproblems\x18\x02 \x03(\v2\x16.zt.v1alpha1.DiagnosisR\bproblems\x12\x18\n" +
+	"\aservers\x18\x03 \x01(\rR\aservers\x12\x1c\n" +
+	"\tinstances\x18\x04 \x01(\rR\tinstances\x12 \n" +
+	"\vconnections\x18\x05 \x01(\rR\vconnections\x12\x1e\n" +
+	"\n" +
+	"namespaces\x18\x06 \x03(\tR\n" +
+	"namespaces\x12\x1a\n" +
+	"\brevision\x18\a \x01(\x04R\brevision\x124\n" +
+	"\tstaleness\x18\b \x01(\v2\x16.zt.v1alpha1.StalenessR\tstaleness\x126\n" +
+	"\x06status\x18\t \x01(\v2\x1e.zt.v1alpha1.GetStatusResponseR\x06status\x12T\n" +
+	"\x0eagent_versions\x18\n" +
+	" \x03(\v2-.zt.v1alpha1.CheckResponse.AgentVersionsEntryR\ragentVersions\x12\x1d\n" +
+	"\n" +
+	"idle_ports\x18\v \x03(\tR\tidlePorts\x1a@\n" +
+	"\x12AgentVersionsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"T\n" +
+	"\x15GetProxyConfigRequest\x12%\n" +
+	"\binstance\x18\x01 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18@R\binstance\x12\x14\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"0\n" +
+	"\x16GetProxyConfigResponse\x12\x16\n" +
+	"\x06config\x18\x01 \x01(\fR\x06config\"\x8e\x01\n" +
 	"\bWayProxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x12\n" +
@@ -10040,7 +10393,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\n" +
 	"DETAIL_ALL\x10\x01\x12\x16\n" +
 	"\x12DETAIL_DIFFERENCES\x10\x02\x12\x10\n" +
-	"\fDETAIL_NAMES\x10\x032\xaa4\n" +
+	"\fDETAIL_NAMES\x10\x032\x8e6\n" +
 	"\fAdminService\x12Z\n" +
 	"\x05Apply\x12\x19.zt.v1alpha1.ApplyRequest\x1a\x1a.zt.v1alpha1.ApplyResponse\"\x1a\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1alpha1/apply\x12\x87\x01\n" +
 	"\vGetDocument\x12\x1f.zt.v1alpha1.GetDocumentRequest\x1a .zt.v1alpha1.GetDocumentResponse\"5\x82\xd3\xe4\x93\x02/\x12-/v1alpha1/documents/{kind}/{namespace}/{name}\x12s\n" +
@@ -10051,7 +10404,9 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\tGetStatus\x12\x1d.zt.v1alpha1.GetStatusRequest\x1a\x1e.zt.v1alpha1.GetStatusResponse\"\x18\x82\xd3\xe4\x93\x02\x12\x12\x10/v1alpha1/status\x12|\n" +
 	"\fWatchReceipt\x12 .zt.v1alpha1.WatchReceiptRequest\x1a!.zt.v1alpha1.WatchReceiptResponse\"%\x82\xd3\xe4\x93\x02\x1f\x12\x1d/v1alpha1/receipts/{revision}0\x01\x12R\n" +
 	"\x03Can\x12\x17.zt.v1alpha1.CanRequest\x1a\x18.zt.v1alpha1.CanResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1alpha1/can\x12R\n" +
-	"\x03Why\x12\x17.zt.v1alpha1.WhyRequest\x1a\x18.zt.v1alpha1.WhyResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1alpha1/why\x12_\n" +
+	"\x03Why\x12\x17.zt.v1alpha1.WhyRequest\x1a\x18.zt.v1alpha1.WhyResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1alpha1/why\x12W\n" +
+	"\x05Check\x12\x19.zt.v1alpha1.CheckRequest\x1a\x1a.zt.v1alpha1.CheckResponse\"\x17\x82\xd3\xe4\x93\x02\x11\x12\x0f/v1alpha1/check\x12\x88\x01\n" +
+	"\x0eGetProxyConfig\x12\".zt.v1alpha1.GetProxyConfigRequest\x1a#.zt.v1alpha1.GetProxyConfigResponse\"-\x82\xd3\xe4\x93\x02'\x12%/v1alpha1/instances/{instance}/config\x12_\n" +
 	"\x06WhoCan\x12\x1a.zt.v1alpha1.WhoCanRequest\x1a\x1b.zt.v1alpha1.WhoCanResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1alpha1/who-can\x12c\n" +
 	"\aWhatCan\x12\x1b.zt.v1alpha1.WhatCanRequest\x1a\x1c.zt.v1alpha1.WhatCanResponse\"\x1d\x82\xd3\xe4\x93\x02\x17:\x01*\"\x12/v1alpha1/what-can\x12m\n" +
 	"\vCreateToken\x12\x1f.zt.v1alpha1.CreateTokenRequest\x1a .zt.v1alpha1.CreateTokenResponse\"\x1b\x82\xd3\xe4\x93\x02\x15:\x01*\"\x10/v1alpha1/tokens\x12g\n" +
@@ -10122,7 +10477,7 @@ func file_zt_v1alpha1_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_v1alpha1_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_v1alpha1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 133)
+var file_zt_v1alpha1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 138)
 var file_zt_v1alpha1_admin_proto_goTypes = []any{
 	(Detail)(0),                        // 0: zt.v1alpha1.Detail
 	(*File)(nil),                       // 1: zt.v1alpha1.File
@@ -10173,194 +10528,200 @@ var file_zt_v1alpha1_admin_proto_goTypes = []any{
 	(*WhyRequest)(nil),                 // 46: zt.v1alpha1.WhyRequest
 	(*WhyResponse)(nil),                // 47: zt.v1alpha1.WhyResponse
 	(*WayCheck)(nil),                   // 48: zt.v1alpha1.WayCheck
-	(*WayProxy)(nil),                   // 49: zt.v1alpha1.WayProxy
-	(*WhoCanRequest)(nil),              // 50: zt.v1alpha1.WhoCanRequest
-	(*WhoCanResponse)(nil),             // 51: zt.v1alpha1.WhoCanResponse
-	(*CallerAccess)(nil),               // 52: zt.v1alpha1.CallerAccess
-	(*Access)(nil),                     // 53: zt.v1alpha1.Access
-	(*BlockedAccess)(nil),              // 54: zt.v1alpha1.BlockedAccess
-	(*WhatCanRequest)(nil),             // 55: zt.v1alpha1.WhatCanRequest
-	(*WhatCanResponse)(nil),            // 56: zt.v1alpha1.WhatCanResponse
-	(*BlockRequest)(nil),               // 57: zt.v1alpha1.BlockRequest
-	(*BlockResponse)(nil),              // 58: zt.v1alpha1.BlockResponse
-	(*UnblockRequest)(nil),             // 59: zt.v1alpha1.UnblockRequest
-	(*UnblockResponse)(nil),            // 60: zt.v1alpha1.UnblockResponse
-	(*GetShadowRequest)(nil),           // 61: zt.v1alpha1.GetShadowRequest
-	(*GetShadowResponse)(nil),          // 62: zt.v1alpha1.GetShadowResponse
-	(*Proposal)(nil),                   // 63: zt.v1alpha1.Proposal
-	(*ShadowDifference)(nil),           // 64: zt.v1alpha1.ShadowDifference
-	(*ListDeniedRequest)(nil),          // 65: zt.v1alpha1.ListDeniedRequest
-	(*ListDeniedResponse)(nil),         // 66: zt.v1alpha1.ListDeniedResponse
-	(*Denial)(nil),                     // 67: zt.v1alpha1.Denial
-	(*ListPlaintextRequest)(nil),       // 68: zt.v1alpha1.ListPlaintextRequest
-	(*ListPlaintextResponse)(nil),      // 69: zt.v1alpha1.ListPlaintextResponse
-	(*PlaintextPort)(nil),              // 70: zt.v1alpha1.PlaintextPort
-	(*PlaintextException)(nil),         // 71: zt.v1alpha1.PlaintextException
-	(*PlaintextCaller)(nil),            // 72: zt.v1alpha1.PlaintextCaller
-	(*EndShadowRequest)(nil),           // 73: zt.v1alpha1.EndShadowRequest
-	(*EndShadowResponse)(nil),          // 74: zt.v1alpha1.EndShadowResponse
-	(*CreateTokenRequest)(nil),         // 75: zt.v1alpha1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 76: zt.v1alpha1.CreateTokenResponse
-	(*TokenInfo)(nil),                  // 77: zt.v1alpha1.TokenInfo
-	(*ListTokensRequest)(nil),          // 78: zt.v1alpha1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 79: zt.v1alpha1.ListTokensResponse
-	(*DeleteTokenRequest)(nil),         // 80: zt.v1alpha1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),        // 81: zt.v1alpha1.DeleteTokenResponse
-	(*DeregisterInstanceRequest)(nil),  // 82: zt.v1alpha1.DeregisterInstanceRequest
-	(*DeregisterInstanceResponse)(nil), // 83: zt.v1alpha1.DeregisterInstanceResponse
-	(*ListMembersRequest)(nil),         // 84: zt.v1alpha1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 85: zt.v1alpha1.ListMembersResponse
-	(*Member)(nil),                     // 86: zt.v1alpha1.Member
-	(*RemoveMemberRequest)(nil),        // 87: zt.v1alpha1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 88: zt.v1alpha1.RemoveMemberResponse
-	(*PromoteMemberRequest)(nil),       // 89: zt.v1alpha1.PromoteMemberRequest
-	(*PromoteMemberResponse)(nil),      // 90: zt.v1alpha1.PromoteMemberResponse
-	(*DemoteMemberRequest)(nil),        // 91: zt.v1alpha1.DemoteMemberRequest
-	(*DemoteMemberResponse)(nil),       // 92: zt.v1alpha1.DemoteMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 93: zt.v1alpha1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 94: zt.v1alpha1.TransferLeadershipResponse
-	(*GetKeysRequest)(nil),             // 95: zt.v1alpha1.GetKeysRequest
-	(*GetKeysResponse)(nil),            // 96: zt.v1alpha1.GetKeysResponse
-	(*ServerKeys)(nil),                 // 97: zt.v1alpha1.ServerKeys
-	(*RotateKeyRequest)(nil),           // 98: zt.v1alpha1.RotateKeyRequest
-	(*RotateKeyResponse)(nil),          // 99: zt.v1alpha1.RotateKeyResponse
-	(*DropKeyRequest)(nil),             // 100: zt.v1alpha1.DropKeyRequest
-	(*DropKeyResponse)(nil),            // 101: zt.v1alpha1.DropKeyResponse
-	(*ListAdminsRequest)(nil),          // 102: zt.v1alpha1.ListAdminsRequest
-	(*ListAdminsResponse)(nil),         // 103: zt.v1alpha1.ListAdminsResponse
-	(*AdminInfo)(nil),                  // 104: zt.v1alpha1.AdminInfo
-	(*AddAdminRequest)(nil),            // 105: zt.v1alpha1.AddAdminRequest
-	(*AddAdminResponse)(nil),           // 106: zt.v1alpha1.AddAdminResponse
-	(*RemoveAdminRequest)(nil),         // 107: zt.v1alpha1.RemoveAdminRequest
-	(*RemoveAdminResponse)(nil),        // 108: zt.v1alpha1.RemoveAdminResponse
-	(*BackupRequest)(nil),              // 109: zt.v1alpha1.BackupRequest
-	(*BackupResponse)(nil),             // 110: zt.v1alpha1.BackupResponse
-	(*GetServerInfoRequest)(nil),       // 111: zt.v1alpha1.GetServerInfoRequest
-	(*GetServerInfoResponse)(nil),      // 112: zt.v1alpha1.GetServerInfoResponse
-	(*ListAuditRequest)(nil),           // 113: zt.v1alpha1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 114: zt.v1alpha1.ListAuditResponse
-	(*ReadAuditRequest)(nil),           // 115: zt.v1alpha1.ReadAuditRequest
-	(*ReadAuditResponse)(nil),          // 116: zt.v1alpha1.ReadAuditResponse
-	(*AuditStatus)(nil),                // 117: zt.v1alpha1.AuditStatus
-	(*AuditRange)(nil),                 // 118: zt.v1alpha1.AuditRange
-	(*ReadJournalRequest)(nil),         // 119: zt.v1alpha1.ReadJournalRequest
-	(*ReadJournalResponse)(nil),        // 120: zt.v1alpha1.ReadJournalResponse
-	(*AcceptJournalRequest)(nil),       // 121: zt.v1alpha1.AcceptJournalRequest
-	(*AcceptJournalResponse)(nil),      // 122: zt.v1alpha1.AcceptJournalResponse
-	(*ReadRefusalsRequest)(nil),        // 123: zt.v1alpha1.ReadRefusalsRequest
-	(*ReadRefusalsResponse)(nil),       // 124: zt.v1alpha1.ReadRefusalsResponse
-	nil,                                // 125: zt.v1alpha1.ApplyRequest.BasesEntry
-	nil,                                // 126: zt.v1alpha1.ApplyResponse.BasesEntry
-	nil,                                // 127: zt.v1alpha1.WorkloadBudget.CertificatesEntry
-	nil,                                // 128: zt.v1alpha1.StaleBase.CurrentEntry
-	nil,                                // 129: zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
-	nil,                                // 130: zt.v1alpha1.RollbackRequest.BasesEntry
-	nil,                                // 131: zt.v1alpha1.RollbackResponse.BasesEntry
-	nil,                                // 132: zt.v1alpha1.CanRequest.HeadersEntry
-	nil,                                // 133: zt.v1alpha1.WhyRequest.HeadersEntry
-	(*timestamppb.Timestamp)(nil),      // 134: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),        // 135: google.protobuf.Duration
-	(*Document)(nil),                   // 136: zt.v1alpha1.Document
-	(*Warning)(nil),                    // 137: zt.v1alpha1.Warning
-	(*GatewayCertificate)(nil),         // 138: zt.v1alpha1.GatewayCertificate
-	(*User)(nil),                       // 139: zt.v1alpha1.User
-	(*Except)(nil),                     // 140: zt.v1alpha1.Except
-	(*Block)(nil),                      // 141: zt.v1alpha1.Block
-	(*DialedDestination)(nil),          // 142: zt.v1alpha1.DialedDestination
-	(*DirectConnection)(nil),           // 143: zt.v1alpha1.DirectConnection
-	(*v1.AuditRecord)(nil),             // 144: zt.log.v1.AuditRecord
-	(*v1.AuditHead)(nil),               // 145: zt.log.v1.AuditHead
-	(*v1.JournalAnchor)(nil),           // 146: zt.log.v1.JournalAnchor
-	(*ListLoginsRequest)(nil),          // 147: zt.v1alpha1.ListLoginsRequest
-	(*LoginRequest)(nil),               // 148: zt.v1alpha1.LoginRequest
-	(*LogoutRequest)(nil),              // 149: zt.v1alpha1.LogoutRequest
-	(*RenewAdminRequest)(nil),          // 150: zt.v1alpha1.RenewAdminRequest
-	(*GetCARequest)(nil),               // 151: zt.v1alpha1.GetCARequest
-	(*ChangeCARequest)(nil),            // 152: zt.v1alpha1.ChangeCARequest
-	(*RenewIntermediateRequest)(nil),   // 153: zt.v1alpha1.RenewIntermediateRequest
-	(*GetPublishedRequest)(nil),        // 154: zt.v1alpha1.GetPublishedRequest
-	(*ListExposedPortsRequest)(nil),    // 155: zt.v1alpha1.ListExposedPortsRequest
-	(*ListExpectedCallsRequest)(nil),   // 156: zt.v1alpha1.ListExpectedCallsRequest
-	(*SetCredentialRequest)(nil),       // 157: zt.v1alpha1.SetCredentialRequest
-	(*UnsetCredentialRequest)(nil),     // 158: zt.v1alpha1.UnsetCredentialRequest
-	(*ListCredentialsRequest)(nil),     // 159: zt.v1alpha1.ListCredentialsRequest
-	(*ListSessionsRequest)(nil),        // 160: zt.v1alpha1.ListSessionsRequest
-	(*EndSessionsRequest)(nil),         // 161: zt.v1alpha1.EndSessionsRequest
-	(*ListAccessRequestsRequest)(nil),  // 162: zt.v1alpha1.ListAccessRequestsRequest
-	(*RevokeAccessRequest)(nil),        // 163: zt.v1alpha1.RevokeAccessRequest
-	(*ListDecisionsRequest)(nil),       // 164: zt.v1alpha1.ListDecisionsRequest
-	(*GetTrafficRequest)(nil),          // 165: zt.v1alpha1.GetTrafficRequest
-	(*ListLoginsResponse)(nil),         // 166: zt.v1alpha1.ListLoginsResponse
-	(*LoginResponse)(nil),              // 167: zt.v1alpha1.LoginResponse
-	(*LogoutResponse)(nil),             // 168: zt.v1alpha1.LogoutResponse
-	(*RenewAdminResponse)(nil),         // 169: zt.v1alpha1.RenewAdminResponse
-	(*GetCAResponse)(nil),              // 170: zt.v1alpha1.GetCAResponse
-	(*ChangeCAResponse)(nil),           // 171: zt.v1alpha1.ChangeCAResponse
-	(*RenewIntermediateResponse)(nil),  // 172: zt.v1alpha1.RenewIntermediateResponse
-	(*GetPublishedResponse)(nil),       // 173: zt.v1alpha1.GetPublishedResponse
-	(*ListExposedPortsResponse)(nil),   // 174: zt.v1alpha1.ListExposedPortsResponse
-	(*ListExpectedCallsResponse)(nil),  // 175: zt.v1alpha1.ListExpectedCallsResponse
-	(*SetCredentialResponse)(nil),      // 176: zt.v1alpha1.SetCredentialResponse
-	(*UnsetCredentialResponse)(nil),    // 177: zt.v1alpha1.UnsetCredentialResponse
-	(*ListCredentialsResponse)(nil),    // 178: zt.v1alpha1.ListCredentialsResponse
-	(*ListSessionsResponse)(nil),       // 179: zt.v1alpha1.ListSessionsResponse
-	(*EndSessionsResponse)(nil),        // 180: zt.v1alpha1.EndSessionsResponse
-	(*ListAccessRequestsResponse)(nil), // 181: zt.v1alpha1.ListAccessRequestsResponse
-	(*RevokeAccessResponse)(nil),       // 182: zt.v1alpha1.RevokeAccessResponse
-	(*ListDecisionsResponse)(nil),      // 183: zt.v1alpha1.ListDecisionsResponse
-	(*GetTrafficResponse)(nil),         // 184: zt.v1alpha1.GetTrafficResponse
+	(*CheckRequest)(nil),               // 49: zt.v1alpha1.CheckRequest
+	(*CheckResponse)(nil),              // 50: zt.v1alpha1.CheckResponse
+	(*GetProxyConfigRequest)(nil),      // 51: zt.v1alpha1.GetProxyConfigRequest
+	(*GetProxyConfigResponse)(nil),     // 52: zt.v1alpha1.GetProxyConfigResponse
+	(*WayProxy)(nil),                   // 53: zt.v1alpha1.WayProxy
+	(*WhoCanRequest)(nil),              // 54: zt.v1alpha1.WhoCanRequest
+	(*WhoCanResponse)(nil),             // 55: zt.v1alpha1.WhoCanResponse
+	(*CallerAccess)(nil),               // 56: zt.v1alpha1.CallerAccess
+	(*Access)(nil),                     // 57: zt.v1alpha1.Access
+	(*BlockedAccess)(nil),              // 58: zt.v1alpha1.BlockedAccess
+	(*WhatCanRequest)(nil),             // 59: zt.v1alpha1.WhatCanRequest
+	(*WhatCanResponse)(nil),            // 60: zt.v1alpha1.WhatCanResponse
+	(*BlockRequest)(nil),               // 61: zt.v1alpha1.BlockRequest
+	(*BlockResponse)(nil),              // 62: zt.v1alpha1.BlockResponse
+	(*UnblockRequest)(nil),             // 63: zt.v1alpha1.UnblockRequest
+	(*UnblockResponse)(nil),            // 64: zt.v1alpha1.UnblockResponse
+	(*GetShadowRequest)(nil),           // 65: zt.v1alpha1.GetShadowRequest
+	(*GetShadowResponse)(nil),          // 66: zt.v1alpha1.GetShadowResponse
+	(*Proposal)(nil),                   // 67: zt.v1alpha1.Proposal
+	(*ShadowDifference)(nil),           // 68: zt.v1alpha1.ShadowDifference
+	(*ListDeniedRequest)(nil),          // 69: zt.v1alpha1.ListDeniedRequest
+	(*ListDeniedResponse)(nil),         // 70: zt.v1alpha1.ListDeniedResponse
+	(*Denial)(nil),                     // 71: zt.v1alpha1.Denial
+	(*ListPlaintextRequest)(nil),       // 72: zt.v1alpha1.ListPlaintextRequest
+	(*ListPlaintextResponse)(nil),      // 73: zt.v1alpha1.ListPlaintextResponse
+	(*PlaintextPort)(nil),              // 74: zt.v1alpha1.PlaintextPort
+	(*PlaintextException)(nil),         // 75: zt.v1alpha1.PlaintextException
+	(*PlaintextCaller)(nil),            // 76: zt.v1alpha1.PlaintextCaller
+	(*EndShadowRequest)(nil),           // 77: zt.v1alpha1.EndShadowRequest
+	(*EndShadowResponse)(nil),          // 78: zt.v1alpha1.EndShadowResponse
+	(*CreateTokenRequest)(nil),         // 79: zt.v1alpha1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 80: zt.v1alpha1.CreateTokenResponse
+	(*TokenInfo)(nil),                  // 81: zt.v1alpha1.TokenInfo
+	(*ListTokensRequest)(nil),          // 82: zt.v1alpha1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 83: zt.v1alpha1.ListTokensResponse
+	(*DeleteTokenRequest)(nil),         // 84: zt.v1alpha1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),        // 85: zt.v1alpha1.DeleteTokenResponse
+	(*DeregisterInstanceRequest)(nil),  // 86: zt.v1alpha1.DeregisterInstanceRequest
+	(*DeregisterInstanceResponse)(nil), // 87: zt.v1alpha1.DeregisterInstanceResponse
+	(*ListMembersRequest)(nil),         // 88: zt.v1alpha1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 89: zt.v1alpha1.ListMembersResponse
+	(*Member)(nil),                     // 90: zt.v1alpha1.Member
+	(*RemoveMemberRequest)(nil),        // 91: zt.v1alpha1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 92: zt.v1alpha1.RemoveMemberResponse
+	(*PromoteMemberRequest)(nil),       // 93: zt.v1alpha1.PromoteMemberRequest
+	(*PromoteMemberResponse)(nil),      // 94: zt.v1alpha1.PromoteMemberResponse
+	(*DemoteMemberRequest)(nil),        // 95: zt.v1alpha1.DemoteMemberRequest
+	(*DemoteMemberResponse)(nil),       // 96: zt.v1alpha1.DemoteMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 97: zt.v1alpha1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 98: zt.v1alpha1.TransferLeadershipResponse
+	(*GetKeysRequest)(nil),             // 99: zt.v1alpha1.GetKeysRequest
+	(*GetKeysResponse)(nil),            // 100: zt.v1alpha1.GetKeysResponse
+	(*ServerKeys)(nil),                 // 101: zt.v1alpha1.ServerKeys
+	(*RotateKeyRequest)(nil),           // 102: zt.v1alpha1.RotateKeyRequest
+	(*RotateKeyResponse)(nil),          // 103: zt.v1alpha1.RotateKeyResponse
+	(*DropKeyRequest)(nil),             // 104: zt.v1alpha1.DropKeyRequest
+	(*DropKeyResponse)(nil),            // 105: zt.v1alpha1.DropKeyResponse
+	(*ListAdminsRequest)(nil),          // 106: zt.v1alpha1.ListAdminsRequest
+	(*ListAdminsResponse)(nil),         // 107: zt.v1alpha1.ListAdminsResponse
+	(*AdminInfo)(nil),                  // 108: zt.v1alpha1.AdminInfo
+	(*AddAdminRequest)(nil),            // 109: zt.v1alpha1.AddAdminRequest
+	(*AddAdminResponse)(nil),           // 110: zt.v1alpha1.AddAdminResponse
+	(*RemoveAdminRequest)(nil),         // 111: zt.v1alpha1.RemoveAdminRequest
+	(*RemoveAdminResponse)(nil),        // 112: zt.v1alpha1.RemoveAdminResponse
+	(*BackupRequest)(nil),              // 113: zt.v1alpha1.BackupRequest
+	(*BackupResponse)(nil),             // 114: zt.v1alpha1.BackupResponse
+	(*GetServerInfoRequest)(nil),       // 115: zt.v1alpha1.GetServerInfoRequest
+	(*GetServerInfoResponse)(nil),      // 116: zt.v1alpha1.GetServerInfoResponse
+	(*ListAuditRequest)(nil),           // 117: zt.v1alpha1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 118: zt.v1alpha1.ListAuditResponse
+	(*ReadAuditRequest)(nil),           // 119: zt.v1alpha1.ReadAuditRequest
+	(*ReadAuditResponse)(nil),          // 120: zt.v1alpha1.ReadAuditResponse
+	(*AuditStatus)(nil),                // 121: zt.v1alpha1.AuditStatus
+	(*AuditRange)(nil),                 // 122: zt.v1alpha1.AuditRange
+	(*ReadJournalRequest)(nil),         // 123: zt.v1alpha1.ReadJournalRequest
+	(*ReadJournalResponse)(nil),        // 124: zt.v1alpha1.ReadJournalResponse
+	(*AcceptJournalRequest)(nil),       // 125: zt.v1alpha1.AcceptJournalRequest
+	(*AcceptJournalResponse)(nil),      // 126: zt.v1alpha1.AcceptJournalResponse
+	(*ReadRefusalsRequest)(nil),        // 127: zt.v1alpha1.ReadRefusalsRequest
+	(*ReadRefusalsResponse)(nil),       // 128: zt.v1alpha1.ReadRefusalsResponse
+	nil,                                // 129: zt.v1alpha1.ApplyRequest.BasesEntry
+	nil,                                // 130: zt.v1alpha1.ApplyResponse.BasesEntry
+	nil,                                // 131: zt.v1alpha1.WorkloadBudget.CertificatesEntry
+	nil,                                // 132: zt.v1alpha1.StaleBase.CurrentEntry
+	nil,                                // 133: zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
+	nil,                                // 134: zt.v1alpha1.RollbackRequest.BasesEntry
+	nil,                                // 135: zt.v1alpha1.RollbackResponse.BasesEntry
+	nil,                                // 136: zt.v1alpha1.CanRequest.HeadersEntry
+	nil,                                // 137: zt.v1alpha1.WhyRequest.HeadersEntry
+	nil,                                // 138: zt.v1alpha1.CheckResponse.AgentVersionsEntry
+	(*timestamppb.Timestamp)(nil),      // 139: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),        // 140: google.protobuf.Duration
+	(*Document)(nil),                   // 141: zt.v1alpha1.Document
+	(*Warning)(nil),                    // 142: zt.v1alpha1.Warning
+	(*GatewayCertificate)(nil),         // 143: zt.v1alpha1.GatewayCertificate
+	(*Diagnosis)(nil),                  // 144: zt.v1alpha1.Diagnosis
+	(*User)(nil),                       // 145: zt.v1alpha1.User
+	(*Except)(nil),                     // 146: zt.v1alpha1.Except
+	(*Block)(nil),                      // 147: zt.v1alpha1.Block
+	(*DialedDestination)(nil),          // 148: zt.v1alpha1.DialedDestination
+	(*DirectConnection)(nil),           // 149: zt.v1alpha1.DirectConnection
+	(*v1.AuditRecord)(nil),             // 150: zt.log.v1.AuditRecord
+	(*v1.AuditHead)(nil),               // 151: zt.log.v1.AuditHead
+	(*v1.JournalAnchor)(nil),           // 152: zt.log.v1.JournalAnchor
+	(*ListLoginsRequest)(nil),          // 153: zt.v1alpha1.ListLoginsRequest
+	(*LoginRequest)(nil),               // 154: zt.v1alpha1.LoginRequest
+	(*LogoutRequest)(nil),              // 155: zt.v1alpha1.LogoutRequest
+	(*RenewAdminRequest)(nil),          // 156: zt.v1alpha1.RenewAdminRequest
+	(*GetCARequest)(nil),               // 157: zt.v1alpha1.GetCARequest
+	(*ChangeCARequest)(nil),            // 158: zt.v1alpha1.ChangeCARequest
+	(*RenewIntermediateRequest)(nil),   // 159: zt.v1alpha1.RenewIntermediateRequest
+	(*GetPublishedRequest)(nil),        // 160: zt.v1alpha1.GetPublishedRequest
+	(*ListExposedPortsRequest)(nil),    // 161: zt.v1alpha1.ListExposedPortsRequest
+	(*ListExpectedCallsRequest)(nil),   // 162: zt.v1alpha1.ListExpectedCallsRequest
+	(*SetCredentialRequest)(nil),       // 163: zt.v1alpha1.SetCredentialRequest
+	(*UnsetCredentialRequest)(nil),     // 164: zt.v1alpha1.UnsetCredentialRequest
+	(*ListCredentialsRequest)(nil),     // 165: zt.v1alpha1.ListCredentialsRequest
+	(*ListSessionsRequest)(nil),        // 166: zt.v1alpha1.ListSessionsRequest
+	(*EndSessionsRequest)(nil),         // 167: zt.v1alpha1.EndSessionsRequest
+	(*ListAccessRequestsRequest)(nil),  // 168: zt.v1alpha1.ListAccessRequestsRequest
+	(*RevokeAccessRequest)(nil),        // 169: zt.v1alpha1.RevokeAccessRequest
+	(*ListDecisionsRequest)(nil),       // 170: zt.v1alpha1.ListDecisionsRequest
+	(*GetTrafficRequest)(nil),          // 171: zt.v1alpha1.GetTrafficRequest
+	(*ListLoginsResponse)(nil),         // 172: zt.v1alpha1.ListLoginsResponse
+	(*LoginResponse)(nil),              // 173: zt.v1alpha1.LoginResponse
+	(*LogoutResponse)(nil),             // 174: zt.v1alpha1.LogoutResponse
+	(*RenewAdminResponse)(nil),         // 175: zt.v1alpha1.RenewAdminResponse
+	(*GetCAResponse)(nil),              // 176: zt.v1alpha1.GetCAResponse
+	(*ChangeCAResponse)(nil),           // 177: zt.v1alpha1.ChangeCAResponse
+	(*RenewIntermediateResponse)(nil),  // 178: zt.v1alpha1.RenewIntermediateResponse
+	(*GetPublishedResponse)(nil),       // 179: zt.v1alpha1.GetPublishedResponse
+	(*ListExposedPortsResponse)(nil),   // 180: zt.v1alpha1.ListExposedPortsResponse
+	(*ListExpectedCallsResponse)(nil),  // 181: zt.v1alpha1.ListExpectedCallsResponse
+	(*SetCredentialResponse)(nil),      // 182: zt.v1alpha1.SetCredentialResponse
+	(*UnsetCredentialResponse)(nil),    // 183: zt.v1alpha1.UnsetCredentialResponse
+	(*ListCredentialsResponse)(nil),    // 184: zt.v1alpha1.ListCredentialsResponse
+	(*ListSessionsResponse)(nil),       // 185: zt.v1alpha1.ListSessionsResponse
+	(*EndSessionsResponse)(nil),        // 186: zt.v1alpha1.EndSessionsResponse
+	(*ListAccessRequestsResponse)(nil), // 187: zt.v1alpha1.ListAccessRequestsResponse
+	(*RevokeAccessResponse)(nil),       // 188: zt.v1alpha1.RevokeAccessResponse
+	(*ListDecisionsResponse)(nil),      // 189: zt.v1alpha1.ListDecisionsResponse
+	(*GetTrafficResponse)(nil),         // 190: zt.v1alpha1.GetTrafficResponse
 }
 var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	1,   // 0: zt.v1alpha1.ApplyRequest.files:type_name -> zt.v1alpha1.File
-	125, // 1: zt.v1alpha1.ApplyRequest.bases:type_name -> zt.v1alpha1.ApplyRequest.BasesEntry
+	129, // 1: zt.v1alpha1.ApplyRequest.bases:type_name -> zt.v1alpha1.ApplyRequest.BasesEntry
 	0,   // 2: zt.v1alpha1.ApplyRequest.detail:type_name -> zt.v1alpha1.Detail
 	6,   // 3: zt.v1alpha1.ApplyResponse.changes:type_name -> zt.v1alpha1.Change
 	7,   // 4: zt.v1alpha1.ApplyResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	126, // 5: zt.v1alpha1.ApplyResponse.bases:type_name -> zt.v1alpha1.ApplyResponse.BasesEntry
+	130, // 5: zt.v1alpha1.ApplyResponse.bases:type_name -> zt.v1alpha1.ApplyResponse.BasesEntry
 	9,   // 6: zt.v1alpha1.ApplyResponse.warnings:type_name -> zt.v1alpha1.Problem
 	7,   // 7: zt.v1alpha1.ApplyResponse.resumed:type_name -> zt.v1alpha1.InstanceRef
 	8,   // 8: zt.v1alpha1.ApplyResponse.removed:type_name -> zt.v1alpha1.RemovedInstance
 	4,   // 9: zt.v1alpha1.ApplyResponse.losses:type_name -> zt.v1alpha1.Loss
 	5,   // 10: zt.v1alpha1.ApplyResponse.left_behind:type_name -> zt.v1alpha1.LeftBehind
-	134, // 11: zt.v1alpha1.RemovedInstance.resumes_until:type_name -> google.protobuf.Timestamp
+	139, // 11: zt.v1alpha1.RemovedInstance.resumes_until:type_name -> google.protobuf.Timestamp
 	9,   // 12: zt.v1alpha1.Problems.problems:type_name -> zt.v1alpha1.Problem
-	135, // 13: zt.v1alpha1.Staleness.age:type_name -> google.protobuf.Duration
-	135, // 14: zt.v1alpha1.GetBudgetRequest.target:type_name -> google.protobuf.Duration
-	135, // 15: zt.v1alpha1.GetBudgetResponse.target:type_name -> google.protobuf.Duration
+	140, // 13: zt.v1alpha1.Staleness.age:type_name -> google.protobuf.Duration
+	140, // 14: zt.v1alpha1.GetBudgetRequest.target:type_name -> google.protobuf.Duration
+	140, // 15: zt.v1alpha1.GetBudgetResponse.target:type_name -> google.protobuf.Duration
 	16,  // 16: zt.v1alpha1.GetBudgetResponse.workloads:type_name -> zt.v1alpha1.WorkloadBudget
 	13,  // 17: zt.v1alpha1.GetBudgetResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	135, // 18: zt.v1alpha1.WorkloadBudget.without_control_plane:type_name -> google.protobuf.Duration
-	134, // 19: zt.v1alpha1.WorkloadBudget.until:type_name -> google.protobuf.Timestamp
-	135, // 20: zt.v1alpha1.WorkloadBudget.after_restart:type_name -> google.protobuf.Duration
-	135, // 21: zt.v1alpha1.WorkloadBudget.at_least:type_name -> google.protobuf.Duration
-	135, // 22: zt.v1alpha1.WorkloadBudget.without_quorum:type_name -> google.protobuf.Duration
-	135, // 23: zt.v1alpha1.WorkloadBudget.without_ca:type_name -> google.protobuf.Duration
-	127, // 24: zt.v1alpha1.WorkloadBudget.certificates:type_name -> zt.v1alpha1.WorkloadBudget.CertificatesEntry
-	128, // 25: zt.v1alpha1.StaleBase.current:type_name -> zt.v1alpha1.StaleBase.CurrentEntry
+	140, // 18: zt.v1alpha1.WorkloadBudget.without_control_plane:type_name -> google.protobuf.Duration
+	139, // 19: zt.v1alpha1.WorkloadBudget.until:type_name -> google.protobuf.Timestamp
+	140, // 20: zt.v1alpha1.WorkloadBudget.after_restart:type_name -> google.protobuf.Duration
+	140, // 21: zt.v1alpha1.WorkloadBudget.at_least:type_name -> google.protobuf.Duration
+	140, // 22: zt.v1alpha1.WorkloadBudget.without_quorum:type_name -> google.protobuf.Duration
+	140, // 23: zt.v1alpha1.WorkloadBudget.without_ca:type_name -> google.protobuf.Duration
+	131, // 24: zt.v1alpha1.WorkloadBudget.certificates:type_name -> zt.v1alpha1.WorkloadBudget.CertificatesEntry
+	132, // 25: zt.v1alpha1.StaleBase.current:type_name -> zt.v1alpha1.StaleBase.CurrentEntry
 	20,  // 26: zt.v1alpha1.GetDocumentResponse.document:type_name -> zt.v1alpha1.StoredDocument
 	13,  // 27: zt.v1alpha1.GetDocumentResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	136, // 28: zt.v1alpha1.StoredDocument.document:type_name -> zt.v1alpha1.Document
+	141, // 28: zt.v1alpha1.StoredDocument.document:type_name -> zt.v1alpha1.Document
 	20,  // 29: zt.v1alpha1.ListDocumentsResponse.documents:type_name -> zt.v1alpha1.StoredDocument
-	129, // 30: zt.v1alpha1.ListDocumentsResponse.namespaces:type_name -> zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
+	133, // 30: zt.v1alpha1.ListDocumentsResponse.namespaces:type_name -> zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
 	13,  // 31: zt.v1alpha1.ListDocumentsResponse.staleness:type_name -> zt.v1alpha1.Staleness
 	0,   // 32: zt.v1alpha1.WatchDocumentsRequest.detail:type_name -> zt.v1alpha1.Detail
 	25,  // 33: zt.v1alpha1.WatchDocumentsResponse.revision:type_name -> zt.v1alpha1.Revision
-	134, // 34: zt.v1alpha1.Revision.when:type_name -> google.protobuf.Timestamp
+	139, // 34: zt.v1alpha1.Revision.when:type_name -> google.protobuf.Timestamp
 	6,   // 35: zt.v1alpha1.Revision.changes:type_name -> zt.v1alpha1.Change
 	41,  // 36: zt.v1alpha1.Revision.receipt:type_name -> zt.v1alpha1.ReceiptCounts
 	0,   // 37: zt.v1alpha1.ListRevisionsRequest.detail:type_name -> zt.v1alpha1.Detail
 	25,  // 38: zt.v1alpha1.ListRevisionsResponse.revisions:type_name -> zt.v1alpha1.Revision
 	13,  // 39: zt.v1alpha1.ListRevisionsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	130, // 40: zt.v1alpha1.RollbackRequest.bases:type_name -> zt.v1alpha1.RollbackRequest.BasesEntry
+	134, // 40: zt.v1alpha1.RollbackRequest.bases:type_name -> zt.v1alpha1.RollbackRequest.BasesEntry
 	0,   // 41: zt.v1alpha1.RollbackRequest.detail:type_name -> zt.v1alpha1.Detail
 	6,   // 42: zt.v1alpha1.RollbackResponse.changes:type_name -> zt.v1alpha1.Change
 	7,   // 43: zt.v1alpha1.RollbackResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	131, // 44: zt.v1alpha1.RollbackResponse.bases:type_name -> zt.v1alpha1.RollbackResponse.BasesEntry
+	135, // 44: zt.v1alpha1.RollbackResponse.bases:type_name -> zt.v1alpha1.RollbackResponse.BasesEntry
 	9,   // 45: zt.v1alpha1.RollbackResponse.warnings:type_name -> zt.v1alpha1.Problem
 	7,   // 46: zt.v1alpha1.RollbackResponse.resumed:type_name -> zt.v1alpha1.InstanceRef
 	8,   // 47: zt.v1alpha1.RollbackResponse.removed:type_name -> zt.v1alpha1.RemovedInstance
 	4,   // 48: zt.v1alpha1.RollbackResponse.losses:type_name -> zt.v1alpha1.Loss
-	86,  // 49: zt.v1alpha1.GetStatusResponse.servers:type_name -> zt.v1alpha1.Member
+	90,  // 49: zt.v1alpha1.GetStatusResponse.servers:type_name -> zt.v1alpha1.Member
 	37,  // 50: zt.v1alpha1.GetStatusResponse.proxies:type_name -> zt.v1alpha1.Proxy
 	13,  // 51: zt.v1alpha1.GetStatusResponse.staleness:type_name -> zt.v1alpha1.Staleness
 	36,  // 52: zt.v1alpha1.GetStatusResponse.unresolved:type_name -> zt.v1alpha1.UnresolvedHost
@@ -10368,222 +10729,231 @@ var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	33,  // 54: zt.v1alpha1.GetStatusResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
 	35,  // 55: zt.v1alpha1.GetStatusResponse.bundles:type_name -> zt.v1alpha1.FollowedBundle
 	32,  // 56: zt.v1alpha1.GetStatusResponse.kubernetes:type_name -> zt.v1alpha1.KubernetesStatus
-	137, // 57: zt.v1alpha1.GetStatusResponse.warnings:type_name -> zt.v1alpha1.Warning
-	138, // 58: zt.v1alpha1.GetStatusResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
+	142, // 57: zt.v1alpha1.GetStatusResponse.warnings:type_name -> zt.v1alpha1.Warning
+	143, // 58: zt.v1alpha1.GetStatusResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
 	34,  // 59: zt.v1alpha1.SPIREStatus.problems:type_name -> zt.v1alpha1.SPIREProblem
-	134, // 60: zt.v1alpha1.FollowedBundle.fetched:type_name -> google.protobuf.Timestamp
+	139, // 60: zt.v1alpha1.FollowedBundle.fetched:type_name -> google.protobuf.Timestamp
 	38,  // 61: zt.v1alpha1.Proxy.nacks:type_name -> zt.v1alpha1.Nack
-	134, // 62: zt.v1alpha1.Proxy.connected_since:type_name -> google.protobuf.Timestamp
-	134, // 63: zt.v1alpha1.Proxy.acked_at:type_name -> google.protobuf.Timestamp
-	135, // 64: zt.v1alpha1.Proxy.tcp_connection_age:type_name -> google.protobuf.Duration
-	134, // 65: zt.v1alpha1.Nack.when:type_name -> google.protobuf.Timestamp
-	42,  // 66: zt.v1alpha1.WatchReceiptResponse.proxies:type_name -> zt.v1alpha1.ProxyReceipt
-	41,  // 67: zt.v1alpha1.WatchReceiptResponse.counts:type_name -> zt.v1alpha1.ReceiptCounts
-	134, // 68: zt.v1alpha1.WatchReceiptResponse.committed:type_name -> google.protobuf.Timestamp
-	134, // 69: zt.v1alpha1.WatchReceiptResponse.none_open_after:type_name -> google.protobuf.Timestamp
-	134, // 70: zt.v1alpha1.ProxyReceipt.when:type_name -> google.protobuf.Timestamp
-	38,  // 71: zt.v1alpha1.ProxyReceipt.nacks:type_name -> zt.v1alpha1.Nack
-	134, // 72: zt.v1alpha1.ProxyReceipt.sent_at:type_name -> google.protobuf.Timestamp
-	134, // 73: zt.v1alpha1.ProxyReceipt.acked_at:type_name -> google.protobuf.Timestamp
-	134, // 74: zt.v1alpha1.ProxyReceipt.enforced_at:type_name -> google.protobuf.Timestamp
-	43,  // 75: zt.v1alpha1.ProxyReceipt.cuts:type_name -> zt.v1alpha1.ConnectionsCut
-	134, // 76: zt.v1alpha1.ConnectionsCut.last_at:type_name -> google.protobuf.Timestamp
-	139, // 77: zt.v1alpha1.CanRequest.user:type_name -> zt.v1alpha1.User
-	134, // 78: zt.v1alpha1.CanRequest.at:type_name -> google.protobuf.Timestamp
-	132, // 79: zt.v1alpha1.CanRequest.headers:type_name -> zt.v1alpha1.CanRequest.HeadersEntry
-	13,  // 80: zt.v1alpha1.CanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	139, // 81: zt.v1alpha1.WhyRequest.user:type_name -> zt.v1alpha1.User
-	133, // 82: zt.v1alpha1.WhyRequest.headers:type_name -> zt.v1alpha1.WhyRequest.HeadersEntry
-	48,  // 83: zt.v1alpha1.WhyResponse.checks:type_name -> zt.v1alpha1.WayCheck
-	49,  // 84: zt.v1alpha1.WhyResponse.proxies:type_name -> zt.v1alpha1.WayProxy
-	13,  // 85: zt.v1alpha1.WhyResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	134, // 86: zt.v1alpha1.WayProxy.reported:type_name -> google.protobuf.Timestamp
-	134, // 87: zt.v1alpha1.WhoCanRequest.at:type_name -> google.protobuf.Timestamp
-	52,  // 88: zt.v1alpha1.WhoCanResponse.callers:type_name -> zt.v1alpha1.CallerAccess
-	54,  // 89: zt.v1alpha1.WhoCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
-	13,  // 90: zt.v1alpha1.WhoCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	53,  // 91: zt.v1alpha1.CallerAccess.by:type_name -> zt.v1alpha1.Access
-	140, // 92: zt.v1alpha1.Access.except:type_name -> zt.v1alpha1.Except
-	134, // 93: zt.v1alpha1.BlockedAccess.until:type_name -> google.protobuf.Timestamp
-	134, // 94: zt.v1alpha1.WhatCanRequest.at:type_name -> google.protobuf.Timestamp
-	53,  // 95: zt.v1alpha1.WhatCanResponse.access:type_name -> zt.v1alpha1.Access
-	54,  // 96: zt.v1alpha1.WhatCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
-	13,  // 97: zt.v1alpha1.WhatCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	141, // 98: zt.v1alpha1.BlockRequest.block:type_name -> zt.v1alpha1.Block
-	7,   // 99: zt.v1alpha1.BlockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	7,   // 100: zt.v1alpha1.UnblockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	63,  // 101: zt.v1alpha1.GetShadowResponse.proposals:type_name -> zt.v1alpha1.Proposal
-	64,  // 102: zt.v1alpha1.GetShadowResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
-	13,  // 103: zt.v1alpha1.GetShadowResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	134, // 104: zt.v1alpha1.Proposal.when:type_name -> google.protobuf.Timestamp
-	136, // 105: zt.v1alpha1.Proposal.documents:type_name -> zt.v1alpha1.Document
-	134, // 106: zt.v1alpha1.ShadowDifference.first:type_name -> google.protobuf.Timestamp
-	134, // 107: zt.v1alpha1.ShadowDifference.last:type_name -> google.protobuf.Timestamp
-	134, // 108: zt.v1alpha1.ListDeniedRequest.since:type_name -> google.protobuf.Timestamp
-	67,  // 109: zt.v1alpha1.ListDeniedResponse.denied:type_name -> zt.v1alpha1.Denial
-	13,  // 110: zt.v1alpha1.ListDeniedResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	134, // 111: zt.v1alpha1.Denial.first:type_name -> google.protobuf.Timestamp
-	134, // 112: zt.v1alpha1.Denial.last:type_name -> google.protobuf.Timestamp
-	142, // 113: zt.v1alpha1.Denial.dialed:type_name -> zt.v1alpha1.DialedDestination
-	134, // 114: zt.v1alpha1.ListPlaintextRequest.since:type_name -> google.protobuf.Timestamp
-	70,  // 115: zt.v1alpha1.ListPlaintextResponse.ports:type_name -> zt.v1alpha1.PlaintextPort
-	134, // 116: zt.v1alpha1.ListPlaintextResponse.known_since:type_name -> google.protobuf.Timestamp
-	13,  // 117: zt.v1alpha1.ListPlaintextResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	143, // 118: zt.v1alpha1.ListPlaintextResponse.direct:type_name -> zt.v1alpha1.DirectConnection
-	71,  // 119: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
-	72,  // 120: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
-	134, // 121: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
-	134, // 122: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
-	134, // 123: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
-	135, // 124: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	77,  // 125: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
-	134, // 126: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
-	77,  // 127: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
-	13,  // 128: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	86,  // 129: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
-	13,  // 130: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	135, // 131: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
-	134, // 132: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
-	97,  // 133: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	97,  // 134: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	97,  // 135: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	104, // 136: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
-	13,  // 137: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	134, // 138: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
-	134, // 139: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
-	104, // 140: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
-	134, // 141: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
-	144, // 142: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
-	117, // 143: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
-	145, // 144: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
-	118, // 145: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
-	146, // 146: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
-	134, // 147: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
-	2,   // 148: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
-	18,  // 149: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
-	21,  // 150: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
-	23,  // 151: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
-	26,  // 152: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
-	28,  // 153: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
-	30,  // 154: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
-	39,  // 155: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
-	44,  // 156: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
-	46,  // 157: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
-	50,  // 158: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
-	55,  // 159: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
-	75,  // 160: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
-	78,  // 161: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
-	80,  // 162: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
-	82,  // 163: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
-	84,  // 164: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
-	87,  // 165: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
-	89,  // 166: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
-	91,  // 167: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
-	93,  // 168: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
-	95,  // 169: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
-	98,  // 170: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
-	100, // 171: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
-	102, // 172: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
-	105, // 173: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
-	107, // 174: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
-	147, // 175: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
-	148, // 176: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
-	149, // 177: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
-	150, // 178: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
-	151, // 179: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
-	152, // 180: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
-	153, // 181: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
-	154, // 182: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
-	14,  // 183: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
-	155, // 184: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
-	156, // 185: zt.v1alpha1.AdminService.ListExpectedCalls:input_type -> zt.v1alpha1.ListExpectedCallsRequest
-	157, // 186: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
-	158, // 187: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
-	159, // 188: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
-	160, // 189: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
-	161, // 190: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
-	162, // 191: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
-	163, // 192: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
-	57,  // 193: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
-	59,  // 194: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
-	61,  // 195: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
-	65,  // 196: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
-	164, // 197: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
-	165, // 198: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
-	68,  // 199: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
-	73,  // 200: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
-	109, // 201: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
-	113, // 202: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
-	115, // 203: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
-	119, // 204: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
-	121, // 205: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
-	123, // 206: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
-	111, // 207: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
-	3,   // 208: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
-	19,  // 209: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
-	22,  // 210: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
-	24,  // 211: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
-	27,  // 212: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
-	29,  // 213: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
-	31,  // 214: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
-	40,  // 215: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
-	45,  // 216: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
-	47,  // 217: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
-	51,  // 218: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
-	56,  // 219: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
-	76,  // 220: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
-	79,  // 221: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
-	81,  // 222: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
-	83,  // 223: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
-	85,  // 224: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
-	88,  // 225: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
-	90,  // 226: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
-	92,  // 227: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
-	94,  // 228: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
-	96,  // 229: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
-	99,  // 230: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
-	101, // 231: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
-	103, // 232: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
-	106, // 233: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
-	108, // 234: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
-	166, // 235: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
-	167, // 236: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
-	168, // 237: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
-	169, // 238: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
-	170, // 239: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
-	171, // 240: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
-	172, // 241: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
-	173, // 242: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
-	15,  // 243: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
-	174, // 244: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
-	175, // 245: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
-	176, // 246: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
-	177, // 247: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
-	178, // 248: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
-	179, // 249: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
-	180, // 250: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
-	181, // 251: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
-	182, // 252: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
-	58,  // 253: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
-	60,  // 254: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
-	62,  // 255: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
-	66,  // 256: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
-	183, // 257: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
-	184, // 258: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
-	69,  // 259: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
-	74,  // 260: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
-	110, // 261: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
-	114, // 262: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
-	116, // 263: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
-	120, // 264: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
-	122, // 265: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
-	124, // 266: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
-	112, // 267: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
-	208, // [208:268] is the sub-list for method output_type
-	148, // [148:208] is the sub-list for method input_type
-	148, // [148:148] is the sub-list for extension type_name
-	148, // [148:148] is the sub-list for extension extendee
-	0,   // [0:148] is the sub-list for field type_name
+	139, // 62: zt.v1alpha1.Proxy.connected_since:type_name -> google.protobuf.Timestamp
+	139, // 63: zt.v1alpha1.Proxy.acked_at:type_name -> google.protobuf.Timestamp
+	140, // 64: zt.v1alpha1.Proxy.tcp_connection_age:type_name -> google.protobuf.Duration
+	144, // 65: zt.v1alpha1.Proxy.problems:type_name -> zt.v1alpha1.Diagnosis
+	139, // 66: zt.v1alpha1.Nack.when:type_name -> google.protobuf.Timestamp
+	42,  // 67: zt.v1alpha1.WatchReceiptResponse.proxies:type_name -> zt.v1alpha1.ProxyReceipt
+	41,  // 68: zt.v1alpha1.WatchReceiptResponse.counts:type_name -> zt.v1alpha1.ReceiptCounts
+	139, // 69: zt.v1alpha1.WatchReceiptResponse.committed:type_name -> google.protobuf.Timestamp
+	139, // 70: zt.v1alpha1.WatchReceiptResponse.none_open_after:type_name -> google.protobuf.Timestamp
+	139, // 71: zt.v1alpha1.ProxyReceipt.when:type_name -> google.protobuf.Timestamp
+	38,  // 72: zt.v1alpha1.ProxyReceipt.nacks:type_name -> zt.v1alpha1.Nack
+	139, // 73: zt.v1alpha1.ProxyReceipt.sent_at:type_name -> google.protobuf.Timestamp
+	139, // 74: zt.v1alpha1.ProxyReceipt.acked_at:type_name -> google.protobuf.Timestamp
+	139, // 75: zt.v1alpha1.ProxyReceipt.enforced_at:type_name -> google.protobuf.Timestamp
+	43,  // 76: zt.v1alpha1.ProxyReceipt.cuts:type_name -> zt.v1alpha1.ConnectionsCut
+	139, // 77: zt.v1alpha1.ConnectionsCut.last_at:type_name -> google.protobuf.Timestamp
+	145, // 78: zt.v1alpha1.CanRequest.user:type_name -> zt.v1alpha1.User
+	139, // 79: zt.v1alpha1.CanRequest.at:type_name -> google.protobuf.Timestamp
+	136, // 80: zt.v1alpha1.CanRequest.headers:type_name -> zt.v1alpha1.CanRequest.HeadersEntry
+	13,  // 81: zt.v1alpha1.CanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	145, // 82: zt.v1alpha1.WhyRequest.user:type_name -> zt.v1alpha1.User
+	137, // 83: zt.v1alpha1.WhyRequest.headers:type_name -> zt.v1alpha1.WhyRequest.HeadersEntry
+	48,  // 84: zt.v1alpha1.WhyResponse.checks:type_name -> zt.v1alpha1.WayCheck
+	53,  // 85: zt.v1alpha1.WhyResponse.proxies:type_name -> zt.v1alpha1.WayProxy
+	13,  // 86: zt.v1alpha1.WhyResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	144, // 87: zt.v1alpha1.CheckResponse.problems:type_name -> zt.v1alpha1.Diagnosis
+	13,  // 88: zt.v1alpha1.CheckResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	31,  // 89: zt.v1alpha1.CheckResponse.status:type_name -> zt.v1alpha1.GetStatusResponse
+	138, // 90: zt.v1alpha1.CheckResponse.agent_versions:type_name -> zt.v1alpha1.CheckResponse.AgentVersionsEntry
+	139, // 91: zt.v1alpha1.WayProxy.reported:type_name -> google.protobuf.Timestamp
+	139, // 92: zt.v1alpha1.WhoCanRequest.at:type_name -> google.protobuf.Timestamp
+	56,  // 93: zt.v1alpha1.WhoCanResponse.callers:type_name -> zt.v1alpha1.CallerAccess
+	58,  // 94: zt.v1alpha1.WhoCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
+	13,  // 95: zt.v1alpha1.WhoCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	57,  // 96: zt.v1alpha1.CallerAccess.by:type_name -> zt.v1alpha1.Access
+	146, // 97: zt.v1alpha1.Access.except:type_name -> zt.v1alpha1.Except
+	139, // 98: zt.v1alpha1.BlockedAccess.until:type_name -> google.protobuf.Timestamp
+	139, // 99: zt.v1alpha1.WhatCanRequest.at:type_name -> google.protobuf.Timestamp
+	57,  // 100: zt.v1alpha1.WhatCanResponse.access:type_name -> zt.v1alpha1.Access
+	58,  // 101: zt.v1alpha1.WhatCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
+	13,  // 102: zt.v1alpha1.WhatCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	147, // 103: zt.v1alpha1.BlockRequest.block:type_name -> zt.v1alpha1.Block
+	7,   // 104: zt.v1alpha1.BlockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
+	7,   // 105: zt.v1alpha1.UnblockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
+	67,  // 106: zt.v1alpha1.GetShadowResponse.proposals:type_name -> zt.v1alpha1.Proposal
+	68,  // 107: zt.v1alpha1.GetShadowResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
+	13,  // 108: zt.v1alpha1.GetShadowResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	139, // 109: zt.v1alpha1.Proposal.when:type_name -> google.protobuf.Timestamp
+	141, // 110: zt.v1alpha1.Proposal.documents:type_name -> zt.v1alpha1.Document
+	139, // 111: zt.v1alpha1.ShadowDifference.first:type_name -> google.protobuf.Timestamp
+	139, // 112: zt.v1alpha1.ShadowDifference.last:type_name -> google.protobuf.Timestamp
+	139, // 113: zt.v1alpha1.ListDeniedRequest.since:type_name -> google.protobuf.Timestamp
+	71,  // 114: zt.v1alpha1.ListDeniedResponse.denied:type_name -> zt.v1alpha1.Denial
+	13,  // 115: zt.v1alpha1.ListDeniedResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	139, // 116: zt.v1alpha1.Denial.first:type_name -> google.protobuf.Timestamp
+	139, // 117: zt.v1alpha1.Denial.last:type_name -> google.protobuf.Timestamp
+	148, // 118: zt.v1alpha1.Denial.dialed:type_name -> zt.v1alpha1.DialedDestination
+	139, // 119: zt.v1alpha1.ListPlaintextRequest.since:type_name -> google.protobuf.Timestamp
+	74,  // 120: zt.v1alpha1.ListPlaintextResponse.ports:type_name -> zt.v1alpha1.PlaintextPort
+	139, // 121: zt.v1alpha1.ListPlaintextResponse.known_since:type_name -> google.protobuf.Timestamp
+	13,  // 122: zt.v1alpha1.ListPlaintextResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	149, // 123: zt.v1alpha1.ListPlaintextResponse.direct:type_name -> zt.v1alpha1.DirectConnection
+	75,  // 124: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
+	76,  // 125: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
+	139, // 126: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
+	139, // 127: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
+	139, // 128: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
+	140, // 129: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	81,  // 130: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
+	139, // 131: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
+	81,  // 132: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
+	13,  // 133: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	90,  // 134: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
+	13,  // 135: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	140, // 136: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
+	139, // 137: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
+	101, // 138: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	101, // 139: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	101, // 140: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	108, // 141: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
+	13,  // 142: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	139, // 143: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
+	139, // 144: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
+	108, // 145: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
+	139, // 146: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
+	150, // 147: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
+	121, // 148: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
+	151, // 149: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
+	122, // 150: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
+	152, // 151: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
+	139, // 152: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
+	2,   // 153: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
+	18,  // 154: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
+	21,  // 155: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
+	23,  // 156: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
+	26,  // 157: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
+	28,  // 158: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
+	30,  // 159: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
+	39,  // 160: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
+	44,  // 161: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
+	46,  // 162: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
+	49,  // 163: zt.v1alpha1.AdminService.Check:input_type -> zt.v1alpha1.CheckRequest
+	51,  // 164: zt.v1alpha1.AdminService.GetProxyConfig:input_type -> zt.v1alpha1.GetProxyConfigRequest
+	54,  // 165: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
+	59,  // 166: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
+	79,  // 167: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
+	82,  // 168: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
+	84,  // 169: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
+	86,  // 170: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
+	88,  // 171: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
+	91,  // 172: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
+	93,  // 173: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
+	95,  // 174: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
+	97,  // 175: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
+	99,  // 176: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
+	102, // 177: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
+	104, // 178: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
+	106, // 179: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
+	109, // 180: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
+	111, // 181: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
+	153, // 182: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
+	154, // 183: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
+	155, // 184: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
+	156, // 185: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
+	157, // 186: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
+	158, // 187: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
+	159, // 188: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
+	160, // 189: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
+	14,  // 190: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
+	161, // 191: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
+	162, // 192: zt.v1alpha1.AdminService.ListExpectedCalls:input_type -> zt.v1alpha1.ListExpectedCallsRequest
+	163, // 193: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
+	164, // 194: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
+	165, // 195: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
+	166, // 196: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
+	167, // 197: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
+	168, // 198: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
+	169, // 199: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
+	61,  // 200: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
+	63,  // 201: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
+	65,  // 202: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
+	69,  // 203: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
+	170, // 204: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
+	171, // 205: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
+	72,  // 206: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
+	77,  // 207: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
+	113, // 208: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
+	117, // 209: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
+	119, // 210: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
+	123, // 211: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
+	125, // 212: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
+	127, // 213: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
+	115, // 214: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
+	3,   // 215: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
+	19,  // 216: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
+	22,  // 217: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
+	24,  // 218: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
+	27,  // 219: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
+	29,  // 220: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
+	31,  // 221: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
+	40,  // 222: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
+	45,  // 223: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
+	47,  // 224: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
+	50,  // 225: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
+	52,  // 226: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
+	55,  // 227: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
+	60,  // 228: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
+	80,  // 229: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
+	83,  // 230: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
+	85,  // 231: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
+	87,  // 232: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
+	89,  // 233: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
+	92,  // 234: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
+	94,  // 235: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
+	96,  // 236: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
+	98,  // 237: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
+	100, // 238: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
+	103, // 239: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
+	105, // 240: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
+	107, // 241: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
+	110, // 242: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
+	112, // 243: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
+	172, // 244: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
+	173, // 245: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
+	174, // 246: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
+	175, // 247: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
+	176, // 248: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
+	177, // 249: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
+	178, // 250: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
+	179, // 251: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
+	15,  // 252: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
+	180, // 253: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
+	181, // 254: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
+	182, // 255: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
+	183, // 256: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
+	184, // 257: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
+	185, // 258: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
+	186, // 259: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
+	187, // 260: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
+	188, // 261: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
+	62,  // 262: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
+	64,  // 263: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
+	66,  // 264: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
+	70,  // 265: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
+	189, // 266: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
+	190, // 267: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
+	73,  // 268: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
+	78,  // 269: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
+	114, // 270: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
+	118, // 271: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
+	120, // 272: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
+	124, // 273: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
+	126, // 274: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
+	128, // 275: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
+	116, // 276: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
+	215, // [215:277] is the sub-list for method output_type
+	153, // [153:215] is the sub-list for method input_type
+	153, // [153:153] is the sub-list for extension type_name
+	153, // [153:153] is the sub-list for extension extendee
+	0,   // [0:153] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_admin_proto_init() }
@@ -10593,6 +10963,7 @@ func file_zt_v1alpha1_admin_proto_init() {
 	}
 	file_zt_v1alpha1_credentials_proto_init()
 	file_zt_v1alpha1_decisions_proto_init()
+	file_zt_v1alpha1_diagnosis_proto_init()
 	file_zt_v1alpha1_direct_proto_init()
 	file_zt_v1alpha1_edge_proto_init()
 	file_zt_v1alpha1_expected_proto_init()
@@ -10601,14 +10972,14 @@ func file_zt_v1alpha1_admin_proto_init() {
 	file_zt_v1alpha1_spec_proto_init()
 	file_zt_v1alpha1_traffic_proto_init()
 	file_zt_v1alpha1_warning_proto_init()
-	file_zt_v1alpha1_admin_proto_msgTypes[85].OneofWrappers = []any{}
+	file_zt_v1alpha1_admin_proto_msgTypes[89].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_admin_proto_rawDesc), len(file_zt_v1alpha1_admin_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   133,
+			NumMessages:   138,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

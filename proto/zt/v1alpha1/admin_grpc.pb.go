@@ -29,6 +29,8 @@ const (
 	AdminService_WatchReceipt_FullMethodName       = "/zt.v1alpha1.AdminService/WatchReceipt"
 	AdminService_Can_FullMethodName                = "/zt.v1alpha1.AdminService/Can"
 	AdminService_Why_FullMethodName                = "/zt.v1alpha1.AdminService/Why"
+	AdminService_Check_FullMethodName              = "/zt.v1alpha1.AdminService/Check"
+	AdminService_GetProxyConfig_FullMethodName     = "/zt.v1alpha1.AdminService/GetProxyConfig"
 	AdminService_WhoCan_FullMethodName             = "/zt.v1alpha1.AdminService/WhoCan"
 	AdminService_WhatCan_FullMethodName            = "/zt.v1alpha1.AdminService/WhatCan"
 	AdminService_CreateToken_FullMethodName        = "/zt.v1alpha1.AdminService/CreateToken"
@@ -127,6 +129,12 @@ type AdminServiceClient interface {
 	// with the editor role, the server queries agents only if the diagnosed call is from or to one of that
 	// client's namespaces. Role: viewer.
 	Why(ctx context.Context, in *WhyRequest, opts ...grpc.CallOption) (*WhyResponse, error)
+	// The Check method looks for problems in the whole mesh, a namespace or a workload. It combines the status warnings
+	// with the checks of Why. An API client with the editor role can check only its own namespaces. Role: viewer.
+	Check(ctx context.Context, in *CheckRequest, opts ...grpc.CallOption) (*CheckResponse, error)
+	// GetProxyConfig returns the configuration that an instance's Envoy is using, without keys and credentials. The
+	// instance needs an agent. An API client with the editor role can read only its own namespaces. Role: viewer.
+	GetProxyConfig(ctx context.Context, in *GetProxyConfigRequest, opts ...grpc.CallOption) (*GetProxyConfigResponse, error)
 	// WhoCan lists the callers that may send a request, with the grants and conditions that apply. Role:
 	// viewer.
 	WhoCan(ctx context.Context, in *WhoCanRequest, opts ...grpc.CallOption) (*WhoCanResponse, error)
@@ -400,6 +408,26 @@ func (c *adminServiceClient) Why(ctx context.Context, in *WhyRequest, opts ...gr
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(WhyResponse)
 	err := c.cc.Invoke(ctx, AdminService_Why_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) Check(ctx context.Context, in *CheckRequest, opts ...grpc.CallOption) (*CheckResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CheckResponse)
+	err := c.cc.Invoke(ctx, AdminService_Check_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) GetProxyConfig(ctx context.Context, in *GetProxyConfigRequest, opts ...grpc.CallOption) (*GetProxyConfigResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetProxyConfigResponse)
+	err := c.cc.Invoke(ctx, AdminService_GetProxyConfig_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -997,6 +1025,12 @@ type AdminServiceServer interface {
 	// with the editor role, the server queries agents only if the diagnosed call is from or to one of that
 	// client's namespaces. Role: viewer.
 	Why(context.Context, *WhyRequest) (*WhyResponse, error)
+	// The Check method looks for problems in the whole mesh, a namespace or a workload. It combines the status warnings
+	// with the checks of Why. An API client with the editor role can check only its own namespaces. Role: viewer.
+	Check(context.Context, *CheckRequest) (*CheckResponse, error)
+	// GetProxyConfig returns the configuration that an instance's Envoy is using, without keys and credentials. The
+	// instance needs an agent. An API client with the editor role can read only its own namespaces. Role: viewer.
+	GetProxyConfig(context.Context, *GetProxyConfigRequest) (*GetProxyConfigResponse, error)
 	// WhoCan lists the callers that may send a request, with the grants and conditions that apply. Role:
 	// viewer.
 	WhoCan(context.Context, *WhoCanRequest) (*WhoCanResponse, error)
@@ -1187,6 +1221,12 @@ func (UnimplementedAdminServiceServer) Can(context.Context, *CanRequest) (*CanRe
 }
 func (UnimplementedAdminServiceServer) Why(context.Context, *WhyRequest) (*WhyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Why not implemented")
+}
+func (UnimplementedAdminServiceServer) Check(context.Context, *CheckRequest) (*CheckResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Check not implemented")
+}
+func (UnimplementedAdminServiceServer) GetProxyConfig(context.Context, *GetProxyConfigRequest) (*GetProxyConfigResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetProxyConfig not implemented")
 }
 func (UnimplementedAdminServiceServer) WhoCan(context.Context, *WhoCanRequest) (*WhoCanResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method WhoCan not implemented")
@@ -1521,6 +1561,42 @@ func _AdminService_Why_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).Why(ctx, req.(*WhyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_Check_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).Check(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_Check_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).Check(ctx, req.(*CheckRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_GetProxyConfig_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetProxyConfigRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).GetProxyConfig(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_GetProxyConfig_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).GetProxyConfig(ctx, req.(*GetProxyConfigRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2428,6 +2504,14 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Why",
 			Handler:    _AdminService_Why_Handler,
+		},
+		{
+			MethodName: "Check",
+			Handler:    _AdminService_Check_Handler,
+		},
+		{
+			MethodName: "GetProxyConfig",
+			Handler:    _AdminService_GetProxyConfig_Handler,
 		},
 		{
 			MethodName: "WhoCan",

@@ -2332,7 +2332,9 @@ func (x *ConfirmRequest) GetListening() *ListeningReport {
 type ListeningReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The names of the ports whose application is not listening. The server uses at most 20 names.
-	NotListening  []string `protobuf:"bytes,1,rep,name=not_listening,json=notListening,proto3" json:"not_listening,omitempty"`
+	NotListening []string `protobuf:"bytes,1,rep,name=not_listening,json=notListening,proto3" json:"not_listening,omitempty"`
+	// The ports whose application may have another problem. The server uses at most 20 reports.
+	Applications  []*ApplicationReport `protobuf:"bytes,2,rep,name=applications,proto3" json:"applications,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2370,6 +2372,13 @@ func (*ListeningReport) Descriptor() ([]byte, []int) {
 func (x *ListeningReport) GetNotListening() []string {
 	if x != nil {
 		return x.NotListening
+	}
+	return nil
+}
+
+func (x *ListeningReport) GetApplications() []*ApplicationReport {
+	if x != nil {
+		return x.Applications
 	}
 	return nil
 }
@@ -2567,7 +2576,9 @@ type ProxyReading struct {
 	// The current time on the proxy's host.
 	Now *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=now,proto3" json:"now,omitempty"`
 	// When the workload's certificate expires.
-	SvidNotAfter  *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=svid_not_after,json=svidNotAfter,proto3" json:"svid_not_after,omitempty"`
+	SvidNotAfter *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=svid_not_after,json=svidNotAfter,proto3" json:"svid_not_after,omitempty"`
+	// The agent's version. Empty if the agent predates this field.
+	Version       string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2630,6 +2641,13 @@ func (x *ProxyReading) GetSvidNotAfter() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *ProxyReading) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
 type ClusterReading struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2637,7 +2655,13 @@ type ClusterReading struct {
 	Hosts []*HostReading `protobuf:"bytes,2,rep,name=hosts,proto3" json:"hosts,omitempty"`
 	// The most recent failure to connect to an external service through this cluster, unless a later connection
 	// succeeded.
-	Failure       *ConnectFailure `protobuf:"bytes,3,opt,name=failure,proto3" json:"failure,omitempty"`
+	Failure *ConnectFailure `protobuf:"bytes,3,opt,name=failure,proto3" json:"failure,omitempty"`
+	// The response to a query for the application behind a served port.
+	Application *ApplicationReport `protobuf:"bytes,4,opt,name=application,proto3" json:"application,omitempty"`
+	// The response to a query for one caller's calls to a served port, or for the calls to an external service.
+	Calls *RecentCalls `protobuf:"bytes,5,opt,name=calls,proto3" json:"calls,omitempty"`
+	// The response to a query for Envoy's configuration, as JSON without secrets, compressed with gzip.
+	Config        []byte `protobuf:"bytes,6,opt,name=config,proto3" json:"config,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2689,6 +2713,27 @@ func (x *ClusterReading) GetHosts() []*HostReading {
 func (x *ClusterReading) GetFailure() *ConnectFailure {
 	if x != nil {
 		return x.Failure
+	}
+	return nil
+}
+
+func (x *ClusterReading) GetApplication() *ApplicationReport {
+	if x != nil {
+		return x.Application
+	}
+	return nil
+}
+
+func (x *ClusterReading) GetCalls() *RecentCalls {
+	if x != nil {
+		return x.Calls
+	}
+	return nil
+}
+
+func (x *ClusterReading) GetConfig() []byte {
+	if x != nil {
+		return x.Config
 	}
 	return nil
 }
@@ -2783,7 +2828,9 @@ type HostReading struct {
 	// The number of finished requests that got no successful response. It is meaningful only for HTTP. Unlike
 	// `errors`, it includes canceled requests, and it includes responses with a 5xx status even if the Mesh's
 	// `envoyStats` is "basic".
-	Unsuccessful  uint64 `protobuf:"varint,7,opt,name=unsuccessful,proto3" json:"unsuccessful,omitempty"`
+	Unsuccessful uint64 `protobuf:"varint,7,opt,name=unsuccessful,proto3" json:"unsuccessful,omitempty"`
+	// An upper bound for the number of open requests that have no response yet.
+	Waiting       uint64 `protobuf:"varint,8,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2867,11 +2914,18 @@ func (x *HostReading) GetUnsuccessful() uint64 {
 	return 0
 }
 
+func (x *HostReading) GetWaiting() uint64 {
+	if x != nil {
+		return x.Waiting
+	}
+	return 0
+}
+
 var File_zt_v1alpha1_node_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x16zt/v1alpha1/node.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x19zt/v1alpha1/traffic.proto\"\xa6\x04\n" +
+	"\x16zt/v1alpha1/node.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/diagnosis.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x19zt/v1alpha1/traffic.proto\"\xa6\x04\n" +
 	"\fEnrolRequest\x12\x1e\n" +
 	"\x05token\x18\x01 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x04R\x05token\x12%\n" +
 	"\bworkload\x18\x02 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18\x7fR\bworkload\x12!\n" +
@@ -3065,9 +3119,10 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
 	"\vLayersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"6\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"z\n" +
 	"\x0fListeningReport\x12#\n" +
-	"\rnot_listening\x18\x01 \x03(\tR\fnotListening\"\xab\x01\n" +
+	"\rnot_listening\x18\x01 \x03(\tR\fnotListening\x12B\n" +
+	"\fapplications\x18\x02 \x03(\v2\x1e.zt.v1alpha1.ApplicationReportR\fapplications\"\xab\x01\n" +
 	"\x0fConfirmResponse\x12\x10\n" +
 	"\x03ask\x18\x01 \x01(\x04R\x03ask\x12\x1c\n" +
 	"\telsewhere\x18\x02 \x01(\tR\telsewhere\x12\x1a\n" +
@@ -3080,21 +3135,25 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\fsvid_renewal\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\vsvidRenewal\x12@\n" +
 	"\x0enode_not_after\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\fnodeNotAfter\x12=\n" +
 	"\fstored_until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vstoredUntil\x12#\n" +
-	"\rrenewal_error\x18\x05 \x01(\tR\frenewalError\"\xcd\x01\n" +
+	"\rrenewal_error\x18\x05 \x01(\tR\frenewalError\"\xe7\x01\n" +
 	"\fProxyReading\x12\x14\n" +
 	"\x05error\x18\x01 \x01(\tR\x05error\x127\n" +
 	"\bclusters\x18\x02 \x03(\v2\x1b.zt.v1alpha1.ClusterReadingR\bclusters\x12,\n" +
 	"\x03now\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x03now\x12@\n" +
-	"\x0esvid_not_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\fsvidNotAfter\"\x8b\x01\n" +
+	"\x0esvid_not_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\fsvidNotAfter\x12\x18\n" +
+	"\aversion\x18\x05 \x01(\tR\aversion\"\x95\x02\n" +
 	"\x0eClusterReading\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x05hosts\x18\x02 \x03(\v2\x18.zt.v1alpha1.HostReadingR\x05hosts\x125\n" +
-	"\afailure\x18\x03 \x01(\v2\x1b.zt.v1alpha1.ConnectFailureR\afailure\"\x86\x01\n" +
+	"\afailure\x18\x03 \x01(\v2\x1b.zt.v1alpha1.ConnectFailureR\afailure\x12@\n" +
+	"\vapplication\x18\x04 \x01(\v2\x1e.zt.v1alpha1.ApplicationReportR\vapplication\x12.\n" +
+	"\x05calls\x18\x05 \x01(\v2\x18.zt.v1alpha1.RecentCallsR\x05calls\x12\x16\n" +
+	"\x06config\x18\x06 \x01(\fR\x06config\"\x86\x01\n" +
 	"\x0eConnectFailure\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12.\n" +
 	"\x04last\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x12\x14\n" +
-	"\x05count\x18\x04 \x01(\x04R\x05count\"\xd1\x01\n" +
+	"\x05count\x18\x04 \x01(\x04R\x05count\"\xeb\x01\n" +
 	"\vHostReading\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1c\n" +
 	"\tunhealthy\x18\x02 \x01(\bR\tunhealthy\x12\x18\n" +
@@ -3102,7 +3161,8 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\arefused\x18\x04 \x01(\tR\arefused\x12\x1a\n" +
 	"\brequests\x18\x05 \x01(\x04R\brequests\x12\x16\n" +
 	"\x06errors\x18\x06 \x01(\x04R\x06errors\x12\"\n" +
-	"\funsuccessful\x18\a \x01(\x04R\funsuccessful2\x99\t\n" +
+	"\funsuccessful\x18\a \x01(\x04R\funsuccessful\x12\x18\n" +
+	"\awaiting\x18\b \x01(\x04R\awaiting2\x99\t\n" +
 	"\vNodeService\x12>\n" +
 	"\x05Enrol\x12\x19.zt.v1alpha1.EnrolRequest\x1a\x1a.zt.v1alpha1.EnrolResponse\x12S\n" +
 	"\fFindWorkload\x12 .zt.v1alpha1.FindWorkloadRequest\x1a!.zt.v1alpha1.FindWorkloadResponse\x12P\n" +
@@ -3180,12 +3240,14 @@ var file_zt_v1alpha1_node_proto_goTypes = []any{
 	nil,                                 // 42: zt.v1alpha1.ConfirmRequest.LayersEntry
 	(*timestamppb.Timestamp)(nil),       // 43: google.protobuf.Timestamp
 	(*HostSockets)(nil),                 // 44: zt.v1alpha1.HostSockets
-	(*EvaluateConnectionsRequest)(nil),  // 45: zt.v1alpha1.EvaluateConnectionsRequest
-	(*ReportTrafficRequest)(nil),        // 46: zt.v1alpha1.ReportTrafficRequest
-	(*WatchCredentialsRequest)(nil),     // 47: zt.v1alpha1.WatchCredentialsRequest
-	(*EvaluateConnectionsResponse)(nil), // 48: zt.v1alpha1.EvaluateConnectionsResponse
-	(*ReportTrafficResponse)(nil),       // 49: zt.v1alpha1.ReportTrafficResponse
-	(*WatchCredentialsResponse)(nil),    // 50: zt.v1alpha1.WatchCredentialsResponse
+	(*ApplicationReport)(nil),           // 45: zt.v1alpha1.ApplicationReport
+	(*RecentCalls)(nil),                 // 46: zt.v1alpha1.RecentCalls
+	(*EvaluateConnectionsRequest)(nil),  // 47: zt.v1alpha1.EvaluateConnectionsRequest
+	(*ReportTrafficRequest)(nil),        // 48: zt.v1alpha1.ReportTrafficRequest
+	(*WatchCredentialsRequest)(nil),     // 49: zt.v1alpha1.WatchCredentialsRequest
+	(*EvaluateConnectionsResponse)(nil), // 50: zt.v1alpha1.EvaluateConnectionsResponse
+	(*ReportTrafficResponse)(nil),       // 51: zt.v1alpha1.ReportTrafficResponse
+	(*WatchCredentialsResponse)(nil),    // 52: zt.v1alpha1.WatchCredentialsResponse
 }
 var file_zt_v1alpha1_node_proto_depIdxs = []int32{
 	1,  // 0: zt.v1alpha1.EnrolRequest.evidence:type_name -> zt.v1alpha1.Evidence
@@ -3215,51 +3277,54 @@ var file_zt_v1alpha1_node_proto_depIdxs = []int32{
 	33, // 24: zt.v1alpha1.ConfirmRequest.lifetimes:type_name -> zt.v1alpha1.Lifetimes
 	44, // 25: zt.v1alpha1.ConfirmRequest.sockets:type_name -> zt.v1alpha1.HostSockets
 	31, // 26: zt.v1alpha1.ConfirmRequest.listening:type_name -> zt.v1alpha1.ListeningReport
-	43, // 27: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
-	43, // 28: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
-	43, // 29: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
-	43, // 30: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
-	35, // 31: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
-	43, // 32: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
-	43, // 33: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
-	37, // 34: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
-	36, // 35: zt.v1alpha1.ClusterReading.failure:type_name -> zt.v1alpha1.ConnectFailure
-	43, // 36: zt.v1alpha1.ConnectFailure.last:type_name -> google.protobuf.Timestamp
-	0,  // 37: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
-	3,  // 38: zt.v1alpha1.NodeService.FindWorkload:input_type -> zt.v1alpha1.FindWorkloadRequest
-	28, // 39: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
-	9,  // 40: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
-	20, // 41: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
-	24, // 42: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
-	11, // 43: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
-	13, // 44: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
-	15, // 45: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
-	18, // 46: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
-	45, // 47: zt.v1alpha1.NodeService.EvaluateConnections:input_type -> zt.v1alpha1.EvaluateConnectionsRequest
-	26, // 48: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
-	30, // 49: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
-	46, // 50: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
-	47, // 51: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
-	7,  // 52: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
-	5,  // 53: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
-	29, // 54: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
-	10, // 55: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
-	23, // 56: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
-	25, // 57: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
-	12, // 58: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
-	14, // 59: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
-	16, // 60: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
-	19, // 61: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
-	48, // 62: zt.v1alpha1.NodeService.EvaluateConnections:output_type -> zt.v1alpha1.EvaluateConnectionsResponse
-	27, // 63: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
-	32, // 64: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
-	49, // 65: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
-	50, // 66: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
-	52, // [52:67] is the sub-list for method output_type
-	37, // [37:52] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	45, // 27: zt.v1alpha1.ListeningReport.applications:type_name -> zt.v1alpha1.ApplicationReport
+	43, // 28: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
+	43, // 29: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
+	43, // 30: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
+	43, // 31: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
+	35, // 32: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
+	43, // 33: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
+	43, // 34: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
+	37, // 35: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
+	36, // 36: zt.v1alpha1.ClusterReading.failure:type_name -> zt.v1alpha1.ConnectFailure
+	45, // 37: zt.v1alpha1.ClusterReading.application:type_name -> zt.v1alpha1.ApplicationReport
+	46, // 38: zt.v1alpha1.ClusterReading.calls:type_name -> zt.v1alpha1.RecentCalls
+	43, // 39: zt.v1alpha1.ConnectFailure.last:type_name -> google.protobuf.Timestamp
+	0,  // 40: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
+	3,  // 41: zt.v1alpha1.NodeService.FindWorkload:input_type -> zt.v1alpha1.FindWorkloadRequest
+	28, // 42: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
+	9,  // 43: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
+	20, // 44: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
+	24, // 45: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
+	11, // 46: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
+	13, // 47: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
+	15, // 48: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
+	18, // 49: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
+	47, // 50: zt.v1alpha1.NodeService.EvaluateConnections:input_type -> zt.v1alpha1.EvaluateConnectionsRequest
+	26, // 51: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
+	30, // 52: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
+	48, // 53: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
+	49, // 54: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
+	7,  // 55: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
+	5,  // 56: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
+	29, // 57: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
+	10, // 58: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
+	23, // 59: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
+	25, // 60: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
+	12, // 61: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
+	14, // 62: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
+	16, // 63: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
+	19, // 64: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
+	50, // 65: zt.v1alpha1.NodeService.EvaluateConnections:output_type -> zt.v1alpha1.EvaluateConnectionsResponse
+	27, // 66: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
+	32, // 67: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
+	51, // 68: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
+	52, // 69: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
+	55, // [55:70] is the sub-list for method output_type
+	40, // [40:55] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_node_proto_init() }
@@ -3268,6 +3333,7 @@ func file_zt_v1alpha1_node_proto_init() {
 		return
 	}
 	file_zt_v1alpha1_credentials_proto_init()
+	file_zt_v1alpha1_diagnosis_proto_init()
 	file_zt_v1alpha1_direct_proto_init()
 	file_zt_v1alpha1_hosts_proto_init()
 	file_zt_v1alpha1_traffic_proto_init()

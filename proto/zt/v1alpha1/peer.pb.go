@@ -834,7 +834,9 @@ type HeldProxy struct {
 	RestAcked    *Progress `protobuf:"bytes,6,opt,name=rest_acked,json=restAcked,proto3" json:"rest_acked,omitempty"`
 	RestEnforced *Progress `protobuf:"bytes,7,opt,name=rest_enforced,json=restEnforced,proto3" json:"rest_enforced,omitempty"`
 	// Whether the proxy's agent holds the leases of open streams and long responses.
-	HoldsLeases   bool `protobuf:"varint,8,opt,name=holds_leases,json=holdsLeases,proto3" json:"holds_leases,omitempty"`
+	HoldsLeases bool `protobuf:"varint,8,opt,name=holds_leases,json=holdsLeases,proto3" json:"holds_leases,omitempty"`
+	// The agent's latest reports of applications that may have a problem.
+	Applications  []*ApplicationReport `protobuf:"bytes,9,rep,name=applications,proto3" json:"applications,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -923,6 +925,13 @@ func (x *HeldProxy) GetHoldsLeases() bool {
 		return x.HoldsLeases
 	}
 	return false
+}
+
+func (x *HeldProxy) GetApplications() []*ApplicationReport {
+	if x != nil {
+		return x.Applications
+	}
+	return nil
 }
 
 // Progress records how far a proxy has advanced in one stage, as a revision number. The stages are sent,
@@ -3032,7 +3041,7 @@ var File_zt_v1alpha1_peer_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x16zt/v1alpha1/peer.proto\x12\vzt.v1alpha1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17zt/v1alpha1/admin.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x1azt/v1alpha1/identity.proto\x1a\x16zt/v1alpha1/node.proto\x1a\x19zt/v1alpha1/traffic.proto\">\n" +
+	"\x16zt/v1alpha1/peer.proto\x12\vzt.v1alpha1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17zt/v1alpha1/admin.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x1bzt/v1alpha1/diagnosis.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x1azt/v1alpha1/identity.proto\x1a\x16zt/v1alpha1/node.proto\x1a\x19zt/v1alpha1/traffic.proto\">\n" +
 	"\x0fAnnounceRequest\x12+\n" +
 	"\x06server\x18\x01 \x01(\v2\x13.zt.v1alpha1.ServerR\x06server\"\x12\n" +
 	"\x10AnnounceResponse\";\n" +
@@ -3086,7 +3095,7 @@ const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"CutEpisode\x12 \n" +
 	"\vconnections\x18\x01 \x01(\rR\vconnections\x12.\n" +
 	"\x04last\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x120\n" +
-	"\x05heard\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05heard\"\xeb\x02\n" +
+	"\x05heard\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05heard\"\xaf\x03\n" +
 	"\tHeldProxy\x12(\n" +
 	"\x05proxy\x18\x01 \x01(\v2\x12.zt.v1alpha1.ProxyR\x05proxy\x12)\n" +
 	"\x04sent\x18\x02 \x01(\v2\x15.zt.v1alpha1.ProgressR\x04sent\x12+\n" +
@@ -3096,7 +3105,8 @@ const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"\n" +
 	"rest_acked\x18\x06 \x01(\v2\x15.zt.v1alpha1.ProgressR\trestAcked\x12:\n" +
 	"\rrest_enforced\x18\a \x01(\v2\x15.zt.v1alpha1.ProgressR\frestEnforced\x12!\n" +
-	"\fholds_leases\x18\b \x01(\bR\vholdsLeases\"\x8f\x01\n" +
+	"\fholds_leases\x18\b \x01(\bR\vholdsLeases\x12B\n" +
+	"\fapplications\x18\t \x03(\v2\x1e.zt.v1alpha1.ApplicationReportR\fapplications\"\x8f\x01\n" +
 	"\bProgress\x12\x18\n" +
 	"\acurrent\x18\x01 \x01(\bR\acurrent\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12/\n" +
@@ -3321,24 +3331,25 @@ var file_zt_v1alpha1_peer_proto_goTypes = []any{
 	nil,                                   // 52: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
 	(*Proxy)(nil),                         // 53: zt.v1alpha1.Proxy
 	(*timestamppb.Timestamp)(nil),         // 54: google.protobuf.Timestamp
-	(*ProxyReading)(nil),                  // 55: zt.v1alpha1.ProxyReading
-	(*ShadowDifference)(nil),              // 56: zt.v1alpha1.ShadowDifference
-	(*Denial)(nil),                        // 57: zt.v1alpha1.Denial
-	(*ListDecisionsRequest)(nil),          // 58: zt.v1alpha1.ListDecisionsRequest
-	(*DecisionRecord)(nil),                // 59: zt.v1alpha1.DecisionRecord
-	(*DecisionCoverage)(nil),              // 60: zt.v1alpha1.DecisionCoverage
-	(*DirectConnection)(nil),              // 61: zt.v1alpha1.DirectConnection
-	(*PlaintextCaller)(nil),               // 62: zt.v1alpha1.PlaintextCaller
-	(*SPIREStatus)(nil),                   // 63: zt.v1alpha1.SPIREStatus
-	(*ServerKeys)(nil),                    // 64: zt.v1alpha1.ServerKeys
-	(*Intermediate)(nil),                  // 65: zt.v1alpha1.Intermediate
-	(*CredentialHolder)(nil),              // 66: zt.v1alpha1.CredentialHolder
-	(*CredentialStatus)(nil),              // 67: zt.v1alpha1.CredentialStatus
-	(*Lifetimes)(nil),                     // 68: zt.v1alpha1.Lifetimes
-	(*ListHostSocketsRequest)(nil),        // 69: zt.v1alpha1.ListHostSocketsRequest
-	(*ReadTrafficRequest)(nil),            // 70: zt.v1alpha1.ReadTrafficRequest
-	(*ListHostSocketsResponse)(nil),       // 71: zt.v1alpha1.ListHostSocketsResponse
-	(*ReadTrafficResponse)(nil),           // 72: zt.v1alpha1.ReadTrafficResponse
+	(*ApplicationReport)(nil),             // 55: zt.v1alpha1.ApplicationReport
+	(*ProxyReading)(nil),                  // 56: zt.v1alpha1.ProxyReading
+	(*ShadowDifference)(nil),              // 57: zt.v1alpha1.ShadowDifference
+	(*Denial)(nil),                        // 58: zt.v1alpha1.Denial
+	(*ListDecisionsRequest)(nil),          // 59: zt.v1alpha1.ListDecisionsRequest
+	(*DecisionRecord)(nil),                // 60: zt.v1alpha1.DecisionRecord
+	(*DecisionCoverage)(nil),              // 61: zt.v1alpha1.DecisionCoverage
+	(*DirectConnection)(nil),              // 62: zt.v1alpha1.DirectConnection
+	(*PlaintextCaller)(nil),               // 63: zt.v1alpha1.PlaintextCaller
+	(*SPIREStatus)(nil),                   // 64: zt.v1alpha1.SPIREStatus
+	(*ServerKeys)(nil),                    // 65: zt.v1alpha1.ServerKeys
+	(*Intermediate)(nil),                  // 66: zt.v1alpha1.Intermediate
+	(*CredentialHolder)(nil),              // 67: zt.v1alpha1.CredentialHolder
+	(*CredentialStatus)(nil),              // 68: zt.v1alpha1.CredentialStatus
+	(*Lifetimes)(nil),                     // 69: zt.v1alpha1.Lifetimes
+	(*ListHostSocketsRequest)(nil),        // 70: zt.v1alpha1.ListHostSocketsRequest
+	(*ReadTrafficRequest)(nil),            // 71: zt.v1alpha1.ReadTrafficRequest
+	(*ListHostSocketsResponse)(nil),       // 72: zt.v1alpha1.ListHostSocketsResponse
+	(*ReadTrafficResponse)(nil),           // 73: zt.v1alpha1.ReadTrafficResponse
 }
 var file_zt_v1alpha1_peer_proto_depIdxs = []int32{
 	4,  // 0: zt.v1alpha1.AnnounceRequest.server:type_name -> zt.v1alpha1.Server
@@ -3363,85 +3374,86 @@ var file_zt_v1alpha1_peer_proto_depIdxs = []int32{
 	13, // 19: zt.v1alpha1.HeldProxy.enforced:type_name -> zt.v1alpha1.Progress
 	13, // 20: zt.v1alpha1.HeldProxy.rest_acked:type_name -> zt.v1alpha1.Progress
 	13, // 21: zt.v1alpha1.HeldProxy.rest_enforced:type_name -> zt.v1alpha1.Progress
-	14, // 22: zt.v1alpha1.Progress.spans:type_name -> zt.v1alpha1.ProgressSpan
-	54, // 23: zt.v1alpha1.ProgressSpan.from:type_name -> google.protobuf.Timestamp
-	55, // 24: zt.v1alpha1.GetReadingResponse.reading:type_name -> zt.v1alpha1.ProxyReading
-	52, // 25: zt.v1alpha1.ListLifetimesResponse.lifetimes:type_name -> zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
-	54, // 26: zt.v1alpha1.ListLifetimesResponse.intermediate_not_after:type_name -> google.protobuf.Timestamp
-	56, // 27: zt.v1alpha1.ListDifferencesResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
-	54, // 28: zt.v1alpha1.ListDenialsRequest.since:type_name -> google.protobuf.Timestamp
-	57, // 29: zt.v1alpha1.ListDenialsResponse.denied:type_name -> zt.v1alpha1.Denial
-	58, // 30: zt.v1alpha1.ReadDecisionsRequest.query:type_name -> zt.v1alpha1.ListDecisionsRequest
-	59, // 31: zt.v1alpha1.ReadDecisionsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
-	60, // 32: zt.v1alpha1.ReadDecisionsResponse.coverage:type_name -> zt.v1alpha1.DecisionCoverage
-	54, // 33: zt.v1alpha1.ListPlaintextCallsRequest.since:type_name -> google.protobuf.Timestamp
-	27, // 34: zt.v1alpha1.ListPlaintextCallsResponse.calls:type_name -> zt.v1alpha1.PlaintextCalls
-	54, // 35: zt.v1alpha1.ListPlaintextCallsResponse.started:type_name -> google.protobuf.Timestamp
-	61, // 36: zt.v1alpha1.ListPlaintextCallsResponse.direct:type_name -> zt.v1alpha1.DirectConnection
-	62, // 37: zt.v1alpha1.PlaintextCalls.caller:type_name -> zt.v1alpha1.PlaintextCaller
-	54, // 38: zt.v1alpha1.GetReportResponse.now:type_name -> google.protobuf.Timestamp
-	54, // 39: zt.v1alpha1.GetReportResponse.when:type_name -> google.protobuf.Timestamp
-	32, // 40: zt.v1alpha1.GetReportResponse.hashes:type_name -> zt.v1alpha1.StateHash
-	63, // 41: zt.v1alpha1.GetReportResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
-	38, // 42: zt.v1alpha1.PublishJWTKeysRequest.keys:type_name -> zt.v1alpha1.JWTKey
-	54, // 43: zt.v1alpha1.JWTKey.until:type_name -> google.protobuf.Timestamp
-	64, // 44: zt.v1alpha1.GetKeyReportResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	65, // 45: zt.v1alpha1.GetIntermediateResponse.intermediate:type_name -> zt.v1alpha1.Intermediate
-	64, // 46: zt.v1alpha1.TakeKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	64, // 47: zt.v1alpha1.ForgetKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	66, // 48: zt.v1alpha1.ListCredentialHoldersResponse.holders:type_name -> zt.v1alpha1.CredentialHolder
-	67, // 49: zt.v1alpha1.ListCredentialHoldersResponse.sources:type_name -> zt.v1alpha1.CredentialStatus
-	54, // 50: zt.v1alpha1.StoreCredentialRequest.changed_at:type_name -> google.protobuf.Timestamp
-	68, // 51: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry.value:type_name -> zt.v1alpha1.Lifetimes
-	0,  // 52: zt.v1alpha1.PeerService.Announce:input_type -> zt.v1alpha1.AnnounceRequest
-	2,  // 53: zt.v1alpha1.PeerService.Reseed:input_type -> zt.v1alpha1.ReseedRequest
-	5,  // 54: zt.v1alpha1.PeerService.WatchProxies:input_type -> zt.v1alpha1.WatchProxiesRequest
-	15, // 55: zt.v1alpha1.PeerService.GetReading:input_type -> zt.v1alpha1.GetReadingRequest
-	17, // 56: zt.v1alpha1.PeerService.ListLifetimes:input_type -> zt.v1alpha1.ListLifetimesRequest
-	69, // 57: zt.v1alpha1.PeerService.ListHostSockets:input_type -> zt.v1alpha1.ListHostSocketsRequest
-	19, // 58: zt.v1alpha1.PeerService.ListDifferences:input_type -> zt.v1alpha1.ListDifferencesRequest
-	21, // 59: zt.v1alpha1.PeerService.ListDenials:input_type -> zt.v1alpha1.ListDenialsRequest
-	23, // 60: zt.v1alpha1.PeerService.ReadDecisions:input_type -> zt.v1alpha1.ReadDecisionsRequest
-	70, // 61: zt.v1alpha1.PeerService.ReadTraffic:input_type -> zt.v1alpha1.ReadTrafficRequest
-	25, // 62: zt.v1alpha1.PeerService.ListPlaintextCalls:input_type -> zt.v1alpha1.ListPlaintextCallsRequest
-	28, // 63: zt.v1alpha1.PeerService.RecordAccess:input_type -> zt.v1alpha1.RecordAccessRequest
-	30, // 64: zt.v1alpha1.PeerService.GetReport:input_type -> zt.v1alpha1.GetReportRequest
-	33, // 65: zt.v1alpha1.PeerService.FetchAudit:input_type -> zt.v1alpha1.FetchAuditRequest
-	35, // 66: zt.v1alpha1.PeerService.AnchorJournal:input_type -> zt.v1alpha1.AnchorJournalRequest
-	37, // 67: zt.v1alpha1.PeerService.PublishJWTKeys:input_type -> zt.v1alpha1.PublishJWTKeysRequest
-	40, // 68: zt.v1alpha1.PeerService.GetKeyReport:input_type -> zt.v1alpha1.GetKeyReportRequest
-	42, // 69: zt.v1alpha1.PeerService.GetIntermediate:input_type -> zt.v1alpha1.GetIntermediateRequest
-	44, // 70: zt.v1alpha1.PeerService.TakeKey:input_type -> zt.v1alpha1.TakeKeyRequest
-	46, // 71: zt.v1alpha1.PeerService.ForgetKey:input_type -> zt.v1alpha1.ForgetKeyRequest
-	48, // 72: zt.v1alpha1.PeerService.ListCredentialHolders:input_type -> zt.v1alpha1.ListCredentialHoldersRequest
-	50, // 73: zt.v1alpha1.PeerService.StoreCredential:input_type -> zt.v1alpha1.StoreCredentialRequest
-	1,  // 74: zt.v1alpha1.PeerService.Announce:output_type -> zt.v1alpha1.AnnounceResponse
-	3,  // 75: zt.v1alpha1.PeerService.Reseed:output_type -> zt.v1alpha1.ReseedResponse
-	6,  // 76: zt.v1alpha1.PeerService.WatchProxies:output_type -> zt.v1alpha1.WatchProxiesResponse
-	16, // 77: zt.v1alpha1.PeerService.GetReading:output_type -> zt.v1alpha1.GetReadingResponse
-	18, // 78: zt.v1alpha1.PeerService.ListLifetimes:output_type -> zt.v1alpha1.ListLifetimesResponse
-	71, // 79: zt.v1alpha1.PeerService.ListHostSockets:output_type -> zt.v1alpha1.ListHostSocketsResponse
-	20, // 80: zt.v1alpha1.PeerService.ListDifferences:output_type -> zt.v1alpha1.ListDifferencesResponse
-	22, // 81: zt.v1alpha1.PeerService.ListDenials:output_type -> zt.v1alpha1.ListDenialsResponse
-	24, // 82: zt.v1alpha1.PeerService.ReadDecisions:output_type -> zt.v1alpha1.ReadDecisionsResponse
-	72, // 83: zt.v1alpha1.PeerService.ReadTraffic:output_type -> zt.v1alpha1.ReadTrafficResponse
-	26, // 84: zt.v1alpha1.PeerService.ListPlaintextCalls:output_type -> zt.v1alpha1.ListPlaintextCallsResponse
-	29, // 85: zt.v1alpha1.PeerService.RecordAccess:output_type -> zt.v1alpha1.RecordAccessResponse
-	31, // 86: zt.v1alpha1.PeerService.GetReport:output_type -> zt.v1alpha1.GetReportResponse
-	34, // 87: zt.v1alpha1.PeerService.FetchAudit:output_type -> zt.v1alpha1.FetchAuditResponse
-	36, // 88: zt.v1alpha1.PeerService.AnchorJournal:output_type -> zt.v1alpha1.AnchorJournalResponse
-	39, // 89: zt.v1alpha1.PeerService.PublishJWTKeys:output_type -> zt.v1alpha1.PublishJWTKeysResponse
-	41, // 90: zt.v1alpha1.PeerService.GetKeyReport:output_type -> zt.v1alpha1.GetKeyReportResponse
-	43, // 91: zt.v1alpha1.PeerService.GetIntermediate:output_type -> zt.v1alpha1.GetIntermediateResponse
-	45, // 92: zt.v1alpha1.PeerService.TakeKey:output_type -> zt.v1alpha1.TakeKeyResponse
-	47, // 93: zt.v1alpha1.PeerService.ForgetKey:output_type -> zt.v1alpha1.ForgetKeyResponse
-	49, // 94: zt.v1alpha1.PeerService.ListCredentialHolders:output_type -> zt.v1alpha1.ListCredentialHoldersResponse
-	51, // 95: zt.v1alpha1.PeerService.StoreCredential:output_type -> zt.v1alpha1.StoreCredentialResponse
-	74, // [74:96] is the sub-list for method output_type
-	52, // [52:74] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	55, // 22: zt.v1alpha1.HeldProxy.applications:type_name -> zt.v1alpha1.ApplicationReport
+	14, // 23: zt.v1alpha1.Progress.spans:type_name -> zt.v1alpha1.ProgressSpan
+	54, // 24: zt.v1alpha1.ProgressSpan.from:type_name -> google.protobuf.Timestamp
+	56, // 25: zt.v1alpha1.GetReadingResponse.reading:type_name -> zt.v1alpha1.ProxyReading
+	52, // 26: zt.v1alpha1.ListLifetimesResponse.lifetimes:type_name -> zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
+	54, // 27: zt.v1alpha1.ListLifetimesResponse.intermediate_not_after:type_name -> google.protobuf.Timestamp
+	57, // 28: zt.v1alpha1.ListDifferencesResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
+	54, // 29: zt.v1alpha1.ListDenialsRequest.since:type_name -> google.protobuf.Timestamp
+	58, // 30: zt.v1alpha1.ListDenialsResponse.denied:type_name -> zt.v1alpha1.Denial
+	59, // 31: zt.v1alpha1.ReadDecisionsRequest.query:type_name -> zt.v1alpha1.ListDecisionsRequest
+	60, // 32: zt.v1alpha1.ReadDecisionsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
+	61, // 33: zt.v1alpha1.ReadDecisionsResponse.coverage:type_name -> zt.v1alpha1.DecisionCoverage
+	54, // 34: zt.v1alpha1.ListPlaintextCallsRequest.since:type_name -> google.protobuf.Timestamp
+	27, // 35: zt.v1alpha1.ListPlaintextCallsResponse.calls:type_name -> zt.v1alpha1.PlaintextCalls
+	54, // 36: zt.v1alpha1.ListPlaintextCallsResponse.started:type_name -> google.protobuf.Timestamp
+	62, // 37: zt.v1alpha1.ListPlaintextCallsResponse.direct:type_name -> zt.v1alpha1.DirectConnection
+	63, // 38: zt.v1alpha1.PlaintextCalls.caller:type_name -> zt.v1alpha1.PlaintextCaller
+	54, // 39: zt.v1alpha1.GetReportResponse.now:type_name -> google.protobuf.Timestamp
+	54, // 40: zt.v1alpha1.GetReportResponse.when:type_name -> google.protobuf.Timestamp
+	32, // 41: zt.v1alpha1.GetReportResponse.hashes:type_name -> zt.v1alpha1.StateHash
+	64, // 42: zt.v1alpha1.GetReportResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
+	38, // 43: zt.v1alpha1.PublishJWTKeysRequest.keys:type_name -> zt.v1alpha1.JWTKey
+	54, // 44: zt.v1alpha1.JWTKey.until:type_name -> google.protobuf.Timestamp
+	65, // 45: zt.v1alpha1.GetKeyReportResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	66, // 46: zt.v1alpha1.GetIntermediateResponse.intermediate:type_name -> zt.v1alpha1.Intermediate
+	65, // 47: zt.v1alpha1.TakeKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	65, // 48: zt.v1alpha1.ForgetKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	67, // 49: zt.v1alpha1.ListCredentialHoldersResponse.holders:type_name -> zt.v1alpha1.CredentialHolder
+	68, // 50: zt.v1alpha1.ListCredentialHoldersResponse.sources:type_name -> zt.v1alpha1.CredentialStatus
+	54, // 51: zt.v1alpha1.StoreCredentialRequest.changed_at:type_name -> google.protobuf.Timestamp
+	69, // 52: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry.value:type_name -> zt.v1alpha1.Lifetimes
+	0,  // 53: zt.v1alpha1.PeerService.Announce:input_type -> zt.v1alpha1.AnnounceRequest
+	2,  // 54: zt.v1alpha1.PeerService.Reseed:input_type -> zt.v1alpha1.ReseedRequest
+	5,  // 55: zt.v1alpha1.PeerService.WatchProxies:input_type -> zt.v1alpha1.WatchProxiesRequest
+	15, // 56: zt.v1alpha1.PeerService.GetReading:input_type -> zt.v1alpha1.GetReadingRequest
+	17, // 57: zt.v1alpha1.PeerService.ListLifetimes:input_type -> zt.v1alpha1.ListLifetimesRequest
+	70, // 58: zt.v1alpha1.PeerService.ListHostSockets:input_type -> zt.v1alpha1.ListHostSocketsRequest
+	19, // 59: zt.v1alpha1.PeerService.ListDifferences:input_type -> zt.v1alpha1.ListDifferencesRequest
+	21, // 60: zt.v1alpha1.PeerService.ListDenials:input_type -> zt.v1alpha1.ListDenialsRequest
+	23, // 61: zt.v1alpha1.PeerService.ReadDecisions:input_type -> zt.v1alpha1.ReadDecisionsRequest
+	71, // 62: zt.v1alpha1.PeerService.ReadTraffic:input_type -> zt.v1alpha1.ReadTrafficRequest
+	25, // 63: zt.v1alpha1.PeerService.ListPlaintextCalls:input_type -> zt.v1alpha1.ListPlaintextCallsRequest
+	28, // 64: zt.v1alpha1.PeerService.RecordAccess:input_type -> zt.v1alpha1.RecordAccessRequest
+	30, // 65: zt.v1alpha1.PeerService.GetReport:input_type -> zt.v1alpha1.GetReportRequest
+	33, // 66: zt.v1alpha1.PeerService.FetchAudit:input_type -> zt.v1alpha1.FetchAuditRequest
+	35, // 67: zt.v1alpha1.PeerService.AnchorJournal:input_type -> zt.v1alpha1.AnchorJournalRequest
+	37, // 68: zt.v1alpha1.PeerService.PublishJWTKeys:input_type -> zt.v1alpha1.PublishJWTKeysRequest
+	40, // 69: zt.v1alpha1.PeerService.GetKeyReport:input_type -> zt.v1alpha1.GetKeyReportRequest
+	42, // 70: zt.v1alpha1.PeerService.GetIntermediate:input_type -> zt.v1alpha1.GetIntermediateRequest
+	44, // 71: zt.v1alpha1.PeerService.TakeKey:input_type -> zt.v1alpha1.TakeKeyRequest
+	46, // 72: zt.v1alpha1.PeerService.ForgetKey:input_type -> zt.v1alpha1.ForgetKeyRequest
+	48, // 73: zt.v1alpha1.PeerService.ListCredentialHolders:input_type -> zt.v1alpha1.ListCredentialHoldersRequest
+	50, // 74: zt.v1alpha1.PeerService.StoreCredential:input_type -> zt.v1alpha1.StoreCredentialRequest
+	1,  // 75: zt.v1alpha1.PeerService.Announce:output_type -> zt.v1alpha1.AnnounceResponse
+	3,  // 76: zt.v1alpha1.PeerService.Reseed:output_type -> zt.v1alpha1.ReseedResponse
+	6,  // 77: zt.v1alpha1.PeerService.WatchProxies:output_type -> zt.v1alpha1.WatchProxiesResponse
+	16, // 78: zt.v1alpha1.PeerService.GetReading:output_type -> zt.v1alpha1.GetReadingResponse
+	18, // 79: zt.v1alpha1.PeerService.ListLifetimes:output_type -> zt.v1alpha1.ListLifetimesResponse
+	72, // 80: zt.v1alpha1.PeerService.ListHostSockets:output_type -> zt.v1alpha1.ListHostSocketsResponse
+	20, // 81: zt.v1alpha1.PeerService.ListDifferences:output_type -> zt.v1alpha1.ListDifferencesResponse
+	22, // 82: zt.v1alpha1.PeerService.ListDenials:output_type -> zt.v1alpha1.ListDenialsResponse
+	24, // 83: zt.v1alpha1.PeerService.ReadDecisions:output_type -> zt.v1alpha1.ReadDecisionsResponse
+	73, // 84: zt.v1alpha1.PeerService.ReadTraffic:output_type -> zt.v1alpha1.ReadTrafficResponse
+	26, // 85: zt.v1alpha1.PeerService.ListPlaintextCalls:output_type -> zt.v1alpha1.ListPlaintextCallsResponse
+	29, // 86: zt.v1alpha1.PeerService.RecordAccess:output_type -> zt.v1alpha1.RecordAccessResponse
+	31, // 87: zt.v1alpha1.PeerService.GetReport:output_type -> zt.v1alpha1.GetReportResponse
+	34, // 88: zt.v1alpha1.PeerService.FetchAudit:output_type -> zt.v1alpha1.FetchAuditResponse
+	36, // 89: zt.v1alpha1.PeerService.AnchorJournal:output_type -> zt.v1alpha1.AnchorJournalResponse
+	39, // 90: zt.v1alpha1.PeerService.PublishJWTKeys:output_type -> zt.v1alpha1.PublishJWTKeysResponse
+	41, // 91: zt.v1alpha1.PeerService.GetKeyReport:output_type -> zt.v1alpha1.GetKeyReportResponse
+	43, // 92: zt.v1alpha1.PeerService.GetIntermediate:output_type -> zt.v1alpha1.GetIntermediateResponse
+	45, // 93: zt.v1alpha1.PeerService.TakeKey:output_type -> zt.v1alpha1.TakeKeyResponse
+	47, // 94: zt.v1alpha1.PeerService.ForgetKey:output_type -> zt.v1alpha1.ForgetKeyResponse
+	49, // 95: zt.v1alpha1.PeerService.ListCredentialHolders:output_type -> zt.v1alpha1.ListCredentialHoldersResponse
+	51, // 96: zt.v1alpha1.PeerService.StoreCredential:output_type -> zt.v1alpha1.StoreCredentialResponse
+	75, // [75:97] is the sub-list for method output_type
+	53, // [53:75] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_peer_proto_init() }
@@ -3452,6 +3464,7 @@ func file_zt_v1alpha1_peer_proto_init() {
 	file_zt_v1alpha1_admin_proto_init()
 	file_zt_v1alpha1_credentials_proto_init()
 	file_zt_v1alpha1_decisions_proto_init()
+	file_zt_v1alpha1_diagnosis_proto_init()
 	file_zt_v1alpha1_direct_proto_init()
 	file_zt_v1alpha1_hosts_proto_init()
 	file_zt_v1alpha1_identity_proto_init()
