@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
+	"github.com/ztmesh/ztmesh/agent/internal/apphealth"
 	"github.com/ztmesh/ztmesh/agent/internal/connections"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/direct"
@@ -71,6 +72,7 @@ type Agent struct {
 	external *hostnet.ExternalHosts
 	// applications is nil until serve is called.
 	applications *hostnet.Applications
+	health       *apphealth.Tracker
 	// monitor follows Envoy's connections. It is nil until runTasks is called.
 	monitor *connections.Monitor
 	// pod and podEgress are nil unless the agent runs in a pod.
@@ -146,6 +148,7 @@ func New(cfg Config) (*Agent, error) {
 	a.detached, a.detach = context.WithCancel(context.Background())
 	a.external = hostnet.NewExternalHosts(hostnet.ExternalOptions{Pod: cfg.inPod(), Disk: a.dir, Logger: a.log, Now: a.now})
 	a.created = time.Now()
+	a.health = a.newHealthTracker()
 	a.prepareReports()
 	return a, nil
 }

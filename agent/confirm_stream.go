@@ -168,7 +168,7 @@ func (a *Agent) confirmTo(ctx context.Context, c *nodeclient.Client, server stri
 		if headers.Get(nodeheader.AcceptsListening) != nil {
 			reporting, stop := context.WithCancel(ctx)
 			defer stop()
-			go a.reportListening(reporting, send)
+			go a.reportApplications(reporting, send)
 		}
 		for first := true; ; first = false {
 			request, err := stream.Recv()

@@ -224,7 +224,9 @@ func TestOnDemandWhy(t *testing.T) {
 			return false
 		}
 		check(t, err)
-		return resp.Ok && loaded() && !slices.ContainsFunc(resp.Checks, func(k *ztv1.WayCheck) bool { return k.State != "ok" })
+		return resp.Ok && loaded() && !slices.ContainsFunc(resp.Checks, func(k *ztv1.WayCheck) bool {
+			return k.State != "ok" && !strings.Contains(k.Message, "no call has reached")
+		})
 	})
 }
 

@@ -4,13 +4,9 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
-	"github.com/ztmesh/ztmesh/internal/util/wait"
-	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // newApplications returns the view of the applications' listening sockets.
@@ -31,23 +27,6 @@ func (a *Agent) applicationStates(ctx context.Context) map[string]string {
 		out[port] = string(state)
 	}
 	return out
-}
-
-// listeningInterval is how often the agent checks whether it must send a ListeningReport.
-const listeningInterval = 2 * time.Second
-
-// reportListening tells a server whenever an application stops or starts listening, until ctx is canceled or the stream
-// fails. The servers only show the result, so no traffic depends on the reports.
-func (a *Agent) reportListening(ctx context.Context, send func(*ztv1.ConfirmRequest) error) {
-	for reported := []string(nil); wait.Sleep(ctx, listeningInterval) == nil; {
-		states := a.applications.States(ctx)
-		maps.DeleteFunc(states, func(_ string, state hostnet.Listening) bool { return state != hostnet.NotListening })
-		if ports := slices.Sorted(maps.Keys(states)); !slices.Equal(ports, reported) {
-			if reported = ports; send(&ztv1.ConfirmRequest{Listening: &ztv1.ListeningReport{NotListening: ports}}) != nil {
-				return
-			}
-		}
-	}
 }
 
 // peerIdentity returns the certificates for the agent's health checks of other instances.

@@ -57,6 +57,7 @@ func (a *Agent) countsState() any {
 func (a *Agent) count(f trafficstats.Flush) {
 	a.reporter.Add(f)
 	a.traffic.Add(f.Samples)
+	a.health.Record(f)
 	a.savedCounts.Changed()
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -15,13 +16,15 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/version"
+	"github.com/ztmesh/ztmesh/internal/wire/recentcalls"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
 // Limits on the size and duration of one ProxyReading.
 const (
-	maxClusters = 16
+	maxClusters = 64
 	// applicationTimeout limits how long an application may take to accept a connection.
 	applicationTimeout = time.Second
 )
@@ -31,8 +34,24 @@ const (
 func (a *Agent) upstreamHealth(ctx context.Context, clusters []string) *ztv1.ProxyReading {
 	ctx, cancel := context.WithTimeout(ctx, envoyproc.AdminTimeout)
 	defer cancel()
-	out := &ztv1.ProxyReading{Now: timestamppb.New(a.now()), SvidNotAfter: timestamppb.New(a.instance.Load().SVID.NotAfter())}
+	out := &ztv1.ProxyReading{Now: timestamppb.New(a.now()), SvidNotAfter: timestamppb.New(a.instance.Load().SVID.NotAfter()), Version: version.Of("")}
+	if slices.Contains(clusters, xds.ConfigReading) {
+		config, err := a.envoy.RedactedConfig(ctx)
+		if err != nil {
+			return &ztv1.ProxyReading{Error: fmt.Sprintf("the agent cannot read Envoy's configuration: %v", err)}
+		}
+		out.Clusters = []*ztv1.ClusterReading{{Name: xds.ConfigReading, Config: config}}
+		return out
+	}
+	if err := a.envoy.Responds(ctx); err != nil {
+		return &ztv1.ProxyReading{Error: fmt.Sprintf("%s%v", xds.NoEnvoyReading, err)}
+	}
+	var queries []recentcalls.Query
 	for _, name := range clusters[:min(len(clusters), maxClusters)] {
+		if q, ok := recentcalls.ParseQuery(name); ok {
+			queries = append(queries, q)
+			continue
+		}
 		if name == xds.InterceptionReading {
 			out.Clusters = append(out.Clusters, &ztv1.ClusterReading{Name: name, Hosts: []*ztv1.HostReading{{Refused: a.rulesProblem(ctx)}}})
 			continue
@@ -49,7 +68,7 @@ func (a *Agent) upstreamHealth(ctx context.Context, clusters []string) *ztv1.Pro
 			hosts, err = a.applicationHosts(ctx, name, hosts)
 		}
 		if err != nil {
-			return &ztv1.ProxyReading{Error: fmt.Sprintf("the agent cannot query Envoy: %v", err)}
+			return &ztv1.ProxyReading{Error: fmt.Sprintf("the agent ran out of time or got an invalid response from Envoy: %v", err)}
 		}
 		if name == xds.AuthorizerCluster {
 			for _, h := range hosts {
@@ -58,6 +77,7 @@ func (a *Agent) upstreamHealth(ctx context.Context, clusters []string) *ztv1.Pro
 		}
 		out.Clusters = append(out.Clusters, &ztv1.ClusterReading{Name: name, Hosts: hosts})
 	}
+	out.Clusters = append(out.Clusters, a.readAllCalls(ctx, queries)...)
 	return out
 }
 
@@ -116,9 +136,10 @@ func (a *Agent) applicationHosts(ctx context.Context, cluster string, traffic []
 		return traffic, nil
 	}
 	application := checked[0]
-	application.Requests, application.Errors = 0, 0
+	application.Requests, application.Errors, application.Waiting = 0, 0, 0
 	for _, h := range traffic { // one host for each recent caller
 		application.Requests, application.Errors = application.Requests+h.Requests, application.Errors+h.Errors
+		application.Waiting += h.Waiting
 	}
 	at, err := netip.ParseAddrPort(application.Address)
 	direct, listening, showsCallers := a.apps.Application(at.Port())

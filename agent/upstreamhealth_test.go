@@ -16,6 +16,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/identity"
+	"github.com/ztmesh/ztmesh/internal/zttest/fleet"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -60,7 +61,8 @@ func TestWhy(t *testing.T) {
 	at := func(target string) string { return fmt.Sprintf(callSpec, strings.TrimPrefix(target, "http://")) }
 	c.Apply(at(app.URL) + callGrant)
 	orders := start(t, withEnvoy(t, c.config(t, "shop/orders")))
-	start(t, withEnvoy(t, c.config(t, "shop/web")))
+	web := withEnvoy(t, c.config(t, "shop/web"))
+	start(t, web)
 
 	// why polls each server until the first problem that it reports has the given part and message. An empty
 	// part means that no problem is expected.
@@ -75,6 +77,9 @@ func TestWhy(t *testing.T) {
 		for _, s := range c.Servers {
 			c.Until("why names "+what, func() bool {
 				var err error
+				if part == "" { // without a call, the result would be unknown
+					_ = fleet.Get(t.Context(), http.DefaultClient, web.EgressAddress, "orders.shop.mesh", "/orders/7")
+				}
 				resp, err = s.Admin().Why(t.Context(), &ztv1.WhyRequest{Caller: "shop/web", Request: "GET orders /orders/7", Stale: true})
 				if mesh.Retryable(err) { // the servers rate-limit Why requests
 					return false

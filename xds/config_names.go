@@ -126,6 +126,15 @@ func PeersSecret(port string) string { return "zt/peers/" + port }
 // Agents of earlier releases respond with no hosts.
 const InterceptionReading = "agent/interception"
 
+// ConfigReading is a name that servers query like a cluster's name in order to get Envoy's configuration.
+const ConfigReading = "agent/config"
+
+// NoEnvoyReading is the start of the error with which agents of all releases report that Envoy does not respond.
+const NoEnvoyReading = "the agent cannot query Envoy: "
+
+// NoAgentReading is the error in a reading whose agent has not responded in time.
+const NoAgentReading = "its agent does not respond"
+
 // failuresReading is the prefix of the names that FailureQuery.Reading returns.
 const failuresReading = "agent/failures "
 

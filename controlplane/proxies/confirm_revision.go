@@ -40,6 +40,7 @@ type agentCall struct {
 	end       context.CancelCauseFunc
 	ended     <-chan struct{}
 	receive   func() (*ztv1.ConfirmRequest, error) // returns the agent's next response
+	report    atomic.Pointer[ztv1.ListeningReport] // the agent's latest report
 }
 
 // Confirm implements api.Proxies. Each time the instance's Envoy sends an ACK to this server, Confirm polls
@@ -49,7 +50,7 @@ func (t *Tracker) Confirm(stream ztv1.NodeService_ConfirmServer, instance string
 	defer end(nil)
 	c := t.beginCall(ctx, instance, stream, end)
 	defer t.endCall(instance, c)
-	notListening := c.receiveReports()
+	c.receiveReports(func() { t.applicationsChanged(instance) })
 	asked, backoff := uint64(0), wait.Backoff{First: firstConfirmPause, Max: maxConfirmPause}
 	for {
 		if err := allowed(); err != nil {
@@ -59,7 +60,7 @@ func (t *Tracker) Confirm(stream ztv1.NodeService_ConfirmServer, instance string
 			return c.send(ctx, &ztv1.ConfirmResponse{Elsewhere: address})
 		}
 		t.cfg.Fleet.SetAgentConnected(instance, true) // repeated because the fleet does not carry this flag over to a new ADS stream
-		t.cfg.Fleet.SetNotListening(instance, notListening.Load().GetNotListening())
+		t.cfg.Fleet.SetNotListening(instance, c.report.Load().GetNotListening())
 		var again <-chan time.Time
 		if ack, ok := t.cfg.Fleet.Unconfirmed(instance); ok {
 			if ack != asked {
@@ -96,9 +97,9 @@ func (t *Tracker) Confirm(stream ztv1.NodeService_ConfirmServer, instance string
 // reportInterval limits how often one agent's reports change its proxy's status, which the other servers also receive.
 const reportInterval = time.Second
 
-// receiveReports separates the agent's reports from its responses. The result holds the latest report.
-func (c *agentCall) receiveReports() *atomic.Pointer[ztv1.ListeningReport] {
-	var latest atomic.Pointer[ztv1.ListeningReport]
+// receiveReports separates the agent's reports from its responses. It calls changed when the reports of the applications
+// may have changed.
+func (c *agentCall) receiveReports(changed func()) {
 	var failure error // set before responses is closed
 	responses := make(chan *ztv1.ConfirmRequest)
 	c.receive = func() (*ztv1.ConfirmRequest, error) {
@@ -123,7 +124,10 @@ func (c *agentCall) receiveReports() *atomic.Pointer[ztv1.ListeningReport] {
 			select {
 			case deliver <- m:
 			case <-due:
-				latest.Store(m.Listening)
+				m.Listening.Applications = boundedReports(m.Listening.Applications)
+				if before := c.report.Swap(m.Listening); len(before.GetApplications())+len(m.Listening.Applications) > 0 {
+					changed()
+				}
 				wait.Wake(c.changed)
 				next = time.Now().Add(reportInterval)
 			case <-c.ended:
@@ -132,7 +136,6 @@ func (c *agentCall) receiveReports() *atomic.Pointer[ztv1.ListeningReport] {
 			}
 		}
 	}()
-	return &latest
 }
 
 // confirm asks the agent once for Envoy's active configuration, and reports whether everything that Envoy has
@@ -179,6 +182,7 @@ func (t *Tracker) beginCall(ctx context.Context, instance string, stream ztv1.No
 	t.mu.Unlock()
 	if previous != nil {
 		previous.end(errNewerCall)
+		t.applicationsChanged(instance)
 	}
 	if t.cfg.MustRenew(instance) {
 		c.askToRenew()
@@ -197,6 +201,9 @@ func (t *Tracker) endCall(instance string, c *agentCall) {
 	if newest {
 		t.cfg.Fleet.SetAgentConnected(instance, false)
 		t.cfg.Fleet.SetNotListening(instance, nil)
+		if len(c.report.Load().GetApplications()) > 0 {
+			t.applicationsChanged(instance)
+		}
 	}
 }
 

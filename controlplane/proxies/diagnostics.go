@@ -10,9 +10,11 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/ztmesh/ztmesh/controlplane/cluster"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // readingTimeout limits how long a caller waits for one agent to report its proxy's state.
@@ -27,7 +29,7 @@ type inquiry struct {
 var (
 	errAgentGone   = errors.New("its agent has just disconnected")
 	errAgentBusy   = errors.New("its agent is busy")
-	errAgentSilent = errors.New("its agent does not respond")
+	errAgentSilent = errors.New(xds.NoAgentReading)
 )
 
 func noReading(why string) *ztv1.ProxyReading { return &ztv1.ProxyReading{Error: why} }
@@ -123,4 +125,39 @@ func (t *Tracker) inquireAll(ctx context.Context, query *ztv1.ConfirmResponse, e
 		})
 	}
 	wg.Wait()
+}
+
+// Limits on the reports of applications that the servers keep for one instance.
+const (
+	maxApplicationReports = 20
+	maxApplicationBytes   = 512
+)
+
+func boundedReports(all []*ztv1.ApplicationReport) []*ztv1.ApplicationReport {
+	all = slices.DeleteFunc(all, func(r *ztv1.ApplicationReport) bool { return proto.Size(r) > maxApplicationBytes })
+	return slices.Clone(all[:min(len(all), maxApplicationReports)])
+}
+
+// applicationsOf returns the latest reports of an instance's agent, which must not be modified.
+func (t *Tracker) applicationsOf(instance string) []*ztv1.ApplicationReport {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if c := t.agents[instance]; c != nil {
+		return c.report.Load().GetApplications()
+	}
+	return nil
+}
+
+// applicationsChanged invalidates the status of an instance's proxy, and sends the new status to the other servers.
+func (t *Tracker) applicationsChanged(instance string) {
+	t.mu.Lock()
+	if p := t.local[instance]; p != nil && !p.proxyless {
+		p.changes++
+		p.status = nil
+		for w := range t.watchers {
+			w.changed[instance] = struct{}{}
+		}
+	}
+	t.mu.Unlock()
+	t.cfg.Cluster.Changed.Send()
 }

@@ -182,7 +182,7 @@ func (t *Tracker) newStatus(s serve.ProxyStatus) *ztv1.HeldProxy {
 		})
 	}
 	h := &ztv1.HeldProxy{Proxy: proxy, Sent: newProgress(s.Sent), Acked: newProgress(s.Acked), Enforced: newProgress(s.Enforced), Trust: s.Trust}
-	h.HoldsLeases = s.Features.LeasesResponses
+	h.HoldsLeases, h.Applications = s.Features.LeasesResponses, t.applicationsOf(s.Instance)
 	if s.Rest != nil {
 		h.RestAcked, h.RestEnforced = newProgress(s.Rest.Acked), newProgress(s.Rest.Enforced)
 	}

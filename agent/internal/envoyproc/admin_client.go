@@ -71,6 +71,12 @@ func (c *Admin) Serves(ctx context.Context) bool {
 	return err == nil
 }
 
+// Responds returns an error if Envoy's admin interface does not respond.
+func (c *Admin) Responds(ctx context.Context) error {
+	_, err := c.Get(ctx, "/hot_restart_version")
+	return err
+}
+
 // ServesOrDrains is like Serves, but is also true while Envoy fails its health checks and keeps serving. The sidecar of a
 // deleted pod must stay ready in that state, because Kubernetes uses a terminating pod as a last resort only while it is ready.
 func (c *Admin) ServesOrDrains(ctx context.Context) bool {

@@ -82,6 +82,7 @@ func (h *hostStatus) reading() *ztv1.HostReading {
 		}
 	}
 	out.Unsuccessful = started - min(started, succeeded+active) // an open stream can be both successful and active
+	out.Waiting = min(active, started-min(started, out.Requests))
 	// Omit the requests that failed to connect, because the application may have recovered since then.
 	unreachable = min(unreachable, out.Errors)
 	out.Requests, out.Errors = out.Requests-unreachable, out.Errors-unreachable

@@ -2,6 +2,7 @@ package hostnet
 
 import (
 	"context"
+	"iter"
 	"log/slog"
 	"net/netip"
 	"os"
@@ -104,8 +105,8 @@ func (a *Applications) States(ctx context.Context) map[string]Listening {
 
 // State returns the state of the application behind the named port.
 func (a *Applications) State(ctx context.Context, port string) Listening {
-	at, known := xds.ReadApplication(port, func(name string) *anypb.Any { return a.options.Accepted.Resource(xds.ClusterType, name).GetResource() })
-	if !known || at == (xds.Application{}) {
+	at := a.locate(port)
+	if at == (xds.Application{}) {
 		return MayBeListening
 	}
 	asked := time.Now()
@@ -137,6 +138,26 @@ func (a *Applications) State(ctx context.Context, port string) Listening {
 	}
 	a.ports[port] = state
 	return result
+}
+
+// locate returns where Envoy reaches the application behind a port, or the zero value if that is not a TCP address.
+func (a *Applications) locate(port string) xds.Application {
+	at, _ := xds.ReadApplication(port, func(name string) *anypb.Any { return a.options.Accepted.Resource(xds.ClusterType, name).GetResource() })
+	return at
+}
+
+// Unaccepted returns the number of connections that the application behind each of the named ports has not accepted yet.
+func (a *Applications) Unaccepted(ports iter.Seq[string]) map[string]uint32 {
+	out, queues := map[string]uint32{}, sync.OnceValue(acceptQueues)
+	for port := range ports {
+		for bound, n := range queues() {
+			at := a.locate(port)
+			if bound.Port() == at.Port || bound == at.Target || bound.Port() == at.Target.Port() && bound.Addr().IsUnspecified() {
+				out[port] += n
+			}
+		}
+	}
+	return out
 }
 
 // look reads the socket table.

@@ -37,37 +37,62 @@ func (s Socket) onIPv4() Socket {
 	return Socket{Address: netip.AddrPortFrom(netip.IPv4Unspecified(), s.Address.Port()), UID: s.UID}
 }
 
-// querySockets returns the listening TCP sockets of one address family (see linux/inet_diag.h).
+// querySockets returns the listening TCP sockets of one address family.
 func querySockets(family byte) ([]Socket, error) {
 	const (
-		listening                 = 10 // TCP_LISTEN
-		requestSize, responseSize = 56, 72
-		portAt, addressAt, uidAt  = 4, 8, 64 // offsets in an inet_diag_msg
-		v6Only                    = 11       // INET_DIAG_SKV6ONLY
+		responseSize, uidAt = 72, 64 // of an inet_diag_msg
+		v6Only              = 11     // INET_DIAG_SKV6ONLY
 	)
-	request := make([]byte, requestSize)
-	request[0], request[1] = family, unix.IPPROTO_TCP
-	binary.NativeEndian.PutUint32(request[4:], 1<<listening)
-	responses, err := dumpSockets(request)
+	responses, err := dumpListening(family)
 	if err != nil {
 		return nil, err
 	}
 	var out []Socket
 	for _, r := range responses {
-		address := netip.AddrFrom4([4]byte(r[addressAt:]))
-		if family == unix.AF_INET6 {
-			address = netip.AddrFrom16([16]byte(r[addressAt:])).Unmap()
-		}
-		s := Socket{Address: netip.AddrPortFrom(address, binary.BigEndian.Uint16(r[portAt:])), UID: binary.NativeEndian.Uint32(r[uidAt:])}
+		s := Socket{Address: localAddress(r), UID: binary.NativeEndian.Uint32(r[uidAt:])}
 		out = append(out, s)
 		attributes, _ := nl.ParseRouteAttr(r[responseSize:]) // the kernel's messages are well formed
 		for _, a := range attributes {
-			if a.Attr.Type == v6Only && a.Value[0] == 0 && address == netip.IPv6Unspecified() {
+			if a.Attr.Type == v6Only && a.Value[0] == 0 && s.Address.Addr() == netip.IPv6Unspecified() {
 				out = append(out, s.onIPv4())
 			}
 		}
 	}
 	return out, nil
+}
+
+// acceptQueues returns the number of connections that wait to be accepted at each address. It omits empty queues.
+func acceptQueues() map[netip.AddrPort]uint32 {
+	const queueAt = 56 // the offset of idiag_rqueue
+	out := map[netip.AddrPort]uint32{}
+	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
+		responses, _ := dumpListening(family) // without sock_diag, all queues count as empty
+		for _, r := range responses {
+			if n := binary.NativeEndian.Uint32(r[queueAt:]); n > 0 {
+				out[localAddress(r)] += n
+			}
+		}
+	}
+	return out
+}
+
+// dumpListening returns an inet_diag_msg for each listening TCP socket of one address family (see linux/inet_diag.h).
+func dumpListening(family byte) ([][]byte, error) {
+	const listening, requestSize = 10, 56 // TCP_LISTEN, and the size of an inet_diag_req_v2
+	request := make([]byte, requestSize)
+	request[0], request[1] = family, unix.IPPROTO_TCP
+	binary.NativeEndian.PutUint32(request[4:], 1<<listening)
+	return dumpSockets(request)
+}
+
+// localAddress returns the local address in an inet_diag_msg.
+func localAddress(msg []byte) netip.AddrPort {
+	const portAt, addressAt = 4, 8
+	address := netip.AddrFrom4([4]byte(msg[addressAt:]))
+	if msg[0] == unix.AF_INET6 {
+		address = netip.AddrFrom16([16]byte(msg[addressAt:])).Unmap()
+	}
+	return netip.AddrPortFrom(address, binary.BigEndian.Uint16(msg[portAt:]))
 }
 
 // dumpSockets sends a sock_diag request and returns the responses. It does not use nl.NetlinkRequest.Execute, which

@@ -12,6 +12,8 @@ import (
 
 func acceptingSockets() ([]Socket, error) { return ListeningSockets() }
 
+func acceptQueues() map[netip.AddrPort]uint32 { return nil }
+
 func callerDialer() *net.Dialer { return &net.Dialer{} }
 
 func originalDestination(*net.TCPConn) (netip.AddrPort, error) {

@@ -30,6 +30,8 @@ type Flush struct {
 	Samples []*ztv1.TrafficSample
 	// Dropped is the number of requests and connections that Samples omits because of a limit.
 	Dropped uint64
+	// Undelivered counts the allowed inbound calls that did not get through to the application. Samples omits most of them.
+	Undelivered map[Undelivered]uint64
 }
 
 // Read interprets a request from Envoy's OpenTelemetry statistics sink. It accepts any input, and ignores data that it
@@ -90,6 +92,7 @@ func (r *reader) counter(name string, p *metricsv1.NumberDataPoint) {
 	case name == xds.ResponseBytesStat:
 		r.add(connected(&c), &ztv1.TrafficSample{ResponseBytes: n})
 	case name == xds.UnconnectedStat:
+		r.noteUndelivered(&c, n)
 		if k, ok := unconnected(&c); ok {
 			r.add(k, &ztv1.TrafficSample{Count: n})
 		}
@@ -106,6 +109,7 @@ func (r *reader) histogram(name string, p *metricsv1.HistogramDataPoint) {
 	if !ok {
 		return
 	}
+	r.noteUndelivered(&c, p.GetCount())
 	k, ok := request(&c)
 	if !ok {
 		return
