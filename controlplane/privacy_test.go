@@ -41,11 +41,11 @@ var notReads = []string{
 
 // privateRead describes how to call a read method, and which canaries it returns.
 type privateRead struct {
-	request   proto.Message // nil for an empty request
-	private   []string      // the canaries that only admins and the namespace's own editors see
-	shared    []string      // the canaries that every editor sees
-	endless   bool          // the stream does not end, so only its first message is read
-	adminOnly bool
+	request proto.Message // nil for an empty request
+	private []string      // the canaries that only admins and the namespace's own editors see
+	shared  []string      // the canaries that every editor sees
+	endless bool          // the stream does not end, so only its first message is read
+	denied  bool          // the editor of another namespace gets an error
 }
 
 // otherSpec declares a host that shop calls, in an attempt to receive the records of those calls.
@@ -66,6 +66,8 @@ func TestReadsArePrivate(t *testing.T) {
 		"GetShadow":        {request: &ztv1.GetShadowRequest{DocumentsOf: []string{"shop"}}, private: []string{"shadow path"}},
 		"ListPlaintext":    {private: []string{"plaintext caller"}},
 		"Why":              {request: call, private: []string{"denied path"}},
+		"Check":            {request: &ztv1.CheckRequest{Details: true}, private: []string{"denied path"}},
+		"GetProxyConfig":   {request: &ztv1.GetProxyConfigRequest{Instance: planted.agent}, private: []string{"proxy configuration"}, denied: true},
 		"ListTokens":       {private: []string{"token ID"}},
 		"GetCA":            {private: []string{"token ID"}},
 		"ListExposedPorts": {private: []string{"socket"}},
@@ -91,7 +93,7 @@ func TestReadsArePrivate(t *testing.T) {
 		"ListSessions":       {}, // a session needs a gateway and a browser, so TestLogin in package agent checks its privacy
 		"ListAccessRequests": {}, // so does a request, and TestAccessOnRequest in cmd/ztctl checks its privacy
 
-		"Backup": {adminOnly: true}, "ReadJournal": {adminOnly: true},
+		"Backup": {denied: true}, "ReadJournal": {denied: true},
 	}
 	dial := func(pair *identity.KeyPair) *grpc.ClientConn { return c.Dial(c.Servers[0].Addresses().Admin, pair) }
 	admin, owner, stranger := dial(c.AdminPair()), dial(c.addAdmin("sam", "editor", "shop")), dial(c.addAdmin("eve", "editor", "other"))
@@ -118,7 +120,7 @@ func TestReadsArePrivate(t *testing.T) {
 			}
 		}
 		got, err := c.readAll(stranger, m, read)
-		if read.adminOnly && status.Code(err) != codes.PermissionDenied || !read.adminOnly && err != nil {
+		if read.denied && status.Code(err) != codes.PermissionDenied || !read.denied && err != nil {
 			t.Errorf("%s by the editor of another namespace: %v", name, err)
 		}
 		for canary, text := range planted.canaries {
@@ -167,6 +169,7 @@ func (c *cluster) readAll(conn *grpc.ClientConn, m protoreflect.MethodDescriptor
 // plantedCanaries describes the private data that plantCanaries has created.
 type plantedCanaries struct {
 	canaries map[string]string // the text to search for, by description
+	agent    string            // the ID of an instance that has an agent
 	revision uint64            // a revision that made a proxy terminate a connection
 }
 
@@ -217,7 +220,9 @@ func plantCanaries(c *cluster) plantedCanaries {
 	reportCut(c, orders, identity.WorkloadID(trustDomain, "shop", "batch"))
 	// GetTraffic returns one sum, so the canary is a count of connections, which the real proxies do not add to.
 	c.report(c.Servers[0], orders, 1, &ztv1.TrafficSample{Peer: identity.WorkloadID(trustDomain, "shop", "batch"), Port: "db", Tcp: true, Count: 4040404041})
-	answerAsAgent(c, c.EnrolAgent("shop/batch"), &ztv1.ConfirmRequest{
+	agent := c.EnrolAgent("shop/batch")
+	answerAsAgent(c, agent, &ztv1.ConfirmRequest{
+		Reading: &ztv1.ProxyReading{Clusters: []*ztv1.ClusterReading{{Name: xds.ConfigReading, Config: []byte("canary-config")}}},
 		Sockets: &ztv1.HostSockets{Sockets: []*ztv1.ListeningSocket{{Address: "192.0.2.77:4711"}}},
 		Lifetimes: &ztv1.Lifetimes{
 			SvidNotAfter: until(time.Hour), SvidRenewal: until(-time.Hour), NodeNotAfter: until(time.Hour), RenewalError: "canary-renewal",
@@ -231,8 +236,9 @@ func plantCanaries(c *cluster) plantedCanaries {
 	c.check(err)
 	c.changeCA("prepare", false)
 	c.changeCA("activate", true) // the join token now delays the revocation of the old root
-	return plantedCanaries{revision: revision, canaries: map[string]string{
-		"denied path": "canary-denied", "shadow path": "canary-shadow", "outbound path": "canary-outbound", "user": "canary-user",
+	return plantedCanaries{revision: revision, agent: agent.ID, canaries: map[string]string{
+		"proxy configuration": "canary-config",
+		"denied path":         "canary-denied", "shadow path": "canary-shadow", "outbound path": "canary-outbound", "user": "canary-user",
 		"plaintext caller": `"` + plain + `"`, "rejected address": `"` + rejected + `"`, "socket": "192.0.2.77:4711", "renewal error": "canary-renewal",
 		"token ID": token.ID, "token secret": strings.Split(secret, ".")[2], "terminated connection": `"lastAt"`,
 		"traffic count": `"4040404041"`, "credential status": `"setBy"`, "credential value": "canary-value",

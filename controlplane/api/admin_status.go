@@ -17,6 +17,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/controlplane/why"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -32,14 +33,40 @@ func (s *Server) GetStatus(ctx context.Context, req *ztv1.GetStatusRequest) (*zt
 	if err != nil {
 		return nil, err
 	}
+	sees, err := s.sees(ctx, st)
+	if err != nil {
+		return nil, err
+	}
+	resp, _ := (&whyQuery{s: s, ctx: ctx, state: st, view: v, sees: sees}).status()
+	resp.Staleness = stale
+	return resp, nil
+}
+
+// status returns the status of the mesh, and the instances of each workload, which share their Proxy with the status.
+func (q *whyQuery) status() (*ztv1.GetStatusResponse, map[string][]*why.Instance) {
+	s, st, v := q.s, q.state, q.view
 	// The certificates are evaluated once, so that their status and their warnings describe the same instant.
 	proxies, certificates := s.proxies(st, v), s.publicCertificates(st, v.Index)
+	instances := map[string][]*why.Instance{}
+	for _, p := range proxies {
+		h, _ := s.cfg.Proxies.Status(p.Instance)
+		instances[p.Workload] = append(instances[p.Workload], &why.Instance{Proxy: p, Applications: h.GetApplications()})
+	}
+	call := q.evidence(v.Index)
+	call.Instances = func(workload spec.Ref) []*why.Instance { return instances[workload.String()] }
+	for workload, all := range instances {
+		for _, i := range all {
+			if i.Problems = why.InstanceProblems(call, i, nil); !q.sees(namespaceOf(workload)) {
+				why.WithoutTraffic(i.Problems)
+			}
+		}
+	}
 	return &ztv1.GetStatusResponse{
-		Revision: st.Revision(), Servers: s.cfg.Cluster.Members(), Proxies: proxies, Staleness: stale, Spire: s.spireStatus(v.Index, proxies),
-		Kubernetes: s.cfg.Kubernetes.Status(st, v), Warnings: s.withoutForeignUse(ctx, st, s.warnings(st, v, proxies, certificates)),
+		Revision: st.Revision(), Servers: s.cfg.Cluster.Members(), Proxies: proxies, Spire: s.spireStatus(v.Index, proxies),
+		Kubernetes: s.cfg.Kubernetes.Status(st, v), Warnings: s.withoutForeignUse(q.ctx, st, s.warnings(st, v, proxies, certificates)),
 		Certificates: certificateStatus(certificates),
-		Unresolved:   s.cfg.Hosts.Unresolved(), Bundles: s.cfg.Bundles.Status(), LeftBehind: s.changeable(ctx, st, apply.LeftBehind(st, v)),
-	}, nil
+		Unresolved:   s.cfg.Hosts.Unresolved(), Bundles: s.cfg.Bundles.Status(), LeftBehind: s.changeable(q.ctx, st, apply.LeftBehind(st, v)),
+	}, instances
 }
 
 // proxies returns the status of every enrolled instance, whether or not it is connected, sorted by workload

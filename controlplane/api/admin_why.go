@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
@@ -20,6 +21,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/controlplane/why"
+	"github.com/ztmesh/ztmesh/internal/wire/recentcalls"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -68,16 +70,61 @@ func (q *whyQuery) answer() (*ztv1.WhyResponse, error) {
 	if test.As.SpiffeId != "" {
 		caller, _ = index.WorkloadOf(test.As.SpiffeId)
 	}
-	resp, err := why.Follow(&why.Call{
-		Index: index, Revision: q.state.Revision(), Now: q.s.cfg.Now(),
-		Namespace: namespace, Test: test, Network: q.network(index, caller),
-		Instances: q.instances, Read: q.read, Denied: q.denied, Taken: q.taken, Credential: q.credential, Certificates: q.publicCertificates,
-		Unreachable: q.s.cfg.Proxies.Unreachable(), Unresolved: q.s.cfg.Hosts.Unresolved(), ProviderProblem: q.providerProblem,
-	})
+	call := q.call(index, caller)
+	call.Namespace, call.Test = namespace, test
+	resp, err := why.Follow(call)
 	if err != nil {
 		return nil, apierr.Errorf(codes.InvalidArgument, "%s", err)
 	}
 	return resp, nil
+}
+
+// call returns the evidence for diagnosing the calls of a workload, which may be the zero Ref.
+func (q *whyQuery) call(index *policy.Index, caller spec.Ref) *why.Call {
+	c := q.evidence(index)
+	c.Network, c.Unresolved = q.network(index, caller), q.s.cfg.Hosts.Unresolved()
+	return c
+}
+
+// evidence is like call, but omits what only the diagnosis of a route needs.
+func (q *whyQuery) evidence(index *policy.Index) *why.Call {
+	return &why.Call{
+		Index: index, Revision: q.state.Revision(), Now: q.s.cfg.Now(), Unreachable: q.s.cfg.Proxies.Unreachable(),
+		Instances: q.instances, Read: q.read, Denied: q.denied, Traffic: q.traffic, Taken: q.taken, Credential: q.credential,
+		Certificates: q.publicCertificates, ProviderProblem: q.providerProblem,
+	}
+}
+
+// traffic implements why.Call.Traffic.
+func (q *whyQuery) traffic(caller, service spec.Ref, port string) (out []*ztv1.TrafficPoint) {
+	resp, _ := q.recentTraffic(&ztv1.TrafficQuery{Caller: caller.String(), Service: service.String()}) // the other checks report missing evidence
+	for _, r := range resp.GetRows() {
+		if r.Port == port {
+			out = append(out, r.Points...)
+		}
+	}
+	return out
+}
+
+// recentTraffic returns the time series of the last five minutes that the admin may read, by caller, service and port.
+func (q *whyQuery) recentTraffic(query *ztv1.TrafficQuery) (*ztv1.GetTrafficResponse, error) {
+	query.Window, query.Step = durationpb.New(recentcalls.Window), durationpb.New(10*time.Second)
+	query.GroupBy = []ztv1.TrafficLabel{ztv1.TrafficLabel_TRAFFIC_LABEL_CALLER, ztv1.TrafficLabel_TRAFFIC_LABEL_SERVICE, ztv1.TrafficLabel_TRAFFIC_LABEL_PORT}
+	read, err := readRequestOf(query, q.view.Index)
+	if err != nil {
+		return nil, err
+	}
+	read.Namespaces, read.Restricted = q.ownNamespaces()
+	return q.s.cfg.Meter.Query(q.ctx, read, 0, visibleEdges(read, q.view.Index))
+}
+
+// ownNamespaces reports whether the admin may read only some namespaces, and returns them.
+func (q *whyQuery) ownNamespaces() (namespaces []string, restricted bool) {
+	if q.sees(wholeMesh) {
+		return nil, false
+	}
+	admin, _ := q.s.adminOf(q.state, callOf(q.ctx).principal.Name)
+	return admin.GetNamespaces(), true
 }
 
 func (q *whyQuery) taken(grant spec.Ref) bool {
@@ -186,7 +233,8 @@ func (q *whyQuery) test() (*ztv1.Test, error) {
 }
 
 func (q *whyQuery) instance(i *logv1.Instance) *why.Instance {
-	return &why.Instance{Proxy: q.s.proxy(i), Egress: i.EgressAddress, Record: i}
+	h, _ := q.s.cfg.Proxies.Status(i.Id)
+	return &why.Instance{Proxy: q.s.proxy(i), Egress: i.EgressAddress, Record: i, Applications: h.GetApplications()}
 }
 
 // instancesAt returns the instances that claim an address. The status does not show the private address of an instance

@@ -29,15 +29,15 @@ func (w *trace) failureReadings() []string {
 }
 
 // connectFailure describes the latest failure of an instance's proxy to connect to the external service, and the fix.
-// Both results are empty if the latest attempt succeeded.
-func (w *trace) connectFailure(i *Instance) (problem, hint string) {
+// It returns no fault if the latest attempt succeeded.
+func (w *trace) connectFailure(i *Instance) fault {
 	readings := w.failureReadings()
 	for n, name := range readings {
-		if problem, hint = w.describeFailure(i, w.clusterOf(i, name).GetFailure(), n < len(readings)-1); problem != "" {
-			break
+		if problem, hint := w.describeFailure(i, w.clusterOf(i, name).GetFailure(), n < len(readings)-1); problem != "" {
+			return fault{code: codeExternalUnreachable, problem: problem, hint: hint}
 		}
 	}
-	return problem, hint
+	return fault{}
 }
 
 // describeFailure is connectFailure for one reading, which may be nil. The last parameter tells whether the reading is

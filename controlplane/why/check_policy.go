@@ -77,6 +77,10 @@ func (w *trace) addDenials() {
 		return
 	}
 	d := denied[i]
+	if f := dependencyFault(d); f.found() && w.isLatestCall(d.Last.AsTime()) {
+		w.add("denied", wrong, f.hint+"; then repeat the call", "the proxy of %s %s", d.Service, f.problem).Code = f.code
+		return
+	}
 	reason := d.Reason
 	if d.Detail != "" {
 		reason += ": " + d.Detail

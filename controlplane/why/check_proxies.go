@@ -49,13 +49,13 @@ func (w *trace) checkProxies(side string, ref spec.Ref, all []*Instance) (pass b
 			where = "on the gateway's host"
 		}
 		w.add(side, wrong, fmt.Sprintf("create a join token (ztctl token create --workload %s) and use it to start ztagent %s", ref, where),
-			"%s has no proxy because none of its instances is enrolled", ref)
+			"%s has no proxy because none of its instances is enrolled", ref).Code = codeNoInstance
 		return false
 	}
 	if all = w.excuseDisconnected(side, ref, all); len(all) == 0 {
 		return false
 	}
-	return w.checkEach(side, ref, all, func(i *Instance) (problem, hint string) { return w.proxyProblem(side, i) }, func(n int) {
+	return w.checkEach(side, ref, all, func(i *Instance) fault { return w.proxyFault(side, i) }, func(n int) {
 		w.add(side, ok, "", "%s up to date%s", counted(n, ref), without(len(all)-n))
 	})
 }
@@ -66,25 +66,26 @@ func (w *trace) checkProxies(side string, ref spec.Ref, all []*Instance) (pass b
 //
 // Instances that have been removed from load balancing receive no calls, so they are checked only if the
 // workload has no other instances.
-func (w *trace) checkEach(part string, ref spec.Ref, all []*Instance, check func(*Instance) (problem, hint string), fine func(n int)) (pass bool) {
+func (w *trace) checkEach(part string, ref spec.Ref, all []*Instance, check func(*Instance) fault, fine func(n int)) (pass bool) {
 	there := preferring(all, func(i *Instance) bool { return !i.Withdrawn })
 	var bad *Instance
-	problem, hint, count := "", "", 0
+	first, count, partial := fault{}, 0, false
 	for _, i := range there {
-		if p, h := check(i); p != "" {
+		if f := check(i); f.found() {
 			if count++; bad == nil {
-				bad, problem, hint = i, p, h
+				bad, first = i, f
 			}
+			partial = partial || f.partial
 		}
 	}
-	switch {
-	case count == 0:
+	switch first.partial = partial; count {
+	case 0:
 		fine(len(there))
-	case count == len(there):
-		w.add(part, wrong, hint, "the proxy of %s (instance %s) %s%s", ref, bad.Instance, problem, others(count-1))
-		return false
+	case len(there):
+		w.add(part, first.state(), first.hint, "%s%s", first.of(bad), others(count-1)).Code = first.code
+		return partial
 	default:
-		w.add(part, partly, hint, "%d of %d proxies of %s have a problem; the proxy of instance %s %s", count, len(there), ref, bad.Instance, problem)
+		w.add(part, partly, first.hint, "%d of %d proxies of %s have a problem; the proxy of instance %s %s", count, len(there), ref, bad.Instance, first.problem).Code = first.code
 	}
 	return true
 }
@@ -124,39 +125,38 @@ func (w *trace) listProxies(side string, all []*Instance) {
 	}
 }
 
-// proxyProblem returns a problem with a proxy and a hint for fixing it, based on the control plane's
-// information about the proxy. Both results are empty if the proxy is healthy.
-func (w *trace) proxyProblem(side string, i *Instance) (problem, hint string) {
+// proxyFault returns a problem with a proxy that affects one side of the call. If the side is empty, every problem counts.
+func (w *trace) proxyFault(side string, i *Instance) fault {
 	if !i.Connected {
 		if len(w.Unreachable) > 0 {
-			return fmt.Sprintf("is not connected to any reachable server (unreachable: %s)", strings.Join(w.Unreachable, ", ")),
-				"check the servers with \"ztctl members\", and check that the agent is running with \"ztagent status\""
+			return faultf(codeDisconnected, `check the servers with "ztctl members", and check that the agent is running with "ztagent status"`,
+				"is not connected to any reachable server (unreachable: %s)", strings.Join(w.Unreachable, ", "))
 		}
-		return "is not connected to any server",
-			fmt.Sprintf("run \"ztagent status\" on %s to check that ztagent and Envoy are running and can reach a server's node port", i.Address)
+		return faultf(codeDisconnected, fmt.Sprintf(`run "ztagent status" on %s to check that ztagent and Envoy are running and can reach a server's node port`, i.Address),
+			"is not connected to any server")
 	}
 	for _, n := range i.Nacks {
-		if w.affectsCall(side, n.Resource) {
-			return fmt.Sprintf("rejected its configuration (%s): %s", cmp.Or(n.Resource, "several resources"), n.Message),
-				"fix the reported error, or revert the change with \"ztctl history\" and \"ztctl rollback\""
+		if side == "" || w.affectsCall(side, n.Resource) {
+			return faultf(codeRejected, `fix the reported error, or revert the change with "ztctl history" and "ztctl rollback"`,
+				"rejected its configuration (%s): %s", cmp.Or(n.Resource, "several resources"), n.Message)
 		}
 	}
+	const envoyLog = "check the proxy's Envoy log for the cause"
 	idle := i.Withdrawn && side != "caller" && !w.selects // an address also selects an instance that is not ready
 	switch {
 	case idle && i.Pod != "":
-		return "receives no calls because its pod " + i.Pod + " is not ready", "run \"kubectl describe pod\" to find out why the pod is not ready"
+		return faultf(codeWithdrawn, `run "kubectl describe pod" to find out why the pod is not ready`, "receives no calls because its pod %s is not ready", i.Pod)
 	case idle:
-		return "receives no calls because it is stopping or has just come back online", "wait until \"ztctl status\" shows the proxy as current"
+		return faultf(codeWithdrawn, `wait until "ztctl status" shows the proxy as current`, "receives no calls because it is stopping or has just come back online")
 	case i.AckedRevision < w.Revision && len(i.Differs) > 0:
-		return fmt.Sprintf("has not applied revision %d yet, because it is waiting for %s", w.Revision, strings.Join(i.Differs, ", ")),
-			"check the proxy's Envoy log for the cause"
+		return faultf(codeBehind, envoyLog, "has not applied revision %d yet, because it is waiting for %s", w.Revision, strings.Join(i.Differs, ", "))
 	case i.AckedRevision < w.Revision:
-		return fmt.Sprintf("has not applied revision %d yet", w.Revision),
-			fmt.Sprintf("run \"ztctl receipt %d --wait\" to wait until the proxy has applied the revision", w.Revision)
+		return faultf(codeBehind, fmt.Sprintf(`run "ztctl receipt %d --wait" to wait until the proxy has applied the revision`, w.Revision),
+			"has not applied revision %d yet", w.Revision)
 	case i.Agent && i.EnforcedRevision < w.Revision && len(i.Differs) > 0:
-		return "is still waiting for " + strings.Join(i.Differs, ", "), "check the proxy's Envoy log for the cause"
+		return faultf(codeBehind, envoyLog, "is still waiting for %s", strings.Join(i.Differs, ", "))
 	}
-	return "", ""
+	return fault{}
 }
 
 // affectsCall reports whether the call depends on a resource that a proxy has rejected. Each listener serves

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
@@ -48,8 +47,12 @@ func (w *trace) readProxies() {
 	if _, instances := w.gateway(); instances != nil {
 		add(instances, w.failureReadings()...)
 	}
+	if w.external != nil {
+		query, instances := w.externalQuery()
+		add(instances, query)
+	}
 	for _, c := range w.callees {
-		add(c.instances, xds.AppCluster(w.portName), xds.AuthorizerCluster)
+		add(c.instances, xds.AppCluster(w.portName), xds.AuthorizerCluster, applicationQuery(w.portOf(c.workload, w.portName)), w.callerQuery(w.portName))
 	}
 	if len(questions) > 0 {
 		w.readings = w.Read(w.caller, w.service, questions)
@@ -93,144 +96,35 @@ func (w *trace) whyNoReading(i *Instance) string {
 	return r.Error
 }
 
-// checkRules checks that the interception rules are loaded on the hosts at both ends of the call.
+// checkRules checks that Envoy responds and that the interception rules are loaded on the hosts at both ends of the call.
 func (w *trace) checkRules() {
-	check := func(side string, ref spec.Ref, all []*Instance) {
-		w.checkEach(side, ref, all, func(i *Instance) (problem, hint string) {
-			for _, h := range w.clusterOf(i, xds.InterceptionReading).GetHosts() {
-				if h.Refused != "" {
-					return "lacks its interception rules: " + h.Refused, "check the agent's log on " + i.Address
-				}
-			}
-			return "", ""
-		}, func(int) {})
-	}
-	if w.transport == intercepted {
-		check("caller", w.caller, w.callers)
-	}
+	w.checkEach("caller", w.caller, w.callers, func(i *Instance) fault {
+		if w.transport != intercepted {
+			return w.envoyFault(i)
+		}
+		return cmp.Or(w.envoyFault(i), w.rulesFault(i))
+	}, func(int) {})
 	for _, c := range w.callees {
-		check("callee", c.workload, c.instances)
+		w.checkEach("callee", c.workload, c.instances, func(i *Instance) fault { return cmp.Or(w.envoyFault(i), w.rulesFault(i)) }, func(int) {})
 	}
 }
 
-// failsHealthCheck reports whether an instance's application fails the check of the port's healthPath, or fails its
-// callers' health checks because it is not listening.
-func (w *trace) failsHealthCheck(i *Instance) bool {
-	return slices.ContainsFunc(w.clusterOf(i, xds.AppCluster(w.portName)).GetHosts(), (*ztv1.HostReading).GetUnhealthy)
-}
-
-// isNotListening reports whether an instance is removed from load balancing because its application is not listening.
-func (w *trace) isNotListening(i *Instance) bool {
-	return slices.ContainsFunc(w.clusterOf(i, xds.AppCluster(w.portName)).GetHosts(), func(h *ztv1.HostReading) bool { return h.Unhealthy && h.Refused != "" })
-}
-
-// reportsNoListener reports whether isNotListening holds for the called instance at an address.
-func (w *trace) reportsNoListener(address string) bool {
-	for _, c := range w.callees {
-		if slices.ContainsFunc(c.instances, func(i *Instance) bool { return i.Address == address && w.isNotListening(i) }) {
-			return true
-		}
-	}
-	return false
-}
-
-// balancesLoad reports whether the caller's proxy chooses among the instances, and therefore avoids unhealthy ones.
-func (w *trace) balancesLoad() bool { return w.transport != plaintext && !w.byAddress }
-
-// checkApplications checks whether the application instances of a called workload respond.
-func (w *trace) checkApplications(ref spec.Ref, all []*Instance) {
-	all = preferring(all, func(i *Instance) bool { return !i.Withdrawn })
-	if listening := preferring(all, func(i *Instance) bool { return !w.isNotListening(i) }); len(listening) < len(all) && w.balancesLoad() {
-		stopped := all[slices.IndexFunc(all, w.isNotListening)]
-		w.add("application", note, "start the application on "+stopped.Address, "%d of %d instances of %s are not listening on port %s and receive no calls",
-			len(all)-len(listening), len(all), ref, w.portName)
-		all = listening
-	}
-	if ready := preferring(all, func(i *Instance) bool { return !w.failsHealthCheck(i) }); len(ready) < len(all) && w.balancesLoad() {
-		w.add("application", note, "check the application's log", "%d of %d instances of %s fail their health check and receive no calls", len(all)-len(ready), len(all), ref)
-		all = ready
-	}
-	why := ""
-	w.checkEach("application", ref, all, func(i *Instance) (problem, hint string) {
-		if reason := w.whyNoReading(i); reason != "" {
-			why = reason
-			return "", ""
-		}
-		if len(w.clusterOf(i, xds.AppCluster(w.portName)).GetHosts()) == 0 {
-			why = "its proxy reports no address for the application"
-		}
-		return w.applicationProblem(ref, i)
-	}, func(n int) {
-		if why == "" {
-			w.add("application", ok, "", "%s accepts connections%s", w.clusterOf(all[0], xds.AppCluster(w.portName)).Hosts[0].Address, w.failures(all))
-			return
-		}
-		w.add("application", unknown, fmt.Sprintf("on the application's host, check that the application responds at %s", w.portOf(ref, w.portName).Target),
-			"could not check whether the application of %s responds: %s", ref, why)
-	})
-}
-
-// portOf returns the port of a workload with the given name.
-func (w *trace) portOf(ref spec.Ref, name string) policy.Port {
-	if of, declared := w.Index.Workload(ref); declared {
-		for _, p := range of.Ports {
-			if p.Name == name {
-				return p
-			}
-		}
-	}
-	return policy.Port{}
-}
-
-// applicationProblem returns a problem with an instance's application or external authorizer, and a hint for
-// fixing it. Both are empty if there is no problem.
-func (w *trace) applicationProblem(ref spec.Ref, i *Instance) (problem, hint string) {
-	for _, h := range w.clusterOf(i, xds.AppCluster(w.portName)).GetHosts() {
-		switch requests, errors := w.requestCounts(i, h); {
-		case h.Refused != "":
-			return fmt.Sprintf("cannot connect to the application at %s, the target of port %s: %s", h.Address, w.portName, h.Refused),
-				fmt.Sprintf(`start the application, or correct the port's "target" in Workload %s`, ref)
-		case h.Unhealthy && w.balancesLoad():
-			return fmt.Sprintf("reports that the application at %s is not ready, because the health check path %s does not return status 200", h.Address, w.portOf(ref, w.portName).HealthPath),
-				"check the application's log, or correct healthPath in Workload " + ref.String()
-		case requests > 0 && errors == requests:
-			return fmt.Sprintf("received an error or no response from the application at %s for every request (%d in total)", h.Address, requests),
-				"calls reach the application, so check the application's log"
-		}
-	}
-	for _, h := range w.clusterOf(i, xds.AuthorizerCluster).GetHosts() {
+func (w *trace) rulesFault(i *Instance) fault {
+	for _, h := range w.clusterOf(i, xds.InterceptionReading).GetHosts() {
 		if h.Refused != "" {
-			return fmt.Sprintf("denies all requests because it cannot connect to the external authorizer at %s: %s", h.Address, h.Refused),
-				"start the external authorizer, or correct externalAuthorizer in Workload " + ref.String()
+			return faultf(codeInterception, "check the agent's log on "+i.Address, "lacks its interception rules: %s", h.Refused)
 		}
 	}
-	return "", ""
+	return fault{}
 }
 
-// requestCounts returns the number of requests that an instance's application has finished, and how many of them failed.
-// With basic statistics, Envoy counts gRPC errors but no HTTP errors, so every unsuccessful HTTP request counts as failed.
-func (w *trace) requestCounts(i *Instance, h *ztv1.HostReading) (requests, failed uint64) {
-	failed = h.Errors
-	if p := w.portOf(i.workload(), w.portName).Protocol; w.Index.BasicEnvoyStats() && (p == policy.HTTP || p == policy.HTTP2) {
-		failed = max(failed, h.Unsuccessful)
+// envoyFault returns a fault if an instance's agent has responded, but its Envoy has not.
+func (w *trace) envoyFault(i *Instance) fault {
+	if !strings.HasPrefix(w.readings[i.Instance].GetError(), xds.NoEnvoyReading) {
+		return fault{}
 	}
-	return h.Requests - h.Errors + failed, failed
-}
-
-// The failures method returns a message suffix with the number of error responses from the applications. It
-// returns "" if there were none.
-func (w *trace) failures(all []*Instance) string {
-	requests, errors := uint64(0), uint64(0)
-	for _, i := range all {
-		for _, h := range w.clusterOf(i, xds.AppCluster(w.portName)).GetHosts() {
-			all, failed := w.requestCounts(i, h)
-			requests, errors = requests+all, errors+failed
-		}
-	}
-	if errors == 0 {
-		return ""
-	}
-	return fmt.Sprintf("; %d of %d requests have failed since the proxy started", errors, requests)
+	return faultf(codeProxyFrozen, fmt.Sprintf("check whether Envoy on %s is stopped or starved of CPU time, and restart ztagent if it does not recover", i.Address),
+		"does not respond to its own agent")
 }
 
 // checkConnections checks whether the callers' proxies can connect to the service.
@@ -246,13 +140,13 @@ func (w *trace) checkConnections() {
 	if len(w.callers) == 0 {
 		why = "the caller belongs to another mesh"
 	}
-	w.checkEach("connection", w.caller, w.callers, func(i *Instance) (problem, hint string) {
+	w.checkEach("connection", w.caller, w.callers, func(i *Instance) fault {
 		if reason := cmp.Or(w.whyNoReading(i), w.whyNoHealth(i)); reason != "" {
 			why = reason
-			return "", ""
+			return fault{}
 		}
 		why = cmp.Or(why, w.whyNoFailures(i))
-		return w.connectionProblem(i)
+		return w.connectionFault(i)
 	}, func(int) {
 		if via, _ := w.gateway(); why == "" && via != (spec.Ref{}) {
 			w.add("connection", ok, "", "the proxy of %s can reach the gateway %s", w.caller, via)
@@ -295,12 +189,11 @@ func (w *trace) whyNoHealth(from *Instance) string {
 	return ""
 }
 
-// connectionProblem returns the reason why a caller's proxy cannot connect to the service, and a hint for
-// fixing it. Both are empty if the proxy can connect.
-func (w *trace) connectionProblem(i *Instance) (problem, hint string) {
+// connectionFault returns the reason why a caller's proxy cannot connect to the service.
+func (w *trace) connectionFault(i *Instance) fault {
 	if w.external != nil && w.external.Via == (spec.Ref{}) {
-		if problem, hint = w.connectFailure(i); problem != "" || !w.hasOwnEndpoints() {
-			return problem, hint
+		if f := w.connectFailure(i); f.found() || !w.hasOwnEndpoints() {
+			return f
 		}
 	}
 	var hosts, bad []string
@@ -316,18 +209,19 @@ func (w *trace) connectionProblem(i *Instance) (problem, hint string) {
 	}
 	switch {
 	case len(hosts) == 0:
-		return fmt.Sprintf("has no endpoints for %s", w.service), "wait a few seconds and try again"
+		return faultf(codeUnreachable, "wait a few seconds and try again", "has no endpoints for %s", w.service)
 	case len(bad) == 0:
-		return "", ""
+		return fault{}
 	case len(bad) < len(hosts) && w.balancesLoad() && (w.external == nil || w.external.Via != spec.Ref{}):
-		w.add("connection", note, "", "calls avoid %s, because health checks or earlier calls failed", strings.Join(bad, ", "))
-		return "", ""
+		w.add("connection", note, fmt.Sprintf("check those instances, and that firewalls allow connections from %s", i.Address),
+			"calls avoid %s, because health checks or earlier calls failed", strings.Join(bad, ", ")).Code = codeUnreachable
+		return fault{}
 	case ejected:
-		return "has temporarily removed " + strings.Join(bad, ", ") + " from load balancing because of failed calls",
-			"check the application's log; the application may be returning status 502 to 504 or dropping connections"
+		return faultf(codeUnreachable, "check the application's log; the application may be returning status 502 to 504 or dropping connections",
+			"has temporarily removed %s from load balancing because of failed calls", strings.Join(bad, ", "))
 	}
-	return "receives no health check responses from " + strings.Join(bad, ", "),
-		fmt.Sprintf("check that firewalls allow connections from %s to those endpoints", i.Address)
+	return faultf(codeUnreachable, fmt.Sprintf("check that firewalls allow connections from %s to those endpoints", i.Address),
+		"receives no health check responses from %s", strings.Join(bad, ", "))
 }
 
 // checkClocks checks the clock and the certificate of each proxy that responded.
@@ -337,21 +231,27 @@ func (w *trace) checkClocks() {
 		all = append(all, c.instances...)
 	}
 	for _, i := range all {
-		r := w.readings[i.Instance]
-		if r.GetNow() == nil {
-			continue
-		}
-		now := r.Now.AsTime()
-		if skew := now.Sub(w.Now).Round(time.Second); skew.Abs() > maxSkew {
-			w.add("clock", wrong, "synchronize the clocks of all hosts, for example with NTP",
-				"the clock on %s (%s) is %s %s the servers' clock", i.Address, i.Workload, skew.Abs(), aheadOrBehind(skew))
-		}
-		if end := r.SvidNotAfter; end != nil && now.After(end.AsTime()) {
-			w.add("certificate", wrong, "check the agent's log to find out why the certificate was not renewed",
-				"the certificate of %s (instance %s) expired at %s", i.Workload, i.Instance, end.AsTime().Format(time.RFC3339))
-		}
+		w.checkClock(i)
 	}
 }
+
+func (w *trace) checkClock(i *Instance) {
+	r := w.readings[i.Instance]
+	if r.GetNow() == nil {
+		return
+	}
+	now := r.Now.AsTime()
+	if skew := now.Sub(w.Now).Round(time.Second); skew.Abs() > maxSkew {
+		w.add("clock", wrong, synchronizeClocks,
+			"the clock on %s (%s) is %s %s the servers' clock", i.Address, i.Workload, skew.Abs(), aheadOrBehind(skew)).Code = codeClockSkew
+	}
+	if end := r.SvidNotAfter; end != nil && now.After(end.AsTime()) {
+		w.add("certificate", wrong, "check the agent's log to find out why the certificate was not renewed",
+			"the certificate of %s (instance %s) expired at %s", i.Workload, i.Instance, end.AsTime().Format(time.RFC3339)).Code = codeCertificateExpired
+	}
+}
+
+const synchronizeClocks = "synchronize the clocks of all hosts, for example with NTP"
 
 func aheadOrBehind(skew time.Duration) string {
 	if skew > 0 {

@@ -2,7 +2,6 @@ package why
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -42,23 +41,23 @@ func (w *trace) checkCredential() {
 		return
 	case status.Version == 0:
 		w.add("credential", wrong, cmp.Or(status.Hint, "set the value with \"ztctl credential set "+name.String()+"\""),
-			"requests fail with status 503, because the Credential %s has no usable value%s", name, prefixed(": ", status.Problem, ""))
+			"requests fail with status 503, because the Credential %s has no usable value%s", name, prefixed(": ", status.Problem, "")).Code = codeCredentialUnusable
 		return
 	}
 	holder, instances := w.gateway()
 	if holder == (spec.Ref{}) {
 		holder, instances = w.caller, w.callers
 	}
-	w.checkEach("credential", holder, instances, func(i *Instance) (problem, hint string) {
+	w.checkEach("credential", holder, instances, func(i *Instance) fault {
 		at := slices.IndexFunc(status.Holders, func(h *ztv1.CredentialHolder) bool { return h.Instance == i.Instance })
 		if at < 0 || status.Holders[at].Problem == "" {
-			return "", ""
+			return fault{}
 		}
 		h := status.Holders[at]
 		if h.Version != 0 {
 			w.add("credential", note, "", "instance %s still uses an older value of %s: %s", i.Instance, name, h.Problem)
-			return "", ""
+			return fault{}
 		}
-		return fmt.Sprintf("cannot use the Credential %s: %s", name, h.Problem), "check the Credential and its value with \"ztctl credential list\""
+		return faultf(codeCredentialUnusable, `check the Credential and its value with "ztctl credential list"`, "cannot use the Credential %s: %s", name, h.Problem)
 	}, func(int) { w.add("credential", ok, "", "the Credential %s has a value", name) })
 }

@@ -256,8 +256,7 @@ func (w *trace) followEntered(blocked bool) {
 	w.checkRules()
 	w.checkCallees()
 	if w.allowed && !blocked && !w.hasProblem() {
-		w.checkConnections()
-		w.addDenials()
+		w.checkDelivery()
 	}
 	for _, c := range w.callees {
 		w.listProxies("callee", c.instances)

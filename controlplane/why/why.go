@@ -2,7 +2,8 @@
 // to the called application.
 //
 // The package receives the spec, the servers' view of the proxies on the path, and callbacks that query
-// further details. It does not modify any state. Package api uses it to implement AdminService.Why.
+// further details. It does not modify any state. Package api uses it to implement AdminService.Why. The problems in
+// AdminService.GetStatus and AdminService.Check come from the same checks.
 package why
 
 import (
@@ -49,6 +50,9 @@ type Call struct {
 	Read func(caller, service spec.Ref, of []Question) map[string]*ztv1.ProxyReading
 	// Denied returns the recently denied requests from a caller to a service, newest first.
 	Denied func(caller, service spec.Ref) []*ztv1.Denial
+	// Traffic returns the time series of the calls from a caller to a service's port in the last five minutes. The field
+	// may be nil.
+	Traffic func(caller, service spec.Ref, port string) []*ztv1.TrafficPoint
 	// Unreachable lists the servers that are not responding. If a proxy is connected to one of these servers,
 	// its state is unknown.
 	Unreachable []string
@@ -70,6 +74,8 @@ type Instance struct {
 	*ztv1.Proxy
 	Egress string          // the address at which the application connects to its proxy
 	Record *logv1.Instance // the stored instance; may be nil
+	// Applications holds the agent's latest reports of applications that may have a problem.
+	Applications []*ztv1.ApplicationReport
 }
 
 // maxProxies is the maximum number of proxies that a response lists.
@@ -78,7 +84,7 @@ const maxProxies = 100
 // Follow diagnoses a call by checking each step from the caller to the called application. It returns an
 // error only if the description of the call is invalid.
 func Follow(c *Call) (*ztv1.WhyResponse, error) {
-	w := &trace{Call: c, answer: &ztv1.WhyResponse{Revision: c.Revision}, enrolled: map[spec.Ref][]*Instance{}}
+	w := newTrace(c)
 	if err := w.parse(); err != nil {
 		return nil, err
 	}
@@ -134,14 +140,21 @@ func (w *trace) follow() error {
 	// Check connections only if nothing has failed so far, because any earlier problem already explains why
 	// the callers' proxies cannot reach the service.
 	if w.allowed && !w.hasProblem() && w.transport != local {
-		w.checkConnections()
-		w.addDenials()
+		w.checkDelivery()
 	}
 	w.listProxies("caller", w.callers)
 	for _, c := range w.callees {
 		w.listProxies("callee", c.instances)
 	}
 	return nil
+}
+
+// checkDelivery runs the checks that are meaningful only if the policy and both ends of the call have no problem.
+func (w *trace) checkDelivery() {
+	if w.checkConnections(); !w.hasProblem() {
+		w.checkTraffic()
+	}
+	w.addDenials()
 }
 
 func (w *trace) hasProblem() bool { return slices.ContainsFunc(w.answer.Checks, isProblem) }

@@ -10,6 +10,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/controlplane/why"
+	"github.com/ztmesh/ztmesh/internal/wire/recentcalls"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -68,8 +69,44 @@ func (f *fleet) instance(workload, id string) *why.Instance {
 		host("app/http", "127.0.0.1:8080"), host("app/sql", "127.0.0.1:5432"),
 		host("svc/shop/orders/http", "10.0.0.8:8080"), host("svc/shop/db/sql", "10.0.0.9:5432"), host("ext/shop/stripe/api.stripe.example", "192.0.2.1:443"),
 	}}
+	for _, q := range []recentcalls.Query{{Port: "http"}, {Port: "sql", Greeting: true}} {
+		f.readings[id].Clusters = append(f.readings[id].Clusters, &ztv1.ClusterReading{
+			Name: q.Reading(), Application: &ztv1.ApplicationReport{Port: q.Port, Calls: calls(recentcalls.Working, "", 9, 0)},
+		})
+	}
 	return &why.Instance{Proxy: &ztv1.Proxy{Instance: id, Workload: "shop/" + workload, Address: "10.0.0.7", Connected: true, AckedRevision: 7}}
 }
+
+func calls(state, cause string, total, failed uint64) *ztv1.RecentCalls {
+	return &ztv1.RecentCalls{State: state, Cause: cause, Total: total, Failed: failed, Last: timestamppb.New(now.Add(-10 * time.Second))}
+}
+
+// report returns what an instance's agent reports about a port.
+func (f *fleet) report(instance, port string) *ztv1.ApplicationReport {
+	for _, c := range f.readings[instance].Clusters {
+		if c.Application.GetPort() == port {
+			return c.Application
+		}
+	}
+	panic("no report for " + port)
+}
+
+// respond adds an agent's response to a query for one caller's calls.
+func (f *fleet) respond(instance string, q recentcalls.Query, c *ztv1.RecentCalls) {
+	f.readings[instance].Clusters = append(f.readings[instance].Clusters, &ztv1.ClusterReading{Name: q.Reading(), Calls: c})
+}
+
+// fail makes the traffic history end with failed requests.
+func (f *fleet) fail() {
+	f.call.Traffic = func(_, _ spec.Ref, _ string) []*ztv1.TrafficPoint {
+		return []*ztv1.TrafficPoint{
+			{Time: timestamppb.New(now.Add(-20 * time.Second)), Counts: &ztv1.TrafficCounts{ServerErrors: 4}},
+			{Time: timestamppb.New(now.Add(-time.Minute)), Counts: &ztv1.TrafficCounts{Succeeded: 100}},
+		}
+	}
+}
+
+var fromWeb = recentcalls.Query{Port: "http", Peer: "spiffe://shop.example/ns/shop/sa/web"}
 
 // TestFollow checks that Follow reports each kind of problem with a call and reports no other problems.
 func TestFollow(t *testing.T) {
@@ -116,14 +153,62 @@ func TestFollow(t *testing.T) {
 			"web", orders, func(f *fleet) { f.readings["web1"].SvidNotAfter = timestamppb.New(now.Add(-time.Minute)) },
 			"certificate", "wrong", "expired at 2026-07-01T11:59:00Z", "agent's log",
 		},
-		"errors of the application": {"web", orders, func(f *fleet) {
-			h := f.readings["orders1"].Clusters[0].Hosts[0]
-			h.Requests, h.Errors = 3, 3
-		}, "application", "wrong", "received an error or no response from the application at 127.0.0.1:8080 for every request (3 in total)", "check the application's log"},
-		"errors that basic statistics omit": {"web", orders, func(f *fleet) {
-			f.call.Index = f.call.Index.WithDefaultRouting(spec.RoutingAddress)
-			f.readings["orders1"].Clusters[0].Hosts[0].Unsuccessful = 3
-		}, "application", "wrong", "for every request (3 in total)", "check the application's log"},
+		"errors of the application": {
+			"web", orders, func(f *fleet) {
+				f.report("orders1", "http").Calls = calls(recentcalls.Failing, recentcalls.Error, 3, 3)
+			},
+			"application", "wrong", "an error from the application at 127.0.0.1:8080 for the last 3 requests, most recently 10s ago", "check the application's log",
+		},
+		"some timeouts": {
+			"web", orders, func(f *fleet) {
+				f.report("orders1", "http").Calls = calls(recentcalls.Degraded, recentcalls.Timeout, 20, 8)
+			},
+			"application", "partly", "no response in time from the application at 127.0.0.1:8080 for 8 of the last 20 requests", "hangs",
+		},
+		"errors of only this caller": {
+			"web", orders, func(f *fleet) { f.respond("orders1", fromWeb, calls(recentcalls.Failing, recentcalls.Error, 3, 3)) },
+			"application", "wrong", "for the last 3 requests", "log",
+		},
+		"errors of only other callers": {"web", orders, func(f *fleet) {
+			f.report("orders1", "http").Calls = calls(recentcalls.Degraded, recentcalls.Error, 20, 8)
+			f.respond("orders1", fromWeb, calls(recentcalls.Working, "", 12, 0))
+		}, "", "", "", ""},
+		"one error": {
+			"web", orders, func(f *fleet) {
+				f.report("orders1", "http").Calls = calls(recentcalls.Uncertain, recentcalls.Error, 1, 1)
+			},
+			"application", "unknown", "failed the last request", "repeat the call",
+		},
+		"no recent call": {
+			"web", orders, func(f *fleet) { f.report("orders1", "http").Calls = &ztv1.RecentCalls{State: recentcalls.Idle} },
+			"application", "unknown", "no call has reached port http of shop/orders in the last 5 minutes", "repeat the call",
+		},
+		"requests that never finish": {
+			"web", orders, func(f *fleet) { f.readings["orders1"].Clusters[0].Hosts[0].Waiting = 2 },
+			"application", "unknown", "has 2 requests open on port http", "hangs",
+		},
+		"an older agent": {
+			"web", orders, func(f *fleet) { f.readings["orders1"].Clusters = f.readings["orders1"].Clusters[:5] },
+			"application", "unknown", "the agent is too old", "upgrade",
+		},
+		"failures that only the history has": {"web", orders, func(f *fleet) { f.fail() }, "traffic", "wrong", "failed for the last 4 requests", "log"},
+		"failures before a repair": {"web", orders, func(f *fleet) {
+			f.fail()
+			f.respond("orders1", fromWeb, calls(recentcalls.Working, "", 1, 0))
+		}, "", "", "", ""},
+		"failures without a cause": {"web", orders, func(f *fleet) {
+			f.fail()
+			f.respond("orders1", fromWeb, &ztv1.RecentCalls{State: recentcalls.Idle})
+		}, "traffic", "unknown", "no check has found the cause", "repeat the call"},
+		"an external service that fails": {"web", "GET stripe /v1", func(f *fleet) {
+			f.proxies["web"][0].Transparent = true
+			f.respond("web1", recentcalls.Query{Peer: "shop/stripe"}, calls(recentcalls.Failing, recentcalls.Timeout, 3, 3))
+		}, "traffic", "wrong", "no response in time from shop/stripe", "operator"},
+		"keys that cannot be fetched": {"web", orders, func(f *fleet) {
+			f.call.Denied = func(_, _ spec.Ref) []*ztv1.Denial {
+				return []*ztv1.Denial{{Service: "shop/orders", Method: "GET", Reason: "token", Detail: "Jwks remote fetch is failed", Last: timestamppb.New(now)}}
+			}
+		}, "denied", "wrong", "cannot fetch the identity provider's keys", "jwks.uri"},
 		"a port that is still loading": {
 			"web", orders, func(f *fleet) { f.readings["web1"].Clusters = nil },
 			"connection", "unknown", "the proxy is still loading the port", "",
