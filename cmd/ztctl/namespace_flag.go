@@ -25,7 +25,7 @@ const (
 var namespaceUses = map[namespaceUse][]string{
 	limitsScope: {
 		"onboard", "lint", "test", "plan", "apply", "get", "history", "receipt", "rollback", "shadow", "shadow end", "promote",
-		"audit", "suggest", "unused", "status", "top", "denied", "decisions", "plaintext", "deregister", "log", "budget",
+		"audit", "suggest", "unused", "check", "status", "top", "denied", "decisions", "plaintext", "deregister", "log", "budget",
 		"session list", "session end", "token list", "token delete", "credential set", "credential unset", "credential list",
 		"access request", "access approve", "access deny", "access revoke", "access list", "admin list",
 	},

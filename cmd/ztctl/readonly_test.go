@@ -43,6 +43,7 @@ var readOnly = map[string][]string{
 	"bundle":          {""},
 	"ca status":       {""},
 	"can":             {"$CALLER $REQUEST", "$CALLER $REQUEST -f $EDITED"},
+	"check":           {"", "$NAMESPACE", "$CALLER"},
 	"context list":    {""},
 	"credential list": {"", "-n $NAMESPACE"},
 	"session list":    {"", "anna"},

@@ -57,6 +57,7 @@ var table = map[string]row{
 	"internal/net/hostaddr":      {},
 	"internal/net/jwtscan":       {pure: true},
 	"internal/net/openid":        {},
+	"internal/net/protoprobe":    {},
 	"internal/net/reach":         {},
 	"internal/net/tunnelconn":    {},
 	"internal/net/webclient":     {imports: []string{"internal/net/egressaddr"}},
@@ -77,8 +78,9 @@ var table = map[string]row{
 	"internal/wire/leasecall":    {pure: true, imports: []string{"internal/wire/logintoken"}},
 	"internal/wire/logintoken":   {pure: true},
 	"internal/wire/nodeheader":   {},
+	"internal/wire/recentcalls":  {pure: true},
 	"internal/wire/statsflush":   {pure: true},
-	"internal/wire/trafficstats": {imports: []string{"xds"}},
+	"internal/wire/trafficstats": {imports: []string{"internal/wire/recentcalls", "xds"}},
 	"internal/wire/xdswire":      {imports: []string{"xds"}},
 
 	// Three foundations: identities, replicated state and Envoy configuration.
@@ -125,7 +127,7 @@ var table = map[string]row{
 		"controlplane/internal/quota", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals",
 		"controlplane/spec", "controlplane/tokens", "controlplane/view", "controlplane/why", "identity", "internal/auditlog",
 		"internal/certcheck", "internal/disk/journal", "internal/failpoint", "internal/util/phrase", "internal/util/wait",
-		"internal/wire/logintoken", "internal/wire/nodeheader", "store/state", "xds",
+		"internal/util/typo", "internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/recentcalls", "store/state", "xds",
 	}},
 	"controlplane/apierr": {imports: []string{"controlplane/spec", "store/state"}},
 	"controlplane/apply": {imports: []string{
@@ -253,12 +255,12 @@ var table = map[string]row{
 	}},
 	"controlplane/why": {pure: true, imports: []string{
 		"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/util/phrase", "internal/util/typo",
-		"xds",
+		"internal/net/protoprobe", "internal/wire/recentcalls", "xds",
 	}},
 
 	// The agent and the client library.
 	"agent": {imports: []string{
-		"agent/internal/direct", "agent/internal/kubelet", "agent/internal/parent",
+		"agent/internal/apphealth", "agent/internal/direct", "agent/internal/kubelet", "agent/internal/parent", "internal/wire/recentcalls",
 		"agent/intercept", "agent/internal/connections", "agent/internal/datadir", "agent/internal/envoyproc",
 		"agent/internal/hostnet", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi",
 		"identity", "internal/disk/files", "internal/disk/privatefile", "internal/disk/textfile", "internal/failpoint",
@@ -269,6 +271,9 @@ var table = map[string]row{
 	}},
 	"agent/cni":       {imports: []string{"agent/pod", "internal/disk/privatefile"}},
 	"agent/intercept": {imports: []string{"agent/internal/parent", "internal/util/wait"}},
+	"agent/internal/apphealth": {imports: []string{
+		"internal/net/protoprobe", "internal/wire/recentcalls", "internal/wire/trafficstats",
+	}},
 	"agent/internal/connections": {imports: []string{
 		"agent/intercept", "agent/internal/envoyproc", "agent/nodeclient", "internal/util/phrase", "internal/util/wait", "xds",
 	}},
@@ -340,7 +345,7 @@ var table = map[string]row{
 	"cmd/ztctl/internal/console": {imports: []string{
 		"client", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console/consolev1", "cmd/ztctl/internal/shell",
 		"controlplane/explain", "controlplane/findings", "controlplane/plan", "controlplane/policy", "controlplane/spec",
-		"internal/util/phrase", "internal/util/wait", "internal/wire/trafficstats",
+		"controlplane/why", "internal/util/phrase", "internal/util/wait", "internal/wire/trafficstats",
 	}},
 	"cmd/ztctl/internal/console/consolev1": {},
 	"cmd/ztctl/internal/gatewayclient": {imports: []string{
@@ -356,11 +361,11 @@ var table = map[string]row{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console",
 		"cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/resolve", "cmd/ztctl/internal/trafficread", "controlplane/explain",
 		"controlplane/policy", "controlplane/records", "controlplane/spec", "internal/util/phrase", "internal/util/wait",
-		"internal/version", "internal/wire/trafficstats", "xds",
+		"controlplane/why", "internal/disk/privatefile", "internal/version", "internal/wire/trafficstats", "xds",
 	}},
 	"cmd/ztctl/internal/onboard": {imports: []string{
 		"cmd/ztctl/internal/shell", "controlplane/spec", "identity/names", "internal/disk/textfile", "internal/net/hostaddr",
-		"internal/net/wellknown", "internal/util/phrase", "internal/util/toolmark",
+		"internal/net/protoprobe", "internal/net/wellknown", "internal/util/phrase", "internal/util/toolmark",
 	}},
 	"cmd/ztctl/internal/policycmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/onboard", "cmd/ztctl/internal/resolve",

@@ -9,7 +9,7 @@ const unknown: Look = { tone: "neutral", icon: "minus", label: "Unknown" };
 const looks: Record<string, Look> = {
   ok: { tone: "ok", icon: "check", label: "Passed" },
   wrong: { tone: "danger", icon: "close", label: "Failed" },
-  partly: { tone: "warn", icon: "alert", label: "Failed for some instances" },
+  partly: { tone: "warn", icon: "alert", label: "Failed for some calls" },
   note: { tone: "info", icon: "info", label: "Note" },
 };
 const parts: Record<string, string> = { callee: "service", denied: "recent denials" };
@@ -19,13 +19,17 @@ export function WhyResult({ result: { ok, checks = [] } }: { result: Api["WhyRes
   const unchecked = count("unknown");
   return (
     <Card>
-      {ok ? (
-        <Verdict tone="ok" icon="ok" title="No problem found">
-          {unchecked > 0
-            ? `${plural(unchecked, "step")} could not be checked.`
-            : "Every step of the call passed its check."}
+      {ok && unchecked > 0 && (
+        <Verdict tone="warn" icon="info" title="The result is unknown">
+          {`No step failed, but ${plural(unchecked, "step")} could not be checked.`}
         </Verdict>
-      ) : (
+      )}
+      {ok && unchecked === 0 && (
+        <Verdict tone="ok" icon="ok" title="No problem found">
+          Every step of the call passed its check.
+        </Verdict>
+      )}
+      {!ok && (
         <Verdict tone="danger" icon="alert" title={`${plural(count("wrong", "partly"), "problem")} found`}>
           The steps are listed in the order in which a call passes them.
         </Verdict>

@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/console/consolev1"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/why"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -120,6 +121,19 @@ const healthy = "healthy"
 
 // healthOf returns the values for Instance.health and Instance.detail.
 func healthOf(p *ztv1.Proxy) (health, detail string) {
+	health, detail = proxyHealthOf(p)
+	problems := p.Problems
+	if failures := why.ApplicationProblems(problems); len(failures) > 0 && (health == healthy || health == "updating") {
+		health, problems = "failing", failures
+	}
+	if health != healthy && len(problems) > 0 {
+		detail = problems[0].Message + "; " + problems[0].Hint
+	}
+	return health, detail
+}
+
+// proxyHealthOf returns the state of the proxy itself, and a description for servers that report no problems.
+func proxyHealthOf(p *ztv1.Proxy) (health, detail string) {
 	switch {
 	case !p.Connected && (!p.Proxyless || !p.Agent):
 		return "disconnected", "The proxy is not connected to any server. If it is still running, it uses its last configuration."

@@ -1,5 +1,5 @@
-// Package observecmd implements the ztctl commands that show what the proxies are doing: status, top, ui, why,
-// explain, denied, decisions and plaintext.
+// Package observecmd implements the ztctl commands that show what the proxies are doing: check, status, top, ui,
+// why, explain, denied, decisions and plaintext.
 package observecmd
 
 import (
@@ -14,5 +14,5 @@ type runner struct{ *app.App }
 // Commands returns the commands of the help group "Troubleshoot".
 func Commands(shared *app.App) []*cobra.Command {
 	a := runner{shared}
-	return []*cobra.Command{a.newStatus(), a.newTop(), a.newUI(), a.newWhy(), a.newExplain(), a.newDenied(), a.newDecisions(), a.newPlaintext()}
+	return []*cobra.Command{a.newCheck(), a.newStatus(), a.newTop(), a.newUI(), a.newWhy(), a.newExplain(), a.newDenied(), a.newDecisions(), a.newPlaintext()}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/proxywait"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/why"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -34,6 +35,10 @@ If a proxy rejects a configuration (a NACK), it keeps its previous
 configuration, and status shows Envoy's error message. status also lists the
 public certificates of gateways with their expiration, and the external hosts
 whose names the server cannot resolve.
+
+STATE describes only the proxy. If an application is down, hangs or fails, status
+shows the cause below the table. For a complete check with an exit code, run
+"ztctl check".
 
 With -n, status omits the proxies, certificates and warnings of other
 namespaces.`,
@@ -135,6 +140,7 @@ func (a runner) printStatus(st *ztv1.GetStatusResponse) error {
 func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 	var rows [][]string
 	var rejected, late, stopped, limited []string
+	var failures []*ztv1.Diagnosis
 	header, pods := "WORKLOAD INSTANCE ADDRESS STATE SENT ACKED CONNECTED SERVER SECRETS", len(st.Kubernetes) > 0
 	if pods {
 		header += " POD"
@@ -147,6 +153,7 @@ func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 		if pods {
 			rows[len(rows)-1] = append(rows[len(rows)-1], p.Pod)
 		}
+		failures = append(failures, why.ApplicationProblems(p.Problems)...)
 		if len(p.Differs) > 0 {
 			late = append(late, app.Printable(fmt.Sprintf("%s %s is waiting for %s", p.Workload, p.Instance, strings.Join(p.Differs, ", "))))
 		}
@@ -168,6 +175,10 @@ func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 		if len(lines) > 0 {
 			fmt.Fprintf(a.Out, "\n%s\n", strings.Join(lines, "\n"))
 		}
+	}
+	for _, p := range why.Merge(failures) {
+		fmt.Fprintln(a.Out)
+		a.printProblem(p)
 	}
 	return nil
 }

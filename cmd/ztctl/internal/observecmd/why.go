@@ -24,11 +24,12 @@ func (a runner) newWhy() *cobra.Command {
 		Use:   `why {CALLER CALL | URL}`,
 		Short: "Diagnose why a request does not reach its service",
 		Long: `why traces a call from the caller's proxy to the destination application,
-using the committed spec and the reports from both proxies. It shows the most
-severe problem first, and how to fix it. If it finds no problem, it lists the
-checks that it ran and when each proxy last reported. If a check cannot be
-completed, it reports that the result is unknown. The exit code is 3 if there
-is a problem, and 0 otherwise.
+using the committed spec, the reports from both proxies, and the calls of the
+last five minutes. It shows the most severe problem first, and how to fix it. If
+it finds no problem, it lists the checks that it ran and when each proxy last
+reported. If a check cannot be completed, for example because nobody has made
+the call lately, it reports that the result is unknown. The exit code is 3 if
+there is a problem, and 0 otherwise.
 
 CALLER is a workload, a SPIFFE ID, or the IP address of a pod or of a client
 outside the mesh. To check only one instance of a workload, pass the instance's
