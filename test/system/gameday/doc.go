@@ -14,4 +14,7 @@
 //
 // To cover a new feature, add an entry to the table in operations_test.go. ZT_STEPS sets the number of steps, and
 // ZT_OPERATIONS selects operations by parts of their names.
+//
+// TestDiagnosis uses a mesh of its own to check that ztctl names the true cause of each failure in
+// diagnosis_failures_test.go.
 package gameday
