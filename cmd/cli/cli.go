@@ -1,5 +1,6 @@
 // Package cli gives ztd, ztctl and ztagent consistent command-line behavior:
 //   - Flags may precede the command.
+//   - Durations can have weeks and days.
 //   - Errors suggest what the user probably meant.
 //   - Ctrl-C interrupts a program that is waiting for input.
 package cli
@@ -32,10 +33,11 @@ func Prepare(root *cobra.Command, args []string, suggestions map[string]string) 
 }
 
 // The prepare function sets up a command and all its subcommands to add hints to argument and flag errors,
-// and to reject numeric flag values that have a leading zero.
+// and to parse integers and durations in the same way.
 func prepare(cmd *cobra.Command) {
 	cmd.SetFlagErrorFunc(flagError)
-	settings.Decimal(cmd.Flags())
+	settings.Standardize(cmd.Flags())
+	settings.Standardize(cmd.PersistentFlags())
 	if check := cmd.Args; check != nil {
 		cmd.Args = func(cmd *cobra.Command, args []string) error { return argsError(cmd, args, check(cmd, args)) }
 	}

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/ztmesh/ztmesh/internal/zttest/clidoc"
+	"github.com/ztmesh/ztmesh/internal/zttest/cliflags"
 )
 
 var updateReference = flag.Bool("update", false, "rewrite docs/reference/cli/ztagent.md")
@@ -12,4 +13,9 @@ var updateReference = flag.Bool("update", false, "rewrite docs/reference/cli/zta
 // TestCLIReference checks that docs/reference/cli/ztagent.md matches the help text.
 func TestCLIReference(t *testing.T) {
 	clidoc.Check(t, (&program{}).root(), *updateReference)
+}
+
+// TestTimeFlags checks that every duration accepts days, and that every period accepts absolute times.
+func TestTimeFlags(t *testing.T) {
+	cliflags.CheckTimes(t, (&program{}).root())
 }

@@ -62,6 +62,41 @@ func exitCodesTopic() *cobra.Command {
 	}
 }
 
+// timesTopic returns the help topic shown by `ztctl help times`.
+func timesTopic() *cobra.Command {
+	return &cobra.Command{
+		Use:   "times",
+		Short: "Durations, times and periods in flags",
+		Long: `A duration is a number with a unit, such as 90s, 1h30m, 7d or 2w. A day is 24
+hours. ztd and ztagent accept the same durations. Spec documents do not accept
+days or weeks.
+
+A time has one of these forms. Seconds are optional. A time is local unless it
+ends with a zone, such as Z, UTC or +02:00.
+
+  2026-08-01T14:30:00Z   an RFC 3339 timestamp
+  "2026-08-01 14:30"     a date with a time of day
+  2026-08-01             the start of that day
+  14:30                  a time of day
+
+A period is a duration or a time. For a period in the past, such as --since, the
+time is the period's start, and a time of day is its latest occurrence. For a
+period that starts now, such as "onboard --for", the time is the period's end,
+and a time of day is its next occurrence. For --at, a time of day means today.
+
+log, "log refusals", decisions, denied and unused also accept an end with
+--until, and plan accepts --replay-until. If the start is a time, an end without
+a date is the first such time after the start. For example, this command shows
+one night:
+
+  ztctl decisions --since "2026-08-01 22:00" --until 06:00
+
+The periods of the other commands end now. The servers keep only a caller's last
+call for plaintext, and summarize only the latest traffic for top. The results
+of audit, promote and suggest would be unsafe without the latest requests.`,
+	}
+}
+
 // environmentTopic returns the help topic shown by `ztctl help environment`.
 func environmentTopic() *cobra.Command {
 	return &cobra.Command{

@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/zttest/clidoc"
+	"github.com/ztmesh/ztmesh/internal/zttest/cliflags"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 )
 
@@ -82,3 +83,8 @@ func TestExamples(t *testing.T) {
 var notRun = regexp.MustCompile(`[0-9a-f]{16}|\.admin\.yaml|/etc/|january|kustomize|jq |--watch|--follow|ztctl ui|log -f$|corp:|` +
 	`ztctl onboard|ztctl connect|access request|ztctl init|ztctl explain|receipt \d|rollback \d|shadow end|unblock|ledger|shop=|members (transfer|remove|promote|demote)|context (use|remove)|:740\d|\.token|` +
 	`ztctl log(in|out)|admin remove|admin add|audit.log|ztbackup|key (rotate|drop)|ca (taint|revoke)|ca renew ztd|--cancel|ztctl promote|kubectl|credential (set|unset)|session end`)
+
+// TestTimeFlags checks that every duration accepts days, and that every period accepts absolute times.
+func TestTimeFlags(t *testing.T) {
+	cliflags.CheckTimes(t, (program{&app.App{}}).root(nil))
+}

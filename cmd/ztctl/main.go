@@ -136,7 +136,7 @@ The commands init, validate, lint, "test -f" and "can -f" work offline.`,
 	addGroup(root, other, a.newVersion())
 	root.SetHelpCommandGroupID(other)
 	root.SetCompletionCommandGroupID(other)
-	root.AddCommand(exitCodesTopic(), environmentTopic())
+	root.AddCommand(exitCodesTopic(), environmentTopic(), timesTopic())
 	return root
 }
 

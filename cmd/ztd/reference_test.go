@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/ztmesh/ztmesh/internal/zttest/clidoc"
+	"github.com/ztmesh/ztmesh/internal/zttest/cliflags"
 )
 
 var updateReference = flag.Bool("update", false, "rewrite docs/reference/cli/ztd.md")
@@ -14,4 +15,9 @@ var updateReference = flag.Bool("update", false, "rewrite docs/reference/cli/ztd
 // TestCLIReference checks that docs/reference/cli/ztd.md matches the help text.
 func TestCLIReference(t *testing.T) {
 	clidoc.Check(t, command(strings.NewReader(""), io.Discard, io.Discard), *updateReference)
+}
+
+// TestTimeFlags checks that every duration accepts days, and that every period accepts absolute times.
+func TestTimeFlags(t *testing.T) {
+	cliflags.CheckTimes(t, command(strings.NewReader(""), io.Discard, io.Discard))
 }

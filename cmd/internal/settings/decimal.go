@@ -15,16 +15,7 @@ var (
 	leadingZero = regexp.MustCompile(`^[+-]?0[0-9_]`)
 )
 
-// Decimal configures all integer flags to reject a leading zero, because pflag would parse 010 as 8.
-func Decimal(flags *pflag.FlagSet) {
-	flags.VisitAll(func(f *pflag.Flag) {
-		_, done := f.Value.(decimal)
-		if kind := f.Value.Type(); !done && (strings.HasPrefix(kind, "int") || strings.HasPrefix(kind, "uint")) {
-			f.Value = decimal{f.Value}
-		}
-	})
-}
-
+// decimal makes an integer flag reject a leading zero, because pflag would parse 010 as 8.
 type decimal struct{ pflag.Value }
 
 func (d decimal) Set(text string) error {

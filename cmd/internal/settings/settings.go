@@ -45,7 +45,7 @@ type Settings struct {
 // configuration file. To check whether Load succeeded, call Err on the result.
 func Load(all, own *pflag.FlagSet, src Source) *Settings {
 	s := &Settings{src: src, from: map[string]string{}}
-	Decimal(all)
+	Standardize(all)
 	variables := s.variables(all)
 	file, _ := variables["config"].(rawValue)
 	if path, _ := own.GetString("config"); path != "" {
@@ -70,6 +70,25 @@ func Load(all, own *pflag.FlagSet, src Source) *Settings {
 		}
 	})
 	return s
+}
+
+// Standardize gives flags the syntax that all programs share: integers must not have a leading zero, and durations
+// can have weeks and days.
+func Standardize(flags *pflag.FlagSet) {
+	flags.VisitAll(func(f *pflag.Flag) {
+		switch f.Value.(type) {
+		case decimal, days:
+			return
+		}
+		if kind := f.Value.Type(); kind == "duration" {
+			f.Value = days{f.Value}
+			if f.DefValue == "0s" { // the help omits a default of 0s only for pflag's own type
+				f.DefValue = "0"
+			}
+		} else if strings.HasPrefix(kind, "int") || strings.HasPrefix(kind, "uint") {
+			f.Value = decimal{f.Value}
+		}
+	})
 }
 
 // Require records an error about a setting if ok is false. The error starts with the setting's name, so the
@@ -130,12 +149,10 @@ func (s *Settings) set(f *pflag.Flag, place, text string) {
 // explain returns a message for a value that its flag cannot parse.
 func explain(kind, text string, err error) string {
 	switch {
-	case errors.Is(err, errZero):
+	case errors.Is(err, errZero), errors.Is(err, errDuration):
 		return fmt.Sprintf("%q %v", text, err)
 	case errors.Is(err, strconv.ErrRange):
 		return fmt.Sprintf("%q is too large", text)
-	case kind == "duration":
-		return fmt.Sprintf("%q is not a duration with a unit, such as 500ms, 30s, 10m or 24h", text)
 	case kind == "bool":
 		return fmt.Sprintf("%q must be true or false", text)
 	case strings.HasPrefix(kind, "uint"):

@@ -64,6 +64,8 @@ func TestLoad(t *testing.T) {
 		want          values
 	}{
 		"nothing":                     {want: defaults},
+		"days in the file":            {file: "wait: 1d12h\n", want: with(func(v *values) { v.Wait = 36 * time.Hour })},
+		"days in a variable":          {environ: []string{"ZTX_WAIT=1w0.5d"}, want: with(func(v *values) { v.Wait = 180 * time.Hour })},
 		"only a comment":              {file: "# name: a\n", want: defaults},
 		"file":                        {file: "Name: 010\nwait: 2m\ncount: 7\nsigned: -1\non: true\n", want: values{Name: "010", Wait: 2 * time.Minute, Count: 7, Signed: -1, On: true}},
 		"quotes":                      {file: "count: '7'\non: \"true\"\n", want: with(func(v *values) { v.Count, v.On = 7, true })},
@@ -97,6 +99,8 @@ func TestLoadRefuses(t *testing.T) {
 		want    string
 	}{
 		"a time without unit":     {file: "\nwait: 30\n", want: `c.yaml:2: wait: "30" is not a duration with a unit`},
+		"too many days":           {environ: []string{"ZTX_WAIT=999999d"}, want: `"999999d" is not a duration with a unit`},
+		"malformed days":          {environ: []string{"ZTX_WAIT=1.5.5d"}, want: `"1.5.5d" is not a duration with a unit`},
 		"its variable":            {environ: []string{"ZTX_WAIT=30"}, want: `configuration: ZTX_WAIT: "30" is not a duration with a unit`},
 		"a value out of range":    {file: "wait: 30ns\n", want: "c.yaml:1: wait: 30ns is below 1ms"},
 		"octal":                   {file: "count: 010\n", want: `count: "010" has a leading 0`},

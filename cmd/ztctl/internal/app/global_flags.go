@@ -58,7 +58,10 @@ func (a *App) BindSettings(root *cobra.Command, environ []string, afterFlags fun
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		formats = append(formats, strings.Fields(cmd.Annotations[formatsAnnotation])...)
 		afterFlags(cmd)
-		return a.LoadSettings()
+		if err := a.LoadSettings(); err != nil {
+			return err
+		}
+		return a.resolvePeriods(cmd)
 	}
 	a.LoadSettings = func() error {
 		s := settings.Load(all, f, settings.Source{Prefix: envPrefix, Environ: environ, Help: "ztctl help environment"})

@@ -78,8 +78,8 @@ the same target again replaces the reason and the expiration time.`,
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.reason, "reason", "", "`TEXT` that explains the Block and is shown with every denial")
-	f.DurationVar(&o.duration, "for", 0, "how long the Block lasts, as a `DURATION` such as 1h (default: until you run \"ztctl unblock\")")
-	f.StringVar(&o.until, "until", "", "`TIME` at which the Block expires, such as 2026-08-01T18:00:00Z")
+	f.DurationVar(&o.duration, "for", 0, "how long the Block lasts, as a `DURATION` such as 1h or 2d (default: until you run \"ztctl unblock\")")
+	f.StringVar(&o.until, "until", "", "`TIME` at which the Block expires, such as 18:00 or 2026-08-01T18:00:00Z")
 	o.target.flags(cmd)
 	f.BoolVar(&o.dryRun, "dry-run", false, "show which proxies would be affected, but do not commit the Block")
 	o.wait.Flags(cmd)
@@ -103,8 +103,9 @@ func (a runner) block(ctx context.Context, o blockOptions) error {
 		return err
 	}
 	typed := a.Args
-	if o.duration != 0 { // a retry must request the same expiration time
-		a.Args = replaceFlag(a.Args, "--for", "--until", until.AsTime().Format(time.RFC3339))
+	if until != nil { // a retry must request the same expiration time
+		end := until.AsTime().Format(time.RFC3339)
+		a.Args = replaceFlag(replaceFlag(a.Args, "--until", "--until", end), "--for", "--until", end)
 	}
 	return a.WithClient(func(c *client.Client) error {
 		var chosen []blockedPerson
@@ -158,7 +159,7 @@ func (a runner) blockEnd(o blockOptions) (*timestamppb.Timestamp, error) {
 	end := a.Now().Add(o.duration)
 	if o.until != "" {
 		var err error
-		if end, err = app.ParseTime("--until", o.until); err != nil {
+		if end, err = app.ParseTime("--until", o.until, a.Now(), app.Next); err != nil {
 			return nil, err
 		}
 	}

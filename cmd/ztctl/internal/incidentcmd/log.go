@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
@@ -24,50 +23,55 @@ import (
 func (a runner) newLog() *cobra.Command {
 	req := &ztv1.ListAuditRequest{}
 	var limit uint32
-	var since time.Duration
+	period := app.Period{ZeroMeansAll: true}
 	var follow bool
 	cmd := &cobra.Command{
 		Use:   "log",
 		Short: "Show the audit log: who made each API call, and its outcome",
 		Example: `  ztctl log --who alice --since 24h
+  ztctl log --since 22:00 --until 06:00
   ztctl log --namespace shop -o json
   ztctl log -f
   ztctl log refusals --since 1h
   ztctl log verify`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if since > 0 {
-				req.Since = timestamppb.New(a.Now().Add(-since))
-			}
+			req.Since, _ = period.Timestamps()
 			req.PageSize = min(limit, 1000)
 			if follow {
 				return a.followLog(cmd.Context(), req)
 			}
-			return a.log(cmd.Context(), req, int(limit))
+			return a.log(cmd.Context(), req, period, int(limit))
 		},
 	}
 	f := cmd.Flags()
 	f.StringVar(&req.Who, "who", "", "show only calls from callers whose SPIFFE ID contains this `TEXT`")
 	f.StringVarP(&req.Namespace, "namespace", "n", "", "show only API calls that affect this `NAMESPACE`")
 	f.StringVar(&req.Method, "method", "", "show only API calls whose method name contains this `TEXT`")
-	f.DurationVar(&since, "since", 0, "show only API calls made within this duration, such as 1h")
+	period.Flags(cmd, "show only API calls from this `PERIOD`: a duration such as 7d, or a start time")
 	f.Uint64Var(&req.Revision, "revision", 0, "show only the API call that created this `REVISION`")
 	f.Uint64Var(&req.Before, "before", 0, "show only records before this record `NUMBER`")
 	f.Uint32Var(&limit, "limit", 20, "maximum number of records to show")
 	f.BoolVarP(&follow, "follow", "f", false, "show new records as they are written, until you press Ctrl-C")
+	cmd.MarkFlagsMutuallyExclusive("follow", "until")
 	cmd.AddCommand(a.newLogVerify(), a.newLogExport(), a.newLogRefusals(), a.newLogAccept())
 	return cmd
 }
 
-func (a runner) log(ctx context.Context, req *ztv1.ListAuditRequest, limit int) error {
+func (a runner) log(ctx context.Context, req *ztv1.ListAuditRequest, period app.Period, limit int) error {
 	all := &ztv1.ListAuditResponse{}
+	if !period.Until.IsZero() { // the API has no such filter, so any number of newer records must be skipped
+		req.PageSize = 1000
+	}
 	err := a.WithClient(func(c *client.Client) error {
 		for {
 			resp, err := app.Call(ctx, a.App, c.ListAudit, req)
 			if err != nil {
 				return err
 			}
-			all.Records = append(all.Records, resp.Records...)
+			all.Records = append(all.Records, slices.DeleteFunc(resp.Records, func(r *logv1.AuditRecord) bool {
+				return !period.Overlaps(r.When.AsTime(), r.When.AsTime())
+			})...)
 			all.NextBefore, req.Before = resp.NextBefore, resp.NextBefore
 			if resp.NextBefore == 0 || len(all.Records) >= limit {
 				return nil
@@ -76,6 +80,9 @@ func (a runner) log(ctx context.Context, req *ztv1.ListAuditRequest, limit int) 
 	})
 	if err != nil {
 		return err
+	}
+	if len(all.Records) > limit && limit > 0 {
+		all.NextBefore = all.Records[limit-1].Sequence
 	}
 	all.Records = all.Records[:min(len(all.Records), limit)]
 	return a.Print(all, func() error {

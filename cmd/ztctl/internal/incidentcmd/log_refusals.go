@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/controlplane/refusals"
 	"github.com/ztmesh/ztmesh/internal/auditlog"
 )
@@ -24,7 +25,7 @@ type serverRefusal struct {
 
 func (a runner) newLogRefusals() *cobra.Command {
 	var limit uint32
-	var since time.Duration
+	period := app.Period{ZeroMeansAll: true}
 	var who, from string
 	cmd := &cobra.Command{
 		Use:   "refusals",
@@ -33,19 +34,15 @@ func (a runner) newLogRefusals() *cobra.Command {
   ztctl log refusals --from 192.0.2.7 -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			after := time.Time{}
-			if since > 0 {
-				after = a.Now().Add(-since)
-			}
 			return a.logRefusals(cmd.Context(), int(limit), func(r refusals.Record) bool {
-				return !r.Last.Before(after) && strings.Contains(r.Who, who) && strings.Contains(r.From, from)
+				return period.Overlaps(r.First, r.Last) && strings.Contains(r.Who, who) && strings.Contains(r.From, from)
 			})
 		},
 	}
 	f := cmd.Flags()
 	f.StringVar(&who, "who", "", "show only calls from callers whose SPIFFE ID contains this `TEXT`")
 	f.StringVar(&from, "from", "", "show only rejected calls whose source address contains this `TEXT`")
-	f.DurationVar(&since, "since", 0, "show only rejected calls made within this duration, such as 1h")
+	period.Flags(cmd, "show only rejected calls from this `PERIOD`: a duration such as 7d, or a start time")
 	f.Uint32Var(&limit, "limit", 20, "maximum number of rows to show, newest first")
 	return cmd
 }

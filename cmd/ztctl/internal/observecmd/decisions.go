@@ -15,7 +15,6 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/encoding/protojson"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
@@ -30,7 +29,7 @@ import (
 // decisionsOptions are the flags of `ztctl decisions`.
 type decisionsOptions struct {
 	service, caller, verdict string
-	since, until             time.Duration
+	period                   app.Period
 	limit                    uint
 	export                   bool
 }
@@ -44,7 +43,7 @@ var verdictFilters = map[string]ztv1.Verdict{
 }
 
 func (a runner) newDecisions() *cobra.Command {
-	o := decisionsOptions{since: time.Hour}
+	o := decisionsOptions{period: app.Period{Ago: time.Hour}}
 	cmd := &cobra.Command{
 		Use:   "decisions",
 		Short: "Show the authorization decisions that proxies have reported",
@@ -62,6 +61,7 @@ Use -n to show only requests whose service or caller is in one namespace. Use
 "ztctl plan --replay-file".`,
 		Example: `  ztctl decisions
   ztctl decisions --verdict deny --service shop/orders --since 7d
+  ztctl decisions --since "2026-08-01 22:00" --until 06:00
   ztctl decisions --verdict shadow --caller shop/web -o json
   ztctl decisions --since 30d --export > decisions.jsonl`,
 		Args: cobra.NoArgs,
@@ -76,8 +76,7 @@ Use -n to show only requests whose service or caller is in one namespace. Use
 	f.StringVar(&o.service, "service", "", "show only requests to this `SERVICE`")
 	f.StringVar(&o.caller, "caller", "", "show only requests from this `CALLER`: a workload, a SPIFFE ID, or the address of a caller that does not use TLS")
 	f.StringVar(&o.verdict, "verdict", "", "show only requests with this `VERDICT`: allow, deny, or shadow (requests that a shadow policy would decide differently)")
-	app.PeriodFlag(cmd, &o.since, "since", "show only requests from the last `PERIOD`, such as 10m or 7d")
-	app.PeriodFlag(cmd, &o.until, "until", "exclude requests from the last `PERIOD`")
+	o.period.Flags(cmd, "show only requests from this `PERIOD`: a duration such as 10m or 7d, or a start time")
 	f.UintVar(&o.limit, "limit", 100, "maximum number of records to show, newest first; 0 shows all")
 	f.BoolVar(&o.export, "export", false, "write every record as a line of JSON")
 	return cmd
@@ -86,9 +85,6 @@ Use -n to show only requests whose service or caller is in one namespace. Use
 func (a runner) decisions(ctx context.Context, o decisionsOptions) error {
 	if _, known := verdictFilters[o.verdict]; !known {
 		return cli.WithHint(fmt.Errorf("unknown --verdict value %q", o.verdict), "use allow, deny or shadow")
-	}
-	if o.until >= o.since {
-		return cli.WithHint(errors.New("the --until period must be shorter than the --since period"), "for example, --since 7d --until 1d shows requests that are between one and seven days old")
 	}
 	return a.WithClient(func(c *client.Client) error {
 		req, err := a.decisionsRequest(ctx, c, o)
@@ -103,7 +99,7 @@ func (a runner) decisions(ctx context.Context, o decisionsOptions) error {
 }
 
 func (a runner) decisionsRequest(ctx context.Context, c *client.Client, o decisionsOptions) (*ztv1.ListDecisionsRequest, error) {
-	names, address := deniedOptions{service: o.service, caller: o.caller, since: o.since}, ""
+	names, address := deniedOptions{service: o.service, caller: o.caller, period: o.period}, ""
 	if ip, err := netip.ParseAddr(o.caller); err == nil {
 		names.caller, address = "", ip.String()
 	}
@@ -114,9 +110,7 @@ func (a runner) decisionsRequest(ctx context.Context, c *client.Client, o decisi
 	req := &ztv1.ListDecisionsRequest{
 		Namespace: full.Namespace, Service: full.Service, Caller: cmp.Or(address, full.Caller), Since: full.Since, Verdict: verdictFilters[o.verdict],
 	}
-	if o.until > 0 {
-		req.Until = timestamppb.New(a.Now().Add(-o.until))
-	}
+	_, req.Until = o.period.Timestamps()
 	return req, nil
 }
 

@@ -17,7 +17,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
-	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
@@ -28,13 +27,13 @@ import (
 // deniedOptions are the flags of `ztctl denied`.
 type deniedOptions struct {
 	service, caller string
-	since           time.Duration
+	period          app.Period
 	follow, stale   bool
 	passed          bool
 }
 
 func (a runner) newDenied() *cobra.Command {
-	var o deniedOptions
+	o := deniedOptions{period: app.Period{Ago: time.Hour}}
 	cmd := &cobra.Command{
 		Use:   "denied",
 		Short: "Show recently denied requests and how to allow them",
@@ -60,7 +59,8 @@ Services and Grants for these destinations.
 Use -n to show only requests whose service or caller is in one namespace.
 
 The servers keep a limited number of denied requests in memory and lose them on
-restart.`,
+restart. A row appears if it overlaps the period, and its count includes the
+requests outside the period. "ztctl decisions" reads the records on disk.`,
 		Example: `  ztctl denied
   ztctl denied --service shop/orders --since 10m
   ztctl denied --caller shop/web --follow
@@ -74,17 +74,15 @@ restart.`,
 	f := cmd.Flags()
 	f.StringVar(&o.service, "service", "", "show only requests to this `SERVICE`")
 	f.StringVar(&o.caller, "caller", "", "show only requests from this `CALLER`: a workload, a SPIFFE ID or an IP address")
-	f.DurationVar(&o.since, "since", time.Hour, "show only requests that were denied within this duration, such as 10m")
+	o.period.Flags(cmd, "show only requests that were denied in this `PERIOD`: a duration such as 10m or 7d, or a start time")
 	f.BoolVarP(&o.follow, "follow", "f", false, "keep showing new requests until you press Ctrl-C")
 	f.BoolVar(&o.passed, "passed", true, "also show the calls that were passed through to other destinations; --follow shows them only if you specify this flag")
+	cmd.MarkFlagsMutuallyExclusive("follow", "until")
 	app.StaleFlag(cmd, &o.stale)
 	return cmd
 }
 
 func (a runner) denied(ctx context.Context, o deniedOptions) error {
-	if o.since <= 0 {
-		return cli.WithHint(fmt.Errorf("--since must be positive, not %s", o.since), "specify how far back to look, such as 10m")
-	}
 	return a.WithClient(func(c *client.Client) error {
 		req, err := a.deniedRequest(ctx, c, o)
 		if err != nil {
@@ -97,12 +95,13 @@ func (a runner) denied(ctx context.Context, o deniedOptions) error {
 		if err != nil {
 			return err
 		}
+		resp.Denied = slices.DeleteFunc(resp.Denied, func(d *ztv1.Denial) bool { return !o.period.Overlaps(d.First.AsTime(), d.Last.AsTime()) })
 		passed := takePassed(resp)
 		out, err := withPassed(resp, passed)
 		if err != nil {
 			return err
 		}
-		return a.Print(out, func() error { return a.printDenied(resp, passed, c.Context().TrustDomain, o.since) })
+		return a.Print(out, func() error { return a.printDenied(resp, passed, c.Context().TrustDomain, o.period) })
 	})
 }
 
@@ -111,7 +110,7 @@ func (a runner) denied(ctx context.Context, o deniedOptions) error {
 func (a runner) deniedRequest(ctx context.Context, c *client.Client, o deniedOptions) (*ztv1.ListDeniedRequest, error) {
 	req := &ztv1.ListDeniedRequest{
 		Namespace: a.Settings.Namespace, Caller: o.caller,
-		Since: timestamppb.New(a.Now().Add(-o.since)), Stale: o.stale, Passed: o.passed,
+		Since: timestamppb.New(o.period.Since), Stale: o.stale, Passed: o.passed,
 	}
 	stored := resolve.StoredNames(ctx, a.App, c, o.stale)
 	var err error
@@ -128,7 +127,7 @@ func (a runner) deniedRequest(ctx context.Context, c *client.Client, o deniedOpt
 	return req, nil
 }
 
-func (a runner) printDenied(resp *ztv1.ListDeniedResponse, passed []*ztv1.Denial, trustDomain string, since time.Duration) error {
+func (a runner) printDenied(resp *ztv1.ListDeniedResponse, passed []*ztv1.Denial, trustDomain string, period app.Period) error {
 	a.PrintStaleness(resp.Staleness)
 	var rows [][]string
 	var exceptions []string
@@ -142,7 +141,7 @@ func (a runner) printDenied(resp *ztv1.ListDeniedResponse, passed []*ztv1.Denial
 		rows = append(rows, append([]string{a.Age(d.Last)}, deniedRow(d, trustDomain)...))
 	}
 	if len(rows) == 0 {
-		fmt.Fprintf(a.Out, "no proxy has reported a denied request in the last %s\n", app.ShortDuration(since))
+		fmt.Fprintf(a.Out, "no proxy has reported a denied request in %s\n", period.Text(app.ShortDuration))
 	} else if err := a.PrintTable("AGO COUNT CALLER CALLED REQUEST REASON HINT", rows); err != nil {
 		return err
 	}

@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
-	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
@@ -23,12 +22,12 @@ import (
 // plaintextOptions are the flags of `ztctl plaintext`.
 type plaintextOptions struct {
 	service string
-	since   time.Duration
+	period  app.Period
 	stale   bool
 }
 
 func (a runner) newPlaintext() *cobra.Command {
-	var o plaintextOptions
+	o := plaintextOptions{period: app.Period{Ago: 7 * app.Day}}
 	cmd := &cobra.Command{
 		Use:   "plaintext",
 		Short: "Show which callers still connect without TLS",
@@ -48,24 +47,21 @@ An active connection counts as one call per minute. The servers track callers in
 memory, so they have no data from before they started. If a server started
 during the requested period, plaintext prints the time at which the data begins.`,
 		Example: `  ztctl plaintext
-  ztctl plaintext --service shop/orders --since 720h
+  ztctl plaintext --service shop/orders --since 30d
   ztctl plaintext -n shop -o json | jq '.ports[] | select(.callers == [])'`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.plaintext(cmd.Context(), o) },
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.service, "service", "", "show only the ports of this `SERVICE`")
-	f.DurationVar(&o.since, "since", 7*24*time.Hour, "show only callers whose last call was within this duration")
+	o.period.Flag(cmd, "since", "show only callers whose last call was in this `PERIOD`: a duration or a start time")
 	app.StaleFlag(cmd, &o.stale)
 	return cmd
 }
 
 func (a runner) plaintext(ctx context.Context, o plaintextOptions) error {
-	if o.since <= 0 {
-		return cli.WithHint(fmt.Errorf("--since must be positive, not %s", o.since), "specify how far back to look, such as 168h")
-	}
 	return a.WithClient(func(c *client.Client) error {
-		since := a.Now().Add(-o.since)
+		since := o.period.Since
 		req := &ztv1.ListPlaintextRequest{Namespace: a.Settings.Namespace, Service: o.service, Since: timestamppb.New(since), Stale: o.stale}
 		if o.service != "" && !strings.Contains(o.service, "/") {
 			namespace, err := resolve.ServiceNamespace(a.App, o.service, resolve.StoredNames(ctx, a.App, c, o.stale))

@@ -51,7 +51,8 @@ var topLabels = map[string]ztv1.TrafficLabel{
 const topMaxRows = 50000
 
 func (a runner) newTop() *cobra.Command {
-	o := topOptions{window: time.Minute}
+	var o topOptions
+	period := app.Period{Ago: time.Minute}
 	cmd := &cobra.Command{
 		Use:   "top",
 		Short: "Show live request rates, success rates and latencies",
@@ -74,7 +75,10 @@ own namespaces. Use -n to show only the traffic from or to one namespace.`,
   ztctl top --window 24h --sort errors --once
   ztctl top -o json | jq '.rows[] | select(.serverErrors > 0)'`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return a.top(cmd.Context(), o) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			o.window = period.Length()
+			return a.top(cmd.Context(), o)
+		},
 	}
 	f := cmd.Flags()
 	f.StringSliceVar(&o.by, "by", []string{"service"}, "group by these `LABELS`: service, caller, grant or port")
@@ -82,7 +86,9 @@ own namespaces. Use -n to show only the traffic from or to one namespace.`,
 	f.StringVar(&o.caller, "caller", "", "show only traffic from this `CALLER`: a workload, \"plaintext\" or spiffe://DOMAIN")
 	f.StringVar(&o.grant, "grant", "", "show only traffic that this `GRANT` allowed")
 	f.StringVar(&o.sort, "sort", "rate", "sort by `ORDER`: rate, errors, denied, latency or name")
-	app.PeriodFlag(cmd, &o.window, "window", "summarize this much time, from 10s to 24h")
+	period.Flag(cmd, "window", "summarize this `PERIOD`: a duration from 10s to 24h, or a start time")
+	f.Var(f.Lookup("window").Value, "since", "another name for --window `PERIOD`")
+	cmd.MarkFlagsMutuallyExclusive("window", "since")
 	f.IntVar(&o.limit, "limit", 0, "show at most `N` rows (default: all rows, or as many as fit in a live table)")
 	f.BoolVarP(&o.watch, "watch", "w", false, "keep printing reports until you press Ctrl-C")
 	f.BoolVar(&o.once, "once", false, "print one report, even on a terminal")

@@ -50,7 +50,7 @@ func (q Query) ToTest(now time.Time) (*ztv1.Test, error) {
 	t := &ztv1.Test{As: &ztv1.Subject{}, Request: q.Request, Want: "allow", Source: q.source}
 	if q.At != "" {
 		var err error
-		if now, err = app.ParseTime("--at", q.At); err != nil {
+		if now, err = app.ParseTime("--at", q.At, now, app.Today); err != nil {
 			return nil, err
 		}
 		t.At = timestamppb.New(now)
@@ -84,10 +84,8 @@ func (q Query) toUser(now time.Time) (*ztv1.User, error) {
 		return nil, err
 	}
 	if q.authTime != "" {
-		when := now
-		if ago, err := time.ParseDuration(q.authTime); err == nil {
-			when = when.Add(-ago)
-		} else if when, err = app.ParseTime("--auth-time", q.authTime); err != nil {
+		when, err := app.ParsePast("--auth-time", q.authTime, now)
+		if err != nil {
 			return nil, cli.WithHint(err, "alternatively, specify a duration before the request, such as 5m")
 		}
 		u.AuthTime = timestamppb.New(when.Truncate(time.Second))

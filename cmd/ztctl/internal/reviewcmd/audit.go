@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -37,12 +36,12 @@ type auditOptions struct {
 	namespace               string // set only by the -n flag, never by the environment
 	failOn, minSeverity     string
 	baseline, writeBaseline string
-	since, maxShadow        time.Duration
+	since, maxShadow        app.Period
 	pipelines               []string
 }
 
 func (a runner) newAudit() *cobra.Command {
-	o := auditOptions{since: clusterread.DefaultAuditPeriod, maxShadow: clusterread.DefaultMaxShadow}
+	o := auditOptions{since: app.Period{Ago: clusterread.DefaultAuditPeriod}, maxShadow: app.Period{Ago: clusterread.DefaultMaxShadow}}
 	cmd := &cobra.Command{
 		Use:   "audit [-f FILE|DIR|- [--server]]",
 		Short: "Find remaining implicit trust",
@@ -91,8 +90,8 @@ audit log, use "ztctl log" instead.`,
 	f.StringVar(&o.minSeverity, "min-severity", "low", "hide findings below this `SEVERITY`")
 	f.StringVar(&o.baseline, "baseline", "", "`FILE` that lists accepted findings")
 	f.StringVar(&o.writeBaseline, "write-baseline", "", "accept the reported findings by writing them to this baseline `FILE`; resolved findings are removed from the file")
-	app.PeriodFlag(cmd, &o.since, "since", "`PERIOD` of audit log records and recorded traffic to examine")
-	app.PeriodFlag(cmd, &o.maxShadow, "max-shadow", "report shadow grants and proposals that are older than this `PERIOD`")
+	o.since.Flag(cmd, "since", "`PERIOD` of audit log records and recorded traffic to examine: a duration or a start time")
+	o.maxShadow.Flag(cmd, "max-shadow", "report shadow grants and proposals that are older than this `PERIOD`")
 	f.StringArrayVar(&o.pipelines, "pipeline", nil,
 		"treat admins whose name or PROVIDER/SUBJECT matches this `PATTERN` as pipelines; "+
 			"repeatable (default: admins who log in through a provider without a loginClient)")
@@ -192,7 +191,7 @@ func (a runner) runAudit(ctx context.Context, o auditOptions) (r *findings.Repor
 			return nil, nil, cli.WithHint(errors.New(phrase.Count(len(problems), "problem", "problems")), app.FixProblems)
 		}
 	}
-	options := clusterread.AuditOptions{Period: o.since, MaxShadow: o.maxShadow, Pipelines: o.pipelines, Progress: a.ShowElapsed}
+	options := clusterread.AuditOptions{Period: o.since.Length(), MaxShadow: o.maxShadow.Length(), Pipelines: o.pipelines, Progress: a.ShowElapsed}
 	if err := a.WithClient(func(c *client.Client) error { return a.ExplainError(a.Reader(c).AuditInput(ctx, options, &in)) }); err != nil {
 		return nil, nil, app.DefaultHint(err, "to audit files without a server, run \"ztctl audit -f DIR\"")
 	}

@@ -158,8 +158,8 @@ func (a runner) learnFromTraffic(ctx context.Context, s *suggested, o suggestOpt
 	if seen.nonMesh.PodNetworks, err = parsePodNetworks(o.podNetworks); err != nil {
 		return err
 	}
-	if o.traffic.Since == 0 && len(o.traffic.Files) == 0 && a.stillOpen(j, o) > 0 {
-		o.traffic.Since = onboardingPeriod
+	if o.traffic.Since.IsZero() && len(o.traffic.Files) == 0 && a.stillOpen(j, o) > 0 {
+		o.traffic.Default(a.Now(), onboardingPeriod)
 	}
 	expected, err := a.readExpectations(ctx, j, o)
 	if err != nil {

@@ -45,6 +45,7 @@ With --log, the result is certain only for the requests in those files.`,
 	}
 	app.FileFlag(cmd, &paths, false)
 	o.Flags(cmd)
+	o.EndFlag(cmd, "until")
 	return cmd
 }
 
@@ -92,6 +93,9 @@ func (a runner) unused(ctx context.Context, paths []string, o trafficread.Option
 		if result.Grants++; use.Requests == 0 {
 			ref := use.Grant.Ref()
 			doubts := doubtsAbout(read, use, j.RecordedIn(ref), loaded.Changed[ref])
+			if !o.Until.IsZero() && o.Until.Before(a.Now()) {
+				doubts = append(doubts, "the requests after "+o.Until.UTC().Format(time.RFC3339)+" were not read")
+			}
 			result.Unused = append(result.Unused, unusedGrant{ref.String(), use.Grant.GetGrant().GetOwner(), doubts == nil, doubts, use.Grant})
 			if !use.Grant.GetGrant().GetLearn() {
 				namespaces = append(namespaces, j.RecordedIn(ref))

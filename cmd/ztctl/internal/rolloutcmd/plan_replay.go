@@ -3,10 +3,12 @@ package rolloutcmd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/trafficlog"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/trafficread"
@@ -25,7 +27,10 @@ type replayResult struct {
 // The replay method evaluates recorded requests against the spec before and after a change. It returns nil if
 // no replay flag is set.
 func (a runner) replay(ctx context.Context, o trafficread.Options, change plan.Change, changed []plan.Document) (*replayResult, error) {
-	if o.Since == 0 && len(o.Files) == 0 {
+	if o.Since.IsZero() && len(o.Files) == 0 {
+		if !o.Until.IsZero() {
+			return nil, cli.WithHint(errors.New("--replay-until requires --replay or --replay-file"), "add the start of the period, such as --replay 7d")
+		}
 		return nil, o.CheckNoNames()
 	}
 	trustDomain := cmp.Or(change.TrustDomain, app.AnyTrustDomain)

@@ -29,7 +29,7 @@ import (
 // promoteOptions are the flags of `ztctl promote`.
 type promoteOptions struct {
 	proposals      []string
-	after          time.Duration
+	after          app.Period
 	accept, dryRun bool
 	yes            bool
 	wait           proxywait.Options
@@ -38,7 +38,7 @@ type promoteOptions struct {
 }
 
 func (a runner) newPromote() *cobra.Command {
-	o := promoteOptions{after: trafficread.Week}
+	o := promoteOptions{after: app.Period{Ago: trafficread.Week}}
 	cmd := &cobra.Command{
 		Use:   "promote {GRANT... | --proposal NAMESPACE} [--after PERIOD]",
 		Short: "Enforce a shadow grant or proposal after checking recorded traffic",
@@ -79,7 +79,7 @@ or commit to a GitOps repository.`,
 	}
 	f := cmd.Flags()
 	f.StringSliceVar(&o.proposals, "proposal", nil, "promote the proposal for this `NAMESPACE`; repeatable or comma-separated")
-	app.PeriodFlag(cmd, &o.after, "after", "`PERIOD` of recent traffic to check; promotion fails if any request in that period would get a different verdict")
+	o.after.Flag(cmd, "after", "`PERIOD` of recent traffic to check, as a duration or a start time; promotion fails if any request in that period would get a different verdict")
 	f.BoolVar(&o.accept, "accept", false, "promote even if recorded requests would get a different verdict")
 	f.BoolVar(&o.dryRun, "dry-run", false, "run the checks and show the changes without committing them")
 	app.YesFlag(cmd, &o.yes)
@@ -290,7 +290,7 @@ func (a runner) commitPromotion(ctx context.Context, c *client.Client, what cand
 	req.Files = app.FilesToProto([]spec.File{{Name: "promoted", Content: []byte(strings.Join(texts, "---\n"))}})
 	resp, err := a.submit(ctx, c, req, applyOptions{
 		merge: what.Namespaces == nil, dryRun: o.dryRun, yes: o.yes, reviewed: true, idempotencyKey: o.idempotencyKey,
-		message: cmp.Or(o.message, "promoted after "+app.PeriodText(o.after)+" in shadow"),
+		message: cmp.Or(o.message, "promoted after "+app.PeriodText(o.after.Length())+" in shadow"),
 	}, what.Puts)
 	if err != nil {
 		return err
@@ -348,7 +348,7 @@ func (a runner) printPromotion(before *learn.Judge, what candidate, o promoteOpt
 	} else if o.dryRun {
 		return nil
 	}
-	lines := []string{"Promoted by ztctl after " + app.PeriodText(o.after) + " in shadow mode.", app.ApplyWithKubectl}
+	lines := []string{"Promoted by ztctl after " + app.PeriodText(o.after.Length()) + " in shadow mode.", app.ApplyWithKubectl}
 	for _, command := range remove {
 		lines = append(lines, "Then run: "+command)
 		a.Note("warning: \"kubectl apply\" deletes nothing; to complete the change, run \"%s\"", command)

@@ -23,8 +23,8 @@ import (
 type Reader struct {
 	// Resolver maps the callers and hosts in log entries to workloads and services.
 	Resolver traffic.Resolver
-	// Since is the start time of the period to read. The Reader skips older log entries.
-	Since time.Time
+	// Since and Until are the start and the end of the period to read, or zero. The Reader skips other log entries.
+	Since, Until time.Time
 	// Hints holds advice for the user, to be shown when an access log lacks information. The map key is the
 	// kind of missing information.
 	Hints map[traffic.Missing]string
@@ -140,7 +140,7 @@ func (r *Reader) FinishRecords(coverage learn.Coverage, user *ztv1.AdminInfo) *S
 // The add method resolves and counts one log entry. The file parameter is empty if the entry comes from a
 // decision record.
 func (r *Reader) add(e traffic.Entry, file string, line int) error {
-	if !e.Last.IsZero() && e.Last.Before(r.Since) {
+	if !e.Last.IsZero() && e.Last.Before(r.Since) || !r.Until.IsZero() && e.First.After(r.Until) {
 		_, r.newestSkipped = traffic.Span(time.Time{}, r.newestSkipped, e.Request)
 		return nil
 	}

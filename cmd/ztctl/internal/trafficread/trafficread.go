@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/cli"
@@ -30,7 +29,7 @@ import (
 // Options selects the recorded requests that a command reads. Requests come from the log files if any
 // are given, and otherwise from the cluster's decision records.
 type Options struct {
-	Since time.Duration // 0 means no time limit
+	app.Period
 	Files []string
 
 	callers, services, trustDomains []string // flag values that supply the names that are missing from the log files
@@ -42,7 +41,7 @@ const Week = 7 * app.Day
 // Flags adds the flags that select recorded traffic. By default, a command with these flags reads
 // one week of the cluster's decision records.
 func (o *Options) Flags(cmd *cobra.Command) {
-	app.PeriodFlag(cmd, &o.Since, "since", "use only the requests from the last `PERIOD`, such as 36h or 30d "+
+	o.Flag(cmd, "since", "use only the requests from this `PERIOD`: a duration such as 30d, or a start time "+
 		"(default: 7d for the cluster's records, or 30d if suggest replaces temporary documents; no limit for log files)")
 	cmd.Flags().StringArrayVar(&o.Files, "log", nil, "read this access log `FILE`, or - for stdin, instead of the cluster's decision records; repeatable")
 	o.nameFlags(cmd)
@@ -50,7 +49,8 @@ func (o *Options) Flags(cmd *cobra.Command) {
 
 // ReplayFlags adds the `ztctl plan` flags for replaying recorded requests.
 func (o *Options) ReplayFlags(cmd *cobra.Command) {
-	app.PeriodFlag(cmd, &o.Since, "replay", "replay the requests that the cluster recorded in the last `PERIOD`, such as 7d, and show which verdicts would change")
+	o.Flag(cmd, "replay", "replay the requests that the cluster recorded in this `PERIOD` (a duration such as 7d, or a start time), and show which verdicts would change")
+	o.EndFlag(cmd, "replay-until")
 	cmd.Flags().StringArrayVar(&o.Files, "replay-file", nil, "replay the requests in this access log `FILE`, or - for stdin; repeatable")
 	o.nameFlags(cmd)
 }
@@ -83,9 +83,10 @@ func Read(ctx context.Context, a *app.App, o Options, specs []*learn.Judge, each
 		if err := o.CheckNoNames(); err != nil {
 			return nil, err
 		}
+		o.Default(a.Now(), Week)
 		var read *trafficlog.Summary
 		err := a.WithClient(func(c *client.Client) (err error) {
-			read, err = Records(ctx, a, c, cmp.Or(o.Since, Week), specs, each)
+			read, err = Records(ctx, a, c, o.Period, specs, each)
 			return err
 		})
 		return read, err
@@ -94,9 +95,7 @@ func Read(ctx context.Context, a *app.App, o Options, specs []*learn.Judge, each
 	if err := addNames(a, &t.Resolver, o); err != nil {
 		return nil, err
 	}
-	if o.Since > 0 {
-		t.Since = a.Now().Add(-o.Since)
-	}
+	t.Since, t.Until = o.Since, o.Until
 	defer a.ShowElapsed("reading " + phrase.Count(len(o.Files), "log", "logs"))()
 	for _, name := range o.Files {
 		if err := readAccessLog(ctx, a, t, name); err != nil {
@@ -105,17 +104,18 @@ func Read(ctx context.Context, a *app.App, o Options, specs []*learn.Judge, each
 	}
 	read := t.FinishLogs()
 	if newest := t.NewestSkipped(); read.Requests+read.Outside == 0 && !newest.IsZero() {
-		err := fmt.Errorf("the logs contain no requests from the last %s; the newest request is from %s", app.PeriodText(o.Since), newest.UTC().Format(time.RFC3339))
+		err := fmt.Errorf("the logs contain no requests from %s; the newest request is from %s", o.Text(app.PeriodText), newest.UTC().Format(time.RFC3339))
 		return nil, cli.WithHint(err, "specify a longer period, or omit the period to read all requests in the logs")
 	}
 	return read, nil
 }
 
 // Records is like Read, but reads the cluster's decision records.
-func Records(ctx context.Context, a *app.App, c *client.Client, period time.Duration, specs []*learn.Judge, each func(traffic.Request) error) (*trafficlog.Summary, error) {
+func Records(ctx context.Context, a *app.App, c *client.Client, period app.Period, specs []*learn.Judge, each func(traffic.Request) error) (*trafficlog.Summary, error) {
 	defer a.ShowElapsed("reading decision records")()
-	t, since := newTrafficReader(specs, each), a.Now().Add(-period)
-	coverage, err := EachDecision(ctx, a, c, &ztv1.ListDecisionsRequest{Since: timestamppb.New(since)}, t.AddRecord)
+	t := newTrafficReader(specs, each)
+	since, until := period.Timestamps()
+	coverage, err := EachDecision(ctx, a, c, &ztv1.ListDecisionsRequest{Since: since, Until: until}, t.AddRecord)
 	if err != nil {
 		return nil, err
 	}
@@ -123,7 +123,7 @@ func Records(ctx context.Context, a *app.App, c *client.Client, period time.Dura
 	if err != nil {
 		return nil, err
 	}
-	return t.FinishRecords(learn.Coverage{DecisionCoverage: coverage, Since: since}, info.GetYou()), nil
+	return t.FinishRecords(learn.Coverage{DecisionCoverage: coverage, Since: period.Since}, info.GetYou()), nil
 }
 
 // SummaryText returns one line that describes the requests that were read.
