@@ -8,6 +8,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
 	"github.com/ztmesh/ztmesh/controlplane/compile"
+	"github.com/ztmesh/ztmesh/controlplane/internal/mergehint"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
@@ -37,6 +38,8 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 	next, problems, warnings := old.Apply(c)
 	if f.restored { // do not reject a rollback because of references to documents that others have since removed
 		problems, warnings = nil, spec.Join(problems, warnings)
+	} else if f.cluster == "" {
+		problems = mergehint.Add(problems, f.docs, deletes)
 	}
 	opened, stillOpen := newOpenings(old, next, c, f)
 	if problems = spec.Join(f.problems, problems, opened, unavailableNames(st, old, f.docs, now), f.ofOtherOwners(old, next), f.takenAudiences(old, next)); len(problems) > 0 {

@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/mergehint"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 )
@@ -82,14 +83,26 @@ func (c Change) Result() []*spec.Document {
 func (c Change) Problems() spec.Problems {
 	named := c.Namespaces()
 	var own, others []*spec.Document
-	for _, d := range c.Result() {
+	result := c.Result()
+	for _, d := range result {
 		if named[d.Key().Namespace] && !d.IsApproval() {
 			own = append(own, d)
 		} else {
 			others = append(others, d)
 		}
 	}
-	return spec.CheckSubset(own, others, c.TrustDomain)
+	problems := spec.CheckSubset(own, others, c.TrustDomain)
+	if len(problems) == 0 {
+		return problems
+	}
+	var removed []spec.Key
+	kept := byKey(result)
+	for _, d := range c.Stored {
+		if kept[d.Key()] == nil {
+			removed = append(removed, d.Key())
+		}
+	}
+	return mergehint.Add(problems, c.Written, removed)
 }
 
 func byKey(docs []*spec.Document) map[spec.Key]*spec.Document {

@@ -132,7 +132,7 @@ var table = map[string]row{
 	"controlplane/apierr": {imports: []string{"controlplane/spec", "store/state"}},
 	"controlplane/apply": {imports: []string{
 		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota",
-		"controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/people",
+		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/people",
 		"internal/util/parallel", "internal/util/phrase", "store/state", "xds",
 	}},
 	"controlplane/attest": {imports: []string{
@@ -188,7 +188,8 @@ var table = map[string]row{
 		"internal/secret", "internal/util/broadcast", "internal/util/fair", "internal/util/phrase", "internal/util/wait",
 		"internal/wire/logintoken", "store/state", "xds",
 	}},
-	"controlplane/internal/mdd": {pure: true},
+	"controlplane/internal/mdd":       {pure: true},
+	"controlplane/internal/mergehint": {pure: true, imports: []string{"controlplane/spec"}},
 	"controlplane/internal/meter": {imports: []string{
 		"controlplane/policy", "controlplane/spec", "identity/atrest", "internal/disk/files", "internal/net/bearer",
 		"internal/util/phrase", "internal/util/wait", "internal/wire/trafficstats", "xds",
@@ -216,7 +217,9 @@ var table = map[string]row{
 	"controlplane/learn": {pure: true, imports: []string{
 		"controlplane/policy", "controlplane/spec", "controlplane/traffic", "identity/names", "internal/util/phrase", "internal/util/toolmark",
 	}},
-	"controlplane/plan": {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/util/phrase"}},
+	"controlplane/plan": {pure: true, imports: []string{
+		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "internal/util/phrase",
+	}},
 	"controlplane/policy": {pure: true, imports: []string{
 		"controlplane/internal/mdd", "controlplane/spec", "identity/names", "internal/certcheck", "internal/net/egressaddr",
 		"internal/net/jwtscan", "internal/net/wellknown", "internal/util/phrase", "internal/util/radix",
