@@ -33,11 +33,17 @@ func Prepare(root *cobra.Command, args []string, suggestions map[string]string) 
 }
 
 // The prepare function sets up a command and all its subcommands to add hints to argument and flag errors,
-// and to parse integers and durations in the same way.
+// to parse integers and durations in the same way, and to complete the flags that have fixed choices.
 func prepare(cmd *cobra.Command) {
 	cmd.SetFlagErrorFunc(flagError)
 	settings.Standardize(cmd.Flags())
 	settings.Standardize(cmd.PersistentFlags())
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if values := f.Annotations[settings.ChoicesAnnotation]; values != nil {
+			// The call fails only if the flag already has a completion.
+			_ = cmd.RegisterFlagCompletionFunc(f.Name, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
+		}
+	})
 	if check := cmd.Args; check != nil {
 		cmd.Args = func(cmd *cobra.Command, args []string) error { return argsError(cmd, args, check(cmd, args)) }
 	}

@@ -125,6 +125,10 @@ func keys(c *config) *pflag.FlagSet {
 		"frequent keepalives unanswered before the agent ends the connection; at least 12s, or 0 to leave that to the kernel")
 	f.BoolVar(&c.DeregisterOnExit, "deregister-on-exit", false, "deregister the instance when the agent stops; the next start then requires a new join token")
 	f.StringVar(&c.LogLevel, "log-level", "info", "log level: debug, info, warn or error")
+	settings.Choices(f, "log-level", "debug", "info", "warn", "error")
+	settings.Choices(f, "envoy-log-level", "trace", "debug", "info", "warning", "error", "critical", "off")
+	settings.Choices(f, "on-demand", "auto", "always", "never")
+	settings.Choices(f, "attest", "x509", "token", "aws", "gcp", "azure", "spire", "kubernetes")
 	return f
 }
 

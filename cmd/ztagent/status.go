@@ -15,6 +15,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent"
 	"github.com/ztmesh/ztmesh/agent/relay"
+	"github.com/ztmesh/ztmesh/cmd/internal/settings"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
@@ -52,6 +53,7 @@ serving if a control plane outage started now.`,
 		},
 	}
 	cmd.Flags().StringVarP(&output, "output", "o", "table", "output format: table or json")
+	settings.Choices(cmd.Flags(), "output", "table", "json")
 	withConfig(cmd, "data-dir")
 	return cmd
 }

@@ -90,8 +90,10 @@ func (a program) main(ctx context.Context, args, environ []string) int {
 	root.SetErr(a.Err)
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil {
+		a.WarnOfNames(ctx, nil)
 		return app.ExitOK
 	}
+	a.WarnOfNames(ctx, err)
 	err = app.DefaultHint(err, "run \"%s --help\" for usage", cmd.CommandPath())
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		err = app.WithExitCode(app.ExitCode(err), app.ErrInterrupted)
@@ -122,7 +124,11 @@ The commands init, validate, lint, "test -f" and "can -f" work offline.`,
 		Args:          cli.KnownCommand,
 		RunE:          app.ShowHelp,
 	}
-	a.BindSettings(root, environ, a.readScope)
+	a.BindSettings(root, environ, func(cmd *cobra.Command) {
+		a.readScope(cmd)
+		a.CheckNames = func(ctx context.Context, failure error) []string { return a.nameWarnings(ctx, cmd, failure) }
+		a.Streaming = isSet(cmd, "watch") || isSet(cmd, "follow")
+	})
 	setVersion(root)
 	addGroup(root, "Write policy", policycmd.Commands(a.App, specSchema)...)
 	addGroup(root, "Roll out", rolloutcmd.Commands(a.App)...)
@@ -137,7 +143,14 @@ The commands init, validate, lint, "test -f" and "can -f" work offline.`,
 	root.SetHelpCommandGroupID(other)
 	root.SetCompletionCommandGroupID(other)
 	root.AddCommand(exitCodesTopic(), environmentTopic(), timesTopic())
+	a.addCompletions(root)
 	return root
+}
+
+// isSet reports whether a command has a Boolean flag that is true.
+func isSet(cmd *cobra.Command, flag string) bool {
+	set, _ := cmd.Flags().GetBool(flag)
+	return set
 }
 
 // addGroup adds commands to root under a heading in the help text. The title is also the group's ID.

@@ -132,6 +132,7 @@ func configFlags(c *config) *pflag.FlagSet {
 	f.DurationVar(&c.StaleReads, "stale-reads", 15*time.Second, "how long this server keeps serving admin read requests without a leader; "+
 		"during that time, a revoked admin may still have read access")
 	f.StringVar(&c.LogLevel, "log-level", "info", "log level: debug, info, warn or error")
+	settings.Choices(f, "log-level", "debug", "info", "warn", "error")
 	return f
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/ztmesh/ztmesh/cmd/internal/settings"
 	"github.com/ztmesh/ztmesh/controlplane"
 )
 
@@ -66,6 +67,7 @@ If recovery is interrupted, run the command again. "ztd run" tells you when this
 	f.BoolVar(&o.config.DryRun, "dry-run", false, "compare the servers and show the result without changing anything")
 	f.BoolVar(&o.yes, "yes", false, "skip the confirmation prompt")
 	f.StringVarP(&o.output, "output", "o", "text", "output format: text or json")
+	settings.Choices(f, "output", "text", "json")
 	withConfig(cmd, "data-dir", "kek", "upstream-ca", "admin-file", "log-level")
 	return cmd
 }

@@ -322,7 +322,8 @@ var table = map[string]row{
 		"internal/util/wait", "internal/version", "internal/wire/heaplimit",
 	}},
 	"cmd/ztctl": {imports: []string{
-		"client", "cmd/cli", "cmd/ztctl/internal/accesscmd", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clustercmd",
+		"client", "cmd/cli", "cmd/ztctl/internal/accesscmd", "cmd/ztctl/internal/app", "cmd/ztctl/internal/catalog",
+		"cmd/ztctl/internal/clustercmd",
 		"cmd/ztctl/internal/incidentcmd", "cmd/ztctl/internal/observecmd", "cmd/ztctl/internal/policycmd",
 		"cmd/ztctl/internal/reviewcmd", "cmd/ztctl/internal/rolloutcmd", "internal/secret", "internal/version",
 	}},
@@ -335,6 +336,10 @@ var table = map[string]row{
 		"client", "cmd/cli", "cmd/internal/settings", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/shell",
 		"controlplane/learn", "controlplane/plan", "controlplane/policy", "controlplane/spec", "identity",
 		"internal/util/parallel", "internal/util/phrase", "internal/util/wait",
+	}},
+	"cmd/ztctl/internal/catalog": {imports: []string{
+		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/resolve",
+		"controlplane/spec", "identity", "internal/util/typo",
 	}},
 	"cmd/ztctl/internal/clustercmd": {imports: []string{
 		"agent/nodeclient", "client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/proxywait", "controlplane/spec",

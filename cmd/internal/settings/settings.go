@@ -91,6 +91,16 @@ func Standardize(flags *pflag.FlagSet) {
 	})
 }
 
+// ChoicesAnnotation is the key of the flag annotation that Choices sets.
+const ChoicesAnnotation = "choices"
+
+// Choices declares the values that shell completion offers for a flag, which must exist.
+func Choices(flags *pflag.FlagSet, name string, values ...string) {
+	if err := flags.SetAnnotation(name, ChoicesAnnotation, values); err != nil {
+		panic(err)
+	}
+}
+
 // Require records an error about a setting if ok is false. The error starts with the setting's name, so the
 // message should not repeat the name. An example message is "30ms is below 100ms".
 func (s *Settings) Require(ok bool, key, format string, args ...any) {

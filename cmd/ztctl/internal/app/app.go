@@ -27,6 +27,11 @@ type App struct {
 	Running  context.Context        // canceled when the command is interrupted or exits
 	loggedIn identity.Context       // credentials from logging in with ZTCTL_TOKEN; empty until first needed
 
+	// CheckNames implements NameWarnings. It is nil if no warnings are due.
+	CheckNames func(ctx context.Context, failure error) []string
+	Connected  bool // the command has used the servers
+	Streaming  bool // the command runs until it is interrupted, so the warnings about names come first
+
 	Parsed *spec.ParseCache // nil unless the command reads two versions of a spec
 
 	Settings     Settings

@@ -26,6 +26,7 @@ func (a *App) noteWait(err error, limit time.Duration) {
 // Connect returns a client for the selected context. If ZTCTL_TOKEN is set and the user did not
 // name a context, the method logs in with that token instead.
 func (a *App) Connect() (*client.Client, error) {
+	a.Connected = true
 	if a.Settings.Token != "" && a.Settings.Context == "" {
 		x, err := a.environmentLogin()
 		if err != nil {
@@ -42,6 +43,11 @@ func (a *App) Connect() (*client.Client, error) {
 	return c, a.HintExpired(a.explainContextError(path, err))
 }
 
+// NeedsLogin reports whether Connect would have to log in.
+func (a *App) NeedsLogin() bool {
+	return a.Settings.Token != "" && a.Settings.Context == "" && a.loggedIn.Name == ""
+}
+
 // WithClient calls f with a client for the selected context. It then renews the credential if
 // renewal is due, and closes the client.
 func (a *App) WithClient(f func(*client.Client) error) error {
@@ -51,6 +57,9 @@ func (a *App) WithClient(f func(*client.Client) error) error {
 	}
 	defer c.Close()
 	defer a.renewCredential(c)
+	if a.Streaming {
+		a.WarnOfNames(a.Running, nil)
+	}
 	return f(c)
 }
 

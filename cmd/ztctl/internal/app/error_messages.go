@@ -69,6 +69,9 @@ func (a *App) ExplainError(err error) error {
 			return staleBaseError(d)
 		}
 	}
+	if slices.Contains([]codes.Code{codes.DeadlineExceeded, codes.Unavailable, codes.Unauthenticated}, st.Code()) {
+		text = unservedError{text}
+	}
 	switch st.Code() {
 	case codes.Canceled:
 		return context.Canceled

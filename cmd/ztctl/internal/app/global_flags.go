@@ -70,7 +70,9 @@ func (a *App) BindSettings(root *cobra.Command, environ []string, afterFlags fun
 		s.Require(a.Settings.RequestTimeout > 0, "request-timeout", "%s is not a positive duration", a.Settings.RequestTimeout)
 		return DefaultHint(s.Err(), "run \"ztctl help environment\" to list the settings")
 	}
-	CompleteFlag(root, "output", "table", "json", "yaml")
+	completeFlag(root, "output", func(cmd *cobra.Command) []string {
+		return slices.Concat([]string{"table", "json", "yaml"}, strings.Fields(cmd.Annotations[formatsAnnotation]))
+	})
 }
 
 const formatsAnnotation = "formats"
@@ -95,7 +97,18 @@ func (v Settings) ContextsFile() (string, error) {
 
 // CompleteFlag registers a flag's values for shell completion. It panics if the command has no such flag.
 func CompleteFlag(cmd *cobra.Command, flag string, values ...string) {
-	if err := cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp)); err != nil {
+	completeFlag(cmd, flag, func(*cobra.Command) []string { return values })
+}
+
+func completeFlag(cmd *cobra.Command, flag string, values func(*cobra.Command) []string) {
+	err := cmd.RegisterFlagCompletionFunc(flag, func(cmd *cobra.Command, _ []string, typed string) (offers []string, _ cobra.ShellCompDirective) {
+		earlier := typed[:strings.LastIndexByte(typed, ',')+1] // the complete items of a list
+		for _, value := range values(cmd) {
+			offers = append(offers, earlier+value)
+		}
+		return offers, cobra.ShellCompDirectiveNoFileComp
+	})
+	if err != nil {
 		panic(err)
 	}
 }

@@ -17,9 +17,9 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// memberNames returns the shortest unique name for each server. A name is one of the following: the first
+// MemberNames returns the shortest unique name for each server. A name is one of the following: the first
 // label of the server's host name, the full host name or IP address, or a prefix of the server's ID.
-func memberNames(members []*ztv1.Member) []string {
+func MemberNames(members []*ztv1.Member) []string {
 	out := make([]string, len(members))
 	for i, m := range members {
 		for _, alias := range memberAliases(m) {
@@ -76,9 +76,9 @@ func (a *App) ResolveMember(ctx context.Context, c *client.Client, name string) 
 		a.ReplaceArg(name, found[0].Id)
 		return found[0].Id, nil
 	case 0:
-		return "", cli.WithHint(fmt.Errorf("no cluster member matches %q", name), "the cluster's servers are %s", strings.Join(memberNames(resp.Members), ", "))
+		return "", cli.WithHint(fmt.Errorf("no cluster member matches %q", name), "the cluster's servers are %s", strings.Join(MemberNames(resp.Members), ", "))
 	default:
-		return "", cli.WithHint(fmt.Errorf("%q matches %d servers", name, len(found)), "specify one of these servers: %s", strings.Join(memberNames(found), ", "))
+		return "", cli.WithHint(fmt.Errorf("%q matches %d servers", name, len(found)), "specify one of these servers: %s", strings.Join(MemberNames(found), ", "))
 	}
 }
 
@@ -102,7 +102,7 @@ func (a *App) MemberAction(cmd *cobra.Command, member, done string, change func(
 // PrintMembers prints a table of the cluster's servers.
 func (a *App) PrintMembers(members []*ztv1.Member) error {
 	var rows [][]string
-	names := memberNames(members)
+	names := MemberNames(members)
 	for i, m := range members {
 		lag, skew := "", ""
 		if m.Lag != nil {

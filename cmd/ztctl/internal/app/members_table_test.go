@@ -20,7 +20,7 @@ func TestMemberNames(t *testing.T) {
 		member("abcd0000111122223333444455556666", ""),
 	}
 	want := []string{"ztd-1", "ztd-2.east.example", "ztd-2.west.example", "10.0.0.4", "eeee0000", "ffff0000", "abcd0000"}
-	if got := memberNames(members); !slices.Equal(got, want) {
+	if got := MemberNames(members); !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
 	for name, count := range map[string]int{

@@ -258,6 +258,7 @@ This command requires the admin role.`,
 	f.BoolVar(&force, "force", false, "after waiting for --timeout (default 5m), run each step even if clients would lose access")
 	f.StringVar(&signer, "signer", "", "location of the new root's key: \"ztmesh\" for the servers, or \"file\" or \"vault\" for the "+
 		"CA set by ztd's --upstream-ca flag (default: the upstream CA, if configured)")
+	app.CompleteFlag(cmd, "signer", "ztmesh", "file", "vault")
 	f.BoolVar(&cancel, "cancel", false, "remove a prepared root that is not signing certificates yet")
 	f.DurationVar(&timeout, "timeout", 0, "how long to wait for proxies and agents (default: until all are ready)")
 	return cmd

@@ -81,6 +81,7 @@ func (a runner) log(ctx context.Context, req *ztv1.ListAuditRequest, period app.
 	if err != nil {
 		return err
 	}
+	a.Found(len(all.Records))
 	if len(all.Records) > limit && limit > 0 {
 		all.NextBefore = all.Records[limit-1].Sequence
 	}

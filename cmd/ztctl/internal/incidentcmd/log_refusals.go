@@ -74,6 +74,7 @@ func (a runner) logRefusals(ctx context.Context, limit int, wanted func(refusals
 				errs = append(errs, fmt.Errorf("server %s: %w", s.Address, err))
 			}
 		}
+		a.Found(len(output.Refusals))
 		slices.SortStableFunc(output.Refusals, func(x, y serverRefusal) int { return y.Last.Compare(x.Last) })
 		output.Refusals = output.Refusals[:min(len(output.Refusals), limit)]
 		err = a.Print(output, func() error {

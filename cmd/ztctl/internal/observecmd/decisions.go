@@ -77,6 +77,7 @@ Use -n to show only requests whose service or caller is in one namespace. Use
 	f.StringVar(&o.caller, "caller", "", "show only requests from this `CALLER`: a workload, a SPIFFE ID, or the address of a caller that does not use TLS")
 	f.StringVar(&o.verdict, "verdict", "", "show only requests with this `VERDICT`: allow, deny, or shadow (requests that a shadow policy would decide differently)")
 	o.period.Flags(cmd, "show only requests from this `PERIOD`: a duration such as 10m or 7d, or a start time")
+	app.CompleteFlag(cmd, "verdict", "allow", "deny", "shadow")
 	f.UintVar(&o.limit, "limit", 100, "maximum number of records to show, newest first; 0 shows all")
 	f.BoolVar(&o.export, "export", false, "write every record as a line of JSON")
 	return cmd
@@ -126,6 +127,7 @@ func (a runner) exportDecisions(ctx context.Context, c *client.Client, req *ztv1
 	if err := cmp.Or(err, out.Flush()); err != nil {
 		return err
 	}
+	a.Found(n)
 	a.Note("%s exported", phrase.Count(n, "record", "records"))
 	a.noteSample(coverage)
 	a.noteMissingRecords(coverage, req.Since.AsTime())
@@ -157,6 +159,7 @@ func (a runner) showDecisions(ctx context.Context, c *client.Client, req *ztv1.L
 	if err != nil {
 		return err
 	}
+	a.Found(len(batch))
 	resp := &ztv1.ListDecisionsResponse{Records: newestRecords(batch, cmp.Or(limit, len(batch))), Coverage: coverage}
 	if err := a.Print(resp, func() error { return a.printDecisions(resp.Records, c.Context().TrustDomain) }); err != nil {
 		return err

@@ -96,6 +96,7 @@ func (a runner) denied(ctx context.Context, o deniedOptions) error {
 			return err
 		}
 		resp.Denied = slices.DeleteFunc(resp.Denied, func(d *ztv1.Denial) bool { return !o.period.Overlaps(d.First.AsTime(), d.Last.AsTime()) })
+		a.Found(len(resp.Denied))
 		passed := takePassed(resp)
 		out, err := withPassed(resp, passed)
 		if err != nil {

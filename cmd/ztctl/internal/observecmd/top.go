@@ -93,6 +93,8 @@ own namespaces. Use -n to show only the traffic from or to one namespace.`,
 	f.BoolVarP(&o.watch, "watch", "w", false, "keep printing reports until you press Ctrl-C")
 	f.BoolVar(&o.once, "once", false, "print one report, even on a terminal")
 	cmd.MarkFlagsMutuallyExclusive("watch", "once")
+	app.CompleteFlag(cmd, "by", slices.Sorted(maps.Keys(topLabels))...)
+	app.CompleteFlag(cmd, "sort", slices.Sorted(maps.Keys(topOrders))...)
 	app.StaleFlag(cmd, &o.stale)
 	return cmd
 }
@@ -120,18 +122,21 @@ func (a runner) top(ctx context.Context, o topOptions) error {
 	if err := o.validate(); err != nil {
 		return err
 	}
+	live := a.Screen != nil && a.Settings.Output == "table" && !o.once
+	a.Streaming = a.Streaming && !live // see watchTop
 	return a.WithClient(func(c *client.Client) error {
 		req, err := a.trafficRequest(ctx, c, o)
 		if err != nil {
 			return err
 		}
-		if live := a.Screen != nil && a.Settings.Output == "table" && !o.once; live || o.watch {
+		if live || o.watch {
 			return a.watchTop(ctx, c, req, o, live)
 		}
 		resp, err := c.GetTraffic(ctx, req)
 		if err != nil {
 			return a.explainTop(err)
 		}
+		a.Found(len(resp.Rows))
 		return a.printTop(newTopReport(resp, o), o)
 	})
 }
@@ -383,6 +388,7 @@ const topInterval = 2 * time.Second
 // report whenever the report's period has advanced. It keeps polling while the servers are unavailable.
 func (a runner) watchTop(ctx context.Context, c *client.Client, req *ztv1.GetTrafficRequest, o topOptions, live bool) error {
 	var report topReport
+	var warnings []string // about names; a live table would overwrite them on stderr
 	outage := ""
 	for {
 		call, cancel := a.Deadline(ctx)
@@ -398,10 +404,14 @@ func (a runner) watchTop(ctx context.Context, c *client.Client, req *ztv1.GetTra
 			return a.explainTop(err)
 		default:
 			report, outage = newTopReport(resp, o), ""
+			a.Found(len(resp.Rows))
+			if warnings = append(warnings, a.NameWarnings(ctx, nil)...); len(resp.Rows) > 0 {
+				warnings = nil
+			}
 		}
 		switch {
 		case live:
-			err = a.drawTop(report, o, outage)
+			err = a.drawTop(report, o, outage, warnings...)
 		case outage == "" && !report.Until.Equal(previous):
 			err = a.printTop(report, o)
 		case outage != "" && !wasOut:
@@ -417,12 +427,11 @@ func (a runner) watchTop(ctx context.Context, c *client.Client, req *ztv1.GetTra
 }
 
 // drawTop replaces the terminal's contents with a report. It omits the rows that do not fit.
-func (a runner) drawTop(r topReport, o topOptions, outage string) error {
+func (a runner) drawTop(r topReport, o topOptions, outage string, notes ...string) error {
 	const home, clearRight, clearBelow = "\x1b[H", "\x1b[K", "\x1b[J"
 	const frame = 6 // the title, the table's header, two blank lines, the note about omitted rows, and the cursor
 	const fullWidth = 100
 	width, height := a.Screen()
-	var notes []string
 	if outage != "" {
 		notes = append(notes, outage)
 	}

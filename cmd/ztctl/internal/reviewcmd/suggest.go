@@ -91,6 +91,7 @@ too, and adds the missing entries to acceptExternal and udpDestinations.`,
 	f.StringSliceVar(&o.podNetworks, "pod-network", nil, "address range of the Kubernetes pods, as a `CIDR`, for the peers of the suggested Exceptions; repeatable")
 	f.StringSliceVar(&o.closeIdle, "close-idle", nil, "keep no access for these `KINDS` of callers that have not called yet: cronjobs, webhooks, prometheus or all")
 	f.Lookup("close-idle").NoOptDefVal = allIdle
+	app.CompleteFlag(cmd, "close-idle", "cronjobs", "webhooks", "prometheus", allIdle)
 	app.PeriodFlag(cmd, &o.start, "start", "generate temporary grants for all ports that have no grant yet; the grants expire after this `PERIOD`, such as 14d")
 	for _, other := range []string{"new", "denied", "shadow", "since", "log", "pod-network", "close-idle"} {
 		cmd.MarkFlagsMutuallyExclusive("start", other)
