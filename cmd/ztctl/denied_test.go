@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -68,5 +69,47 @@ func TestDeniedFollows(t *testing.T) {
 	}
 	if n := strings.Count(out.String(), "/before"); n != 1 || strings.Contains(out.String(), "4711") {
 		t.Errorf("shown:\n%s", &out)
+	}
+}
+
+// TestDeniedLeadsToExplain checks that denied prints a working command for each kind of denial, that its output fits a
+// terminal, and that the name of a removed workload still selects its records.
+func TestDeniedLeadsToExplain(t *testing.T) {
+	t.Parallel()
+	r := newRecorded(t)
+	server, long := r.Servers[0], "/orders/"+strings.Repeat("long", 80)
+	ids := []string{
+		r.denied(403, "DELETE", "orders.shop.mesh"+long, ""), r.denied(403, "GET", "stock.store.mesh/items", ""),
+		r.denied(401, "GET", "orders.shop.mesh/", "nonsense"), r.denied(403, "GET", "nothing.shop.mesh/", ""),
+	}
+	r.connections()
+	want := []string{"    ztctl why shop/cart 'TCP shop/orders:db' "}
+	for _, id := range ids {
+		want = append(want, "    ztctl explain "+id+" ")
+	}
+	var screen string
+	r.Until("denied shows a command for each denial", func() bool {
+		var out, errs sink
+		a := program{&app.App{Out: &out, Err: &errs, Now: time.Now, Screen: func() (int, int) { return 80, 24 }}}
+		a.main(t.Context(), []string{"denied", "--config", r.contexts[server]}, nil)
+		screen = out.String()
+		return !slices.ContainsFunc(want, func(command string) bool { return !strings.Contains(screen, command) })
+	})
+	t.Log("\n" + screen)
+	for line := range strings.Lines(screen) {
+		if line, _, _ = strings.Cut(strings.TrimSuffix(line, "\n"), " --config "); len(line) > 80 {
+			t.Errorf("denied on a terminal: got a line of %d columns, want at most 80: %s", len(line), line)
+		}
+	}
+	if code, _, stderr := r.ztctl(server, "why", "shop/cart", "TCP shop/orders:db"); code != app.ExitDenied {
+		t.Errorf("the suggested why: got exit code %d, want %d: %s", code, app.ExitDenied, stderr)
+	}
+	r.shows(server, "explain "+ids[0], "DELETE /orders/longlong")
+	r.shows(server, "denied --caller web", "AGO COUNT CALLER CALLED REQUEST REASON HINT", long[:250], "hint: to explain row 1, run: ztctl explain ")
+	r.shows(server, "denied -o json", `"decisionId": "`+ids[0], `"decisionId": "`+ids[1])
+
+	r.Apply(strings.Replace(r.spec, "name: cart}", "name: carts}", 1))
+	if _, stdout, stderr := r.ztctl(server, "decisions", "--caller", "shop/cart"); !strings.Contains(stdout, "shop/cart") || strings.Contains(stderr, "warning") {
+		t.Errorf("decisions of a removed workload: got %q and %q, want its records and no warning", stdout, stderr)
 	}
 }

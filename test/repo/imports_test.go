@@ -368,6 +368,7 @@ var table = map[string]row{
 	"cmd/ztctl/internal/observecmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console",
 		"cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/resolve", "cmd/ztctl/internal/trafficread", "controlplane/explain",
+		"cmd/ztctl/internal/shell",
 		"controlplane/policy", "controlplane/records", "controlplane/spec", "internal/util/phrase", "internal/util/wait",
 		"controlplane/why", "internal/disk/privatefile", "internal/version", "internal/wire/trafficstats", "xds",
 	}},

@@ -1,10 +1,12 @@
 package observecmd
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -20,6 +22,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -41,6 +44,11 @@ func (a runner) newDenied() *cobra.Command {
 from all servers. Each row shows when and how often the request was denied, the
 caller, the destination, the reason, and a hint on how to allow the request.
 Similar requests are grouped, and "*" replaces the IDs in their paths.
+
+On a terminal, denied shortens the columns to fit, and prints the hint and a
+"ztctl explain" command below each row. Otherwise, it prints each row in full on
+one line, and prints the command for the newest row to stderr. With -o json, the
+ID for explain is in the field "decisionId". Only HTTP requests have an ID.
 
 If the caller has no grant for the service, the caller's own proxy denies and
 reports the request. All other denials come from the service's proxy. Reports
@@ -98,11 +106,12 @@ func (a runner) denied(ctx context.Context, o deniedOptions) error {
 		resp.Denied = slices.DeleteFunc(resp.Denied, func(d *ztv1.Denial) bool { return !o.period.Overlaps(d.First.AsTime(), d.Last.AsTime()) })
 		a.Found(len(resp.Denied))
 		passed := takePassed(resp)
-		out, err := withPassed(resp, passed)
+		linked := a.findRecords(ctx, c, req, resp.Denied)
+		out, err := deniedOutput(resp, passed, linked)
 		if err != nil {
 			return err
 		}
-		return a.Print(out, func() error { return a.printDenied(resp, passed, c.Context().TrustDomain, o.period) })
+		return a.Print(out, func() error { return a.printDenied(resp, passed, linked, c.Context().TrustDomain, o.period) })
 	})
 }
 
@@ -128,10 +137,10 @@ func (a runner) deniedRequest(ctx context.Context, c *client.Client, o deniedOpt
 	return req, nil
 }
 
-func (a runner) printDenied(resp *ztv1.ListDeniedResponse, passed []*ztv1.Denial, trustDomain string, period app.Period) error {
+func (a runner) printDenied(resp *ztv1.ListDeniedResponse, passed []*ztv1.Denial, linked denialRecords, trustDomain string, period app.Period) error {
 	a.PrintStaleness(resp.Staleness)
 	var rows [][]string
-	var exceptions []string
+	var exceptions, commands []string
 	for _, d := range resp.Denied {
 		if last := len(d.Hints) - 1; last >= 0 && strings.HasPrefix(d.Hints[last], "{") { // a spec document
 			if !slices.Contains(exceptions, d.Hints[last]) {
@@ -140,26 +149,80 @@ func (a runner) printDenied(resp *ztv1.ListDeniedResponse, passed []*ztv1.Denial
 			d.Hints = d.Hints[:last]
 		}
 		rows = append(rows, append([]string{a.Age(d.Last)}, deniedRow(d, trustDomain)...))
+		commands = append(commands, a.nextCommand(d, linked, trustDomain))
 	}
 	if len(rows) == 0 {
 		fmt.Fprintf(a.Out, "no proxy has reported a denied request in %s\n", period.Text(app.ShortDuration))
-	} else if err := a.PrintTable("AGO COUNT CALLER CALLED REQUEST REASON HINT", rows); err != nil {
+	} else if err := a.printHinted("AGO COUNT CALLER CALLED REQUEST REASON HINT", rows, commands); err != nil {
 		return err
 	}
 	if err := a.printPassed(passed, trustDomain); err != nil {
 		return err
 	}
 	if len(exceptions) > 0 {
-		fmt.Fprintln(a.Out, "\n# To admit a caller that you recognize, add its Exception to your spec files, or pass it to \"ztctl apply --merge -f -\".")
+		fmt.Fprint(a.Out, "\n", app.Wrap("# ", `To admit a caller that you recognize, add its Exception to your spec files, or pass it to "ztctl apply --merge -f -".`, a.Width()))
 	}
 	for _, e := range exceptions {
-		fmt.Fprintf(a.Out, "---\n%s\n", app.Printable(e))
+		fmt.Fprint(a.Out, "---\n", a.documentText(e))
+	}
+	if i := slices.IndexFunc(commands, func(command string) bool { return command != "" }); i >= 0 && a.Width() == 0 {
+		a.Note("hint: to explain row %d, run: %s", i+1, app.Printable(commands[i]))
+		if len(rows) > 1 {
+			a.Note("hint: for the decision IDs of the other rows, add -o json, or run \"ztctl decisions --verdict deny\"")
+		}
 	}
 	if resp.Dropped > 0 {
 		a.Note("%d older requests were dropped to save memory", resp.Dropped)
 	}
 	a.noteMissingReports(resp)
 	return nil
+}
+
+// printHinted prints a table whose last column is a hint. On a terminal, the hint and the row's command, if any, appear
+// below the row instead, and the other columns are shortened to fit.
+func (a runner) printHinted(header string, rows [][]string, commands []string) error {
+	if a.Width() == 0 {
+		return a.PrintTable(header, rows)
+	}
+	var cells [][]string
+	for _, row := range rows {
+		cells = append(cells, row[:len(row)-1])
+	}
+	lines, shortened := app.FitTable(strings.TrimSuffix(header, " HINT"), cells, a.Width())
+	var out strings.Builder
+	out.WriteString(lines[0] + "\n")
+	for i, row := range rows {
+		out.WriteString(lines[i+1] + "\n" + a.belowRow(row[len(row)-1], commands[i]))
+	}
+	_, err := io.WriteString(a.Out, out.String())
+	if shortened {
+		a.Note("to see the complete values, add \"| cat\" or -o json")
+	}
+	return err
+}
+
+// belowRow formats a row's hint and command for a terminal. Both may be empty. The command stays on one line, so that it
+// can be copied.
+func (a runner) belowRow(hint, command string) (text string) {
+	const indent = "    "
+	if hint != "" {
+		text = app.Wrap(indent, hint, a.Width())
+	}
+	if command != "" {
+		text += indent + a.Paint(app.Bold, app.Printable(command)) + "\n"
+	}
+	return text
+}
+
+// documentText returns a document that a server has written on one line. For a terminal, it uses several lines.
+func (a runner) documentText(line string) string {
+	line = app.Printable(line) + "\n"
+	if a.Width() > 0 {
+		if docs, problems := spec.Parse([]spec.File{{Content: []byte(line)}}); len(docs) == 1 && len(problems) == 0 {
+			return spec.YAML(docs[0])
+		}
+	}
+	return line
 }
 
 // noteMissingReports prints a note for each server whose proxy reports are missing from resp.
@@ -224,7 +287,7 @@ func (a runner) followDenied(ctx context.Context, c *client.Client, req *ztv1.Li
 				missing = now
 				a.noteMissingReports(resp)
 			}
-			if err := a.printNewDenials(resp.Denied, printed, c.Context().TrustDomain); err != nil {
+			if err := a.printNewDenials(ctx, c, req, newDenials(resp.Denied, printed)); err != nil {
 				return err
 			}
 			if len(resp.Denied) > 0 {
@@ -245,25 +308,37 @@ func isTemporary(err error) bool {
 	return code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.ResourceExhausted
 }
 
-// printNewDenials prints the denials that have recurred or are new since the previous call, oldest first.
-// Denials are grouped by destination, caller, request and reason. The map parameter holds the time of the
-// last printed denial in each group, and printNewDenials updates the map.
-func (a runner) printNewDenials(denied []*ztv1.Denial, printed map[string]time.Time, trustDomain string) error {
-	for _, d := range slices.Backward(denied) {
+// newDenials returns the denials that have recurred or are new since the previous call. Denials are grouped by
+// destination, caller, request and reason. The map parameter holds the time of the latest denial in each group, and
+// newDenials updates the map.
+func newDenials(denied []*ztv1.Denial, seen map[string]time.Time) (out []*ztv1.Denial) {
+	for _, d := range denied {
 		group := strings.Join([]string{d.Service, d.Port, d.Host, d.Caller, d.Method, d.Path, d.Reason, d.Detail, d.Dialed.String()}, "\x00")
-		last := d.Last.AsTime()
-		if !last.After(printed[group]) {
-			continue
+		if last := d.Last.AsTime(); last.After(seen[group]) {
+			seen[group], out = last, append(out, d)
 		}
-		printed[group] = last
-		if a.Settings.Output != "table" {
-			if err := a.Print(d, nil); err != nil {
-				return err
-			}
-			continue
+	}
+	return out
+}
+
+// printNewDenials prints the denials of one poll of --follow, oldest first.
+func (a runner) printNewDenials(ctx context.Context, c *client.Client, req *ztv1.ListDeniedRequest, denied []*ztv1.Denial) error {
+	var linked denialRecords
+	if a.Settings.Output == "table" && a.Width() > 0 {
+		linked = a.findRecords(ctx, c, req, denied)
+	}
+	for _, d := range slices.Backward(denied) {
+		var err error
+		switch last, cells := d.Last.AsTime(), deniedRow(d, c.Context().TrustDomain); {
+		case a.Settings.Output != "table":
+			err = a.Print(d, nil)
+		case a.Width() == 0:
+			_, err = fmt.Fprintln(a.Out, app.Printable(last.Format(time.RFC3339)+"  "+strings.Join(cells, "  ")))
+		default:
+			lines, _ := app.FitTable("TIME COUNT CALLER CALLED REQUEST REASON", [][]string{append([]string{last.Local().Format(time.TimeOnly)}, cells[:5]...)}, a.Width())
+			_, err = fmt.Fprint(a.Out, lines[1], "\n", a.belowRow(cells[5], a.nextCommand(d, linked, c.Context().TrustDomain)))
 		}
-		row := append([]string{last.Format(time.RFC3339)}, deniedRow(d, trustDomain)...)
-		if _, err := fmt.Fprintln(a.Out, app.Printable(strings.Join(row, "  "))); err != nil {
+		if err != nil {
 			return err
 		}
 	}
@@ -281,23 +356,36 @@ func takePassed(resp *ztv1.ListDeniedResponse) (passed []*ztv1.Denial) {
 	return passed
 }
 
-// withPassed returns the structured output of "ztctl denied". The passed calls get a list of their own, so that scripts
-// do not take them for denials.
-func withPassed(resp *ztv1.ListDeniedResponse, passed []*ztv1.Denial) (any, error) {
-	if len(passed) == 0 {
+// deniedOutput returns the structured output of "ztctl denied", which adds the decision IDs to the response. The passed
+// calls get a list of their own, so that scripts do not take them for denials.
+func deniedOutput(resp *ztv1.ListDeniedResponse, passed []*ztv1.Denial, linked denialRecords) (any, error) {
+	if len(passed)+len(linked) == 0 {
 		return resp, nil
 	}
-	var out, other map[string]json.RawMessage
-	for into, from := range map[*map[string]json.RawMessage]*ztv1.ListDeniedResponse{&out: resp, &other: {Denied: passed}} {
-		raw, err := app.ToJSON(from)
-		if err == nil {
-			err = json.Unmarshal(raw, into)
+	var out map[string]any
+	raw, err := app.ToJSON(resp)
+	if err == nil {
+		err = json.Unmarshal(raw, &out)
+	}
+	if err != nil {
+		return nil, err
+	}
+	for field, list := range map[string][]*ztv1.Denial{"denied": resp.Denied, "passed": passed} {
+		var items []json.RawMessage
+		for _, d := range list {
+			if raw, err = app.ToJSON(d); err != nil {
+				return nil, err
+			}
+			if id := linked.id(d); id != "" { // appending keeps the order of the other fields
+				quoted, _ := json.Marshal(id) // cannot fail for a string
+				raw = fmt.Appendf(bytes.TrimSuffix(bytes.TrimSpace(raw), []byte("}")), `,"decisionId":%s}`, quoted)
+			}
+			items = append(items, raw)
 		}
-		if err != nil {
-			return nil, err
+		if items != nil {
+			out[field] = items
 		}
 	}
-	out["passed"] = other["denied"]
 	return out, nil
 }
 
@@ -311,8 +399,8 @@ func (a runner) printPassed(passed []*ztv1.Denial, trustDomain string) error {
 		cells := deniedRow(d, trustDomain)
 		rows = append(rows, slices.Concat([]string{a.Age(d.Last)}, cells[:4], cells[5:])) // all rows have the same reason
 	}
-	fmt.Fprintln(a.Out, "\nThese calls were passed through without a grant. \"otherDestinations: refuse\" would deny them:")
-	return a.PrintTable("AGO COUNT CALLER CALLED REQUEST HINT", rows)
+	fmt.Fprint(a.Out, "\n", app.Wrap("", `These calls were passed through without a grant. "otherDestinations: refuse" would deny them:`, a.Width()))
+	return a.printHinted("AGO COUNT CALLER CALLED REQUEST HINT", rows, make([]string, len(rows)))
 }
 
 // egressDestination returns the destination of a call that matches no service. The recorded host lacks a default port, and

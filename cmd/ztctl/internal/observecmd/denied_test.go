@@ -1,7 +1,6 @@
 package observecmd
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -24,7 +23,7 @@ func TestDeniedPrintsExceptions(t *testing.T) {
 	}
 	var out strings.Builder
 	a := runner{&app.App{Out: &out, Err: &out, Now: time.Now}}
-	if err := a.printDenied(resp, nil, "shop.example", time.Hour); err != nil {
+	if err := a.printDenied(resp, nil, nil, "shop.example", app.Period{}); err != nil {
 		t.Fatal(err)
 	}
 	table, documents, _ := strings.Cut(out.String(), "---\n")
@@ -43,15 +42,19 @@ func TestDeniedSeparatesPassedCalls(t *testing.T) {
 	passed := takePassed(resp)
 	var out strings.Builder
 	a := runner{&app.App{Out: &out, Err: &out, Now: time.Now}}
-	if err := a.printDenied(resp, passed, "shop.example", time.Hour); err != nil {
+	if err := a.printDenied(resp, passed, nil, "shop.example", app.Period{}); err != nil {
 		t.Fatal(err)
 	}
-	structured, err := withPassed(resp, passed)
+	structured, err := deniedOutput(resp, passed, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, text := range []string{out.String(), fmt.Sprintf("%s", structured)} {
-		if before, after, _ := strings.Cut(strings.ReplaceAll(text, `"passed"`, ""), "passed"); strings.Contains(before, "a.example") ||
+	raw, err := app.ToJSON(structured)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, text := range []string{out.String(), string(raw)} {
+		if before, after, _ := strings.Cut(strings.ReplaceAll(text, `"passed":false`, ""), "passed"); strings.Contains(before, "a.example") ||
 			!strings.Contains(before, "b.example:443") || !strings.Contains(after, "a.example:443") {
 			t.Errorf("the output is:\n%s", text)
 		}

@@ -1,0 +1,97 @@
+package observecmd
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clusterread"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+)
+
+// The servers' list of denials has no decision IDs, so "ztctl denied" takes them from the decision records. It therefore
+// prints only IDs that "ztctl explain" can find. The list works even if the records do not, so a failure to read the records is
+// not an error.
+
+const (
+	// maxLinked is the number of denials whose records are looked up. The servers give hints for as many.
+	maxLinked = 100
+	// linkTimeout limits the lookup, because a server waits for minutes if another server does not send its records.
+	linkTimeout = 5 * time.Second
+)
+
+// denialRecords holds the decision record of each denial's latest request.
+type denialRecords map[*ztv1.Denial]*ztv1.DecisionRecord
+
+// findRecords looks up the records of the first denials in a list that req has selected.
+func (a runner) findRecords(ctx context.Context, c *client.Client, req *ztv1.ListDeniedRequest, denied []*ztv1.Denial) denialRecords {
+	type request struct{ caller, method, path, reason string }
+	key := func(caller, method, path, reason string) request {
+		return request{caller, method, path[:min(len(path), 200)], reason} // the two sources truncate paths differently
+	}
+	found, wanted := denialRecords{}, map[request][]*ztv1.Denial{}
+	if denied = denied[:min(len(denied), maxLinked)]; len(denied) == 0 {
+		return found
+	}
+	for _, d := range denied {
+		k := key(d.Caller, d.Method, d.LastPath, d.Reason)
+		wanted[k] = append(wanted[k], d)
+	}
+	ctx, cancel := context.WithTimeout(ctx, min(linkTimeout, a.Settings.RequestTimeout))
+	defer cancel()
+	query := &ztv1.ListDecisionsRequest{
+		Namespace: req.Namespace, Service: req.Service, Caller: req.Caller, Verdict: ztv1.Verdict_VERDICT_DENIED,
+		Since: timestamppb.New(denied[len(denied)-1].Last.AsTime().Add(-followOverlap)),
+	}
+	_, _ = clusterread.Reader{API: c}.Decisions(ctx, query, func(r *ztv1.DecisionRecord) error {
+		for _, d := range wanted[key(cmp.Or(r.Caller, r.Source), r.Method, r.Path, r.Reason)] {
+			newer := found[d] == nil || r.Last.AsTime().After(found[d].Last.AsTime())
+			if newer && (len(r.Ids) > 0 || r.Tcp) && r.Detail == d.Detail && sameDestination(d, r) {
+				found[d] = r
+			}
+		}
+		return nil
+	})
+	return found
+}
+
+func sameDestination(d *ztv1.Denial, r *ztv1.DecisionRecord) bool {
+	if d.Service != "" && r.Service != "" {
+		return d.Service == r.Service && d.Port == r.Port
+	}
+	name := func(authority string) string {
+		if host, _, err := net.SplitHostPort(authority); err == nil {
+			return host
+		}
+		return strings.Trim(authority, "[]")
+	}
+	return d.Host != "" && strings.EqualFold(name(d.Host), name(r.Host)) && d.Dialed.GetPort() == r.Dialed.GetPort()
+}
+
+// id returns the decision ID of one of a denial's latest requests, or "".
+func (all denialRecords) id(d *ztv1.Denial) string {
+	if ids := all[d].GetIds(); len(ids) > 0 {
+		return slices.Max(ids) // IDs start with a timestamp
+	}
+	return ""
+}
+
+// nextCommand returns the command that explains a denial, or "". A TCP connection has no decision ID, but "ztctl why" can
+// trace it.
+func (a runner) nextCommand(d *ztv1.Denial, all denialRecords, trustDomain string) string {
+	if id := all.id(d); id != "" {
+		return a.ForSameCluster("ztctl", "explain", shell.Quote(id))
+	}
+	if all[d].GetTcp() && d.Service != "" && d.Dialed == nil && resolve.IsSPIFFEID(d.Caller) {
+		return a.ForSameCluster("ztctl", "why", shell.Quote(resolve.WorkloadName(trustDomain, d.Caller)), shell.Quote("TCP "+d.Service+":"+d.Port))
+	}
+	return ""
+}
