@@ -26,10 +26,12 @@ import (
 const (
 	maxCheckedInstances = 1000
 	maxCheckedLinks     = 100
-	// An agent answers one query at a time, and every link involves all instances at both of its ends.
+	// An agent responds to one query at a time, and every link involves all instances at both of its ends.
 	concurrentInstances, concurrentLinks = 64, 8
-	// checkTime is how long Check starts new queries. Each takes at most another six seconds.
-	checkTime = 15 * time.Second
+	// Check starts no further queries for instances, or for links, after these times. A query takes at most seven seconds.
+	instancesTime, linksTime = 7 * time.Second, 19 * time.Second
+	// listingTime limits the search for idle links.
+	listingTime = 2 * time.Second
 )
 
 // Check implements AdminService.Check.
@@ -91,10 +93,10 @@ func (c *meshCheck) addUnchecked(hint, format string, args ...any) {
 const narrowHint = "check a namespace or a workload instead"
 
 // each calls do concurrently for the indexes below n until the time is up, and returns the number of calls.
-func (c *meshCheck) each(n, concurrency int, do func(int)) (done int) {
+func (c *meshCheck) each(n, concurrency int, limit time.Duration, do func(int)) (done int) {
 	var group errgroup.Group
 	group.SetLimit(concurrency)
-	for ; done < n && time.Since(c.started) < checkTime && c.ctx.Err() == nil; done++ {
+	for ; done < n && time.Since(c.started) < limit && c.ctx.Err() == nil; done++ {
 		i := done
 		group.Go(func() error {
 			do(i)
@@ -117,8 +119,8 @@ func (c *meshCheck) checkInstances() {
 	call := c.evidence(c.index)
 	call.Instances = func(workload spec.Ref) []*why.Instance { return c.instances[workload.String()] }
 	readings := make([]*ztv1.ProxyReading, len(all))
-	asked := c.each(min(len(all), maxCheckedInstances), concurrentInstances, func(n int) {
-		if i := all[n]; i.Connected && !i.Proxyless {
+	asked := c.each(min(len(all), maxCheckedInstances), concurrentInstances, instancesTime, func(n int) {
+		if i := all[n]; i.Connected {
 			readings[n] = c.s.cfg.Proxies.Read(c.ctx, i.Instance, why.InstanceQuestion(call, i).Clusters)
 		}
 	})
@@ -169,14 +171,14 @@ func (c *meshCheck) checkCalls() {
 	links = slices.DeleteFunc(links, func(l why.Link) bool {
 		return slices.ContainsFunc(append([]spec.Ref{l.Caller}, c.index.Resolve(l.Service)...), func(end spec.Ref) bool { return frozen[end.String()] })
 	})
-	checked := c.each(len(links), concurrentLinks, func(n int) {
+	checked := c.each(len(links), concurrentLinks, linksTime, func(n int) {
 		l, call := links[n], c.call(c.index, links[n].Caller)
 		call.Traffic = func(_, _ spec.Ref, _ string) []*ztv1.TrafficPoint { return series[l] }
 		call.Denied = func(_, _ spec.Ref) []*ztv1.Denial {
 			id := policy.ID(c.index.TrustDomain(), l.Caller)
 			return slices.DeleteFunc(slices.Clone(denials), func(d *ztv1.Denial) bool { return d.Caller != id || d.Service != l.Service.String() })
 		}
-		problems, err := why.LinkProblems(call, l, why.IsFailing(call, series[l]))
+		problems, err := why.LinkProblems(call, l, c.scope.has)
 		if c.add(problems...); err != nil {
 			c.addUnchecked("", "could not check the calls from %s: %v", l.Caller, err)
 		}
@@ -204,11 +206,11 @@ func (c *meshCheck) links(series map[why.Link][]*ztv1.TrafficPoint, failing func
 			return out[:maxCheckedLinks], false
 		}
 	}
-	began := time.Now()
-	for _, name := range slices.Sorted(maps.Keys(c.instances)) {
+	began, callers := time.Now(), slices.Sorted(maps.Keys(c.instances))
+	for _, name := range slices.Concat(slices.DeleteFunc(slices.Clone(callers), func(name string) bool { return !c.scope.limited || !c.scope.has(name) }), callers) {
 		caller, _ := spec.ParseRef(name, "") // the API enrolls only valid workload names
 		for _, l := range c.granted(caller) {
-			if !add(l) || time.Since(began) > checkTime/4 {
+			if !add(l) || time.Since(began) > listingTime {
 				return out[:min(len(out), maxCheckedLinks)], false
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -27,11 +28,15 @@ func (c *meshCheck) recentDenials() []*ztv1.Denial {
 // ignores the other denials, which are routine at gateways and for calls that depend on a user.
 func (c *meshCheck) checkDenials(denials []*ztv1.Denial, series map[why.Link][]*ztv1.TrafficPoint) {
 	q, call := newDenialQuery(&ztv1.ListDeniedRequest{}, c.view.Index, c.state), c.evidence(c.index)
-	reported := map[[2]string]bool{}
-	for _, d := range denials[:min(len(denials), 10*maxExplained)] {
+	began, reported := time.Now(), map[[2]string]bool{}
+	for _, d := range denials {
 		caller, isWorkload := c.index.WorkloadOf(d.Caller)
 		service, _ := spec.ParseRef(d.Service, "") // empty for an unknown host
 		pair := [2]string{d.Caller, cmp.Or(d.Service, d.Host)}
+		if time.Since(began) > listingTime {
+			c.addUnchecked(`run "ztctl denied"`, "did not check all recent denials")
+			return
+		}
 		if !isWorkload || c.index.IsGateway(caller) || reported[pair] || len(reported) == maxExplained {
 			continue
 		}

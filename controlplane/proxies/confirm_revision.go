@@ -41,6 +41,7 @@ type agentCall struct {
 	ended     <-chan struct{}
 	receive   func() (*ztv1.ConfirmRequest, error) // returns the agent's next response
 	report    atomic.Pointer[ztv1.ListeningReport] // the agent's latest report
+	asked     atomic.Pointer[time.Time]            // when the pending query was sent; nil if there is none
 }
 
 // Confirm implements api.Proxies. Each time the instance's Envoy sends an ACK to this server, Confirm polls
@@ -228,6 +229,8 @@ func (t *Tracker) wakeAgents(instances []string) {
 func (c *agentCall) ask(ctx context.Context, query *ztv1.ConfirmResponse) (*ztv1.ConfirmRequest, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, responseTimeout, errNoResponse)
 	defer cancel()
+	c.asked.Store(new(time.Now()))
+	defer c.asked.Store(nil)
 	if err := c.send(ctx, query); err != nil {
 		return nil, err
 	}

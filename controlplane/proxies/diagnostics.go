@@ -40,7 +40,7 @@ func (t *Tracker) Read(ctx context.Context, instance string, clusters []string) 
 	if h == nil || h.Proxy.Server == t.cfg.Self {
 		return t.ReadHere(ctx, instance, clusters)
 	}
-	ctx, cancel := context.WithTimeout(ctx, readingTimeout)
+	ctx, cancel := context.WithTimeout(ctx, readingTimeout+time.Second) // the other server must time out first
 	defer cancel()
 	resp, err := cluster.AskOne(ctx, t.cfg.Cluster, t.cfg.Cluster.Addresses()[h.Proxy.Server], func(ctx context.Context, c ztv1.PeerServiceClient) (*ztv1.GetReadingResponse, error) {
 		return c.GetReading(ctx, &ztv1.GetReadingRequest{Instance: instance, Clusters: clusters})
@@ -84,13 +84,20 @@ func readingOf(answer *ztv1.ConfirmRequest, clusters []string) *ztv1.ProxyReadin
 
 // inquire passes a query to the goroutine that handles the agent's stream, and returns the agent's response.
 func (c *agentCall) inquire(ctx context.Context, query *ztv1.ConfirmResponse) (*ztv1.ConfirmRequest, error) {
-	q := &inquiry{query: query, answer: make(chan *ztv1.ConfirmRequest, 1)}
+	q, began := &inquiry{query: query, answer: make(chan *ztv1.ConfirmRequest, 1)}, time.Now()
+	// An agent counts as silent only if a single query has been pending for nearly all of the time.
+	timedOut := func() error {
+		if asked := c.asked.Load(); asked != nil && time.Since(*asked) > time.Since(began)*9/10 {
+			return errAgentSilent
+		}
+		return errAgentBusy
+	}
 	select {
 	case c.inquiries <- q:
 	case <-c.ended:
 		return nil, errAgentGone
 	case <-ctx.Done():
-		return nil, errAgentBusy
+		return nil, timedOut()
 	}
 	select {
 	case answer := <-q.answer:
@@ -98,7 +105,7 @@ func (c *agentCall) inquire(ctx context.Context, query *ztv1.ConfirmResponse) (*
 	case <-c.ended:
 		return nil, errAgentGone
 	case <-ctx.Done():
-		return nil, errAgentSilent
+		return nil, timedOut()
 	}
 }
 

@@ -65,7 +65,7 @@ func (a application) fault(now time.Time) fault {
 		f = faultf(codeApplicationErrors, "calls reach the application, so check the application's log",
 			"received %s from the application at %s for %s", cmp.Or(a.calls.Status, "an error"), a.address, which)
 	}
-	f.partial = a.calls.State == recentcalls.Degraded
+	f.partial, f.tentative = a.calls.State == recentcalls.Degraded, a.calls.Failed < recentcalls.MinStreak
 	return f
 }
 
@@ -270,7 +270,7 @@ func (w *trace) othersWereCalled() bool {
 
 const waitingHint = "unless these are long polls or streams, the application hangs; check its log"
 
-// waitingRequests describes the requests that an application may never answer. It returns "" if other requests finish.
+// waitingRequests describes the requests that an application may never respond to. It returns "" if other requests finish.
 func (w *trace) waitingRequests(i *Instance, a application) string {
 	const patience = 5 * time.Second
 	var waiting uint64
@@ -280,8 +280,8 @@ func (w *trace) waitingRequests(i *Instance, a application) string {
 	if all := a.report.GetCalls(); waiting == 0 || a.port.Protocol == policy.TCP || all.GetLast() != nil && age(all, w.nowOf(i)) < patience {
 		return ""
 	}
-	return fmt.Sprintf("the application of %s (instance %s) has %s open on port %s, and has finished none lately",
-		a.workload, i.Instance, phrase.Count(int(waiting), "request", "requests"), a.port.Name)
+	return fmt.Sprintf("the application of %s (instance %s) has %s open on port %s, and has finished none in the last %s",
+		a.workload, i.Instance, phrase.Count(int(waiting), "request", "requests"), a.port.Name, patience)
 }
 
 // portOf returns the port of a workload with the given name.

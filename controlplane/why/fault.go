@@ -49,6 +49,7 @@ type fault struct {
 	// problem continues a sentence that starts with "the proxy of shop/web".
 	problem, hint string
 	partial       bool // only some of the instance's calls fail
+	tentative     bool // only one or two calls are evidence of the fault
 }
 
 func faultf(code, hint, format string, args ...any) fault {

@@ -140,7 +140,7 @@ func TestPods(t *testing.T) {
 	// away disconnects a pod of shop/orders, and sets the result of the caller's health check of that pod.
 	away := func(unhealthy, alone bool) func(*fleet) {
 		return func(f *fleet) {
-			front := f.readings["web1"].Clusters[5]
+			front := f.readings["web1"].Clusters[7]
 			f.proxies["orders"][0].Connected, front.Hosts[0].Unhealthy = false, unhealthy
 			if !alone {
 				f.addPod("orders", "other", "10.0.0.41")

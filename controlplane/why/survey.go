@@ -52,8 +52,10 @@ func InstanceProblems(c *Call, i *Instance, reading *ztv1.ProxyReading) (out []*
 		}
 	}
 	// An instance that is out of service harms no calls as long as its workload has other instances.
-	severity := SeverityError
-	if i.Withdrawn && slices.ContainsFunc(w.instancesOf(i.workload()), func(other *Instance) bool { return !other.Withdrawn }) {
+	// Neither does a pod that only makes calls, such as that of a Job.
+	severity, applications := SeverityError, w.applicationsOf(i)
+	if i.Withdrawn && (i.Pod != "" && len(applications) == 0 ||
+		slices.ContainsFunc(w.instancesOf(i.workload()), func(other *Instance) bool { return !other.Withdrawn })) {
 		severity = SeverityWarning
 	}
 	switch f := w.proxyFault("", i); {
@@ -77,19 +79,39 @@ func InstanceProblems(c *Call, i *Instance, reading *ztv1.ProxyReading) (out []*
 	for _, k := range w.answer.Checks {
 		add(severity, k.Code, k.Message, k.Hint)
 	}
-	for _, a := range w.applicationsOf(i) {
-		if f := a.fault(w.nowOf(i)); f.found() {
+	for _, a := range applications {
+		switch f := a.fault(w.nowOf(i)); {
+		case f.found() && (f.tentative || !w.isCalled(a)):
+			report(SeverityWarning, f)
+		case f.found():
 			report(severity, f)
-		} else if doubt := w.waitingRequests(i, a); doubt != "" && a.calls.GetLast() != nil {
-			add(SeverityUnknown, codeApplicationTimeout, doubt, waitingHint)
+		case w.waitingRequests(i, a) != "":
+			add(SeverityUnknown, codeApplicationTimeout, w.waitingRequests(i, a), waitingHint)
 		}
 	}
-	if out == nil && reading.GetError() != "" {
-		add(SeverityUnknown, codeUnchecked, fmt.Sprintf("could not check the host and the application of %s (instance %s): %s", i.Workload, i.Instance, reading.Error),
+	if reason := w.whyUnchecked(i, applications); reason != "" && out == nil {
+		add(SeverityUnknown, codeUnchecked, fmt.Sprintf("could not check the application of %s (instance %s): %s", i.Workload, i.Instance, reason),
 			"check the application on "+i.Address)
 	}
 	Sort(out)
 	return out
+}
+
+// isCalled reports whether a Grant or an Exception lets anyone call an application.
+func (w *trace) isCalled(a application) bool {
+	ix, port := w.Index, a.port.Name
+	return len(ix.Rules(a.workload, port))+len(ix.RequestableRules(a.workload, port))+len(ix.Plaintext(a.workload, port)) > 0
+}
+
+// whyUnchecked returns the reason why an instance's reading lacks evidence, or "".
+func (w *trace) whyUnchecked(i *Instance, applications []application) string {
+	reading := w.readings[i.Instance]
+	for _, a := range applications {
+		if reading != nil && reading.Error == "" && w.clusterOf(i, applicationQuery(a.port)).GetApplication() == nil {
+			return "its agent does not report on port " + a.port.Name + ", because the agent is too old or the workload has too many ports"
+		}
+	}
+	return reading.GetError()
 }
 
 // applicationsOf returns the evidence about each port of an instance, preferably from its reading.
@@ -124,14 +146,14 @@ func CalledPorts(reading *ztv1.ProxyReading) map[string]bool {
 	return out
 }
 
-// ApplicationProblems returns the problems in Proxy.problems that the proxy's own state does not show.
+// ApplicationProblems returns the errors in Proxy.problems that the proxy's own state does not show.
 func ApplicationProblems(problems []*ztv1.Diagnosis) []*ztv1.Diagnosis {
 	return slices.DeleteFunc(slices.Clone(problems), func(p *ztv1.Diagnosis) bool {
-		return slices.Contains([]string{codeDisconnected, codeRejected, codeWithdrawn, codeBehind}, p.Code)
+		return p.Severity != SeverityError || slices.Contains([]string{codeDisconnected, codeRejected, codeWithdrawn, codeBehind}, p.Code)
 	})
 }
 
-// Unresponsive returns the workloads that have an Envoy or an agent that does not respond.
+// Unresponsive returns the workloads in which a proxy or an agent does not respond.
 func Unresponsive(problems []*ztv1.Diagnosis) map[string]bool {
 	out := map[string]bool{}
 	for _, p := range problems {
@@ -159,8 +181,8 @@ type Link struct {
 }
 
 // LinkProblems returns the problems that keep a caller's proxies from using a port. It omits those that InstanceProblems
-// reports, and their consequences. The failing parameter tells whether the traffic history has failed calls.
-func LinkProblems(c *Call, l Link, failing bool) (out []*ztv1.Diagnosis, err error) {
+// reports for the workloads that the "checked" function selects, and their consequences.
+func LinkProblems(c *Call, l Link, checked func(workload string) bool) (out []*ztv1.Diagnosis, err error) {
 	w := newTrace(c)
 	w.caller, w.target, w.allowed = l.Caller, target{service: l.Service.String(), method: "GET"}, true
 	w.branch = branch{to(explicit, l.Service, l.Port), withoutAway(w.instancesOf(l.Caller))}
@@ -174,8 +196,11 @@ func LinkProblems(c *Call, l Link, failing bool) (out []*ztv1.Diagnosis, err err
 	w.plainPods = w.plainPodsOfService(w.path, w.callers[0])
 	w.findCallees()
 	if w.external == nil && w.plainPods == 0 && !slices.ContainsFunc(w.callees, func(c calledWorkload) bool { return len(c.instances) > 0 }) {
-		w.checkProxies("callee", l.Service, nil)
-		severity := map[bool]string{true: SeverityError, false: SeverityWarning}[failing]
+		w.checkProxies("callee", cmp.Or(cmp.Or(w.members(w.path)...), l.Service), nil)
+		severity := SeverityWarning
+		if IsFailing(c, c.Traffic(l.Caller, l.Service, l.Port)) {
+			severity = SeverityError
+		}
 		return []*ztv1.Diagnosis{diagnosisOf(w.answer.Checks[0], severity, l.Service)}, nil
 	}
 	if w.external != nil && !w.checkResolved() { // the status names the host
@@ -190,8 +215,12 @@ func LinkProblems(c *Call, l Link, failing bool) (out []*ztv1.Diagnosis, err err
 	if !w.hasProblem() {
 		w.checkDelivery()
 	}
+	gateway, _ := w.gateway()
+	ends := map[string]spec.Ref{"application": l.Service, "callee": l.Service, "gateway": gateway}
 	for _, k := range w.answer.Checks {
-		switch own := []string{"connection", "traffic", "credential", "denied"}; {
+		switch end, own := ends[k.Part], []string{"connection", "traffic", "credential", "denied"}; {
+		case isProblem(k) && end != (spec.Ref{}) && !checked(end.String()) && k.Code != codeBehind:
+			out = append(out, diagnosisOf(k, SeverityError, end))
 		case !slices.Contains(own, k.Part) && k.Code != codeExternalUnreachable, k.Code == "":
 		case isProblem(k) && k.Part != "denied":
 			out = append(out, diagnosisOf(k, SeverityError, l.Caller))
@@ -272,12 +301,13 @@ func Sort(problems []*ztv1.Diagnosis) {
 // workload have, and keeps the first message.
 func Merge(problems []*ztv1.Diagnosis) (out []*ztv1.Diagnosis) {
 	Sort(problems)
-	first := map[[4]string]*ztv1.Diagnosis{}
+	first, seen := map[[4]string]*ztv1.Diagnosis{}, map[[2]string]bool{}
 	for _, p := range problems {
-		key := [4]string{p.Code, p.Severity, p.Subject}
-		if had := first[key]; len(p.Instances) == 0 || had != nil && slices.Contains(had.Instances, p.Instances[0]) {
-			key[3] = strings.Replace(p.Message, strings.Join(p.Instances, ""), "", 1)
+		key, instance := [4]string{p.Code, p.Severity, p.Subject}, strings.Join(p.Instances, "")
+		if instance == "" || seen[[2]string{p.Code, instance}] { // for example, a second port has the same problem
+			key[3] = strings.Replace(p.Message, instance, "", 1)
 		}
+		seen[[2]string{p.Code, instance}] = true
 		if had := first[key]; had != nil {
 			had.Instances = append(had.Instances, p.Instances...)
 			continue
@@ -286,7 +316,7 @@ func Merge(problems []*ztv1.Diagnosis) (out []*ztv1.Diagnosis) {
 	}
 	for _, p := range out {
 		if n := len(p.Instances) - 1; n > 0 {
-			p.Message += "; the same goes for " + phrase.Count(n, "more instance", "more instances")
+			p.Message += "; " + phrase.Count(n, "more instance has", "more instances have") + " this problem"
 		}
 	}
 	return out

@@ -97,6 +97,11 @@ func (t *Tracker) Record(f trafficstats.Flush) {
 	if len(t.histories)+len(tallies) > maxHistories {
 		maps.DeleteFunc(t.histories, func(_ key, h recentcalls.History) bool { return now.Sub(h[len(h)-1].At) > recentcalls.Window })
 	}
+	for _, s := range f.Samples {
+		if p := t.ports[s.Port]; p != nil && !s.Outbound && s.ResponseBytes > 0 { // a busy application always has a queue
+			p.queuedSince = now
+		}
+	}
 	for k, tally := range tallies {
 		// The failures of an application that was not listening say nothing about the one that has started since.
 		if k.port != "" && now.Sub(t.portLocked(k.port).stopped) < flushDelay {

@@ -37,8 +37,8 @@ const (
 const (
 	// Window is how long a call counts as recent.
 	Window = 5 * time.Minute
-	// minStreak is the number of consecutive failures that outweighs earlier successes.
-	minStreak = 3
+	// MinStreak is the number of consecutive failures that outweighs earlier successes.
+	MinStreak = 3
 	// Calls are degraded if at least minFailures of them, and one in every failureRatio, failed within degradedWindow.
 	degradedWindow = time.Minute
 	minFailures    = 5
@@ -68,7 +68,7 @@ func (h History) Summary(now time.Time) *ztv1.RecentCalls {
 	}
 	cause := h[len(h)-1].Cause
 	if same := h.trailing(func(i Interval) bool { return i.Cause == cause }); cause == BadRequest && len(same) < len(h) {
-		if total, _ := same.Sum(); total < minStreak {
+		if total, _ := same.Sum(); total < MinStreak {
 			cause = ""
 		}
 	}
@@ -79,7 +79,7 @@ func (h History) Summary(now time.Time) *ztv1.RecentCalls {
 	out := &ztv1.RecentCalls{State: Working, Cause: cause, Last: timestamppb.New(last.At)}
 	streak, lately := h.trailing(func(i Interval) bool { return i.Succeeded == 0 }), h.since(last.At.Add(-degradedWindow))
 	switch _, failed := streak.Sum(); {
-	case failed >= minStreak || len(streak) == len(h):
+	case failed >= MinStreak || len(streak) == len(h):
 		out.State, h = Failing, streak
 	case lately.isDegraded():
 		out.State, h = Degraded, lately

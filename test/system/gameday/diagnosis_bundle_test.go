@@ -32,8 +32,8 @@ func (c *clinic) checkBundle() {
 	}
 	// The texts show that the bundle has the resources next to which the secrets are stored.
 	for part, text := range map[string]string{
-		"versions.json": `"agents"`, "status.json": "bank/ledger", "check.json": `"ok": true`, "shop/web/": "aws_request_signing",
-		"shop/orders/": "x-api-key", "edge/public/": "x-auth-token", "bank/ledger/": "envoy_version",
+		"versions.json": `"agents"`, "status.json": "bank/ledger", "check.json": `"ok": true`, "shop/web/": "credential/shop/pay",
+		"shop/orders/": "x-api-key", "proxies/shop/orders/": "aws_request_signing", "edge/public/": "x-auth-token", "bank/ledger/": "envoy_version",
 	} {
 		if !slices.ContainsFunc(slices.Collect(maps.Keys(all)), func(name string) bool { return strings.Contains(name, part) && strings.Contains(all[name], text) }) {
 			c.T.Errorf("the bundle has no file %q that contains %q; its files are %v", part, text, slices.Sorted(maps.Keys(all)))
@@ -74,10 +74,11 @@ func (c *clinic) plantCanaries() (all []canaries.Canary) {
 		add(name, string(secret))
 	}
 	c.Change(zttest.Documents{
-		"Credential shop/aws": "{hosts: [files.example], aws: {service: s3, region: eu-west-1}}",
-		"Service shop/files":  "{external: {hosts: [files.example], port: 443, credential: aws}}",
-		"Grant shop/files":    grant("workloads: [web]", "services: [files]", ""),
-		"Grant shop/keyed":    "{from: {workloads: [web]}, to: {" + toOrders + ", paths: [/keyed]}, when: {headers: {x-api-key: [k" + fresh("key in a Grant") + "]}}}",
+		"Credential shop/aws":  "{hosts: [localhost], aws: {service: s3, region: eu-west-1}}",
+		"Service shop/files":   "{external: {hosts: [localhost], port: 443, credential: aws}}",
+		"Grant shop/files":     grant("workloads: [orders]", "services: [files]", ""),
+		"Exception shop/files": edgefleet.Loopback("files"),
+		"Grant shop/keyed":     "{from: {workloads: [web]}, to: {" + toOrders + ", paths: [/keyed]}, when: {headers: {x-api-key: [k" + fresh("key in a Grant") + "]}}}",
 		"EdgeRoute shop/orders": replace("rules: [{", "rules: [{requestHeaders: {set: {x-auth-token: t"+fresh("token in a route")+"}}, ")(
 			c.Documents["EdgeRoute shop/orders"]),
 	})

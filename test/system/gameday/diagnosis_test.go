@@ -215,6 +215,15 @@ func TestDiagnosis(t *testing.T) {
 			repair := sync.OnceFunc(f.inject(&c))
 			defer repair()
 			c.awaitDiagnosis(f)
+			if f.inStatus && f.why != "" && f.call == callOrders { // a check of the caller must find its callee's problem too
+				c.Await("the caller's check to name the cause", func() error {
+					problems, err := c.check("shop/web")
+					if _ = f.call.try(&c); !slices.ContainsFunc(problems, func(p problem) bool { return p.Code == f.code }) {
+						return errors.Join(err, fmt.Errorf("ztctl check shop/web reports %+v", problems))
+					}
+					return nil
+				})
+			}
 			problems, err := c.check("bank")
 			c.Check(err)
 			if i := slices.IndexFunc(problems, func(p problem) bool { return strings.Contains(p.Subject+p.Message, "shop/") }); i >= 0 {

@@ -84,8 +84,8 @@ func (a runner) writeBundle(ctx context.Context, c *client.Client, path string, 
 	return nil
 }
 
-// bundledProxies selects the connected proxies that have problems, and then one for each workload, or all if the
-// parameter says so.
+// bundledProxies selects the connected proxies that have problems, and then one for each workload. If "all" is true,
+// it selects every proxy of a workload.
 func bundledProxies(resp *ztv1.CheckResponse, all bool) (out []*ztv1.Proxy) {
 	troubled, covered := map[string]bool{}, map[string]bool{}
 	for _, p := range resp.Problems {
@@ -211,9 +211,29 @@ func redacted(v any, r *strings.Replacer) any {
 			v[i] = redacted(v[i], r)
 		}
 	case map[string]any:
-		for key := range v {
-			v[key] = redacted(v[key], r)
+		out, secret := map[string]any{}, secretHeader.MatchString(headerOf(v))
+		for key, value := range v {
+			if out[r.Replace(key)] = redacted(value, r); secret && slices.Contains(headerValueFields, key) {
+				out[key] = redactedText
+			}
 		}
+		return out
 	}
 	return v
+}
+
+// headerValueFields lists the fields in which Envoy's messages set or match the value of a header. They are redacted too,
+// because a proxy that is behind may still have a value that has left the spec.
+var headerValueFields = []string{"exact_match", "exact_match_map", "string_match", "value", "value_match"}
+
+// headerOf returns the name of the header that an Envoy message sets or matches, or "".
+func headerOf(message map[string]any) string {
+	input, _ := message["input"].(map[string]any)
+	config, _ := input["typed_config"].(map[string]any)
+	for _, field := range []any{config["header_name"], message["key"], message["name"]} {
+		if name, ok := field.(string); ok {
+			return name
+		}
+	}
+	return ""
 }

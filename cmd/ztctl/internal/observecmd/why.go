@@ -27,9 +27,9 @@ func (a runner) newWhy() *cobra.Command {
 using the committed spec, the reports from both proxies, and the calls of the
 last five minutes. It shows the most severe problem first, and how to fix it. If
 it finds no problem, it lists the checks that it ran and when each proxy last
-reported. If a check cannot be completed, for example because nobody has made
-the call lately, it reports that the result is unknown. The exit code is 3 if
-there is a problem, and 0 otherwise.
+reported. If a check cannot be completed, for example because there was no such
+call in that period, it reports that the result is unknown. The exit code is 3
+if there is a problem, and 0 otherwise.
 
 CALLER is a workload, a SPIFFE ID, or the IP address of a pod or of a client
 outside the mesh. To check only one instance of a workload, pass the instance's
