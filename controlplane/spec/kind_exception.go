@@ -54,7 +54,11 @@ func (exceptionKind) canonicalize(*ztv1.Document) {}
 
 func (exceptionKind) summary(d *Document, now time.Time) string {
 	e := d.GetException()
-	return strings.Join(append([]string{e.GetFinding(), e.GetSubject()}, expiryWords(e.GetUntil(), now)...), " ")
+	words := []string{e.GetFinding(), e.GetSubject()}
+	if e.GetFinding() == FindingPlaintext && len(e.GetPeers()) > 0 {
+		words = append(words, "from", distinctList(e.GetPeers()))
+	}
+	return strings.Join(append(words, expiryWords(e.GetUntil(), now)...), " ")
 }
 
 func (exceptionKind) trustChanges(before, after *Document) []string {

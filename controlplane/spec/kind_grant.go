@@ -48,25 +48,6 @@ func (grantKind) canonicalize(d *ztv1.Document) {
 	}
 }
 
-func (grantKind) summary(d *Document, now time.Time) string {
-	g := d.GetGrant()
-	var words []string
-	if g.GetMode() == "shadow" {
-		words = append(words, "(shadow)")
-	}
-	words = slices.Concat(words, callerWords(g.GetFrom()), []string{"->"}, targetWords(g.GetTo()), conditionWords(g.GetWhen()), expiryWords(g.GetUntil(), now))
-	if g.GetOnRequest() != nil {
-		words = append(words, "(on request)")
-	}
-	if g.GetLearn() {
-		words = append(words, "(learning)")
-	}
-	if a := g.GetApproval(); a != nil {
-		words = append(words, "(for "+shortList(g.GetFrom().GetUsers().GetSubjects())+", approved by "+a.GetApprover()+")")
-	}
-	return strings.Join(words, " ")
-}
-
 func (grantKind) trustChanges(before, after *Document) []string {
 	return changedFields(before.GetGrant(), after.GetGrant(), "onRequest")
 }
@@ -243,82 +224,6 @@ func (c *setChecker) checkConditions(d *Document, g *ztv1.Grant, p portTraits) {
 	if provider := c.segments.requiredUser(p.segment); p.class == "tcp" && provider != "" && g.GetFrom().GetUsers() == nil {
 		reject(codeUserOnTCP, "segment "+p.segment+" requires a user from provider "+provider+", but TCP connections do not identify a user", field{"spec.to", true})
 	}
-}
-
-// callerWords summarizes the callers of a grant.
-func callerWords(from *ztv1.Caller) []string {
-	var words []string
-	switch {
-	case len(from.GetNamespaces()) > 0:
-		words = append(words, "namespaces "+shortList(from.GetNamespaces()))
-	case len(from.GetSegments()) > 0:
-		words = append(words, "segments "+shortList(from.GetSegments()))
-	case len(from.GetGateways()) > 0:
-		words = append(words, "gateways "+shortList(from.GetGateways()))
-	case from.GetAnyWorkload():
-		words = append(words, "any workload")
-	default:
-		words = append(words, shortList(slices.Concat(from.GetWorkloads(), from.GetSpiffeIds())))
-	}
-	if from.GetAnonymous() {
-		words = append(words, "for anyone")
-	}
-	if u := from.GetUsers(); u != nil {
-		words = append(words, "for users of "+u.GetProvider())
-	}
-	return words
-}
-
-// targetWords summarizes the services and requests that a grant allows.
-func targetWords(to *ztv1.Target) []string {
-	var words []string
-	switch {
-	case len(to.GetNamespaces()) > 0:
-		words = append(words, "namespaces "+shortList(to.GetNamespaces()))
-	case to.GetAllServices():
-		words = append(words, "all services")
-	default:
-		words = append(words, shortList(to.GetServices()))
-	}
-	for _, list := range [][]string{to.GetPorts(), to.GetMethods(), slices.Concat(to.GetPaths(), to.GetUserPaths()), to.GetUpgrades()} {
-		if len(list) > 0 {
-			words = append(words, shortList(list))
-		}
-	}
-	return append(words, DescribeExcept(to.GetExcept(), shortList)...)
-}
-
-// DescribeExcept returns the words that describe a grant's except list, such as "except DELETE or PUT
-// /roles". It returns nil for an empty list. The callback formats a list of methods or paths.
-func DescribeExcept(list []*ztv1.Except, join func([]string) string) []string {
-	var words []string
-	before := "except"
-	for _, e := range list {
-		words = append(words, before, strings.TrimSpace(join(e.GetMethods())+" "+join(e.GetPaths())))
-		before = "or"
-	}
-	return words
-}
-
-// conditionWords summarizes the conditions of a grant. It returns nil if the grant has none.
-func conditionWords(w *ztv1.When) []string {
-	var conditions []string
-	if len(w.GetHeaders()) > 0 {
-		conditions = append(conditions, "header "+shortList(sortedKeys(w.GetHeaders())))
-	}
-	if len(w.GetWindows()) > 0 {
-		conditions = append(conditions, "in a time window")
-	}
-	if len(w.GetSourceCidrs()) > 0 {
-		conditions = append(conditions, "from "+shortList(w.GetSourceCidrs()))
-	}
-	if w.GetCel() != "" {
-		conditions = append(conditions, "cel")
-	}
-	if conditions == nil {
-		return nil
-	}
-	return []string{"if " + strings.Join(conditions, " and ")}
 }
 
 // checkCaller validates the callers of a grant or a statement. Only a "never" statement may select every gateway.
