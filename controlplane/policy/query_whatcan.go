@@ -122,6 +122,20 @@ func (ix *Index) guardedExternal(e *service, now time.Time) (d guardedPort, why 
 	}, ""
 }
 
+// Overrides returns what takes precedence over the grants to a workload or an external service at the given time. The
+// first result has the active Blocks, sorted by name. The second result is the reason why an external service is closed
+// to all callers, such as an expired Exception, or "" if the service is not closed.
+func (ix *Index) Overrides(service spec.Ref, now time.Time) (blocks []Block, closed string) {
+	if e, ok := ix.externalService(service); ok {
+		_, closed = ix.guardedExternal(e, now)
+		return ix.activeBlocks(e.target(), now), closed
+	}
+	if c, ok := ix.callee(service); ok {
+		blocks = ix.activeBlocks(c.target, now)
+	}
+	return blocks, ""
+}
+
 func (ix *Index) activeBlocks(t target, now time.Time) []Block {
 	if ix.blocks.Len() == 0 {
 		return nil

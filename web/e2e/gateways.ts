@@ -55,7 +55,7 @@ scenario("a gateway appears on its page, on the map, and in the access check", a
     "Redirect 302 to /new",
     /lobby\/visitors Anonymous/,
   );
-  await shows(row(page, "TCP services", "lobby/guests"), "lobby/dba On request");
+  await shows(row(page, "TCP services", "lobby/guests"), "lobby/dba On request", "with sub ada", "with sub bob");
   await shows(row(page, "Hosts", "*.lobby.example"), "443");
   await shows(row(page, "Certificates", "*.lobby.example"), "Missing");
   await shows(region(page, "Logins"), "Nobody is logged in");
@@ -75,4 +75,12 @@ scenario("a gateway appears on its page, on the map, and in the access check", a
   await shows(region(page, /^Revision \d+$/), "EdgeRoute lobby/www", "www.lobby.example");
   await visit("/access?caller=lobby/door&request=GET+lobby/pages+/");
   await shows(region(page, "Result"), "Allowed Grant lobby/visitors");
+
+  const standing = documents
+    .at(-1)
+    ?.replace("name: dba", "name: staff")
+    .replace(/, onRequest: .*/, "}}");
+  await demo.succeed("ztctl apply --merge -f -", standing);
+  await visit("/map?focus=lobby/door");
+  await shows(edge(page, "lobby/door", "lobby/guests", "allowed but unused"), "more on request");
 });

@@ -6,4 +6,5 @@ import "./editor";
 import "./fix";
 import "./markup";
 import "./gateways";
+import "./access";
 import "./outage";

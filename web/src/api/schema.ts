@@ -1038,6 +1038,12 @@ export interface components {
             exceptions?: string[];
             by?: string[];
         };
+        v1ActiveBlock: {
+            name?: string;
+            rule?: string;
+            reason?: string;
+            until?: string;
+        };
         v1Callee: {
             name?: string;
             ports?: components["schemas"]["v1ServicePort"][];
@@ -1087,6 +1093,9 @@ export interface components {
             denials?: number;
             anonymous?: boolean;
             onRequest?: boolean;
+            moreOnRequest?: boolean;
+            blocks?: components["schemas"]["v1ActiveBlock"][];
+            revokedPorts?: string[];
         };
         v1Error: {
             reason?: string;
@@ -1136,6 +1145,8 @@ export interface components {
             port?: string;
             weight?: number;
             grants?: components["schemas"]["v1GatewayGrant"][];
+            blocks?: components["schemas"]["v1ActiveBlock"][];
+            blocked?: boolean;
         };
         v1GatewayGrant: {
             name?: string;
@@ -1269,6 +1280,9 @@ export interface components {
             protocols?: string[];
             restricted?: boolean;
             rates?: components["schemas"]["v1Rates"];
+            blocks?: components["schemas"]["v1ActiveBlock"][];
+            callsBlocked?: boolean;
+            callersBlocked?: boolean;
         };
         v1NotChecked: {
             rules?: string[];
@@ -3205,6 +3219,7 @@ export interface operations {
             query?: {
                 name?: string;
                 window?: string;
+                port?: string;
             };
             header?: never;
             path?: never;

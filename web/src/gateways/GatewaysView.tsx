@@ -3,6 +3,7 @@ import { useGet } from "../api/query";
 import { formatCount, none } from "../lib/format";
 import { links } from "../lib/links";
 import { useParam } from "../lib/router";
+import { Blocks } from "../map/Blocks";
 import { Button, Card, Code, Empty, Loaded, Name, Page, Select, Stat, Stats, Text } from "../ui";
 import { Certificates, Hosts } from "./Hosts";
 import { AccessRequests, Logins } from "./People";
@@ -41,6 +42,7 @@ function Sections({ gateway, name }: { gateway: Gateway; name: string }) {
   const { listeners = [], certificates = [], routes = [], tunnels = [], forwarded = [] } = gateway;
   return (
     <>
+      <Blocks blocks={gateway.node?.blocks} />
       <Overview gateway={gateway} />
       {listeners.length > 0 && (
         <>

@@ -8,10 +8,16 @@ import { Badge, Card, Code, Disclosure, Empty, Name, SearchField, Table, Text } 
 type Backend = Api["GatewayBackend"];
 type Route = Api["GatewayRoute"];
 
-function Grants({ backend: { grants = [] } }: { backend: Backend }) {
+function Grants({ backend: { grants = [], blocks = [], blocked } }: { backend: Backend }) {
   if (grants.length === 0) return <Badge tone="danger">No grant</Badge>;
   return (
     <ul class="gateway-list">
+      {blocks.length > 0 && (
+        <li class="row">
+          <Badge tone="danger">{blocked ? "Blocked" : "Partly blocked"}</Badge>
+          <span class="muted small">{blocks.map(({ name }) => `Block ${name}`).join(", ")}</span>
+        </li>
+      )}
       {grants.map((grant) => (
         <li key={grant.name}>
           <span class="row">
@@ -20,7 +26,7 @@ function Grants({ backend: { grants = [] } }: { backend: Backend }) {
             {grant.approved && <Badge tone="ok">Approved</Badge>}
           </span>
           <span class="muted small">
-            <Text value={grant.summary} limit={140} />
+            <Text value={grant.summary} />
           </span>
         </li>
       ))}

@@ -2,6 +2,9 @@ import { visible } from "./text";
 
 const simple = new Map([
   ["default", "No matching grant"],
+  ["none", "No matching grant"], // older servers report this reason for a denied connection
+  ["block", "Block"], // the Block was removed before the servers could name it
+  ["forbidden-address", "Address not allowed"],
   ["transport", "No valid certificate"],
   ["form", "Malformed request"],
   ["token", "Invalid JWT"],

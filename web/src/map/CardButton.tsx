@@ -32,7 +32,8 @@ function detailOf(node: MeshNode, showNamespace: boolean): string {
 }
 
 /** Returns what is wrong with a node, if anything. */
-function troubleOf({ instances, healthy, traffic }: MeshNode): string | undefined {
+function troubleOf({ instances, healthy, traffic, callsBlocked, callersBlocked }: MeshNode): string | undefined {
+  if (callsBlocked || callersBlocked) return "blocked";
   if (healthy < instances) return `${healthy} of ${instances} healthy`;
   const success = successRate(traffic);
   return success < 0.99 ? `${formatPercent(1 - success)} errors` : undefined;

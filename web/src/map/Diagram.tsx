@@ -6,7 +6,7 @@ import { Button, Icon } from "../ui";
 import { CardButton, placeAt } from "./CardButton";
 import { cardLabel } from "./describe";
 import type { Drawing } from "./drawing";
-import { mostImportant } from "./graph";
+import { hasEnded, mostImportant } from "./graph";
 import { Line, LineLabel, type LineProps, Pulse } from "./Lines";
 import { boundsOf, type Layout } from "./layout";
 import { flowRoutes, gridRoutes, type Route } from "./routes";
@@ -102,7 +102,9 @@ export function Diagram({ drawing, params, center, live, onCollapse, onRearrange
       onSelect: () => setParams(selectLink(route.link)),
     }),
   );
-  const flowing = lines.filter(({ route: { link }, dimmed }) => !dimmed && link.rate > 0 && link.kind !== "denied");
+  const flowing = lines.filter(
+    ({ route: { link }, dimmed }) => !dimmed && link.rate > 0 && link.kind !== "denied" && !hasEnded(link.kind),
+  );
 
   const interesting = [...selectedCards, ...selectedLinks.flatMap(endsOf)].map((card) => card.id);
   const rects = (interesting.length > 0 ? interesting : [center ?? ""]).flatMap((id) => layout.cards.get(id) ?? []);

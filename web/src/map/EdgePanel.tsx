@@ -8,9 +8,10 @@ import { sentence, shorten, visible } from "../lib/text";
 import type { Period } from "../service/period";
 import { TrafficCharts } from "../service/TrafficCharts";
 import { Badge, Code, Fix, Loaded, Name, Notes, Notice, Section, Select, Text, Time } from "../ui";
+import { Blocks } from "./Blocks";
 import { nodeLabel } from "./describe";
 import { KindLabel } from "./Glyph";
-import { type Edge, strandsOf, toEdge } from "./graph";
+import { type Edge, hasEnded, strandsOf, toEdge } from "./graph";
 import { Panel, To, TrafficFigures } from "./Panel";
 
 interface EdgeProps {
@@ -76,6 +77,33 @@ function UnusedFix({ edge, permissions, since }: { edge: Edge; permissions: Api[
           ),
         )}
     </Section>
+  );
+}
+
+/** Explains the Blocks, the revocations, and the kinds of gateway access that apply to an edge. */
+function AccessNotices({ edge }: { edge: Edge }) {
+  const { state, grants, revokedPorts = [] } = edge;
+  const ports = grants.length > 0 && revokedPorts.length > 0 ? ` on port ${revokedPorts.join(", ")}` : "";
+  return (
+    <>
+      <Blocks blocks={edge.blocks} />
+      {(state === "revoked" || ports) && (
+        <Notice tone="info">
+          Proxies allowed calls
+          <Text value={ports} /> earlier, but the spec no longer allows them. The Changes view shows removed access, and
+          access can also expire.
+        </Notice>
+      )}
+      {edge.anonymous && state !== "blocked" && (
+        <Notice>A grant allows some requests from anyone who can reach the gateway.</Notice>
+      )}
+      {(edge.onRequest || edge.moreOnRequest) && (
+        <Notice tone="info">
+          {edge.moreOnRequest && "Some access needs no approval, and users can request more. "}A grant with onRequest
+          allows nothing until another person approves a request.
+        </Notice>
+      )}
+    </>
   );
 }
 
@@ -145,17 +173,16 @@ export function EdgePanel({ caller, service, period }: EdgeProps) {
       <Loaded query={query}>
         {({ permissions = [], denials = [], coverage }) => {
           if (!edge) return null;
-          const idle = ofGroup || edge.state === "unused" || edge.state === "requestable";
+          const idle =
+            ofGroup ||
+            edge.state === "unused" ||
+            edge.state === "requestable" ||
+            (edge.state === "blocked" && edge.denials + edge.traffic.allowed + edge.traffic.bytes === 0);
           return (
             <>
               {ofGroup && <p class="muted">The traffic of a group appears on the edges of its individual workloads.</p>}
-              {edge.anonymous && <Notice>A grant allows some requests from anyone who can reach the gateway.</Notice>}
-              {edge.onRequest && (
-                <Notice tone="info">
-                  A grant with onRequest allows nothing until another person approves a request.
-                </Notice>
-              )}
-              {!idle && <TrafficFigures traffic={edge.traffic} />}
+              <AccessNotices edge={edge} />
+              {!idle && <TrafficFigures traffic={edge.traffic} ended={hasEnded(edge.state)} />}
               {!idle && <TrafficCharts compact caller={caller} service={service} period={period} />}
               {denials.length > 0 && <DenialFix denials={denials} />}
               {edge.state === "unused" && (

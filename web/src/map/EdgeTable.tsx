@@ -3,10 +3,10 @@ import { formatLatency, formatPercent, formatRate, none } from "../lib/format";
 import { useParam, withParams } from "../lib/router";
 import { matches } from "../lib/text";
 import { type Column, Empty, Name, SearchField, Table } from "../ui";
-import { AccessBadges } from "./AccessBadges";
+import { EdgeBadges } from "./AccessBadges";
 import { nodeLabel } from "./describe";
 import { KindLabel } from "./Glyph";
-import { byUrgency, kindLabels, type Strand, successRate } from "./graph";
+import { byUrgency, hasEnded, kindLabels, type Strand, successRate } from "./graph";
 import { selectEdge } from "./selection";
 
 export const strandKey = ({ edge, kind }: Strand): string => `${edge.caller} ${edge.service} ${kind}`;
@@ -24,13 +24,15 @@ const columns: Column<Strand>[] = [
         >
           <KindLabel kind={kind} />
         </a>
-        {kind !== "denied" && (
-          <AccessBadges anonymous={edge.anonymous} onRequest={edge.onRequest && kind !== "requestable"} />
-        )}
+        {kind !== "denied" && <EdgeBadges edge={edge} />}
       </span>
     ),
   },
-  { header: "Rate", numeric: true, cell: ({ rate }) => (rate > 0 ? formatRate(rate) : none) },
+  {
+    header: "Rate",
+    numeric: true,
+    cell: ({ kind, rate }) => (rate > 0 ? `${formatRate(rate)}${hasEnded(kind) ? " earlier" : ""}` : none),
+  },
   {
     header: "Success",
     numeric: true,

@@ -13,6 +13,7 @@ const shapes: Record<string, string> = {
 const shared: Record<string, IconName> = {
   foreign: "key",
   denied: "ban",
+  blocked: "lock",
   client: "monitor",
   gateway: "gateway",
   egress: "arrow",

@@ -2,9 +2,9 @@ import { formatCount } from "../lib/format";
 import { Swatch } from "./Glyph";
 import { type Kind, kindLabels } from "./graph";
 
-const order: Kind[] = ["used", "unused", "denied", "plaintext", "requestable", "unknown"];
+const order: Kind[] = ["used", "unused", "denied", "blocked", "revoked", "plaintext", "requestable", "unknown"];
 /** The kinds that the legend lists only if the map has them. */
-const rare: Kind[] = ["requestable", "unknown"];
+const rare: Kind[] = ["blocked", "revoked", "requestable", "unknown"];
 
 interface LegendProps {
   counts: Record<Kind, number>;

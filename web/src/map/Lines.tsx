@@ -2,6 +2,7 @@ import { useEffect, useRef } from "preact/hooks";
 import { formatCount, formatPercent, formatRate } from "../lib/format";
 import { accessWord, describeLink } from "./describe";
 import { Glyph } from "./Glyph";
+import { hasEnded } from "./graph";
 import type { Route } from "./routes";
 import type { Link } from "./scene";
 
@@ -43,12 +44,14 @@ export function Line({ route: { link, path, arrow, label }, selected, dimmed, on
 }
 
 function labelText({ kind, rate, strands }: Link): string {
-  if (rate > 0) return formatRate(rate);
+  if (rate > 0 && !hasEnded(kind)) return formatRate(rate);
   // The traffic of a group is counted on the edges of its workloads.
   if (kind === "used" && strands.some(({ edge }) => `${edge.caller} ${edge.service}`.includes("*"))) return "in use";
   const word = {
     denied: "denied",
+    blocked: "blocked",
     plaintext: "idle",
+    revoked: "revoked",
     used: "idle",
     unused: "unused",
     requestable: "on request",
@@ -69,10 +72,10 @@ export function LineLabel({ route: { link, label }, selected, dimmed, onSelect }
       onClick={onSelect}
     >
       <span class="visually-hidden">{describeLink(link)}, </span>
-      {(link.kind === "denied" || link.kind === "plaintext") && <Glyph name={link.kind} size={11} />}
+      {["denied", "blocked", "plaintext"].includes(link.kind) && <Glyph name={link.kind} size={11} />}
       {labelText(link)}
       {accessWord(link) && <span class="map-label-access">{accessWord(link)}</span>}
-      {link.failed > 0 && (
+      {link.failed > 0 && !hasEnded(link.kind) && (
         <span class="map-label-errors">
           {formatPercent(Math.min(1, link.failed / link.rate))}
           <span class="visually-hidden"> errors</span>

@@ -3,6 +3,7 @@ import { links } from "../lib/links";
 import { withParams } from "../lib/router";
 import { serviceLink } from "../service/period";
 import { Button, Name, Notice } from "../ui";
+import { Blocks } from "./Blocks";
 import { cardLabel, memberCount, nodeLabel, protocolLabel, typeLabel } from "./describe";
 import { KindLabel } from "./Glyph";
 import { covers, type Graph, isGateway, type MeshNode, type Strand, successRate, totalsOf } from "./graph";
@@ -38,6 +39,7 @@ export function NodePanel({ graph, node, window }: { graph: Graph; node: MeshNod
           </Button>
         )}
       </div>
+      <Blocks blocks={node.blocks} />
       {node.restricted && (
         <Notice tone="info">Your role shows only this workload's traffic from or to your own namespaces.</Notice>
       )}

@@ -7,7 +7,7 @@ import { Button, Icon, Name, SearchField, Section, ShowMore } from "../ui";
 import { nodeLabel } from "./describe";
 import { strandKey } from "./EdgeTable";
 import { Swatch } from "./Glyph";
-import { byUrgency, kindLabels, type Strand, successRate, type Traffic } from "./graph";
+import { byUrgency, hasEnded, kindLabels, type Strand, successRate, type Traffic } from "./graph";
 import { noSelection, selectEdge } from "./selection";
 
 interface PanelProps {
@@ -58,10 +58,10 @@ export function Figures({ items }: { items: Record<string, string> }) {
   );
 }
 
-export const TrafficFigures = ({ traffic }: { traffic: Traffic }) => (
+export const TrafficFigures = ({ traffic, ended }: { traffic: Traffic; ended?: boolean }) => (
   <Figures
     items={{
-      Allowed: formatRate(traffic.allowed),
+      [ended ? "Allowed earlier" : "Allowed"]: formatRate(traffic.allowed),
       Success: formatPercent(successRate(traffic)),
       p99: formatLatency(traffic.p99),
       Denied: formatRate(traffic.denied),
@@ -107,7 +107,13 @@ export function StrandList({ title, strands, show }: StrandListProps) {
                 {viaGroup(strand, show)}
               </span>
               <span class="visually-hidden">{kindLabels[strand.kind]}</span>
-              <span class="muted nowrap">{strand.rate > 0 && formatRate(strand.rate)}</span>
+              <span class="muted nowrap">
+                {hasEnded(strand.kind) ? (
+                  <span aria-hidden="true">{strand.kind}</span>
+                ) : (
+                  strand.rate > 0 && formatRate(strand.rate)
+                )}
+              </span>
             </a>
           </li>
         ))}

@@ -37,11 +37,17 @@ export function memberCount(card: Card): string {
   return card.focus && namespaces > 1 ? plural(namespaces, "namespace") : plural(members.length, "workload");
 }
 
-/** Returns the word for a link's access through a gateway, or "" if it needs a user and no approval. */
+/** Returns the words that qualify a link's access, or "" if its kind describes the access fully. */
 export function accessWord({ kind, strands }: Link): string {
-  if (kind === "denied" || kind === "requestable") return "";
-  if (strands.some(({ edge }) => edge.anonymous)) return "anonymous";
-  return strands.some(({ edge }) => edge.onRequest) ? "on request" : "";
+  if (kind === "denied" || kind === "blocked") return "";
+  const edges = strands.map(({ edge }) => edge);
+  if (kind === "revoked")
+    return edges.some(({ grants, onRequest }) => grants.length > 0 && !onRequest) ? "some ports" : "";
+  if (edges.some((edge) => edge.anonymous)) return "anonymous";
+  if (edges.some((edge) => edge.blocks?.length)) return "partly blocked";
+  if (kind === "requestable") return "";
+  if (edges.every((edge) => edge.onRequest)) return "on request";
+  return edges.some((edge) => edge.onRequest || edge.moreOnRequest) ? "more on request" : "";
 }
 
 /** Names the ends and the kind of a link. Its label provides the figures. */

@@ -135,6 +135,13 @@ test("a hub shows callers of every kind, and bundles the rest by kind", () => {
   assert.equal(scene.cards.get("+callers:denied")?.members.size, 895);
 });
 
+test("the edge of a group is blocked around a blocked member", () => {
+  const nodes = [node("shop/*"), node("bank/ledger"), node("shop/cart"), { ...node("shop/web"), callsBlocked: true }];
+  const graph = buildGraph(nodes, [edge("shop/*", "bank/ledger")]);
+  const kindAround = (focus: string) => scopeOf(graph, focus).strands[0]?.kind;
+  assert.deepEqual([kindAround("shop/web"), kindAround("shop/cart")], ["blocked", "used"]);
+});
+
 test("a focused workload has the edges of its groups", () => {
   const graph = mesh([edge("shop/*", "bank/ledger", "unused"), edge("ops/probe", "*", "unused")], ["shop/web"]);
   const ends = show(graph, { focus: "shop/web" }).scene.links.map(({ from, to }) => [from.node?.id, to.node?.id]);

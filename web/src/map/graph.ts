@@ -2,12 +2,17 @@
 import type { Api } from "../api/client";
 
 /** The kinds of line, from the most urgent to the least urgent. */
-export const kinds = ["denied", "plaintext", "used", "unused", "requestable", "unknown"] as const;
+export const kinds = ["denied", "blocked", "plaintext", "revoked", "used", "unused", "requestable", "unknown"] as const;
 export type Kind = (typeof kinds)[number];
+
+/** Reports whether a kind of line shows access that has ended. The line's rate is then that of earlier calls. */
+export const hasEnded = (kind: Kind): boolean => kind === "blocked" || kind === "revoked";
 
 export const kindLabels: Record<Kind, string> = {
   denied: "Denied",
+  blocked: "Blocked",
   plaintext: "Plaintext",
+  revoked: "Revoked",
   used: "Allowed and used",
   unused: "Allowed but unused",
   requestable: "On request",
@@ -35,6 +40,12 @@ export interface MeshNode {
   healthy: number;
   protocols: string[];
   restricted: boolean;
+  /** The Blocks that name the node. */
+  blocks?: Api["ActiveBlock"][];
+  /** Whether a Block denies all calls from the node. */
+  callsBlocked?: boolean;
+  /** Whether a Block denies all calls to the node. */
+  callersBlocked?: boolean;
   traffic: Traffic;
 }
 
@@ -47,8 +58,14 @@ export interface Edge {
   denials: number;
   /** Whether a grant lets requests through a gateway without a user. */
   anonymous?: boolean;
-  /** Whether users can request a grant. */
+  /** Whether all access needs an approval. */
   onRequest?: boolean;
+  /** Whether users can request a grant in addition to the standing access. */
+  moreOnRequest?: boolean;
+  /** The Blocks that deny all or some of the calls. */
+  blocks?: Api["ActiveBlock"][];
+  /** The ports that allowed traffic in the window, and that the caller may no longer call. */
+  revokedPorts?: string[];
   traffic: Traffic;
 }
 
@@ -85,6 +102,9 @@ export const toNode = (node: Api["Node"]): MeshNode => ({
   healthy: node.healthy ?? 0,
   protocols: node.protocols ?? [],
   restricted: node.restricted ?? false,
+  blocks: node.blocks,
+  callsBlocked: node.callsBlocked,
+  callersBlocked: node.callersBlocked,
   traffic: toTraffic(node.rates),
 });
 
@@ -96,6 +116,9 @@ export const toEdge = (edge: Api["Edge"]): Edge => ({
   denials: edge.denials ?? 0,
   anonymous: edge.anonymous,
   onRequest: edge.onRequest,
+  moreOnRequest: edge.moreOnRequest,
+  blocks: edge.blocks,
+  revokedPorts: edge.revokedPorts,
   traffic: toTraffic(edge.rates),
 });
 
@@ -158,7 +181,7 @@ export interface Totals extends Pick<Traffic, "allowed" | "failed" | "denied"> {
 }
 
 export function totalsOf(strands: readonly Strand[]): Totals {
-  const counts = { denied: 0, plaintext: 0, used: 0, unused: 0, requestable: 0, unknown: 0 };
+  const counts = { denied: 0, blocked: 0, plaintext: 0, revoked: 0, used: 0, unused: 0, requestable: 0, unknown: 0 };
   const totals = { allowed: 0, failed: 0, denied: 0, counts };
   for (const { kind, rate, failed } of strands) {
     counts[kind]++;

@@ -81,7 +81,8 @@ const overlap = (a: Rect, b: Rect) =>
 function placeLabels(routes: Route[], cards: Rect[]): void {
   const taken = cards.map((rect) => ({ ...rect, x: rect.x - arrowLength, width: rect.width + 2 * arrowLength }));
   const areaAt = ({ x, y }: Point, link: Link): Rect => {
-    const width = (link.failed > 0 || link.kind === "requestable" ? 100 : 68) + (accessWord(link) ? 72 : 0);
+    const wide = link.failed > 0 || link.kind === "requestable" || link.kind === "blocked";
+    const width = (wide ? 100 : 68) + 7 * accessWord(link).length;
     return { x: x - width / 2, y: y - 11, width, height: 22 };
   };
   const cellOf = ({ x, y }: Point) => `${Math.round(x / 48)} ${Math.round(y / 22)}`;

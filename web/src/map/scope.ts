@@ -24,12 +24,22 @@ function aroundNode(graph: Graph, center: MeshNode): Scope {
   const isWorkload = center.type === "workload";
   const isService = isWorkload && center.protocols.length > 0;
   const touches = (end: string, inGroups: boolean) => (inGroups ? covers(end, center.id) : end === center.id);
+  // A group's access does not apply to a blocked member.
+  const forCenter = (strand: Strand): Strand => {
+    const { caller, service } = strand.edge;
+    const blocked =
+      (center.callsBlocked && caller.endsWith("*") && touches(caller, isWorkload)) ||
+      (center.callersBlocked && service.endsWith("*") && touches(service, isService));
+    return blocked ? { ...strand, kind: "blocked" } : strand;
+  };
   return {
     title: center.name,
     center,
     namespace: center.namespace,
     nodes: [center],
-    strands: graph.strands.filter(({ edge }) => touches(edge.caller, isWorkload) || touches(edge.service, isService)),
+    strands: graph.strands
+      .filter(({ edge }) => touches(edge.caller, isWorkload) || touches(edge.service, isService))
+      .map(forCenter),
     contains: (node) => node.id === center.id,
   };
 }

@@ -1,17 +1,16 @@
 import type { ComponentChildren } from "preact";
-import { type Api, get, post } from "../api/client";
-import { useQuery } from "../api/query";
+import type { Api } from "../api/client";
+import { useGet } from "../api/query";
 import { formatCount, formatLatency, formatPercent, formatRate, plural } from "../lib/format";
 import { links } from "../lib/links";
 import { useParam, useRoute } from "../lib/router";
 import { matches } from "../lib/text";
-import { AccessBadges } from "../map/AccessBadges";
+import { EdgeBadges } from "../map/AccessBadges";
 import { nodeLabel } from "../map/describe";
 import { KindLabel } from "../map/Glyph";
-import { type Edge, type Kind, kindLabels, strandsOf, successRate, totalsOf } from "../map/graph";
+import { type Edge, hasEnded, type Kind, kindLabels, strandsOf, successRate, toEdge, totalsOf } from "../map/graph";
 import { Badge, Card, type Column, Empty, Loaded, Name, SearchField, Table, Text } from "../ui";
 import type { Period } from "./period";
-import { edgesOfPort, type PortData } from "./ports";
 
 export interface AccessProps {
   /** The service whose page this is. */
@@ -21,7 +20,7 @@ export interface AccessProps {
 }
 
 /** The rows that need a decision come first. */
-const order: Kind[] = ["denied", "plaintext", "unused", "used", "requestable", "unknown"];
+const order: Kind[] = ["denied", "blocked", "revoked", "plaintext", "unused", "used", "requestable", "unknown"];
 const urgencyOf = (edge: Edge) => (edge.denials > 0 ? 0 : order.indexOf(edge.state));
 const maxGrants = 3;
 
@@ -36,7 +35,7 @@ function Grants({ names, permissions }: { names: string[]; permissions: Map<stri
             {permissions.get(name)?.usage === "unused" && <Badge tone="warn">Unused</Badge>}
           </span>
           <span class="muted small">
-            <Text value={permissions.get(name)?.summary} limit={110} />
+            <Text value={permissions.get(name)?.summary} />
           </span>
         </li>
       ))}
@@ -54,14 +53,22 @@ function Usage({ edge, href }: { edge: Edge; href: string }) {
           <a href={href} aria-label={`${kindLabels[kind]}: details of ${ends}`}>
             <KindLabel kind={kind} />
           </a>{" "}
-          {rate > 0 && <span class="muted">{formatRate(rate)}</span>}
+          {rate > 0 && (
+            <span class="muted">
+              {formatRate(rate)}
+              {hasEnded(kind) && " earlier"}
+            </span>
+          )}
         </div>
       ))}
-      {(edge.anonymous || edge.onRequest) && (
-        <div class="row">
-          <AccessBadges anonymous={edge.anonymous} onRequest={edge.onRequest && edge.state !== "requestable"} />
+      <div class="row">
+        <EdgeBadges edge={edge} />
+      </div>
+      {edge.blocks?.map(({ name }) => (
+        <div key={name} class="muted small">
+          Block <Name value={name} plain />
         </div>
-      )}
+      ))}
     </div>
   );
 }
@@ -94,7 +101,7 @@ function AccessTable({ name, edges, permissions, peer, empty }: AccessTableProps
         </>
       ),
     },
-    { header: "Allowed by", optional: true, cell: (edge) => <Grants names={edge.grants} permissions={byName} /> },
+    { header: "Granted by", optional: true, cell: (edge) => <Grants names={edge.grants} permissions={byName} /> },
     { header: "Usage", cell: (edge) => <Usage edge={edge} href={onMap(edge)} /> },
     { header: "Success", numeric: true, optional: true, cell: (edge) => formatPercent(successRate(edge.traffic)) },
     { header: "p99", numeric: true, optional: true, cell: (edge) => formatLatency(edge.traffic.p99) },
@@ -109,6 +116,8 @@ function AccessTable({ name, edges, permissions, peer, empty }: AccessTableProps
         {counts.used > 0 && <Badge tone="accent">{formatCount(counts.used)} in use</Badge>}
         {counts.unused > 0 && <Badge tone="warn">{formatCount(counts.unused)} unused</Badge>}
         {counts.denied > 0 && <Badge tone="danger">{formatCount(counts.denied)} with denials</Badge>}
+        {counts.blocked > 0 && <Badge tone="danger">{formatCount(counts.blocked)} blocked</Badge>}
+        {counts.revoked > 0 && <Badge>{formatCount(counts.revoked)} revoked</Badge>}
         {counts.plaintext > 0 && <Badge tone="warn">Plaintext</Badge>}
         {counts.unknown > 0 && <Badge>{formatCount(counts.unknown)} with unknown usage</Badge>}
         {(edges.length > 10 || search) && (
@@ -127,40 +136,10 @@ function AccessTable({ name, edges, permissions, peer, empty }: AccessTableProps
   );
 }
 
-async function loadPort(service: string, port: string, window: string, signal: AbortSignal): Promise<PortData> {
-  const traffic = (duration: string, ...more: "TRAFFIC_LABEL_GRANT"[]) =>
-    get(
-      "/v1alpha1/traffic",
-      {
-        "query.service": service,
-        "query.window": duration,
-        "query.groupBy": ["TRAFFIC_LABEL_CALLER", "TRAFFIC_LABEL_PORT", ...more],
-        limit: 50_000,
-      },
-      signal,
-    );
-  const [access, recent, history] = await Promise.all([
-    post("/v1alpha1/who-can", { request: `${service}:${port}` }, signal),
-    traffic(window),
-    traffic("86400s", "TRAFFIC_LABEL_GRANT"),
-  ]);
-  const reasons = (access.callers ?? []).flatMap((caller) => caller.by ?? []).map(({ reason }) => reason ?? "");
-  const ofPort = ({ rows }: Api["GetTrafficResponse"]) => (rows ?? []).filter((row) => row.port === port);
-  return {
-    permissions: new Set(reasons.map((reason) => reason.replace(/^\w+:/, ""))),
-    recent: ofPort(recent),
-    seconds: (Date.parse(recent.until ?? "") - Date.parse(recent.from ?? "")) / 1000 || 1,
-    history: ofPort(history),
-  };
-}
-
 /** Shows who may call a service, or one of its ports, next to who does. */
 export function Callers({ port, period, ...props }: AccessProps & { port: string; period: Period }) {
-  const query = useQuery(
-    `${props.name} ${port} ${period.duration}`,
-    (signal) => loadPort(props.name, port, period.duration, signal),
-    { enabled: port !== "", every: period.every && 2 * period.every },
-  );
+  const params = { name: props.name, port, window: period.duration };
+  const query = useGet("/console/v1/service", params, { enabled: port !== "", every: period.every });
   const table = (edges: Edge[]) => (
     <AccessTable
       {...props}
@@ -179,7 +158,7 @@ export function Callers({ port, period, ...props }: AccessProps & { port: string
       title={port ? `Who may call port ${port}, and who does` : "Who may call it, and who does"}
       description="Select a usage to see the grants, recent requests, and the fix."
     >
-      {port ? <Loaded query={query}>{(data) => table(edgesOfPort(props.edges, data))}</Loaded> : table(props.edges)}
+      {port ? <Loaded query={query}>{({ callers = [] }) => table(callers.map(toEdge))}</Loaded> : table(props.edges)}
     </Card>
   );
 }

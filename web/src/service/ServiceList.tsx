@@ -39,12 +39,14 @@ const sorts = {
 type Sort = keyof typeof sorts;
 const sortNames = Object.keys(sorts) as [Sort, ...Sort[]];
 
-function CallerCounts({ callers: { used, unused, denied, plaintext }, restricted }: Row) {
+function CallerCounts({ callers: { used, unused, denied, blocked, revoked, plaintext }, restricted }: Row) {
   return (
     <span class="row">
       {used > 0 && <Badge tone="accent">{formatCount(used)} in use</Badge>}
       {unused > 0 && <Badge>{formatCount(unused)} unused</Badge>}
       {denied > 0 && <Badge tone="danger">{formatCount(denied)} denied</Badge>}
+      {blocked > 0 && <Badge tone="danger">{formatCount(blocked)} blocked</Badge>}
+      {revoked > 0 && <Badge>{formatCount(revoked)} revoked</Badge>}
       {plaintext > 0 && <Badge tone="warn">Plaintext</Badge>}
       {restricted && <span class="muted small">Limited by your role</span>}
     </span>
@@ -60,7 +62,8 @@ const columnsFor = (window: string | undefined): Column<Row>[] => [
       <>
         <a href={serviceLink(row.id, window)}>
           <Name value={row.id} plain />
-        </a>
+        </a>{" "}
+        {(row.callsBlocked || row.callersBlocked) && <Badge tone="danger">Blocked</Badge>}
         <div class="muted small">
           {typeLabel(row)} · {row.protocols.map(protocolLabel).join(", ") || "no ports"}
         </div>

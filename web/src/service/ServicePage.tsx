@@ -3,6 +3,7 @@ import { useGet } from "../api/query";
 import { formatBytes, formatCount, formatLatency, formatPercent, formatRate, none } from "../lib/format";
 import { links } from "../lib/links";
 import { useChoice, useRoute } from "../lib/router";
+import { Blocks } from "../map/Blocks";
 import { protocolLabel, typeLabel } from "../map/describe";
 import { isGateway, type MeshNode, successRate, toEdge, toNode } from "../map/graph";
 import { namespaceFocus } from "../map/scope";
@@ -71,6 +72,7 @@ function Sections({ service, node, period }: { service: Service; node: MeshNode;
   return (
     <>
       <Gaps gaps={service.coverage?.gaps?.filter(({ workload }) => !workload || related.has(workload))} />
+      <Blocks blocks={node.blocks} />
       {node.restricted && (
         <Notice tone="info">Your role shows only this service's traffic from or to your own namespaces.</Notice>
       )}

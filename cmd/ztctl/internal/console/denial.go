@@ -209,6 +209,12 @@ func (s *snapshot) summaryOf(r *ztv1.DecisionRecord) string {
 		return fmt.Sprintf("%s called %s without a certificate that the mesh accepts.", caller, service)
 	case r.Service == "":
 		return fmt.Sprintf("%s called %s, which is not a service that it can reach.", caller, service)
+	}
+	// A proxy's gate denies a blocked caller's connection without naming the Block.
+	ref, _ := spec.ParseRef(r.Service, "")
+	switch blocks, all := s.blocksOn(nil, pair{caller, service}); {
+	case all && r.Method == "" && s.index.HasGrant(ref, r.Port, r.Caller):
+		return fmt.Sprintf("The Block %s denies all connections from %s to %s.", blocks[0].Name, caller, service)
 	case r.ByCaller:
 		return fmt.Sprintf("No grant allowed this call from %s to %s, so the caller's own proxy denied it.", caller, service)
 	}

@@ -102,7 +102,9 @@ func (s *snapshot) routesOf(gateway spec.Ref, sites []policy.Site, now time.Time
 // backend describes a port of a service, with the grants that let requests through a gateway reach it.
 func (s *snapshot) backend(gateway, service spec.Ref, port string, now time.Time) *consolev1.GatewayBackend {
 	var names []string
+	var pairs []pair
 	for _, member := range s.index.Resolve(service) {
+		pairs = append(pairs, pair{gateway.String(), member.String()})
 		for _, rule := range s.rulesAt(member, port, now) {
 			if slices.Contains(rule.Callers.Gateways, gateway) {
 				names = append(names, rule.Grant.String())
@@ -111,7 +113,9 @@ func (s *snapshot) backend(gateway, service spec.Ref, port string, now time.Time
 	}
 	slices.Sort(names)
 	out := &consolev1.GatewayBackend{Service: service.String(), Port: port}
-	for _, name := range slices.Compact(names) {
+	names = slices.Compact(names)
+	out.Blocks, out.Blocked = s.blocksOn(names, pairs...)
+	for _, name := range names {
 		if d := s.document(spec.KindGrant, name); d != nil {
 			out.Grants = append(out.Grants, &consolev1.GatewayGrant{
 				Name: name, Summary: spec.Summary(d, now), Anonymous: d.GetGrant().GetFrom().GetAnonymous(),

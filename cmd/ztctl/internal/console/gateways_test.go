@@ -49,6 +49,18 @@ func TestGatewayOnMap(t *testing.T) {
 		t.Errorf("the gateway has the permissions %v", permissions)
 	}
 
+	login := &observations{recent: minute(row("edge/public", "shop/web", "", 0, 1)), history: minute(), denied: &ztv1.ListDeniedResponse{}}
+	if e := newGraph(stateOf(t, gatewaySpec), login).edge(pair{"edge/public", "shop/web"}); e.State != stateUnused {
+		t.Errorf("after a request without a login, the edge is %v, want its access to be shown", e)
+	}
+	staff := doc("Grant", "shop/staff", "from: {gateways: [edge/public], users: {provider: corp}}, to: {services: [db]}")
+	if e := newGraph(stateOf(t, gatewaySpec+staff), &observations{}).edge(pair{"edge/public", "shop/db"}); e.OnRequest || !e.MoreOnRequest {
+		t.Errorf("with standing access, the edge is %v, want only more access to be on request", e)
+	}
+	if b := must(newGraph(stateOf(t, gatewaySpec+block("shop/b", "services: [db]")), &observations{}).gatewayView("", time.Now())).Tunnels[0]; !b.Blocked {
+		t.Errorf("a blocked service is %v, want it to be marked", b)
+	}
+
 	stray := doc("EdgeRoute", "bank/stray", "gateways: [edge/public], hosts: [bank.corp.example], rules: [{redirect: {host: bank.example}}]")
 	view := must(newGraph(stateOf(t, gatewaySpec+stray), &observations{}).gatewayView("", time.Now()))
 	if r := view.Routes[1]; r.Hosts != nil || len(r.UnservedHosts) != 1 || !view.StatusUnknown {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -12,11 +13,15 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/console/consolev1"
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 // The states of an edge. See Edge.state in console.proto.
 const (
+	stateBlocked     = "blocked"
+	stateRevoked     = "revoked"
 	stateDenied      = "denied"
 	statePlaintext   = "plaintext"
 	stateUsed        = "used"
@@ -29,12 +34,14 @@ const (
 type graph struct {
 	state
 	*observations
+	port      string // if set, the graph covers only the ports with this name
 	period    time.Duration
 	traffic   map[pair]*tally   // in the window
 	received  map[string]*tally // in the window, by service
 	denials   map[pair][]*ztv1.Denial
 	used      map[pair]bool     // the edges of the spec that have had traffic, and the individual edges inside them
 	usedBy    map[document]bool // the grants and Exceptions that have allowed traffic
+	revoked   map[pair][]string // the edges whose traffic the spec no longer allows, with its ports in the window
 	instances map[string][]*ztv1.Proxy
 	blind     bool // see observations.blindSpots
 	blindAt   map[string]bool
@@ -66,7 +73,7 @@ func newGraph(s state, o *observations) *graph {
 	g := &graph{
 		state: s, observations: o, period: o.recent.GetUntil().AsTime().Sub(o.recent.GetFrom().AsTime()),
 		traffic: map[pair]*tally{}, received: map[string]*tally{}, denials: map[pair][]*ztv1.Denial{},
-		used: map[pair]bool{}, usedBy: map[document]bool{}, instances: map[string][]*ztv1.Proxy{},
+		used: map[pair]bool{}, usedBy: map[document]bool{}, revoked: map[pair][]string{}, instances: map[string][]*ztv1.Proxy{},
 	}
 	g.blind, g.blindAt = o.blindSpots(s.access)
 	for _, row := range o.recent.GetRows() {
@@ -78,9 +85,9 @@ func newGraph(s state, o *observations) *graph {
 			tallyOf(g.received, p.service).add(row.Counts)
 		}
 	}
-	for _, row := range slices.Concat(o.recent.GetRows(), o.history.GetRows()) {
+	for i, row := range slices.Concat(o.recent.GetRows(), o.history.GetRows()) {
 		if allowedAny(row) {
-			g.markUsed(row)
+			g.markUsed(row, i < len(o.recent.GetRows()))
 		}
 	}
 	for _, d := range o.denied.GetDenied() {
@@ -103,16 +110,28 @@ func allowedAny(row *ztv1.TrafficRow) bool {
 
 // markUsed records which edges and documents allowed a row's traffic. If the row names no grant that still covers
 // it, every covering grant counts as used, because the traffic may now depend on any of them.
-func (g *graph) markUsed(row *ztv1.TrafficRow) {
+// If no grant covers it, its access is revoked. A grant with onRequest covers nothing, because it allows nothing.
+func (g *graph) markUsed(row *ztv1.TrafficRow, inWindow bool) {
 	for _, p := range g.pairsOf(row) {
-		named := false
-		g.access.covering(p, func(_ pair, grant string) { named = named || grant == row.Grant })
-		g.access.covering(p, func(edge pair, grant string) {
-			g.used[p] = true
+		named, covered := false, false
+		g.access.covering(p, row.Port, func(_ pair, grant string) { named = named || grant == row.Grant })
+		g.access.covering(p, row.Port, func(edge pair, grant string) {
+			if d := g.document(kindOf(p), grant); d != nil && d.GetGrant().GetOnRequest() != nil {
+				return
+			}
+			g.used[p], covered = true, true
 			if !named || grant == row.Grant {
 				g.used[edge], g.usedBy[document{kindOf(edge), grant}] = true, true
 			}
 		})
+		if covered {
+			continue
+		}
+		ports := g.revoked[p]
+		if i, found := slices.BinarySearch(ports, row.Port); inWindow && !found && row.Port != "" && !g.access.external[p.service] {
+			ports = slices.Insert(ports, i, row.Port)
+		}
+		g.revoked[p] = ports
 	}
 }
 
@@ -138,18 +157,19 @@ func (g *graph) pairs() []pair {
 
 func (g *graph) edge(p pair) *consolev1.Edge {
 	t := g.traffic[p]
-	e := &consolev1.Edge{Caller: p.caller, Service: p.service, Rates: t.rates(g.period)}
-	g.access.covering(p, func(_ pair, grant string) { e.Grants = append(e.Grants, grant) })
+	e := &consolev1.Edge{Caller: p.caller, Service: p.service, Rates: t.rates(g.period), RevokedPorts: g.revoked[p]}
+	g.access.covering(p, g.port, func(_ pair, grant string) { e.Grants = append(e.Grants, grant) })
 	slices.Sort(e.Grants)
 	e.Grants = slices.Compact(e.Grants)
-	standing := len(e.Grants) == 0 // whether some access does not depend on an approval
+	standing, requestable := len(e.Grants) == 0, false // standing is whether some access does not depend on an approval
 	for _, name := range e.Grants {
 		d := g.document(kindOf(p), name)
 		if standing = standing || !needsApproval(d); d != nil {
 			e.Anonymous = e.Anonymous || d.GetGrant().GetFrom().GetAnonymous()
-			e.OnRequest = e.OnRequest || d.GetGrant().GetOnRequest() != nil
+			requestable = requestable || d.GetGrant().GetOnRequest() != nil
 		}
 	}
+	e.OnRequest, e.MoreOnRequest = requestable && !standing, requestable && standing
 	var denials uint64
 	if t != nil && t.denied > 0 {
 		denials = t.denied
@@ -159,9 +179,16 @@ func (g *graph) edge(p pair) *consolev1.Edge {
 		}
 	}
 	e.Denials = uint32(min(denials, math.MaxUint32))
+	var blocked bool
+	e.Blocks, blocked = g.blocksOn(e.Grants, p)
+	_, revoked := g.revoked[p]
 	// Without metrics, it is unknown whether the proxies also allowed traffic on an edge that has a grant.
 	switch onlyDenied := !t.allowed() && (g.recent != nil && !g.blindAt[p.service] || len(e.Grants) == 0); {
-	case denials > 0 && onlyDenied:
+	case blocked && (len(e.Grants) > 0 || revoked):
+		e.State = stateBlocked
+	case revoked && !g.used[p] && (t.allowed() || denials > 0):
+		e.State = stateRevoked
+	case denials > 0 && onlyDenied && (len(e.Grants) == 0 || !g.allowsDenied(p, e.Blocks)):
 		e.State = stateDenied
 	case p.caller == plaintextNode:
 		e.State = statePlaintext
@@ -175,6 +202,30 @@ func (g *graph) edge(p pair) *consolev1.Edge {
 		e.State = stateUnknown
 	}
 	return e
+}
+
+// allowsDenied reports whether the spec has since allowed every denied call of an edge that has the given Blocks.
+func (g *graph) allowsDenied(p pair, blocks []*consolev1.ActiveBlock) bool {
+	if len(g.denials[p]) == 0 { // the list omits a gateway's redirects to the login page, which are routine
+		return g.denied != nil && g.access.gateways[p.caller]
+	}
+	service, _ := spec.ParseRef(p.service, "")
+	now := time.Now()
+	return !slices.ContainsFunc(g.denials[p], func(d *ztv1.Denial) bool {
+		if name, ok := strings.CutPrefix(d.Reason, "block:"); ok {
+			return slices.ContainsFunc(blocks, func(b *consolev1.ActiveBlock) bool { return b.Name == name })
+		}
+		r := policy.Request{CallerID: d.Caller, Service: service, Port: d.Port, TCP: d.Method == "", Method: d.Method, Path: d.LastPath, Time: now}
+		switch source, err := netip.ParseAddr(d.Caller); {
+		case err == nil && (d.Reason == policy.ReasonTransport || d.Reason == policy.ReasonDefault):
+			return !slices.ContainsFunc(g.index.Plaintext(service, d.Port), func(e policy.Plaintext) bool { return e.Names(source) })
+		case d.Reason != policy.ReasonDefault: // the cause is not a missing grant
+			return true
+		case r.TCP && !g.access.external[p.service]: // a gate also denies the connections to an HTTP port
+			return !g.index.Admits(service, d.Port, d.Caller, now)
+		}
+		return !g.index.Decide(r).Allowed
+	})
 }
 
 func (g *graph) node(id string) *consolev1.Node {
@@ -200,6 +251,7 @@ func (g *graph) node(id string) *consolev1.Node {
 	default:
 		n.Kind, n.Name = "workload", strings.TrimPrefix(id, n.Namespace+"/")
 	}
+	n.Blocks, n.CallsBlocked, n.CallersBlocked = g.blocksOfNode(id)
 	for _, p := range g.instances[id] {
 		n.Instances++
 		if health, _ := healthOf(p); health == healthy {

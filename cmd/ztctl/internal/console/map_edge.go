@@ -48,11 +48,13 @@ func (v *views) permissions(g *graph, edges []*consolev1.Edge) (out []*consolev1
 			usage[document{kindOf(pair{e.Caller, e.Service}), name}] = stateUnused
 		}
 	}
-	// A document is unused only if the traffic on all of its edges is known.
+	// A document is unused only if the traffic on all of its edges is known, and no Block prevents that traffic.
 	for p, names := range g.access.edges {
 		for _, name := range names {
-			if d := (document{kindOf(p), name}); usage[d] != "" && !g.isKnown(p) {
-				usage[d] = stateUnknown
+			if d := (document{kindOf(p), name}); usage[d] == stateUnused {
+				if blocks, _ := g.blocksOn([]string{name}, p); blocks != nil || !g.isKnown(p) {
+					usage[d] = stateUnknown
+				}
 			}
 		}
 	}

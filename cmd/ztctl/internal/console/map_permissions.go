@@ -38,34 +38,64 @@ type access struct {
 	// reaches lists the services to which each grant applies. A grant to a group applies only to those members that
 	// have a matching port.
 	reaches map[grantTo]bool
+	// ports lists the ports to which each grant and Exception applies.
+	ports map[documentAt]bool
+	// blocks has the Blocks in effect at each service, and at the services that grants to each group reach. Services
+	// with equal Blocks share one list. The map is empty if the spec has no Blocks.
+	blocks map[string][][]policy.Block
+	// effects has the distinct elements of all lists in blocks.
+	effects []policy.Block
+	// foreign lists the SPIFFE IDs that the grants of an edge from another trust domain name.
+	foreign map[pair][]string
 }
 
 type grantTo struct{ grant, service string }
 
+type documentAt struct {
+	document
+	service, port string
+}
+
 func newAccess(s *snapshot, now time.Time) *access {
 	a := &access{
 		protocols: map[string][]string{}, external: map[string]bool{}, gateways: map[string]bool{}, edges: map[pair][]string{}, reaches: map[grantTo]bool{},
+		ports: map[documentAt]bool{}, blocks: map[string][][]policy.Block{}, foreign: map[pair][]string{},
 	}
 	s.index.Gateways(func(g *policy.Gateway) bool {
 		a.gateways[g.Ref.String()] = g.HasListeners()
 		return true
 	})
 	drawn := map[grantTo]bool{} // like reaches, but the service can be a group
+	hasBlocks := slices.ContainsFunc(s.docs, func(d *spec.Document) bool { return d.GetBlock() != nil })
 	addPort := func(service spec.Ref, port, protocol string) {
 		id := service.String()
 		if !slices.Contains(a.protocols[id], protocol) {
 			a.protocols[id] = append(a.protocols[id], protocol)
 		}
+		blocks, closed := s.index.Overrides(service, now)
+		if hasBlocks {
+			a.addBlocks(id, blocks)
+		}
+		if closed != "" {
+			return
+		}
 		for _, rule := range s.rulesAt(service, port, now) {
 			grant := rule.Grant.String()
-			a.reaches[grantTo{grant, id}] = true
+			a.reaches[grantTo{grant, id}], a.ports[documentAt{document{spec.KindGrant, grant}, id, port}] = true, true
 			target := grantTo{grant, s.targetNode(grant, service)}
+			if hasBlocks && target.service != id {
+				a.addBlocks(target.service, blocks)
+			}
 			if drawn[target] {
 				continue
 			}
 			drawn[target] = true
 			for _, caller := range s.callerNodes(rule.Callers) {
 				a.add(pair{caller, target.service}, grant)
+			}
+			for _, caller := range rule.Callers.IDs {
+				p := pair{s.nodeOfCaller(caller), target.service}
+				a.foreign[p] = append(a.foreign[p], caller)
 			}
 		}
 	}
@@ -85,6 +115,7 @@ func newAccess(s *snapshot, now time.Time) *access {
 	for _, p := range s.index.PlaintextPorts(now) {
 		for _, e := range p.Exceptions {
 			a.add(pair{plaintextNode, p.Workload.String()}, e.Exception.String())
+			a.ports[documentAt{document{spec.KindException, e.Exception.String()}, p.Workload.String(), p.Port}] = true
 		}
 	}
 	return a
@@ -194,17 +225,25 @@ func (a *access) withGroups(id string) []string {
 }
 
 // covering calls f with each edge of the spec that includes the calls between two nodes, and with each of that
-// edge's grants that applies to the service.
-func (a *access) covering(p pair, f func(edge pair, grant string)) {
+// edge's grants that applies to a port of the service. An empty port means any port.
+func (a *access) covering(p pair, port string, f func(edge pair, grant string)) {
 	services := a.withGroups(p.service)
 	for _, caller := range a.withGroups(p.caller) {
 		for _, service := range services {
 			edge := pair{caller, service}
 			for _, grant := range a.edges[edge] {
-				if service == p.service || a.reaches[grantTo{grant, p.service}] {
+				if isGroup(p.service) && service == p.service || a.applies(document{kindOf(p), grant}, p.service, port) {
 					f(edge, grant)
 				}
 			}
 		}
 	}
+}
+
+// applies reports whether a grant or an Exception applies to a port of a service. An empty port means any port.
+func (a *access) applies(d document, service, port string) bool {
+	if port == "" || a.external[service] { // an external service has only one port
+		return d.kind == spec.KindException || a.reaches[grantTo{d.name, service}]
+	}
+	return a.ports[documentAt{d, service, port}]
 }

@@ -118,6 +118,99 @@ func TestMap(t *testing.T) {
 	}
 }
 
+var twoPorts = doc("Workload", "shop/web", "") +
+	doc("Workload", "shop/orders", "serves: [{name: http, port: 8443, protocol: http}, {name: admin, port: 9443, protocol: http}]")
+
+func onPort(port string, r *ztv1.TrafficRow) *ztv1.TrafficRow {
+	r.Port = port
+	return r
+}
+
+// TestRevokedEdges checks the state of an edge whose traffic a grant named shop/g has allowed.
+func TestRevokedEdges(t *testing.T) {
+	const past = ", until: '2020-01-01T00:00:00Z'"
+	grant := func(name, ports, more string) string {
+		return doc("Grant", name, "from: {workloads: [web]}, to: {services: [orders], ports: ["+ports+"]}"+more)
+	}
+	exception := func(port string) string {
+		return doc("Exception", "shop/e", "finding: plaintext, subject: 'orders:"+port+"', peers: [10.0.0.0/24], owner: me, reason: old, until: SOON")
+	}
+	external := func(until string) string {
+		return doc("Service", "shop/api", "external: {hosts: [api.example], port: 80, protocol: http, tls: {disabled: true}}") +
+			doc("Grant", "shop/g", "from: {workloads: [web]}, to: {services: [api]}") +
+			doc("Exception", "shop/e", "finding: plaintext-egress, subject: api, owner: me, reason: old"+until)
+	}
+	segment := func(member string) string {
+		return doc("Segment", "mesh/s", "workloads: [shop/orders, "+member+"]") + doc("Workload", "shop/cart", "") +
+			doc("Grant", "shop/g", "from: {segments: [s]}, to: {services: [orders], ports: [admin]}")
+	}
+	approval := func(until string) string {
+		return gatewaySpec + doc("Grant", "shop/g", "from: {gateways: [edge/public], users: {provider: corp, subjects: [ada]}}, to: {services: [db]}"+until)
+	}
+	call := onPort("admin", row("shop/web", "shop/orders", "shop/g", 5, 0))
+	plain := onPort("admin", row("plaintext", "shop/orders", "", 5, 0))
+	out := onPort(spec.ExternalPort, row("shop/web", "shop/api", "shop/g", 5, 0))
+	tunnel := onPort("pg", row("edge/public", "shop/db", "shop/g", 5, 0))
+	for _, c := range []struct {
+		name, yaml string
+		row        *ztv1.TrafficRow
+		want       string
+	}{
+		{"unchanged", twoPorts + grant("shop/g", "admin", ""), call, "used"},
+		{"renamed", twoPorts + grant("shop/other", "admin", ""), call, "used"},
+		{"removed", twoPorts, call, "revoked admin"},
+		{"expired", twoPorts + grant("shop/g", "admin", past), call, "revoked admin"},
+		{"in shadow mode", twoPorts + grant("shop/g", "admin", ", mode: shadow"), call, "revoked admin"},
+		{"narrowed", twoPorts + grant("shop/g", "http", ""), call, "revoked admin"},
+		{"removed and blocked", twoPorts + block("shop/b", "workloads: [web]"), call, "blocked admin"},
+		{"in the Segment", twoPorts + segment("shop/web"), call, "used"},
+		{"left the Segment", twoPorts + segment("shop/cart"), call, "revoked admin"},
+		{"Exception", twoPorts + exception("admin"), plain, "plaintext"},
+		{"Exception removed", twoPorts, plain, "revoked admin"},
+		{"Exception moved", twoPorts + exception("http"), plain, "revoked admin"},
+		{"external", twoPorts + external(", until: SOON"), out, "used"},
+		{"external with an expired Exception", twoPorts + external(past), out, "revoked"},
+		{"temporary access", approval(", until: SOON"), tunnel, "used"},
+		{"only onRequest remains", approval(past), tunnel, "revoked pg"},
+	} {
+		e := newGraph(stateOf(t, c.yaml), &observations{recent: minute(c.row), history: minute(c.row)}).edge(pair{c.row.Caller, c.row.Service})
+		if got := strings.Join(append([]string{e.State}, e.RevokedPorts...), " "); got != c.want {
+			t.Errorf("%s: the edge is %q, want %q", c.name, got, c.want)
+		}
+	}
+
+	// After the traffic has left the window, only remaining access and new attempts are shown.
+	for _, c := range []struct {
+		yaml   string
+		recent []*ztv1.TrafficRow
+		want   []string
+	}{
+		{twoPorts, nil, nil},
+		{twoPorts, []*ztv1.TrafficRow{row("shop/web", "shop/orders", "", 0, 1)}, []string{"shop/web -> shop/orders revoked"}},
+		{twoPorts + grant("shop/g", "http", ""), nil, []string{"shop/web -> shop/orders unused shop/g"}},
+	} {
+		got := newGraph(stateOf(t, c.yaml), &observations{recent: minute(c.recent...), history: minute(call)}).wholeMap()
+		if diff := cmp.Diff(c.want, describe(got.Edges)); diff != "" {
+			t.Errorf("edges (-want +got):\n%s", diff)
+		}
+	}
+}
+
+// TestRestoredAccess checks that earlier denials do not hide access that the spec allows again.
+func TestRestoredAccess(t *testing.T) {
+	for _, c := range []struct{ method, reason, want string }{
+		{"GET", "block:shop/removed", stateUnused}, {"GET", "default", stateUnused}, {"", "default", stateUnused},
+		{"DELETE", "default", stateDenied}, {"GET", "token", stateDenied},
+	} {
+		g := newGraph(stateOf(t, graphSpec), &observations{recent: minute(), history: minute(), denied: &ztv1.ListDeniedResponse{Denied: []*ztv1.Denial{{
+			Caller: "spiffe://shop.example/ns/shop/sa/web", Service: "shop/orders", Port: "http", Method: c.method, LastPath: "/", Reason: c.reason, Count: 1,
+		}}}})
+		if e := g.edge(pair{"shop/web", "shop/orders"}); e.State != c.want || e.Denials != 1 {
+			t.Errorf("after the denial %v, the edge is %v, want the state %s and one denial", c, e, c.want)
+		}
+	}
+}
+
 // TestUnknownUsage checks that an edge or a grant is called unused only if its traffic would have been visible.
 func TestUnknownUsage(t *testing.T) {
 	gap := func(cause, workload string) func(*state, *observations) {

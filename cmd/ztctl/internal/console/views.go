@@ -54,6 +54,11 @@ func newSnapshot(info *ztv1.GetServerInfoResponse, stored *ztv1.ListDocumentsRes
 	if next, ok := s.index.NextChange(now); ok {
 		s.expires = next
 	}
+	for _, d := range s.docs { // NextChange omits a grant that expires outside its time windows
+		if until := d.GetGrant().GetUntil().AsTime(); until.After(now) && (s.expires.IsZero() || until.Before(s.expires)) {
+			s.expires = until
+		}
+	}
 	s.access = newAccess(s, now)
 	return s
 }

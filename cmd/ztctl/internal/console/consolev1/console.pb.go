@@ -530,9 +530,15 @@ type Node struct {
 	// Whether the user's role hides the node's traffic, apart from traffic from or to the user's namespaces.
 	Restricted bool `protobuf:"varint,8,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	// The traffic that the node received in the window. Unset if there was none.
-	Rates         *Rates `protobuf:"bytes,9,opt,name=rates,proto3" json:"rates,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Rates *Rates `protobuf:"bytes,9,opt,name=rates,proto3" json:"rates,omitempty"`
+	// The Blocks that name the node as a caller or as a service, sorted by name.
+	Blocks []*ActiveBlock `protobuf:"bytes,10,rep,name=blocks,proto3" json:"blocks,omitempty"`
+	// Whether a Block denies all calls from the node.
+	CallsBlocked bool `protobuf:"varint,11,opt,name=calls_blocked,json=callsBlocked,proto3" json:"calls_blocked,omitempty"`
+	// Whether a Block denies all calls to the node.
+	CallersBlocked bool `protobuf:"varint,12,opt,name=callers_blocked,json=callersBlocked,proto3" json:"callers_blocked,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
@@ -628,6 +634,99 @@ func (x *Node) GetRates() *Rates {
 	return nil
 }
 
+func (x *Node) GetBlocks() []*ActiveBlock {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
+}
+
+func (x *Node) GetCallsBlocked() bool {
+	if x != nil {
+		return x.CallsBlocked
+	}
+	return false
+}
+
+func (x *Node) GetCallersBlocked() bool {
+	if x != nil {
+		return x.CallersBlocked
+	}
+	return false
+}
+
+// ActiveBlock is a Block document that has not expired.
+type ActiveBlock struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The document, as namespace/name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The calls that the Block denies, such as "shop/web may call nothing".
+	Rule   string `protobuf:"bytes,2,opt,name=rule,proto3" json:"rule,omitempty"`
+	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Unset if the Block never expires.
+	Until         *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=until,proto3" json:"until,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ActiveBlock) Reset() {
+	*x = ActiveBlock{}
+	mi := &file_zt_console_v1_console_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ActiveBlock) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ActiveBlock) ProtoMessage() {}
+
+func (x *ActiveBlock) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_console_v1_console_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ActiveBlock.ProtoReflect.Descriptor instead.
+func (*ActiveBlock) Descriptor() ([]byte, []int) {
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ActiveBlock) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ActiveBlock) GetRule() string {
+	if x != nil {
+		return x.Rule
+	}
+	return ""
+}
+
+func (x *ActiveBlock) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *ActiveBlock) GetUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Until
+	}
+	return nil
+}
+
 // Edge is the access and the traffic from one node to another.
 type Edge struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -635,7 +734,10 @@ type Edge struct {
 	Caller  string `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
 	Service string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
 	// The first of these states that applies:
-	//   - "denied": Proxies denied traffic in the window, and allowed none.
+	//   - "blocked": Blocks deny every call that the edge's grants allow, or that proxies allowed earlier.
+	//   - "revoked": The edge has calls in the window, and the spec no longer allows any of the traffic that proxies
+	//     have allowed since Coverage.usage_since. Grants can remain for other ports, or with `onRequest`.
+	//   - "denied": Proxies denied traffic in the window and allowed none, and the spec still denies some of that traffic.
 	//   - "plaintext": An Exception lets callers connect without TLS. The rates show whether any caller did.
 	//   - "used": Proxies have allowed traffic since Coverage.usage_since. The rates can still be unset.
 	//   - "requestable": The only grants are those with `onRequest` and their approved copies.
@@ -646,20 +748,27 @@ type Edge struct {
 	Grants []string `protobuf:"bytes,4,rep,name=grants,proto3" json:"grants,omitempty"`
 	// The traffic in the window. Unset if there was none.
 	Rates *Rates `protobuf:"bytes,5,opt,name=rates,proto3" json:"rates,omitempty"`
-	// The number of denied requests and connections. An edge in the state "used" or "plaintext" can have denials too.
+	// The number of denied requests and connections. An edge in any state can have denials.
 	// If the traffic metrics do not have the denials, the number can include repetitions from before the window.
 	Denials uint32 `protobuf:"varint,6,opt,name=denials,proto3" json:"denials,omitempty"`
 	// Whether one of the grants lets requests through a gateway without a user.
 	Anonymous bool `protobuf:"varint,7,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
-	// Whether one of the grants has `onRequest`.
-	OnRequest     bool `protobuf:"varint,8,opt,name=on_request,json=onRequest,proto3" json:"on_request,omitempty"`
+	// Whether one of the grants has `onRequest`, and all access depends on an approval.
+	OnRequest bool `protobuf:"varint,8,opt,name=on_request,json=onRequest,proto3" json:"on_request,omitempty"`
+	// Whether one of the grants has `onRequest`, and another grant needs no approval.
+	MoreOnRequest bool `protobuf:"varint,9,opt,name=more_on_request,json=moreOnRequest,proto3" json:"more_on_request,omitempty"`
+	// The Blocks that deny the edge's calls, sorted by name. Unless the state is "blocked" or the edge has no grants,
+	// they deny only some callers, services or users.
+	Blocks []*ActiveBlock `protobuf:"bytes,10,rep,name=blocks,proto3" json:"blocks,omitempty"`
+	// The ports that allowed traffic in the window, and that the caller may no longer call. Sorted.
+	RevokedPorts  []string `protobuf:"bytes,11,rep,name=revoked_ports,json=revokedPorts,proto3" json:"revoked_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Edge) Reset() {
 	*x = Edge{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[7]
+	mi := &file_zt_console_v1_console_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -671,7 +780,7 @@ func (x *Edge) String() string {
 func (*Edge) ProtoMessage() {}
 
 func (x *Edge) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[7]
+	mi := &file_zt_console_v1_console_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -684,7 +793,7 @@ func (x *Edge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Edge.ProtoReflect.Descriptor instead.
 func (*Edge) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{7}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Edge) GetCaller() string {
@@ -743,6 +852,27 @@ func (x *Edge) GetOnRequest() bool {
 	return false
 }
 
+func (x *Edge) GetMoreOnRequest() bool {
+	if x != nil {
+		return x.MoreOnRequest
+	}
+	return false
+}
+
+func (x *Edge) GetBlocks() []*ActiveBlock {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
+}
+
+func (x *Edge) GetRevokedPorts() []string {
+	if x != nil {
+		return x.RevokedPorts
+	}
+	return nil
+}
+
 // Rates summarizes the traffic of a period.
 type Rates struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -764,7 +894,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[8]
+	mi := &file_zt_console_v1_console_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -776,7 +906,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[8]
+	mi := &file_zt_console_v1_console_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -789,7 +919,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{8}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Rates) GetRequests() float64 {
@@ -854,7 +984,7 @@ type GetEdgeRequest struct {
 
 func (x *GetEdgeRequest) Reset() {
 	*x = GetEdgeRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[9]
+	mi := &file_zt_console_v1_console_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -866,7 +996,7 @@ func (x *GetEdgeRequest) String() string {
 func (*GetEdgeRequest) ProtoMessage() {}
 
 func (x *GetEdgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[9]
+	mi := &file_zt_console_v1_console_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -879,7 +1009,7 @@ func (x *GetEdgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEdgeRequest.ProtoReflect.Descriptor instead.
 func (*GetEdgeRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{9}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetEdgeRequest) GetCaller() string {
@@ -918,7 +1048,7 @@ type GetEdgeResponse struct {
 
 func (x *GetEdgeResponse) Reset() {
 	*x = GetEdgeResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[10]
+	mi := &file_zt_console_v1_console_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -930,7 +1060,7 @@ func (x *GetEdgeResponse) String() string {
 func (*GetEdgeResponse) ProtoMessage() {}
 
 func (x *GetEdgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[10]
+	mi := &file_zt_console_v1_console_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -943,7 +1073,7 @@ func (x *GetEdgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEdgeResponse.ProtoReflect.Descriptor instead.
 func (*GetEdgeResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{10}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetEdgeResponse) GetEdge() *Edge {
@@ -1005,7 +1135,7 @@ type Permission struct {
 
 func (x *Permission) Reset() {
 	*x = Permission{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[11]
+	mi := &file_zt_console_v1_console_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1017,7 +1147,7 @@ func (x *Permission) String() string {
 func (*Permission) ProtoMessage() {}
 
 func (x *Permission) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[11]
+	mi := &file_zt_console_v1_console_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1030,7 +1160,7 @@ func (x *Permission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Permission.ProtoReflect.Descriptor instead.
 func (*Permission) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{11}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Permission) GetKind() string {
@@ -1113,7 +1243,7 @@ type Fix struct {
 
 func (x *Fix) Reset() {
 	*x = Fix{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[12]
+	mi := &file_zt_console_v1_console_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1125,7 +1255,7 @@ func (x *Fix) String() string {
 func (*Fix) ProtoMessage() {}
 
 func (x *Fix) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[12]
+	mi := &file_zt_console_v1_console_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1138,7 +1268,7 @@ func (x *Fix) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fix.ProtoReflect.Descriptor instead.
 func (*Fix) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{12}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Fix) GetAction() string {
@@ -1174,14 +1304,16 @@ type GetServiceRequest struct {
 	// The workload or Service, as namespace/name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// See GetMapRequest.window.
-	Window        *durationpb.Duration `protobuf:"bytes,2,opt,name=window,proto3" json:"window,omitempty"`
+	Window *durationpb.Duration `protobuf:"bytes,2,opt,name=window,proto3" json:"window,omitempty"`
+	// If set, the edges and the node's rates cover only the ports with this name.
+	Port          string `protobuf:"bytes,3,opt,name=port,proto3" json:"port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetServiceRequest) Reset() {
 	*x = GetServiceRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[13]
+	mi := &file_zt_console_v1_console_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1193,7 +1325,7 @@ func (x *GetServiceRequest) String() string {
 func (*GetServiceRequest) ProtoMessage() {}
 
 func (x *GetServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[13]
+	mi := &file_zt_console_v1_console_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1206,7 +1338,7 @@ func (x *GetServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServiceRequest.ProtoReflect.Descriptor instead.
 func (*GetServiceRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{13}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetServiceRequest) GetName() string {
@@ -1221,6 +1353,13 @@ func (x *GetServiceRequest) GetWindow() *durationpb.Duration {
 		return x.Window
 	}
 	return nil
+}
+
+func (x *GetServiceRequest) GetPort() string {
+	if x != nil {
+		return x.Port
+	}
+	return ""
 }
 
 type GetServiceResponse struct {
@@ -1252,7 +1391,7 @@ type GetServiceResponse struct {
 
 func (x *GetServiceResponse) Reset() {
 	*x = GetServiceResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[14]
+	mi := &file_zt_console_v1_console_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1264,7 +1403,7 @@ func (x *GetServiceResponse) String() string {
 func (*GetServiceResponse) ProtoMessage() {}
 
 func (x *GetServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[14]
+	mi := &file_zt_console_v1_console_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1277,7 +1416,7 @@ func (x *GetServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServiceResponse.ProtoReflect.Descriptor instead.
 func (*GetServiceResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{14}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetServiceResponse) GetNode() *Node {
@@ -1383,7 +1522,7 @@ type ExternalRoute struct {
 
 func (x *ExternalRoute) Reset() {
 	*x = ExternalRoute{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[15]
+	mi := &file_zt_console_v1_console_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1395,7 +1534,7 @@ func (x *ExternalRoute) String() string {
 func (*ExternalRoute) ProtoMessage() {}
 
 func (x *ExternalRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[15]
+	mi := &file_zt_console_v1_console_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1408,7 +1547,7 @@ func (x *ExternalRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalRoute.ProtoReflect.Descriptor instead.
 func (*ExternalRoute) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{15}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ExternalRoute) GetDestinations() []string {
@@ -1461,7 +1600,7 @@ type ServicePort struct {
 
 func (x *ServicePort) Reset() {
 	*x = ServicePort{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[16]
+	mi := &file_zt_console_v1_console_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1473,7 +1612,7 @@ func (x *ServicePort) String() string {
 func (*ServicePort) ProtoMessage() {}
 
 func (x *ServicePort) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[16]
+	mi := &file_zt_console_v1_console_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1486,7 +1625,7 @@ func (x *ServicePort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
 func (*ServicePort) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{16}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ServicePort) GetName() string {
@@ -1541,7 +1680,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[17]
+	mi := &file_zt_console_v1_console_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1553,7 +1692,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[17]
+	mi := &file_zt_console_v1_console_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1566,7 +1705,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{17}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Instance) GetProxy() *v1alpha1.Proxy {
@@ -1614,7 +1753,7 @@ type GetGatewayRequest struct {
 
 func (x *GetGatewayRequest) Reset() {
 	*x = GetGatewayRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[18]
+	mi := &file_zt_console_v1_console_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1626,7 +1765,7 @@ func (x *GetGatewayRequest) String() string {
 func (*GetGatewayRequest) ProtoMessage() {}
 
 func (x *GetGatewayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[18]
+	mi := &file_zt_console_v1_console_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1639,7 +1778,7 @@ func (x *GetGatewayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGatewayRequest.ProtoReflect.Descriptor instead.
 func (*GetGatewayRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{18}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetGatewayRequest) GetName() string {
@@ -1676,7 +1815,7 @@ type GetGatewayResponse struct {
 
 func (x *GetGatewayResponse) Reset() {
 	*x = GetGatewayResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[19]
+	mi := &file_zt_console_v1_console_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1688,7 +1827,7 @@ func (x *GetGatewayResponse) String() string {
 func (*GetGatewayResponse) ProtoMessage() {}
 
 func (x *GetGatewayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[19]
+	mi := &file_zt_console_v1_console_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1701,7 +1840,7 @@ func (x *GetGatewayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGatewayResponse.ProtoReflect.Descriptor instead.
 func (*GetGatewayResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{19}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetGatewayResponse) GetNames() []string {
@@ -1805,7 +1944,7 @@ type GatewayRoute struct {
 
 func (x *GatewayRoute) Reset() {
 	*x = GatewayRoute{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[20]
+	mi := &file_zt_console_v1_console_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1817,7 +1956,7 @@ func (x *GatewayRoute) String() string {
 func (*GatewayRoute) ProtoMessage() {}
 
 func (x *GatewayRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[20]
+	mi := &file_zt_console_v1_console_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1830,7 +1969,7 @@ func (x *GatewayRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayRoute.ProtoReflect.Descriptor instead.
 func (*GatewayRoute) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{20}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GatewayRoute) GetName() string {
@@ -1881,7 +2020,7 @@ type GatewayRule struct {
 
 func (x *GatewayRule) Reset() {
 	*x = GatewayRule{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[21]
+	mi := &file_zt_console_v1_console_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1893,7 +2032,7 @@ func (x *GatewayRule) String() string {
 func (*GatewayRule) ProtoMessage() {}
 
 func (x *GatewayRule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[21]
+	mi := &file_zt_console_v1_console_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1906,7 +2045,7 @@ func (x *GatewayRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayRule.ProtoReflect.Descriptor instead.
 func (*GatewayRule) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{21}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GatewayRule) GetMatch() string {
@@ -1939,14 +2078,18 @@ type GatewayBackend struct {
 	// Zero for a TCP port.
 	Weight uint32 `protobuf:"varint,3,opt,name=weight,proto3" json:"weight,omitempty"`
 	// The grants for the port that name the gateway.
-	Grants        []*GatewayGrant `protobuf:"bytes,4,rep,name=grants,proto3" json:"grants,omitempty"`
+	Grants []*GatewayGrant `protobuf:"bytes,4,rep,name=grants,proto3" json:"grants,omitempty"`
+	// The Blocks that deny all or some of the requests that the grants allow.
+	Blocks []*ActiveBlock `protobuf:"bytes,5,rep,name=blocks,proto3" json:"blocks,omitempty"`
+	// Whether the Blocks deny all of those requests.
+	Blocked       bool `protobuf:"varint,6,opt,name=blocked,proto3" json:"blocked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GatewayBackend) Reset() {
 	*x = GatewayBackend{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[22]
+	mi := &file_zt_console_v1_console_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1958,7 +2101,7 @@ func (x *GatewayBackend) String() string {
 func (*GatewayBackend) ProtoMessage() {}
 
 func (x *GatewayBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[22]
+	mi := &file_zt_console_v1_console_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1971,7 +2114,7 @@ func (x *GatewayBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayBackend.ProtoReflect.Descriptor instead.
 func (*GatewayBackend) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{22}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GatewayBackend) GetService() string {
@@ -2002,6 +2145,20 @@ func (x *GatewayBackend) GetGrants() []*GatewayGrant {
 	return nil
 }
 
+func (x *GatewayBackend) GetBlocks() []*ActiveBlock {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
+}
+
+func (x *GatewayBackend) GetBlocked() bool {
+	if x != nil {
+		return x.Blocked
+	}
+	return false
+}
+
 type GatewayGrant struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Grant, as namespace/name.
@@ -2018,7 +2175,7 @@ type GatewayGrant struct {
 
 func (x *GatewayGrant) Reset() {
 	*x = GatewayGrant{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[23]
+	mi := &file_zt_console_v1_console_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2030,7 +2187,7 @@ func (x *GatewayGrant) String() string {
 func (*GatewayGrant) ProtoMessage() {}
 
 func (x *GatewayGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[23]
+	mi := &file_zt_console_v1_console_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2043,7 +2200,7 @@ func (x *GatewayGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayGrant.ProtoReflect.Descriptor instead.
 func (*GatewayGrant) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{23}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GatewayGrant) GetName() string {
@@ -2097,7 +2254,7 @@ type ListRequestsRequest struct {
 
 func (x *ListRequestsRequest) Reset() {
 	*x = ListRequestsRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[24]
+	mi := &file_zt_console_v1_console_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2109,7 +2266,7 @@ func (x *ListRequestsRequest) String() string {
 func (*ListRequestsRequest) ProtoMessage() {}
 
 func (x *ListRequestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[24]
+	mi := &file_zt_console_v1_console_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2122,7 +2279,7 @@ func (x *ListRequestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequestsRequest.ProtoReflect.Descriptor instead.
 func (*ListRequestsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{24}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListRequestsRequest) GetCaller() string {
@@ -2174,7 +2331,7 @@ type ListRequestsResponse struct {
 
 func (x *ListRequestsResponse) Reset() {
 	*x = ListRequestsResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[25]
+	mi := &file_zt_console_v1_console_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2186,7 +2343,7 @@ func (x *ListRequestsResponse) String() string {
 func (*ListRequestsResponse) ProtoMessage() {}
 
 func (x *ListRequestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[25]
+	mi := &file_zt_console_v1_console_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2199,7 +2356,7 @@ func (x *ListRequestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequestsResponse.ProtoReflect.Descriptor instead.
 func (*ListRequestsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{25}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListRequestsResponse) GetRecords() []*v1alpha1.DecisionRecord {
@@ -2242,7 +2399,7 @@ type ExplainDenialRequest struct {
 
 func (x *ExplainDenialRequest) Reset() {
 	*x = ExplainDenialRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[26]
+	mi := &file_zt_console_v1_console_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2254,7 +2411,7 @@ func (x *ExplainDenialRequest) String() string {
 func (*ExplainDenialRequest) ProtoMessage() {}
 
 func (x *ExplainDenialRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[26]
+	mi := &file_zt_console_v1_console_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2267,7 +2424,7 @@ func (x *ExplainDenialRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainDenialRequest.ProtoReflect.Descriptor instead.
 func (*ExplainDenialRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{26}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ExplainDenialRequest) GetCaller() string {
@@ -2356,7 +2513,7 @@ type ExplainDenialResponse struct {
 
 func (x *ExplainDenialResponse) Reset() {
 	*x = ExplainDenialResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[27]
+	mi := &file_zt_console_v1_console_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2368,7 +2525,7 @@ func (x *ExplainDenialResponse) String() string {
 func (*ExplainDenialResponse) ProtoMessage() {}
 
 func (x *ExplainDenialResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[27]
+	mi := &file_zt_console_v1_console_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2381,7 +2538,7 @@ func (x *ExplainDenialResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainDenialResponse.ProtoReflect.Descriptor instead.
 func (*ExplainDenialResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{27}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ExplainDenialResponse) GetRecord() *v1alpha1.DecisionRecord {
@@ -2451,7 +2608,7 @@ type NearGrant struct {
 
 func (x *NearGrant) Reset() {
 	*x = NearGrant{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[28]
+	mi := &file_zt_console_v1_console_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2463,7 +2620,7 @@ func (x *NearGrant) String() string {
 func (*NearGrant) ProtoMessage() {}
 
 func (x *NearGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[28]
+	mi := &file_zt_console_v1_console_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2476,7 +2633,7 @@ func (x *NearGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NearGrant.ProtoReflect.Descriptor instead.
 func (*NearGrant) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{28}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *NearGrant) GetGrant() string {
@@ -2510,7 +2667,7 @@ type FailedField struct {
 
 func (x *FailedField) Reset() {
 	*x = FailedField{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[29]
+	mi := &file_zt_console_v1_console_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2522,7 +2679,7 @@ func (x *FailedField) String() string {
 func (*FailedField) ProtoMessage() {}
 
 func (x *FailedField) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[29]
+	mi := &file_zt_console_v1_console_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2535,7 +2692,7 @@ func (x *FailedField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedField.ProtoReflect.Descriptor instead.
 func (*FailedField) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{29}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FailedField) GetField() string {
@@ -2574,7 +2731,7 @@ type ListNamesRequest struct {
 
 func (x *ListNamesRequest) Reset() {
 	*x = ListNamesRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[30]
+	mi := &file_zt_console_v1_console_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2586,7 +2743,7 @@ func (x *ListNamesRequest) String() string {
 func (*ListNamesRequest) ProtoMessage() {}
 
 func (x *ListNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[30]
+	mi := &file_zt_console_v1_console_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2599,7 +2756,7 @@ func (x *ListNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamesRequest.ProtoReflect.Descriptor instead.
 func (*ListNamesRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{30}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{31}
 }
 
 type ListNamesResponse struct {
@@ -2620,7 +2777,7 @@ type ListNamesResponse struct {
 
 func (x *ListNamesResponse) Reset() {
 	*x = ListNamesResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[31]
+	mi := &file_zt_console_v1_console_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2632,7 +2789,7 @@ func (x *ListNamesResponse) String() string {
 func (*ListNamesResponse) ProtoMessage() {}
 
 func (x *ListNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[31]
+	mi := &file_zt_console_v1_console_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2645,7 +2802,7 @@ func (x *ListNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamesResponse.ProtoReflect.Descriptor instead.
 func (*ListNamesResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{31}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListNamesResponse) GetNamespaces() []string {
@@ -2701,7 +2858,7 @@ type Callee struct {
 
 func (x *Callee) Reset() {
 	*x = Callee{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[32]
+	mi := &file_zt_console_v1_console_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2713,7 +2870,7 @@ func (x *Callee) String() string {
 func (*Callee) ProtoMessage() {}
 
 func (x *Callee) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[32]
+	mi := &file_zt_console_v1_console_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2726,7 +2883,7 @@ func (x *Callee) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Callee.ProtoReflect.Descriptor instead.
 func (*Callee) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{32}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Callee) GetName() string {
@@ -2763,7 +2920,7 @@ type CheckAccessRequest struct {
 
 func (x *CheckAccessRequest) Reset() {
 	*x = CheckAccessRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[33]
+	mi := &file_zt_console_v1_console_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2775,7 +2932,7 @@ func (x *CheckAccessRequest) String() string {
 func (*CheckAccessRequest) ProtoMessage() {}
 
 func (x *CheckAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[33]
+	mi := &file_zt_console_v1_console_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2788,7 +2945,7 @@ func (x *CheckAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAccessRequest.ProtoReflect.Descriptor instead.
 func (*CheckAccessRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{33}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CheckAccessRequest) GetQuestion() string {
@@ -2851,7 +3008,7 @@ type CheckAccessResponse struct {
 
 func (x *CheckAccessResponse) Reset() {
 	*x = CheckAccessResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[34]
+	mi := &file_zt_console_v1_console_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2863,7 +3020,7 @@ func (x *CheckAccessResponse) String() string {
 func (*CheckAccessResponse) ProtoMessage() {}
 
 func (x *CheckAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[34]
+	mi := &file_zt_console_v1_console_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2876,7 +3033,7 @@ func (x *CheckAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAccessResponse.ProtoReflect.Descriptor instead.
 func (*CheckAccessResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{34}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CheckAccessResponse) GetCan() *v1alpha1.CanResponse {
@@ -2937,7 +3094,7 @@ type GetChangeRequest struct {
 
 func (x *GetChangeRequest) Reset() {
 	*x = GetChangeRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[35]
+	mi := &file_zt_console_v1_console_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2949,7 +3106,7 @@ func (x *GetChangeRequest) String() string {
 func (*GetChangeRequest) ProtoMessage() {}
 
 func (x *GetChangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[35]
+	mi := &file_zt_console_v1_console_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2962,7 +3119,7 @@ func (x *GetChangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangeRequest.ProtoReflect.Descriptor instead.
 func (*GetChangeRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{35}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetChangeRequest) GetRevision() uint64 {
@@ -2997,7 +3154,7 @@ type GetChangeResponse struct {
 
 func (x *GetChangeResponse) Reset() {
 	*x = GetChangeResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[36]
+	mi := &file_zt_console_v1_console_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3009,7 +3166,7 @@ func (x *GetChangeResponse) String() string {
 func (*GetChangeResponse) ProtoMessage() {}
 
 func (x *GetChangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[36]
+	mi := &file_zt_console_v1_console_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3022,7 +3179,7 @@ func (x *GetChangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangeResponse.ProtoReflect.Descriptor instead.
 func (*GetChangeResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{36}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetChangeResponse) GetRevision() uint64 {
@@ -3124,7 +3281,7 @@ type DocumentDiff struct {
 
 func (x *DocumentDiff) Reset() {
 	*x = DocumentDiff{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[37]
+	mi := &file_zt_console_v1_console_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3136,7 +3293,7 @@ func (x *DocumentDiff) String() string {
 func (*DocumentDiff) ProtoMessage() {}
 
 func (x *DocumentDiff) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[37]
+	mi := &file_zt_console_v1_console_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3149,7 +3306,7 @@ func (x *DocumentDiff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DocumentDiff.ProtoReflect.Descriptor instead.
 func (*DocumentDiff) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{37}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DocumentDiff) GetAction() string {
@@ -3198,7 +3355,7 @@ type DiffLine struct {
 
 func (x *DiffLine) Reset() {
 	*x = DiffLine{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[38]
+	mi := &file_zt_console_v1_console_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3210,7 +3367,7 @@ func (x *DiffLine) String() string {
 func (*DiffLine) ProtoMessage() {}
 
 func (x *DiffLine) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[38]
+	mi := &file_zt_console_v1_console_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3223,7 +3380,7 @@ func (x *DiffLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffLine.ProtoReflect.Descriptor instead.
 func (*DiffLine) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{38}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DiffLine) GetOp() string {
@@ -3260,7 +3417,7 @@ type AccessChange struct {
 
 func (x *AccessChange) Reset() {
 	*x = AccessChange{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[39]
+	mi := &file_zt_console_v1_console_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3272,7 +3429,7 @@ func (x *AccessChange) String() string {
 func (*AccessChange) ProtoMessage() {}
 
 func (x *AccessChange) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[39]
+	mi := &file_zt_console_v1_console_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3285,7 +3442,7 @@ func (x *AccessChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessChange.ProtoReflect.Descriptor instead.
 func (*AccessChange) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{39}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *AccessChange) GetCallers() []string {
@@ -3345,7 +3502,7 @@ type ListFindingsRequest struct {
 
 func (x *ListFindingsRequest) Reset() {
 	*x = ListFindingsRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[40]
+	mi := &file_zt_console_v1_console_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3357,7 +3514,7 @@ func (x *ListFindingsRequest) String() string {
 func (*ListFindingsRequest) ProtoMessage() {}
 
 func (x *ListFindingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[40]
+	mi := &file_zt_console_v1_console_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3370,7 +3527,7 @@ func (x *ListFindingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFindingsRequest.ProtoReflect.Descriptor instead.
 func (*ListFindingsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{40}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{41}
 }
 
 type ListFindingsResponse struct {
@@ -3391,7 +3548,7 @@ type ListFindingsResponse struct {
 
 func (x *ListFindingsResponse) Reset() {
 	*x = ListFindingsResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[41]
+	mi := &file_zt_console_v1_console_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3403,7 +3560,7 @@ func (x *ListFindingsResponse) String() string {
 func (*ListFindingsResponse) ProtoMessage() {}
 
 func (x *ListFindingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[41]
+	mi := &file_zt_console_v1_console_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3416,7 +3573,7 @@ func (x *ListFindingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFindingsResponse.ProtoReflect.Descriptor instead.
 func (*ListFindingsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{41}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListFindingsResponse) GetRules() []*Rule {
@@ -3481,7 +3638,7 @@ type Rule struct {
 
 func (x *Rule) Reset() {
 	*x = Rule{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[42]
+	mi := &file_zt_console_v1_console_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3493,7 +3650,7 @@ func (x *Rule) String() string {
 func (*Rule) ProtoMessage() {}
 
 func (x *Rule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[42]
+	mi := &file_zt_console_v1_console_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3506,7 +3663,7 @@ func (x *Rule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rule.ProtoReflect.Descriptor instead.
 func (*Rule) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{42}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Rule) GetId() string {
@@ -3577,7 +3734,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[43]
+	mi := &file_zt_console_v1_console_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3589,7 +3746,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[43]
+	mi := &file_zt_console_v1_console_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3602,7 +3759,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{43}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Finding) GetFingerprint() string {
@@ -3665,7 +3822,7 @@ type NotChecked struct {
 
 func (x *NotChecked) Reset() {
 	*x = NotChecked{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[44]
+	mi := &file_zt_console_v1_console_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3677,7 +3834,7 @@ func (x *NotChecked) String() string {
 func (*NotChecked) ProtoMessage() {}
 
 func (x *NotChecked) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[44]
+	mi := &file_zt_console_v1_console_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3690,7 +3847,7 @@ func (x *NotChecked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotChecked.ProtoReflect.Descriptor instead.
 func (*NotChecked) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{44}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *NotChecked) GetRules() []string {
@@ -3747,7 +3904,7 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	"\x05until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12;\n" +
 	"\vusage_since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"usageSince\x12+\n" +
-	"\x04gaps\x18\x04 \x03(\v2\x17.zt.v1alpha1.TrafficGapR\x04gaps\"\xfe\x01\n" +
+	"\x04gaps\x18\x04 \x03(\v2\x17.zt.v1alpha1.TrafficGapR\x04gaps\"\x80\x03\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1c\n" +
@@ -3759,7 +3916,16 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	"\n" +
 	"restricted\x18\b \x01(\bR\n" +
 	"restricted\x12*\n" +
-	"\x05rates\x18\t \x01(\v2\x14.zt.console.v1.RatesR\x05rates\"\xe9\x01\n" +
+	"\x05rates\x18\t \x01(\v2\x14.zt.console.v1.RatesR\x05rates\x122\n" +
+	"\x06blocks\x18\n" +
+	" \x03(\v2\x1a.zt.console.v1.ActiveBlockR\x06blocks\x12#\n" +
+	"\rcalls_blocked\x18\v \x01(\bR\fcallsBlocked\x12'\n" +
+	"\x0fcallers_blocked\x18\f \x01(\bR\x0ecallersBlocked\"\x7f\n" +
+	"\vActiveBlock\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04rule\x18\x02 \x01(\tR\x04rule\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x120\n" +
+	"\x05until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\"\xea\x02\n" +
 	"\x04Edge\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x14\n" +
@@ -3769,7 +3935,11 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	"\adenials\x18\x06 \x01(\rR\adenials\x12\x1c\n" +
 	"\tanonymous\x18\a \x01(\bR\tanonymous\x12\x1d\n" +
 	"\n" +
-	"on_request\x18\b \x01(\bR\tonRequest\"\xcd\x01\n" +
+	"on_request\x18\b \x01(\bR\tonRequest\x12&\n" +
+	"\x0fmore_on_request\x18\t \x01(\bR\rmoreOnRequest\x122\n" +
+	"\x06blocks\x18\n" +
+	" \x03(\v2\x1a.zt.console.v1.ActiveBlockR\x06blocks\x12#\n" +
+	"\rrevoked_ports\x18\v \x03(\tR\frevokedPorts\"\xcd\x01\n" +
 	"\x05Rates\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x01R\brequests\x12 \n" +
 	"\vconnections\x18\x02 \x01(\x01R\vconnections\x12\x16\n" +
@@ -3805,10 +3975,11 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	"\x06action\x18\x01 \x01(\tR\x06action\x12\x12\n" +
 	"\x04yaml\x18\x02 \x01(\tR\x04yaml\x12\x18\n" +
 	"\acommand\x18\x03 \x01(\tR\acommand\x12\x1c\n" +
-	"\tconflicts\x18\x04 \x03(\tR\tconflicts\"Z\n" +
+	"\tconflicts\x18\x04 \x03(\tR\tconflicts\"n\n" +
 	"\x11GetServiceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
-	"\x06window\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06window\"\xb0\x04\n" +
+	"\x06window\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06window\x12\x12\n" +
+	"\x04port\x18\x03 \x01(\tR\x04port\"\xb0\x04\n" +
 	"\x12GetServiceResponse\x12'\n" +
 	"\x04node\x18\x01 \x01(\v2\x13.zt.console.v1.NodeR\x04node\x12\x1c\n" +
 	"\tworkloads\x18\x02 \x03(\tR\tworkloads\x120\n" +
@@ -3868,12 +4039,14 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	"\vGatewayRule\x12\x14\n" +
 	"\x05match\x18\x01 \x01(\tR\x05match\x12\x1a\n" +
 	"\bredirect\x18\x02 \x01(\tR\bredirect\x129\n" +
-	"\bbackends\x18\x03 \x03(\v2\x1d.zt.console.v1.GatewayBackendR\bbackends\"\x8b\x01\n" +
+	"\bbackends\x18\x03 \x03(\v2\x1d.zt.console.v1.GatewayBackendR\bbackends\"\xd9\x01\n" +
 	"\x0eGatewayBackend\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\tR\x04port\x12\x16\n" +
 	"\x06weight\x18\x03 \x01(\rR\x06weight\x123\n" +
-	"\x06grants\x18\x04 \x03(\v2\x1b.zt.console.v1.GatewayGrantR\x06grants\"\x95\x01\n" +
+	"\x06grants\x18\x04 \x03(\v2\x1b.zt.console.v1.GatewayGrantR\x06grants\x122\n" +
+	"\x06blocks\x18\x05 \x03(\v2\x1a.zt.console.v1.ActiveBlockR\x06blocks\x12\x18\n" +
+	"\ablocked\x18\x06 \x01(\bR\ablocked\"\x95\x01\n" +
 	"\fGatewayGrant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\asummary\x18\x02 \x01(\tR\asummary\x12\x1c\n" +
@@ -4047,7 +4220,7 @@ func file_zt_console_v1_console_proto_rawDescGZIP() []byte {
 	return file_zt_console_v1_console_proto_rawDescData
 }
 
-var file_zt_console_v1_console_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_zt_console_v1_console_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_zt_console_v1_console_proto_goTypes = []any{
 	(*Error)(nil),                         // 0: zt.console.v1.Error
 	(*GetSessionRequest)(nil),             // 1: zt.console.v1.GetSessionRequest
@@ -4056,168 +4229,173 @@ var file_zt_console_v1_console_proto_goTypes = []any{
 	(*GetMapResponse)(nil),                // 4: zt.console.v1.GetMapResponse
 	(*Coverage)(nil),                      // 5: zt.console.v1.Coverage
 	(*Node)(nil),                          // 6: zt.console.v1.Node
-	(*Edge)(nil),                          // 7: zt.console.v1.Edge
-	(*Rates)(nil),                         // 8: zt.console.v1.Rates
-	(*GetEdgeRequest)(nil),                // 9: zt.console.v1.GetEdgeRequest
-	(*GetEdgeResponse)(nil),               // 10: zt.console.v1.GetEdgeResponse
-	(*Permission)(nil),                    // 11: zt.console.v1.Permission
-	(*Fix)(nil),                           // 12: zt.console.v1.Fix
-	(*GetServiceRequest)(nil),             // 13: zt.console.v1.GetServiceRequest
-	(*GetServiceResponse)(nil),            // 14: zt.console.v1.GetServiceResponse
-	(*ExternalRoute)(nil),                 // 15: zt.console.v1.ExternalRoute
-	(*ServicePort)(nil),                   // 16: zt.console.v1.ServicePort
-	(*Instance)(nil),                      // 17: zt.console.v1.Instance
-	(*GetGatewayRequest)(nil),             // 18: zt.console.v1.GetGatewayRequest
-	(*GetGatewayResponse)(nil),            // 19: zt.console.v1.GetGatewayResponse
-	(*GatewayRoute)(nil),                  // 20: zt.console.v1.GatewayRoute
-	(*GatewayRule)(nil),                   // 21: zt.console.v1.GatewayRule
-	(*GatewayBackend)(nil),                // 22: zt.console.v1.GatewayBackend
-	(*GatewayGrant)(nil),                  // 23: zt.console.v1.GatewayGrant
-	(*ListRequestsRequest)(nil),           // 24: zt.console.v1.ListRequestsRequest
-	(*ListRequestsResponse)(nil),          // 25: zt.console.v1.ListRequestsResponse
-	(*ExplainDenialRequest)(nil),          // 26: zt.console.v1.ExplainDenialRequest
-	(*ExplainDenialResponse)(nil),         // 27: zt.console.v1.ExplainDenialResponse
-	(*NearGrant)(nil),                     // 28: zt.console.v1.NearGrant
-	(*FailedField)(nil),                   // 29: zt.console.v1.FailedField
-	(*ListNamesRequest)(nil),              // 30: zt.console.v1.ListNamesRequest
-	(*ListNamesResponse)(nil),             // 31: zt.console.v1.ListNamesResponse
-	(*Callee)(nil),                        // 32: zt.console.v1.Callee
-	(*CheckAccessRequest)(nil),            // 33: zt.console.v1.CheckAccessRequest
-	(*CheckAccessResponse)(nil),           // 34: zt.console.v1.CheckAccessResponse
-	(*GetChangeRequest)(nil),              // 35: zt.console.v1.GetChangeRequest
-	(*GetChangeResponse)(nil),             // 36: zt.console.v1.GetChangeResponse
-	(*DocumentDiff)(nil),                  // 37: zt.console.v1.DocumentDiff
-	(*DiffLine)(nil),                      // 38: zt.console.v1.DiffLine
-	(*AccessChange)(nil),                  // 39: zt.console.v1.AccessChange
-	(*ListFindingsRequest)(nil),           // 40: zt.console.v1.ListFindingsRequest
-	(*ListFindingsResponse)(nil),          // 41: zt.console.v1.ListFindingsResponse
-	(*Rule)(nil),                          // 42: zt.console.v1.Rule
-	(*Finding)(nil),                       // 43: zt.console.v1.Finding
-	(*NotChecked)(nil),                    // 44: zt.console.v1.NotChecked
-	nil,                                   // 45: zt.console.v1.CheckAccessRequest.HeadersEntry
-	(*timestamppb.Timestamp)(nil),         // 46: google.protobuf.Timestamp
-	(*v1alpha1.Staleness)(nil),            // 47: zt.v1alpha1.Staleness
-	(*durationpb.Duration)(nil),           // 48: google.protobuf.Duration
-	(*v1alpha1.TrafficGap)(nil),           // 49: zt.v1alpha1.TrafficGap
-	(*v1alpha1.Denial)(nil),               // 50: zt.v1alpha1.Denial
-	(*v1alpha1.CredentialStatus)(nil),     // 51: zt.v1alpha1.CredentialStatus
-	(*v1alpha1.Proxy)(nil),                // 52: zt.v1alpha1.Proxy
-	(*v1alpha1.GatewayListener)(nil),      // 53: zt.v1alpha1.GatewayListener
-	(*v1alpha1.GatewayCertificate)(nil),   // 54: zt.v1alpha1.GatewayCertificate
-	(v1alpha1.Verdict)(0),                 // 55: zt.v1alpha1.Verdict
-	(*v1alpha1.DecisionRecord)(nil),       // 56: zt.v1alpha1.DecisionRecord
-	(*v1alpha1.User)(nil),                 // 57: zt.v1alpha1.User
-	(*v1alpha1.CanResponse)(nil),          // 58: zt.v1alpha1.CanResponse
-	(*v1alpha1.WhoCanResponse)(nil),       // 59: zt.v1alpha1.WhoCanResponse
-	(*v1alpha1.WhatCanResponse)(nil),      // 60: zt.v1alpha1.WhatCanResponse
-	(*v1alpha1.WhyResponse)(nil),          // 61: zt.v1alpha1.WhyResponse
-	(*v1alpha1.WatchReceiptResponse)(nil), // 62: zt.v1alpha1.WatchReceiptResponse
+	(*ActiveBlock)(nil),                   // 7: zt.console.v1.ActiveBlock
+	(*Edge)(nil),                          // 8: zt.console.v1.Edge
+	(*Rates)(nil),                         // 9: zt.console.v1.Rates
+	(*GetEdgeRequest)(nil),                // 10: zt.console.v1.GetEdgeRequest
+	(*GetEdgeResponse)(nil),               // 11: zt.console.v1.GetEdgeResponse
+	(*Permission)(nil),                    // 12: zt.console.v1.Permission
+	(*Fix)(nil),                           // 13: zt.console.v1.Fix
+	(*GetServiceRequest)(nil),             // 14: zt.console.v1.GetServiceRequest
+	(*GetServiceResponse)(nil),            // 15: zt.console.v1.GetServiceResponse
+	(*ExternalRoute)(nil),                 // 16: zt.console.v1.ExternalRoute
+	(*ServicePort)(nil),                   // 17: zt.console.v1.ServicePort
+	(*Instance)(nil),                      // 18: zt.console.v1.Instance
+	(*GetGatewayRequest)(nil),             // 19: zt.console.v1.GetGatewayRequest
+	(*GetGatewayResponse)(nil),            // 20: zt.console.v1.GetGatewayResponse
+	(*GatewayRoute)(nil),                  // 21: zt.console.v1.GatewayRoute
+	(*GatewayRule)(nil),                   // 22: zt.console.v1.GatewayRule
+	(*GatewayBackend)(nil),                // 23: zt.console.v1.GatewayBackend
+	(*GatewayGrant)(nil),                  // 24: zt.console.v1.GatewayGrant
+	(*ListRequestsRequest)(nil),           // 25: zt.console.v1.ListRequestsRequest
+	(*ListRequestsResponse)(nil),          // 26: zt.console.v1.ListRequestsResponse
+	(*ExplainDenialRequest)(nil),          // 27: zt.console.v1.ExplainDenialRequest
+	(*ExplainDenialResponse)(nil),         // 28: zt.console.v1.ExplainDenialResponse
+	(*NearGrant)(nil),                     // 29: zt.console.v1.NearGrant
+	(*FailedField)(nil),                   // 30: zt.console.v1.FailedField
+	(*ListNamesRequest)(nil),              // 31: zt.console.v1.ListNamesRequest
+	(*ListNamesResponse)(nil),             // 32: zt.console.v1.ListNamesResponse
+	(*Callee)(nil),                        // 33: zt.console.v1.Callee
+	(*CheckAccessRequest)(nil),            // 34: zt.console.v1.CheckAccessRequest
+	(*CheckAccessResponse)(nil),           // 35: zt.console.v1.CheckAccessResponse
+	(*GetChangeRequest)(nil),              // 36: zt.console.v1.GetChangeRequest
+	(*GetChangeResponse)(nil),             // 37: zt.console.v1.GetChangeResponse
+	(*DocumentDiff)(nil),                  // 38: zt.console.v1.DocumentDiff
+	(*DiffLine)(nil),                      // 39: zt.console.v1.DiffLine
+	(*AccessChange)(nil),                  // 40: zt.console.v1.AccessChange
+	(*ListFindingsRequest)(nil),           // 41: zt.console.v1.ListFindingsRequest
+	(*ListFindingsResponse)(nil),          // 42: zt.console.v1.ListFindingsResponse
+	(*Rule)(nil),                          // 43: zt.console.v1.Rule
+	(*Finding)(nil),                       // 44: zt.console.v1.Finding
+	(*NotChecked)(nil),                    // 45: zt.console.v1.NotChecked
+	nil,                                   // 46: zt.console.v1.CheckAccessRequest.HeadersEntry
+	(*timestamppb.Timestamp)(nil),         // 47: google.protobuf.Timestamp
+	(*v1alpha1.Staleness)(nil),            // 48: zt.v1alpha1.Staleness
+	(*durationpb.Duration)(nil),           // 49: google.protobuf.Duration
+	(*v1alpha1.TrafficGap)(nil),           // 50: zt.v1alpha1.TrafficGap
+	(*v1alpha1.Denial)(nil),               // 51: zt.v1alpha1.Denial
+	(*v1alpha1.CredentialStatus)(nil),     // 52: zt.v1alpha1.CredentialStatus
+	(*v1alpha1.Proxy)(nil),                // 53: zt.v1alpha1.Proxy
+	(*v1alpha1.GatewayListener)(nil),      // 54: zt.v1alpha1.GatewayListener
+	(*v1alpha1.GatewayCertificate)(nil),   // 55: zt.v1alpha1.GatewayCertificate
+	(v1alpha1.Verdict)(0),                 // 56: zt.v1alpha1.Verdict
+	(*v1alpha1.DecisionRecord)(nil),       // 57: zt.v1alpha1.DecisionRecord
+	(*v1alpha1.User)(nil),                 // 58: zt.v1alpha1.User
+	(*v1alpha1.CanResponse)(nil),          // 59: zt.v1alpha1.CanResponse
+	(*v1alpha1.WhoCanResponse)(nil),       // 60: zt.v1alpha1.WhoCanResponse
+	(*v1alpha1.WhatCanResponse)(nil),      // 61: zt.v1alpha1.WhatCanResponse
+	(*v1alpha1.WhyResponse)(nil),          // 62: zt.v1alpha1.WhyResponse
+	(*v1alpha1.WatchReceiptResponse)(nil), // 63: zt.v1alpha1.WatchReceiptResponse
 }
 var file_zt_console_v1_console_proto_depIdxs = []int32{
-	46, // 0: zt.console.v1.GetSessionResponse.expires:type_name -> google.protobuf.Timestamp
-	47, // 1: zt.console.v1.GetSessionResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	48, // 2: zt.console.v1.GetMapRequest.window:type_name -> google.protobuf.Duration
+	47, // 0: zt.console.v1.GetSessionResponse.expires:type_name -> google.protobuf.Timestamp
+	48, // 1: zt.console.v1.GetSessionResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	49, // 2: zt.console.v1.GetMapRequest.window:type_name -> google.protobuf.Duration
 	6,  // 3: zt.console.v1.GetMapResponse.nodes:type_name -> zt.console.v1.Node
-	7,  // 4: zt.console.v1.GetMapResponse.edges:type_name -> zt.console.v1.Edge
+	8,  // 4: zt.console.v1.GetMapResponse.edges:type_name -> zt.console.v1.Edge
 	5,  // 5: zt.console.v1.GetMapResponse.coverage:type_name -> zt.console.v1.Coverage
-	47, // 6: zt.console.v1.GetMapResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	46, // 7: zt.console.v1.Coverage.from:type_name -> google.protobuf.Timestamp
-	46, // 8: zt.console.v1.Coverage.until:type_name -> google.protobuf.Timestamp
-	46, // 9: zt.console.v1.Coverage.usage_since:type_name -> google.protobuf.Timestamp
-	49, // 10: zt.console.v1.Coverage.gaps:type_name -> zt.v1alpha1.TrafficGap
-	8,  // 11: zt.console.v1.Node.rates:type_name -> zt.console.v1.Rates
-	8,  // 12: zt.console.v1.Edge.rates:type_name -> zt.console.v1.Rates
-	48, // 13: zt.console.v1.GetEdgeRequest.window:type_name -> google.protobuf.Duration
-	7,  // 14: zt.console.v1.GetEdgeResponse.edge:type_name -> zt.console.v1.Edge
-	11, // 15: zt.console.v1.GetEdgeResponse.permissions:type_name -> zt.console.v1.Permission
-	50, // 16: zt.console.v1.GetEdgeResponse.denials:type_name -> zt.v1alpha1.Denial
-	5,  // 17: zt.console.v1.GetEdgeResponse.coverage:type_name -> zt.console.v1.Coverage
-	47, // 18: zt.console.v1.GetEdgeResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	46, // 19: zt.console.v1.Permission.until:type_name -> google.protobuf.Timestamp
-	12, // 20: zt.console.v1.Permission.removal:type_name -> zt.console.v1.Fix
-	48, // 21: zt.console.v1.GetServiceRequest.window:type_name -> google.protobuf.Duration
-	6,  // 22: zt.console.v1.GetServiceResponse.node:type_name -> zt.console.v1.Node
-	16, // 23: zt.console.v1.GetServiceResponse.ports:type_name -> zt.console.v1.ServicePort
-	7,  // 24: zt.console.v1.GetServiceResponse.callers:type_name -> zt.console.v1.Edge
-	7,  // 25: zt.console.v1.GetServiceResponse.calls:type_name -> zt.console.v1.Edge
-	11, // 26: zt.console.v1.GetServiceResponse.permissions:type_name -> zt.console.v1.Permission
-	17, // 27: zt.console.v1.GetServiceResponse.instances:type_name -> zt.console.v1.Instance
-	5,  // 28: zt.console.v1.GetServiceResponse.coverage:type_name -> zt.console.v1.Coverage
-	47, // 29: zt.console.v1.GetServiceResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	15, // 30: zt.console.v1.GetServiceResponse.external:type_name -> zt.console.v1.ExternalRoute
-	51, // 31: zt.console.v1.ExternalRoute.credential:type_name -> zt.v1alpha1.CredentialStatus
-	52, // 32: zt.console.v1.Instance.proxy:type_name -> zt.v1alpha1.Proxy
-	46, // 33: zt.console.v1.Instance.certificate_expires:type_name -> google.protobuf.Timestamp
-	6,  // 34: zt.console.v1.GetGatewayResponse.node:type_name -> zt.console.v1.Node
-	53, // 35: zt.console.v1.GetGatewayResponse.listeners:type_name -> zt.v1alpha1.GatewayListener
-	20, // 36: zt.console.v1.GetGatewayResponse.routes:type_name -> zt.console.v1.GatewayRoute
-	22, // 37: zt.console.v1.GetGatewayResponse.tunnels:type_name -> zt.console.v1.GatewayBackend
-	54, // 38: zt.console.v1.GetGatewayResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
-	47, // 39: zt.console.v1.GetGatewayResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	21, // 40: zt.console.v1.GatewayRoute.rules:type_name -> zt.console.v1.GatewayRule
-	22, // 41: zt.console.v1.GatewayRule.backends:type_name -> zt.console.v1.GatewayBackend
-	23, // 42: zt.console.v1.GatewayBackend.grants:type_name -> zt.console.v1.GatewayGrant
-	55, // 43: zt.console.v1.ListRequestsRequest.verdict:type_name -> zt.v1alpha1.Verdict
-	48, // 44: zt.console.v1.ListRequestsRequest.window:type_name -> google.protobuf.Duration
-	56, // 45: zt.console.v1.ListRequestsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
-	56, // 46: zt.console.v1.ExplainDenialResponse.record:type_name -> zt.v1alpha1.DecisionRecord
-	28, // 47: zt.console.v1.ExplainDenialResponse.nearest:type_name -> zt.console.v1.NearGrant
-	12, // 48: zt.console.v1.ExplainDenialResponse.fix:type_name -> zt.console.v1.Fix
-	33, // 49: zt.console.v1.ExplainDenialResponse.check:type_name -> zt.console.v1.CheckAccessRequest
-	47, // 50: zt.console.v1.ExplainDenialResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	29, // 51: zt.console.v1.NearGrant.failed:type_name -> zt.console.v1.FailedField
-	32, // 52: zt.console.v1.ListNamesResponse.services:type_name -> zt.console.v1.Callee
-	47, // 53: zt.console.v1.ListNamesResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	16, // 54: zt.console.v1.Callee.ports:type_name -> zt.console.v1.ServicePort
-	57, // 55: zt.console.v1.CheckAccessRequest.user:type_name -> zt.v1alpha1.User
-	45, // 56: zt.console.v1.CheckAccessRequest.headers:type_name -> zt.console.v1.CheckAccessRequest.HeadersEntry
-	58, // 57: zt.console.v1.CheckAccessResponse.can:type_name -> zt.v1alpha1.CanResponse
-	59, // 58: zt.console.v1.CheckAccessResponse.who_can:type_name -> zt.v1alpha1.WhoCanResponse
-	60, // 59: zt.console.v1.CheckAccessResponse.what_can:type_name -> zt.v1alpha1.WhatCanResponse
-	61, // 60: zt.console.v1.CheckAccessResponse.why:type_name -> zt.v1alpha1.WhyResponse
-	12, // 61: zt.console.v1.CheckAccessResponse.fix:type_name -> zt.console.v1.Fix
-	47, // 62: zt.console.v1.CheckAccessResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	46, // 63: zt.console.v1.GetChangeResponse.when:type_name -> google.protobuf.Timestamp
-	37, // 64: zt.console.v1.GetChangeResponse.documents:type_name -> zt.console.v1.DocumentDiff
-	39, // 65: zt.console.v1.GetChangeResponse.gained:type_name -> zt.console.v1.AccessChange
-	39, // 66: zt.console.v1.GetChangeResponse.lost:type_name -> zt.console.v1.AccessChange
-	62, // 67: zt.console.v1.GetChangeResponse.rollout:type_name -> zt.v1alpha1.WatchReceiptResponse
-	12, // 68: zt.console.v1.GetChangeResponse.undo:type_name -> zt.console.v1.Fix
-	47, // 69: zt.console.v1.GetChangeResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	38, // 70: zt.console.v1.DocumentDiff.lines:type_name -> zt.console.v1.DiffLine
-	42, // 71: zt.console.v1.ListFindingsResponse.rules:type_name -> zt.console.v1.Rule
-	44, // 72: zt.console.v1.ListFindingsResponse.not_checked:type_name -> zt.console.v1.NotChecked
-	46, // 73: zt.console.v1.ListFindingsResponse.audited:type_name -> google.protobuf.Timestamp
-	47, // 74: zt.console.v1.ListFindingsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	43, // 75: zt.console.v1.Rule.findings:type_name -> zt.console.v1.Finding
-	12, // 76: zt.console.v1.Finding.fix:type_name -> zt.console.v1.Fix
-	1,  // 77: zt.console.v1.ConsoleService.GetSession:input_type -> zt.console.v1.GetSessionRequest
-	3,  // 78: zt.console.v1.ConsoleService.GetMap:input_type -> zt.console.v1.GetMapRequest
-	9,  // 79: zt.console.v1.ConsoleService.GetEdge:input_type -> zt.console.v1.GetEdgeRequest
-	13, // 80: zt.console.v1.ConsoleService.GetService:input_type -> zt.console.v1.GetServiceRequest
-	18, // 81: zt.console.v1.ConsoleService.GetGateway:input_type -> zt.console.v1.GetGatewayRequest
-	24, // 82: zt.console.v1.ConsoleService.ListRequests:input_type -> zt.console.v1.ListRequestsRequest
-	26, // 83: zt.console.v1.ConsoleService.ExplainDenial:input_type -> zt.console.v1.ExplainDenialRequest
-	30, // 84: zt.console.v1.ConsoleService.ListNames:input_type -> zt.console.v1.ListNamesRequest
-	33, // 85: zt.console.v1.ConsoleService.CheckAccess:input_type -> zt.console.v1.CheckAccessRequest
-	35, // 86: zt.console.v1.ConsoleService.GetChange:input_type -> zt.console.v1.GetChangeRequest
-	40, // 87: zt.console.v1.ConsoleService.ListFindings:input_type -> zt.console.v1.ListFindingsRequest
-	2,  // 88: zt.console.v1.ConsoleService.GetSession:output_type -> zt.console.v1.GetSessionResponse
-	4,  // 89: zt.console.v1.ConsoleService.GetMap:output_type -> zt.console.v1.GetMapResponse
-	10, // 90: zt.console.v1.ConsoleService.GetEdge:output_type -> zt.console.v1.GetEdgeResponse
-	14, // 91: zt.console.v1.ConsoleService.GetService:output_type -> zt.console.v1.GetServiceResponse
-	19, // 92: zt.console.v1.ConsoleService.GetGateway:output_type -> zt.console.v1.GetGatewayResponse
-	25, // 93: zt.console.v1.ConsoleService.ListRequests:output_type -> zt.console.v1.ListRequestsResponse
-	27, // 94: zt.console.v1.ConsoleService.ExplainDenial:output_type -> zt.console.v1.ExplainDenialResponse
-	31, // 95: zt.console.v1.ConsoleService.ListNames:output_type -> zt.console.v1.ListNamesResponse
-	34, // 96: zt.console.v1.ConsoleService.CheckAccess:output_type -> zt.console.v1.CheckAccessResponse
-	36, // 97: zt.console.v1.ConsoleService.GetChange:output_type -> zt.console.v1.GetChangeResponse
-	41, // 98: zt.console.v1.ConsoleService.ListFindings:output_type -> zt.console.v1.ListFindingsResponse
-	88, // [88:99] is the sub-list for method output_type
-	77, // [77:88] is the sub-list for method input_type
-	77, // [77:77] is the sub-list for extension type_name
-	77, // [77:77] is the sub-list for extension extendee
-	0,  // [0:77] is the sub-list for field type_name
+	48, // 6: zt.console.v1.GetMapResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	47, // 7: zt.console.v1.Coverage.from:type_name -> google.protobuf.Timestamp
+	47, // 8: zt.console.v1.Coverage.until:type_name -> google.protobuf.Timestamp
+	47, // 9: zt.console.v1.Coverage.usage_since:type_name -> google.protobuf.Timestamp
+	50, // 10: zt.console.v1.Coverage.gaps:type_name -> zt.v1alpha1.TrafficGap
+	9,  // 11: zt.console.v1.Node.rates:type_name -> zt.console.v1.Rates
+	7,  // 12: zt.console.v1.Node.blocks:type_name -> zt.console.v1.ActiveBlock
+	47, // 13: zt.console.v1.ActiveBlock.until:type_name -> google.protobuf.Timestamp
+	9,  // 14: zt.console.v1.Edge.rates:type_name -> zt.console.v1.Rates
+	7,  // 15: zt.console.v1.Edge.blocks:type_name -> zt.console.v1.ActiveBlock
+	49, // 16: zt.console.v1.GetEdgeRequest.window:type_name -> google.protobuf.Duration
+	8,  // 17: zt.console.v1.GetEdgeResponse.edge:type_name -> zt.console.v1.Edge
+	12, // 18: zt.console.v1.GetEdgeResponse.permissions:type_name -> zt.console.v1.Permission
+	51, // 19: zt.console.v1.GetEdgeResponse.denials:type_name -> zt.v1alpha1.Denial
+	5,  // 20: zt.console.v1.GetEdgeResponse.coverage:type_name -> zt.console.v1.Coverage
+	48, // 21: zt.console.v1.GetEdgeResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	47, // 22: zt.console.v1.Permission.until:type_name -> google.protobuf.Timestamp
+	13, // 23: zt.console.v1.Permission.removal:type_name -> zt.console.v1.Fix
+	49, // 24: zt.console.v1.GetServiceRequest.window:type_name -> google.protobuf.Duration
+	6,  // 25: zt.console.v1.GetServiceResponse.node:type_name -> zt.console.v1.Node
+	17, // 26: zt.console.v1.GetServiceResponse.ports:type_name -> zt.console.v1.ServicePort
+	8,  // 27: zt.console.v1.GetServiceResponse.callers:type_name -> zt.console.v1.Edge
+	8,  // 28: zt.console.v1.GetServiceResponse.calls:type_name -> zt.console.v1.Edge
+	12, // 29: zt.console.v1.GetServiceResponse.permissions:type_name -> zt.console.v1.Permission
+	18, // 30: zt.console.v1.GetServiceResponse.instances:type_name -> zt.console.v1.Instance
+	5,  // 31: zt.console.v1.GetServiceResponse.coverage:type_name -> zt.console.v1.Coverage
+	48, // 32: zt.console.v1.GetServiceResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	16, // 33: zt.console.v1.GetServiceResponse.external:type_name -> zt.console.v1.ExternalRoute
+	52, // 34: zt.console.v1.ExternalRoute.credential:type_name -> zt.v1alpha1.CredentialStatus
+	53, // 35: zt.console.v1.Instance.proxy:type_name -> zt.v1alpha1.Proxy
+	47, // 36: zt.console.v1.Instance.certificate_expires:type_name -> google.protobuf.Timestamp
+	6,  // 37: zt.console.v1.GetGatewayResponse.node:type_name -> zt.console.v1.Node
+	54, // 38: zt.console.v1.GetGatewayResponse.listeners:type_name -> zt.v1alpha1.GatewayListener
+	21, // 39: zt.console.v1.GetGatewayResponse.routes:type_name -> zt.console.v1.GatewayRoute
+	23, // 40: zt.console.v1.GetGatewayResponse.tunnels:type_name -> zt.console.v1.GatewayBackend
+	55, // 41: zt.console.v1.GetGatewayResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
+	48, // 42: zt.console.v1.GetGatewayResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	22, // 43: zt.console.v1.GatewayRoute.rules:type_name -> zt.console.v1.GatewayRule
+	23, // 44: zt.console.v1.GatewayRule.backends:type_name -> zt.console.v1.GatewayBackend
+	24, // 45: zt.console.v1.GatewayBackend.grants:type_name -> zt.console.v1.GatewayGrant
+	7,  // 46: zt.console.v1.GatewayBackend.blocks:type_name -> zt.console.v1.ActiveBlock
+	56, // 47: zt.console.v1.ListRequestsRequest.verdict:type_name -> zt.v1alpha1.Verdict
+	49, // 48: zt.console.v1.ListRequestsRequest.window:type_name -> google.protobuf.Duration
+	57, // 49: zt.console.v1.ListRequestsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
+	57, // 50: zt.console.v1.ExplainDenialResponse.record:type_name -> zt.v1alpha1.DecisionRecord
+	29, // 51: zt.console.v1.ExplainDenialResponse.nearest:type_name -> zt.console.v1.NearGrant
+	13, // 52: zt.console.v1.ExplainDenialResponse.fix:type_name -> zt.console.v1.Fix
+	34, // 53: zt.console.v1.ExplainDenialResponse.check:type_name -> zt.console.v1.CheckAccessRequest
+	48, // 54: zt.console.v1.ExplainDenialResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	30, // 55: zt.console.v1.NearGrant.failed:type_name -> zt.console.v1.FailedField
+	33, // 56: zt.console.v1.ListNamesResponse.services:type_name -> zt.console.v1.Callee
+	48, // 57: zt.console.v1.ListNamesResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	17, // 58: zt.console.v1.Callee.ports:type_name -> zt.console.v1.ServicePort
+	58, // 59: zt.console.v1.CheckAccessRequest.user:type_name -> zt.v1alpha1.User
+	46, // 60: zt.console.v1.CheckAccessRequest.headers:type_name -> zt.console.v1.CheckAccessRequest.HeadersEntry
+	59, // 61: zt.console.v1.CheckAccessResponse.can:type_name -> zt.v1alpha1.CanResponse
+	60, // 62: zt.console.v1.CheckAccessResponse.who_can:type_name -> zt.v1alpha1.WhoCanResponse
+	61, // 63: zt.console.v1.CheckAccessResponse.what_can:type_name -> zt.v1alpha1.WhatCanResponse
+	62, // 64: zt.console.v1.CheckAccessResponse.why:type_name -> zt.v1alpha1.WhyResponse
+	13, // 65: zt.console.v1.CheckAccessResponse.fix:type_name -> zt.console.v1.Fix
+	48, // 66: zt.console.v1.CheckAccessResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	47, // 67: zt.console.v1.GetChangeResponse.when:type_name -> google.protobuf.Timestamp
+	38, // 68: zt.console.v1.GetChangeResponse.documents:type_name -> zt.console.v1.DocumentDiff
+	40, // 69: zt.console.v1.GetChangeResponse.gained:type_name -> zt.console.v1.AccessChange
+	40, // 70: zt.console.v1.GetChangeResponse.lost:type_name -> zt.console.v1.AccessChange
+	63, // 71: zt.console.v1.GetChangeResponse.rollout:type_name -> zt.v1alpha1.WatchReceiptResponse
+	13, // 72: zt.console.v1.GetChangeResponse.undo:type_name -> zt.console.v1.Fix
+	48, // 73: zt.console.v1.GetChangeResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	39, // 74: zt.console.v1.DocumentDiff.lines:type_name -> zt.console.v1.DiffLine
+	43, // 75: zt.console.v1.ListFindingsResponse.rules:type_name -> zt.console.v1.Rule
+	45, // 76: zt.console.v1.ListFindingsResponse.not_checked:type_name -> zt.console.v1.NotChecked
+	47, // 77: zt.console.v1.ListFindingsResponse.audited:type_name -> google.protobuf.Timestamp
+	48, // 78: zt.console.v1.ListFindingsResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	44, // 79: zt.console.v1.Rule.findings:type_name -> zt.console.v1.Finding
+	13, // 80: zt.console.v1.Finding.fix:type_name -> zt.console.v1.Fix
+	1,  // 81: zt.console.v1.ConsoleService.GetSession:input_type -> zt.console.v1.GetSessionRequest
+	3,  // 82: zt.console.v1.ConsoleService.GetMap:input_type -> zt.console.v1.GetMapRequest
+	10, // 83: zt.console.v1.ConsoleService.GetEdge:input_type -> zt.console.v1.GetEdgeRequest
+	14, // 84: zt.console.v1.ConsoleService.GetService:input_type -> zt.console.v1.GetServiceRequest
+	19, // 85: zt.console.v1.ConsoleService.GetGateway:input_type -> zt.console.v1.GetGatewayRequest
+	25, // 86: zt.console.v1.ConsoleService.ListRequests:input_type -> zt.console.v1.ListRequestsRequest
+	27, // 87: zt.console.v1.ConsoleService.ExplainDenial:input_type -> zt.console.v1.ExplainDenialRequest
+	31, // 88: zt.console.v1.ConsoleService.ListNames:input_type -> zt.console.v1.ListNamesRequest
+	34, // 89: zt.console.v1.ConsoleService.CheckAccess:input_type -> zt.console.v1.CheckAccessRequest
+	36, // 90: zt.console.v1.ConsoleService.GetChange:input_type -> zt.console.v1.GetChangeRequest
+	41, // 91: zt.console.v1.ConsoleService.ListFindings:input_type -> zt.console.v1.ListFindingsRequest
+	2,  // 92: zt.console.v1.ConsoleService.GetSession:output_type -> zt.console.v1.GetSessionResponse
+	4,  // 93: zt.console.v1.ConsoleService.GetMap:output_type -> zt.console.v1.GetMapResponse
+	11, // 94: zt.console.v1.ConsoleService.GetEdge:output_type -> zt.console.v1.GetEdgeResponse
+	15, // 95: zt.console.v1.ConsoleService.GetService:output_type -> zt.console.v1.GetServiceResponse
+	20, // 96: zt.console.v1.ConsoleService.GetGateway:output_type -> zt.console.v1.GetGatewayResponse
+	26, // 97: zt.console.v1.ConsoleService.ListRequests:output_type -> zt.console.v1.ListRequestsResponse
+	28, // 98: zt.console.v1.ConsoleService.ExplainDenial:output_type -> zt.console.v1.ExplainDenialResponse
+	32, // 99: zt.console.v1.ConsoleService.ListNames:output_type -> zt.console.v1.ListNamesResponse
+	35, // 100: zt.console.v1.ConsoleService.CheckAccess:output_type -> zt.console.v1.CheckAccessResponse
+	37, // 101: zt.console.v1.ConsoleService.GetChange:output_type -> zt.console.v1.GetChangeResponse
+	42, // 102: zt.console.v1.ConsoleService.ListFindings:output_type -> zt.console.v1.ListFindingsResponse
+	92, // [92:103] is the sub-list for method output_type
+	81, // [81:92] is the sub-list for method input_type
+	81, // [81:81] is the sub-list for extension type_name
+	81, // [81:81] is the sub-list for extension extendee
+	0,  // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_zt_console_v1_console_proto_init() }
@@ -4231,7 +4409,7 @@ func file_zt_console_v1_console_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_console_v1_console_proto_rawDesc), len(file_zt_console_v1_console_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   46,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
