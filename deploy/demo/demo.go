@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -65,9 +66,39 @@ type counts struct {
 	failed   []string      // descriptions of the unexpected results
 }
 
-// run runs the whole demo. It always stops the processes that it started, even after an error.
-func run(ctx context.Context, c config) (err error) {
-	d := &demo{config: c, screen: &screen{w: c.out, color: c.color, began: time.Now()}, Site: fleet.Site{Bin: c.bin, Env: fleet.Environment()}}
+// run runs the whole demo. The mesh that keeps running is a new one, because the script's deliberate denials would
+// clutter its map, and the killed leader would leave a gap in its metrics.
+func run(ctx context.Context, c config) error {
+	s := &screen{w: c.out, color: c.color, began: time.Now()}
+	if !c.skipSteps {
+		if err := runMesh(ctx, c, s, (*demo).script); err != nil || !c.keep {
+			return err
+		}
+		s.step("Start a new mesh without the script's denials and failures")
+		s.w = io.Discard // the script has already shown the first steps
+	}
+	return runMesh(ctx, c, s, func(d *demo, ctx context.Context) error {
+		if err := d.startGateway(ctx); err != nil {
+			return err
+		}
+		s.w = c.out
+		return d.keepRunning(ctx)
+	})
+}
+
+// script sends the scripted requests, injects the failures, and prints the result.
+func (d *demo) script(ctx context.Context) error {
+	for _, step := range []func(context.Context) error{d.sendRequests, d.underTraffic, d.revoke, d.startGateway, d.visit} {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return d.summary()
+}
+
+// runMesh starts a mesh and passes it to a function. It always stops the processes that it started, even after an error.
+func runMesh(ctx context.Context, c config, s *screen, use func(*demo, context.Context) error) (err error) {
+	d := &demo{config: c, screen: s, Site: fleet.Site{Bin: c.bin, Env: fleet.Environment()}}
 	if d.Dir, err = os.MkdirTemp("", "ztdemo-"); err != nil {
 		return err
 	}
@@ -82,21 +113,12 @@ func run(ctx context.Context, c config) (err error) {
 	if err := d.prepare(); err != nil {
 		return err
 	}
-	steps := []func(context.Context) error{d.startServers, d.applySpec, d.startProxies}
-	if c.skipSteps {
-		steps = append(steps, d.startGateway)
-	} else {
-		steps = append(steps, d.sendRequests, d.underTraffic, d.revoke, d.startGateway, d.visit, func(context.Context) error { return d.summary() })
-	}
-	if c.keep || c.skipSteps {
-		steps = append(steps, d.keepRunning)
-	}
-	for _, step := range steps {
+	for _, step := range []func(context.Context) error{d.startServers, d.applySpec, d.startProxies} {
 		if err := step(ctx); err != nil {
 			return err
 		}
 	}
-	return nil
+	return use(d, ctx)
 }
 
 // logTail returns the last lines of the log file that err refers to. It returns "" if err does not refer to a

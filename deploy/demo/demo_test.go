@@ -87,6 +87,9 @@ func checkConsole(t *testing.T, temp string) {
 			}
 			defer resp.Body.Close()
 			body, _ := io.ReadAll(resp.Body)
+			if bytes.Contains(body, []byte("%2e%2e")) || bytes.Contains(body, []byte(`"restart"`)) {
+				t.Fatalf("%s shows the script's denials or failures: %s", path, body)
+			}
 			return !slices.ContainsFunc(wants, func(want string) bool { return !bytes.Contains(body, []byte(want)) })
 		})
 	}

@@ -92,7 +92,7 @@ func (d *demo) awaitGateway(ctx context.Context) error {
 	limit, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	err := d.gateway.Await(limit, "the provider's login form", func(context.Context) error {
-		page, err := d.newBrowser(limit).Open(d.publicURL())
+		page, err := d.newBrowser(limit).Open(d.publicURL() + logintoken.LoginPath + "?/") // any other path would count as a denial
 		if err == nil && !page.Asks("password") {
 			err = fmt.Errorf("the browser arrived at %s", page)
 		}

@@ -3,8 +3,8 @@
 // removes a grant to show that open connections are terminated. Finally, it adds a gateway at which people log
 // in. It exits with status 1 if any result is unexpected.
 //
-// With --keep, the demo then grows the mesh into a small company with varied traffic, starts the web console, and
-// describes the running processes in the file demo.json.
+// With --keep, the demo then starts a new mesh for a small company with varied traffic, starts the web console,
+// and describes the running processes in the file demo.json.
 //
 // The demo runs the real binaries as processes in a temporary directory, each on its own loopback address. It
 // does not need root privileges. It removes the directory when it finishes, unless it fails, in which case

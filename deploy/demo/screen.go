@@ -33,6 +33,9 @@ func (s *screen) paint(color, text string) string {
 
 // step prints the title of the next step and the elapsed time.
 func (s *screen) step(format string, args ...any) {
+	if s.w == io.Discard { // a hidden step gets no number
+		return
+	}
 	s.steps++
 	title := fmt.Sprintf("%d. ", s.steps) + fmt.Sprintf(format, args...)
 	clock := fmt.Sprintf("%5.1f s", time.Since(s.began).Seconds())
