@@ -75,7 +75,7 @@ func denialReason(workload string, e *accesslogv3.HTTPAccessLogEntry) (reason, d
 func evaluatorReason(workload, details string) string {
 	action, _, _ := strings.Cut(strings.TrimPrefix(details, deniedBy), "]")
 	switch action {
-	case xds.ActionDefault:
+	case xds.ActionDefault, "none": // Envoy reports "none" if a filter has no policies, such as a gate that admits nobody
 		return "default"
 	case xds.ActionExternal:
 		return "external:" + workload

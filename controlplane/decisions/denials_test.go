@@ -116,6 +116,21 @@ func TestDenialBounds(t *testing.T) {
 	}
 }
 
+// TestClosedGate checks that a connection that a gate without policies denies has a documented reason.
+func TestClosedGate(t *testing.T) {
+	r, e := receiver(nil), plain(8080, "192.0.2.2", accesslogv3.AccessLogType_DownstreamEnd)
+	e.CommonProperties.ConnectionTerminationDetails = xds.CutDetailsPrefix + "none]"
+	e.CommonProperties.TlsProperties = &accesslogv3.TLSProperties{PeerCertificateProperties: &accesslogv3.TLSProperties_CertificateProperties{
+		SubjectAltName: []*accesslogv3.TLSProperties_CertificateProperties_SubjectAltName{{
+			San: &accesslogv3.TLSProperties_CertificateProperties_SubjectAltName_Uri{Uri: "spiffe://shop.example/ns/shop/sa/web"},
+		}},
+	}}
+	r.RecordConnection("shop/orders", e)
+	if denied, _ := r.Denials(when); len(denied) != 1 || denied[0].Reason != "default" {
+		t.Errorf("the denials are %v, want one with the reason default", denied)
+	}
+}
+
 // TestRefused checks that a port scan displaces no other caller, and that a flood of addresses displaces no denial
 // of a mesh caller.
 func TestRefused(t *testing.T) {
