@@ -28,6 +28,7 @@ func (v *views) GetService(ctx context.Context, req *consolev1.GetServiceRequest
 	if d == nil {
 		return nil, notFound("check the name, which has the form namespace/name", "the spec has no workload or service named %q", req.Name)
 	}
+	g = g.onPort(req.Port)
 	id := d.Ref().String()
 	resp := &consolev1.GetServiceResponse{
 		Node: g.node(id), Ports: g.portsOf(d.Ref()), Yaml: spec.YAML(d), Revision: g.revision, Coverage: g.coverage(), Staleness: g.staleness,
@@ -67,35 +68,6 @@ func (g *graph) sumUp(n *consolev1.Node, members []string) {
 		}
 	}
 	n.Rates = sum.rates(g.period)
-}
-
-// edgesOf returns the edges that end at the given nodes and the edges that start there, including the edges of the
-// groups that contain the nodes.
-func (g *graph) edgesOf(members []string) (in, out []*consolev1.Edge) {
-	ends := map[string]bool{}
-	for _, member := range members {
-		for _, id := range g.access.withGroups(member) {
-			ends[id] = true
-		}
-	}
-	for _, p := range g.pairs() {
-		if ends[p.caller] && !slices.ContainsFunc(members, func(id string) bool { return g.access.external[id] }) {
-			out = append(out, g.edge(p))
-		}
-		if !ends[p.service] {
-			continue
-		}
-		e := g.edge(p)
-		if isGroup(p.service) {
-			e.Grants = slices.DeleteFunc(e.Grants, func(grant string) bool {
-				return !slices.ContainsFunc(members, func(id string) bool { return g.access.reaches[grantTo{grant, id}] })
-			})
-		}
-		if len(e.Grants) > 0 || !isGroup(p.service) {
-			in = append(in, e)
-		}
-	}
-	return in, out
 }
 
 // portsOf returns the ports of a workload or Service.

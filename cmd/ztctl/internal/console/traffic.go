@@ -70,8 +70,10 @@ func (v *views) observe(ctx context.Context, window time.Duration) *observations
 func (v *views) traffic(ctx context.Context, window, maxAge time.Duration) (*ztv1.GetTrafficResponse, error) {
 	return cached(ctx, v, fmt.Sprint("traffic ", window, maxAge), maxAge, func(ctx context.Context) (*ztv1.GetTrafficResponse, error) {
 		return v.api.GetTraffic(ctx, &ztv1.GetTrafficRequest{Limit: maxRows, Query: &ztv1.TrafficQuery{
-			Window:  durationpb.New(window),
-			GroupBy: []ztv1.TrafficLabel{ztv1.TrafficLabel_TRAFFIC_LABEL_CALLER, ztv1.TrafficLabel_TRAFFIC_LABEL_SERVICE, ztv1.TrafficLabel_TRAFFIC_LABEL_GRANT},
+			Window: durationpb.New(window),
+			GroupBy: []ztv1.TrafficLabel{
+				ztv1.TrafficLabel_TRAFFIC_LABEL_CALLER, ztv1.TrafficLabel_TRAFFIC_LABEL_SERVICE, ztv1.TrafficLabel_TRAFFIC_LABEL_PORT, ztv1.TrafficLabel_TRAFFIC_LABEL_GRANT,
+			},
 		}})
 	})
 }

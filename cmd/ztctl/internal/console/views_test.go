@@ -149,6 +149,9 @@ func TestReportedTraffic(t *testing.T) {
 		s.Permissions[0].Removal == nil || s.Permissions[1].Usage != stateUsed {
 		t.Errorf("the service is %v", s)
 	}
+	if s := get(b, s, "/console/v1/service", "name", "shop/orders", "port", "http"); !slices.Equal(describe(s.Callers), want) {
+		t.Errorf("the callers of port http are %q, want %q", describe(s.Callers), want)
+	}
 	for _, target := range []string{"/console/v1/service?name=shop/nothing", "/console/v1/edge?caller=shop/orders&service=shop/web"} {
 		if failed := b.decode(b.send("GET", target, ""), &consolev1.GetEdgeResponse{}); failed.GetReason() != "not-found" {
 			t.Errorf("%s failed with %v", target, failed)
