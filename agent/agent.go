@@ -266,7 +266,7 @@ func (a *Agent) serve(ctx context.Context) error {
 	a.relay = relay.New(relay.Config{
 		Instance: in.Instance, Path: a.dir.AcceptedFile(), Client: a.relayClient, Lifetime: a.svidLifetime, Logger: a.log, Now: a.now,
 		Local: http.HandlerFunc(a.serveStatus), Listeners: a.placeListeners, Handlers: map[string]http.Handler{reporting.ExportPath: a.receiver},
-		OnDemand: a.cfg.OnDemand, Preload: a.cfg.Preload, ListenersRemoved: a.ports.Release,
+		OnDemand: a.cfg.OnDemand, Preload: a.cfg.Preload, ListenersRemoved: a.ports.Release, UndeliveredPath: a.dir.UndeliveredFile(),
 	})
 	a.applications = a.newApplications()
 	a.secrets.applications = a.applications

@@ -68,6 +68,7 @@
 //	accepted.xds      the configuration that Envoy has accepted; contains no secrets
 //	trust.json        the trust bundles for the Workload API
 //	unreported.json   the traffic counts that no server had accepted when the agent stopped
+//	undelivered-logs  the time since which decision reports have been waiting for a server
 //	counts.json       the unreported traffic counts, for the agent that adopts Envoy
 //	connections.json  the open connections that an agent may have to terminate; likewise
 //	direct-connections.json

@@ -109,6 +109,9 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 			return p.reconciler.ServiceAt(workload, dialed, authority)
 		},
 		OnCut: func(reporter decisions.Reporter, c decisions.Cut) { p.proxies.AddCut(reporter.Instance, c) },
+		OnLost: func(reporter decisions.Reporter, from, until time.Time) {
+			p.records.AddUndelivered(reporter.Workload, from, until)
+		},
 		AdmittedRecently: func(ix *policy.Index, callee spec.Ref, port, callerID string, now time.Time) bool {
 			return p.meter.AdmittedRecently(ix, callee, port, callerID, now)
 		},

@@ -10,6 +10,8 @@
 //     shortened (see package xdswire). If Envoy reconnects and lists resources that are
 //     not stored, the relay changes their versions so that the server resends them. With Config.OnDemand, the
 //     relay stores marked clusters and their endpoints, but withholds them until Envoy asks for them.
+//   - Access logs wait for a server in a bounded queue. No message reaches the servers twice, and the relay reports the
+//     period of every message that a server has not confirmed.
 //   - Only one Envoy process has a stream to a server. The old process of an upgrade receives the changes of the store,
 //     apart from the listeners with ports.
 //   - An ACK reaches the server only after the accepted resources are on disk. If the write fails, the file

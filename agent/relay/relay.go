@@ -33,10 +33,14 @@ const statusPath = "/status"
 // LocalPath is the HTTP path at which the relay serves Config.Local.
 const LocalPath = "/local"
 
-// Config configures a Relay. All fields except Local, Handlers, Listeners, ListenersRemoved, OnDemand and Preload are required.
+// Config configures a Relay. All fields except UndeliveredPath, Local, Handlers, Listeners, ListenersRemoved, OnDemand and
+// Preload are required.
 type Config struct {
 	Instance string // ID of the instance that the proxy belongs to
 	Path     string // file that stores the accepted configuration
+	// UndeliveredPath is a file that exists while access logs wait for a server. It holds the time of the oldest entry, so
+	// that the next Relay can report their loss.
+	UndeliveredPath string
 	// Client returns a client with the instance's current certificate and server list.
 	Client func() (*nodeclient.Client, error)
 	// Lifetime returns the total validity period of the workload certificate.
@@ -66,7 +70,8 @@ type Relay struct {
 	cfg      Config
 	store    *store
 	upstream *upstream
-	others   *httputil.ReverseProxy // for requests other than ADS
+	logs     *accessLogs
+	others   *httputil.ReverseProxy // for requests other than ADS and access logs
 	demand   atomic.Pointer[demand] // of the newest ADS stream; nil without Config.OnDemand
 
 	processes processes
@@ -109,6 +114,7 @@ func New(cfg Config) *Relay {
 		status:   Status{Source: FromNone, Since: cfg.Now()},
 	}
 	r.processes.changed, r.processes.forwarded = broadcast.New(), map[string]int{}
+	r.logs = newAccessLogs(r.upstream, cfg.UndeliveredPath, cfg.Logger, cfg.Now)
 	r.others = &httputil.ReverseProxy{
 		Rewrite:   func(*httputil.ProxyRequest) {}, // roundTripOther sets the address
 		Transport: roundTripperFunc(r.roundTripOther),
@@ -203,7 +209,12 @@ func (r *Relay) Serve(ctx context.Context, l net.Listener) error {
 		ErrorLog: slog.NewLogLogger(r.cfg.Logger.Handler(), slog.LevelDebug),
 	}
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return r.upstream.run(ctx) })
+	connected, disconnect := context.WithCancel(context.WithoutCancel(ctx))
+	g.Go(func() error { return r.upstream.run(connected) })
+	g.Go(func() error {
+		defer disconnect() // the last access logs need the server
+		return r.logs.run(ctx)
+	})
 	g.Go(func() error { return r.keepConfirming(ctx) })
 	g.Go(func() error { return r.keepRetrying(ctx) })
 	g.Go(func() error {
@@ -224,6 +235,8 @@ func (r *Relay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	switch req.URL.Path {
 	case discoveryv3.AggregatedDiscoveryService_DeltaAggregatedResources_FullMethodName:
 		r.serveADS(&envoyCall{request: req, w: w, listeners: r.cfg.Listeners, removed: r.cfg.ListenersRemoved})
+	case accessLogPath:
+		r.logs.ServeHTTP(w, req)
 	case statusPath:
 		_ = json.NewEncoder(w).Encode(r.Status()) // fails only if the client has disconnected
 	case LocalPath:
@@ -334,7 +347,8 @@ type roundTripperFunc func(*http.Request) (*http.Response, error)
 
 func (f roundTripperFunc) RoundTrip(req *http.Request) (*http.Response, error) { return f(req) }
 
-// roundTripOther forwards a request other than ADS to the connected server.
+// roundTripOther forwards a unary call to the connected server. It is not suitable for a stream from Envoy, which would
+// stay open after the server has gone, and lose its next message.
 func (r *Relay) roundTripOther(req *http.Request) (*http.Response, error) {
 	s, _, _ := r.upstream.current()
 	if s == nil {

@@ -15,10 +15,12 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	grpcmetadata "google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/nodeheader"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -34,7 +36,8 @@ type Reporter struct {
 	ID       string // the workload's SPIFFE ID
 }
 
-// Config configures a Receiver. All fields except ServiceAt, AdmittedRecently, InstancesAt, Index and Keep are required.
+// Config configures a Receiver. All fields except ServiceAt, AdmittedRecently, InstancesAt, OnLost, Index and Keep are
+// required.
 type Config struct {
 	// Identify returns the proxy that opened a stream, based on the peer's certificate. It is called before
 	// each message is processed. Errors are logged but never sent to the proxy.
@@ -55,6 +58,8 @@ type Config struct {
 	InstancesAt func(netip.Addr) []policy.Instance
 	// OnCut is called for each connection that a proxy has terminated.
 	OnCut func(Reporter, Cut)
+	// OnLost is called if an agent reports that its proxy's log entries from a period may not have reached a server.
+	OnLost func(who Reporter, from, until time.Time)
 	// Keep is called with the record of each decision and must not block. If Keep is nil, no records are
 	// created.
 	//
@@ -247,6 +252,14 @@ func (r *Receiver) StreamAccessLogs(stream accesslogservicev3.AccessLogService_S
 		return status.Error(codes.ResourceExhausted, "too many streams")
 	}
 	defer r.removeStream(who.Instance)
+	if r.cfg.Index != nil && r.cfg.Index() == nil { // the entries would be discarded
+		return status.Error(codes.Unavailable, "this server is starting; send the entries again")
+	}
+	if lost := grpcmetadata.ValueFromIncomingContext(ctx, nodeheader.LostLogs); len(lost) > 0 && r.cfg.OnLost != nil {
+		if from, until, ok := nodeheader.ParsePeriod(lost[0], r.cfg.Now()); ok {
+			r.cfg.OnLost(who, from, until)
+		}
+	}
 
 	for {
 		m, err := stream.Recv()

@@ -19,6 +19,8 @@ const (
 	CauseLimit   = "limit"
 	CauseDisk    = "disk"
 	CauseRemoved = "removed"
+	// CauseUndelivered marks the reports that an agent could not deliver to any server.
+	CauseUndelivered = "undelivered"
 )
 
 // allNamespaces is the wildcard that matches every namespace in Settings.Learn.

@@ -116,6 +116,16 @@ func (l *Log) Add(r *ztv1.DecisionRecord) {
 	}
 }
 
+// AddUndelivered records that a proxy's reports from a period may not have reached any server.
+func (l *Log) AddUndelivered(workload string, from, until time.Time) {
+	if oldest := until.Add(-l.cfg.MaxAge); from.Before(oldest) {
+		from = oldest
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.pending.gaps.add(&ztv1.DecisionGap{Cause: CauseUndelivered, Workload: workload, From: timestamppb.New(from), Until: timestamppb.New(until)})
+}
+
 // Run writes, compacts and deletes records until ctx is canceled. It writes the buffered records before it
 // returns.
 func (l *Log) Run(ctx context.Context) error {

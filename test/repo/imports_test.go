@@ -150,7 +150,7 @@ var table = map[string]row{
 		"controlplane/upstream", "identity", "identity/atrest", "internal/disk/files", "internal/disk/privatefile",
 		"internal/failpoint", "store", "store/state",
 	}},
-	"controlplane/decisions": {imports: []string{"controlplane/policy", "controlplane/spec", "xds"}},
+	"controlplane/decisions": {imports: []string{"controlplane/policy", "controlplane/spec", "internal/wire/nodeheader", "xds"}},
 	"controlplane/explain":   {pure: true, imports: []string{"controlplane/policy", "controlplane/spec"}},
 	"controlplane/federation": {imports: []string{
 		"controlplane/fetch", "controlplane/policy", "controlplane/view", "internal/certcheck", "internal/util/wait",
@@ -306,7 +306,7 @@ var table = map[string]row{
 	"agent/pod": {imports: []string{"internal/util/wait"}},
 	"agent/relay": {imports: []string{
 		"agent/nodeclient", "internal/disk/files", "internal/net/reach", "internal/util/broadcast", "internal/util/wait",
-		"internal/wire/xdswire", "xds",
+		"internal/wire/nodeheader", "internal/wire/xdswire", "xds",
 	}},
 	"agent/workloadapi": {imports: []string{"agent/internal/handover", "identity", "internal/util/broadcast"}},
 	"client": {imports: []string{

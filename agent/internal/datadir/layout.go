@@ -65,6 +65,9 @@ func (d Dir) DirectConnectionsFile() string { return d.file("direct-connections.
 // UnreportedFile returns the path of the file that stores the traffic counts that a stopped agent could not report.
 func (d Dir) UnreportedFile() string { return d.file("unreported.json") }
 
+// UndeliveredFile returns the path of the file that exists while decision reports wait for a server.
+func (d Dir) UndeliveredFile() string { return d.file("undelivered-logs") }
+
 // ConnectionsFile returns the path of the Checkpoint of Envoy's open connections.
 func (d Dir) ConnectionsFile() string { return d.file("connections.json") }
 
@@ -133,7 +136,7 @@ func (d Dir) Clear() error {
 	for _, f := range []string{
 		d.RecordFile(), d.EnrollingFile(), d.svidFile(), d.nodeFile(), d.RootsFile(), d.BootstrapFile(), d.TrustFile(), d.reserveFile(), d.UnreportedFile(),
 		d.AcceptedFile(), d.AcceptedFile() + files.UnfinishedSuffix, d.ExternalAddressesFile(), d.ConnectionsFile(), d.CountsFile(),
-		d.DirectConnectionsFile(),
+		d.DirectConnectionsFile(), d.UndeliveredFile(),
 	} {
 		errs = append(errs, removeIfExists(f))
 	}

@@ -24,7 +24,26 @@ const (
 	InService = "zt-in-service"
 	// AcceptsListening is a response header of NodeService.Confirm. It is present if the agent may send a ListeningReport.
 	AcceptsListening = "zt-accepts-listening"
+	// LostLogs is a request header of the access log service. It holds the period of the proxy's log entries that may not
+	// have reached a server. See FormatPeriod.
+	LostLogs = "zt-lost-logs"
 )
+
+// FormatPeriod encodes a past period as the ages of its start and its end, so that the two clocks do not have to agree.
+func FormatPeriod(from, until, now time.Time) string {
+	return max(0, now.Sub(from)).Round(time.Millisecond).String() + "," + max(0, now.Sub(until)).Round(time.Millisecond).String()
+}
+
+// ParsePeriod is the inverse of FormatPeriod. It reports whether the text is valid.
+func ParsePeriod(text string, now time.Time) (from, until time.Time, ok bool) {
+	first, last, _ := strings.Cut(text, ",")
+	older, err := time.ParseDuration(first)
+	if err != nil {
+		return from, until, false
+	}
+	newer, err := time.ParseDuration(last)
+	return now.Add(-older), now.Add(-newer), err == nil && 0 <= newer && newer <= older
+}
 
 // WithTenure returns the Session header of an agent process that has been running its instance since the given
 // time. The time is zero if the servers have not accepted the process as the registered machine.
