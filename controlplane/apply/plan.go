@@ -227,7 +227,7 @@ func withoutExpired(v *view.View, now time.Time) *view.View {
 		return v
 	}
 	next := v.With(nil, slices.DeleteFunc(ended, func(k spec.Key) bool { return k.Kind == spec.KindGrant }))
-	next.Index = ix // expired grants stay, but without their learn field
+	next.Index = ix // expired grants stay, but in their changed form
 	return next
 }
 

@@ -14,8 +14,8 @@ type timedDocument struct {
 }
 
 // WithoutExpired returns an Index without the Blocks and Exceptions that have expired by the given time. Expired
-// grants stay in the Index, but lose their learn field. WithoutExpired also returns the sorted keys of the removed and
-// the changed documents. If there are none, it returns ix itself.
+// grants stay in the Index, but lose their learn field and give workloads no Destinations. WithoutExpired also returns
+// the sorted keys of the removed and the changed documents. If there are none, it returns ix itself.
 func (ix *Index) WithoutExpired(now time.Time) (*Index, []spec.Key) {
 	var ended []spec.Key
 	var lapsed []*grant
@@ -25,8 +25,8 @@ func (ix *Index) WithoutExpired(now time.Time) (*Index, []spec.Key) {
 			if !t.when.activeAt(now) {
 				ended = append(ended, t.key)
 			}
-		case ix.learners.Len() > 0 && t.when.expired(now):
-			if g, _ := ix.grants.Get(key(spec.Ref{Namespace: t.key.Namespace, Name: t.key.Name})); g.learn {
+		case t.when.expired(now):
+			if g, _ := ix.grants.Get(key(spec.Ref{Namespace: t.key.Namespace, Name: t.key.Name})); g.lapses() {
 				lapsed = append(lapsed, g)
 			}
 		}
@@ -36,7 +36,7 @@ func (ix *Index) WithoutExpired(now time.Time) (*Index, []spec.Key) {
 		ix = ix.With(nil, ended)
 	}
 	if lapsed != nil {
-		ix = ix.withoutLearning(lapsed)
+		ix = ix.withLapsed(lapsed)
 	}
 	for _, g := range lapsed {
 		ended = append(ended, spec.Key{Kind: spec.KindGrant, Namespace: g.ref.Namespace, Name: g.ref.Name})

@@ -65,8 +65,8 @@ func TestClock(t *testing.T) {
 		{"2026-06-01T12:00:00Z", block, 1},
 		{"2026-06-01T17:00:00Z", hours, 1},
 		{"2026-06-02T09:00:00Z", hours, 1},
-		{"2026-06-02T12:00:00Z", hours, 1},
-		{"2026-06-03T00:00:00Z", old, 2},
+		{"2026-06-02T12:00:00Z", hours, 2},
+		{"2026-06-03T00:00:00Z", old, 3},
 	} {
 		next, ok := ix.NextChange(now)
 		if !ok || !next.Equal(at(t, step.at)) {
@@ -98,8 +98,55 @@ func TestWithoutExpired(t *testing.T) {
 		t.Errorf("got %v and %v, want a Block and an Exception", p.Blocks, p.Plaintext)
 	}
 	got, expired := ix.WithoutExpired(at(t, "2026-06-03T00:00:00Z"))
-	if p := got.Inbound(orders).Ports[0]; len(expired) != 2 || p.Blocks != nil || p.Plaintext != nil {
+	if p := got.Inbound(orders).Ports[0]; len(expired) != 3 || p.Blocks != nil || p.Plaintext != nil {
 		t.Errorf("expired %v", expired)
+	}
+}
+
+// TestExpiredGrant checks that an expired grant gives a caller the same destinations as a removed grant, and that the
+// caller's proxy is reconfigured when the grant expires or is extended.
+func TestExpiredGrant(t *testing.T) {
+	workloads := oneDocument("Workload", "shop/web", "tcpCalls: [{service: orders, localPort: 15432}]") +
+		oneDocument("Workload", "shop/orders", "serves: [{name: http, port: 8080, protocol: http}, {name: db, port: 5432, protocol: tcp}]") +
+		oneDocument("Service", "shop/front", "workloads: [orders]")
+	web, orders, end := spec.Ref{Namespace: "shop", Name: "web"}, spec.Ref{Namespace: "shop", Name: "orders"}, at(t, "2030-01-01T00:00:00Z")
+	for name, to := range map[string]string{
+		"shop/a": "services: [orders], ports: [http, db]", "shop/b": "services: [front], ports: [http]", "mesh/c": "namespaces: [shop], ports: [http]",
+	} {
+		grant := func(year string) string {
+			return oneDocument("Grant", name, "from: {workloads: [shop/web]}, to: {"+to+"}, until: "+year+"-01-01T00:00:00Z")
+		}
+		active := policy.New("shop.example", parse(t, workloads+grant("2030")))
+		id := policy.ID(active.TrustDomain(), web)
+		expired, changed := active.WithoutExpired(end)
+		if active.Destinations(web) == nil || !active.HasGrant(orders, "http", id) {
+			t.Fatalf("%s: the active grant gives no destination", to)
+		}
+		if got := expired.Destinations(web); got != nil || expired.Calls(web) != nil || expired.HasGrant(orders, "http", id) {
+			t.Errorf("%s: the expired grant gives the destinations %v and the calls %v, want none", to, got, expired.Calls(web))
+		}
+		if expired.WideClass(web) != "" && expired.Wide(web).Destinations != nil {
+			t.Errorf("%s: the expired grant gives wide destinations", to)
+		}
+		extended := expired.With(parse(t, workloads+grant("2031")), nil)
+		if !slices.Contains(expired.Touched(active, changed), web) || !slices.Contains(extended.Touched(expired, changed), web) {
+			t.Errorf("%s: the expiration or the extension does not reconfigure the caller", to)
+		}
+	}
+}
+
+// TestExpiredGrantOfGateway checks that only a gateway keeps its route after its grant has expired.
+func TestExpiredGrantOfGateway(t *testing.T) {
+	const rest = "}, to: {services: [orders]}, until: 2030-01-01T00:00:00Z"
+	ix := policy.New("shop.example", parse(t, oneDocument("Workload", "shop/web", "")+
+		oneDocument("Workload", "shop/orders", "serves: [{name: http, port: 8080, protocol: http}]")+
+		oneDocument("Credential", "shop/site", "hosts: [shop.example], certificate: {}")+
+		oneDocument("EdgeGateway", "shop/gw", "listeners: [{host: shop.example, port: 8443, certificate: site}]")+
+		oneDocument("Grant", "shop/a", "from: {workloads: [web]"+rest)+oneDocument("Grant", "shop/b", "from: {gateways: [gw], anonymous: true"+rest)))
+	end := at(t, "2030-01-01T00:00:00Z")
+	sets := ix.ClosedSets(ix, nil, end.Add(-time.Second), end)
+	if want := []string{"spiffe://shop.example/ns/shop/sa/gw"}; len(sets) != 1 || len(sets[0].SourceIDs) != 2 || !slices.Equal(sets[0].Inactive, want) {
+		t.Errorf("the expiration closes %v, want two callers of which %v keeps its route", sets, want)
 	}
 }
 

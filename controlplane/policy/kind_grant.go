@@ -22,6 +22,7 @@ type grant struct {
 	learn    bool // the targeted workloads report every request; Index.WithoutExpired clears it
 
 	temporary bool // see spec.Document.IsTemporary
+	lapsed    bool // the grant has expired, and gives workloads no destinations; Index.WithoutExpired sets it
 
 	onRequest *onRequest // if set, the grant lets its gateways connect, but allows no request
 	original  spec.Ref   // the grant with onRequest, if an approval created this grant
@@ -403,13 +404,21 @@ func (ix *Index) Learning() []string {
 	return sortedSet(out)
 }
 
-// withoutLearning returns an index in which the given grants no longer have the learn field. The grants themselves stay
-// in the index, so that a denial can be explained by their expiration.
-func (ix *Index) withoutLearning(grants []*grant) *Index {
+// lapses reports whether the expiration of g changes the configuration of a proxy. A gateway keeps its routes, so
+// expired approvals cost nothing.
+func (g *grant) lapses() bool { return !g.lapsed && (g.learn || !g.isApproval() && g.onRequest == nil) }
+
+// routes reports whether g can give a caller a destination. A workload's own proxy denies the calls that only an expired
+// grant allowed, as it does after the grant has been removed. The callee's closed gate could only end the connection.
+func (g *grant) routes(caller principal) bool { return !g.lapsed || caller.gateway }
+
+// withLapsed returns an index in which the given grants have lapsed and no longer have the learn field. The grants
+// themselves stay in the index, so that a denial can be explained by their expiration.
+func (ix *Index) withLapsed(grants []*grant) *Index {
 	c := ix.change()
 	for _, g := range grants {
 		lapsed := *g
-		lapsed.learn = false
+		lapsed.lapsed, lapsed.learn = true, false
 		c.removeGrant(g.ref)
 		c.insertGrant(&lapsed)
 	}

@@ -35,6 +35,9 @@ type PairSet struct {
 	Port      string
 	SourceIDs []string // sorted and not empty; sets may share the list, so it must not be modified
 	Blocked   bool
+	// Inactive lists the SourceIDs that keep their route to the port, because their grant is only outside its time
+	// windows, or because they belong to a gateway whose grant has expired. The list is sorted and must not be modified.
+	Inactive []string
 }
 
 // PairsOf returns the pairs of the given sets, sorted.
@@ -104,7 +107,7 @@ func changedByTime(old, now *Index, was, is time.Time) []spec.Key {
 // Admits reports whether an identity may connect to a workload's port at the given time. The identity needs
 // an active, enforced grant. It is not admitted if an active Block denies all of its requests.
 func (ix *Index) Admits(ref spec.Ref, port string, callerID string, now time.Time) bool {
-	granted, blocked := ix.admission(ref, port, callerID, now, activeAt(now))
+	granted, blocked := ix.admission(ref, port, callerID, now, activeAt(now), false)
 	return granted && !blocked
 }
 
@@ -113,13 +116,16 @@ func activeAt(now time.Time) func(Conditions) bool {
 }
 
 // HasGrant reports whether an identity has an enforced grant for a workload's port, even if the grant is inactive or a
-// Block overrides it. The proxy of such a caller keeps sending health checks to the port.
+// Block overrides it. The proxy of such a caller keeps sending health checks to the port. A grant does not count if
+// WithoutExpired has removed the caller's destination.
 func (ix *Index) HasGrant(ref spec.Ref, port string, callerID string) bool {
-	granted, _ := ix.admission(ref, port, callerID, time.Time{}, func(Conditions) bool { return true })
+	granted, _ := ix.admission(ref, port, callerID, time.Time{}, func(Conditions) bool { return true }, true)
 	return granted
 }
 
-func (ix *Index) admission(ref spec.Ref, port string, callerID string, now time.Time, active func(Conditions) bool) (granted, blocked bool) {
+// The admission method reports whether a caller has a grant with active conditions, and whether a Block overrides it.
+// If the last parameter is true, the grant must also give the caller a destination.
+func (ix *Index) admission(ref spec.Ref, port string, callerID string, now time.Time, active func(Conditions) bool, routed bool) (granted, blocked bool) {
 	caller, ok := ix.principal(callerID)
 	if !ok || !ix.declared(caller) {
 		return false, false
@@ -132,7 +138,7 @@ func (ix *Index) admission(ref spec.Ref, port string, callerID string, now time.
 		return false, false
 	}
 	ix.grantsTo(s, func(g *grant) bool {
-		granted = ix.letsConnect(g, s, p, caller) && active(g.conditions)
+		granted = ix.letsConnect(g, s, p, caller) && active(g.conditions) && (!routed || g.routes(caller))
 		return !granted
 	})
 	return granted, granted && ix.blocksAll(s.target, caller, now)
@@ -168,7 +174,8 @@ type lostAccess struct {
 	lists      [][]principal              // the distinct lists of callers in the delta
 	candidates map[principal][]*candidate // one for each identity of the caller
 	merged     map[string][]*candidate    // by the encoded positions in lists
-	lost       [2]sharedIDs               // the callers without a grant, and the blocked callers
+	lost       [2]sharedIDs               // the callers without an active grant, and the blocked callers
+	inactive   sharedIDs                  // the callers in lost[0] that keep their route
 	out        []PairSet
 }
 
@@ -244,11 +251,19 @@ func (l *lostAccess) listsByCallee(edges []edgeSet) map[spec.Ref][]int {
 
 // compare records which callers in the given lists have lost access to a port.
 func (l *lostAccess) compare(ref spec.Ref, port string, lists []int) {
-	before := l.before.admissionAt(ref, port, l.was)
+	before := l.before.admissionAt(ref, port, l.was, activeAt(l.was))
 	if before == nil {
 		return
 	}
-	after := l.after.admissionAt(ref, port, l.now)
+	after := l.after.admissionAt(ref, port, l.now, activeAt(l.now))
+	paused := l.after.admissionAt(ref, port, l.now, func(c Conditions) bool { return !c.activeAt(l.now) && !c.expired(l.now) })
+	expired := l.after.admissionAt(ref, port, l.now, func(c Conditions) bool { return c.expired(l.now) })
+	holds := func(admits func(principal) (granted, blocked bool), c *candidate) (granted bool) {
+		if admits != nil && c.remains {
+			granted, _ = admits(c.after)
+		}
+		return granted
+	}
 	for _, c := range l.candidatesIn(lists) {
 		if granted, blocked := before(c.before); !granted || blocked {
 			continue
@@ -260,13 +275,16 @@ func (l *lostAccess) compare(ref spec.Ref, port string, lists []int) {
 		switch {
 		case !granted:
 			l.lost[0].collected = append(l.lost[0].collected, c.id)
+			if holds(paused, c) || c.after.gateway && holds(expired, c) {
+				l.inactive.collected = append(l.inactive.collected, c.id)
+			}
 		case blocked:
 			l.lost[1].collected = append(l.lost[1].collected, c.id)
 		}
 	}
 	for i := range l.lost {
 		if ids := l.lost[i].take(); ids != nil {
-			l.out = append(l.out, PairSet{Service: ref, Port: port, SourceIDs: ids, Blocked: i == 1})
+			l.out = append(l.out, PairSet{Service: ref, Port: port, SourceIDs: ids, Blocked: i == 1, Inactive: l.inactive.take()})
 		}
 	}
 }
@@ -313,10 +331,10 @@ func (l *lostAccess) candidatesOf(caller principal) []*candidate {
 
 // admissionAt returns a function that gives the same results as Index.admission, for many declared callers of one port.
 // It may return nil if the port admits no one.
-func (ix *Index) admissionAt(ref spec.Ref, port string, now time.Time) func(principal) (granted, blocked bool) {
+func (ix *Index) admissionAt(ref spec.Ref, port string, now time.Time, active func(Conditions) bool) func(principal) (granted, blocked bool) {
 	if ix.IsGateway(ref) {
 		return func(caller principal) (granted, blocked bool) {
-			return ix.gatewayAdmission(ref, port, caller, now, activeAt(now))
+			return ix.gatewayAdmission(ref, port, caller, now, active)
 		}
 	}
 	s, p := ix.port(ref, port)
@@ -326,7 +344,7 @@ func (ix *Index) admissionAt(ref spec.Ref, port string, now time.Time) func(prin
 	var grants []*grant
 	var callers []Callers // of each grant
 	ix.grantsTo(s, func(g *grant) bool {
-		if _, ok := ix.matchAt(g, s, p); ok && !g.shadow && g.conditions.activeAt(now) {
+		if _, ok := ix.matchAt(g, s, p); ok && !g.shadow && active(g.conditions) {
 			grants, callers = append(grants, g), append(callers, ix.resolveCallers(g.callers))
 		}
 		return true

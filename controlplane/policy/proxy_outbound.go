@@ -68,6 +68,9 @@ func (ix *Index) destinationsAmong(p principal, reached []grantedName) []Destina
 // argument is only scratch space, which is reused to avoid allocations.
 func (ix *Index) destinations(out []Destination, p principal, at *callee, reached []grantedName) []Destination {
 	before, ref := len(out), reached[0].name
+	if lapsed := func(r grantedName) bool { return !r.grant.routes(p) }; slices.ContainsFunc(reached, lapsed) {
+		reached = slices.DeleteFunc(slices.Clone(reached), lapsed)
+	}
 	besideTCP := slices.ContainsFunc(ix.portsBy(ref), func(p Port) bool { return p.Protocol == TCP })
 	permanent := reached
 	if isTemporary := func(r grantedName) bool { return r.grant.temporary }; !p.gateway && slices.ContainsFunc(reached, isTemporary) {

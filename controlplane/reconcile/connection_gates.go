@@ -16,7 +16,8 @@ import (
 const (
 	// blockHold is how long a Block keeps an HTTP port's connection gates closed. Closing the gates
 	// terminates the blocked caller's open connections. After blockHold, the port accepts connections again,
-	// but denies each request with a response that names the Block.
+	// but denies each request with a response that names the Block. The same applies to a grant that has
+	// become inactive.
 	blockHold = time.Minute
 	// reconnectHold is how long a Block's connection gates stay closed for a newly connected proxy, even
 	// though they have reopened for other proxies. The proxy needs this time to terminate the blocked
@@ -52,7 +53,7 @@ type closure struct {
 
 type closedGate struct {
 	since    time.Time
-	brief    bool // closed by a Block on an HTTP port, so it reopens after blockHold
+	brief    bool // closed on an HTTP port by a Block or an inactive grant, so it reopens after blockHold
 	reopened bool // the gate has reopened after blockHold, but stays closed for proxies that have just reconnected
 }
 
@@ -154,9 +155,34 @@ func (g gates) update(old, next *policy.Index, changed []spec.Key, from, to time
 		}
 	}
 	for _, s := range next.ClosedSets(old, changed, from, to) {
-		closed := closure{closedGate{since: to, brief: s.Blocked && isHTTP(next, s)}, s.Port, s.SourceIDs}
-		g.set(s.Service.String(), append(without(g[s.Service.String()], s), closed))
+		list := without(g[s.Service.String()], s)
+		brief, lasting := splitByHold(next, s)
+		if len(brief) > 0 {
+			list = append(list, closure{closedGate{since: to, brief: true}, s.Port, brief})
+		}
+		if len(lasting) > 0 {
+			list = append(list, closure{closedGate{since: to}, s.Port, lasting})
+		}
+		g.set(s.Service.String(), list)
 	}
+}
+
+// splitByHold separates the callers whose gates reopen after blockHold from the others. A caller that keeps its route
+// to an HTTP port must reach the port's policy, which denies each request with an explanation. The gates of the other
+// callers stay closed, so that their denial does not depend on the callee's clock.
+func splitByHold(ix *policy.Index, s policy.PairSet) (brief, lasting []string) {
+	switch {
+	case !isHTTP(ix, s):
+		return nil, s.SourceIDs
+	case s.Blocked || len(s.Inactive) == len(s.SourceIDs):
+		return s.SourceIDs, nil
+	case s.Inactive == nil:
+		return nil, s.SourceIDs
+	}
+	return s.Inactive, slices.DeleteFunc(slices.Clone(s.SourceIDs), func(id string) bool {
+		_, found := slices.BinarySearch(s.Inactive, id)
+		return found
+	})
 }
 
 func (g gates) set(workload string, list []closure) {

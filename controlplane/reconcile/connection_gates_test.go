@@ -200,11 +200,7 @@ func (m pairHistory) advance(v *view.View, after, to time.Time) {
 
 // evaluate records which pairs have access at the given time.
 func (m pairHistory) evaluate(ix *policy.Index, at time.Time) {
-	var blocks []spec.Key
-	for _, name := range blockNames {
-		blocks = append(blocks, spec.Key{Kind: spec.KindBlock, Namespace: "shop", Name: name})
-	}
-	unblocked := ix.With(nil, blocks)
+	unexpired, _ := ix.WithoutExpired(at)
 	for _, port := range []string{"http", "raw"} {
 		for _, caller := range append([]string{"orders"}, callerNames...) {
 			p := policy.Pair{Service: spec.Ref{Namespace: "shop", Name: "orders"}, Port: port, SourceID: policy.ID("shop.example", spec.Ref{Namespace: "shop", Name: caller})}
@@ -217,7 +213,7 @@ func (m pairHistory) evaluate(ix *policy.Index, at time.Time) {
 			switch {
 			case admitted:
 				had.closed = closedGate{}
-			case had.admitted && port == "http" && unblocked.Admits(p.Service, p.Port, p.SourceID, at):
+			case had.admitted && port == "http" && unexpired.HasGrant(p.Service, p.Port, p.SourceID):
 				had.closed = closedGate{since: at, brief: true}
 			case had.admitted:
 				had.closed = closedGate{since: at}

@@ -97,15 +97,23 @@ func (s *servedState) touched(old *servedState, documents []spec.Key) []spec.Ref
 		old.trustsSPIRE() != s.trustsSPIRE() {
 		return s.index.AllWorkloads(old.index)
 	}
-	keys := slices.Concat(documents, old.expired, s.expired)
+	keys := slices.Concat(documents, onlyIn(old.expired, s.expired), onlyIn(s.expired, old.expired))
 	out := s.index.Touched(old.index, keys)
 	if s.proposal == nil && old.proposal == nil {
 		return out
 	}
-	keys = slices.Concat(keys, old.proposed, s.proposed, old.expiredInProposal, s.expiredInProposal)
+	keys = slices.Concat(keys, s.expired, old.proposed, s.proposed, old.expiredInProposal, s.expiredInProposal)
 	out = append(out, s.shadowIndex().Touched(old.shadowIndex(), keys)...)
 	slices.SortFunc(out, spec.Ref.Compare)
 	return slices.Compact(out)
+}
+
+// onlyIn returns the keys of the first list that the second list lacks. The second list must be sorted.
+func onlyIn(keys, others []spec.Key) []spec.Key {
+	return slices.DeleteFunc(slices.Clone(keys), func(k spec.Key) bool {
+		_, found := slices.BinarySearchFunc(others, k, spec.Key.Compare)
+		return found
+	})
 }
 
 // shadowIndex returns the documents that shadow policies are compiled from.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"os"
 	"strings"
 	"sync/atomic"
@@ -16,6 +17,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // clock is an adjustable clock for a mesh's servers. Proxies always use the machine's clock.
@@ -133,29 +135,35 @@ func TestBlock(t *testing.T) {
 	}
 }
 
-// TestUntil checks that open connections are terminated when their grant expires.
+// TestUntil checks that open connections are terminated when their grant expires, and that later requests get a 403
+// response.
 func TestUntil(t *testing.T) {
 	t.Parallel()
 	clk := &clock{}
 	m := mesh.New(t, mesh.Config{Tune: clk.tune})
 	base := fmt.Sprintf(bankSpec, m.NewApp(), m.NewTCPApp()) + grantTo("cart", "http", "") + grantTo("cart", "raw", "")
+	end := clk.now().Add(time.Hour).Truncate(time.Second)
 	until := func(port string) string {
-		return strings.Replace(grantTo("web", port, ""), "}}\n", fmt.Sprintf("}, until: %q}\n", clk.now().Add(time.Hour).UTC().Format(time.RFC3339)), 1)
+		return strings.Replace(grantTo("web", port, ""), "}}\n", fmt.Sprintf("}, until: %q}\n", end.UTC().Format(time.RFC3339)), 1)
 	}
 	m.Apply(base + until("http") + until("raw"))
 	in := m.Run("bank/ledger").WaitAcked()
-	web, cart := newCaller(m, "bank/web"), newCaller(m, "bank/cart")
+	web, cart, proxied := newCaller(m, "bank/web"), newCaller(m, "bank/cart"), m.Run("bank/web").WaitAcked()
 	ends, kept := openAll(t, in, web.svid), openAll(t, in, cart.svid)
 	before := listeners(t, in)
 	clk.advance(58 * time.Minute)
 	wantOpen(t, "before it ends", ends)
-	clk.advance(2 * time.Minute)
+	clk.advance(end.Sub(clk.now()))
 	m.Until("gates are closed", func() bool { return len(closedGates(t, in)) == 2 })
 	wantCut(t, "ended", ends)
 	wantOpen(t, "ended", kept)
 	if a := ask(in, web); a.Status != 0 || a.Refused {
 		t.Errorf("a new connection after the grant's end: want it closed, got %+v", a)
 	}
+	m.Until("the caller's own proxy denies its requests", func() bool {
+		a, err := proxied.Call(http.DefaultClient, "GET", "http.ledger.bank.mesh", "/")
+		return err == nil && a.Status == http.StatusForbidden && a.Reason == xds.ReasonNoGrant
+	})
 	if after := listeners(t, in); after != before {
 		t.Errorf("listeners have changed:\n%s\nbefore:\n%s", after, before)
 	}

@@ -288,7 +288,7 @@ func (m *Meter) withGateDenials(ix *policy.Index, who Reporter, r report, now ti
 		switch {
 		case !s.Outbound && s.Reason == trafficstats.ReasonLeftToCaller && m.AdmittedRecently(ix, reporter, s.Port, s.Peer, now), leftToGateway(ix, s):
 			continue
-		case s.Outbound && s.Failed && !s.Tcp && r.age <= specMemory && isBlocked(ix, reporter, s, now):
+		case s.Outbound && s.Failed && !s.Tcp && r.age <= specMemory && isShutOut(ix, reporter, s, now):
 			k := trafficstats.KeyOf(s)
 			k.Failed, k.Denied = false, true
 			denied := k.Sample()
@@ -307,8 +307,9 @@ func (m *Meter) AdmittedRecently(current *policy.Index, callee spec.Ref, port, c
 	})
 }
 
-// isBlocked reports whether a Block denies all of a caller's requests to the destination of an outbound sample.
-func isBlocked(ix *policy.Index, caller spec.Ref, s *ztv1.TrafficSample, now time.Time) bool {
+// isShutOut reports whether all of a caller's requests to the destination of an outbound sample are denied, because of a
+// Block or because the caller's grants are inactive.
+func isShutOut(ix *policy.Index, caller spec.Ref, s *ztv1.TrafficSample, now time.Time) bool {
 	service, err := spec.ParseRef(s.Peer, "")
 	if err != nil {
 		return false
@@ -317,6 +318,9 @@ func isBlocked(ix *policy.Index, caller spec.Ref, s *ztv1.TrafficSample, now tim
 	unblocked := func(member spec.Ref) bool {
 		if ix.Admits(member, s.Port, id, now) { // much cheaper than Decide
 			return true
+		}
+		if ix.HasGrant(member, s.Port, id) {
+			return false
 		}
 		d := ix.Decide(policy.Request{CallerID: id, Service: member, Port: s.Port, Method: "GET", Path: "/", Time: now})
 		return !strings.HasPrefix(d.Reason, "block:")

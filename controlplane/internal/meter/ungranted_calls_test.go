@@ -124,4 +124,7 @@ func TestGateDenials(t *testing.T) {
 	expect("0 4 1")
 	f.pass(specMemory)
 	expect("0 4 2")
+	f.apply(workloads + document("Grant", "shop/nights",
+		`{from: {workloads: [web]}, to: {services: [orders, checkout], ports: [http]}, when: {windows: [{zone: UTC, start: "01:00", end: "02:00"}]}}`))
+	expect("0 4 2")
 }
