@@ -137,7 +137,12 @@ func (b *builder) egressGatewayClusters(e *Egress) {
 func (b *builder) egressGatewayCluster(e *Egress, protocol Protocol, kind string) *clusterv3.Cluster {
 	c := b.destinationCluster(&Destination{Service: e.Service, Port: ExternalPort, ID: e.Gateway.ID, Protocol: protocol, Host: gatewayServerName(kind, e.Service)})
 	c.Name = GatewayCluster(e.Service, e.Gateway.Name, protocol == TCP)
-	c.TransportSocketMatches, c.HealthChecks[0].TransportSocketMatchCriteria = nil, nil // the SNI already marks health checks
+	c.TransportSocketMatches, c.HealthChecks[0].TransportSocketMatchCriteria = nil, nil // healthName already marks health checks
+	if kind == requestsName && b.host.CountsTraffic {
+		tls := b.clusterTLS(c)
+		tls.Sni += gatewayHealthSuffix
+		b.useForHealthChecks(c, tls)
+	}
 	return c
 }
 
@@ -290,7 +295,7 @@ func (b *builder) egressGatewayRequestFilter() *listenerv3.Filter {
 	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, explainMaxConnections(retryHeader()), b.markRetriable(), explainTooLarge())
 	b.reportDeadlines(hcm)
 	b.logRequestFailures(hcm)
-	b.countServed(hcm, &Inbound{Name: stateFormat(gatewayPortKey)})
+	b.countServed(hcm, &Inbound{Name: stateFormat(gatewayPortKey)}, false)
 	b.logOpenStreams(hcm)
 	hcm.RouteSpecifier = routesByRDS(InboundListener(EgressGatewayPort))
 	return b.networkFilter("envoy.filters.network.http_connection_manager", hcm)

@@ -88,9 +88,14 @@ func appHealthChecks(in *Inbound) []*corev3.HealthCheck {
 // gate runs before any request is read, so only the name shows that the application did not make the call.
 const healthCaller = countingCaller + "zt--health."
 
+// gatewayHealthSuffix replaces healthCaller for the HTTP services of an egress gateway, where the start of the server name
+// selects the service.
+const gatewayHealthSuffix = ".zt--health"
+
 // IsHealthServerName reports whether an SNI belongs to a connection for health checks between proxies.
 func IsHealthServerName(sni string) bool {
-	return strings.HasPrefix(sni, healthCaller) || strings.HasPrefix(sni, healthName+".") && !strings.HasSuffix(sni, meshSuffix)
+	return strings.HasPrefix(sni, healthCaller) || strings.HasPrefix(sni, healthName+".") && !strings.HasSuffix(sni, meshSuffix) ||
+		strings.HasPrefix(sni, countingCaller+requestsName+".") && strings.HasSuffix(sni, gatewayHealthSuffix)
 }
 
 // checkHealthWith makes the health checks of a cluster connect with a copy of the given TLS settings.
@@ -99,6 +104,11 @@ func (b *builder) checkHealthWith(c *clusterv3.Cluster, tls *tlsv3.UpstreamTlsCo
 		tls = proto.CloneOf(tls)
 		tls.Sni = healthCaller + strings.TrimPrefix(tls.Sni, countingCaller)
 	}
+	b.useForHealthChecks(c, tls)
+}
+
+// useForHealthChecks makes the health checks of a cluster connect with exactly the given TLS settings.
+func (b *builder) useForHealthChecks(c *clusterv3.Cluster, tls *tlsv3.UpstreamTlsContext) {
 	checks := &structpb.Struct{Fields: map[string]*structpb.Value{"health": structpb.NewBoolValue(true)}}
 	c.TransportSocketMatches = []*clusterv3.Cluster_TransportSocketMatch{{Name: "health", Match: checks, TransportSocket: b.tlsSocket(tls)}}
 	for _, check := range c.HealthChecks {
@@ -109,14 +119,18 @@ func (b *builder) checkHealthWith(c *clusterv3.Cluster, tls *tlsv3.UpstreamTlsCo
 // nameHealthChecks gives the health checks of a cluster their own server name. Apart from the name, they use the
 // cluster's current TLS settings.
 func (b *builder) nameHealthChecks(c *clusterv3.Cluster) {
-	if !b.host.CountsTraffic {
-		return
+	if b.host.CountsTraffic {
+		b.checkHealthWith(c, b.clusterTLS(c))
 	}
+}
+
+// clusterTLS returns a copy of a cluster's TLS settings.
+func (b *builder) clusterTLS(c *clusterv3.Cluster) *tlsv3.UpstreamTlsContext {
 	tls := &tlsv3.UpstreamTlsContext{}
 	if err := c.TransportSocket.GetTypedConfig().UnmarshalTo(tls); err != nil {
 		b.errs = append(b.errs, err)
 	}
-	b.checkHealthWith(c, tls)
+	return tls
 }
 
 // healthProtocol is the ALPN protocol for health checks of TCP ports. The checks use the same port as normal

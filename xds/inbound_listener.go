@@ -123,7 +123,7 @@ func (b *builder) inboundManager(in *Inbound, gated bool, filters []*hcmv3.HttpF
 	hcm.LocalReplyConfig.Mappers = append(hcm.LocalReplyConfig.Mappers, explainMaxConnections(retryHeader()), b.markRetriable())
 	b.reportDeadlines(hcm)
 	hcm.RouteSpecifier = routesByRDS(InboundListener(in.Name))
-	b.countServed(hcm, in)
+	b.countServed(hcm, in, gated)
 	b.servePerConnection(hcm, in, gated)
 	b.logOpenStreams(hcm)
 	if !gated && b.logsOpenStreams() {

@@ -245,6 +245,31 @@ func ReadLogged(e *accesslogdatav3.HTTPAccessLogEntry) Logged {
 	return out
 }
 
+// Envoy marks a request as a health check only if it reaches the health filter, and a Block denies it earlier. The next two
+// functions recognize such a request. It must have passed a gate, so its caller has a grant, and it must ask for exactly
+// what the health filter would have provided. If the server name shows that the connection carries the calls of an
+// application, the request is not a health check.
+
+// notPeerHealthCheck returns an access log filter for a gated connection manager that excludes denied health checks.
+func (b *builder) notPeerHealthCheck() *accesslogv3.AccessLogFilter {
+	otherPath := healthResponder().Headers[0] // spares ordinary requests the expression
+	otherPath.InvertMatch = true
+	return anyFilter(
+		&accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_HeaderFilter{HeaderFilter: &accesslogv3.HeaderFilter{Header: otherPath}}},
+		b.celFilter("!has(request.path) || 'upgrade' in request.headers || "+
+			isCountingCaller+" && !connection.requested_server_name.startsWith('"+healthCaller+"')"),
+	)
+}
+
+// LoggedHealthCheck reports whether an entry returned by LoggedRequest would describe a peer's health check, provided
+// that the request was denied.
+func LoggedHealthCheck(e *accesslogdatav3.HTTPAccessLogEntry) bool {
+	tls := e.GetCommonProperties().GetTlsProperties()
+	sni := tls.GetTlsSniHostname()
+	return e.GetRequest().GetPath() == HealthPath && tls.GetPeerCertificateProperties() != nil && ReadLogged(e).Upgrade == "" &&
+		(IsHealthServerName(sni) || !strings.HasPrefix(sni, countingCaller))
+}
+
 // LoggedConnection reports whether a log entry describes a TCP connection that the proxy allowed. If the
 // connection went to an external service, LoggedConnection also returns the name of that service. Otherwise,
 // the name is empty.

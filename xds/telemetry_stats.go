@@ -66,16 +66,20 @@ func compare(op accesslogv3.ComparisonFilter_Op, value uint32) *accesslogv3.Comp
 	return &accesslogv3.ComparisonFilter{Op: op, Value: &corev3.RuntimeUInt32{DefaultValue: value}}
 }
 
-// countServed makes a port's connection manager count every request except health checks.
-func (b *builder) countServed(hcm *hcmv3.HttpConnectionManager, in *Inbound) {
+// countServed makes a port's connection manager count every request except health checks. The last parameter is true
+// if Blocks can deny the health checks of callers that have passed a gate.
+func (b *builder) countServed(hcm *hcmv3.HttpConnectionManager, in *Inbound, blocksChecks bool) {
 	if !b.host.CountsTraffic {
 		return
 	}
 	markUncounted(hcm, ifCountingCaller) // Envoy omits an empty header
-	noHealthCheck := &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_NotHealthCheckFilter{
+	filters := []*accesslogv3.AccessLogFilter{{FilterSpecifier: &accesslogv3.AccessLogFilter_NotHealthCheckFilter{
 		NotHealthCheckFilter: &accesslogv3.NotHealthCheckFilter{},
-	}}
-	b.countRequests(hcm, Counted{Side: SideCallee, Port: in.Name, Peer: "%DOWNSTREAM_PEER_URI_SAN%"}, noHealthCheck)
+	}}}
+	if blocksChecks {
+		filters = append(filters, b.notPeerHealthCheck())
+	}
+	b.countRequests(hcm, Counted{Side: SideCallee, Port: in.Name, Peer: "%DOWNSTREAM_PEER_URI_SAN%"}, filters...)
 }
 
 // countCalls makes an outbound connection manager count the requests that the callee's proxy may not have counted.

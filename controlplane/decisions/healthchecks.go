@@ -2,8 +2,7 @@ package decisions
 
 import (
 	"slices"
-	"sync"
-	"time"
+	"strings"
 
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 
@@ -16,8 +15,8 @@ import (
 //
 // A gate denies health checks while two proxies disagree about a change, although the calling application has done nothing.
 // Only the server name marks such a connection, and any caller can send that name. The name therefore counts only for a
-// caller that has recently had access. A caller whose grant is blocked or inactive keeps sending health checks, so one of its
-// connections is recorded in each healthCheckPeriod.
+// caller that has recently had access, or whose proxy keeps sending health checks because its grant is only blocked or
+// inactive.
 func (r *Receiver) omitsHealthCheck(who Reporter, common *accesslogv3.AccessLogCommon, port string) bool {
 	if !xds.IsHealthServerName(common.GetTlsProperties().GetTlsSniHostname()) {
 		return false
@@ -27,8 +26,17 @@ func (r *Receiver) omitsHealthCheck(who Reporter, common *accesslogv3.AccessLogC
 	if ix == nil || err != nil {
 		return false
 	}
-	return r.cfg.AdmittedRecently(ix, callee, port, caller, now) ||
-		ix.HasGrant(callee, port, caller) && r.healthChecks.repeats(checkedPort{callee, port, caller}, now)
+	return r.cfg.AdmittedRecently(ix, callee, port, caller, now) || ix.HasGrant(callee, port, caller)
+}
+
+// isBlockedHealthCheck reports whether an entry describes a health check that a Block has denied. No other policy applies
+// to health checks, so any other entry with their path describes a real request.
+func isBlockedHealthCheck(who Reporter, e *accesslogv3.HTTPAccessLogEntry) bool {
+	if !xds.LoggedHealthCheck(e) {
+		return false
+	}
+	reason, _, _ := denialReason(who.Workload, e)
+	return strings.HasPrefix(reason, "block:")
 }
 
 // isStalledHandshake reports whether refused connections probably come from a proxy that health-checks the port.
@@ -45,35 +53,4 @@ func (r *Receiver) isStalledHandshake(who Reporter, refused xds.Refused) bool {
 		caller, isProxy := ix.SilentCaller(i, callee, refused.Port)
 		return isProxy && r.cfg.AdmittedRecently(ix, callee, refused.Port, caller, r.cfg.Now())
 	})
-}
-
-const (
-	healthCheckPeriod = time.Minute
-	maxCheckedPorts   = 1 << 16
-)
-
-type checkedPort struct {
-	callee       spec.Ref
-	port, caller string
-}
-
-// healthChecks remembers which callers have had a denied health check recorded in the current period.
-type healthChecks struct {
-	mu       sync.Mutex // guards the following fields
-	since    time.Time
-	recorded map[checkedPort]bool
-}
-
-// repeats notes a denied health check, and reports whether the period has had one for the same caller and port.
-func (h *healthChecks) repeats(p checkedPort, now time.Time) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.recorded == nil || now.Sub(h.since).Abs() >= healthCheckPeriod {
-		h.since, h.recorded = now, map[checkedPort]bool{}
-	}
-	repeated := h.recorded[p]
-	if len(h.recorded) < maxCheckedPorts {
-		h.recorded[p] = true
-	}
-	return repeated
 }

@@ -36,16 +36,18 @@ func TestDeniedHealthChecks(t *testing.T) {
 		"a caller without access":          {"", health, false, 6},
 		"a caller that has just lost it":   {"", health, true, 0},
 		"its other connections":            {"", ordinary, true, 6},
-		"a blocked caller":                 {grant + block, health, false, 2},
+		"a blocked caller":                 {grant + block, health, false, 0},
 		"a blocked caller's connections":   {grant + block, ordinary, false, 6},
 		"a blocked caller without a grant": {block, health, false, 6},
-		"a caller with an expired grant":   {grant + "  until: 2020-01-01T00:00:00Z\n", health, false, 2},
+		"a caller with an expired grant":   {grant + "  until: 2020-01-01T00:00:00Z\n", health, false, 6},
+		"a caller outside its time window": {grant + "  when: {windows: [{zone: UTC, start: '01:00', end: '01:01'}]}\n", health, false, 0},
 	} {
 		docs, problems := spec.Parse([]spec.File{{Name: "spec.yaml", Content: []byte(workloads + test.docs)}})
 		if len(problems) > 0 {
 			t.Fatal(problems)
 		}
-		ix, now := policy.New("shop.example", docs), when
+		now := when
+		ix, _ := policy.New("shop.example", docs).WithoutExpired(now)
 		var counted, recorded uint64
 		r := decisions.New(decisions.Config{
 			ServiceFor: func(workload string, _ uint32, _ string) (string, string, bool) { return workload, "http", true },
@@ -68,6 +70,43 @@ func TestDeniedHealthChecks(t *testing.T) {
 		}
 		if counted != test.want || recorded != test.want {
 			t.Errorf("%s: %d denials were counted and %d recorded, want %d", name, counted, recorded, test.want)
+		}
+	}
+}
+
+// TestRequestsForHealthPath checks that only a blocked health check stays out of the denials and the records.
+func TestRequestsForHealthPath(t *testing.T) {
+	const (
+		health, ordinary = "zt--counts.zt--health.orders.shop.mesh", "zt--counts.orders.shop.mesh"
+		block, policyOf  = "rbac_access_denied_matched_policy[block:shop/stop]", "rbac_access_denied_matched_policy[default-deny]"
+	)
+	for name, test := range map[string]struct {
+		path, serverName, upgrade, details string
+		plaintext                          bool
+		want                               int
+	}{
+		"a health check":               {xds.HealthPath, health, "", block, false, 0},
+		"an older proxy's check":       {xds.HealthPath, "orders.shop.mesh", "", block, false, 0},
+		"an application's request":     {xds.HealthPath, ordinary, "", block, false, 1},
+		"another path":                 {"/orders", health, "", block, false, 1},
+		"an upgrade":                   {xds.HealthPath, health, "websocket", block, false, 1},
+		"a query, which the log omits": {xds.HealthPath, health, "", policyOf, false, 1},
+		"a caller without an identity": {xds.HealthPath, "", "", block, true, 1},
+	} {
+		recorded := 0
+		r := decisions.New(decisions.Config{
+			ServiceFor: func(workload string, _ uint32, _ string) (string, string, bool) { return workload, "http", true },
+			Keep:       func(*ztv1.DecisionRecord) { recorded++ }, Index: func() *policy.Index { return policy.New("shop.example", nil) },
+			Logger: slog.New(slog.DiscardHandler), Metrics: prometheus.NewRegistry(), Now: func() time.Time { return when },
+		})
+		e := ended(8080, "orders.shop.mesh", test.path, test.details)
+		e.CommonProperties.CustomTags, e.CommonProperties.TlsProperties.TlsSniHostname = map[string]string{"upgrade": test.upgrade}, test.serverName
+		if test.plaintext {
+			e.CommonProperties.TlsProperties = nil
+		}
+		r.Record("shop/orders", orders, e)
+		if denials, _ := r.Denials(when); len(denials) != test.want || recorded != test.want {
+			t.Errorf("%s: %d denials were counted and %d recorded, want %d", name, len(denials), recorded, test.want)
 		}
 	}
 }

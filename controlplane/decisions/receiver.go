@@ -90,7 +90,6 @@ type Receiver struct {
 	plaintextCalls *prometheus.CounterVec
 	direct         directConnections
 	destinations   destinations
-	healthChecks   healthChecks
 
 	mu      sync.Mutex     // guards streams
 	streams map[string]int // number of streams of each instance
@@ -176,10 +175,10 @@ func (r *Receiver) record(who Reporter, e *accesslogv3.HTTPAccessLogEntry) {
 	if e.GetCommonProperties().GetResponseFlags().GetUpstreamOverflow() {
 		r.overflows.WithLabelValues(who.Workload).Inc()
 	}
-	if r.recordTunnel(who, e) {
+	if r.recordTunnel(who, e) || isBlockedHealthCheck(who, e) {
 		return
 	}
-	if reason, detail, denied := denialReason(who.Workload, e); denied && e.GetRequest().GetPath() != xds.HealthPath {
+	if reason, detail, denied := denialReason(who.Workload, e); denied {
 		r.recordDenial(who, e, reason, detail)
 	}
 	if d, called, evaluated := difference(e); evaluated {

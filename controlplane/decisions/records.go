@@ -104,7 +104,7 @@ func (r *Receiver) keepForwarded(who Reporter, e *accesslogv3.HTTPAccessLogEntry
 	if p.Allowed && !logged.Always && (p.Shadow == nil || p.Shadow.Allowed) {
 		p.sampled()
 	}
-	if ok && (p.Path != xds.HealthPath || p.ByCaller) && !p.awaitsResponse(e) {
+	if ok && !p.awaitsResponse(e) {
 		r.cfg.Keep(bounded(p.DecisionRecord))
 	}
 }

@@ -342,7 +342,9 @@ func TestCountRequests(t *testing.T) {
 		{Host: "other.shop.mesh", GRPC: true}: 1, {Host: "db.shop.mesh:5432", Tunnel: true}: 1,
 	})
 	orders.raw(8080, p.svid(t, id("shop/cart")), get("GET", xdstest.OrdersHost, "/public"))
-	n.add(1, "shop/cart > http block:shop/stolen 403 denied")
+	orders.raw(8080, p.svid(t, id("shop/cart")), get("GET", xdstest.OrdersHost, xds.HealthPath)) // a health check is not counted
+	orders.raw(8080, p.svid(t, id("shop/cart")), get("GET", xdstest.OrdersHost, xds.HealthPath+"?x"))
+	n.add(2, "shop/cart > http block:shop/stolen 403 denied")
 	orders.raw(8080, p.svid(t, id("shop/nobody")), get("GET", xdstest.OrdersHost, "/public"))
 	n.add(1, "shop/nobody > http default tcp denied")
 	orders.raw(8080, newPKI(t).svid(t, id("shop/"+requestText)), get("GET", xdstest.OrdersHost, "/public"))

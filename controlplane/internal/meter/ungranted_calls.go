@@ -299,11 +299,12 @@ func (m *Meter) withGateDenials(ix *policy.Index, who Reporter, r report, now ti
 	return out
 }
 
-// AdmittedRecently reports whether a caller has had access to a port within the last two minutes. Only then is it
-// credible that a denied connection is a health check, or that the caller's proxy counts its requests.
+// AdmittedRecently reports whether a caller has had a grant for a port within the last two minutes, even if the grant was
+// blocked or inactive. Only then is it credible that a denied connection is a health check, or that the caller's proxy
+// counts its requests.
 func (m *Meter) AdmittedRecently(current *policy.Index, callee spec.Ref, port, callerID string, now time.Time) bool {
 	return slices.ContainsFunc(m.specs.update(current, now), func(ix *policy.Index) bool {
-		return ix.Admits(callee, port, callerID, now) || ix.Admits(callee, port, callerID, now.Add(-specMemory))
+		return ix.HasGrant(callee, port, callerID) || ix.Admits(callee, port, callerID, now.Add(-specMemory))
 	})
 }
 

@@ -123,8 +123,13 @@ func TestGateDenials(t *testing.T) {
 	f.apply(workloads + grants + document("Block", "shop/stolen", "{workloads: [web], reason: incident}"))
 	expect("0 4 1")
 	f.pass(specMemory)
-	expect("0 4 2")
+	expect("0 4 1")
 	f.apply(workloads + document("Grant", "shop/nights",
 		`{from: {workloads: [web]}, to: {services: [orders, checkout], ports: [http]}, when: {windows: [{zone: UTC, start: "01:00", end: "02:00"}]}}`))
-	expect("0 4 2")
+	expect("0 4 1")
+	f.apply(workloads)
+	f.specs.update(f.index, f.now)
+	expect("4 0 1")
+	f.pass(specMemory)
+	expect("4 0 2")
 }
