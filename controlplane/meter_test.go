@@ -334,3 +334,28 @@ func TestDenialsOfCallers(t *testing.T) {
 		t.Errorf("%d of the 3 blocked requests have their service", got)
 	}
 }
+
+// TestCoverageOfAddedServer checks that a server that joins leaves all reported coverage unchanged.
+func TestCoverageOfAddedServer(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, nil)
+	c.Submit(shop)
+	coverage := func() (records, plaintext time.Time) {
+		c.Until("all servers respond", func() bool {
+			var last *ztv1.ListDecisionsResponse
+			stream, err := c.Admin().ListDecisions(c.ctx(), &ztv1.ListDecisionsRequest{})
+			for err == nil && last.GetCoverage() == nil {
+				last, err = stream.Recv()
+			}
+			calls, err := c.Admin().ListPlaintext(c.ctx(), &ztv1.ListPlaintextRequest{})
+			records, plaintext = last.GetCoverage().GetCompleteSince().AsTime(), calls.GetKnownSince().AsTime()
+			return err == nil && len(calls.Unreachable) == 0 && len(last.GetCoverage().GetServers()) == len(c.Servers)
+		})
+		return records, plaintext
+	}
+	records, plaintext := coverage()
+	c.Join("")
+	if r, p := coverage(); !r.Equal(records) || !p.Equal(plaintext) {
+		t.Errorf("records are complete since %v and plaintext calls since %v, want %v and %v", r, p, records, plaintext)
+	}
+}

@@ -38,6 +38,7 @@ type Server struct {
 	adminFileMu     sync.Mutex           // serializes updates to cfg.AdminFile
 	clock           cluster.Clock
 	raft            atomic.Pointer[store.Store] // nil until the Raft log is open
+	added           bool                        // whether this is the first run after joining a cluster; set with the raft field
 	benchmark       bool                        // whether the plaintext benchmark port is open (see benchport); set before the port accepts requests
 	ready           chan struct{}               // closed when the server is ready
 	addresses       Addresses                   // set before ready is closed
@@ -163,6 +164,7 @@ func (s *Server) openLog(port *admission.ClusterPort) (*store.Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.added = !s.self.Opened
 	if err := s.self.MarkOpened(); err != nil {
 		return nil, errors.Join(err, raft.Close())
 	}

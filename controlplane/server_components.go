@@ -112,6 +112,7 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 		OnLost: func(reporter decisions.Reporter, from, until time.Time) {
 			p.records.AddUndelivered(reporter.Workload, from, until)
 		},
+		Added: s.added, LastRemoval: func() time.Time { return p.meter.LastRemoval() },
 		AdmittedRecently: func(ix *policy.Index, callee spec.Ref, port, callerID string, now time.Time) bool {
 			return p.meter.AdmittedRecently(ix, callee, port, callerID, now)
 		},
@@ -329,9 +330,31 @@ func (s *Server) newMeter(p *parts) *meter.Meter {
 		ServiceAt: func(workload string, dialed netip.AddrPort, host string) (service, port string) {
 			return p.reconciler.ServiceAt(workload, dialed, host)
 		},
-		NotReporting: p.notReporting,
-		Logger:       s.cfg.Logger, Metrics: s.metrics, Now: s.cfg.Now,
+		NotReporting: p.notReporting, Added: s.added, Members: func() []string { return s.memberIDs(p) },
+		Logger: s.cfg.Logger, Metrics: s.metrics, Now: s.cfg.Now,
 	})
+}
+
+// replaysHistory reports whether this server has just joined and may still be replaying old states. Their settings and
+// members must not count as changes that the server has witnessed.
+func (s *Server) replaysHistory() bool {
+	select {
+	case <-s.ready:
+		return false
+	default:
+		return s.added
+	}
+}
+
+// memberIDs returns the IDs of the cluster's servers, or nil until this server has a spec to serve.
+func (s *Server) memberIDs(p *parts) (ids []string) {
+	if p.reconciler.Index() == nil || s.replaysHistory() {
+		return nil
+	}
+	for server := range p.raft.State().Servers() {
+		ids = append(ids, server.Id)
+	}
+	return ids
 }
 
 // notReporting returns the workloads that have a proxy which is connected to this server but counts no traffic.
@@ -351,7 +374,7 @@ func (p *parts) notReporting() map[string]bool {
 // newRecords returns this server's decision record log. p.reconciler must be set before the log is used.
 func (s *Server) newRecords(p *parts) *records.Log {
 	return records.New(records.Config{
-		Limits: s.cfg.Decisions, Server: s.self.ID, Files: files.OS{}, Dir: s.self.Dir.Decisions(), Keys: s.self.DataKeys,
+		Limits: s.cfg.Decisions, Server: s.self.ID, Files: files.OS{}, Dir: s.self.Dir.Decisions(), Keys: s.self.DataKeys, Added: s.added,
 		KeepFree: 2 * s.cfg.DiskReserve, // twice the disk reserve; the store rejects changes when less than the reserve is free
 		Settings: func() *recordsv1.Settings { return s.recordSettings(p) },
 		Logger:   s.cfg.Logger, Metrics: s.metrics, Now: s.cfg.Now,
@@ -363,7 +386,7 @@ func (s *Server) newRecords(p *parts) *records.Log {
 // serve.
 func (s *Server) recordSettings(p *parts) *recordsv1.Settings {
 	ix := p.reconciler.Index()
-	if ix == nil {
+	if ix == nil || s.replaysHistory() {
 		return nil
 	}
 	out := &recordsv1.Settings{SamplePercent: cmp.Or(ix.Mesh().SamplePercent, xds.DefaultSamplePercent), Learn: ix.Learning()}

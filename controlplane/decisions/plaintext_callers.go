@@ -58,8 +58,17 @@ func (r *Receiver) Plaintext(since time.Time) ([]*ztv1.PlaintextCalls, uint64) {
 	return r.plaintext.list(since)
 }
 
-// Started returns the time at which this Receiver began collecting reports.
-func (r *Receiver) Started() time.Time { return r.started }
+// Started returns the time before which reports may be missing, because this Receiver was not collecting them yet or
+// another server has left with them. It returns the zero time if this server was added and has seen no server leave.
+func (r *Receiver) Started() (since time.Time) {
+	if r.cfg.LastRemoval != nil {
+		since = r.cfg.LastRemoval()
+	}
+	if !r.cfg.Added && r.started.After(since) {
+		return r.started
+	}
+	return since
+}
 
 type plaintextPort struct{ workload, port string }
 

@@ -36,8 +36,8 @@ type Reporter struct {
 	ID       string // the workload's SPIFFE ID
 }
 
-// Config configures a Receiver. All fields except ServiceAt, AdmittedRecently, InstancesAt, OnLost, Index and Keep are
-// required.
+// Config configures a Receiver. All fields except ServiceAt, AdmittedRecently, InstancesAt, OnLost, Added,
+// LastRemoval, Index and Keep are required.
 type Config struct {
 	// Identify returns the proxy that opened a stream, based on the peer's certificate. It is called before
 	// each message is processed. Errors are logged but never sent to the proxy.
@@ -56,6 +56,10 @@ type Config struct {
 	AdmittedRecently func(current *policy.Index, callee spec.Ref, port, callerID string, now time.Time) bool
 	// InstancesAt returns the instances that have an address. If it is nil, stalled health checks count as denials.
 	InstancesAt func(netip.Addr) []policy.Instance
+	// Added is true in the first run of a server that has joined a cluster, which therefore lacks no earlier reports.
+	Added bool
+	// LastRemoval returns when a server last left the cluster with its reports, or the zero time.
+	LastRemoval func() time.Time
 	// OnCut is called for each connection that a proxy has terminated.
 	OnCut func(Reporter, Cut)
 	// OnLost is called if an agent reports that its proxy's log entries from a period may not have reached a server.

@@ -65,13 +65,18 @@ func joined(a, b *recordsv1.Summary) *recordsv1.Summary {
 // cover returns how completely one server's records cover a time range. A zero end time means that the range
 // is open-ended. The summaries must be ordered oldest first, and the last summary must describe the current
 // period. A nil summary represents an unreadable segment.
+//
+// If the summaries reach back to the server's first run, the server lacks no earlier records. CompleteSince and the start
+// of learning mode are then unset unless a later event sets them, and MergeCoverage takes them from the other servers.
 func cover(server string, summaries []*recordsv1.Summary, since, until time.Time) *ztv1.DecisionCoverage {
 	asked := func(from, to *timestamppb.Timestamp) bool {
 		return !to.AsTime().Before(since) && (until.IsZero() || !from.AsTime().After(until))
 	}
 	known := slices.DeleteFunc(slices.Clone(summaries), func(s *recordsv1.Summary) bool { return s == nil })
 	c := &ztv1.DecisionCoverage{Servers: []string{server}, RecordsSince: known[0].From, CompleteSince: known[0].From, Learning: learning(known)}
-	c.SamplePercent = 100
+	if c.SamplePercent = 100; known[0].First {
+		c.CompleteSince = nil
+	}
 	for _, s := range known {
 		if asked(s.From, s.Until) && !slices.Contains(s.Settings.GetLearn(), allNamespaces) {
 			c.SamplePercent = min(c.SamplePercent, s.Settings.GetSamplePercent())
@@ -134,7 +139,9 @@ func learning(summaries []*recordsv1.Summary) []*ztv1.Learning {
 			if all := learners(s.Settings); !slices.Contains(all, namespace) && !slices.Contains(all, allNamespaces) {
 				break
 			}
-			l.Since = s.From
+			if l.Since = s.From; s.First {
+				l.Since = nil
+			}
 		}
 		out = append(out, l)
 	}
@@ -173,6 +180,10 @@ func MergeCoverage(servers []*ztv1.DecisionCoverage, unreachable, outdated []str
 				out.Gaps = append(out.Gaps, gap)
 			}
 		}
+	}
+	out.CompleteSince = later(out.CompleteSince, out.RecordsSince)
+	for _, l := range out.Learning {
+		l.Since = later(l.Since, out.RecordsSince)
 	}
 	out.Gaps = append(out.Gaps, removed.list()...)
 	slices.SortFunc(out.Gaps, compareGaps)

@@ -40,13 +40,15 @@ const (
 	maxReaders = 16
 )
 
-// Config configures a Log. All fields except Limits and KeepFree are required.
+// Config configures a Log. All fields except Limits, Added and KeepFree are required.
 type Config struct {
 	Limits
 	Server string // this server's ID
 	Files  files.System
 	Dir    string
 	Keys   *atrest.DataKeys
+	// Added is true in the first run of a server that has joined a cluster, which therefore lacks no earlier records.
+	Added bool
 	// KeepFree is the number of bytes to leave free on the disk. If less space is free, the oldest records
 	// are deleted and new records are discarded.
 	KeepFree uint64
@@ -170,7 +172,7 @@ func (l *Log) followSettings(now time.Time) {
 	switch {
 	case settings == nil:
 	case l.unwritten == nil:
-		l.unwritten = &recordsv1.Summary{From: timestamppb.New(now), Settings: settings}
+		l.unwritten = &recordsv1.Summary{From: timestamppb.New(now), Settings: settings, First: l.cfg.Added}
 	case !proto.Equal(settings, l.unwritten.Settings):
 		l.report(l.write(now, true))
 		l.endSegment()

@@ -36,6 +36,7 @@ type fixture struct {
 	t        *testing.T
 	dir      string
 	limits   Limits
+	added    bool // see Config.Added
 	kek      atrest.KEK
 	keys     *atrest.DataKeys
 	now      time.Time
@@ -94,7 +95,7 @@ func (f *fixture) restart() {
 		f.endSegment()
 	}
 	f.Log = New(Config{
-		Limits: f.limits, Server: "s1", Files: &f.disk, Dir: f.dir, Keys: f.keys, Settings: func() *recordsv1.Settings { return f.settings },
+		Limits: f.limits, Server: "s1", Files: &f.disk, Dir: f.dir, Keys: f.keys, Added: f.added, Settings: func() *recordsv1.Settings { return f.settings },
 		Logger: slog.New(slog.DiscardHandler), Metrics: prometheus.NewRegistry(), Now: func() time.Time { return f.now },
 	})
 	f.step(true)
@@ -248,6 +249,36 @@ func TestCoverage(t *testing.T) {
 	if c := MergeCoverage([]*ztv1.DecisionCoverage{other}, nil, []string{"s4"}); c.CompleteSince != nil {
 		t.Errorf("with a server that keeps no records: got %v, want no completeSince", c)
 	}
+}
+
+// TestAddedServer checks that a new server leaves the cluster's coverage unchanged until that server loses records.
+func TestAddedServer(t *testing.T) {
+	f := newFixture(t, Limits{MaxAge: 24 * time.Hour})
+	f.settings = &recordsv1.Settings{SamplePercent: 1, Learn: []string{"shop"}}
+	f.dir, f.added = t.TempDir(), true
+	f.restart()
+	founded := timestamppb.New(start.Add(-time.Hour))
+	expect := func(what string, complete, learning bool) {
+		t.Helper()
+		own, err := f.Read(t.Context(), &ztv1.ListDecisionsRequest{}, func([]*ztv1.DecisionRecord) error { return nil })
+		check(t, err)
+		founder := &ztv1.DecisionCoverage{RecordsSince: founded, CompleteSince: founded, Learning: []*ztv1.Learning{{Namespace: "shop", Since: founded}}}
+		c := MergeCoverage([]*ztv1.DecisionCoverage{own, founder}, nil, nil)
+		if (c.CompleteSince == founded) != complete || (c.Learning[0].Since == founded) != learning {
+			t.Errorf("%s: got %v; want complete %t and learning %t since the founder's start", what, c, complete, learning)
+		}
+	}
+	expect("the first run", true, true)
+	f.pass(2 * time.Hour)
+	expect("after a compaction", true, true)
+	if _, c := f.total(); !c.CompleteSince.AsTime().Equal(start) || !c.Learning[0].Since.AsTime().Equal(start) {
+		t.Errorf("without the founder: got %v, want coverage since the server's start", c)
+	}
+	f.now, f.added = f.now.Add(time.Minute), false
+	f.restart()
+	expect("after a restart", false, true)
+	f.pass(25 * time.Hour)
+	expect("after the first records have expired", false, false)
 }
 
 // TestDamage truncates and corrupts a file at many offsets. The undamaged records must be readable, and every

@@ -18,6 +18,7 @@ const (
 	CauseOutdated     = "outdated"
 	CauseRestart      = "restart"
 	CauseHistory      = "history"
+	CauseRemoved      = "removed"
 	CauseLimit        = "limit"
 	CauseNotReporting = "not-reporting"
 )
@@ -27,6 +28,8 @@ const (
 	gapSpacing = 10 * time.Minute
 	// maxWorkloadGaps limits how many workloads a response names for one cause.
 	maxWorkloadGaps = 100
+	// maxRemoved is the number of former servers beyond which a Meter forgets the oldest.
+	maxRemoved = 16
 )
 
 // gapKey identifies the gaps that have the same cause and workload. The workload is empty for a gap of the server.
@@ -85,6 +88,47 @@ func (t *gapTable) after(from time.Time, server string) (out []*ztv1.TrafficGap)
 	return out
 }
 
+// noteMembers updates the times at which the servers were last known to be members.
+func (m *Meter) noteMembers(now time.Time) {
+	if m.cfg.Members == nil {
+		return
+	}
+	present := m.cfg.Members()
+	if present == nil {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.present = present
+	for _, id := range present {
+		m.members[id] = now
+	}
+	if removed := m.removed(); len(removed) > maxRemoved {
+		delete(m.members, removed[0])
+	}
+}
+
+// removed returns the servers that have left the cluster, in the order in which they left. The caller must hold m.mu.
+func (m *Meter) removed() (ids []string) {
+	for id := range m.members {
+		if m.present != nil && !slices.Contains(m.present, id) {
+			ids = append(ids, id)
+		}
+	}
+	slices.SortFunc(ids, func(a, b string) int { return m.members[a].Compare(m.members[b]) })
+	return ids
+}
+
+// LastRemoval returns approximately when a server last left the cluster, or the zero time if none is known to have left.
+func (m *Meter) LastRemoval() time.Time {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if removed := m.removed(); removed != nil {
+		return m.members[removed[len(removed)-1]]
+	}
+	return time.Time{}
+}
+
 // newGap returns a gap with its message. The period may be zero.
 func newGap(k gapKey, server string, p period) *ztv1.TrafficGap {
 	gap := &ztv1.TrafficGap{Cause: k.cause, Server: server, Workload: k.workload}
@@ -100,7 +144,10 @@ func newGap(k gapKey, server string, p period) *ztv1.TrafficGap {
 	case CauseRestart:
 		gap.Message = fmt.Sprintf("Server %s stopped unexpectedly, and may have lost the last reports that it received before it stopped.", server)
 	case CauseHistory:
-		gap.Message = fmt.Sprintf("Server %s has traffic history only since %s. If it replaced a server or lost its disk, some earlier traffic is missing.",
+		gap.Message = fmt.Sprintf("Server %s has traffic history only since %s. If it has lost its history, some earlier traffic is missing.",
+			server, p.until.UTC().Format(time.RFC3339))
+	case CauseRemoved:
+		gap.Message = fmt.Sprintf("Server %s left the cluster at about %s, so the traffic that proxies had reported to it is missing.",
 			server, p.until.UTC().Format(time.RFC3339))
 	case CauseLimit:
 		gap.Message = fmt.Sprintf("%s exceeded a limit on traffic metrics, so some of its traffic is missing or has the label \"unknown\". "+

@@ -220,6 +220,10 @@ func (m *Meter) commit(now time.Time, last bool) {
 	m.edges.dirty = nil
 	// The marks are read together with the counts, so that the journal never has the one without the other.
 	frame.Since, frame.Senders, frame.Gaps = m.since.UnixMilli(), m.senders.save(rewrites), m.gaps.save(rewrites)
+	frame.First, frame.Members = m.first, map[string]int64{}
+	for id, seen := range m.members {
+		frame.Members[id] = seen.UnixMilli()
+	}
 	var all []*edge
 	if rewrites {
 		all = slices.Collect(maps.Values(m.edges.byLabels))
@@ -391,7 +395,10 @@ func (m *Meter) restore(now time.Time) {
 	if last == nil {
 		return
 	}
-	m.since = time.UnixMilli(last.Since)
+	m.since, m.first = time.UnixMilli(last.Since), last.First
+	for id, seen := range last.Members {
+		m.members[id] = time.UnixMilli(seen)
+	}
 	switch {
 	case last.Snapshot: // the snapshot is incomplete, so some edges have lost all of their history
 		m.counters = newCounterTable()

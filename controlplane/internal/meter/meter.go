@@ -30,13 +30,17 @@ const (
 	ackTime = 200 * time.Millisecond
 )
 
-// Config configures a Meter. All fields except Limits, KeepFree, PeerSilence and LogDelay are required.
+// Config configures a Meter. All fields except Added, Members, Limits, KeepFree, PeerSilence and LogDelay are required.
 type Config struct {
 	Server string // this server's ID
-	Limits Limits
-	Files  files.System
-	Dir    string
-	Keys   *atrest.DataKeys
+	// Added is true in the first run of a server that has joined a cluster, which therefore lacks no earlier traffic.
+	Added bool
+	// Members returns the IDs of the cluster's servers, including this one, or nil if they are not known yet.
+	Members func() []string
+	Limits  Limits
+	Files   files.System
+	Dir     string
+	Keys    *atrest.DataKeys
 	// KeepFree is the number of bytes to leave free on the disk. If less space is free, the metrics are kept only in memory.
 	KeepFree uint64
 	// Identify returns the enrolled instance that a call's client certificate identifies.
@@ -81,8 +85,11 @@ type Meter struct {
 	edges       edgeTable
 	senders     senderTable
 	gaps        gapTable
-	since       time.Time // the start of the history
-	lastCounted time.Time // by the real clock
+	since       time.Time            // the start of the history
+	first       bool                 // the history starts with the first run of an added server
+	members     map[string]time.Time // when each server was last known to be a member
+	present     []string             // the latest result of Config.Members that was not nil
+	lastCounted time.Time            // by the real clock
 	closed      bool
 }
 
@@ -93,6 +100,7 @@ func New(cfg Config) *Meter {
 	now := cfg.Now()
 	m := &Meter{
 		cfg: cfg, metrics: newMetrics(cfg.Metrics), readers: semaphore.NewWeighted(maxReaders), since: now,
+		first: cfg.Added, members: map[string]time.Time{},
 		journal: journal{files: cfg.Files, dir: cfg.Dir, keys: cfg.Keys, keepFree: cfg.KeepFree}, counters: newCounterTable(),
 		edges:   newEdgeTable(cfg.Limits),
 		senders: senderTable{byInstance: map[string]*sender{}},
@@ -134,6 +142,7 @@ func (m *Meter) step() {
 	m.committing.Lock()
 	defer m.committing.Unlock()
 	now := m.cfg.Now()
+	m.noteMembers(now)
 	if now.Sub(m.tidied).Abs() >= tidyEvery || m.historyBytes > m.cfg.Limits.HistoryBytes {
 		m.tidy(now)
 		m.tidied = now

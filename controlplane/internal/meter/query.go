@@ -30,7 +30,7 @@ const (
 	// ended yet by another server's clock.
 	clockAllowance = time.Second
 	// foundingTime is how long after the first server the other servers of a new cluster may start. A server whose
-	// history starts even later may have replaced a server or lost its disk.
+	// history starts even later may have lost its history, unless it reports that it was added then.
 	foundingTime = 10 * time.Minute
 )
 
@@ -104,7 +104,7 @@ func (m *Meter) Query(ctx context.Context, req *ztv1.ReadTrafficRequest, limit i
 	}
 	gaps = slices.DeleteFunc(gaps, func(gap *ztv1.TrafficGap) bool {
 		since := gap.Until.AsTime()
-		return gap.Cause == CauseHistory && (!since.After(from) || since.Sub(start) < foundingTime)
+		return gap.Cause == CauseHistory && (!since.After(from) || since.Sub(start) < foundingTime || gap.From.AsTime().Equal(since))
 	})
 	resp := &ztv1.GetTrafficResponse{
 		Omitted: uint32(max(0, len(totals.rows)-len(top))), From: timestamppb.New(from), Until: timestamppb.New(until.time()),
@@ -326,11 +326,21 @@ func (m *Meter) snapshot(selected selection, from slot) (out []edgeSnapshot) {
 }
 
 // gapsOf returns this server's gaps in the selected traffic. The start of the history is always among them, even if it
-// precedes the period, because only the server that merges all responses can tell whether any traffic is missing.
+// precedes the period, because only the server that merges all responses can tell whether any traffic is missing. That
+// gap is empty if the server was added at that time.
 func (m *Meter) gapsOf(selected selection) []*ztv1.TrafficGap {
 	from := selected.From.AsTime()
 	m.mu.Lock()
-	gaps := append(m.gaps.after(from, m.cfg.Server), newGap(gapKey{cause: CauseHistory}, m.cfg.Server, period{from, m.since}))
+	before := period{from, m.since}
+	if m.first {
+		before.from = m.since
+	}
+	gaps := append(m.gaps.after(from, m.cfg.Server), newGap(gapKey{cause: CauseHistory}, m.cfg.Server, before))
+	for _, id := range m.removed() {
+		if left := m.members[id]; left.After(from) {
+			gaps = append(gaps, newGap(gapKey{cause: CauseRemoved}, id, period{from, left}))
+		}
+	}
 	m.mu.Unlock()
 	for workload := range m.cfg.NotReporting() {
 		gaps = append(gaps, newGap(gapKey{CauseNotReporting, workload}, "", period{}))

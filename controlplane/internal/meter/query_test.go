@@ -241,6 +241,39 @@ func TestYoungCluster(t *testing.T) {
 	}
 }
 
+// TestChangingServers checks that adding a server causes no gap, whereas removing one or losing its history does.
+func TestChangingServers(t *testing.T) {
+	f, other := newFixture(t, Limits{}), newFixture(t, Limits{})
+	f.cfg.PeerSilence = time.Hour
+	f.pass(time.Hour)
+	other.now, other.added = f.now, true
+	other.open(other.disk, "added")
+	f.servers, f.peers["s2"] = []string{"s1", "s2"}, servePeer(t, peerServer{read: func(req *ztv1.ReadTrafficRequest, stream ztv1.PeerService_ReadTrafficServer) error {
+		return other.Read(stream.Context(), req, everything, stream.Send)
+	}})
+	f.pass(time.Minute)
+	f.expect(time.Hour)
+
+	other.added = false
+	other.stop()
+	other.open(other.disk, "added")
+	f.expect(time.Hour)
+	other.open(other.disk, "empty")
+	f.expect(time.Hour, "gap history")
+
+	f.stop() // the server misses the removal
+	left := f.now
+	f.now, f.servers = f.now.Add(time.Minute), []string{"s1"}
+	clear(f.peers)
+	f.crash()
+	f.pass(5 * time.Minute)
+	f.expect(time.Hour, "gap removed")
+	f.expect(time.Minute)
+	if got := f.LastRemoval(); !got.Equal(left) {
+		t.Errorf("the last removal was at %v, want %v", got, left)
+	}
+}
+
 func TestGapsOfWorkloads(t *testing.T) {
 	f := newFixture(t, Limits{})
 	old := map[string]bool{"shop/web": true, "shop/orders": true}

@@ -82,7 +82,7 @@ func (v *views) traffic(ctx context.Context, window, maxAge time.Duration) (*ztv
 func (o *observations) coverage() *consolev1.Coverage {
 	c := &consolev1.Coverage{From: o.recent.GetFrom(), Until: o.recent.GetUntil(), UsageSince: o.history.GetFrom(), Gaps: slices.Concat(o.gaps, o.recent.GetGaps())}
 	for _, g := range o.history.GetGaps() {
-		if g.Cause == "history" && g.Until.AsTime().After(c.UsageSince.AsTime()) {
+		if (g.Cause == "history" || g.Cause == "removed") && g.Until.AsTime().After(c.UsageSince.AsTime()) {
 			c.UsageSince = g.Until
 		}
 	}
@@ -99,7 +99,7 @@ func (o *observations) blindSpots(a *access) (everywhere bool, nodes map[string]
 	everywhere = o.recent == nil || o.history == nil || o.history.Omitted > 0
 	for _, g := range slices.Concat(o.recent.GetGaps(), o.history.GetGaps()) {
 		switch {
-		case g.Cause == "history" || g.Cause == "restart": // the first shortens the period, and the second loses only seconds
+		case g.Cause == "history" || g.Cause == "removed" || g.Cause == "restart": // the first two shorten the period, and the last loses only seconds
 		case g.Workload == "":
 			everywhere = true
 		default:

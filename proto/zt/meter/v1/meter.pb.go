@@ -92,10 +92,14 @@ type Frame struct {
 	Stopped bool    `protobuf:"varint,4,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	Edges   []*Edge `protobuf:"bytes,5,rep,name=edges,proto3" json:"edges,omitempty"`
 	// The cumulative counters. Only a snapshot has them.
-	Counters      []*Counter   `protobuf:"bytes,6,rep,name=counters,proto3" json:"counters,omitempty"`
-	Histograms    []*Histogram `protobuf:"bytes,7,rep,name=histograms,proto3" json:"histograms,omitempty"`
-	Senders       []*Sender    `protobuf:"bytes,8,rep,name=senders,proto3" json:"senders,omitempty"`
-	Gaps          []*Gap       `protobuf:"bytes,9,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	Counters   []*Counter   `protobuf:"bytes,6,rep,name=counters,proto3" json:"counters,omitempty"`
+	Histograms []*Histogram `protobuf:"bytes,7,rep,name=histograms,proto3" json:"histograms,omitempty"`
+	Senders    []*Sender    `protobuf:"bytes,8,rep,name=senders,proto3" json:"senders,omitempty"`
+	Gaps       []*Gap       `protobuf:"bytes,9,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	// Whether the history starts with the first run of a server that has joined the cluster.
+	First bool `protobuf:"varint,10,opt,name=first,proto3" json:"first,omitempty"`
+	// When each of the other servers was last known to be a member of the cluster, by server ID.
+	Members       map[string]int64 `protobuf:"bytes,11,rep,name=members,proto3" json:"members,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -189,6 +193,20 @@ func (x *Frame) GetSenders() []*Sender {
 func (x *Frame) GetGaps() []*Gap {
 	if x != nil {
 		return x.Gaps
+	}
+	return nil
+}
+
+func (x *Frame) GetFirst() bool {
+	if x != nil {
+		return x.First
+	}
+	return false
+}
+
+func (x *Frame) GetMembers() map[string]int64 {
+	if x != nil {
+		return x.Members
 	}
 	return nil
 }
@@ -700,7 +718,7 @@ var File_zt_meter_v1_meter_proto protoreflect.FileDescriptor
 
 const file_zt_meter_v1_meter_proto_rawDesc = "" +
 	"\n" +
-	"\x17zt/meter/v1/meter.proto\x12\vzt.meter.v1\"\xcf\x02\n" +
+	"\x17zt/meter/v1/meter.proto\x12\vzt.meter.v1\"\xdc\x03\n" +
 	"\x05Frame\x12\x12\n" +
 	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x14\n" +
 	"\x05since\x18\x02 \x01(\x03R\x05since\x12\x1a\n" +
@@ -712,7 +730,13 @@ const file_zt_meter_v1_meter_proto_rawDesc = "" +
 	"histograms\x18\a \x03(\v2\x16.zt.meter.v1.HistogramR\n" +
 	"histograms\x12-\n" +
 	"\asenders\x18\b \x03(\v2\x13.zt.meter.v1.SenderR\asenders\x12$\n" +
-	"\x04gaps\x18\t \x03(\v2\x10.zt.meter.v1.GapR\x04gaps\"c\n" +
+	"\x04gaps\x18\t \x03(\v2\x10.zt.meter.v1.GapR\x04gaps\x12\x14\n" +
+	"\x05first\x18\n" +
+	" \x01(\bR\x05first\x129\n" +
+	"\amembers\x18\v \x03(\v2\x1f.zt.meter.v1.Frame.MembersEntryR\amembers\x1a:\n" +
+	"\fMembersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"c\n" +
 	"\x05Names\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x12\n" +
@@ -770,7 +794,7 @@ func file_zt_meter_v1_meter_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_meter_v1_meter_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_meter_v1_meter_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_zt_meter_v1_meter_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_zt_meter_v1_meter_proto_goTypes = []any{
 	(Family)(0),       // 0: zt.meter.v1.Family
 	(*Frame)(nil),     // 1: zt.meter.v1.Frame
@@ -781,6 +805,7 @@ var file_zt_meter_v1_meter_proto_goTypes = []any{
 	(*Histogram)(nil), // 6: zt.meter.v1.Histogram
 	(*Sender)(nil),    // 7: zt.meter.v1.Sender
 	(*Gap)(nil),       // 8: zt.meter.v1.Gap
+	nil,               // 9: zt.meter.v1.Frame.MembersEntry
 }
 var file_zt_meter_v1_meter_proto_depIdxs = []int32{
 	3,  // 0: zt.meter.v1.Frame.edges:type_name -> zt.meter.v1.Edge
@@ -788,17 +813,18 @@ var file_zt_meter_v1_meter_proto_depIdxs = []int32{
 	6,  // 2: zt.meter.v1.Frame.histograms:type_name -> zt.meter.v1.Histogram
 	7,  // 3: zt.meter.v1.Frame.senders:type_name -> zt.meter.v1.Sender
 	8,  // 4: zt.meter.v1.Frame.gaps:type_name -> zt.meter.v1.Gap
-	2,  // 5: zt.meter.v1.Edge.names:type_name -> zt.meter.v1.Names
-	4,  // 6: zt.meter.v1.Edge.requests:type_name -> zt.meter.v1.Count
-	2,  // 7: zt.meter.v1.Counter.names:type_name -> zt.meter.v1.Names
-	0,  // 8: zt.meter.v1.Counter.family:type_name -> zt.meter.v1.Family
-	4,  // 9: zt.meter.v1.Counter.count:type_name -> zt.meter.v1.Count
-	2,  // 10: zt.meter.v1.Histogram.names:type_name -> zt.meter.v1.Names
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	9,  // 5: zt.meter.v1.Frame.members:type_name -> zt.meter.v1.Frame.MembersEntry
+	2,  // 6: zt.meter.v1.Edge.names:type_name -> zt.meter.v1.Names
+	4,  // 7: zt.meter.v1.Edge.requests:type_name -> zt.meter.v1.Count
+	2,  // 8: zt.meter.v1.Counter.names:type_name -> zt.meter.v1.Names
+	0,  // 9: zt.meter.v1.Counter.family:type_name -> zt.meter.v1.Family
+	4,  // 10: zt.meter.v1.Counter.count:type_name -> zt.meter.v1.Count
+	2,  // 11: zt.meter.v1.Histogram.names:type_name -> zt.meter.v1.Names
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_zt_meter_v1_meter_proto_init() }
@@ -812,7 +838,7 @@ func file_zt_meter_v1_meter_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_meter_v1_meter_proto_rawDesc), len(file_zt_meter_v1_meter_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   8,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -100,7 +100,10 @@ type Summary struct {
 	// The number of the newest source file that compaction merged into this file. If the server crashes during
 	// compaction, the source files can remain on disk. On startup, the server uses this number to recognize and
 	// delete those leftover files.
-	Replaces      int64 `protobuf:"varint,8,opt,name=replaces,proto3" json:"replaces,omitempty"`
+	Replaces int64 `protobuf:"varint,8,opt,name=replaces,proto3" json:"replaces,omitempty"`
+	// Whether the period starts with the first run of a server that has joined the cluster. Such a server has
+	// received no earlier reports.
+	First         bool `protobuf:"varint,9,opt,name=first,proto3" json:"first,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -191,6 +194,13 @@ func (x *Summary) GetReplaces() int64 {
 	return 0
 }
 
+func (x *Summary) GetFirst() bool {
+	if x != nil {
+		return x.First
+	}
+	return false
+}
+
 // Settings holds the recording settings that were active on a server during the period of a Summary. It also
 // lists the cluster's other servers at that time.
 type Settings struct {
@@ -262,7 +272,7 @@ const file_zt_records_v1_records_proto_rawDesc = "" +
 	"\x1bzt/records/v1/records.proto\x12\rzt.records.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1bzt/v1alpha1/decisions.proto\"p\n" +
 	"\x05Block\x120\n" +
 	"\asummary\x18\x01 \x01(\v2\x16.zt.records.v1.SummaryR\asummary\x125\n" +
-	"\arecords\x18\x02 \x03(\v2\x1b.zt.v1alpha1.DecisionRecordR\arecords\"\x99\x03\n" +
+	"\arecords\x18\x02 \x03(\v2\x1b.zt.v1alpha1.DecisionRecordR\arecords\"\xaf\x03\n" +
 	"\aSummary\x12.\n" +
 	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x120\n" +
 	"\x05until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x123\n" +
@@ -271,7 +281,8 @@ const file_zt_records_v1_records_proto_rawDesc = "" +
 	"\tcompacted\x18\x05 \x01(\bR\tcompacted\x12\x18\n" +
 	"\arecords\x18\x06 \x01(\x04R\arecords\x12:\n" +
 	"\x06shares\x18\a \x03(\v2\".zt.records.v1.Summary.SharesEntryR\x06shares\x12\x1a\n" +
-	"\breplaces\x18\b \x01(\x03R\breplaces\x1a9\n" +
+	"\breplaces\x18\b \x01(\x03R\breplaces\x12\x14\n" +
+	"\x05first\x18\t \x01(\bR\x05first\x1a9\n" +
 	"\vSharesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"a\n" +
