@@ -54,3 +54,25 @@ func OutcomeOf(s *ztv1.TrafficSample) Outcome {
 	}
 	return Success
 }
+
+// Calls counts requests and new TCP connections together. The success rates of "ztctl top" and of the
+// console are derived from it.
+type Calls struct {
+	Allowed uint64 // including the failed calls
+	Failed  uint64 // server errors, and connections that did not reach the application
+	Denied  uint64
+}
+
+// CallsOf returns the calls in traffic counts, which may be nil.
+func CallsOf(c *ztv1.TrafficCounts) Calls {
+	all, denied := c.GetRequests()+c.GetConnections(), c.GetDenied()+c.GetDeniedConnections()
+	return Calls{Allowed: all - min(denied, all), Failed: c.GetServerErrors() + c.GetFailedConnections(), Denied: denied}
+}
+
+// SuccessRate returns the share of the allowed calls that did not fail, or nil if no call was allowed.
+func (c Calls) SuccessRate() *float64 {
+	if c.Allowed == 0 {
+		return nil
+	}
+	return new(float64(c.Allowed-min(c.Failed, c.Allowed)) / float64(c.Allowed))
+}

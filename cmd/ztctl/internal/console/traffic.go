@@ -132,8 +132,9 @@ type tally struct {
 func (t *tally) add(c *ztv1.TrafficCounts) {
 	t.requests += c.GetRequests()
 	t.connections += c.GetConnections()
-	t.errors += c.GetServerErrors() + c.GetFailedConnections()
-	t.denied += c.GetDenied() + c.GetDeniedConnections()
+	calls := trafficstats.CallsOf(c)
+	t.errors += calls.Failed
+	t.denied += calls.Denied
 	t.bytes += c.GetRequestBytes() + c.GetResponseBytes()
 	for i, n := range c.GetLatencyBuckets() {
 		t.latencies[min(i, len(t.latencies)-1)] += n
