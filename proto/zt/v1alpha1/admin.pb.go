@@ -4075,7 +4075,7 @@ type WayCheck struct {
 	// The part that was checked: names, caller, policy, route, clock, certificate, callee, application,
 	// connection, traffic or denied. A request through a gateway also has the parts listener, login and gateway.
 	Part string `protobuf:"bytes,1,opt,name=part,proto3" json:"part,omitempty"`
-	// The result: "ok", "wrong" (every call fails), "partly" (calls fail for some instances), "unknown" (could
+	// The result: "ok", "wrong" (every call fails), "partly" (some calls fail), "unknown" (could
 	// not be determined) or "note" (informational).
 	State   string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
@@ -10393,7 +10393,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\n" +
 	"DETAIL_ALL\x10\x01\x12\x16\n" +
 	"\x12DETAIL_DIFFERENCES\x10\x02\x12\x10\n" +
-	"\fDETAIL_NAMES\x10\x032\x8e6\n" +
+	"\fDETAIL_NAMES\x10\x032\x957\n" +
 	"\fAdminService\x12Z\n" +
 	"\x05Apply\x12\x19.zt.v1alpha1.ApplyRequest\x1a\x1a.zt.v1alpha1.ApplyResponse\"\x1a\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1alpha1/apply\x12\x87\x01\n" +
 	"\vGetDocument\x12\x1f.zt.v1alpha1.GetDocumentRequest\x1a .zt.v1alpha1.GetDocumentResponse\"5\x82\xd3\xe4\x93\x02/\x12-/v1alpha1/documents/{kind}/{namespace}/{name}\x12s\n" +
@@ -10451,7 +10451,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\tGetShadow\x12\x1d.zt.v1alpha1.GetShadowRequest\x1a\x1e.zt.v1alpha1.GetShadowResponse\"\x18\x82\xd3\xe4\x93\x02\x12\x12\x10/v1alpha1/shadow\x12g\n" +
 	"\n" +
 	"ListDenied\x12\x1e.zt.v1alpha1.ListDeniedRequest\x1a\x1f.zt.v1alpha1.ListDeniedResponse\"\x18\x82\xd3\xe4\x93\x02\x12\x12\x10/v1alpha1/denied\x12u\n" +
-	"\rListDecisions\x12!.zt.v1alpha1.ListDecisionsRequest\x1a\".zt.v1alpha1.ListDecisionsResponse\"\x1b\x82\xd3\xe4\x93\x02\x15\x12\x13/v1alpha1/decisions0\x01\x12h\n" +
+	"\rListDecisions\x12!.zt.v1alpha1.ListDecisionsRequest\x1a\".zt.v1alpha1.ListDecisionsResponse\"\x1b\x82\xd3\xe4\x93\x02\x15\x12\x13/v1alpha1/decisions0\x01\x12\x84\x01\n" +
+	"\x10CollectDecisions\x12$.zt.v1alpha1.CollectDecisionsRequest\x1a%.zt.v1alpha1.CollectDecisionsResponse\"#\x82\xd3\xe4\x93\x02\x1d\x12\x1b/v1alpha1/decisions:collect\x12h\n" +
 	"\n" +
 	"GetTraffic\x12\x1e.zt.v1alpha1.GetTrafficRequest\x1a\x1f.zt.v1alpha1.GetTrafficResponse\"\x19\x82\xd3\xe4\x93\x02\x13\x12\x11/v1alpha1/traffic\x12s\n" +
 	"\rListPlaintext\x12!.zt.v1alpha1.ListPlaintextRequest\x1a\".zt.v1alpha1.ListPlaintextResponse\"\x1b\x82\xd3\xe4\x93\x02\x15\x12\x13/v1alpha1/plaintext\x12p\n" +
@@ -10650,26 +10651,28 @@ var file_zt_v1alpha1_admin_proto_goTypes = []any{
 	(*ListAccessRequestsRequest)(nil),  // 168: zt.v1alpha1.ListAccessRequestsRequest
 	(*RevokeAccessRequest)(nil),        // 169: zt.v1alpha1.RevokeAccessRequest
 	(*ListDecisionsRequest)(nil),       // 170: zt.v1alpha1.ListDecisionsRequest
-	(*GetTrafficRequest)(nil),          // 171: zt.v1alpha1.GetTrafficRequest
-	(*ListLoginsResponse)(nil),         // 172: zt.v1alpha1.ListLoginsResponse
-	(*LoginResponse)(nil),              // 173: zt.v1alpha1.LoginResponse
-	(*LogoutResponse)(nil),             // 174: zt.v1alpha1.LogoutResponse
-	(*RenewAdminResponse)(nil),         // 175: zt.v1alpha1.RenewAdminResponse
-	(*GetCAResponse)(nil),              // 176: zt.v1alpha1.GetCAResponse
-	(*ChangeCAResponse)(nil),           // 177: zt.v1alpha1.ChangeCAResponse
-	(*RenewIntermediateResponse)(nil),  // 178: zt.v1alpha1.RenewIntermediateResponse
-	(*GetPublishedResponse)(nil),       // 179: zt.v1alpha1.GetPublishedResponse
-	(*ListExposedPortsResponse)(nil),   // 180: zt.v1alpha1.ListExposedPortsResponse
-	(*ListExpectedCallsResponse)(nil),  // 181: zt.v1alpha1.ListExpectedCallsResponse
-	(*SetCredentialResponse)(nil),      // 182: zt.v1alpha1.SetCredentialResponse
-	(*UnsetCredentialResponse)(nil),    // 183: zt.v1alpha1.UnsetCredentialResponse
-	(*ListCredentialsResponse)(nil),    // 184: zt.v1alpha1.ListCredentialsResponse
-	(*ListSessionsResponse)(nil),       // 185: zt.v1alpha1.ListSessionsResponse
-	(*EndSessionsResponse)(nil),        // 186: zt.v1alpha1.EndSessionsResponse
-	(*ListAccessRequestsResponse)(nil), // 187: zt.v1alpha1.ListAccessRequestsResponse
-	(*RevokeAccessResponse)(nil),       // 188: zt.v1alpha1.RevokeAccessResponse
-	(*ListDecisionsResponse)(nil),      // 189: zt.v1alpha1.ListDecisionsResponse
-	(*GetTrafficResponse)(nil),         // 190: zt.v1alpha1.GetTrafficResponse
+	(*CollectDecisionsRequest)(nil),    // 171: zt.v1alpha1.CollectDecisionsRequest
+	(*GetTrafficRequest)(nil),          // 172: zt.v1alpha1.GetTrafficRequest
+	(*ListLoginsResponse)(nil),         // 173: zt.v1alpha1.ListLoginsResponse
+	(*LoginResponse)(nil),              // 174: zt.v1alpha1.LoginResponse
+	(*LogoutResponse)(nil),             // 175: zt.v1alpha1.LogoutResponse
+	(*RenewAdminResponse)(nil),         // 176: zt.v1alpha1.RenewAdminResponse
+	(*GetCAResponse)(nil),              // 177: zt.v1alpha1.GetCAResponse
+	(*ChangeCAResponse)(nil),           // 178: zt.v1alpha1.ChangeCAResponse
+	(*RenewIntermediateResponse)(nil),  // 179: zt.v1alpha1.RenewIntermediateResponse
+	(*GetPublishedResponse)(nil),       // 180: zt.v1alpha1.GetPublishedResponse
+	(*ListExposedPortsResponse)(nil),   // 181: zt.v1alpha1.ListExposedPortsResponse
+	(*ListExpectedCallsResponse)(nil),  // 182: zt.v1alpha1.ListExpectedCallsResponse
+	(*SetCredentialResponse)(nil),      // 183: zt.v1alpha1.SetCredentialResponse
+	(*UnsetCredentialResponse)(nil),    // 184: zt.v1alpha1.UnsetCredentialResponse
+	(*ListCredentialsResponse)(nil),    // 185: zt.v1alpha1.ListCredentialsResponse
+	(*ListSessionsResponse)(nil),       // 186: zt.v1alpha1.ListSessionsResponse
+	(*EndSessionsResponse)(nil),        // 187: zt.v1alpha1.EndSessionsResponse
+	(*ListAccessRequestsResponse)(nil), // 188: zt.v1alpha1.ListAccessRequestsResponse
+	(*RevokeAccessResponse)(nil),       // 189: zt.v1alpha1.RevokeAccessResponse
+	(*ListDecisionsResponse)(nil),      // 190: zt.v1alpha1.ListDecisionsResponse
+	(*CollectDecisionsResponse)(nil),   // 191: zt.v1alpha1.CollectDecisionsResponse
+	(*GetTrafficResponse)(nil),         // 192: zt.v1alpha1.GetTrafficResponse
 }
 var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	1,   // 0: zt.v1alpha1.ApplyRequest.files:type_name -> zt.v1alpha1.File
@@ -10877,80 +10880,82 @@ var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	65,  // 202: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
 	69,  // 203: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
 	170, // 204: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
-	171, // 205: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
-	72,  // 206: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
-	77,  // 207: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
-	113, // 208: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
-	117, // 209: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
-	119, // 210: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
-	123, // 211: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
-	125, // 212: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
-	127, // 213: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
-	115, // 214: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
-	3,   // 215: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
-	19,  // 216: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
-	22,  // 217: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
-	24,  // 218: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
-	27,  // 219: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
-	29,  // 220: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
-	31,  // 221: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
-	40,  // 222: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
-	45,  // 223: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
-	47,  // 224: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
-	50,  // 225: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
-	52,  // 226: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
-	55,  // 227: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
-	60,  // 228: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
-	80,  // 229: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
-	83,  // 230: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
-	85,  // 231: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
-	87,  // 232: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
-	89,  // 233: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
-	92,  // 234: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
-	94,  // 235: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
-	96,  // 236: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
-	98,  // 237: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
-	100, // 238: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
-	103, // 239: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
-	105, // 240: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
-	107, // 241: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
-	110, // 242: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
-	112, // 243: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
-	172, // 244: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
-	173, // 245: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
-	174, // 246: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
-	175, // 247: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
-	176, // 248: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
-	177, // 249: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
-	178, // 250: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
-	179, // 251: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
-	15,  // 252: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
-	180, // 253: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
-	181, // 254: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
-	182, // 255: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
-	183, // 256: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
-	184, // 257: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
-	185, // 258: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
-	186, // 259: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
-	187, // 260: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
-	188, // 261: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
-	62,  // 262: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
-	64,  // 263: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
-	66,  // 264: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
-	70,  // 265: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
-	189, // 266: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
-	190, // 267: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
-	73,  // 268: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
-	78,  // 269: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
-	114, // 270: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
-	118, // 271: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
-	120, // 272: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
-	124, // 273: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
-	126, // 274: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
-	128, // 275: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
-	116, // 276: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
-	215, // [215:277] is the sub-list for method output_type
-	153, // [153:215] is the sub-list for method input_type
+	171, // 205: zt.v1alpha1.AdminService.CollectDecisions:input_type -> zt.v1alpha1.CollectDecisionsRequest
+	172, // 206: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
+	72,  // 207: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
+	77,  // 208: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
+	113, // 209: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
+	117, // 210: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
+	119, // 211: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
+	123, // 212: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
+	125, // 213: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
+	127, // 214: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
+	115, // 215: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
+	3,   // 216: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
+	19,  // 217: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
+	22,  // 218: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
+	24,  // 219: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
+	27,  // 220: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
+	29,  // 221: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
+	31,  // 222: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
+	40,  // 223: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
+	45,  // 224: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
+	47,  // 225: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
+	50,  // 226: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
+	52,  // 227: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
+	55,  // 228: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
+	60,  // 229: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
+	80,  // 230: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
+	83,  // 231: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
+	85,  // 232: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
+	87,  // 233: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
+	89,  // 234: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
+	92,  // 235: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
+	94,  // 236: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
+	96,  // 237: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
+	98,  // 238: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
+	100, // 239: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
+	103, // 240: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
+	105, // 241: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
+	107, // 242: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
+	110, // 243: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
+	112, // 244: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
+	173, // 245: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
+	174, // 246: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
+	175, // 247: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
+	176, // 248: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
+	177, // 249: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
+	178, // 250: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
+	179, // 251: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
+	180, // 252: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
+	15,  // 253: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
+	181, // 254: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
+	182, // 255: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
+	183, // 256: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
+	184, // 257: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
+	185, // 258: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
+	186, // 259: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
+	187, // 260: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
+	188, // 261: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
+	189, // 262: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
+	62,  // 263: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
+	64,  // 264: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
+	66,  // 265: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
+	70,  // 266: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
+	190, // 267: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
+	191, // 268: zt.v1alpha1.AdminService.CollectDecisions:output_type -> zt.v1alpha1.CollectDecisionsResponse
+	192, // 269: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
+	73,  // 270: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
+	78,  // 271: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
+	114, // 272: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
+	118, // 273: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
+	120, // 274: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
+	124, // 275: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
+	126, // 276: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
+	128, // 277: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
+	116, // 278: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
+	216, // [216:279] is the sub-list for method output_type
+	153, // [153:216] is the sub-list for method input_type
 	153, // [153:153] is the sub-list for extension type_name
 	153, // [153:153] is the sub-list for extension extendee
 	0,   // [0:153] is the sub-list for field type_name

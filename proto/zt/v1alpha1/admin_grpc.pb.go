@@ -71,6 +71,7 @@ const (
 	AdminService_GetShadow_FullMethodName          = "/zt.v1alpha1.AdminService/GetShadow"
 	AdminService_ListDenied_FullMethodName         = "/zt.v1alpha1.AdminService/ListDenied"
 	AdminService_ListDecisions_FullMethodName      = "/zt.v1alpha1.AdminService/ListDecisions"
+	AdminService_CollectDecisions_FullMethodName   = "/zt.v1alpha1.AdminService/CollectDecisions"
 	AdminService_GetTraffic_FullMethodName         = "/zt.v1alpha1.AdminService/GetTraffic"
 	AdminService_ListPlaintext_FullMethodName      = "/zt.v1alpha1.AdminService/ListPlaintext"
 	AdminService_EndShadow_FullMethodName          = "/zt.v1alpha1.AdminService/EndShadow"
@@ -256,6 +257,9 @@ type AdminServiceClient interface {
 	// records are. The summary lists any unreachable servers. An API client with the editor role sees only
 	// requests from or to its own namespaces. Role: viewer.
 	ListDecisions(ctx context.Context, in *ListDecisionsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListDecisionsResponse], error)
+	// CollectDecisions returns the same data as ListDecisions in one response, for clients that cannot read a
+	// stream. It fails with OUT_OF_RANGE if the records exceed 3 MiB. Role: viewer.
+	CollectDecisions(ctx context.Context, in *CollectDecisionsRequest, opts ...grpc.CallOption) (*CollectDecisionsResponse, error)
 	// GetTraffic returns request and connection counts and latencies from the last 24 hours, merged from all
 	// servers. The response lists the gaps in the data, such as unreachable servers. An API client with the
 	// editor role sees only traffic from or to its own namespaces. Role: viewer.
@@ -843,6 +847,16 @@ func (c *adminServiceClient) ListDecisions(ctx context.Context, in *ListDecision
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AdminService_ListDecisionsClient = grpc.ServerStreamingClient[ListDecisionsResponse]
 
+func (c *adminServiceClient) CollectDecisions(ctx context.Context, in *CollectDecisionsRequest, opts ...grpc.CallOption) (*CollectDecisionsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CollectDecisionsResponse)
+	err := c.cc.Invoke(ctx, AdminService_CollectDecisions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) GetTraffic(ctx context.Context, in *GetTrafficRequest, opts ...grpc.CallOption) (*GetTrafficResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetTrafficResponse)
@@ -1152,6 +1166,9 @@ type AdminServiceServer interface {
 	// records are. The summary lists any unreachable servers. An API client with the editor role sees only
 	// requests from or to its own namespaces. Role: viewer.
 	ListDecisions(*ListDecisionsRequest, grpc.ServerStreamingServer[ListDecisionsResponse]) error
+	// CollectDecisions returns the same data as ListDecisions in one response, for clients that cannot read a
+	// stream. It fails with OUT_OF_RANGE if the records exceed 3 MiB. Role: viewer.
+	CollectDecisions(context.Context, *CollectDecisionsRequest) (*CollectDecisionsResponse, error)
 	// GetTraffic returns request and connection counts and latencies from the last 24 hours, merged from all
 	// servers. The response lists the gaps in the data, such as unreachable servers. An API client with the
 	// editor role sees only traffic from or to its own namespaces. Role: viewer.
@@ -1347,6 +1364,9 @@ func (UnimplementedAdminServiceServer) ListDenied(context.Context, *ListDeniedRe
 }
 func (UnimplementedAdminServiceServer) ListDecisions(*ListDecisionsRequest, grpc.ServerStreamingServer[ListDecisionsResponse]) error {
 	return status.Error(codes.Unimplemented, "method ListDecisions not implemented")
+}
+func (UnimplementedAdminServiceServer) CollectDecisions(context.Context, *CollectDecisionsRequest) (*CollectDecisionsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CollectDecisions not implemented")
 }
 func (UnimplementedAdminServiceServer) GetTraffic(context.Context, *GetTrafficRequest) (*GetTrafficResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetTraffic not implemented")
@@ -2314,6 +2334,24 @@ func _AdminService_ListDecisions_Handler(srv interface{}, stream grpc.ServerStre
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AdminService_ListDecisionsServer = grpc.ServerStreamingServer[ListDecisionsResponse]
 
+func _AdminService_CollectDecisions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CollectDecisionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).CollectDecisions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_CollectDecisions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).CollectDecisions(ctx, req.(*CollectDecisionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_GetTraffic_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetTrafficRequest)
 	if err := dec(in); err != nil {
@@ -2668,6 +2706,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListDenied",
 			Handler:    _AdminService_ListDenied_Handler,
+		},
+		{
+			MethodName: "CollectDecisions",
+			Handler:    _AdminService_CollectDecisions_Handler,
 		},
 		{
 			MethodName: "GetTraffic",

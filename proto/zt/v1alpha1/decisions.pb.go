@@ -749,6 +749,105 @@ func (x *ListDecisionsResponse) GetCoverage() *DecisionCoverage {
 	return nil
 }
 
+type CollectDecisionsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Selects the records.
+	Query         *ListDecisionsRequest `protobuf:"bytes,1,opt,name=query,proto3" json:"query,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CollectDecisionsRequest) Reset() {
+	*x = CollectDecisionsRequest{}
+	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CollectDecisionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CollectDecisionsRequest) ProtoMessage() {}
+
+func (x *CollectDecisionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CollectDecisionsRequest.ProtoReflect.Descriptor instead.
+func (*CollectDecisionsRequest) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_decisions_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *CollectDecisionsRequest) GetQuery() *ListDecisionsRequest {
+	if x != nil {
+		return x.Query
+	}
+	return nil
+}
+
+type CollectDecisionsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The records, in no particular order.
+	Records []*DecisionRecord `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
+	// How complete the records are.
+	Coverage      *DecisionCoverage `protobuf:"bytes,2,opt,name=coverage,proto3" json:"coverage,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CollectDecisionsResponse) Reset() {
+	*x = CollectDecisionsResponse{}
+	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CollectDecisionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CollectDecisionsResponse) ProtoMessage() {}
+
+func (x *CollectDecisionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CollectDecisionsResponse.ProtoReflect.Descriptor instead.
+func (*CollectDecisionsResponse) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_decisions_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *CollectDecisionsResponse) GetRecords() []*DecisionRecord {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *CollectDecisionsResponse) GetCoverage() *DecisionCoverage {
+	if x != nil {
+		return x.Coverage
+	}
+	return nil
+}
+
 // DecisionCoverage describes how complete the records in a response are. Servers examine their history only
 // as far back as the start of the requested period (ListDecisionsRequest.since). If `records_since` or
 // `complete_since` is earlier than that start, the field is only an upper bound, because the unexamined
@@ -783,7 +882,7 @@ type DecisionCoverage struct {
 
 func (x *DecisionCoverage) Reset() {
 	*x = DecisionCoverage{}
-	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -795,7 +894,7 @@ func (x *DecisionCoverage) String() string {
 func (*DecisionCoverage) ProtoMessage() {}
 
 func (x *DecisionCoverage) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -808,7 +907,7 @@ func (x *DecisionCoverage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionCoverage.ProtoReflect.Descriptor instead.
 func (*DecisionCoverage) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_decisions_proto_rawDescGZIP(), []int{6}
+	return file_zt_v1alpha1_decisions_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DecisionCoverage) GetRecordsSince() *timestamppb.Timestamp {
@@ -887,7 +986,7 @@ type Learning struct {
 
 func (x *Learning) Reset() {
 	*x = Learning{}
-	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -899,7 +998,7 @@ func (x *Learning) String() string {
 func (*Learning) ProtoMessage() {}
 
 func (x *Learning) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -912,7 +1011,7 @@ func (x *Learning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Learning.ProtoReflect.Descriptor instead.
 func (*Learning) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_decisions_proto_rawDescGZIP(), []int{7}
+	return file_zt_v1alpha1_decisions_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Learning) GetNamespace() string {
@@ -953,7 +1052,7 @@ type DecisionGap struct {
 
 func (x *DecisionGap) Reset() {
 	*x = DecisionGap{}
-	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -965,7 +1064,7 @@ func (x *DecisionGap) String() string {
 func (*DecisionGap) ProtoMessage() {}
 
 func (x *DecisionGap) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_decisions_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -978,7 +1077,7 @@ func (x *DecisionGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionGap.ProtoReflect.Descriptor instead.
 func (*DecisionGap) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_decisions_proto_rawDescGZIP(), []int{8}
+	return file_zt_v1alpha1_decisions_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DecisionGap) GetServer() string {
@@ -1084,6 +1183,11 @@ const file_zt_v1alpha1_decisions_proto_rawDesc = "" +
 	"\x02id\x18\a \x01(\tB\a\xbaH\x04r\x02\x18@R\x02id\"\x89\x01\n" +
 	"\x15ListDecisionsResponse\x125\n" +
 	"\arecords\x18\x01 \x03(\v2\x1b.zt.v1alpha1.DecisionRecordR\arecords\x129\n" +
+	"\bcoverage\x18\x02 \x01(\v2\x1d.zt.v1alpha1.DecisionCoverageR\bcoverage\"R\n" +
+	"\x17CollectDecisionsRequest\x127\n" +
+	"\x05query\x18\x01 \x01(\v2!.zt.v1alpha1.ListDecisionsRequestR\x05query\"\x8c\x01\n" +
+	"\x18CollectDecisionsResponse\x125\n" +
+	"\arecords\x18\x01 \x03(\v2\x1b.zt.v1alpha1.DecisionRecordR\arecords\x129\n" +
 	"\bcoverage\x18\x02 \x01(\v2\x1d.zt.v1alpha1.DecisionCoverageR\bcoverage\"\x90\x03\n" +
 	"\x10DecisionCoverage\x12?\n" +
 	"\rrecords_since\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\frecordsSince\x12A\n" +
@@ -1124,43 +1228,48 @@ func file_zt_v1alpha1_decisions_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_v1alpha1_decisions_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_v1alpha1_decisions_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_zt_v1alpha1_decisions_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_zt_v1alpha1_decisions_proto_goTypes = []any{
-	(Verdict)(0),                  // 0: zt.v1alpha1.Verdict
-	(*DecisionRecord)(nil),        // 1: zt.v1alpha1.DecisionRecord
-	(*SourcePod)(nil),             // 2: zt.v1alpha1.SourcePod
-	(*DialedDestination)(nil),     // 3: zt.v1alpha1.DialedDestination
-	(*ShadowVerdict)(nil),         // 4: zt.v1alpha1.ShadowVerdict
-	(*ListDecisionsRequest)(nil),  // 5: zt.v1alpha1.ListDecisionsRequest
-	(*ListDecisionsResponse)(nil), // 6: zt.v1alpha1.ListDecisionsResponse
-	(*DecisionCoverage)(nil),      // 7: zt.v1alpha1.DecisionCoverage
-	(*Learning)(nil),              // 8: zt.v1alpha1.Learning
-	(*DecisionGap)(nil),           // 9: zt.v1alpha1.DecisionGap
-	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
+	(Verdict)(0),                     // 0: zt.v1alpha1.Verdict
+	(*DecisionRecord)(nil),           // 1: zt.v1alpha1.DecisionRecord
+	(*SourcePod)(nil),                // 2: zt.v1alpha1.SourcePod
+	(*DialedDestination)(nil),        // 3: zt.v1alpha1.DialedDestination
+	(*ShadowVerdict)(nil),            // 4: zt.v1alpha1.ShadowVerdict
+	(*ListDecisionsRequest)(nil),     // 5: zt.v1alpha1.ListDecisionsRequest
+	(*ListDecisionsResponse)(nil),    // 6: zt.v1alpha1.ListDecisionsResponse
+	(*CollectDecisionsRequest)(nil),  // 7: zt.v1alpha1.CollectDecisionsRequest
+	(*CollectDecisionsResponse)(nil), // 8: zt.v1alpha1.CollectDecisionsResponse
+	(*DecisionCoverage)(nil),         // 9: zt.v1alpha1.DecisionCoverage
+	(*Learning)(nil),                 // 10: zt.v1alpha1.Learning
+	(*DecisionGap)(nil),              // 11: zt.v1alpha1.DecisionGap
+	(*timestamppb.Timestamp)(nil),    // 12: google.protobuf.Timestamp
 }
 var file_zt_v1alpha1_decisions_proto_depIdxs = []int32{
-	10, // 0: zt.v1alpha1.DecisionRecord.first:type_name -> google.protobuf.Timestamp
-	10, // 1: zt.v1alpha1.DecisionRecord.last:type_name -> google.protobuf.Timestamp
+	12, // 0: zt.v1alpha1.DecisionRecord.first:type_name -> google.protobuf.Timestamp
+	12, // 1: zt.v1alpha1.DecisionRecord.last:type_name -> google.protobuf.Timestamp
 	4,  // 2: zt.v1alpha1.DecisionRecord.shadow:type_name -> zt.v1alpha1.ShadowVerdict
 	3,  // 3: zt.v1alpha1.DecisionRecord.dialed:type_name -> zt.v1alpha1.DialedDestination
 	2,  // 4: zt.v1alpha1.DecisionRecord.source_pod:type_name -> zt.v1alpha1.SourcePod
-	10, // 5: zt.v1alpha1.ListDecisionsRequest.since:type_name -> google.protobuf.Timestamp
-	10, // 6: zt.v1alpha1.ListDecisionsRequest.until:type_name -> google.protobuf.Timestamp
+	12, // 5: zt.v1alpha1.ListDecisionsRequest.since:type_name -> google.protobuf.Timestamp
+	12, // 6: zt.v1alpha1.ListDecisionsRequest.until:type_name -> google.protobuf.Timestamp
 	0,  // 7: zt.v1alpha1.ListDecisionsRequest.verdict:type_name -> zt.v1alpha1.Verdict
 	1,  // 8: zt.v1alpha1.ListDecisionsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
-	7,  // 9: zt.v1alpha1.ListDecisionsResponse.coverage:type_name -> zt.v1alpha1.DecisionCoverage
-	10, // 10: zt.v1alpha1.DecisionCoverage.records_since:type_name -> google.protobuf.Timestamp
-	10, // 11: zt.v1alpha1.DecisionCoverage.complete_since:type_name -> google.protobuf.Timestamp
-	8,  // 12: zt.v1alpha1.DecisionCoverage.learning:type_name -> zt.v1alpha1.Learning
-	9,  // 13: zt.v1alpha1.DecisionCoverage.gaps:type_name -> zt.v1alpha1.DecisionGap
-	10, // 14: zt.v1alpha1.Learning.since:type_name -> google.protobuf.Timestamp
-	10, // 15: zt.v1alpha1.DecisionGap.from:type_name -> google.protobuf.Timestamp
-	10, // 16: zt.v1alpha1.DecisionGap.until:type_name -> google.protobuf.Timestamp
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	9,  // 9: zt.v1alpha1.ListDecisionsResponse.coverage:type_name -> zt.v1alpha1.DecisionCoverage
+	5,  // 10: zt.v1alpha1.CollectDecisionsRequest.query:type_name -> zt.v1alpha1.ListDecisionsRequest
+	1,  // 11: zt.v1alpha1.CollectDecisionsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
+	9,  // 12: zt.v1alpha1.CollectDecisionsResponse.coverage:type_name -> zt.v1alpha1.DecisionCoverage
+	12, // 13: zt.v1alpha1.DecisionCoverage.records_since:type_name -> google.protobuf.Timestamp
+	12, // 14: zt.v1alpha1.DecisionCoverage.complete_since:type_name -> google.protobuf.Timestamp
+	10, // 15: zt.v1alpha1.DecisionCoverage.learning:type_name -> zt.v1alpha1.Learning
+	11, // 16: zt.v1alpha1.DecisionCoverage.gaps:type_name -> zt.v1alpha1.DecisionGap
+	12, // 17: zt.v1alpha1.Learning.since:type_name -> google.protobuf.Timestamp
+	12, // 18: zt.v1alpha1.DecisionGap.from:type_name -> google.protobuf.Timestamp
+	12, // 19: zt.v1alpha1.DecisionGap.until:type_name -> google.protobuf.Timestamp
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_decisions_proto_init() }
@@ -1174,7 +1283,7 @@ func file_zt_v1alpha1_decisions_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_decisions_proto_rawDesc), len(file_zt_v1alpha1_decisions_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   9,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

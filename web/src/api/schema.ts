@@ -449,6 +449,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1alpha1/decisions:collect": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["AdminService_CollectDecisions"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1alpha1/denied": {
         parameters: {
             query?: never;
@@ -1875,6 +1891,10 @@ export interface components {
             path?: string[];
             kind?: string;
         };
+        v1alpha1CollectDecisionsResponse: {
+            records?: components["schemas"]["v1alpha1DecisionRecord"][];
+            coverage?: components["schemas"]["v1alpha1DecisionCoverage"];
+        };
         v1alpha1CreateTokenRequest: {
             workload?: string;
             server?: boolean;
@@ -2270,6 +2290,15 @@ export interface components {
         v1alpha1ListCredentialsResponse: {
             credentials?: components["schemas"]["v1alpha1CredentialStatus"][];
             unreachable?: string[];
+        };
+        v1alpha1ListDecisionsRequest: {
+            since?: string;
+            until?: string;
+            namespace?: string;
+            service?: string;
+            caller?: string;
+            verdict?: components["schemas"]["v1alpha1Verdict"];
+            id?: string;
         };
         v1alpha1ListDecisionsResponse: {
             records?: components["schemas"]["v1alpha1DecisionRecord"][];
@@ -3855,6 +3884,41 @@ export interface operations {
                         result?: components["schemas"]["v1alpha1ListDecisionsResponse"];
                         error?: components["schemas"]["rpcStatus"];
                     };
+                };
+            };
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["rpcStatus"];
+                };
+            };
+        };
+    };
+    AdminService_CollectDecisions: {
+        parameters: {
+            query?: {
+                "query.since"?: string;
+                "query.until"?: string;
+                "query.namespace"?: string;
+                "query.service"?: string;
+                "query.caller"?: string;
+                "query.verdict"?: "VERDICT_UNSPECIFIED" | "VERDICT_ALLOWED" | "VERDICT_DENIED" | "VERDICT_SHADOW_DIFFERS";
+                "query.id"?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["v1alpha1CollectDecisionsResponse"];
                 };
             };
             default: {
