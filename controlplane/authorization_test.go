@@ -79,6 +79,7 @@ var rights = map[string]struct{ admin, node, cluster []string }{
 	"AdminService/Unblock":            {admin: editors},
 	"AdminService/GetShadow":          {admin: viewers},
 	"AdminService/ListDenied":         {admin: viewers},
+	"AdminService/CollectDecisions":   {admin: viewers},
 	"AdminService/ListDecisions":      {admin: viewers},
 	"AdminService/GetTraffic":         {admin: viewers},
 	"AdminService/ListPlaintext":      {admin: viewers},

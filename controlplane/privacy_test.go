@@ -62,6 +62,7 @@ func TestReadsArePrivate(t *testing.T) {
 	reads := map[string]privateRead{
 		"ListDenied":       {private: []string{"denied path", "outbound path"}},
 		"ListDecisions":    {private: []string{"denied path", "outbound path", "shadow path", "user"}},
+		"CollectDecisions": {private: []string{"denied path", "outbound path", "shadow path", "user"}},
 		"GetTraffic":       {request: &ztv1.GetTrafficRequest{Query: &ztv1.TrafficQuery{Window: durationpb.New(time.Hour)}}, private: []string{"traffic count"}},
 		"GetShadow":        {request: &ztv1.GetShadowRequest{DocumentsOf: []string{"shop"}}, private: []string{"shadow path"}},
 		"ListPlaintext":    {private: []string{"plaintext caller"}},

@@ -123,6 +123,7 @@ var methods = map[string]method{
 	ztv1.AdminService_GetShadow_FullMethodName:          {RoleAdmin, rightViewer, true, recordNone, readsOwn},
 	ztv1.AdminService_ListDenied_FullMethodName:         {RoleAdmin, rightViewer, true, recordNone, readsOwn},
 	ztv1.AdminService_ListDecisions_FullMethodName:      {RoleAdmin, rightViewer, false, recordNone, readsOwn},
+	ztv1.AdminService_CollectDecisions_FullMethodName:   {RoleAdmin, rightViewer, false, recordNone, readsOwn},
 	ztv1.AdminService_GetTraffic_FullMethodName:         {RoleAdmin, rightViewer, true, recordNone, readsOwn},
 	ztv1.AdminService_ListPlaintext_FullMethodName:      {RoleAdmin, rightViewer, true, recordNone, readsOwn},
 	ztv1.AdminService_EndShadow_FullMethodName:          {RoleAdmin, rightEditor, true, recordEntry, readsNothing},

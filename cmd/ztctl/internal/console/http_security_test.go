@@ -84,7 +84,7 @@ var neverCalled = []string{
 	"AcceptJournal", "AddAdmin", "Apply", "Backup", "Block", "ChangeCA", "CreateToken", "DeleteToken", "DemoteMember", "DeregisterInstance",
 	"DropKey", "EndShadow", "GetKeys", "GetPublished", "ListLogins", "Login", "Logout", "PromoteMember", "ReadJournal", "ReadRefusals",
 	"RemoveAdmin", "RemoveMember", "RenewAdmin", "RenewIntermediate", "Rollback", "RotateKey", "SetCredential", "TransferLeadership", "Unblock",
-	"UnsetCredential", "EndSessions", "RevokeAccess", "WatchDocuments", "ListExpectedCalls",
+	"UnsetCredential", "EndSessions", "RevokeAccess", "WatchDocuments", "ListExpectedCalls", "CollectDecisions",
 }
 
 // TestAllowList sends a request to every route of the admin API with an admin's credential. It fails if a new method
