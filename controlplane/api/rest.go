@@ -65,6 +65,7 @@ func (s *Server) NewHandler() (*Handler, error) {
 	h.conn, err = grpc.NewClient("passthrough:///admin",
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return pipe.DialContext(ctx) }),
 		grpc.WithTransportCredentials(insecure.NewCredentials()), // the connection is an in-process pipe
+		grpc.WithUnaryInterceptor(checkUnaryQuery), grpc.WithStreamInterceptor(checkStreamQuery),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxApplyBytes), grpc.MaxCallSendMsgSize(maxApplyBytes)),
 	)
 	if err != nil {
@@ -171,7 +172,8 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	id := strconv.FormatUint(h.lastRequest.Add(1), 10)
 	h.requests.Store(id, r)
 	defer h.requests.Delete(id)
-	h.gateway.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), requestKey{}, id)))
+	ctx := context.WithValue(r.Context(), restQueryKey{}, restQuery{r, w.Header()})
+	h.gateway.ServeHTTP(w, r.WithContext(context.WithValue(ctx, requestKey{}, id)))
 }
 
 // inJSON returns the maximum REST body size for a protobuf message of the given size. The body may be larger
