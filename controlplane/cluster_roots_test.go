@@ -331,7 +331,7 @@ func TestAutomaticRootRotation(t *testing.T) {
 
 // upstreamRoot writes a root that expires at the given time to files. It returns the upstream-ca setting and
 // the directory of the files.
-func upstreamRoot(t *testing.T, end time.Time) (setting, dir string) {
+func upstreamRoot(t *testing.T, end time.Time, edits ...func(*x509.Certificate)) (setting, dir string) {
 	t.Helper()
 	c := &cluster{t: t}
 	key, err := identity.NewKey()
@@ -341,6 +341,9 @@ func upstreamRoot(t *testing.T, end time.Time) (setting, dir string) {
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	}
 	template.Subject.CommonName = "company root"
+	for _, edit := range edits {
+		edit(template)
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	c.check(err)
 	pem, err := key.PEM()

@@ -13,6 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/cluster"
 	"github.com/ztmesh/ztmesh/controlplane/datadir"
 	"github.com/ztmesh/ztmesh/controlplane/federation"
+	"github.com/ztmesh/ztmesh/controlplane/internal/ca"
 	"github.com/ztmesh/ztmesh/controlplane/proxies"
 	"github.com/ztmesh/ztmesh/controlplane/records"
 	"github.com/ztmesh/ztmesh/controlplane/resolve"
@@ -66,6 +67,9 @@ type Config struct {
 	// each port advertises the host from its listen address. If a listen address has no host, the port
 	// advertises this machine's first IP address.
 	Advertise string
+	// AdminNames lists further host names and IP addresses for the admin port's certificate, such as those of a load
+	// balancer. The certificate also names the port's advertised and listen addresses.
+	AdminNames []string
 	// Peers lists the cluster addresses (host:port) of other servers. The server tries them in addition to the
 	// addresses in its Raft log, which are out of date after all servers have moved.
 	Peers []string
@@ -144,9 +148,9 @@ func Default() Config {
 
 // member returns the configuration that datadir.Open needs to open the data directory of a stopped server.
 func (c Config) member() datadir.Config {
-	ca, _ := upstream.Parse(c.UpstreamCA) // Validate has already checked the value
+	signer, _ := upstream.Parse(c.UpstreamCA) // Validate has already checked the value
 	return datadir.Config{
-		Dir: datadir.Dir(c.DataDir), KEK: c.KEK, Upstream: ca, JournalSegment: c.Issuance.SegmentBytes, Now: c.Now,
+		Dir: datadir.Dir(c.DataDir), KEK: c.KEK, Upstream: signer, JournalSegment: c.Issuance.SegmentBytes, Now: c.Now,
 		SealedRootKey: func() []byte { return nil },
 	}
 }
@@ -222,6 +226,11 @@ func (c Config) Problems() []Problem {
 	}
 	if host := c.Advertise; host != "" && !isHost(host) {
 		wrong("advertise", "%q is not an IP address or a host name; omit the port, because each listener advertises its own port", host)
+	}
+	for _, name := range c.AdminNames {
+		if _, err := ca.CanonicalHost(name); err != nil {
+			wrong("admin-name", "%q: %w; use a value such as zt.corp.example or 10.0.0.1", name, err)
+		}
 	}
 	for _, peer := range c.Peers {
 		if err := reach.Cluster.Check(peer); err != nil {

@@ -142,13 +142,17 @@ func (s *Server) openPorts(ctx context.Context, g *errgroup.Group, l listeners, 
 	if err != nil {
 		return err
 	}
+	adminTLS, err := s.adminTLS(l.admin)
+	if err != nil {
+		return err
+	}
 	handler, err := p.api.NewHandler()
 	if err != nil {
 		return err
 	}
 	g.Go(func() error {
 		defer handler.Close()
-		return s.serveHTTP(ctx, tls.NewListener(l.admin, serverTLS), handler)
+		return s.serveHTTP(ctx, tls.NewListener(l.admin, adminTLS), handler)
 	})
 	g.Go(func() error { return s.connections.Run(ctx) })
 	g.Go(func() error { return s.serveHTTP(ctx, l.local, s.localHandler(p.raft, p.reconciler)) })

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 )
@@ -120,13 +121,18 @@ func (a *Authority) IssueServer(pub crypto.PublicKey) ([]*x509.Certificate, erro
 	if err != nil {
 		return nil, err
 	}
+	return serverChain(leaf, intermediate, roots), nil
+}
+
+// serverChain returns a server's chain in the order that IssueServer describes.
+func serverChain(leaf *x509.Certificate, intermediate, roots []*x509.Certificate) []*x509.Certificate {
 	chain := []*x509.Certificate{leaf}
 	for _, certificates := range [][]*x509.Certificate{intermediate, roots} {
 		for _, c := range slices.Backward(certificates) {
 			chain = append(chain, c)
 		}
 	}
-	return chain, nil
+	return chain
 }
 
 func (a *Authority) issue(kind, uri string, pub crypto.PublicKey, life time.Duration) (leaf *x509.Certificate, intermediate, roots []*x509.Certificate, err error) {
@@ -150,17 +156,44 @@ func (a *Authority) MakeSVID(uri string, ttl time.Duration) (*KeyPair, error) {
 // MakeServer generates a key and issues this server's certificate for it.
 func (a *Authority) MakeServer() (*KeyPair, error) { return makePair(a.IssueServer) }
 
+// MakeNamedServer generates a key and issues a certificate that contains this server's SPIFFE ID and the given DNS
+// names and IP addresses. The certificate is for clients that verify a host name, and cannot authenticate a client. If
+// it has host names, [ClientConfig] rejects it. The caller must omit the hosts that a CA's name constraints forbid.
+func (a *Authority) MakeNamedServer(hosts []string, life time.Duration) (*KeyPair, error) {
+	uri := ServerID(a.trustDomain, a.server)
+	template, err := leafTemplate(uri, x509.ExtKeyUsageServerAuth)
+	if err != nil {
+		return nil, fmt.Errorf("issue: %w", err)
+	}
+	addHosts(template, hosts...)
+	a.mu.Lock()
+	by, roots := a.intermediate, a.roots
+	a.mu.Unlock()
+	subject := strings.Join(append([]string{uri}, hosts...), " ") // older versions reject a journal line with a new field
+	return makePair(func(pub crypto.PublicKey) ([]*x509.Certificate, error) {
+		leaf, err := a.signing.sign("admin-port", subject, template, pub, life, issuer{by.Leaf(), by.Key})
+		return serverChain(leaf, by.Chain, roots), err
+	})
+}
+
+// addHosts adds DNS names and IP addresses to a certificate template.
+func addHosts(template *x509.Certificate, hosts ...string) {
+	for _, host := range hosts {
+		if ip := net.ParseIP(host); ip != nil {
+			template.IPAddresses = append(template.IPAddresses, ip)
+		} else {
+			template.DNSNames = append(template.DNSNames, host)
+		}
+	}
+}
+
 // MakeWebhook generates a key and issues a certificate for the admission webhook. The certificate names a
 // host or an IP address, because Kubernetes API servers do not understand SPIFFE IDs. Without a SPIFFE ID,
 // the certificate is not accepted anywhere in the mesh. During a root rotation, the returned chain includes
 // the intermediate's certificate from each root, so an API server can verify the chain with any of the roots.
 func (a *Authority) MakeWebhook(host string, life time.Duration) (*KeyPair, error) {
 	template := &x509.Certificate{KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}, BasicConstraintsValid: true}
-	if ip := net.ParseIP(host); ip != nil {
-		template.IPAddresses = []net.IP{ip}
-	} else {
-		template.DNSNames = []string{host}
-	}
+	addHosts(template, host)
 	by := a.Intermediate()
 	return makePair(func(pub crypto.PublicKey) ([]*x509.Certificate, error) {
 		leaf, err := a.signing.sign("webhook", host, template, pub, life, issuer{by.Leaf(), by.Key})

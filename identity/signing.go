@@ -27,8 +27,8 @@ type Signing struct {
 // Issuance describes a certificate or JWT-SVID that is about to be signed.
 type Issuance struct {
 	Time      time.Time `json:"time"`
-	Kind      string    `json:"kind"`                // root, intermediate, workload, server, node, admin, webhook or jwt
-	Subject   string    `json:"subject"`             // the URI SAN, or the server's ID for an intermediate
+	Kind      string    `json:"kind"`                // root, intermediate, workload, server, node, admin, admin-port, webhook or jwt
+	Subject   string    `json:"subject"`             // the SANs, or the server's ID for an intermediate
 	Audiences []string  `json:"audiences,omitempty"` // set only for a JWT-SVID
 	Serial    string    `json:"serial"`              // hex serial number or JWT `jti`; empty if an upstream CA chooses it
 	NotBefore time.Time `json:"notBefore"`

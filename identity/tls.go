@@ -272,7 +272,8 @@ func (t Trust) check() error {
 	return ValidTrustDomain(t.TrustDomain)
 }
 
-// base returns the settings that all TLS configurations share.
+// base returns the settings that all TLS configurations share. The admin port recognizes these clients because they
+// offer neither TLS 1.2 nor session resumption, and gives other clients a certificate that verifyServer rejects.
 func (t Trust) base() *tls.Config {
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,

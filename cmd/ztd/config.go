@@ -29,6 +29,7 @@ type config struct {
 	Vault           string
 	AdminFile       string
 	AdminListen     string
+	AdminNames      []string
 	NodeListen      string
 	ClusterListen   string
 	LocalListen     string
@@ -85,6 +86,8 @@ func configFlags(c *config) *pflag.FlagSet {
 		"token-file and ca-file (default: none)")
 	f.StringVar(&c.AdminFile, "admin-file", "", "`FILE` for the first admin's credential (default <data-dir>.admin.yaml)")
 	f.StringVar(&c.AdminListen, "admin-listen", d.AdminListen, "listen `ADDRESS` for the admin API (gRPC and REST)")
+	f.StringSliceVar(&c.AdminNames, "admin-name", nil, "further `HOST` name or IP address for the admin port's certificate, such as that of a "+
+		"load balancer; repeatable, and added to the names in $ADMIN_PORT_NAMES")
 	f.StringVar(&c.NodeListen, "node-listen", d.NodeListen, "listen `ADDRESS` for proxies and agents (the node port)")
 	f.StringVar(&c.ClusterListen, "cluster-listen", d.ClusterListen, "listen `ADDRESS` for other servers (the cluster port)")
 	f.StringVar(&c.LocalListen, "local-listen", d.LocalListen, "listen `ADDRESS` for metrics, health checks and pprof; must be a loopback address")
@@ -251,6 +254,7 @@ func (c config) library(log *slog.Logger) controlplane.Config {
 	}
 	s.DiskReserve, s.StaleReads = c.DiskReserve<<20, max(c.StaleReads, 1) // package controlplane would treat 0 as the default
 	s.AdminListen, s.NodeListen, s.ClusterListen, s.LocalListen = c.AdminListen, c.NodeListen, c.ClusterListen, c.LocalListen
+	s.AdminNames = append(strings.Fields(os.Getenv("ADMIN_PORT_NAMES")), c.AdminNames...)
 	s.PublicListen, s.PublicCertificate, s.PublicKey = c.PublicListen, c.PublicCertificate, c.PublicKey
 	s.MetricsListen, s.TrafficMetrics, s.Kubernetes = c.MetricsListen, c.TrafficMetrics, c.Kubernetes
 	if names := os.Getenv("SIDECAR_PULL_SECRETS"); names != "" && len(s.Kubernetes.SidecarPullSecrets) == 0 {

@@ -38,6 +38,9 @@ servers:
     annotations: {}
     loadBalancerClass: ""
     loadBalancerSourceRanges: []
+  # Further host names and IP addresses at which REST clients verify the servers, such as those of the load balancer.
+  # The names of the chart's Services are always included, with and without the cluster domain cluster.local.
+  adminNames: []
   # Additional flags for `ztd run`, such as {log-level: debug}.
   settings: {}
   resources:

@@ -56,6 +56,12 @@ terminationMessagePolicy: FallbackToLogsOnError
 env:
 - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
 - {name: ZTD_ADVERTISE, value: "$(POD).ztd-members.{{ .Release.Namespace }}.svc"}
+{{- $adminNames := .Values.servers.adminNames | default list }}
+{{- range concat (list "ztd" "ztd-members" "$(POD).ztd-members") (ternary (list) (list "ztd-external") (not .Values.servers.expose)) }}
+{{- $name := printf "%s.%s" . $.Release.Namespace }}
+{{- $adminNames = concat $adminNames (list . $name (print $name ".svc") (print $name ".svc.cluster.local")) }}
+{{- end }}
+- {name: ADMIN_PORT_NAMES, value: {{ join " " $adminNames | quote }}} # not a flag, because an older image would reject that
 {{- if ((.Values.credentials).vault).url }}
 - name: VAULT_TOKEN
   valueFrom: {secretKeyRef: {name: {{ required "set credentials.vault.secret to the Secret that holds the Vault token" .Values.credentials.vault.secret | quote }}, key: token}}
