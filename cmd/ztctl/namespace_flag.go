@@ -38,7 +38,7 @@ var namespaceUses = map[namespaceUse][]string{
 		"log verify", "log export", "log refusals", "log accept",
 		"members", "members list", "members remove", "members promote", "members demote", "members transfer",
 		"ca status", "ca rotate", "ca taint", "ca revoke", "ca renew", "key status", "key rotate", "key drop",
-		"context list", "context use", "context import", "context remove", "context set-servers", "admin add", "admin remove",
+		"context list", "context use", "context import", "context export", "context remove", "context set-servers", "admin add", "admin remove",
 		"", "import", "session", "ca", "key", "token", "credential", "access", "context", "admin", // these only show help
 	},
 }

@@ -330,7 +330,7 @@ var table = map[string]row{
 	"cmd/ztctl/internal/accesscmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/gatewayclient", "cmd/ztctl/internal/shell",
 		"controlplane/spec", "identity", "internal/net/openid", "internal/net/reach", "internal/util/wait",
-		"internal/wire/logintoken",
+		"internal/disk/privatefile", "internal/disk/textfile", "internal/wire/logintoken",
 	}},
 	"cmd/ztctl/internal/app": {imports: []string{
 		"client", "cmd/cli", "cmd/internal/settings", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/shell",

@@ -97,7 +97,7 @@ servers.`,
 	}
 	app.YesFlag(imports, &yes)
 	app.YesFlag(remove, &yes)
-	cmd.AddCommand(list, use, imports, remove, setServers)
+	cmd.AddCommand(list, use, imports, a.newContextExport(), remove, setServers)
 	return cmd
 }
 
