@@ -370,8 +370,8 @@ func (d *decoder) decodeScalar(n *yaml.Node, kind protoreflect.Kind, path string
 		}
 		d.reportType(n, path, "a string")
 	case protoreflect.BoolKind:
-		if n.Kind == yaml.ScalarNode && n.Tag == "!!bool" && (n.Value == "true" || n.Value == "false") {
-			return protoreflect.ValueOfBool(n.Value == "true"), true
+		if n.Kind == yaml.ScalarNode && n.Tag == "!!bool" { // YAML also allows True, TRUE, False and FALSE
+			return protoreflect.ValueOfBool(strings.EqualFold(n.Value, "true")), true
 		}
 		d.reportType(n, path, "true or false")
 	case protoreflect.Uint32Kind:
