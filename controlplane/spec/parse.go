@@ -6,7 +6,8 @@ import (
 	"slices"
 )
 
-// File is a YAML or JSON file with any number of documents.
+// File is a YAML or JSON file with any number of documents. A JSON file may also list the documents as
+// `ztctl get -o json` or the REST API does.
 type File struct {
 	Name    string // used only in messages
 	Content []byte
@@ -92,13 +93,16 @@ func (p *parser) addFile(number int, f File) {
 		p.pending = append(p.pending, d)
 		return
 	}
-	splitDocuments(f.Content, func(text documentText) bool {
+	queue := func(text documentText) bool {
 		p.pending = append(p.pending, pendingDocument{documentText: text, file: number, documentReader: documentReader{name: f.Name}})
 		if p.pendingBytes += len(text.text); p.pendingBytes >= maxPendingBytes || len(p.pending) == maxPendingParts*documentsPerPart {
 			p.readPending()
 		}
 		return !p.ignores(number)
-	})
+	}
+	if !splitJSON(f.Content, queue) {
+		splitDocuments(f.Content, queue)
+	}
 }
 
 // ignores reports whether the remaining documents of a file are ignored.
@@ -130,6 +134,9 @@ func (p *parser) collect(d *pendingDocument) {
 	if d.text != nil {
 		p.documentCount++
 	}
+	if d.isExportedRuntimeState() {
+		d.doc, d.problems = nil, nil
+	}
 	if p.documentCount > maxDocuments && len(d.text) <= maxDocument {
 		d.doc, d.problems, d.endsFile = nil, nil, true
 		d.add(codeTooManyDocuments, d.line, 1, "", "", fmt.Sprintf("document %d exceeds the limit on the number of documents", p.documentCount))
@@ -160,7 +167,15 @@ func (d *pendingDocument) read(paths map[string]string) {
 		return
 	}
 	d.paths = paths
-	d.endsFile = !d.readWithinLimits(d.documentText)
+	if d.lacksPages {
+		d.add(codeNotDocument, d.line, 1, "", "Request the next page with pageToken and append it to the file, or use \"ztctl get -o json\".",
+			"the list has further pages, and applying only a part of it would delete the other documents")
+	} else {
+		d.endsFile = !d.readWithinLimits(d.documentText)
+	}
+	if d.indent > 0 {
+		d.indentFirstLine()
+	}
 }
 
 // documentReader reads one document.
@@ -184,7 +199,11 @@ func (r *documentReader) add(code string, line, column int, path, hint, message 
 // limit and returns false.
 func (r *documentReader) readWithinLimits(p documentText) bool {
 	if len(p.text) > maxDocument {
-		r.add(codeDocumentTooLarge, p.line, 1, "", "", fmt.Sprintf("the document is larger than %d bytes", maxDocument))
+		hint := ""
+		if p.text[0] == '[' && !p.listed {
+			hint = listHint
+		}
+		r.add(codeDocumentTooLarge, p.line, 1, "", hint, fmt.Sprintf("the document is larger than %d bytes", maxDocument))
 		return false
 	}
 	switch separators, nesting := measure(p.text); {
@@ -236,7 +255,7 @@ type cachedDocument struct {
 
 // load reports whether the text of d is cached. If so, it sets d.doc to a document with the file and the lines of d.
 func (c *ParseCache) load(d *pendingDocument) bool {
-	if c == nil {
+	if c == nil || d.indent > 0 { // the cached columns would be wrong
 		return false
 	}
 	cached, ok := c.byText[string(d.text)]
@@ -251,7 +270,7 @@ func (c *ParseCache) load(d *pendingDocument) bool {
 
 // store caches a parsed document unless it has problems.
 func (c *ParseCache) store(d *pendingDocument) {
-	if c == nil || d.doc == nil || len(d.problems) > 0 {
+	if c == nil || d.indent > 0 || d.doc == nil || len(d.problems) > 0 {
 		return
 	}
 	if c.byText == nil {

@@ -31,12 +31,16 @@ func (r *documentReader) decode(root *yaml.Node, offset int) *Document {
 	if !d.checkSyntax(root, "", 1) {
 		return nil
 	}
-	if root.Kind != yaml.MappingNode {
+	if root = fromREST(root); root.Kind != yaml.MappingNode {
 		what := describe(root)
 		if root.Kind == yaml.ScalarNode && root.Tag == "!!str" {
 			what = "a string" // omit the value, because the file may contain a key or a token
 		}
-		d.report(root, codeNotDocument, "", "", "a document must be a mapping, not %s", what)
+		hint := ""
+		if root.Kind == yaml.SequenceNode && root.Style&yaml.FlowStyle != 0 {
+			hint = listHint
+		}
+		d.report(root, codeNotDocument, "", hint, "a document must be a mapping, not %s", what)
 		return nil
 	}
 	d.recordPosition("", root)

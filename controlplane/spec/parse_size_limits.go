@@ -1,5 +1,10 @@
 package spec
 
+import (
+	"bytes"
+	"encoding/json"
+)
+
 // Limits on the size of the input.
 const (
 	maxTotal     = 64 << 20 // total bytes in all files
@@ -32,6 +37,9 @@ func measure(text []byte) (marks, nesting int) {
 		case ']', '}':
 			depth = max(depth-1, 0)
 		}
+	}
+	if marks > maxSeparators && json.Valid(text) { // a line break separates no values in JSON
+		marks -= bytes.Count(text, []byte("\n")) + bytes.Count(text, []byte("\r"))
 	}
 	return marks, nesting
 }

@@ -196,6 +196,8 @@ func TestBadInputIsCheap(t *testing.T) {
 		"one key":          repeat("", "a: b\n", 31_000, ""),
 		"comments":         repeat("a: b\n", "# c\n", 31_000, ""),
 		"line comments":    repeat("", "- a # c\n", 15_000, ""),
+		"JSON list":        repeat("[", "{},", 2<<20, "{}]"),
+		"large JSON item":  repeat("[\"", "b", 8<<20, "\"]"),
 		"open brackets":    repeat("", "[", document, ""),
 		"few brackets":     repeat("", "[", 256, ""),
 		"block depth":      repeat("", "- ", 31_000, "x\n"),

@@ -20,6 +20,11 @@ import (
 type documentText struct {
 	text []byte
 	line int
+
+	// The remaining fields are set only by splitJSON.
+	indent     int  // number of characters that precede the text on its first line
+	listed     bool // the text is an item of a list
+	lacksPages bool // the text is not a document, but the token of a page that the file lacks
 }
 
 // splitDocuments splits text into YAML documents, before each "---" marker and after each "..." marker.
@@ -38,12 +43,12 @@ func splitDocuments(text []byte, yield func(documentText) bool) {
 		}
 		switch l := text[at:end]; {
 		case isMarker(l, "---") && at > start:
-			if !yield(documentText{text[start:at], line}) {
+			if !yield(documentText{text: text[start:at], line: line}) {
 				return
 			}
 			start, line = at, n
 		case isMarker(l, "..."):
-			if !yield(documentText{text[start:next], line}) {
+			if !yield(documentText{text: text[start:next], line: line}) {
 				return
 			}
 			start, line = next, n+1
@@ -51,7 +56,7 @@ func splitDocuments(text []byte, yield func(documentText) bool) {
 		at = next
 	}
 	if start < len(text) {
-		yield(documentText{text[start:], line})
+		yield(documentText{text: text[start:], line: line})
 	}
 }
 

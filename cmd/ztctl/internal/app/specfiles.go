@@ -90,12 +90,18 @@ func (a *App) ParseSpec(paths []string) ([]spec.File, []*spec.Document, spec.Pro
 	if len(docs) == 0 {
 		return nil, nil, nil, cli.WithHint(ErrNoDocuments, "run \"ztctl init\" to create a starter spec")
 	}
-	hasDocument := map[string]bool{} // keyed by file name
+	hasDocument, byOperator := map[string]bool{}, map[string]int{} // keyed by file name
 	for _, d := range docs {
 		name, _, _ := d.At("")
-		hasDocument[name] = true
+		if hasDocument[name] = true; d.ByOperator() {
+			byOperator[name]++
+		}
 	}
 	for _, f := range files {
+		if n := len(operatorMark.FindAllIndex(f.Content, -1)) - byOperator[f.Name]; n > 0 && isJSON(f.Content) {
+			a.Note("skipped %s in %s that \"ztctl block\" or an approval created; an apply neither creates nor removes such documents",
+				phrase.Count(n, "document", "documents"), Printable(f.Name))
+		}
 		switch {
 		case hasDocument[f.Name]:
 		case len(bytes.TrimSpace(f.Content)) == 0:
@@ -105,6 +111,15 @@ func (a *App) ParseSpec(paths []string) ([]spec.File, []*spec.Document, spec.Pro
 		}
 	}
 	return files, docs, nil, nil
+}
+
+// operatorMark matches the JSON form of the annotation for which the parser skips a listed document.
+var operatorMark = regexp.MustCompile(`"` + regexp.QuoteMeta(spec.OperatorAnnotation) + `"\s*:\s*"` + spec.OperatorValue + `"`)
+
+// isJSON reports whether text begins like a JSON array or object.
+func isJSON(text []byte) bool {
+	text = bytes.TrimSpace(text)
+	return len(text) > 0 && (text[0] == '[' || text[0] == '{')
 }
 
 // ReadSpec reads the files given with -f. For a directory, it reads every *.yaml, *.yml and *.json file in
@@ -316,7 +331,7 @@ func (r *specReader) add(name string, from io.Reader) error {
 
 // documentStart matches file content that begins with a top-level key of a spec document, such as apiVersion.
 // Comments, blank lines and "---" separators may precede the key.
-var documentStart = regexp.MustCompile(`\A(?:\s*(?:(?:#|---).*)?\n)*[\s{"]*(?:apiVersion|kind|metadata|spec)"?\s*:`)
+var documentStart = regexp.MustCompile(`\A(?:\s*(?:(?:#|---).*)?\n)*[\s[{"]*(?:apiVersion|kind|metadata|spec|documents?)"?\s*:`)
 
 // looksLikeSpec reports whether a file begins like a ztmesh document.
 func looksLikeSpec(path string) bool {

@@ -26,9 +26,10 @@ func (a runner) newGet() *cobra.Command {
 KIND. You can write KIND in its singular, plural or short form, such as
 identityprovider, identityproviders or idp.
 
-You can pass the output of -o yaml to "ztctl apply". If you omit KIND, the YAML
-output excludes Blocks created with "ztctl block", because spec files cannot
-contain them. The excluded Blocks are listed on stderr.`,
+You can pass the output of -o yaml or -o json to "ztctl apply". If you omit KIND,
+the YAML output excludes Blocks created with "ztctl block", because spec files
+cannot contain them. The excluded Blocks are listed on stderr. The JSON output
+includes them, and "ztctl apply" skips them.`,
 		Example: `  ztctl get
   ztctl get grants -n shop
   ztctl get blocks
