@@ -175,7 +175,7 @@ var table = map[string]row{
 	"controlplane/internal/claims": {imports: []string{"internal/util/broadcast", "internal/wire/nodeheader"}},
 	"controlplane/internal/credentials": {imports: []string{
 		"controlplane/apierr", "controlplane/policy", "controlplane/spec", "controlplane/view", "identity/atrest",
-		"internal/certcheck", "internal/util/broadcast", "internal/util/phrase", "store/state",
+		"internal/certcheck", "internal/disk/textfile", "internal/util/broadcast", "internal/util/phrase", "store/state",
 	}},
 	"controlplane/internal/leases": {imports: []string{
 		"controlplane/apierr", "controlplane/internal/logins", "controlplane/policy", "controlplane/spec",
@@ -343,8 +343,8 @@ var table = map[string]row{
 	}},
 	"cmd/ztctl/internal/clustercmd": {imports: []string{
 		"agent/nodeclient", "client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/proxywait", "controlplane/spec",
-		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/preflight", "internal/util/phrase",
-		"internal/util/wait", "internal/wire/heaplimit", "xds",
+		"identity", "internal/disk/privatefile", "internal/disk/textfile", "internal/net/reach", "internal/preflight",
+		"internal/util/phrase", "internal/util/wait", "internal/wire/heaplimit", "xds",
 	}},
 	"cmd/ztctl/internal/clusterread": {imports: []string{
 		"client", "controlplane/findings", "controlplane/learn", "controlplane/policy", "controlplane/spec",

@@ -2,9 +2,11 @@ package credentials
 
 import (
 	"cmp"
+	"encoding/csv"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -14,6 +16,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/disk/textfile"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -22,6 +25,7 @@ const MaxValue = 16 << 10
 
 // Parse checks a value as a user or a source provides it, and returns the form that is stored.
 func Parse(c *policy.Credential, raw []byte, now time.Time) ([]byte, error) {
+	raw = textfile.FromUTF16(raw)
 	if c.Type == spec.CredentialCertificate {
 		return parseCertificate(c, raw, now)
 	}
@@ -39,8 +43,8 @@ func Parse(c *policy.Credential, raw []byte, now time.Time) ([]byte, error) {
 		}
 		return proto.MarshalOptions{Deterministic: true}.Marshal(key)
 	}
-	if line, ok := strings.CutSuffix(text, "\n"); ok {
-		text = strings.TrimSuffix(line, "\r")
+	if i := strings.IndexAny(text, "\r\n"); i >= 0 && strings.TrimSpace(text[i:]) == "" { // only blank lines follow
+		text = text[:i]
 	}
 	inHeader := c.Type == spec.CredentialHeader
 	switch {
@@ -62,16 +66,19 @@ func Parse(c *policy.Credential, raw []byte, now time.Time) ([]byte, error) {
 
 // errAWSFormat is returned for an AWS key that lacks a required part.
 var errAWSFormat = errors.New("an AWS key needs an access key ID and a secret access key; provide one profile of a shared credentials file, " +
-	"lines of the form AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..., or the JSON output of \"aws configure export-credentials\"")
+	"lines of the form AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..., the CSV file from the AWS console, or the JSON output of \"aws configure export-credentials\"")
 
 // ParseAWSKey parses an AWS access key in one of these formats:
 //   - a shared credentials file that has one profile, or a profile named "default"
 //   - lines of the form NAME=value, optionally preceded by "export"
 //   - the JSON output of "aws configure export-credentials", "aws iam create-access-key" or "aws sts assume-role"
+//   - the CSV file that the AWS console offers for download
 func ParseAWSKey(text string) (*ztv1.AWSKey, error) {
 	read := awsLines
 	if strings.HasPrefix(strings.TrimSpace(text), "{") {
 		read = awsJSON
+	} else if rows := awsTable(text); rows != nil {
+		return awsKeyInTable(rows)
 	}
 	fields, err := read(text)
 	if err != nil {
@@ -80,14 +87,22 @@ func ParseAWSKey(text string) (*ztv1.AWSKey, error) {
 	return AWSKeyOf(fields)
 }
 
+// awsPart returns the part of an access key that a field name refers to, or "" if there is none.
+func awsPart(name string) string {
+	name = strings.TrimPrefix(strings.NewReplacer("_", "", "-", "", " ", "").Replace(strings.ToLower(name)), "aws")
+	name = cmp.Or(map[string]string{"accesskey": "accesskeyid", "secretkey": "secretaccesskey", "securitytoken": "sessiontoken"}[name], name)
+	if name != "accesskeyid" && name != "secretaccesskey" && name != "sessiontoken" {
+		return ""
+	}
+	return name
+}
+
 // AWSKeyOf returns the access key in a set of named fields, such as the keys of a Kubernetes Secret. It ignores the
 // case of the names, their punctuation and the prefix "aws".
 func AWSKeyOf(fields map[string]string) (*ztv1.AWSKey, error) {
 	parts := map[string]string{}
 	for name, value := range fields {
-		name = strings.TrimPrefix(strings.NewReplacer("_", "", "-", "").Replace(strings.ToLower(name)), "aws")
-		name = cmp.Or(map[string]string{"accesskey": "accesskeyid", "secretkey": "secretaccesskey", "securitytoken": "sessiontoken"}[name], name)
-		if name != "accesskeyid" && name != "secretaccesskey" && name != "sessiontoken" {
+		if name = awsPart(name); name == "" {
 			continue
 		}
 		value = strings.TrimSpace(value)
@@ -123,6 +138,41 @@ func awsJSON(text string) (map[string]string, error) {
 		}
 	}
 	return fields, nil
+}
+
+// awsTable returns the header row and the following nonempty rows of a CSV file that has columns for an access key. It
+// returns nil for any other text. Spreadsheets may save the file with semicolons or tabs, or with rows above the header.
+func awsTable(text string) [][]string {
+	for _, separator := range ",;\t" {
+		r := csv.NewReader(strings.NewReader(strings.ReplaceAll(text, "\r", "\n")))
+		r.Comma, r.FieldsPerRecord, r.LazyQuotes = separator, -1, true
+		rows, _ := r.ReadAll() // after an error there are no rows, so the text is not a table
+		rows = slices.DeleteFunc(rows, func(row []string) bool { return strings.TrimSpace(strings.Join(row, "")) == "" })
+		for i, row := range rows {
+			has := func(part string) bool {
+				return slices.ContainsFunc(row, func(name string) bool { return awsPart(name) == part })
+			}
+			if has("accesskeyid") && has("secretaccesskey") {
+				return rows[i:]
+			}
+		}
+	}
+	return nil
+}
+
+// awsKeyInTable returns the key in the only row below the header.
+func awsKeyInTable(rows [][]string) (*ztv1.AWSKey, error) {
+	if len(rows) != 2 || len(rows[1]) != len(rows[0]) {
+		return nil, errors.New("the CSV file must have exactly one row below its header, with a value for each column; keep only the key that the Credential should use")
+	}
+	fields := map[string]string{}
+	for i, name := range rows[0] {
+		if other, twice := fields[name]; twice && awsPart(name) != "" && other != rows[1][i] {
+			return nil, errors.New("the value contains more than one AWS key")
+		}
+		fields[name] = rows[1][i]
+	}
+	return AWSKeyOf(fields)
 }
 
 func awsLines(text string) (map[string]string, error) {

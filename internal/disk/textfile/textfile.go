@@ -4,10 +4,13 @@ package textfile
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"strings"
+	"unicode/utf16"
 	"unicode/utf8"
 
 	"golang.org/x/text/encoding/unicode"
@@ -54,4 +57,29 @@ func Decode(raw []byte) ([]byte, error) {
 		return nil, errors.New("the input is not valid UTF-8 text; save it as UTF-8")
 	}
 	return bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), nil
+}
+
+// FromUTF16 converts UTF-16 text to UTF-8. The text must have a byte order mark, or start with an ASCII character.
+// Any other input is returned unchanged. That includes malformed UTF-16, so that a secret is never silently altered.
+func FromUTF16(raw []byte) []byte {
+	var order binary.ByteOrder
+	switch {
+	case len(raw) < 2 || len(raw)%2 != 0:
+		return raw
+	case raw[0] == 0xFF && raw[1] == 0xFE, raw[0] != 0 && raw[0] < utf8.RuneSelf && raw[1] == 0:
+		order = binary.LittleEndian
+	case raw[0] == 0xFE && raw[1] == 0xFF, raw[0] == 0 && raw[1] != 0 && raw[1] < utf8.RuneSelf:
+		order = binary.BigEndian
+	default:
+		return raw
+	}
+	units := make([]uint16, len(raw)/2)
+	for i := range units {
+		units[i] = order.Uint16(raw[2*i:])
+	}
+	text := string(utf16.Decode(units))
+	if strings.ContainsRune(text, utf8.RuneError) {
+		return raw
+	}
+	return []byte(strings.TrimPrefix(text, "\ufeff"))
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/proxywait"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/disk/textfile"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -71,14 +72,15 @@ without asking, and no rollback restores that value.
 
 The value is read from standard input, or from the file given by --from-file. On
 a terminal, set prompts for the value without displaying it. The value cannot be
-an argument, because other users and the shell's history would see it. One
-trailing newline is removed.
+an argument, because other users and the shell's history would see it. The
+text can be UTF-8 or UTF-16. Trailing newlines and blank lines are removed.
 
 For a header Credential, provide the value without the Credential's prefix. For
 an OAuth Credential, provide the client secret. For an AWS Credential, provide a
-shared credentials file, lines such as AWS_ACCESS_KEY_ID=..., or the output of
-"aws configure export-credentials" or "aws iam create-access-key". For a
-loginClient Credential, provide the client secret, which only the servers use.
+shared credentials file, the CSV file from the AWS console, lines such as
+AWS_ACCESS_KEY_ID=..., or the output of "aws configure export-credentials" or
+"aws iam create-access-key". For a loginClient Credential, provide the client
+secret, which only the servers use.
 
 For a certificate Credential, pass PEM files to --cert and --key, or provide one
 PEM bundle that contains both. Put the server's certificate before its
@@ -322,7 +324,7 @@ func (a runner) readValue(ctx context.Context, c *client.Client, ref spec.Ref, o
 		defer terminal.Close()
 		value, err = a.promptValue(ctx, c, ref, terminal)
 	} else {
-		value, err = io.ReadAll(io.LimitReader(a.In, maxValue+1))
+		value, err = readValueText(a.In)
 	}
 	switch {
 	case err != nil:
@@ -346,7 +348,7 @@ func (a runner) readCertificate(ctx context.Context, c *client.Client, ref spec.
 		switch flag, name := in[0], in[1]; name {
 		case "":
 		case "-":
-			part, err = io.ReadAll(io.LimitReader(a.In, maxValue+1))
+			part, err = readValueText(a.In)
 		default:
 			part, err = readValueFile(ctx, flag, name)
 		}
@@ -376,7 +378,17 @@ func readValueFile(ctx context.Context, flag, name string) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
-	return io.ReadAll(io.LimitReader(cli.Input(ctx, f), maxValue+1))
+	return readValueText(cli.Input(ctx, f))
+}
+
+// readValueText reads up to one byte more than the size limit. It converts each input from UTF-16 separately, because
+// a certificate and its key may have different encodings.
+func readValueText(r io.Reader) ([]byte, error) {
+	raw, err := io.ReadAll(io.LimitReader(r, maxValue+1))
+	if err != nil || len(raw) > maxValue {
+		return raw, err
+	}
+	return textfile.FromUTF16(raw), nil
 }
 
 // promptValue asks for a value without displaying it. An AWS key has several parts, each with its own prompt.
