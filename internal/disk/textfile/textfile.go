@@ -17,11 +17,28 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// maxSize is the maximum file size. Configuration files and tokens are typically a few hundred bytes.
+// maxSize is the default size limit. Configuration files and tokens are typically a few hundred bytes.
 const maxSize = 1 << 20
 
 // Read returns the contents of the file at path, converted by Decode.
-func Read(path string) ([]byte, error) {
+func Read(path string) ([]byte, error) { return ReadAtMost(path, maxSize) }
+
+// ReadAtMost is like Read, but sets the size limit in bytes.
+func ReadAtMost(path string, limit int64) ([]byte, error) {
+	raw, err := ReadRaw(path, limit)
+	if err != nil {
+		return nil, err
+	}
+	text, err := Decode(raw)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return text, nil
+}
+
+// ReadRaw returns the unconverted contents of a file of at most limit bytes. It rejects a larger regular file without
+// reading it.
+func ReadRaw(path string, limit int64) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -29,25 +46,34 @@ func Read(path string) ([]byte, error) {
 	defer f.Close()
 	if info, err := f.Stat(); err == nil && info.IsDir() {
 		return nil, fmt.Errorf("%s is a directory, not a file", path)
+	} else if err == nil && info.Size() > limit {
+		return nil, fmt.Errorf("%s: %w", path, tooLarge(limit))
 	}
-	text, err := ReadFrom(f)
+	raw, err := readAll(f, limit)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	return text, nil
+	return raw, nil
 }
 
 // ReadFrom returns the contents of r, converted by Decode.
 func ReadFrom(r io.Reader) ([]byte, error) {
-	raw, err := io.ReadAll(io.LimitReader(r, maxSize+1))
+	raw, err := readAll(r, maxSize)
 	if err != nil {
 		return nil, err
 	}
-	if len(raw) > maxSize {
-		return nil, fmt.Errorf("the input is larger than %d bytes", maxSize)
-	}
 	return Decode(raw)
 }
+
+func readAll(r io.Reader, limit int64) ([]byte, error) {
+	raw, err := io.ReadAll(io.LimitReader(r, limit+1))
+	if err == nil && int64(len(raw)) > limit {
+		return nil, tooLarge(limit)
+	}
+	return raw, err
+}
+
+func tooLarge(limit int64) error { return fmt.Errorf("the input is larger than %d bytes", limit) }
 
 // Decode converts raw text to UTF-8. It removes any byte order mark, and any carriage returns at line ends.
 // Errors never quote the text, because the text may be secret.

@@ -22,6 +22,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/cli"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/gatewayclient"
+	"github.com/ztmesh/ztmesh/internal/disk/textfile"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
@@ -137,6 +138,9 @@ func (a runner) rememberGateway(store gatewayclient.Store, saved gatewayclient.S
 	}
 }
 
+// maxCABytes is the size limit of a file with CA certificates. A system's bundle has about 200 KiB.
+const maxCABytes = 16 << 20
+
 // gatewayRoots returns the system's roots together with those in caFile and SSL_CERT_FILE, or nil if neither is set. Go
 // itself reads that variable only on Linux.
 func gatewayRoots(caFile string) (pool *x509.CertPool, err error) {
@@ -149,8 +153,8 @@ func gatewayRoots(caFile string) (pool *x509.CertPool, err error) {
 				pool = x509.NewCertPool()
 			}
 		}
-		text, err := os.ReadFile(path)
-		if err == nil && !pool.AppendCertsFromPEM(text) {
+		text, err := textfile.ReadRaw(path, maxCABytes) // a bundle's comments need not be UTF-8
+		if err == nil && !pool.AppendCertsFromPEM(textfile.FromUTF16(text)) {
 			err = fmt.Errorf("%s contains no PEM certificate", path)
 		}
 		if err != nil && path == caFile {

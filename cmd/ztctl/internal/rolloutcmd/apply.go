@@ -357,11 +357,11 @@ func (a runner) applyPlan(ctx context.Context, o applyOptions) error {
 	})
 }
 
+// maxPlanBytes is the size limit of a saved plan, which contains the spec files and a description of their effect.
+const maxPlanBytes = 4 * app.MaxSpecBytes
+
 func loadPlan(path string) (*plan.Saved, error) {
-	text, err := os.ReadFile(path)
-	if err == nil {
-		text, err = textfile.Decode(text)
-	}
+	text, err := textfile.ReadAtMost(path, maxPlanBytes)
 	if err != nil {
 		return nil, err
 	}
