@@ -11,6 +11,7 @@
 //	Closed         the open connections that a change terminates
 //	WhoCan         the callers that may send a request
 //	WhatCan        the services that a caller may call
+//	ChainsFrom     the services and Credentials that a caller can reach in several hops; ChainsTo is the reverse
 //	Diff           the requests whose decision a change alters
 //	RunTests       the results of the tests and statements in Assertions
 //
@@ -33,7 +34,7 @@
 //	egress_     calls to external services, including those through a forward proxy or an egress gateway
 //	gateway_    requests that enter the mesh through a gateway
 //	login       the rights and claims that a login provides
-//	query_      Can, WhoCan, WhatCan and Visit
+//	query_      Can, WhoCan, WhatCan, Visit and the chains of several hops
 //	diff        the comparison of two specs as sets of requests
 //	assertion   the tests and statements of Assertions
 //	lint        warnings about valid documents

@@ -151,11 +151,19 @@ func (ix *Index) externalsNamedFor(p principal) []spec.Ref {
 // withheld, or if all of the service's hosts are reserved for other uses.
 func (ix *Index) externalFor(p principal, ref spec.Ref, shadow bool) (External, bool) {
 	e, granted := ix.grantedExternal(p, ref, shadow)
-	if !granted || ix.withheld(p.workload, &e) {
+	if !granted {
 		return External{}, false
 	}
-	e.Foreign = ref.Namespace != p.workload.Namespace
-	if !ix.accepts(p.workload, ref) {
+	return ix.asOfferedTo(p, e)
+}
+
+// asOfferedTo is the part of externalFor that does not depend on grants.
+func (ix *Index) asOfferedTo(p principal, e External) (External, bool) {
+	if ix.withheld(p.workload, &e) {
+		return External{}, false
+	}
+	e.Foreign = e.Service.Namespace != p.workload.Namespace
+	if !ix.accepts(p.workload, e.Service) {
 		e.restrictToExplicit()
 	}
 	usable := ix.usableHosts(p.workload, &e)

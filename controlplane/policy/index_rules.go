@@ -224,16 +224,20 @@ func (ix *Index) grantedExternalRules(s *service, shadow bool) []Rule {
 	var out []Rule
 	p := externalPort(s.external)
 	walk(ix.byService, key(s.ref), func(g *grant) bool {
-		f := g.matchOn(p)
-		r := ix.rule(g, f)
+		r := ix.rule(g, g.matchOn(p))
 		r.unrestricted = s.external.Passthrough && g.unrestricted
 		r.Callers.IDs, r.Callers.Gateways = nil, nil // only workloads in the mesh have a proxy that authorizes their outbound calls
-		if f.ok && g.includesPort([]Port{*p}, p.Name) && r.Conditions.fitExternal() && !r.Callers.empty() && (shadow || !g.shadow) {
+		if g.appliesToExternal(p) && !r.Callers.empty() && (shadow || !g.shadow) {
 			out = append(out, r)
 		}
 		return true
 	})
 	return out
+}
+
+// appliesToExternal reports whether g applies to the port of an external service that it lists.
+func (g *grant) appliesToExternal(p *Port) bool {
+	return g.matchOn(p).ok && g.includesPort([]Port{*p}, p.Name) && g.conditions.fitExternal()
 }
 
 // externalPort returns the only port of an external service. If the service uses TCP, the port is marked as
