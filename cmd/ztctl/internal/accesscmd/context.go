@@ -37,7 +37,7 @@ read (mode 0600). The default path is ~/.config/ztmesh/contexts.yaml. Use
 	}
 	use := &cobra.Command{
 		Use: "use NAME", Short: "Set the current context", Args: cobra.ExactArgs(1),
-		Example: "  ztctl context use prod", ValidArgsFunction: a.completeContexts,
+		Example: "  ztctl context use prod",
 		RunE: func(_ *cobra.Command, args []string) error {
 			return a.editContexts(func(all *identity.Contexts) error {
 				if _, ok := all.Find(args[0]); !ok {
@@ -70,7 +70,7 @@ credential that has another private key, unless you pass --yes.`,
 		Long: `remove deletes a context, including its private key. In a terminal, it asks for
 confirmation unless you pass --yes, or the credential has expired or comes from
 a login.`,
-		Example: "  ztctl context remove old", ValidArgsFunction: a.completeContexts,
+		Example: "  ztctl context remove old",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := a.confirmLostKeys(cmd.Context(), yes, identity.Context{Name: args[0]}); err != nil {
 				return err
@@ -213,21 +213,6 @@ func (a runner) editContexts(edit func(*identity.Contexts) error) error {
 		return err
 	}
 	return identity.SaveContexts(path, all)
-}
-
-func (a runner) completeContexts(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
-	if err := a.LoadSettings(); err != nil { // shell completion does not run a command, so the settings are not loaded yet
-		return nil, cobra.ShellCompDirectiveError
-	}
-	_, all, err := a.readContexts()
-	if err != nil {
-		return nil, cobra.ShellCompDirectiveError
-	}
-	var names []string
-	for _, x := range all.Contexts {
-		names = append(names, x.Name)
-	}
-	return names, cobra.ShellCompDirectiveNoFileComp
 }
 
 // readContexts reads the contexts file. It treats a missing file as empty.

@@ -35,8 +35,7 @@ includes them, and "ztctl apply" skips them.`,
   ztctl get blocks
   ztctl get workload shop/orders -o yaml
   ztctl get -n shop -o yaml | ztctl apply -f - --dry-run`,
-		Args:              cobra.MaximumNArgs(2),
-		ValidArgsFunction: completeKind,
+		Args: cobra.MaximumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return a.getAll(cmd.Context(), spec.Kind{}, stale)
@@ -155,15 +154,4 @@ func parseKind(alias string) (spec.Kind, error) {
 		all = append(all, name)
 	}
 	return spec.Kind{}, cli.WithHint(fmt.Errorf("unknown kind %q", alias), "the valid kinds are %s", strings.Join(all, ", "))
-}
-
-// completeKind returns the kind names as shell completions for a command's first argument.
-func completeKind(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
-	var names []string
-	if len(args) == 0 {
-		for _, name := range spec.Kinds() {
-			names = append(names, strings.ToLower(name))
-		}
-	}
-	return names, cobra.ShellCompDirectiveNoFileComp
 }
