@@ -230,15 +230,12 @@ func (o auditOptions) readBaseline() (*findings.Baseline, error) {
 	if info, err := os.Stat(o.writeBaseline); o.writeBaseline == "-" || err == nil && !info.Mode().IsRegular() {
 		return nil, cli.WithHint(fmt.Errorf("--write-baseline %s is not a regular file", path), "specify a regular file, such as accepted.txt")
 	}
-	raw, err := os.ReadFile(path)
+	raw, err := textfile.ReadAtMost(path, app.MaxSpecBytes)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && o.writeBaseline != "":
 		return &findings.Baseline{}, nil
 	case err != nil:
 		return nil, cli.WithHint(err, "to create a baseline, run \"ztctl audit --write-baseline FILE\"")
-	}
-	if raw, err = textfile.Decode(raw); err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	b, err := findings.ParseBaseline(string(raw))
 	if err != nil {
