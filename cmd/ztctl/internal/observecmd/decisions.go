@@ -276,6 +276,8 @@ var gapCauses = map[string]string{
 	records.CauseLimit:   "a workload exceeded its reporting limit",
 	records.CauseDisk:    "the server's disk was full or damaged",
 	records.CauseRemoved: "the server has left the cluster",
+
+	records.CauseUndelivered: "the agent of a workload could not deliver its reports",
 }
 
 // noteMissingRecords prints notes about the decision records that are missing since the given time.

@@ -111,6 +111,7 @@ func (a runner) denied(ctx context.Context, o deniedOptions) error {
 		if err != nil {
 			return err
 		}
+		defer a.noteForgotten(ctx, c, req)
 		return a.Print(out, func() error { return a.printDenied(resp, passed, linked, c.Context().TrustDomain, o.period) })
 	})
 }

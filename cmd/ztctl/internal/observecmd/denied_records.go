@@ -11,9 +11,11 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/client"
+	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clusterread"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
+	"github.com/ztmesh/ztmesh/controlplane/records"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -61,6 +63,22 @@ func (a runner) findRecords(ctx context.Context, c *client.Client, req *ztv1.Lis
 		return nil
 	})
 	return found
+}
+
+// noteForgotten prints a note if a server has lost its list of denials during the requested period.
+func (a runner) noteForgotten(ctx context.Context, c *client.Client, req *ztv1.ListDeniedRequest) {
+	const unusedID = "0-00000000-0000-0000-0000-000000000000" // selects no record, so the servers read no files
+	ctx, cancel := context.WithTimeout(ctx, min(linkTimeout, a.Settings.RequestTimeout))
+	defer cancel()
+	query := &ztv1.ListDecisionsRequest{Since: req.Since, Id: unusedID}
+	coverage, _ := clusterread.Reader{API: c}.Decisions(ctx, query, func(*ztv1.DecisionRecord) error { return nil })
+	for _, g := range slices.Backward(coverage.GetGaps()) {
+		if g.Cause == records.CauseRestart || g.Cause == records.CauseRemoved {
+			a.Note("earlier denials may be missing, because server %s restarted or left the cluster %s ago; "+
+				"run \"ztctl decisions --verdict deny\" to list the stored records", app.Printable(g.Server), a.Age(g.Until))
+			return
+		}
+	}
 }
 
 func sameDestination(d *ztv1.Denial, r *ztv1.DecisionRecord) bool {

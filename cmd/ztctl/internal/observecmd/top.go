@@ -60,8 +60,9 @@ func (a runner) newTop() *cobra.Command {
 and arrive within 30 seconds. The servers keep them for 24 hours.
 
 REQ/S is the rate of HTTP requests and gRPC calls, including denied ones. SUCCESS
-is the share of the allowed requests that did not end with a server error, such
-as a 5xx status. P50, P90 and P99 are latency percentiles. DENIED/S counts denied
+is the share of the allowed requests and TCP connections that did not end with a
+server error, such as a 5xx status, or fail to reach the application.
+P50, P90 and P99 are latency percentiles. DENIED/S counts denied
 requests and connections. CONN/S and BYTES/S appear if there is TCP traffic.
 
 On a terminal, top refreshes the table until you press Ctrl-C. Otherwise, and
@@ -204,7 +205,7 @@ type topRow struct {
 
 	Requests          uint64   `json:"requests"`
 	RequestsPerSecond float64  `json:"requestsPerSecond"`
-	SuccessRate       *float64 `json:"successRate"` // nil if no request was allowed
+	SuccessRate       *float64 `json:"successRate"` // nil if no request or connection was allowed
 	Succeeded         uint64   `json:"succeeded"`
 	ClientErrors      uint64   `json:"clientErrors"`
 	ServerErrors      uint64   `json:"serverErrors"`
@@ -253,9 +254,7 @@ func newTopReport(resp *ztv1.GetTrafficResponse, o topOptions) topReport {
 			Connections: c.GetConnections(), DeniedConnections: c.GetDeniedConnections(), FailedConnections: c.GetFailedConnections(),
 			RequestBytes: c.GetRequestBytes(), ResponseBytes: c.GetResponseBytes(),
 		}
-		if allowed := out.Requests - out.Denied; allowed > 0 {
-			out.SuccessRate = new(float64(allowed-out.ServerErrors) / float64(allowed))
-		}
+		out.SuccessRate = trafficstats.CallsOf(c).SuccessRate()
 		r.Rows = append(r.Rows, out)
 	}
 	value := topOrders[o.sort]

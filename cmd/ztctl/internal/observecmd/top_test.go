@@ -32,7 +32,7 @@ func TestPrintTop(t *testing.T) {
 		{"rate", 0, `SERVICE       REQ/S   SUCCESS   P50     P90    P99    DENIED/S   CONN/S   BYTES/S
 shop/orders   3.2k    99.99%    1.2ms   80ms   2.5s   -          -        -
 shop/admin    0.40    -         -       -      -      0.40       -        -
-shop/db       -       -         -       -      -      -          0.05     2.0M
+shop/db       -       60%       -       -      -      -          0.05     2.0M
 `, "incomplete: server s2  did not respond\n"},
 		{"denied", 1, `SERVICE      REQ/S   SUCCESS   P50   P90   P99   DENIED/S
 shop/admin   0.40    -         -     -     -     0.40
