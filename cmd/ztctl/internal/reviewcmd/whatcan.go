@@ -19,6 +19,7 @@ import (
 
 func (a runner) newWhatCan() *cobra.Command {
 	var f accessFlags
+	var anonymous bool
 	cmd := &cobra.Command{
 		Use:   "what-can CALLER",
 		Short: "List what a workload or gateway may call and which grants allow it",
@@ -35,14 +36,37 @@ destination, that destination is listed below the table.
 
 For an EdgeGateway, what-can lists what clients outside the mesh may call. HOSTS
 shows the public hosts of the routes that lead to an HTTP port. The IF column
-marks the access that is anonymous or on request.`,
+marks the access that is anonymous or on request.
+
+With --hops, what-can shows what an attacker who controls the caller could
+reach by taking over each workload on the way. With --anonymous, the attacker
+starts outside the mesh, at every gateway and at the ports that Exceptions open.
+If you also name a gateway, the attacker enters only there.
+
+` + chainsHelp,
 		Example: `  ztctl what-can web
   ztctl what-can shop/web -f shop/
+  ztctl what-can shop/web --hops all
+  ztctl what-can --anonymous
   ztctl what-can web -o json | jq -r '.access[].hosts[]' | sort -u`,
-		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error { return a.whatCan(cmd.Context(), args[0], f) },
+		Args: func(cmd *cobra.Command, args []string) error {
+			if anonymous && len(args) == 0 {
+				return nil
+			}
+			return cobra.ExactArgs(1)(cmd, args)
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			switch several, err := f.chains.selected(cmd, anonymous); {
+			case err != nil:
+				return err
+			case several:
+				return a.chainsFrom(cmd.Context(), strings.Join(args, ""), anonymous, f)
+			}
+			return a.whatCan(cmd.Context(), args[0], f)
+		},
 	}
 	f.add(cmd)
+	cmd.Flags().BoolVar(&anonymous, "anonymous", false, "start from the callers that have no mesh identity; implies --hops all")
 	return cmd
 }
 

@@ -23,6 +23,8 @@ type accessFlags struct {
 	paths []string
 	at    string
 	stale bool
+
+	chains chainFlags
 }
 
 func (f *accessFlags) add(cmd *cobra.Command) {
@@ -30,6 +32,7 @@ func (f *accessFlags) add(cmd *cobra.Command) {
 	app.AtFlag(cmd, &f.at)
 	app.StaleFlag(cmd, &f.stale)
 	cmd.MarkFlagsMutuallyExclusive("stale", "file")
+	f.chains.add(cmd)
 }
 
 func (a runner) newWhoCan() *cobra.Command {
@@ -54,13 +57,34 @@ are listed below the table. The exit code is 3 if no caller may send the
 request.
 
 For a gateway, the IF column also shows whether the access is anonymous or on
-request, and the hosts under which clients reach the service.`,
+request, and the hosts under which clients reach the service.
+
+With --hops, who-can lists every caller from which an attacker could get to send
+the request, by taking over each workload on the way. To list the callers from
+which an attacker could use or read a Credential, specify credential:NAME
+instead of a request.
+
+` + chainsHelp,
 		Example: `  ztctl who-can "POST orders /orders/*"
   ztctl who-can shop/orders
+  ztctl who-can shop/orders --hops all
+  ztctl who-can credential:shop/pay --hops all
   ztctl who-can "GET orders /orders/*" -f shop/
   ztctl who-can "GET orders /" -o json | jq -r '.callers[] | select(.all) | .caller'`,
 		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error { return a.whoCan(cmd.Context(), args[0], f) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			switch several, err := f.chains.selected(cmd, false); {
+			case err != nil:
+				return err
+			case several:
+				return a.chainsTo(cmd.Context(), args[0], f)
+			}
+			err := a.whoCan(cmd.Context(), args[0], f)
+			if err != nil && strings.HasPrefix(args[0], credentialPrefix) {
+				a.Note("to list the callers that can reach a Credential, add --hops all")
+			}
+			return err
+		},
 	}
 	f.add(cmd)
 	return cmd

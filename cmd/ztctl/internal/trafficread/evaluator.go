@@ -29,6 +29,8 @@ type PreparedSpec struct {
 	*learn.Judge
 	Bases   map[string]uint64      // the revision of each namespace
 	Changed map[spec.Ref]time.Time // when each grant was last changed
+	// ByOperator holds the Blocks and approvals that the Judge ignores.
+	ByOperator []*spec.Document
 }
 
 // StoredPreparedSpec loads the cluster's spec, along with the time at which each grant last changed. The
@@ -45,7 +47,8 @@ func StoredPreparedSpec(ctx context.Context, a *app.App, c *client.Client) (Prep
 	if err != nil {
 		return PreparedSpec{}, err
 	}
-	s := PreparedSpec{NewEvaluator(change.TrustDomain, change.DefaultRouting, change.Stored), stored.Namespaces, map[spec.Ref]time.Time{}}
+	s := PreparedSpec{Judge: NewEvaluator(change.TrustDomain, change.DefaultRouting, change.Stored), Bases: stored.Namespaces, Changed: map[spec.Ref]time.Time{}}
+	s.ByOperator = slices.DeleteFunc(change.Stored, func(d *spec.Document) bool { return !d.ByOperator() })
 	newestFirst := history.Revisions
 	for _, d := range stored.Documents {
 		if doc := (&spec.Document{Document: d.Document}); doc.GetGrant() != nil {
