@@ -61,6 +61,11 @@ export const screens: Screen[] = [
       ),
   },
   {
+    name: "map-reach",
+    path: "/map?from=shop/orders",
+    check: (page) => shows(region(page, /^Reach from/), /bank\/payments.* 1 hop/, /bank\/ledger.* 2 hops/),
+  },
+  {
     name: "map-table",
     path: "/map?view=table&q=bank",
     async check(page) {

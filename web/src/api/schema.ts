@@ -129,6 +129,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/console/v1/reach": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["ConsoleService_GetReach"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/console/v1/requests": {
         parameters: {
             query?: never;
@@ -1225,6 +1241,15 @@ export interface components {
             coverage?: components["schemas"]["v1Coverage"];
             staleness?: components["schemas"]["v1alpha1Staleness"];
         };
+        v1GetReachResponse: {
+            chains?: components["schemas"]["v1ReachChain"][];
+            total?: number;
+            nodes?: string[];
+            edges?: components["schemas"]["v1ReachEdge"][];
+            blocks?: string[];
+            command?: string;
+            staleness?: components["schemas"]["v1alpha1Staleness"];
+        };
         v1GetServiceResponse: {
             node?: components["schemas"]["v1Node"];
             workloads?: string[];
@@ -1323,6 +1348,28 @@ export interface components {
             bytes?: number;
             p50Seconds?: number;
             p99Seconds?: number;
+        };
+        v1ReachChain: {
+            name?: string;
+            kind?: string;
+            length?: number;
+            needs?: string[];
+            hops?: components["schemas"]["v1ReachHop"][];
+            omittedHops?: number;
+        };
+        v1ReachEdge: {
+            caller?: string;
+            service?: string;
+        };
+        v1ReachHop: {
+            from?: string;
+            to?: string;
+            toCredential?: boolean;
+            grant?: string;
+            exception?: string;
+            gateway?: string;
+            needs?: string[];
+            usage?: string;
         };
         v1Rule: {
             id?: string;
@@ -3198,6 +3245,36 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["v1ListNamesResponse"];
+                };
+            };
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["v1Error"];
+                };
+            };
+        };
+    };
+    ConsoleService_GetReach: {
+        parameters: {
+            query?: {
+                from?: string;
+                to?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["v1GetReachResponse"];
                 };
             };
             default: {

@@ -113,19 +113,21 @@ interface CardButtonProps {
   /** Whether the card must name its namespace, because no box does. */
   showNamespace: boolean;
   selected: boolean;
+  /** Whether the card is part of a highlighted chain. */
+  reached: boolean;
   dimmed: boolean;
   onSelect: () => void;
   /** Called when the pointer or the keyboard focus enters or leaves the card. */
   onPoint: (inside: boolean) => void;
 }
 
-export function CardButton({ rect, selected, dimmed, onSelect, onPoint, ...contents }: CardButtonProps) {
+export function CardButton({ rect, selected, reached, dimmed, onSelect, onPoint, ...contents }: CardButtonProps) {
   const { card, tile } = contents;
   const type = card.node?.type ?? "bundle";
   return (
     <button
       type="button"
-      class={`map-card type-${type} ${tile ? "tile" : ""} ${dimmed ? "dimmed" : ""}`}
+      class={`map-card type-${type} ${tile ? "tile" : ""} ${reached ? "reached" : ""} ${dimmed ? "dimmed" : ""}`}
       style={placeAt(rect)}
       title={visible(card.node?.id ?? `${card.title}: ${memberCount(card)}`)}
       aria-description={card.node?.namespace ? `In namespace ${card.node.namespace}` : undefined}

@@ -1,4 +1,5 @@
 import { useMemo, useState } from "preact/hooks";
+import type { Api } from "../api/client";
 import { formatCount } from "../lib/format";
 import type { Params } from "../lib/links";
 import { setParams, withParams } from "../lib/router";
@@ -6,11 +7,11 @@ import { Button, Icon } from "../ui";
 import { CardButton, placeAt } from "./CardButton";
 import { cardLabel } from "./describe";
 import type { Drawing } from "./drawing";
-import { hasEnded, mostImportant } from "./graph";
+import { hasEnded, mostImportant, type Strand } from "./graph";
 import { Line, LineLabel, type LineProps, Pulse } from "./Lines";
 import { boundsOf, type Layout } from "./layout";
 import { flowRoutes, gridRoutes, type Route } from "./routes";
-import type { Card, Link } from "./scene";
+import type { Card, Link, Scene } from "./scene";
 import { namespaceFocus } from "./scope";
 import { focusOn, isCardSelected, isLinkSelected, noSelection, selectCard, selectLink } from "./selection";
 import { useCamera } from "./useCamera";
@@ -60,9 +61,23 @@ function useCurves(links: Link[], layout: Layout): Route[] {
   return routes.map((route) => ({ ...route, link: current.get(route.link.id) ?? route.link }));
 }
 
+/** Returns the cards and links that contain a part of any chain. */
+function reachedIn({ cards, links }: Scene, { nodes = [], edges = [] }: Api["GetReachResponse"] = {}) {
+  if (nodes.length === 0) return { cards: new Set<Card>(), links: [] };
+  const ids = new Set(nodes);
+  const pairs = new Set(edges.map(({ caller, service }) => `${caller} ${service}`));
+  const inChain = ({ edge, kind }: Strand) => kind !== "denied" && pairs.has(`${edge.caller} ${edge.service}`);
+  return {
+    cards: new Set([...cards.values()].filter((card) => [...card.members.keys()].some(({ id }) => ids.has(id)))),
+    links: links.filter((link) => link.strands.some(inChain)),
+  };
+}
+
 interface DiagramProps {
   drawing: Drawing;
   params: Params;
+  /** The chains to highlight. */
+  reach?: Api["GetReachResponse"];
   /** The ID of the focused node. */
   center?: string;
   live: boolean;
@@ -70,7 +85,7 @@ interface DiagramProps {
   onRearrange: () => void;
 }
 
-export function Diagram({ drawing, params, center, live, onCollapse, onRearrange }: DiagramProps) {
+export function Diagram({ drawing, params, reach, center, live, onCollapse, onRearrange }: DiagramProps) {
   const { scene, layout, serial } = drawing;
   const grid = layout.style === "grid";
   const [pointed, setPointed] = useState("");
@@ -80,13 +95,14 @@ export function Diagram({ drawing, params, center, live, onCollapse, onRearrange
   });
   const selectedCards = cards.filter(({ selected }) => selected).map(({ card }) => card);
   const selectedLinks = scene.links.filter((link) => isLinkSelected(link, params));
+  const reached = useMemo(() => reachedIn(scene, reach), [scene, reach]);
 
   // The card under the pointer takes precedence over the selection, so that users can look around.
   const pointedCard = scene.cards.get(pointed);
   const active = pointedCard ? [pointedCard] : selectedCards;
   const touching = (link: Link) => active.includes(link.from) || active.includes(link.to);
-  const lit = active.length > 0 ? scene.links.filter(touching) : selectedLinks;
-  const highlighting = active.length > 0 || lit.length > 0;
+  const lit = active.length > 0 ? scene.links.filter(touching) : reach ? reached.links : selectedLinks;
+  const highlighting = active.length > 0 || lit.length > 0 || Boolean(reach);
   // Among equally urgent lines, a grid prefers those that stand for more edges.
   const candidates = [...(highlighting ? lit : scene.links)].sort((a, b) => b.strands.length - a.strands.length);
 
@@ -108,8 +124,14 @@ export function Diagram({ drawing, params, center, live, onCollapse, onRearrange
 
   const interesting = [...selectedCards, ...selectedLinks.flatMap(endsOf)].map((card) => card.id);
   const rects = (interesting.length > 0 ? interesting : [center ?? ""]).flatMap((id) => layout.cards.get(id) ?? []);
-  const subject = { bounds: extentOf(layout, curves), interest: rects.length > 0 ? boundsOf(rects) : undefined };
-  const { screen, world, control } = useCamera(subject, serial, interesting.join());
+  const reachedRects = [...reached.cards].flatMap(({ id }) => layout.cards.get(id) ?? []);
+  const whole = reachedRects.length > 0;
+  const subject = {
+    bounds: whole ? boundsOf(reachedRects) : extentOf(layout, curves),
+    interest: rects.length > 0 ? boundsOf(rects) : undefined,
+    whole,
+  };
+  const { screen, world, control } = useCamera(subject, `${serial} ${whole && reach?.command}`, interesting.join());
 
   return (
     <div class="map-diagram" data-style={layout.style}>
@@ -140,7 +162,8 @@ export function Diagram({ drawing, params, center, live, onCollapse, onRearrange
               tile={grid}
               showNamespace={Boolean(center) && card.id !== center}
               selected={selected}
-              dimmed={highlighting && !litCards.has(card)}
+              reached={reached.cards.has(card)}
+              dimmed={highlighting && !litCards.has(card) && (active.length > 0 || !reached.cards.has(card))}
               onSelect={() => setParams(selectCard(card))}
               onPoint={(inside) => setPointed(inside ? card.id : "")}
             />

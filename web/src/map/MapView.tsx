@@ -13,10 +13,11 @@ import { EdgeTable } from "./EdgeTable";
 import { type Graph, kinds, toGraph, totalsOf } from "./graph";
 import { Legend } from "./Legend";
 import { BundlePanel, LinkPanel, NodePanel } from "./NodePanel";
+import { ReachPanel } from "./ReachPanel";
 import { Summary } from "./Summary";
 import type { Scene } from "./scene";
 import { namespaceFocus, type Scope, scopeOf } from "./scope";
-import { focusOn, noSelection } from "./selection";
+import { anonymous, focusOn, noSelection, selectReach } from "./selection";
 import "./map.css";
 
 const listOf = (param: string | undefined): string[] => (param ? param.split(",") : []);
@@ -91,7 +92,9 @@ function Details({ graph, scene, params, period }: { graph: Graph; scene: Scene;
 
 function Mesh({ graph, period, table, measured }: { graph: Graph; period: Period; table: boolean; measured: boolean }) {
   const { params } = useRoute();
-  const { focus = "", hide, collapsed } = params;
+  const { focus = "", hide, collapsed, from = "", to = "" } = params;
+  const showsReach = Boolean(from || to);
+  const reach = useGet("/console/v1/reach", from ? { from } : { to }, { enabled: showsReach, every: period.every });
   const hidden = kinds.filter((kind) => listOf(hide).includes(kind));
   const [revision, setRevision] = useState(0);
   const scope = useMemo(() => scopeOf(graph, focus), [graph, focus]);
@@ -134,6 +137,7 @@ function Mesh({ graph, period, table, measured }: { graph: Graph; period: Period
       <Diagram
         drawing={drawing}
         params={params}
+        reach={showsReach ? reach.data : undefined}
         center={scope.center?.id}
         live={period.live}
         onCollapse={scope.namespace ? undefined : collapse}
@@ -157,7 +161,11 @@ function Mesh({ graph, period, table, measured }: { graph: Graph; period: Period
           </div>
           {content()}
         </div>
-        <Details graph={graph} scene={drawing.scene} params={params} period={period} />
+        {showsReach ? (
+          <ReachPanel key={`${from} ${to}`} from={from} to={to} query={reach} />
+        ) : (
+          <Details graph={graph} scene={drawing.scene} params={params} period={period} />
+        )}
       </div>
     </div>
   );
@@ -176,6 +184,9 @@ export function MapView() {
   const actions = (
     <>
       <Search graph={graph} />
+      <Button icon="user" href={withParams(selectReach("from", anonymous))}>
+        Anonymous reach
+      </Button>
       <Segmented label="Display" value={display} options={displays} onChange={setDisplay} />
       <PeriodPicker period={period} />
     </>

@@ -10,7 +10,7 @@ import { covers, type Graph, isGateway, type MeshNode, type Strand, successRate,
 import { Figures, Panel, StrandList, To, TrafficFigures } from "./Panel";
 import type { Card, Link } from "./scene";
 import { scopeOf } from "./scope";
-import { focusOn } from "./selection";
+import { focusOn, selectReach } from "./selection";
 
 export function NodePanel({ graph, node, window }: { graph: Graph; node: MeshNode; window: string }) {
   const { strands } = scopeOf(graph, node.id);
@@ -36,6 +36,16 @@ export function NodePanel({ graph, node, window }: { graph: Graph; node: MeshNod
         {(isWorkload || node.type === "external") && (
           <Button icon="service" href={serviceLink(node.id, window)}>
             Open service page
+          </Button>
+        )}
+        {(isWorkload || isGateway(node)) && (
+          <Button icon="arrow" href={withParams(selectReach("from", node.id))}>
+            Reach from here
+          </Button>
+        )}
+        {node.protocols.length > 0 && (
+          <Button icon="back" href={withParams(selectReach("to", node.id))}>
+            Reach to here
           </Button>
         )}
       </div>

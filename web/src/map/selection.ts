@@ -1,8 +1,8 @@
-// Stores the selected node, edge, or bundle in the URL.
+// Stores the selected node, edge, bundle, or reach in the URL.
 import type { Params } from "../lib/links";
 import type { Card, Link } from "./scene";
 
-export const noSelection: Params = { node: "", caller: "", service: "", bundle: "" };
+export const noSelection: Params = { node: "", caller: "", service: "", bundle: "", from: "", to: "" };
 
 export const selectNode = (node: string): Params => ({ ...noSelection, node });
 
@@ -11,6 +11,12 @@ export const selectEdge = ({ caller, service }: { caller: string; service: strin
   caller,
   service,
 });
+
+/** The start of the chains of callers that have no mesh identity. */
+export const anonymous = "anonymous";
+
+/** Returns the parameters that highlight the chains from or to a node. They can lead anywhere, so the focus is reset. */
+export const selectReach = (end: "from" | "to", id: string): Params => ({ ...noSelection, focus: "", [end]: id });
 
 export const selectCard = (card: Card): Params =>
   card.node ? selectNode(card.node.id) : { ...noSelection, bundle: card.id };

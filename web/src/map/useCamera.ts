@@ -16,6 +16,8 @@ interface Subject {
   bounds: Rect;
   /** The part that must stay in view, such as the selection. */
   interest?: Rect;
+  /** Whether seeing all of the bounds matters more than readable names. */
+  whole?: boolean;
 }
 
 /** Moves the `world` element within the `screen` element. It sets the transform directly, so nothing renders again. */
@@ -64,7 +66,8 @@ class CameraControl {
 
   reset(): void {
     this.moved = false;
-    this.set(fit(this.subject().bounds, this.size, readableScale));
+    const { bounds, whole } = this.subject();
+    this.set(fit(bounds, this.size, whole ? readableScale / 2 : readableScale));
     this.showInterest();
   }
 
@@ -147,7 +150,7 @@ class CameraControl {
 }
 
 /** Provides panning and zooming. The camera is reset when `serial` changes, and follows each new `selection`. */
-export function useCamera(subject: Subject, serial: number, selection: string) {
+export function useCamera(subject: Subject, serial: string, selection: string) {
   const screen = useRef<HTMLDivElement>(null);
   const world = useRef<HTMLDivElement>(null);
   const control = useRef<CameraControl | null>(null);

@@ -971,6 +971,400 @@ func (x *Rates) GetP99Seconds() float64 {
 	return 0
 }
 
+type GetReachRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Set one of these to the ID of a node. For callers without a mesh identity, set `from` to "anonymous".
+	From          string `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
+	To            string `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetReachRequest) Reset() {
+	*x = GetReachRequest{}
+	mi := &file_zt_console_v1_console_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetReachRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetReachRequest) ProtoMessage() {}
+
+func (x *GetReachRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_console_v1_console_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetReachRequest.ProtoReflect.Descriptor instead.
+func (*GetReachRequest) Descriptor() ([]byte, []int) {
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *GetReachRequest) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *GetReachRequest) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
+type GetReachResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first 1,000 chains, nearest first. A name has several chains if a longer one needs less.
+	Chains []*ReachChain `protobuf:"bytes,1,rep,name=chains,proto3" json:"chains,omitempty"`
+	// The number of all chains.
+	Total uint32 `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
+	// The IDs of the nodes in any chain, sorted.
+	Nodes []string `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The edges in any chain, sorted.
+	Edges []*ReachEdge `protobuf:"bytes,4,rep,name=edges,proto3" json:"edges,omitempty"`
+	// The Blocks that stop further chains.
+	Blocks        []string            `protobuf:"bytes,5,rep,name=blocks,proto3" json:"blocks,omitempty"`
+	Command       string              `protobuf:"bytes,6,opt,name=command,proto3" json:"command,omitempty"`
+	Staleness     *v1alpha1.Staleness `protobuf:"bytes,7,opt,name=staleness,proto3" json:"staleness,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetReachResponse) Reset() {
+	*x = GetReachResponse{}
+	mi := &file_zt_console_v1_console_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetReachResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetReachResponse) ProtoMessage() {}
+
+func (x *GetReachResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_console_v1_console_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetReachResponse.ProtoReflect.Descriptor instead.
+func (*GetReachResponse) Descriptor() ([]byte, []int) {
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *GetReachResponse) GetChains() []*ReachChain {
+	if x != nil {
+		return x.Chains
+	}
+	return nil
+}
+
+func (x *GetReachResponse) GetTotal() uint32 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+func (x *GetReachResponse) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *GetReachResponse) GetEdges() []*ReachEdge {
+	if x != nil {
+		return x.Edges
+	}
+	return nil
+}
+
+func (x *GetReachResponse) GetBlocks() []string {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
+}
+
+func (x *GetReachResponse) GetCommand() string {
+	if x != nil {
+		return x.Command
+	}
+	return ""
+}
+
+func (x *GetReachResponse) GetStaleness() *v1alpha1.Staleness {
+	if x != nil {
+		return x.Staleness
+	}
+	return nil
+}
+
+type ReachEdge struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Caller        string                 `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
+	Service       string                 `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReachEdge) Reset() {
+	*x = ReachEdge{}
+	mi := &file_zt_console_v1_console_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReachEdge) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReachEdge) ProtoMessage() {}
+
+func (x *ReachEdge) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_console_v1_console_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReachEdge.ProtoReflect.Descriptor instead.
+func (*ReachEdge) Descriptor() ([]byte, []int) {
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ReachEdge) GetCaller() string {
+	if x != nil {
+		return x.Caller
+	}
+	return ""
+}
+
+func (x *ReachEdge) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+type ReachChain struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The far end of the chain. Its kind is "workload", "gateway", "external", "credential", "federated" or "anonymous".
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The number of hops, not counting a hop to a Credential.
+	Length uint32 `protobuf:"varint,3,opt,name=length,proto3" json:"length,omitempty"`
+	// Any of "token", "approval", "address" and "egress-gateway".
+	Needs []string `protobuf:"bytes,4,rep,name=needs,proto3" json:"needs,omitempty"`
+	// The hops that are nearest to the far end, in the order of the calls.
+	Hops          []*ReachHop `protobuf:"bytes,5,rep,name=hops,proto3" json:"hops,omitempty"`
+	OmittedHops   uint32      `protobuf:"varint,6,opt,name=omitted_hops,json=omittedHops,proto3" json:"omitted_hops,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReachChain) Reset() {
+	*x = ReachChain{}
+	mi := &file_zt_console_v1_console_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReachChain) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReachChain) ProtoMessage() {}
+
+func (x *ReachChain) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_console_v1_console_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReachChain.ProtoReflect.Descriptor instead.
+func (*ReachChain) Descriptor() ([]byte, []int) {
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ReachChain) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ReachChain) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *ReachChain) GetLength() uint32 {
+	if x != nil {
+		return x.Length
+	}
+	return 0
+}
+
+func (x *ReachChain) GetNeeds() []string {
+	if x != nil {
+		return x.Needs
+	}
+	return nil
+}
+
+func (x *ReachChain) GetHops() []*ReachHop {
+	if x != nil {
+		return x.Hops
+	}
+	return nil
+}
+
+func (x *ReachChain) GetOmittedHops() uint32 {
+	if x != nil {
+		return x.OmittedHops
+	}
+	return 0
+}
+
+type ReachHop struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	From         string                 `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
+	To           string                 `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
+	ToCredential bool                   `protobuf:"varint,3,opt,name=to_credential,json=toCredential,proto3" json:"to_credential,omitempty"`
+	// The document that allows the hop, if any.
+	Grant     string `protobuf:"bytes,4,opt,name=grant,proto3" json:"grant,omitempty"`
+	Exception string `protobuf:"bytes,5,opt,name=exception,proto3" json:"exception,omitempty"`
+	// The gateway through which visitors enter or calls leave.
+	Gateway string `protobuf:"bytes,6,opt,name=gateway,proto3" json:"gateway,omitempty"`
+	// See ReachChain.needs.
+	Needs []string `protobuf:"bytes,7,rep,name=needs,proto3" json:"needs,omitempty"`
+	// Whether the grant has had traffic in the servers' history: "used", "unused" or "unknown".
+	Usage         string `protobuf:"bytes,8,opt,name=usage,proto3" json:"usage,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReachHop) Reset() {
+	*x = ReachHop{}
+	mi := &file_zt_console_v1_console_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReachHop) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReachHop) ProtoMessage() {}
+
+func (x *ReachHop) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_console_v1_console_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReachHop.ProtoReflect.Descriptor instead.
+func (*ReachHop) Descriptor() ([]byte, []int) {
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *ReachHop) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *ReachHop) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
+func (x *ReachHop) GetToCredential() bool {
+	if x != nil {
+		return x.ToCredential
+	}
+	return false
+}
+
+func (x *ReachHop) GetGrant() string {
+	if x != nil {
+		return x.Grant
+	}
+	return ""
+}
+
+func (x *ReachHop) GetException() string {
+	if x != nil {
+		return x.Exception
+	}
+	return ""
+}
+
+func (x *ReachHop) GetGateway() string {
+	if x != nil {
+		return x.Gateway
+	}
+	return ""
+}
+
+func (x *ReachHop) GetNeeds() []string {
+	if x != nil {
+		return x.Needs
+	}
+	return nil
+}
+
+func (x *ReachHop) GetUsage() string {
+	if x != nil {
+		return x.Usage
+	}
+	return ""
+}
+
 type GetEdgeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The IDs of the nodes.
@@ -984,7 +1378,7 @@ type GetEdgeRequest struct {
 
 func (x *GetEdgeRequest) Reset() {
 	*x = GetEdgeRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[10]
+	mi := &file_zt_console_v1_console_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -996,7 +1390,7 @@ func (x *GetEdgeRequest) String() string {
 func (*GetEdgeRequest) ProtoMessage() {}
 
 func (x *GetEdgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[10]
+	mi := &file_zt_console_v1_console_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1009,7 +1403,7 @@ func (x *GetEdgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEdgeRequest.ProtoReflect.Descriptor instead.
 func (*GetEdgeRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{10}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetEdgeRequest) GetCaller() string {
@@ -1048,7 +1442,7 @@ type GetEdgeResponse struct {
 
 func (x *GetEdgeResponse) Reset() {
 	*x = GetEdgeResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[11]
+	mi := &file_zt_console_v1_console_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1060,7 +1454,7 @@ func (x *GetEdgeResponse) String() string {
 func (*GetEdgeResponse) ProtoMessage() {}
 
 func (x *GetEdgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[11]
+	mi := &file_zt_console_v1_console_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1073,7 +1467,7 @@ func (x *GetEdgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEdgeResponse.ProtoReflect.Descriptor instead.
 func (*GetEdgeResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{11}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GetEdgeResponse) GetEdge() *Edge {
@@ -1135,7 +1529,7 @@ type Permission struct {
 
 func (x *Permission) Reset() {
 	*x = Permission{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[12]
+	mi := &file_zt_console_v1_console_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1147,7 +1541,7 @@ func (x *Permission) String() string {
 func (*Permission) ProtoMessage() {}
 
 func (x *Permission) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[12]
+	mi := &file_zt_console_v1_console_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1160,7 +1554,7 @@ func (x *Permission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Permission.ProtoReflect.Descriptor instead.
 func (*Permission) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{12}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Permission) GetKind() string {
@@ -1243,7 +1637,7 @@ type Fix struct {
 
 func (x *Fix) Reset() {
 	*x = Fix{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[13]
+	mi := &file_zt_console_v1_console_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1255,7 +1649,7 @@ func (x *Fix) String() string {
 func (*Fix) ProtoMessage() {}
 
 func (x *Fix) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[13]
+	mi := &file_zt_console_v1_console_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1268,7 +1662,7 @@ func (x *Fix) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fix.ProtoReflect.Descriptor instead.
 func (*Fix) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{13}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Fix) GetAction() string {
@@ -1313,7 +1707,7 @@ type GetServiceRequest struct {
 
 func (x *GetServiceRequest) Reset() {
 	*x = GetServiceRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[14]
+	mi := &file_zt_console_v1_console_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1325,7 +1719,7 @@ func (x *GetServiceRequest) String() string {
 func (*GetServiceRequest) ProtoMessage() {}
 
 func (x *GetServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[14]
+	mi := &file_zt_console_v1_console_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1338,7 +1732,7 @@ func (x *GetServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServiceRequest.ProtoReflect.Descriptor instead.
 func (*GetServiceRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{14}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetServiceRequest) GetName() string {
@@ -1391,7 +1785,7 @@ type GetServiceResponse struct {
 
 func (x *GetServiceResponse) Reset() {
 	*x = GetServiceResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[15]
+	mi := &file_zt_console_v1_console_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1403,7 +1797,7 @@ func (x *GetServiceResponse) String() string {
 func (*GetServiceResponse) ProtoMessage() {}
 
 func (x *GetServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[15]
+	mi := &file_zt_console_v1_console_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1416,7 +1810,7 @@ func (x *GetServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServiceResponse.ProtoReflect.Descriptor instead.
 func (*GetServiceResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{15}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetServiceResponse) GetNode() *Node {
@@ -1522,7 +1916,7 @@ type ExternalRoute struct {
 
 func (x *ExternalRoute) Reset() {
 	*x = ExternalRoute{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[16]
+	mi := &file_zt_console_v1_console_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1534,7 +1928,7 @@ func (x *ExternalRoute) String() string {
 func (*ExternalRoute) ProtoMessage() {}
 
 func (x *ExternalRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[16]
+	mi := &file_zt_console_v1_console_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1547,7 +1941,7 @@ func (x *ExternalRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalRoute.ProtoReflect.Descriptor instead.
 func (*ExternalRoute) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{16}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ExternalRoute) GetDestinations() []string {
@@ -1600,7 +1994,7 @@ type ServicePort struct {
 
 func (x *ServicePort) Reset() {
 	*x = ServicePort{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[17]
+	mi := &file_zt_console_v1_console_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1612,7 +2006,7 @@ func (x *ServicePort) String() string {
 func (*ServicePort) ProtoMessage() {}
 
 func (x *ServicePort) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[17]
+	mi := &file_zt_console_v1_console_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1625,7 +2019,7 @@ func (x *ServicePort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
 func (*ServicePort) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{17}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ServicePort) GetName() string {
@@ -1680,7 +2074,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[18]
+	mi := &file_zt_console_v1_console_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1692,7 +2086,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[18]
+	mi := &file_zt_console_v1_console_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1705,7 +2099,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{18}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Instance) GetProxy() *v1alpha1.Proxy {
@@ -1753,7 +2147,7 @@ type GetGatewayRequest struct {
 
 func (x *GetGatewayRequest) Reset() {
 	*x = GetGatewayRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[19]
+	mi := &file_zt_console_v1_console_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1765,7 +2159,7 @@ func (x *GetGatewayRequest) String() string {
 func (*GetGatewayRequest) ProtoMessage() {}
 
 func (x *GetGatewayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[19]
+	mi := &file_zt_console_v1_console_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1778,7 +2172,7 @@ func (x *GetGatewayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGatewayRequest.ProtoReflect.Descriptor instead.
 func (*GetGatewayRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{19}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetGatewayRequest) GetName() string {
@@ -1815,7 +2209,7 @@ type GetGatewayResponse struct {
 
 func (x *GetGatewayResponse) Reset() {
 	*x = GetGatewayResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[20]
+	mi := &file_zt_console_v1_console_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1827,7 +2221,7 @@ func (x *GetGatewayResponse) String() string {
 func (*GetGatewayResponse) ProtoMessage() {}
 
 func (x *GetGatewayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[20]
+	mi := &file_zt_console_v1_console_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1840,7 +2234,7 @@ func (x *GetGatewayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGatewayResponse.ProtoReflect.Descriptor instead.
 func (*GetGatewayResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{20}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetGatewayResponse) GetNames() []string {
@@ -1944,7 +2338,7 @@ type GatewayRoute struct {
 
 func (x *GatewayRoute) Reset() {
 	*x = GatewayRoute{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[21]
+	mi := &file_zt_console_v1_console_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1956,7 +2350,7 @@ func (x *GatewayRoute) String() string {
 func (*GatewayRoute) ProtoMessage() {}
 
 func (x *GatewayRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[21]
+	mi := &file_zt_console_v1_console_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1969,7 +2363,7 @@ func (x *GatewayRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayRoute.ProtoReflect.Descriptor instead.
 func (*GatewayRoute) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{21}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GatewayRoute) GetName() string {
@@ -2020,7 +2414,7 @@ type GatewayRule struct {
 
 func (x *GatewayRule) Reset() {
 	*x = GatewayRule{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[22]
+	mi := &file_zt_console_v1_console_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2032,7 +2426,7 @@ func (x *GatewayRule) String() string {
 func (*GatewayRule) ProtoMessage() {}
 
 func (x *GatewayRule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[22]
+	mi := &file_zt_console_v1_console_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2045,7 +2439,7 @@ func (x *GatewayRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayRule.ProtoReflect.Descriptor instead.
 func (*GatewayRule) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{22}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GatewayRule) GetMatch() string {
@@ -2089,7 +2483,7 @@ type GatewayBackend struct {
 
 func (x *GatewayBackend) Reset() {
 	*x = GatewayBackend{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[23]
+	mi := &file_zt_console_v1_console_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2101,7 +2495,7 @@ func (x *GatewayBackend) String() string {
 func (*GatewayBackend) ProtoMessage() {}
 
 func (x *GatewayBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[23]
+	mi := &file_zt_console_v1_console_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2114,7 +2508,7 @@ func (x *GatewayBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayBackend.ProtoReflect.Descriptor instead.
 func (*GatewayBackend) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{23}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GatewayBackend) GetService() string {
@@ -2175,7 +2569,7 @@ type GatewayGrant struct {
 
 func (x *GatewayGrant) Reset() {
 	*x = GatewayGrant{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[24]
+	mi := &file_zt_console_v1_console_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2187,7 +2581,7 @@ func (x *GatewayGrant) String() string {
 func (*GatewayGrant) ProtoMessage() {}
 
 func (x *GatewayGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[24]
+	mi := &file_zt_console_v1_console_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2200,7 +2594,7 @@ func (x *GatewayGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayGrant.ProtoReflect.Descriptor instead.
 func (*GatewayGrant) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{24}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GatewayGrant) GetName() string {
@@ -2254,7 +2648,7 @@ type ListRequestsRequest struct {
 
 func (x *ListRequestsRequest) Reset() {
 	*x = ListRequestsRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[25]
+	mi := &file_zt_console_v1_console_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2266,7 +2660,7 @@ func (x *ListRequestsRequest) String() string {
 func (*ListRequestsRequest) ProtoMessage() {}
 
 func (x *ListRequestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[25]
+	mi := &file_zt_console_v1_console_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2279,7 +2673,7 @@ func (x *ListRequestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequestsRequest.ProtoReflect.Descriptor instead.
 func (*ListRequestsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{25}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListRequestsRequest) GetCaller() string {
@@ -2331,7 +2725,7 @@ type ListRequestsResponse struct {
 
 func (x *ListRequestsResponse) Reset() {
 	*x = ListRequestsResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[26]
+	mi := &file_zt_console_v1_console_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2343,7 +2737,7 @@ func (x *ListRequestsResponse) String() string {
 func (*ListRequestsResponse) ProtoMessage() {}
 
 func (x *ListRequestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[26]
+	mi := &file_zt_console_v1_console_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2356,7 +2750,7 @@ func (x *ListRequestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequestsResponse.ProtoReflect.Descriptor instead.
 func (*ListRequestsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{26}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListRequestsResponse) GetRecords() []*v1alpha1.DecisionRecord {
@@ -2399,7 +2793,7 @@ type ExplainDenialRequest struct {
 
 func (x *ExplainDenialRequest) Reset() {
 	*x = ExplainDenialRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[27]
+	mi := &file_zt_console_v1_console_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2411,7 +2805,7 @@ func (x *ExplainDenialRequest) String() string {
 func (*ExplainDenialRequest) ProtoMessage() {}
 
 func (x *ExplainDenialRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[27]
+	mi := &file_zt_console_v1_console_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2424,7 +2818,7 @@ func (x *ExplainDenialRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainDenialRequest.ProtoReflect.Descriptor instead.
 func (*ExplainDenialRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{27}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ExplainDenialRequest) GetCaller() string {
@@ -2513,7 +2907,7 @@ type ExplainDenialResponse struct {
 
 func (x *ExplainDenialResponse) Reset() {
 	*x = ExplainDenialResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[28]
+	mi := &file_zt_console_v1_console_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2525,7 +2919,7 @@ func (x *ExplainDenialResponse) String() string {
 func (*ExplainDenialResponse) ProtoMessage() {}
 
 func (x *ExplainDenialResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[28]
+	mi := &file_zt_console_v1_console_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2538,7 +2932,7 @@ func (x *ExplainDenialResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainDenialResponse.ProtoReflect.Descriptor instead.
 func (*ExplainDenialResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{28}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ExplainDenialResponse) GetRecord() *v1alpha1.DecisionRecord {
@@ -2608,7 +3002,7 @@ type NearGrant struct {
 
 func (x *NearGrant) Reset() {
 	*x = NearGrant{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[29]
+	mi := &file_zt_console_v1_console_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2620,7 +3014,7 @@ func (x *NearGrant) String() string {
 func (*NearGrant) ProtoMessage() {}
 
 func (x *NearGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[29]
+	mi := &file_zt_console_v1_console_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2633,7 +3027,7 @@ func (x *NearGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NearGrant.ProtoReflect.Descriptor instead.
 func (*NearGrant) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{29}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *NearGrant) GetGrant() string {
@@ -2667,7 +3061,7 @@ type FailedField struct {
 
 func (x *FailedField) Reset() {
 	*x = FailedField{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[30]
+	mi := &file_zt_console_v1_console_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2679,7 +3073,7 @@ func (x *FailedField) String() string {
 func (*FailedField) ProtoMessage() {}
 
 func (x *FailedField) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[30]
+	mi := &file_zt_console_v1_console_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2692,7 +3086,7 @@ func (x *FailedField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedField.ProtoReflect.Descriptor instead.
 func (*FailedField) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{30}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *FailedField) GetField() string {
@@ -2731,7 +3125,7 @@ type ListNamesRequest struct {
 
 func (x *ListNamesRequest) Reset() {
 	*x = ListNamesRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[31]
+	mi := &file_zt_console_v1_console_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2743,7 +3137,7 @@ func (x *ListNamesRequest) String() string {
 func (*ListNamesRequest) ProtoMessage() {}
 
 func (x *ListNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[31]
+	mi := &file_zt_console_v1_console_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2756,7 +3150,7 @@ func (x *ListNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamesRequest.ProtoReflect.Descriptor instead.
 func (*ListNamesRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{31}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{36}
 }
 
 type ListNamesResponse struct {
@@ -2777,7 +3171,7 @@ type ListNamesResponse struct {
 
 func (x *ListNamesResponse) Reset() {
 	*x = ListNamesResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[32]
+	mi := &file_zt_console_v1_console_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2789,7 +3183,7 @@ func (x *ListNamesResponse) String() string {
 func (*ListNamesResponse) ProtoMessage() {}
 
 func (x *ListNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[32]
+	mi := &file_zt_console_v1_console_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2802,7 +3196,7 @@ func (x *ListNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamesResponse.ProtoReflect.Descriptor instead.
 func (*ListNamesResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{32}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListNamesResponse) GetNamespaces() []string {
@@ -2858,7 +3252,7 @@ type Callee struct {
 
 func (x *Callee) Reset() {
 	*x = Callee{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[33]
+	mi := &file_zt_console_v1_console_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2870,7 +3264,7 @@ func (x *Callee) String() string {
 func (*Callee) ProtoMessage() {}
 
 func (x *Callee) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[33]
+	mi := &file_zt_console_v1_console_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2883,7 +3277,7 @@ func (x *Callee) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Callee.ProtoReflect.Descriptor instead.
 func (*Callee) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{33}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Callee) GetName() string {
@@ -2920,7 +3314,7 @@ type CheckAccessRequest struct {
 
 func (x *CheckAccessRequest) Reset() {
 	*x = CheckAccessRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[34]
+	mi := &file_zt_console_v1_console_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2932,7 +3326,7 @@ func (x *CheckAccessRequest) String() string {
 func (*CheckAccessRequest) ProtoMessage() {}
 
 func (x *CheckAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[34]
+	mi := &file_zt_console_v1_console_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2945,7 +3339,7 @@ func (x *CheckAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAccessRequest.ProtoReflect.Descriptor instead.
 func (*CheckAccessRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{34}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CheckAccessRequest) GetQuestion() string {
@@ -3008,7 +3402,7 @@ type CheckAccessResponse struct {
 
 func (x *CheckAccessResponse) Reset() {
 	*x = CheckAccessResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[35]
+	mi := &file_zt_console_v1_console_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3020,7 +3414,7 @@ func (x *CheckAccessResponse) String() string {
 func (*CheckAccessResponse) ProtoMessage() {}
 
 func (x *CheckAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[35]
+	mi := &file_zt_console_v1_console_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3033,7 +3427,7 @@ func (x *CheckAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAccessResponse.ProtoReflect.Descriptor instead.
 func (*CheckAccessResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{35}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *CheckAccessResponse) GetCan() *v1alpha1.CanResponse {
@@ -3094,7 +3488,7 @@ type GetChangeRequest struct {
 
 func (x *GetChangeRequest) Reset() {
 	*x = GetChangeRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[36]
+	mi := &file_zt_console_v1_console_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3106,7 +3500,7 @@ func (x *GetChangeRequest) String() string {
 func (*GetChangeRequest) ProtoMessage() {}
 
 func (x *GetChangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[36]
+	mi := &file_zt_console_v1_console_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3119,7 +3513,7 @@ func (x *GetChangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangeRequest.ProtoReflect.Descriptor instead.
 func (*GetChangeRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{36}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetChangeRequest) GetRevision() uint64 {
@@ -3154,7 +3548,7 @@ type GetChangeResponse struct {
 
 func (x *GetChangeResponse) Reset() {
 	*x = GetChangeResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[37]
+	mi := &file_zt_console_v1_console_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3166,7 +3560,7 @@ func (x *GetChangeResponse) String() string {
 func (*GetChangeResponse) ProtoMessage() {}
 
 func (x *GetChangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[37]
+	mi := &file_zt_console_v1_console_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3179,7 +3573,7 @@ func (x *GetChangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangeResponse.ProtoReflect.Descriptor instead.
 func (*GetChangeResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{37}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetChangeResponse) GetRevision() uint64 {
@@ -3281,7 +3675,7 @@ type DocumentDiff struct {
 
 func (x *DocumentDiff) Reset() {
 	*x = DocumentDiff{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[38]
+	mi := &file_zt_console_v1_console_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3293,7 +3687,7 @@ func (x *DocumentDiff) String() string {
 func (*DocumentDiff) ProtoMessage() {}
 
 func (x *DocumentDiff) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[38]
+	mi := &file_zt_console_v1_console_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3306,7 +3700,7 @@ func (x *DocumentDiff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DocumentDiff.ProtoReflect.Descriptor instead.
 func (*DocumentDiff) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{38}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DocumentDiff) GetAction() string {
@@ -3355,7 +3749,7 @@ type DiffLine struct {
 
 func (x *DiffLine) Reset() {
 	*x = DiffLine{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[39]
+	mi := &file_zt_console_v1_console_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3367,7 +3761,7 @@ func (x *DiffLine) String() string {
 func (*DiffLine) ProtoMessage() {}
 
 func (x *DiffLine) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[39]
+	mi := &file_zt_console_v1_console_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3380,7 +3774,7 @@ func (x *DiffLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffLine.ProtoReflect.Descriptor instead.
 func (*DiffLine) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{39}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DiffLine) GetOp() string {
@@ -3417,7 +3811,7 @@ type AccessChange struct {
 
 func (x *AccessChange) Reset() {
 	*x = AccessChange{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[40]
+	mi := &file_zt_console_v1_console_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3429,7 +3823,7 @@ func (x *AccessChange) String() string {
 func (*AccessChange) ProtoMessage() {}
 
 func (x *AccessChange) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[40]
+	mi := &file_zt_console_v1_console_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3442,7 +3836,7 @@ func (x *AccessChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessChange.ProtoReflect.Descriptor instead.
 func (*AccessChange) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{40}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AccessChange) GetCallers() []string {
@@ -3502,7 +3896,7 @@ type ListFindingsRequest struct {
 
 func (x *ListFindingsRequest) Reset() {
 	*x = ListFindingsRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[41]
+	mi := &file_zt_console_v1_console_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3514,7 +3908,7 @@ func (x *ListFindingsRequest) String() string {
 func (*ListFindingsRequest) ProtoMessage() {}
 
 func (x *ListFindingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[41]
+	mi := &file_zt_console_v1_console_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3527,7 +3921,7 @@ func (x *ListFindingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFindingsRequest.ProtoReflect.Descriptor instead.
 func (*ListFindingsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{41}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{46}
 }
 
 type ListFindingsResponse struct {
@@ -3548,7 +3942,7 @@ type ListFindingsResponse struct {
 
 func (x *ListFindingsResponse) Reset() {
 	*x = ListFindingsResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[42]
+	mi := &file_zt_console_v1_console_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3560,7 +3954,7 @@ func (x *ListFindingsResponse) String() string {
 func (*ListFindingsResponse) ProtoMessage() {}
 
 func (x *ListFindingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[42]
+	mi := &file_zt_console_v1_console_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3573,7 +3967,7 @@ func (x *ListFindingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFindingsResponse.ProtoReflect.Descriptor instead.
 func (*ListFindingsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{42}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListFindingsResponse) GetRules() []*Rule {
@@ -3638,7 +4032,7 @@ type Rule struct {
 
 func (x *Rule) Reset() {
 	*x = Rule{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[43]
+	mi := &file_zt_console_v1_console_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3650,7 +4044,7 @@ func (x *Rule) String() string {
 func (*Rule) ProtoMessage() {}
 
 func (x *Rule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[43]
+	mi := &file_zt_console_v1_console_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3663,7 +4057,7 @@ func (x *Rule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rule.ProtoReflect.Descriptor instead.
 func (*Rule) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{43}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Rule) GetId() string {
@@ -3734,7 +4128,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[44]
+	mi := &file_zt_console_v1_console_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3746,7 +4140,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[44]
+	mi := &file_zt_console_v1_console_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3759,7 +4153,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{44}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Finding) GetFingerprint() string {
@@ -3822,7 +4216,7 @@ type NotChecked struct {
 
 func (x *NotChecked) Reset() {
 	*x = NotChecked{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[45]
+	mi := &file_zt_console_v1_console_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3834,7 +4228,7 @@ func (x *NotChecked) String() string {
 func (*NotChecked) ProtoMessage() {}
 
 func (x *NotChecked) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[45]
+	mi := &file_zt_console_v1_console_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3847,7 +4241,7 @@ func (x *NotChecked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotChecked.ProtoReflect.Descriptor instead.
 func (*NotChecked) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{45}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *NotChecked) GetRules() []string {
@@ -3949,7 +4343,38 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	"\vp50_seconds\x18\x06 \x01(\x01R\n" +
 	"p50Seconds\x12\x1f\n" +
 	"\vp99_seconds\x18\a \x01(\x01R\n" +
-	"p99Seconds\"u\n" +
+	"p99Seconds\"5\n" +
+	"\x0fGetReachRequest\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
+	"\x02to\x18\x02 \x01(\tR\x02to\"\x89\x02\n" +
+	"\x10GetReachResponse\x121\n" +
+	"\x06chains\x18\x01 \x03(\v2\x19.zt.console.v1.ReachChainR\x06chains\x12\x14\n" +
+	"\x05total\x18\x02 \x01(\rR\x05total\x12\x14\n" +
+	"\x05nodes\x18\x03 \x03(\tR\x05nodes\x12.\n" +
+	"\x05edges\x18\x04 \x03(\v2\x18.zt.console.v1.ReachEdgeR\x05edges\x12\x16\n" +
+	"\x06blocks\x18\x05 \x03(\tR\x06blocks\x12\x18\n" +
+	"\acommand\x18\x06 \x01(\tR\acommand\x124\n" +
+	"\tstaleness\x18\a \x01(\v2\x16.zt.v1alpha1.StalenessR\tstaleness\"=\n" +
+	"\tReachEdge\x12\x16\n" +
+	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x18\n" +
+	"\aservice\x18\x02 \x01(\tR\aservice\"\xb2\x01\n" +
+	"\n" +
+	"ReachChain\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
+	"\x06length\x18\x03 \x01(\rR\x06length\x12\x14\n" +
+	"\x05needs\x18\x04 \x03(\tR\x05needs\x12+\n" +
+	"\x04hops\x18\x05 \x03(\v2\x17.zt.console.v1.ReachHopR\x04hops\x12!\n" +
+	"\fomitted_hops\x18\x06 \x01(\rR\vomittedHops\"\xcd\x01\n" +
+	"\bReachHop\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
+	"\x02to\x18\x02 \x01(\tR\x02to\x12#\n" +
+	"\rto_credential\x18\x03 \x01(\bR\ftoCredential\x12\x14\n" +
+	"\x05grant\x18\x04 \x01(\tR\x05grant\x12\x1c\n" +
+	"\texception\x18\x05 \x01(\tR\texception\x12\x18\n" +
+	"\agateway\x18\x06 \x01(\tR\agateway\x12\x14\n" +
+	"\x05needs\x18\a \x03(\tR\x05needs\x12\x14\n" +
+	"\x05usage\x18\b \x01(\tR\x05usage\"u\n" +
 	"\x0eGetEdgeRequest\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x121\n" +
@@ -4191,12 +4616,14 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	"\n" +
 	"NotChecked\x12\x14\n" +
 	"\x05rules\x18\x01 \x03(\tR\x05rules\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason2\xe6\t\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason2\xce\n" +
+	"\n" +
 	"\x0eConsoleService\x12n\n" +
 	"\n" +
 	"GetSession\x12 .zt.console.v1.GetSessionRequest\x1a!.zt.console.v1.GetSessionResponse\"\x1b\x82\xd3\xe4\x93\x02\x15\x12\x13/console/v1/session\x12^\n" +
 	"\x06GetMap\x12\x1c.zt.console.v1.GetMapRequest\x1a\x1d.zt.console.v1.GetMapResponse\"\x17\x82\xd3\xe4\x93\x02\x11\x12\x0f/console/v1/map\x12b\n" +
-	"\aGetEdge\x12\x1d.zt.console.v1.GetEdgeRequest\x1a\x1e.zt.console.v1.GetEdgeResponse\"\x18\x82\xd3\xe4\x93\x02\x12\x12\x10/console/v1/edge\x12n\n" +
+	"\aGetEdge\x12\x1d.zt.console.v1.GetEdgeRequest\x1a\x1e.zt.console.v1.GetEdgeResponse\"\x18\x82\xd3\xe4\x93\x02\x12\x12\x10/console/v1/edge\x12f\n" +
+	"\bGetReach\x12\x1e.zt.console.v1.GetReachRequest\x1a\x1f.zt.console.v1.GetReachResponse\"\x19\x82\xd3\xe4\x93\x02\x13\x12\x11/console/v1/reach\x12n\n" +
 	"\n" +
 	"GetService\x12 .zt.console.v1.GetServiceRequest\x1a!.zt.console.v1.GetServiceResponse\"\x1b\x82\xd3\xe4\x93\x02\x15\x12\x13/console/v1/service\x12n\n" +
 	"\n" +
@@ -4220,7 +4647,7 @@ func file_zt_console_v1_console_proto_rawDescGZIP() []byte {
 	return file_zt_console_v1_console_proto_rawDescData
 }
 
-var file_zt_console_v1_console_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_zt_console_v1_console_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
 var file_zt_console_v1_console_proto_goTypes = []any{
 	(*Error)(nil),                         // 0: zt.console.v1.Error
 	(*GetSessionRequest)(nil),             // 1: zt.console.v1.GetSessionRequest
@@ -4232,170 +4659,181 @@ var file_zt_console_v1_console_proto_goTypes = []any{
 	(*ActiveBlock)(nil),                   // 7: zt.console.v1.ActiveBlock
 	(*Edge)(nil),                          // 8: zt.console.v1.Edge
 	(*Rates)(nil),                         // 9: zt.console.v1.Rates
-	(*GetEdgeRequest)(nil),                // 10: zt.console.v1.GetEdgeRequest
-	(*GetEdgeResponse)(nil),               // 11: zt.console.v1.GetEdgeResponse
-	(*Permission)(nil),                    // 12: zt.console.v1.Permission
-	(*Fix)(nil),                           // 13: zt.console.v1.Fix
-	(*GetServiceRequest)(nil),             // 14: zt.console.v1.GetServiceRequest
-	(*GetServiceResponse)(nil),            // 15: zt.console.v1.GetServiceResponse
-	(*ExternalRoute)(nil),                 // 16: zt.console.v1.ExternalRoute
-	(*ServicePort)(nil),                   // 17: zt.console.v1.ServicePort
-	(*Instance)(nil),                      // 18: zt.console.v1.Instance
-	(*GetGatewayRequest)(nil),             // 19: zt.console.v1.GetGatewayRequest
-	(*GetGatewayResponse)(nil),            // 20: zt.console.v1.GetGatewayResponse
-	(*GatewayRoute)(nil),                  // 21: zt.console.v1.GatewayRoute
-	(*GatewayRule)(nil),                   // 22: zt.console.v1.GatewayRule
-	(*GatewayBackend)(nil),                // 23: zt.console.v1.GatewayBackend
-	(*GatewayGrant)(nil),                  // 24: zt.console.v1.GatewayGrant
-	(*ListRequestsRequest)(nil),           // 25: zt.console.v1.ListRequestsRequest
-	(*ListRequestsResponse)(nil),          // 26: zt.console.v1.ListRequestsResponse
-	(*ExplainDenialRequest)(nil),          // 27: zt.console.v1.ExplainDenialRequest
-	(*ExplainDenialResponse)(nil),         // 28: zt.console.v1.ExplainDenialResponse
-	(*NearGrant)(nil),                     // 29: zt.console.v1.NearGrant
-	(*FailedField)(nil),                   // 30: zt.console.v1.FailedField
-	(*ListNamesRequest)(nil),              // 31: zt.console.v1.ListNamesRequest
-	(*ListNamesResponse)(nil),             // 32: zt.console.v1.ListNamesResponse
-	(*Callee)(nil),                        // 33: zt.console.v1.Callee
-	(*CheckAccessRequest)(nil),            // 34: zt.console.v1.CheckAccessRequest
-	(*CheckAccessResponse)(nil),           // 35: zt.console.v1.CheckAccessResponse
-	(*GetChangeRequest)(nil),              // 36: zt.console.v1.GetChangeRequest
-	(*GetChangeResponse)(nil),             // 37: zt.console.v1.GetChangeResponse
-	(*DocumentDiff)(nil),                  // 38: zt.console.v1.DocumentDiff
-	(*DiffLine)(nil),                      // 39: zt.console.v1.DiffLine
-	(*AccessChange)(nil),                  // 40: zt.console.v1.AccessChange
-	(*ListFindingsRequest)(nil),           // 41: zt.console.v1.ListFindingsRequest
-	(*ListFindingsResponse)(nil),          // 42: zt.console.v1.ListFindingsResponse
-	(*Rule)(nil),                          // 43: zt.console.v1.Rule
-	(*Finding)(nil),                       // 44: zt.console.v1.Finding
-	(*NotChecked)(nil),                    // 45: zt.console.v1.NotChecked
-	nil,                                   // 46: zt.console.v1.CheckAccessRequest.HeadersEntry
-	(*timestamppb.Timestamp)(nil),         // 47: google.protobuf.Timestamp
-	(*v1alpha1.Staleness)(nil),            // 48: zt.v1alpha1.Staleness
-	(*durationpb.Duration)(nil),           // 49: google.protobuf.Duration
-	(*v1alpha1.TrafficGap)(nil),           // 50: zt.v1alpha1.TrafficGap
-	(*v1alpha1.Denial)(nil),               // 51: zt.v1alpha1.Denial
-	(*v1alpha1.CredentialStatus)(nil),     // 52: zt.v1alpha1.CredentialStatus
-	(*v1alpha1.Proxy)(nil),                // 53: zt.v1alpha1.Proxy
-	(*v1alpha1.GatewayListener)(nil),      // 54: zt.v1alpha1.GatewayListener
-	(*v1alpha1.GatewayCertificate)(nil),   // 55: zt.v1alpha1.GatewayCertificate
-	(v1alpha1.Verdict)(0),                 // 56: zt.v1alpha1.Verdict
-	(*v1alpha1.DecisionRecord)(nil),       // 57: zt.v1alpha1.DecisionRecord
-	(*v1alpha1.User)(nil),                 // 58: zt.v1alpha1.User
-	(*v1alpha1.CanResponse)(nil),          // 59: zt.v1alpha1.CanResponse
-	(*v1alpha1.WhoCanResponse)(nil),       // 60: zt.v1alpha1.WhoCanResponse
-	(*v1alpha1.WhatCanResponse)(nil),      // 61: zt.v1alpha1.WhatCanResponse
-	(*v1alpha1.WhyResponse)(nil),          // 62: zt.v1alpha1.WhyResponse
-	(*v1alpha1.WatchReceiptResponse)(nil), // 63: zt.v1alpha1.WatchReceiptResponse
+	(*GetReachRequest)(nil),               // 10: zt.console.v1.GetReachRequest
+	(*GetReachResponse)(nil),              // 11: zt.console.v1.GetReachResponse
+	(*ReachEdge)(nil),                     // 12: zt.console.v1.ReachEdge
+	(*ReachChain)(nil),                    // 13: zt.console.v1.ReachChain
+	(*ReachHop)(nil),                      // 14: zt.console.v1.ReachHop
+	(*GetEdgeRequest)(nil),                // 15: zt.console.v1.GetEdgeRequest
+	(*GetEdgeResponse)(nil),               // 16: zt.console.v1.GetEdgeResponse
+	(*Permission)(nil),                    // 17: zt.console.v1.Permission
+	(*Fix)(nil),                           // 18: zt.console.v1.Fix
+	(*GetServiceRequest)(nil),             // 19: zt.console.v1.GetServiceRequest
+	(*GetServiceResponse)(nil),            // 20: zt.console.v1.GetServiceResponse
+	(*ExternalRoute)(nil),                 // 21: zt.console.v1.ExternalRoute
+	(*ServicePort)(nil),                   // 22: zt.console.v1.ServicePort
+	(*Instance)(nil),                      // 23: zt.console.v1.Instance
+	(*GetGatewayRequest)(nil),             // 24: zt.console.v1.GetGatewayRequest
+	(*GetGatewayResponse)(nil),            // 25: zt.console.v1.GetGatewayResponse
+	(*GatewayRoute)(nil),                  // 26: zt.console.v1.GatewayRoute
+	(*GatewayRule)(nil),                   // 27: zt.console.v1.GatewayRule
+	(*GatewayBackend)(nil),                // 28: zt.console.v1.GatewayBackend
+	(*GatewayGrant)(nil),                  // 29: zt.console.v1.GatewayGrant
+	(*ListRequestsRequest)(nil),           // 30: zt.console.v1.ListRequestsRequest
+	(*ListRequestsResponse)(nil),          // 31: zt.console.v1.ListRequestsResponse
+	(*ExplainDenialRequest)(nil),          // 32: zt.console.v1.ExplainDenialRequest
+	(*ExplainDenialResponse)(nil),         // 33: zt.console.v1.ExplainDenialResponse
+	(*NearGrant)(nil),                     // 34: zt.console.v1.NearGrant
+	(*FailedField)(nil),                   // 35: zt.console.v1.FailedField
+	(*ListNamesRequest)(nil),              // 36: zt.console.v1.ListNamesRequest
+	(*ListNamesResponse)(nil),             // 37: zt.console.v1.ListNamesResponse
+	(*Callee)(nil),                        // 38: zt.console.v1.Callee
+	(*CheckAccessRequest)(nil),            // 39: zt.console.v1.CheckAccessRequest
+	(*CheckAccessResponse)(nil),           // 40: zt.console.v1.CheckAccessResponse
+	(*GetChangeRequest)(nil),              // 41: zt.console.v1.GetChangeRequest
+	(*GetChangeResponse)(nil),             // 42: zt.console.v1.GetChangeResponse
+	(*DocumentDiff)(nil),                  // 43: zt.console.v1.DocumentDiff
+	(*DiffLine)(nil),                      // 44: zt.console.v1.DiffLine
+	(*AccessChange)(nil),                  // 45: zt.console.v1.AccessChange
+	(*ListFindingsRequest)(nil),           // 46: zt.console.v1.ListFindingsRequest
+	(*ListFindingsResponse)(nil),          // 47: zt.console.v1.ListFindingsResponse
+	(*Rule)(nil),                          // 48: zt.console.v1.Rule
+	(*Finding)(nil),                       // 49: zt.console.v1.Finding
+	(*NotChecked)(nil),                    // 50: zt.console.v1.NotChecked
+	nil,                                   // 51: zt.console.v1.CheckAccessRequest.HeadersEntry
+	(*timestamppb.Timestamp)(nil),         // 52: google.protobuf.Timestamp
+	(*v1alpha1.Staleness)(nil),            // 53: zt.v1alpha1.Staleness
+	(*durationpb.Duration)(nil),           // 54: google.protobuf.Duration
+	(*v1alpha1.TrafficGap)(nil),           // 55: zt.v1alpha1.TrafficGap
+	(*v1alpha1.Denial)(nil),               // 56: zt.v1alpha1.Denial
+	(*v1alpha1.CredentialStatus)(nil),     // 57: zt.v1alpha1.CredentialStatus
+	(*v1alpha1.Proxy)(nil),                // 58: zt.v1alpha1.Proxy
+	(*v1alpha1.GatewayListener)(nil),      // 59: zt.v1alpha1.GatewayListener
+	(*v1alpha1.GatewayCertificate)(nil),   // 60: zt.v1alpha1.GatewayCertificate
+	(v1alpha1.Verdict)(0),                 // 61: zt.v1alpha1.Verdict
+	(*v1alpha1.DecisionRecord)(nil),       // 62: zt.v1alpha1.DecisionRecord
+	(*v1alpha1.User)(nil),                 // 63: zt.v1alpha1.User
+	(*v1alpha1.CanResponse)(nil),          // 64: zt.v1alpha1.CanResponse
+	(*v1alpha1.WhoCanResponse)(nil),       // 65: zt.v1alpha1.WhoCanResponse
+	(*v1alpha1.WhatCanResponse)(nil),      // 66: zt.v1alpha1.WhatCanResponse
+	(*v1alpha1.WhyResponse)(nil),          // 67: zt.v1alpha1.WhyResponse
+	(*v1alpha1.WatchReceiptResponse)(nil), // 68: zt.v1alpha1.WatchReceiptResponse
 }
 var file_zt_console_v1_console_proto_depIdxs = []int32{
-	47, // 0: zt.console.v1.GetSessionResponse.expires:type_name -> google.protobuf.Timestamp
-	48, // 1: zt.console.v1.GetSessionResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	49, // 2: zt.console.v1.GetMapRequest.window:type_name -> google.protobuf.Duration
+	52, // 0: zt.console.v1.GetSessionResponse.expires:type_name -> google.protobuf.Timestamp
+	53, // 1: zt.console.v1.GetSessionResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	54, // 2: zt.console.v1.GetMapRequest.window:type_name -> google.protobuf.Duration
 	6,  // 3: zt.console.v1.GetMapResponse.nodes:type_name -> zt.console.v1.Node
 	8,  // 4: zt.console.v1.GetMapResponse.edges:type_name -> zt.console.v1.Edge
 	5,  // 5: zt.console.v1.GetMapResponse.coverage:type_name -> zt.console.v1.Coverage
-	48, // 6: zt.console.v1.GetMapResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	47, // 7: zt.console.v1.Coverage.from:type_name -> google.protobuf.Timestamp
-	47, // 8: zt.console.v1.Coverage.until:type_name -> google.protobuf.Timestamp
-	47, // 9: zt.console.v1.Coverage.usage_since:type_name -> google.protobuf.Timestamp
-	50, // 10: zt.console.v1.Coverage.gaps:type_name -> zt.v1alpha1.TrafficGap
+	53, // 6: zt.console.v1.GetMapResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	52, // 7: zt.console.v1.Coverage.from:type_name -> google.protobuf.Timestamp
+	52, // 8: zt.console.v1.Coverage.until:type_name -> google.protobuf.Timestamp
+	52, // 9: zt.console.v1.Coverage.usage_since:type_name -> google.protobuf.Timestamp
+	55, // 10: zt.console.v1.Coverage.gaps:type_name -> zt.v1alpha1.TrafficGap
 	9,  // 11: zt.console.v1.Node.rates:type_name -> zt.console.v1.Rates
 	7,  // 12: zt.console.v1.Node.blocks:type_name -> zt.console.v1.ActiveBlock
-	47, // 13: zt.console.v1.ActiveBlock.until:type_name -> google.protobuf.Timestamp
+	52, // 13: zt.console.v1.ActiveBlock.until:type_name -> google.protobuf.Timestamp
 	9,  // 14: zt.console.v1.Edge.rates:type_name -> zt.console.v1.Rates
 	7,  // 15: zt.console.v1.Edge.blocks:type_name -> zt.console.v1.ActiveBlock
-	49, // 16: zt.console.v1.GetEdgeRequest.window:type_name -> google.protobuf.Duration
-	8,  // 17: zt.console.v1.GetEdgeResponse.edge:type_name -> zt.console.v1.Edge
-	12, // 18: zt.console.v1.GetEdgeResponse.permissions:type_name -> zt.console.v1.Permission
-	51, // 19: zt.console.v1.GetEdgeResponse.denials:type_name -> zt.v1alpha1.Denial
-	5,  // 20: zt.console.v1.GetEdgeResponse.coverage:type_name -> zt.console.v1.Coverage
-	48, // 21: zt.console.v1.GetEdgeResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	47, // 22: zt.console.v1.Permission.until:type_name -> google.protobuf.Timestamp
-	13, // 23: zt.console.v1.Permission.removal:type_name -> zt.console.v1.Fix
-	49, // 24: zt.console.v1.GetServiceRequest.window:type_name -> google.protobuf.Duration
-	6,  // 25: zt.console.v1.GetServiceResponse.node:type_name -> zt.console.v1.Node
-	17, // 26: zt.console.v1.GetServiceResponse.ports:type_name -> zt.console.v1.ServicePort
-	8,  // 27: zt.console.v1.GetServiceResponse.callers:type_name -> zt.console.v1.Edge
-	8,  // 28: zt.console.v1.GetServiceResponse.calls:type_name -> zt.console.v1.Edge
-	12, // 29: zt.console.v1.GetServiceResponse.permissions:type_name -> zt.console.v1.Permission
-	18, // 30: zt.console.v1.GetServiceResponse.instances:type_name -> zt.console.v1.Instance
-	5,  // 31: zt.console.v1.GetServiceResponse.coverage:type_name -> zt.console.v1.Coverage
-	48, // 32: zt.console.v1.GetServiceResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	16, // 33: zt.console.v1.GetServiceResponse.external:type_name -> zt.console.v1.ExternalRoute
-	52, // 34: zt.console.v1.ExternalRoute.credential:type_name -> zt.v1alpha1.CredentialStatus
-	53, // 35: zt.console.v1.Instance.proxy:type_name -> zt.v1alpha1.Proxy
-	47, // 36: zt.console.v1.Instance.certificate_expires:type_name -> google.protobuf.Timestamp
-	6,  // 37: zt.console.v1.GetGatewayResponse.node:type_name -> zt.console.v1.Node
-	54, // 38: zt.console.v1.GetGatewayResponse.listeners:type_name -> zt.v1alpha1.GatewayListener
-	21, // 39: zt.console.v1.GetGatewayResponse.routes:type_name -> zt.console.v1.GatewayRoute
-	23, // 40: zt.console.v1.GetGatewayResponse.tunnels:type_name -> zt.console.v1.GatewayBackend
-	55, // 41: zt.console.v1.GetGatewayResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
-	48, // 42: zt.console.v1.GetGatewayResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	22, // 43: zt.console.v1.GatewayRoute.rules:type_name -> zt.console.v1.GatewayRule
-	23, // 44: zt.console.v1.GatewayRule.backends:type_name -> zt.console.v1.GatewayBackend
-	24, // 45: zt.console.v1.GatewayBackend.grants:type_name -> zt.console.v1.GatewayGrant
-	7,  // 46: zt.console.v1.GatewayBackend.blocks:type_name -> zt.console.v1.ActiveBlock
-	56, // 47: zt.console.v1.ListRequestsRequest.verdict:type_name -> zt.v1alpha1.Verdict
-	49, // 48: zt.console.v1.ListRequestsRequest.window:type_name -> google.protobuf.Duration
-	57, // 49: zt.console.v1.ListRequestsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
-	57, // 50: zt.console.v1.ExplainDenialResponse.record:type_name -> zt.v1alpha1.DecisionRecord
-	29, // 51: zt.console.v1.ExplainDenialResponse.nearest:type_name -> zt.console.v1.NearGrant
-	13, // 52: zt.console.v1.ExplainDenialResponse.fix:type_name -> zt.console.v1.Fix
-	34, // 53: zt.console.v1.ExplainDenialResponse.check:type_name -> zt.console.v1.CheckAccessRequest
-	48, // 54: zt.console.v1.ExplainDenialResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	30, // 55: zt.console.v1.NearGrant.failed:type_name -> zt.console.v1.FailedField
-	33, // 56: zt.console.v1.ListNamesResponse.services:type_name -> zt.console.v1.Callee
-	48, // 57: zt.console.v1.ListNamesResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	17, // 58: zt.console.v1.Callee.ports:type_name -> zt.console.v1.ServicePort
-	58, // 59: zt.console.v1.CheckAccessRequest.user:type_name -> zt.v1alpha1.User
-	46, // 60: zt.console.v1.CheckAccessRequest.headers:type_name -> zt.console.v1.CheckAccessRequest.HeadersEntry
-	59, // 61: zt.console.v1.CheckAccessResponse.can:type_name -> zt.v1alpha1.CanResponse
-	60, // 62: zt.console.v1.CheckAccessResponse.who_can:type_name -> zt.v1alpha1.WhoCanResponse
-	61, // 63: zt.console.v1.CheckAccessResponse.what_can:type_name -> zt.v1alpha1.WhatCanResponse
-	62, // 64: zt.console.v1.CheckAccessResponse.why:type_name -> zt.v1alpha1.WhyResponse
-	13, // 65: zt.console.v1.CheckAccessResponse.fix:type_name -> zt.console.v1.Fix
-	48, // 66: zt.console.v1.CheckAccessResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	47, // 67: zt.console.v1.GetChangeResponse.when:type_name -> google.protobuf.Timestamp
-	38, // 68: zt.console.v1.GetChangeResponse.documents:type_name -> zt.console.v1.DocumentDiff
-	40, // 69: zt.console.v1.GetChangeResponse.gained:type_name -> zt.console.v1.AccessChange
-	40, // 70: zt.console.v1.GetChangeResponse.lost:type_name -> zt.console.v1.AccessChange
-	63, // 71: zt.console.v1.GetChangeResponse.rollout:type_name -> zt.v1alpha1.WatchReceiptResponse
-	13, // 72: zt.console.v1.GetChangeResponse.undo:type_name -> zt.console.v1.Fix
-	48, // 73: zt.console.v1.GetChangeResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	39, // 74: zt.console.v1.DocumentDiff.lines:type_name -> zt.console.v1.DiffLine
-	43, // 75: zt.console.v1.ListFindingsResponse.rules:type_name -> zt.console.v1.Rule
-	45, // 76: zt.console.v1.ListFindingsResponse.not_checked:type_name -> zt.console.v1.NotChecked
-	47, // 77: zt.console.v1.ListFindingsResponse.audited:type_name -> google.protobuf.Timestamp
-	48, // 78: zt.console.v1.ListFindingsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	44, // 79: zt.console.v1.Rule.findings:type_name -> zt.console.v1.Finding
-	13, // 80: zt.console.v1.Finding.fix:type_name -> zt.console.v1.Fix
-	1,  // 81: zt.console.v1.ConsoleService.GetSession:input_type -> zt.console.v1.GetSessionRequest
-	3,  // 82: zt.console.v1.ConsoleService.GetMap:input_type -> zt.console.v1.GetMapRequest
-	10, // 83: zt.console.v1.ConsoleService.GetEdge:input_type -> zt.console.v1.GetEdgeRequest
-	14, // 84: zt.console.v1.ConsoleService.GetService:input_type -> zt.console.v1.GetServiceRequest
-	19, // 85: zt.console.v1.ConsoleService.GetGateway:input_type -> zt.console.v1.GetGatewayRequest
-	25, // 86: zt.console.v1.ConsoleService.ListRequests:input_type -> zt.console.v1.ListRequestsRequest
-	27, // 87: zt.console.v1.ConsoleService.ExplainDenial:input_type -> zt.console.v1.ExplainDenialRequest
-	31, // 88: zt.console.v1.ConsoleService.ListNames:input_type -> zt.console.v1.ListNamesRequest
-	34, // 89: zt.console.v1.ConsoleService.CheckAccess:input_type -> zt.console.v1.CheckAccessRequest
-	36, // 90: zt.console.v1.ConsoleService.GetChange:input_type -> zt.console.v1.GetChangeRequest
-	41, // 91: zt.console.v1.ConsoleService.ListFindings:input_type -> zt.console.v1.ListFindingsRequest
-	2,  // 92: zt.console.v1.ConsoleService.GetSession:output_type -> zt.console.v1.GetSessionResponse
-	4,  // 93: zt.console.v1.ConsoleService.GetMap:output_type -> zt.console.v1.GetMapResponse
-	11, // 94: zt.console.v1.ConsoleService.GetEdge:output_type -> zt.console.v1.GetEdgeResponse
-	15, // 95: zt.console.v1.ConsoleService.GetService:output_type -> zt.console.v1.GetServiceResponse
-	20, // 96: zt.console.v1.ConsoleService.GetGateway:output_type -> zt.console.v1.GetGatewayResponse
-	26, // 97: zt.console.v1.ConsoleService.ListRequests:output_type -> zt.console.v1.ListRequestsResponse
-	28, // 98: zt.console.v1.ConsoleService.ExplainDenial:output_type -> zt.console.v1.ExplainDenialResponse
-	32, // 99: zt.console.v1.ConsoleService.ListNames:output_type -> zt.console.v1.ListNamesResponse
-	35, // 100: zt.console.v1.ConsoleService.CheckAccess:output_type -> zt.console.v1.CheckAccessResponse
-	37, // 101: zt.console.v1.ConsoleService.GetChange:output_type -> zt.console.v1.GetChangeResponse
-	42, // 102: zt.console.v1.ConsoleService.ListFindings:output_type -> zt.console.v1.ListFindingsResponse
-	92, // [92:103] is the sub-list for method output_type
-	81, // [81:92] is the sub-list for method input_type
-	81, // [81:81] is the sub-list for extension type_name
-	81, // [81:81] is the sub-list for extension extendee
-	0,  // [0:81] is the sub-list for field type_name
+	13, // 16: zt.console.v1.GetReachResponse.chains:type_name -> zt.console.v1.ReachChain
+	12, // 17: zt.console.v1.GetReachResponse.edges:type_name -> zt.console.v1.ReachEdge
+	53, // 18: zt.console.v1.GetReachResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	14, // 19: zt.console.v1.ReachChain.hops:type_name -> zt.console.v1.ReachHop
+	54, // 20: zt.console.v1.GetEdgeRequest.window:type_name -> google.protobuf.Duration
+	8,  // 21: zt.console.v1.GetEdgeResponse.edge:type_name -> zt.console.v1.Edge
+	17, // 22: zt.console.v1.GetEdgeResponse.permissions:type_name -> zt.console.v1.Permission
+	56, // 23: zt.console.v1.GetEdgeResponse.denials:type_name -> zt.v1alpha1.Denial
+	5,  // 24: zt.console.v1.GetEdgeResponse.coverage:type_name -> zt.console.v1.Coverage
+	53, // 25: zt.console.v1.GetEdgeResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	52, // 26: zt.console.v1.Permission.until:type_name -> google.protobuf.Timestamp
+	18, // 27: zt.console.v1.Permission.removal:type_name -> zt.console.v1.Fix
+	54, // 28: zt.console.v1.GetServiceRequest.window:type_name -> google.protobuf.Duration
+	6,  // 29: zt.console.v1.GetServiceResponse.node:type_name -> zt.console.v1.Node
+	22, // 30: zt.console.v1.GetServiceResponse.ports:type_name -> zt.console.v1.ServicePort
+	8,  // 31: zt.console.v1.GetServiceResponse.callers:type_name -> zt.console.v1.Edge
+	8,  // 32: zt.console.v1.GetServiceResponse.calls:type_name -> zt.console.v1.Edge
+	17, // 33: zt.console.v1.GetServiceResponse.permissions:type_name -> zt.console.v1.Permission
+	23, // 34: zt.console.v1.GetServiceResponse.instances:type_name -> zt.console.v1.Instance
+	5,  // 35: zt.console.v1.GetServiceResponse.coverage:type_name -> zt.console.v1.Coverage
+	53, // 36: zt.console.v1.GetServiceResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	21, // 37: zt.console.v1.GetServiceResponse.external:type_name -> zt.console.v1.ExternalRoute
+	57, // 38: zt.console.v1.ExternalRoute.credential:type_name -> zt.v1alpha1.CredentialStatus
+	58, // 39: zt.console.v1.Instance.proxy:type_name -> zt.v1alpha1.Proxy
+	52, // 40: zt.console.v1.Instance.certificate_expires:type_name -> google.protobuf.Timestamp
+	6,  // 41: zt.console.v1.GetGatewayResponse.node:type_name -> zt.console.v1.Node
+	59, // 42: zt.console.v1.GetGatewayResponse.listeners:type_name -> zt.v1alpha1.GatewayListener
+	26, // 43: zt.console.v1.GetGatewayResponse.routes:type_name -> zt.console.v1.GatewayRoute
+	28, // 44: zt.console.v1.GetGatewayResponse.tunnels:type_name -> zt.console.v1.GatewayBackend
+	60, // 45: zt.console.v1.GetGatewayResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
+	53, // 46: zt.console.v1.GetGatewayResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	27, // 47: zt.console.v1.GatewayRoute.rules:type_name -> zt.console.v1.GatewayRule
+	28, // 48: zt.console.v1.GatewayRule.backends:type_name -> zt.console.v1.GatewayBackend
+	29, // 49: zt.console.v1.GatewayBackend.grants:type_name -> zt.console.v1.GatewayGrant
+	7,  // 50: zt.console.v1.GatewayBackend.blocks:type_name -> zt.console.v1.ActiveBlock
+	61, // 51: zt.console.v1.ListRequestsRequest.verdict:type_name -> zt.v1alpha1.Verdict
+	54, // 52: zt.console.v1.ListRequestsRequest.window:type_name -> google.protobuf.Duration
+	62, // 53: zt.console.v1.ListRequestsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
+	62, // 54: zt.console.v1.ExplainDenialResponse.record:type_name -> zt.v1alpha1.DecisionRecord
+	34, // 55: zt.console.v1.ExplainDenialResponse.nearest:type_name -> zt.console.v1.NearGrant
+	18, // 56: zt.console.v1.ExplainDenialResponse.fix:type_name -> zt.console.v1.Fix
+	39, // 57: zt.console.v1.ExplainDenialResponse.check:type_name -> zt.console.v1.CheckAccessRequest
+	53, // 58: zt.console.v1.ExplainDenialResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	35, // 59: zt.console.v1.NearGrant.failed:type_name -> zt.console.v1.FailedField
+	38, // 60: zt.console.v1.ListNamesResponse.services:type_name -> zt.console.v1.Callee
+	53, // 61: zt.console.v1.ListNamesResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	22, // 62: zt.console.v1.Callee.ports:type_name -> zt.console.v1.ServicePort
+	63, // 63: zt.console.v1.CheckAccessRequest.user:type_name -> zt.v1alpha1.User
+	51, // 64: zt.console.v1.CheckAccessRequest.headers:type_name -> zt.console.v1.CheckAccessRequest.HeadersEntry
+	64, // 65: zt.console.v1.CheckAccessResponse.can:type_name -> zt.v1alpha1.CanResponse
+	65, // 66: zt.console.v1.CheckAccessResponse.who_can:type_name -> zt.v1alpha1.WhoCanResponse
+	66, // 67: zt.console.v1.CheckAccessResponse.what_can:type_name -> zt.v1alpha1.WhatCanResponse
+	67, // 68: zt.console.v1.CheckAccessResponse.why:type_name -> zt.v1alpha1.WhyResponse
+	18, // 69: zt.console.v1.CheckAccessResponse.fix:type_name -> zt.console.v1.Fix
+	53, // 70: zt.console.v1.CheckAccessResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	52, // 71: zt.console.v1.GetChangeResponse.when:type_name -> google.protobuf.Timestamp
+	43, // 72: zt.console.v1.GetChangeResponse.documents:type_name -> zt.console.v1.DocumentDiff
+	45, // 73: zt.console.v1.GetChangeResponse.gained:type_name -> zt.console.v1.AccessChange
+	45, // 74: zt.console.v1.GetChangeResponse.lost:type_name -> zt.console.v1.AccessChange
+	68, // 75: zt.console.v1.GetChangeResponse.rollout:type_name -> zt.v1alpha1.WatchReceiptResponse
+	18, // 76: zt.console.v1.GetChangeResponse.undo:type_name -> zt.console.v1.Fix
+	53, // 77: zt.console.v1.GetChangeResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	44, // 78: zt.console.v1.DocumentDiff.lines:type_name -> zt.console.v1.DiffLine
+	48, // 79: zt.console.v1.ListFindingsResponse.rules:type_name -> zt.console.v1.Rule
+	50, // 80: zt.console.v1.ListFindingsResponse.not_checked:type_name -> zt.console.v1.NotChecked
+	52, // 81: zt.console.v1.ListFindingsResponse.audited:type_name -> google.protobuf.Timestamp
+	53, // 82: zt.console.v1.ListFindingsResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	49, // 83: zt.console.v1.Rule.findings:type_name -> zt.console.v1.Finding
+	18, // 84: zt.console.v1.Finding.fix:type_name -> zt.console.v1.Fix
+	1,  // 85: zt.console.v1.ConsoleService.GetSession:input_type -> zt.console.v1.GetSessionRequest
+	3,  // 86: zt.console.v1.ConsoleService.GetMap:input_type -> zt.console.v1.GetMapRequest
+	15, // 87: zt.console.v1.ConsoleService.GetEdge:input_type -> zt.console.v1.GetEdgeRequest
+	10, // 88: zt.console.v1.ConsoleService.GetReach:input_type -> zt.console.v1.GetReachRequest
+	19, // 89: zt.console.v1.ConsoleService.GetService:input_type -> zt.console.v1.GetServiceRequest
+	24, // 90: zt.console.v1.ConsoleService.GetGateway:input_type -> zt.console.v1.GetGatewayRequest
+	30, // 91: zt.console.v1.ConsoleService.ListRequests:input_type -> zt.console.v1.ListRequestsRequest
+	32, // 92: zt.console.v1.ConsoleService.ExplainDenial:input_type -> zt.console.v1.ExplainDenialRequest
+	36, // 93: zt.console.v1.ConsoleService.ListNames:input_type -> zt.console.v1.ListNamesRequest
+	39, // 94: zt.console.v1.ConsoleService.CheckAccess:input_type -> zt.console.v1.CheckAccessRequest
+	41, // 95: zt.console.v1.ConsoleService.GetChange:input_type -> zt.console.v1.GetChangeRequest
+	46, // 96: zt.console.v1.ConsoleService.ListFindings:input_type -> zt.console.v1.ListFindingsRequest
+	2,  // 97: zt.console.v1.ConsoleService.GetSession:output_type -> zt.console.v1.GetSessionResponse
+	4,  // 98: zt.console.v1.ConsoleService.GetMap:output_type -> zt.console.v1.GetMapResponse
+	16, // 99: zt.console.v1.ConsoleService.GetEdge:output_type -> zt.console.v1.GetEdgeResponse
+	11, // 100: zt.console.v1.ConsoleService.GetReach:output_type -> zt.console.v1.GetReachResponse
+	20, // 101: zt.console.v1.ConsoleService.GetService:output_type -> zt.console.v1.GetServiceResponse
+	25, // 102: zt.console.v1.ConsoleService.GetGateway:output_type -> zt.console.v1.GetGatewayResponse
+	31, // 103: zt.console.v1.ConsoleService.ListRequests:output_type -> zt.console.v1.ListRequestsResponse
+	33, // 104: zt.console.v1.ConsoleService.ExplainDenial:output_type -> zt.console.v1.ExplainDenialResponse
+	37, // 105: zt.console.v1.ConsoleService.ListNames:output_type -> zt.console.v1.ListNamesResponse
+	40, // 106: zt.console.v1.ConsoleService.CheckAccess:output_type -> zt.console.v1.CheckAccessResponse
+	42, // 107: zt.console.v1.ConsoleService.GetChange:output_type -> zt.console.v1.GetChangeResponse
+	47, // 108: zt.console.v1.ConsoleService.ListFindings:output_type -> zt.console.v1.ListFindingsResponse
+	97, // [97:109] is the sub-list for method output_type
+	85, // [85:97] is the sub-list for method input_type
+	85, // [85:85] is the sub-list for extension type_name
+	85, // [85:85] is the sub-list for extension extendee
+	0,  // [0:85] is the sub-list for field type_name
 }
 
 func init() { file_zt_console_v1_console_proto_init() }
@@ -4409,7 +4847,7 @@ func file_zt_console_v1_console_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_console_v1_console_proto_rawDesc), len(file_zt_console_v1_console_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   47,
+			NumMessages:   52,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -48,6 +48,7 @@ const (
 	ConsoleService_GetSession_FullMethodName    = "/zt.console.v1.ConsoleService/GetSession"
 	ConsoleService_GetMap_FullMethodName        = "/zt.console.v1.ConsoleService/GetMap"
 	ConsoleService_GetEdge_FullMethodName       = "/zt.console.v1.ConsoleService/GetEdge"
+	ConsoleService_GetReach_FullMethodName      = "/zt.console.v1.ConsoleService/GetReach"
 	ConsoleService_GetService_FullMethodName    = "/zt.console.v1.ConsoleService/GetService"
 	ConsoleService_GetGateway_FullMethodName    = "/zt.console.v1.ConsoleService/GetGateway"
 	ConsoleService_ListRequests_FullMethodName  = "/zt.console.v1.ConsoleService/ListRequests"
@@ -71,6 +72,8 @@ type ConsoleServiceClient interface {
 	// GetEdge returns the grants behind one edge of the map. For its charts, call /v1alpha1/traffic with
 	// query.caller, query.service and query.step.
 	GetEdge(ctx context.Context, in *GetEdgeRequest, opts ...grpc.CallOption) (*GetEdgeResponse, error)
+	// GetReach runs `ztctl what-can` or `who-can` with --hops, and returns the nodes and edges that the map highlights.
+	GetReach(ctx context.Context, in *GetReachRequest, opts ...grpc.CallOption) (*GetReachResponse, error)
 	// GetService returns one workload, Service or external service. For its charts, call /v1alpha1/traffic with
 	// query.service and query.step.
 	GetService(ctx context.Context, in *GetServiceRequest, opts ...grpc.CallOption) (*GetServiceResponse, error)
@@ -124,6 +127,16 @@ func (c *consoleServiceClient) GetEdge(ctx context.Context, in *GetEdgeRequest, 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetEdgeResponse)
 	err := c.cc.Invoke(ctx, ConsoleService_GetEdge_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *consoleServiceClient) GetReach(ctx context.Context, in *GetReachRequest, opts ...grpc.CallOption) (*GetReachResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetReachResponse)
+	err := c.cc.Invoke(ctx, ConsoleService_GetReach_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -223,6 +236,8 @@ type ConsoleServiceServer interface {
 	// GetEdge returns the grants behind one edge of the map. For its charts, call /v1alpha1/traffic with
 	// query.caller, query.service and query.step.
 	GetEdge(context.Context, *GetEdgeRequest) (*GetEdgeResponse, error)
+	// GetReach runs `ztctl what-can` or `who-can` with --hops, and returns the nodes and edges that the map highlights.
+	GetReach(context.Context, *GetReachRequest) (*GetReachResponse, error)
 	// GetService returns one workload, Service or external service. For its charts, call /v1alpha1/traffic with
 	// query.service and query.step.
 	GetService(context.Context, *GetServiceRequest) (*GetServiceResponse, error)
@@ -260,6 +275,9 @@ func (UnimplementedConsoleServiceServer) GetMap(context.Context, *GetMapRequest)
 }
 func (UnimplementedConsoleServiceServer) GetEdge(context.Context, *GetEdgeRequest) (*GetEdgeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetEdge not implemented")
+}
+func (UnimplementedConsoleServiceServer) GetReach(context.Context, *GetReachRequest) (*GetReachResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetReach not implemented")
 }
 func (UnimplementedConsoleServiceServer) GetService(context.Context, *GetServiceRequest) (*GetServiceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetService not implemented")
@@ -356,6 +374,24 @@ func _ConsoleService_GetEdge_Handler(srv interface{}, ctx context.Context, dec f
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ConsoleServiceServer).GetEdge(ctx, req.(*GetEdgeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ConsoleService_GetReach_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetReachRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ConsoleServiceServer).GetReach(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ConsoleService_GetReach_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ConsoleServiceServer).GetReach(ctx, req.(*GetReachRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -522,6 +558,10 @@ var ConsoleService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetEdge",
 			Handler:    _ConsoleService_GetEdge_Handler,
+		},
+		{
+			MethodName: "GetReach",
+			Handler:    _ConsoleService_GetReach_Handler,
 		},
 		{
 			MethodName: "GetService",
