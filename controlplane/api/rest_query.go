@@ -108,7 +108,11 @@ func similarParameter(request protoreflect.MessageDescriptor, path string) strin
 	if len(last) <= 2 { // cache busters such as "t" and "_" are too short to compare, so only the case may differ
 		return parameters[strings.ToLower(last)]
 	}
-	return parameters[typo.Nearest(last, slices.Sorted(maps.Keys(parameters)))]
+	near := typo.Nearest(last, slices.Sorted(maps.Keys(parameters)))
+	if len(last) < 7 && !typo.IsSlip(last, near) { // two edits turn "nonce" into "since"
+		return ""
+	}
+	return parameters[near]
 }
 
 // addParameters adds the fields of a request, and those of the messages that the request directly contains.

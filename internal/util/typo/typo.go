@@ -9,15 +9,21 @@ func Nearest(s string, names []string) string {
 	if len(s) > 64 {
 		return ""
 	}
-	flat := strings.NewReplacer("_", "", "-", "")
-	plain := strings.ToLower(flat.Replace(s))
+	plain := flatten(s)
 	best, least := "", 1+min(2, len(s)/2)
 	for _, name := range names {
-		if d := distance(plain, strings.ToLower(flat.Replace(name))); d < least {
+		if d := distance(plain, flatten(name)); d < least {
 			best, least = name, d
 		}
 	}
 	return best
+}
+
+// IsSlip reports whether two names differ by at most one edit, in the same sense as Nearest.
+func IsSlip(a, b string) bool { return distance(flatten(a), flatten(b)) <= 1 }
+
+func flatten(s string) string {
+	return strings.ToLower(strings.ReplaceAll(strings.ReplaceAll(s, "_", ""), "-", ""))
 }
 
 // distance returns the optimal string alignment distance between two strings. This is the number of
