@@ -47,6 +47,7 @@ const (
 	batchPause    = 100 * time.Millisecond
 	maxBatchPause = 10 * time.Second
 	batchTimeout  = 30 * time.Second
+	slowBatch     = time.Second
 	// lastBatchTimeout is how long a stopping relay keeps sending.
 	lastBatchTimeout = time.Second
 	// envoyDelay exceeds the time for which Envoy buffers an entry.
@@ -251,7 +252,7 @@ func (a *accessLogs) deliver(ctx context.Context, s *server) bool {
 		}
 		err := errNotProcessed
 		if s != nil {
-			err = a.send(ctx, s, b)
+			err = a.sendAndMark(ctx, s, b)
 		}
 		switch {
 		case errors.Is(err, errNotProcessed):
@@ -265,6 +266,19 @@ func (a *accessLogs) deliver(ctx context.Context, s *server) bool {
 			return false
 		}
 		_ = wait.Sleep(ctx, batchPause) // the next call fails if ctx is canceled
+	}
+}
+
+// sendAndMark is like send, but creates the file if the server is slow, so that a crash meanwhile is reported as a gap.
+func (a *accessLogs) sendAndMark(ctx context.Context, s *server, b logBatch) error {
+	done := make(chan error, 1)
+	go func() { done <- a.send(ctx, s, b) }()
+	select {
+	case err := <-done:
+		return err
+	case <-time.After(slowBatch):
+		a.createFile(b.period().from)
+		return <-done
 	}
 }
 
@@ -337,7 +351,11 @@ func (a *accessLogs) updateFile() {
 	case oldest.IsZero() && a.hasFile:
 		err := os.Remove(a.file)
 		a.hasFile = err != nil && !errors.Is(err, os.ErrNotExist)
-	case !oldest.IsZero() && !a.hasFile:
-		a.hasFile = os.WriteFile(a.file, []byte(oldest.Format(time.RFC3339Nano)), 0o600) == nil
+	case !oldest.IsZero():
+		a.createFile(oldest)
 	}
+}
+
+func (a *accessLogs) createFile(oldest time.Time) {
+	a.hasFile = a.hasFile || os.WriteFile(a.file, []byte(oldest.Format(time.RFC3339Nano)), 0o600) == nil
 }
