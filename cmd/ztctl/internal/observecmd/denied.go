@@ -106,12 +106,16 @@ func (a runner) denied(ctx context.Context, o deniedOptions) error {
 		resp.Denied = slices.DeleteFunc(resp.Denied, func(d *ztv1.Denial) bool { return !o.period.Overlaps(d.First.AsTime(), d.Last.AsTime()) })
 		a.Found(len(resp.Denied))
 		passed := takePassed(resp)
-		linked := a.findRecords(ctx, c, req, resp.Denied)
+		// The records would delay the output while a server is down.
+		linked := denialRecords{}
+		if !req.Stale && len(resp.Unreachable) == 0 {
+			linked = a.findRecords(ctx, c, req, resp.Denied, o.period.Until)
+			defer a.noteForgotten(ctx, c, req)
+		}
 		out, err := deniedOutput(resp, passed, linked)
 		if err != nil {
 			return err
 		}
-		defer a.noteForgotten(ctx, c, req)
 		return a.Print(out, func() error { return a.printDenied(resp, passed, linked, c.Context().TrustDomain, o.period) })
 	})
 }
@@ -326,7 +330,7 @@ func newDenials(denied []*ztv1.Denial, seen map[string]time.Time) (out []*ztv1.D
 func (a runner) printNewDenials(ctx context.Context, c *client.Client, req *ztv1.ListDeniedRequest, denied []*ztv1.Denial) error {
 	var linked denialRecords
 	if a.Settings.Output == "table" && a.Width() > 0 {
-		linked = a.findRecords(ctx, c, req, denied)
+		linked = a.findRecords(ctx, c, req, denied, time.Time{})
 	}
 	for _, d := range slices.Backward(denied) {
 		var err error

@@ -33,8 +33,9 @@ const (
 // denialRecords holds the decision record of each denial's latest request.
 type denialRecords map[*ztv1.Denial]*ztv1.DecisionRecord
 
-// findRecords looks up the records of the first denials in a list that req has selected.
-func (a runner) findRecords(ctx context.Context, c *client.Client, req *ztv1.ListDeniedRequest, denied []*ztv1.Denial) denialRecords {
+// findRecords looks up the records of the first denials in a list that req has selected. It ignores the records after
+// the given time, unless that is zero.
+func (a runner) findRecords(ctx context.Context, c *client.Client, req *ztv1.ListDeniedRequest, denied []*ztv1.Denial, until time.Time) denialRecords {
 	type request struct{ caller, method, path, reason string }
 	key := func(caller, method, path, reason string) request {
 		return request{caller, method, path[:min(len(path), 200)], reason} // the two sources truncate paths differently
@@ -56,7 +57,7 @@ func (a runner) findRecords(ctx context.Context, c *client.Client, req *ztv1.Lis
 	_, _ = clusterread.Reader{API: c}.Decisions(ctx, query, func(r *ztv1.DecisionRecord) error {
 		for _, d := range wanted[key(cmp.Or(r.Caller, r.Source), r.Method, r.Path, r.Reason)] {
 			newer := found[d] == nil || r.Last.AsTime().After(found[d].Last.AsTime())
-			if newer && (len(r.Ids) > 0 || r.Tcp) && r.Detail == d.Detail && sameDestination(d, r) {
+			if newer && (until.IsZero() || !r.First.AsTime().After(until)) && (len(r.Ids) > 0 || r.Tcp) && r.Detail == d.Detail && sameDestination(d, r) {
 				found[d] = r
 			}
 		}

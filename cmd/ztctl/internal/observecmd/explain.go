@@ -146,6 +146,9 @@ func (a runner) noRecord(at time.Time, c *ztv1.DecisionCoverage) error {
 	const slack = 10 * time.Second // allowance for the delay between a request and its record
 	for _, g := range c.Gaps {
 		if at.After(g.From.AsTime().Add(-slack)) && at.Before(g.Until.AsTime().Add(slack)) {
+			if g.Cause == records.CauseUndelivered { // the request may belong to another workload
+				return cli.WithHint(err, "check that the ID is correct; the record may also be missing because %s at that time", gapCauses[g.Cause])
+			}
 			return cli.WithHint(err, "server %s is missing records from that time because %s; repeat the request to get a new ID", g.Server, cmp.Or(gapCauses[g.Cause], g.Cause))
 		}
 	}
