@@ -212,14 +212,17 @@ func (g *graph) allowsDenied(p pair, blocks []*consolev1.ActiveBlock) bool {
 	service, _ := spec.ParseRef(p.service, "")
 	now := time.Now()
 	return !slices.ContainsFunc(g.denials[p], func(d *ztv1.Denial) bool {
-		if name, ok := strings.CutPrefix(d.Reason, "block:"); ok {
-			return slices.ContainsFunc(blocks, func(b *consolev1.ActiveBlock) bool { return b.Name == name })
+		name, blocked := strings.CutPrefix(d.Reason, "block:")
+		if blocked && slices.ContainsFunc(blocks, func(b *consolev1.ActiveBlock) bool { return b.Name == name }) {
+			return true
 		}
 		r := policy.Request{CallerID: d.Caller, Service: service, Port: d.Port, TCP: d.Method == "", Method: d.Method, Path: d.LastPath, Time: now}
 		switch source, err := netip.ParseAddr(d.Caller); {
 		case err == nil && (d.Reason == policy.ReasonTransport || d.Reason == policy.ReasonDefault):
 			return !slices.ContainsFunc(g.index.Plaintext(service, d.Port), func(e policy.Plaintext) bool { return e.Names(source) })
-		case d.Reason != policy.ReasonDefault: // the cause is not a missing grant
+		case blocked && (err == nil || d.Method == "" || g.access.gateways[p.caller]): // the denial lacks the address or the user
+			return false
+		case !blocked && d.Reason != policy.ReasonDefault: // the cause is not a missing grant
 			return true
 		case r.TCP && !g.access.external[p.service]: // a gate also denies the connections to an HTTP port
 			return !g.index.Admits(service, d.Port, d.Caller, now)
