@@ -77,7 +77,7 @@ func (c *meshCheck) checkLocalPorts(series map[why.Link][]*ztv1.TrafficPoint) {
 		if !declared || len(w.TCPCalls) == 0 {
 			continue
 		}
-		open := c.view.Index.Calls(caller)
+		open := c.index.Calls(caller)
 		for _, call := range w.TCPCalls {
 			inScope := c.scope.has(name) || c.scope.has(call.Service.String()) && c.sees(caller.Namespace)
 			if !inScope || slices.ContainsFunc(open, func(o policy.TCPCall) bool { return o.LocalPort == call.LocalPort }) {

@@ -62,8 +62,10 @@ func (a runner) newAccessRequest() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "request NAMESPACE/GRANT --reason TEXT", Short: "Ask for the access that a Grant offers on request", Args: cobra.ExactArgs(1),
 		Long: `request creates a request and prints its ID, which you pass on to an approver.
-The access starts with the approval. A request that nobody decides expires after
-24 hours. "ztctl access list" shows the Grants that you can request.
+The access starts with the approval. If you give --for a time, you request the
+duration from now until then, which also starts with the approval. A request
+that nobody decides expires after 24 hours. "ztctl access list" shows the Grants
+that you can request.
 
 With --wait, the command returns when the access works. The exit code is 3 if
 the request is denied or expires, and 4 if it is still pending after --timeout.

@@ -121,6 +121,7 @@ func (a runner) chainsFrom(ctx context.Context, caller string, anonymous bool, f
 				return nil, err
 			}
 		}
+		r.Gateway = caller
 		found, err = policy.ChainsFromAnonymous(ix, gateway, at, ctx.Err)
 		return found, app.DefaultHint(err, "name a gateway, or omit the name to start at every gateway; to start from a workload, use --hops all instead of --anonymous")
 	})
@@ -170,6 +171,9 @@ func (a runner) chainsTo(ctx context.Context, request string, f accessFlags) err
 			if r.To = namespace + "/" + request; after != "" {
 				r.To = before + " " + namespace + "/" + strings.TrimSpace(after)
 			}
+		}
+		if service, err := spec.ParseRef(strings.Split(name, ":")[0], namespace); err == nil && request != service.Name && request != service.String() && ix.Resolve(service) != nil {
+			a.Note(`note: an attacker who may send any other request could take over %s itself; "ztctl who-can %[1]s --hops all" lists those callers`, service)
 		}
 		return policy.ChainsTo(ix, namespace, request, at, ctx.Err)
 	})
@@ -309,6 +313,9 @@ func (a runner) printChains(r *chainReport) error {
 
 func (a runner) printChainTables(r *chainReport) error {
 	header, none := "REACHES KIND HOPS NEEDS CHAIN", r.From+" can reach nothing"
+	if r.Gateway != "" {
+		none += " through " + r.Gateway
+	}
 	if r.To != "" {
 		header, none = "CALLER KIND HOPS NEEDS CHAIN", "nobody may"
 	}

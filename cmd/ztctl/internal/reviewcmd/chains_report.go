@@ -26,10 +26,11 @@ const (
 
 // chainReport is the output of what-can and who-can with --hops.
 type chainReport struct {
-	From   string        `json:"from,omitempty"`
-	To     string        `json:"to,omitempty"`
-	Chains []chainRow    `json:"chains"`
-	Grants []*grantUsage `json:"grants"` // the grants in the chains, sorted
+	From    string        `json:"from,omitempty"`
+	Gateway string        `json:"gateway,omitempty"` // the only gateway at which anonymous callers start
+	To      string        `json:"to,omitempty"`
+	Chains  []chainRow    `json:"chains"`
+	Grants  []*grantUsage `json:"grants"` // the grants in the chains, sorted
 
 	Beyond       int      `json:"beyond,omitempty"` // the number of parties that --hops excludes
 	Blocks       []string `json:"blocks,omitempty"`
