@@ -401,6 +401,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1alpha1/check": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["AdminService_Check"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1alpha1/credentials": {
         parameters: {
             query?: never;
@@ -588,6 +604,22 @@ export interface paths {
         put?: never;
         post?: never;
         delete: operations["AdminService_DeregisterInstance"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1alpha1/instances/{instance}/config": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["AdminService_GetProxyConfig"];
+        put?: never;
+        post?: never;
+        delete?: never;
         options?: never;
         head?: never;
         patch?: never;
@@ -1504,6 +1536,14 @@ export interface components {
             dialed?: components["schemas"]["v1alpha1DialedDestination"];
             passed?: boolean;
         };
+        v1alpha1Diagnosis: {
+            code?: string;
+            severity?: string;
+            subject?: string;
+            instances?: string[];
+            message?: string;
+            hint?: string;
+        };
         v1alpha1DialedDestination: {
             host?: string;
             address?: string;
@@ -1572,6 +1612,7 @@ export interface components {
             socketLoadBalancing?: boolean;
             notListening?: string[];
             furtherAddresses?: string[];
+            problems?: components["schemas"]["v1alpha1Diagnosis"][];
         };
         v1alpha1ProxyReceipt: {
             instance?: string;
@@ -1652,6 +1693,7 @@ export interface components {
             message?: string;
             hint?: string;
             grant?: string;
+            code?: string;
         };
         v1alpha1WayProxy: {
             instance?: string;
@@ -1933,6 +1975,21 @@ export interface components {
             affected?: components["schemas"]["v1alpha1Affected"][];
             roots?: components["schemas"]["v1alpha1Root"][];
         };
+        v1alpha1CheckResponse: {
+            ok?: boolean;
+            problems?: components["schemas"]["v1alpha1Diagnosis"][];
+            servers?: number;
+            instances?: number;
+            connections?: number;
+            namespaces?: string[];
+            revision?: string;
+            staleness?: components["schemas"]["v1alpha1Staleness"];
+            status?: components["schemas"]["v1alpha1GetStatusResponse"];
+            agentVersions?: {
+                [key: string]: string;
+            };
+            idlePorts?: string[];
+        };
         v1alpha1Claim: {
             name?: string;
             path?: string[];
@@ -2190,6 +2247,9 @@ export interface components {
             current?: string;
             retired?: string[];
             servers?: components["schemas"]["v1alpha1ServerKeys"][];
+        };
+        v1alpha1GetProxyConfigResponse: {
+            config?: string;
         };
         v1alpha1GetPublishedResponse: {
             documents?: components["schemas"]["v1alpha1PublishedDocument"][];
@@ -3842,6 +3902,38 @@ export interface operations {
             };
         };
     };
+    AdminService_Check: {
+        parameters: {
+            query?: {
+                namespace?: string;
+                workload?: string;
+                stale?: boolean;
+                details?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["v1alpha1CheckResponse"];
+                };
+            };
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["rpcStatus"];
+                };
+            };
+        };
+    };
     AdminService_ListCredentials: {
         parameters: {
             query?: {
@@ -4210,6 +4302,37 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["v1alpha1DeregisterInstanceResponse"];
+                };
+            };
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["rpcStatus"];
+                };
+            };
+        };
+    };
+    AdminService_GetProxyConfig: {
+        parameters: {
+            query?: {
+                stale?: boolean;
+            };
+            header?: never;
+            path: {
+                instance: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["v1alpha1GetProxyConfigResponse"];
                 };
             };
             default: {

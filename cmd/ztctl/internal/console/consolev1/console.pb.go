@@ -2055,8 +2055,9 @@ type Instance struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The instance's ID, address, server, zone, pod and revisions.
 	Proxy *v1alpha1.Proxy `protobuf:"bytes,1,opt,name=proxy,proto3" json:"proxy,omitempty"`
-	// The state of the instance's proxy:
-	//   - "healthy": The proxy is connected and has accepted its configuration.
+	// The state of the instance:
+	//   - "healthy": The proxy is connected and has accepted its configuration, and the application has no known problem.
+	//   - "failing": The application is down, hangs or fails.
 	//   - "updating": The proxy has not confirmed its latest configuration yet.
 	//   - "rejecting": The proxy has rejected a part of its configuration.
 	//   - "withdrawn": The instance is removed from load balancing.
