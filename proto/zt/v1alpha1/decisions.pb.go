@@ -1035,13 +1035,13 @@ type DecisionGap struct {
 	From   *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	Until  *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=until,proto3" json:"until,omitempty"`
 	// The cause of the gap:
-	//   - "restart": The server was not running. Its proxies reported to other servers, but reports in transit
-	//     were lost.
+	//   - "restart": The server was not running, so the reports of proxies without an agent may be missing.
+	//   - "undelivered": A workload's agent could not deliver some reports.
 	//   - "limit": A workload's proxies exceeded their reporting quota.
 	//   - "disk": Records could not be written or read.
 	//   - "removed": The server was removed from the cluster, along with its records.
 	Cause string `protobuf:"bytes,4,opt,name=cause,proto3" json:"cause,omitempty"`
-	// The workload whose proxies exceeded their reporting quota. Set only if the cause is "limit". If the API
+	// The workload whose reports are missing. Set only if the cause is "limit" or "undelivered". If the API
 	// client has the editor role and the workload is outside the client's namespaces, the field is left empty.
 	Workload string `protobuf:"bytes,5,opt,name=workload,proto3" json:"workload,omitempty"`
 	// The number of lost requests, if known.

@@ -680,7 +680,7 @@ type TrafficGap struct {
 	// The cause of the gap:
 	//   - "unreachable": The server could not be queried, so the reports that it received are missing.
 	//   - "outdated": The server runs an older version, which keeps no traffic metrics.
-	//   - "restart": The server stopped unexpectedly, and may have lost its latest reports.
+	//   - "restart", "removed": The server crashed and may have lost its latest reports, or it left the cluster.
 	//   - "history": The server's history does not reach back to the start of the period.
 	//   - "limit": A workload exceeded a limit on the number of series.
 	//   - "not-reporting": Proxies of a workload send no reports, because their agent or bootstrap is too old.

@@ -199,8 +199,11 @@ func TestRevokedEdges(t *testing.T) {
 // TestRestoredAccess checks that earlier denials do not hide access that the spec allows again.
 func TestRestoredAccess(t *testing.T) {
 	for _, c := range []struct{ method, reason, want string }{
-		{"GET", "block:shop/removed", stateUnused}, {"GET", "default", stateUnused}, {"", "default", stateUnused},
-		{"DELETE", "default", stateDenied}, {"GET", "token", stateDenied},
+		{"GET", "block:shop/removed", stateUnused},
+		{"GET", "default", stateUnused},
+		{"", "default", stateUnused},
+		{"DELETE", "default", stateDenied},
+		{"GET", "token", stateDenied},
 	} {
 		g := newGraph(stateOf(t, graphSpec), &observations{recent: minute(), history: minute(), denied: &ztv1.ListDeniedResponse{Denied: []*ztv1.Denial{{
 			Caller: "spiffe://shop.example/ns/shop/sa/web", Service: "shop/orders", Port: "http", Method: c.method, LastPath: "/", Reason: c.reason, Count: 1,

@@ -69,7 +69,7 @@ func (f *chainFlags) add(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.ignoreBlocks, "ignore-blocks", false, "with --hops, show the chains as if there were no Blocks")
 	cmd.Flags().BoolVar(&f.noUsage, "no-usage", false, "with --hops, do not read recorded requests to find the unused grants")
 	f.traffic.Flags(cmd)
-	cmd.Flags().Lookup("since").Usage = "with --hops, look for the use of grants in this `PERIOD`, such as 30d (default: 7d for the cluster's records; no limit for log files)"
+	cmd.Flags().Lookup("since").Usage = "with --hops, look for the use of grants in this `PERIOD`: a duration such as 30d, or a start time (default: 7d for the cluster's records; no limit for log files)"
 	for _, source := range []string{"since", "log"} {
 		cmd.MarkFlagsMutuallyExclusive(source, "no-usage")
 		cmd.MarkFlagsMutuallyExclusive(source, "stale")

@@ -68,7 +68,6 @@ instead of a request.
 		Example: `  ztctl who-can "POST orders /orders/*"
   ztctl who-can shop/orders
   ztctl who-can shop/orders --hops all
-  ztctl who-can credential:shop/pay --hops all
   ztctl who-can "GET orders /orders/*" -f shop/
   ztctl who-can "GET orders /" -o json | jq -r '.callers[] | select(.all) | .caller'`,
 		Args: cobra.ExactArgs(1),
