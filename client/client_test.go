@@ -171,7 +171,7 @@ func TestReadWaitsForServersOnlyOnRequest(t *testing.T) {
 // TestEveryMethodHasARetryPolicy fails if a new method looks like a change but would be retried as
 // a read. Give its request an idempotency key, or add the method to keylessChanges.
 func TestEveryMethodHasARetryPolicy(t *testing.T) {
-	retriedAsReads := []string{"Can", "Check", "Why", "WhoCan", "WhatCan", "Login", "Logout", "RenewAdmin", "TransferLeadership"}
+	retriedAsReads := []string{"Can", "Check", "CollectDecisions", "Why", "WhoCan", "WhatCan", "Login", "Logout", "RenewAdmin", "TransferLeadership"}
 	service := ztv1.File_zt_v1alpha1_admin_proto.Services().ByName("AdminService")
 	for i := range service.Methods().Len() {
 		m := service.Methods().Get(i)
