@@ -42,8 +42,10 @@ var (
 		func(c *clinic) error { return c.get("orders.shop.mesh", "/mine", c.token) },
 	}
 	callDatabase = &call{[]string{"shop/web", "TCP orders:db"}, (*clinic).queryDatabase}
-	callPayments = &call{[]string{"shop/web", "GET pay /charge"}, func(c *clinic) error { return c.get("localhost", "/charge", "") }}
-	callGateway  = &call{[]string{"https://" + ordersHost + "/items/1"}, func(c *clinic) error {
+	callPayments = &call{[]string{"shop/web", "GET pay /charge"}, func(c *clinic) error {
+		return c.get(strings.Replace(c.payments.address, "127.0.0.1", "localhost", 1), "/charge", "")
+	}}
+	callGateway = &call{[]string{"https://" + ordersHost + "/items/1"}, func(c *clinic) error {
 		if resp := c.Network.Get("https://" + ordersHost + "/items/1"); resp.Status != http.StatusOK {
 			return fmt.Errorf("got %+v", resp)
 		}
