@@ -11,6 +11,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
@@ -20,9 +21,11 @@ import (
 func TestLoginDuringFlood(t *testing.T) {
 	t.Parallel()
 	var frozen atomic.Pointer[time.Time] // keeps the budgets from refilling, however slow the machine is
-	w := newPortalWorld(t, edgetest.Config{Mesh: mesh.Config{Tune: func(c *controlplane.Config) {
-		c.Now = func() time.Time { return *cmp.Or(frozen.Load(), new(time.Now())) }
-	}}})
+	now := func() time.Time { return *cmp.Or(frozen.Load(), new(time.Now())) }
+	w := newPortalWorld(t, edgetest.Config{
+		Mesh:     mesh.Config{Tune: func(c *controlplane.Config) { c.Now = now }},
+		Provider: demoidp.Config{Now: now}, // the server rejects ID tokens from its future
+	})
 	w.choose(w.Servers[0])
 	server := edgev1.NewLoginServiceClient(w.chosen)
 	frozen.Store(new(time.Now()))
