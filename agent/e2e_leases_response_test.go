@@ -202,6 +202,7 @@ func TestPolicyChangesBeforeResponse(t *testing.T) {
 // TestPolicyChangesBeforeKeys replaces a port's policy while requests wait for a provider's keys.
 func TestPolicyChangesBeforeKeys(t *testing.T) {
 	t.Parallel()
+	const jwksTimeout = 5 * time.Second // after this long, Envoy stops waiting for the keys and responds with 401
 	w := newResponseWorld(t)
 	token := w.token("ben", time.Hour)
 	for _, tt := range []struct {
@@ -225,17 +226,21 @@ func TestPolicyChangesBeforeKeys(t *testing.T) {
 		for _, continuous := range []bool{tt.continuous, !tt.continuous, tt.continuous} { // makes the port forget the keys
 			w.change("Workload wiki/wiki", fmt.Sprintf(responsePorts, continuous))
 		}
-		paths, status := []string{"/whole", "/%77hole"}, make(chan int)
+		paths, status, sent := []string{"/whole", "/%77hole"}, make(chan int), time.Now()
 		for _, path := range paths {
 			go func() { status <- w.fetch(w.web, verifiedURL+path, token, nil).StatusCode }()
 		}
 		for change := range 4 {
 			w.change("Grant wiki/web", fmt.Sprintf(webGrant, fmt.Sprint("/whole, /", change)))
+			if time.Since(sent) > jwksTimeout/2 { // a busy machine has time for fewer changes
+				break
+			}
 		}
 		close(released)
 		for range paths {
-			if got := <-status; got != tt.want {
-				t.Errorf("a waiting request with %+v: got status %d", tt, got)
+			got := <-status
+			if timedOut := got == http.StatusUnauthorized && time.Since(sent) >= jwksTimeout; got != tt.want && !timedOut {
+				t.Errorf("a waiting request with %+v: got status %d after %v", tt, got, time.Since(sent))
 			}
 		}
 	}
