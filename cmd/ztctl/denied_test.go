@@ -13,6 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
 const deniedSpec = `apiVersion: ztmesh.dev/v1alpha1
@@ -106,6 +107,9 @@ func TestDeniedLeadsToExplain(t *testing.T) {
 	}
 	r.shows(server, "explain "+ids[0], "DELETE /orders/longlong")
 	r.shows(server, "denied --caller web", "AGO COUNT CALLER CALLED REQUEST REASON HINT", long[:250], "hint: to explain row 1, run: ztctl explain ")
+	for range 100 { // uses up the admin's burst of queries, so that denied must wait before it can look up the IDs
+		_, _ = server.Admin().ListDenied(t.Context(), &ztv1.ListDeniedRequest{})
+	}
 	r.shows(server, "denied -o json", `"decisionId": "`+ids[0], `"decisionId": "`+ids[1])
 
 	r.Apply(strings.Replace(r.spec, "name: cart}", "name: carts}", 1))

@@ -13,7 +13,6 @@ import (
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
-	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clusterread"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/identity"
@@ -294,7 +293,7 @@ func apiMethods(*source, string) (names []string, _ error) {
 func recentDenials(s *source, c *client.Client) (ids []string, _ error) {
 	enough := errors.New("enough IDs")
 	req := &ztv1.ListDecisionsRequest{Since: timestamppb.New(s.Now().Add(-time.Hour)), Verdict: ztv1.Verdict_VERDICT_DENIED}
-	_, _ = clusterread.Reader{API: c}.Decisions(s.ctx, req, func(r *ztv1.DecisionRecord) error { // a partial list is useful too
+	_, _ = s.Reader(c).Decisions(s.ctx, req, func(r *ztv1.DecisionRecord) error { // a partial list is useful too
 		if len(r.Ids) > 0 {
 			ids = append(ids, slices.Max(r.Ids)+"\t"+r.Method+" "+r.Host+r.Path)
 		}

@@ -12,7 +12,6 @@ import (
 
 	"github.com/ztmesh/ztmesh/client"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
-	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/clusterread"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/resolve"
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/shell"
 	"github.com/ztmesh/ztmesh/controlplane/records"
@@ -54,7 +53,7 @@ func (a runner) findRecords(ctx context.Context, c *client.Client, req *ztv1.Lis
 		Namespace: req.Namespace, Service: req.Service, Caller: req.Caller, Verdict: ztv1.Verdict_VERDICT_DENIED,
 		Since: timestamppb.New(denied[len(denied)-1].Last.AsTime().Add(-followOverlap)),
 	}
-	_, _ = clusterread.Reader{API: c}.Decisions(ctx, query, func(r *ztv1.DecisionRecord) error {
+	_, _ = a.Reader(c).Decisions(ctx, query, func(r *ztv1.DecisionRecord) error {
 		for _, d := range wanted[key(cmp.Or(r.Caller, r.Source), r.Method, r.Path, r.Reason)] {
 			newer := found[d] == nil || r.Last.AsTime().After(found[d].Last.AsTime())
 			if newer && (until.IsZero() || !r.First.AsTime().After(until)) && (len(r.Ids) > 0 || r.Tcp) && r.Detail == d.Detail && sameDestination(d, r) {
@@ -72,7 +71,7 @@ func (a runner) noteForgotten(ctx context.Context, c *client.Client, req *ztv1.L
 	ctx, cancel := context.WithTimeout(ctx, min(linkTimeout, a.Settings.RequestTimeout))
 	defer cancel()
 	query := &ztv1.ListDecisionsRequest{Since: req.Since, Id: unusedID}
-	coverage, _ := clusterread.Reader{API: c}.Decisions(ctx, query, func(*ztv1.DecisionRecord) error { return nil })
+	coverage, _ := a.Reader(c).Decisions(ctx, query, func(*ztv1.DecisionRecord) error { return nil })
 	for _, g := range slices.Backward(coverage.GetGaps()) {
 		if g.Cause == records.CauseRestart || g.Cause == records.CauseRemoved {
 			a.Note("earlier denials may be missing, because server %s restarted or left the cluster %s ago; "+
