@@ -3075,6 +3075,270 @@ spec:
                   x-kubernetes-validations:
                     - message: must be from 10s to 24h
                       rule: duration(self) >= duration('10s') && duration(self) <= duration('24h')
+                networks:
+                  description: The networks whose instances some callers cannot dial directly, such as a cluster's pod network or another site. An instance that belongs to none of them is in the network "default". By default, all callers dial all instances directly.
+                  items:
+                    properties:
+                      cidrs:
+                        description: The address ranges of the network's machines. If they overlap with those of another network, list the ranges of both, also for pods. The gateway forwards calls only to addresses in these ranges, and to the pods of watched clusters.
+                        items:
+                          type: string
+                        maxItems: 256
+                        nullable: true
+                        type: array
+                      clusters:
+                        description: The Kubernetes clusters whose pods are in the network.
+                        items:
+                          type: string
+                        maxItems: 64
+                        nullable: true
+                        type: array
+                      gateway:
+                        description: The gateway through which callers in other networks reach this network's instances.
+                        nullable: true
+                        properties:
+                          addresses:
+                            description: The host:port addresses at which other networks reach the gateway. List each instance, or a load balancer in front of the instances. A host is an IP address or a DNS name, which the callers resolve.
+                            items:
+                              type: string
+                            maxItems: 32
+                            minItems: 1
+                            nullable: true
+                            type: array
+                          attest:
+                            description: 'The attestation methods that the gateway''s instances can use to enroll, in addition to join tokens. Default: the gateway pods that the Helm chart runs in the first of the network''s `clusters`. With `attest: {}`, only join tokens work.'
+                            nullable: true
+                            properties:
+                              aws:
+                                description: Accepts Amazon EC2 instances.
+                                items:
+                                  properties:
+                                    accounts:
+                                      description: The AWS account IDs to accept.
+                                      items:
+                                        pattern: ^[0-9]{12}$
+                                        type: string
+                                      maxItems: 256
+                                      minItems: 1
+                                      nullable: true
+                                      type: array
+                                    certificates:
+                                      description: The PEM-encoded AWS certificates that verify instance identity documents. They are needed only for regions whose certificates are not built into this version of ztmesh.
+                                      maxLength: 65536
+                                      nullable: true
+                                      type: string
+                                    regions:
+                                      description: 'The AWS regions to accept, such as eu-central-1. Default: all regions.'
+                                      items:
+                                        type: string
+                                      maxItems: 64
+                                      nullable: true
+                                      type: array
+                                  required:
+                                    - accounts
+                                  type: object
+                                  x-kubernetes-preserve-unknown-fields: true
+                                maxItems: 64
+                                nullable: true
+                                type: array
+                              kubernetes:
+                                description: Accepts Kubernetes pods. The `user` field does not apply to pods.
+                                nullable: true
+                                properties:
+                                  cluster:
+                                    description: The name of the Kubernetes cluster, as passed to `ztd run --kubernetes`.
+                                    maxLength: 63
+                                    minLength: 1
+                                    nullable: true
+                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                    type: string
+                                  namespace:
+                                    description: 'The Kubernetes namespace of the pods. Default: the workload''s namespace. To use another Kubernetes namespace, map it to the workload''s namespace in the Mesh''s `podsBelongTo` field.'
+                                    maxLength: 63
+                                    nullable: true
+                                    type: string
+                                  serviceAccount:
+                                    description: 'The service account of the pods. Default: the workload''s name.'
+                                    maxLength: 253
+                                    nullable: true
+                                    type: string
+                                required:
+                                  - cluster
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              noJoinTokens:
+                                description: If true, instances cannot enroll with a join token.
+                                nullable: true
+                                type: boolean
+                              spire:
+                                description: The SPIRE registration entry that identifies the workload.
+                                nullable: true
+                                properties:
+                                  parent:
+                                    description: The entry's parent, which is the SPIFFE ID of a SPIRE agent or a node alias.
+                                    maxLength: 2048
+                                    minLength: 1
+                                    nullable: true
+                                    type: string
+                                  selectors:
+                                    description: SPIRE selectors, such as "unix:user:orders". All selectors must match.
+                                    items:
+                                      type: string
+                                    maxItems: 32
+                                    minItems: 1
+                                    nullable: true
+                                    type: array
+                                required:
+                                  - parent
+                                  - selectors
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              tokens:
+                                description: Accepts machines and jobs that have a JWT from an IdentityProvider. Typical providers are Google Cloud, Azure and CI systems.
+                                items:
+                                  properties:
+                                    instanceClaim:
+                                      description: The JWT claim that identifies the machine. If this field is not set, each JWT counts as a separate machine and enrolls one instance.
+                                      maxLength: 64
+                                      nullable: true
+                                      type: string
+                                    users:
+                                      description: The JWTs to accept. At least one subject or claim is required. A provider alone is not enough, because providers such as accounts.google.com issue JWTs to anyone, so anyone could enroll.
+                                      nullable: true
+                                      properties:
+                                        acr:
+                                          description: The JWT's `acr` claim must equal one of these values (OpenID Connect Core, section 2).
+                                          items:
+                                            type: string
+                                          maxItems: 64
+                                          nullable: true
+                                          type: array
+                                        amr:
+                                          description: The JWT's `amr` claim must contain one of these values (RFC 8176).
+                                          items:
+                                            type: string
+                                          maxItems: 64
+                                          nullable: true
+                                          type: array
+                                        claims:
+                                          additionalProperties:
+                                            items:
+                                              type: string
+                                            maxItems: 1024
+                                            minItems: 1
+                                            nullable: true
+                                            type: array
+                                          description: The required claims, keyed by the claim names that the IdentityProvider declares. A single-valued claim must equal one of the values listed for it. A claim with several values must contain one of the listed values.
+                                          maxProperties: 16
+                                          nullable: true
+                                          type: object
+                                        maxAge:
+                                          description: The maximum time since the user authenticated, according to the `auth_time` claim. A JWT without that claim does not match.
+                                          maxLength: 32
+                                          nullable: true
+                                          type: string
+                                          x-kubernetes-validations:
+                                            - message: must be from 1s to 8760h
+                                              rule: duration(self) >= duration('1s') && duration(self) <= duration('8760h')
+                                        provider:
+                                          description: The name of the IdentityProvider that issues the JWT.
+                                          maxLength: 63
+                                          minLength: 1
+                                          nullable: true
+                                          type: string
+                                        subjects:
+                                          description: The user's subject must equal one of these values. The subject is the JWT's `sub` claim (RFC 7519, section 4.1.2), unless the provider has a `subjectClaim`.
+                                          items:
+                                            type: string
+                                          maxItems: 1024
+                                          nullable: true
+                                          type: array
+                                      required:
+                                        - provider
+                                      type: object
+                                      x-kubernetes-preserve-unknown-fields: true
+                                  required:
+                                    - users
+                                  type: object
+                                  x-kubernetes-preserve-unknown-fields: true
+                                maxItems: 64
+                                nullable: true
+                                type: array
+                              user:
+                                description: 'The Unix user that runs the application. If several workloads can run on the same machine, they must have different Unix users, so that attestation can tell them apart. Default: any user.'
+                                maxLength: 32
+                                nullable: true
+                                pattern: ^([a-z_][-a-z0-9_]*)?$
+                                type: string
+                              x509:
+                                description: Accepts machines that already have an X.509 certificate.
+                                items:
+                                  properties:
+                                    ca:
+                                      description: The PEM-encoded CA certificates that verify the machines' certificates.
+                                      maxLength: 65536
+                                      minLength: 1
+                                      nullable: true
+                                      type: string
+                                    names:
+                                      description: Patterns for the names that a machine's certificate must contain. At least one pattern must match a DNS name or URI in the certificate. In a pattern, "*" matches any sequence of characters other than "." and "/".
+                                      items:
+                                        type: string
+                                      maxItems: 256
+                                      minItems: 1
+                                      nullable: true
+                                      type: array
+                                  required:
+                                    - ca
+                                    - names
+                                  type: object
+                                  x-kubernetes-preserve-unknown-fields: true
+                                maxItems: 64
+                                nullable: true
+                                type: array
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
+                          port:
+                            description: 'The port on which the gateway''s instances listen. Default: 15443.'
+                            maximum: 65535
+                            nullable: true
+                            type: integer
+                        required:
+                          - addresses
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      name:
+                        description: The network's name. Its gateway has the identity mesh/NAME. An entry with the name "default" describes the network of all instances that belong to no other network.
+                        maxLength: 40
+                        minLength: 1
+                        nullable: true
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                        type: string
+                      reachableFrom:
+                        description: The other networks whose callers can dial this network's instances directly. By default, callers in all other networks use the gateway, or dial directly if there is no gateway.
+                        items:
+                          type: string
+                        maxItems: 64
+                        nullable: true
+                        type: array
+                      routed:
+                        description: Set this field if the servers see the real addresses of the network's machines, without a NAT or a load balancer in between. Every machine that connects from `cidrs` then belongs to the network. By default, a machine joins the network by enrolling through its gateway.
+                        nullable: true
+                        type: boolean
+                      servers:
+                        description: 'The host:port addresses at which this network reaches the node port of the servers, such as a load balancer. Default: the addresses that the servers advertise.'
+                        items:
+                          type: string
+                        maxItems: 16
+                        nullable: true
+                        type: array
+                    required:
+                      - name
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  maxItems: 64
+                  nullable: true
+                  type: array
                 outageTarget:
                   description: How long workloads should keep working during a control plane outage. `ztctl budget` warns about workloads that would fail sooner. `svidTTL` must be at least twice this value, because a certificate that is about to be renewed when an outage starts has only half of its lifetime left.
                   maxLength: 32

@@ -2866,9 +2866,13 @@ type Proxy struct {
 	FurtherAddresses []string `protobuf:"bytes,40,rep,name=further_addresses,json=furtherAddresses,proto3" json:"further_addresses,omitempty"`
 	// The problems of the proxy and its applications, most severe first. Set only by GetStatus and Check. For an API
 	// client with the editor role, the problems in other namespaces have no details about the traffic.
-	Problems      []*Diagnosis `protobuf:"bytes,41,rep,name=problems,proto3" json:"problems,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Problems []*Diagnosis `protobuf:"bytes,41,rep,name=problems,proto3" json:"problems,omitempty"`
+	// The instance's network. Empty if the Mesh declares no networks.
+	Network string `protobuf:"bytes,42,opt,name=network,proto3" json:"network,omitempty"`
+	// Whether the instance's agent is new enough to call through network gateways.
+	CrossesNetworks bool `protobuf:"varint,43,opt,name=crosses_networks,json=crossesNetworks,proto3" json:"crosses_networks,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Proxy) Reset() {
@@ -3102,6 +3106,20 @@ func (x *Proxy) GetProblems() []*Diagnosis {
 		return x.Problems
 	}
 	return nil
+}
+
+func (x *Proxy) GetNetwork() string {
+	if x != nil {
+		return x.Network
+	}
+	return ""
+}
+
+func (x *Proxy) GetCrossesNetworks() bool {
+	if x != nil {
+		return x.CrossesNetworks
+	}
+	return false
 }
 
 // Nack describes one resource that Envoy rejected. Envoy keeps using the previous version of the resource.
@@ -9857,7 +9875,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnamed_by\x18\x02 \x03(\tR\anamedBy\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hint\"\x94\b\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xd9\b\n" +
 	"\x05Proxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -9891,7 +9909,9 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x15socket_load_balancing\x18! \x01(\bR\x13socketLoadBalancing\x12#\n" +
 	"\rnot_listening\x18\" \x03(\tR\fnotListening\x12+\n" +
 	"\x11further_addresses\x18( \x03(\tR\x10furtherAddresses\x122\n" +
-	"\bproblems\x18) \x03(\v2\x16.zt.v1alpha1.DiagnosisR\bproblems\"\xa1\x01\n" +
+	"\bproblems\x18) \x03(\v2\x16.zt.v1alpha1.DiagnosisR\bproblems\x12\x18\n" +
+	"\anetwork\x18* \x01(\tR\anetwork\x12)\n" +
+	"\x10crosses_networks\x18+ \x01(\bR\x0fcrossesNetworks\"\xa1\x01\n" +
 	"\x04Nack\x12\x19\n" +
 	"\btype_url\x18\x01 \x01(\tR\atypeUrl\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x18\n" +

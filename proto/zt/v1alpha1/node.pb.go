@@ -57,7 +57,10 @@ type EnrolRequest struct {
 	// Attestation data that is used instead of a join token.
 	Evidence *Evidence `protobuf:"bytes,12,opt,name=evidence,proto3" json:"evidence,omitempty"`
 	// Whether the agent will intercept its host's connections, but has never been ready.
-	Joining       bool `protobuf:"varint,13,opt,name=joining,proto3" json:"joining,omitempty"`
+	Joining bool `protobuf:"varint,13,opt,name=joining,proto3" json:"joining,omitempty"`
+	// The addresses of the host's interfaces, starting with the source address of the enrollment connection. They are
+	// sent if `address` is empty, so that the server can tell whether a NAT or a load balancer has replaced the source.
+	HostAddresses []string `protobuf:"bytes,14,rep,name=host_addresses,json=hostAddresses,proto3" json:"host_addresses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -181,6 +184,13 @@ func (x *EnrolRequest) GetJoining() bool {
 		return x.Joining
 	}
 	return false
+}
+
+func (x *EnrolRequest) GetHostAddresses() []string {
+	if x != nil {
+		return x.HostAddresses
+	}
+	return nil
 }
 
 // Evidence is attestation data. It proves which machine an instance runs on, and which Unix user the instance
@@ -637,7 +647,11 @@ type EnrolResponse struct {
 	Intercepts bool `protobuf:"varint,8,opt,name=intercepts,proto3" json:"intercepts,omitempty"`
 	// Whether the instance is registered as joining, which requires an Exception for one of the workload's ports.
 	// The agent must end this state with a PlaceRequest.
-	Joining       bool `protobuf:"varint,9,opt,name=joining,proto3" json:"joining,omitempty"`
+	Joining bool `protobuf:"varint,9,opt,name=joining,proto3" json:"joining,omitempty"`
+	// A problem with the registered address that the agent must log. Empty if there is none.
+	Warning string `protobuf:"bytes,10,opt,name=warning,proto3" json:"warning,omitempty"`
+	// See RenewResponse.
+	Gateways      []string `protobuf:"bytes,11,rep,name=gateways,proto3" json:"gateways,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -733,6 +747,20 @@ func (x *EnrolResponse) GetJoining() bool {
 		return x.Joining
 	}
 	return false
+}
+
+func (x *EnrolResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
+}
+
+func (x *EnrolResponse) GetGateways() []string {
+	if x != nil {
+		return x.Gateways
+	}
+	return nil
 }
 
 // Issued holds the certificates that a server issued, and the roots to trust.
@@ -885,7 +913,10 @@ type RenewResponse struct {
 	// The node address (host:port) of every server, nearest first.
 	Servers []string `protobuf:"bytes,2,rep,name=servers,proto3" json:"servers,omitempty"`
 	// The number of entries in `servers` that are in the instance's zone.
-	Near          uint32 `protobuf:"varint,3,opt,name=near,proto3" json:"near,omitempty"`
+	Near uint32 `protobuf:"varint,3,opt,name=near,proto3" json:"near,omitempty"`
+	// The addresses of the network gateways through which the agent should connect to the servers whenever it can, because
+	// only they can prove its address.
+	Gateways      []string `protobuf:"bytes,4,rep,name=gateways,proto3" json:"gateways,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -939,6 +970,13 @@ func (x *RenewResponse) GetNear() uint32 {
 		return x.Near
 	}
 	return 0
+}
+
+func (x *RenewResponse) GetGateways() []string {
+	if x != nil {
+		return x.Gateways
+	}
+	return nil
 }
 
 type ReturnRequest struct {
@@ -1017,6 +1055,7 @@ type ReturnResponse struct {
 	Certificates  *Issued  `protobuf:"bytes,1,opt,name=certificates,proto3" json:"certificates,omitempty"`
 	Servers       []string `protobuf:"bytes,2,rep,name=servers,proto3" json:"servers,omitempty"`
 	Near          uint32   `protobuf:"varint,3,opt,name=near,proto3" json:"near,omitempty"`
+	Gateways      []string `protobuf:"bytes,4,rep,name=gateways,proto3" json:"gateways,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1070,6 +1109,13 @@ func (x *ReturnResponse) GetNear() uint32 {
 		return x.Near
 	}
 	return 0
+}
+
+func (x *ReturnResponse) GetGateways() []string {
+	if x != nil {
+		return x.Gateways
+	}
+	return nil
 }
 
 type IssueJWTRequest struct {
@@ -1773,8 +1819,10 @@ type PlaceResponse struct {
 	EgressAddress string `protobuf:"bytes,6,opt,name=egress_address,json=egressAddress,proto3" json:"egress_address,omitempty"`
 	// Whether the servers record further addresses. It is false while any server runs a version that does not.
 	RecordsFurtherAddresses bool `protobuf:"varint,7,opt,name=records_further_addresses,json=recordsFurtherAddresses,proto3" json:"records_further_addresses,omitempty"`
-	unknownFields           protoimpl.UnknownFields
-	sizeCache               protoimpl.SizeCache
+	// See RenewResponse.
+	Gateways      []string `protobuf:"bytes,8,rep,name=gateways,proto3" json:"gateways,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlaceResponse) Reset() {
@@ -1856,8 +1904,18 @@ func (x *PlaceResponse) GetRecordsFurtherAddresses() bool {
 	return false
 }
 
+func (x *PlaceResponse) GetGateways() []string {
+	if x != nil {
+		return x.Gateways
+	}
+	return nil
+}
+
 type LeaveRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// If true, the instance does not leave. It belongs to a network gateway, and is about to end the connections that are
+	// open now. Callers replace their pooled connections to the network.
+	AnnounceDrain bool `protobuf:"varint,1,opt,name=announce_drain,json=announceDrain,proto3" json:"announce_drain,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1892,8 +1950,17 @@ func (*LeaveRequest) Descriptor() ([]byte, []int) {
 	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{24}
 }
 
+func (x *LeaveRequest) GetAnnounceDrain() bool {
+	if x != nil {
+		return x.AnnounceDrain
+	}
+	return false
+}
+
 type LeaveResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the instance belongs to a network gateway that has another connected instance in service.
+	OtherGateways bool `protobuf:"varint,1,opt,name=other_gateways,json=otherGateways,proto3" json:"other_gateways,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1926,6 +1993,13 @@ func (x *LeaveResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use LeaveResponse.ProtoReflect.Descriptor instead.
 func (*LeaveResponse) Descriptor() ([]byte, []int) {
 	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *LeaveResponse) GetOtherGateways() bool {
+	if x != nil {
+		return x.OtherGateways
+	}
+	return false
 }
 
 type DeregisterRequest struct {
@@ -2925,7 +2999,7 @@ var File_zt_v1alpha1_node_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x16zt/v1alpha1/node.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/diagnosis.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x19zt/v1alpha1/traffic.proto\"\xa6\x04\n" +
+	"\x16zt/v1alpha1/node.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/diagnosis.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x19zt/v1alpha1/traffic.proto\"\xde\x04\n" +
 	"\fEnrolRequest\x12\x1e\n" +
 	"\x05token\x18\x01 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x04R\x05token\x12%\n" +
 	"\bworkload\x18\x02 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18\x7fR\bworkload\x12!\n" +
@@ -2943,7 +3017,8 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"intercepts\x18\v \x01(\bR\n" +
 	"intercepts\x121\n" +
 	"\bevidence\x18\f \x01(\v2\x15.zt.v1alpha1.EvidenceR\bevidence\x12\x18\n" +
-	"\ajoining\x18\r \x01(\bR\ajoining\"\x87\x02\n" +
+	"\ajoining\x18\r \x01(\bR\ajoining\x126\n" +
+	"\x0ehost_addresses\x18\x0e \x03(\tB\x0f\xbaH\f\x92\x01\t\x10\x80\x02\"\x04r\x02\x18-R\rhostAddresses\"\x87\x02\n" +
 	"\bEvidence\x12\x1b\n" +
 	"\x04user\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18 R\x04user\x12+\n" +
 	"\x04x509\x18\x02 \x01(\v2\x15.zt.v1alpha1.KeyProofH\x00R\x04x509\x12!\n" +
@@ -2970,7 +3045,7 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\bKeyProof\x12\x1e\n" +
 	"\x05chain\x18\x01 \x03(\fB\b\xbaH\x05\x92\x01\x02\x10\bR\x05chain\x127\n" +
 	"\tsigned_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bsignedAt\x12&\n" +
-	"\tsignature\x18\x03 \x01(\fB\b\xbaH\x05z\x03\x18\x80\bR\tsignature\"\xb0\x02\n" +
+	"\tsignature\x18\x03 \x01(\fB\b\xbaH\x05z\x03\x18\x80\bR\tsignature\"\xe6\x02\n" +
 	"\rEnrolResponse\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12!\n" +
 	"\ftrust_domain\x18\x02 \x01(\tR\vtrustDomain\x127\n" +
@@ -2982,7 +3057,10 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\n" +
 	"intercepts\x18\b \x01(\bR\n" +
 	"intercepts\x12\x18\n" +
-	"\ajoining\x18\t \x01(\bR\ajoining\"\xe0\x01\n" +
+	"\ajoining\x18\t \x01(\bR\ajoining\x12\x18\n" +
+	"\awarning\x18\n" +
+	" \x01(\tR\awarning\x12\x1a\n" +
+	"\bgateways\x18\v \x03(\tR\bgateways\"\xe0\x01\n" +
 	"\x06Issued\x12\x1d\n" +
 	"\n" +
 	"node_chain\x18\x01 \x03(\fR\tnodeChain\x12@\n" +
@@ -2994,21 +3072,23 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\fRenewRequest\x12#\n" +
 	"\bnode_csr\x18\x01 \x01(\fB\b\xbaH\x05z\x03\x18\x80@R\anodeCsr\x12#\n" +
 	"\bsvid_csr\x18\x02 \x01(\fB\b\xbaH\x05z\x03\x18\x80@R\asvidCsr\x12'\n" +
-	"\x03pod\x18\x03 \x01(\v2\x15.zt.v1alpha1.PodTokenR\x03pod\"v\n" +
+	"\x03pod\x18\x03 \x01(\v2\x15.zt.v1alpha1.PodTokenR\x03pod\"\x92\x01\n" +
 	"\rRenewResponse\x127\n" +
 	"\fcertificates\x18\x01 \x01(\v2\x13.zt.v1alpha1.IssuedR\fcertificates\x12\x18\n" +
 	"\aservers\x18\x02 \x03(\tR\aservers\x12\x12\n" +
-	"\x04near\x18\x03 \x01(\rR\x04near\"\xc3\x01\n" +
+	"\x04near\x18\x03 \x01(\rR\x04near\x12\x1a\n" +
+	"\bgateways\x18\x04 \x03(\tR\bgateways\"\xc3\x01\n" +
 	"\rReturnRequest\x121\n" +
 	"\binstance\x18\x01 \x01(\tB\x15\xbaH\x12r\x102\x0e^[0-9a-f]{32}$R\binstance\x123\n" +
 	"\x05proof\x18\x02 \x01(\v2\x15.zt.v1alpha1.KeyProofB\x06\xbaH\x03\xc8\x01\x01R\x05proof\x12%\n" +
 	"\bnode_csr\x18\x03 \x01(\fB\n" +
 	"\xbaH\az\x05\x10\x01\x18\x80@R\anodeCsr\x12#\n" +
-	"\bsvid_csr\x18\x04 \x01(\fB\b\xbaH\x05z\x03\x18\x80@R\asvidCsr\"w\n" +
+	"\bsvid_csr\x18\x04 \x01(\fB\b\xbaH\x05z\x03\x18\x80@R\asvidCsr\"\x93\x01\n" +
 	"\x0eReturnResponse\x127\n" +
 	"\fcertificates\x18\x01 \x01(\v2\x13.zt.v1alpha1.IssuedR\fcertificates\x12\x18\n" +
 	"\aservers\x18\x02 \x03(\tR\aservers\x12\x12\n" +
-	"\x04near\x18\x03 \x01(\rR\x04near\"D\n" +
+	"\x04near\x18\x03 \x01(\rR\x04near\x12\x1a\n" +
+	"\bgateways\x18\x04 \x03(\tR\bgateways\"D\n" +
 	"\x0fIssueJWTRequest\x121\n" +
 	"\taudiences\x18\x01 \x03(\tB\x13\xbaH\x10\x92\x01\r\b\x01\x10\x10\"\ar\x05\x10\x01\x18\x80\x04R\taudiences\"a\n" +
 	"\x10IssueJWTResponse\x12\x14\n" +
@@ -3062,7 +3142,7 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\taddresses\x18\x01 \x03(\v2\x1b.zt.v1alpha1.FurtherAddressB\b\xbaH\x05\x92\x01\x02\x10@R\taddresses\"j\n" +
 	"\x0eFurtherAddress\x12!\n" +
 	"\aaddress\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18-R\aaddress\x125\n" +
-	"\fclosed_ports\x18\x02 \x03(\rB\x12\xbaH\x0f\x92\x01\f\x10 \"\b*\x06\x18\xff\xff\x03(\x01R\vclosedPorts\"\xf8\x01\n" +
+	"\fclosed_ports\x18\x02 \x03(\rB\x12\xbaH\x0f\x92\x01\f\x10 \"\b*\x06\x18\xff\xff\x03(\x01R\vclosedPorts\"\x94\x02\n" +
 	"\rPlaceResponse\x12\x18\n" +
 	"\aservers\x18\x01 \x03(\tR\aservers\x12\x12\n" +
 	"\x04near\x18\x02 \x01(\rR\x04near\x12\x18\n" +
@@ -3072,9 +3152,12 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"intercepts\x12\x1c\n" +
 	"\tproxyless\x18\x05 \x01(\bR\tproxyless\x12%\n" +
 	"\x0eegress_address\x18\x06 \x01(\tR\regressAddress\x12:\n" +
-	"\x19records_further_addresses\x18\a \x01(\bR\x17recordsFurtherAddresses\"\x0e\n" +
-	"\fLeaveRequest\"\x0f\n" +
-	"\rLeaveResponse\"\x13\n" +
+	"\x19records_further_addresses\x18\a \x01(\bR\x17recordsFurtherAddresses\x12\x1a\n" +
+	"\bgateways\x18\b \x03(\tR\bgateways\"5\n" +
+	"\fLeaveRequest\x12%\n" +
+	"\x0eannounce_drain\x18\x01 \x01(\bR\rannounceDrain\"6\n" +
+	"\rLeaveResponse\x12%\n" +
+	"\x0eother_gateways\x18\x01 \x01(\bR\rotherGateways\"\x13\n" +
 	"\x11DeregisterRequest\"\x14\n" +
 	"\x12DeregisterResponse\"\xa8\x02\n" +
 	"\x12EnrolServerRequest\x12 \n" +

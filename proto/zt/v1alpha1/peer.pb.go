@@ -549,7 +549,9 @@ type Claimant struct {
 	// The address on which the machine's proxy listens, according to the agent. Empty if unknown.
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	// When the stream was opened. Unset for a claimant without a stream.
-	Since         *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=since,proto3" json:"since,omitempty"`
+	Since *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=since,proto3" json:"since,omitempty"`
+	// The network whose gateway observed `source` and relayed the connection. Empty for a direct connection.
+	Network       string `protobuf:"bytes,5,opt,name=network,proto3" json:"network,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -610,6 +612,13 @@ func (x *Claimant) GetSince() *timestamppb.Timestamp {
 		return x.Since
 	}
 	return nil
+}
+
+func (x *Claimant) GetNetwork() string {
+	if x != nil {
+		return x.Network
+	}
+	return ""
 }
 
 // InstanceConflict records that a machine was rejected because another machine was running the instance.
@@ -3075,12 +3084,13 @@ const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"\x0eInstanceClaims\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12/\n" +
 	"\aholders\x18\x02 \x03(\v2\x15.zt.v1alpha1.ClaimantR\aholders\x129\n" +
-	"\bconflict\x18\x03 \x01(\v2\x1d.zt.v1alpha1.InstanceConflictR\bconflict\"\x88\x01\n" +
+	"\bconflict\x18\x03 \x01(\v2\x1d.zt.v1alpha1.InstanceConflictR\bconflict\"\xa2\x01\n" +
 	"\bClaimant\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x18\n" +
 	"\asession\x18\x02 \x01(\tR\asession\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x120\n" +
-	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xd6\x01\n" +
+	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x18\n" +
+	"\anetwork\x18\x05 \x01(\tR\anetwork\"\xd6\x01\n" +
 	"\x10InstanceConflict\x12-\n" +
 	"\x06holder\x18\x01 \x01(\v2\x15.zt.v1alpha1.ClaimantR\x06holder\x121\n" +
 	"\brejected\x18\x02 \x01(\v2\x15.zt.v1alpha1.ClaimantR\brejected\x120\n" +

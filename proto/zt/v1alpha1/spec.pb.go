@@ -514,8 +514,12 @@ type Mesh struct {
 	RefuseWithoutWorkload []string `protobuf:"bytes,26,rep,name=refuse_without_workload,json=refuseWithoutWorkload,proto3" json:"refuse_without_workload,omitempty"`
 	// The further addresses of workloads that apply in every namespace. See the Workload's `acceptAddresses` field.
 	AcceptAddresses []*AcceptedAddresses `protobuf:"bytes,27,rep,name=accept_addresses,json=acceptAddresses,proto3" json:"accept_addresses,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The networks whose instances some callers cannot dial directly, such as a cluster's pod network or another site.
+	// An instance that belongs to none of them is in the network "default". By default, all callers dial all
+	// instances directly.
+	Networks      []*Network `protobuf:"bytes,28,rep,name=networks,proto3" json:"networks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Mesh) Reset() {
@@ -737,6 +741,186 @@ func (x *Mesh) GetAcceptAddresses() []*AcceptedAddresses {
 	return nil
 }
 
+func (x *Mesh) GetNetworks() []*Network {
+	if x != nil {
+		return x.Networks
+	}
+	return nil
+}
+
+// Network is a set of instances that can dial each other directly. An instance belongs to the network that lists its
+// Kubernetes cluster, whose gateway relayed its connection to the servers, or whose routed ranges contain its address.
+type Network struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The network's name. Its gateway has the identity mesh/NAME. An entry with the name "default" describes the
+	// network of all instances that belong to no other network.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The Kubernetes clusters whose pods are in the network.
+	Clusters []string `protobuf:"bytes,2,rep,name=clusters,proto3" json:"clusters,omitempty"`
+	// The address ranges of the network's machines. If they overlap with those of another network, list the ranges of both,
+	// also for pods. The gateway forwards calls only to addresses in these ranges, and to the pods of watched clusters.
+	Cidrs []string `protobuf:"bytes,3,rep,name=cidrs,proto3" json:"cidrs,omitempty"`
+	// Set this field if the servers see the real addresses of the network's machines, without a NAT or a load balancer
+	// in between. Every machine that connects from `cidrs` then belongs to the network. By default, a machine joins the
+	// network by enrolling through its gateway.
+	Routed bool `protobuf:"varint,4,opt,name=routed,proto3" json:"routed,omitempty"`
+	// The other networks whose callers can dial this network's instances directly. By default, callers in all other
+	// networks use the gateway, or dial directly if there is no gateway.
+	ReachableFrom []string `protobuf:"bytes,5,rep,name=reachable_from,json=reachableFrom,proto3" json:"reachable_from,omitempty"`
+	// The host:port addresses at which this network reaches the node port of the servers, such as a load balancer.
+	// Default: the addresses that the servers advertise.
+	Servers []string `protobuf:"bytes,6,rep,name=servers,proto3" json:"servers,omitempty"`
+	// The gateway through which callers in other networks reach this network's instances.
+	Gateway       *NetworkGateway `protobuf:"bytes,7,opt,name=gateway,proto3" json:"gateway,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Network) Reset() {
+	*x = Network{}
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Network) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Network) ProtoMessage() {}
+
+func (x *Network) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Network.ProtoReflect.Descriptor instead.
+func (*Network) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Network) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Network) GetClusters() []string {
+	if x != nil {
+		return x.Clusters
+	}
+	return nil
+}
+
+func (x *Network) GetCidrs() []string {
+	if x != nil {
+		return x.Cidrs
+	}
+	return nil
+}
+
+func (x *Network) GetRouted() bool {
+	if x != nil {
+		return x.Routed
+	}
+	return false
+}
+
+func (x *Network) GetReachableFrom() []string {
+	if x != nil {
+		return x.ReachableFrom
+	}
+	return nil
+}
+
+func (x *Network) GetServers() []string {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+func (x *Network) GetGateway() *NetworkGateway {
+	if x != nil {
+		return x.Gateway
+	}
+	return nil
+}
+
+// NetworkGateway forwards encrypted connections from other networks to the instances of its network.
+type NetworkGateway struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The host:port addresses at which other networks reach the gateway. List each instance, or a load balancer in front
+	// of the instances. A host is an IP address or a DNS name, which the callers resolve.
+	Addresses []string `protobuf:"bytes,1,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// The port on which the gateway's instances listen. Default: 15443.
+	Port uint32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
+	// The attestation methods that the gateway's instances can use to enroll, in addition to join tokens. Default: the
+	// gateway pods that the Helm chart runs in the first of the network's `clusters`. With `attest: {}`, only join tokens work.
+	Attest        *Attest `protobuf:"bytes,3,opt,name=attest,proto3" json:"attest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NetworkGateway) Reset() {
+	*x = NetworkGateway{}
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NetworkGateway) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NetworkGateway) ProtoMessage() {}
+
+func (x *NetworkGateway) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NetworkGateway.ProtoReflect.Descriptor instead.
+func (*NetworkGateway) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *NetworkGateway) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
+func (x *NetworkGateway) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *NetworkGateway) GetAttest() *Attest {
+	if x != nil {
+		return x.Attest
+	}
+	return nil
+}
+
 // ForwardProxy is an HTTP proxy that opens connections to hosts outside the mesh with the CONNECT method.
 type ForwardProxy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -760,7 +944,7 @@ type ForwardProxy struct {
 
 func (x *ForwardProxy) Reset() {
 	*x = ForwardProxy{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[4]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -772,7 +956,7 @@ func (x *ForwardProxy) String() string {
 func (*ForwardProxy) ProtoMessage() {}
 
 func (x *ForwardProxy) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[4]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -785,7 +969,7 @@ func (x *ForwardProxy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardProxy.ProtoReflect.Descriptor instead.
 func (*ForwardProxy) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{4}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ForwardProxy) GetUrl() string {
@@ -836,7 +1020,7 @@ type ForwardProxyHolders struct {
 
 func (x *ForwardProxyHolders) Reset() {
 	*x = ForwardProxyHolders{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -848,7 +1032,7 @@ func (x *ForwardProxyHolders) String() string {
 func (*ForwardProxyHolders) ProtoMessage() {}
 
 func (x *ForwardProxyHolders) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -861,7 +1045,7 @@ func (x *ForwardProxyHolders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardProxyHolders.ProtoReflect.Descriptor instead.
 func (*ForwardProxyHolders) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{5}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ForwardProxyHolders) GetNamespaces() []string {
@@ -908,7 +1092,7 @@ type VaultPath struct {
 
 func (x *VaultPath) Reset() {
 	*x = VaultPath{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -920,7 +1104,7 @@ func (x *VaultPath) String() string {
 func (*VaultPath) ProtoMessage() {}
 
 func (x *VaultPath) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -933,7 +1117,7 @@ func (x *VaultPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VaultPath.ProtoReflect.Descriptor instead.
 func (*VaultPath) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{6}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VaultPath) GetPath() string {
@@ -1013,7 +1197,7 @@ type Tracing struct {
 
 func (x *Tracing) Reset() {
 	*x = Tracing{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1025,7 +1209,7 @@ func (x *Tracing) String() string {
 func (*Tracing) ProtoMessage() {}
 
 func (x *Tracing) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1038,7 +1222,7 @@ func (x *Tracing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tracing.ProtoReflect.Descriptor instead.
 func (*Tracing) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{7}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Tracing) GetCollector() string {
@@ -1098,7 +1282,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1110,7 +1294,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1123,7 +1307,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{8}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Quota) GetNamespaces() []string {
@@ -1190,7 +1374,7 @@ type Decisions struct {
 
 func (x *Decisions) Reset() {
 	*x = Decisions{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1202,7 +1386,7 @@ func (x *Decisions) String() string {
 func (*Decisions) ProtoMessage() {}
 
 func (x *Decisions) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1215,7 +1399,7 @@ func (x *Decisions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decisions.ProtoReflect.Descriptor instead.
 func (*Decisions) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{9}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Decisions) GetSamplePercent() uint32 {
@@ -1258,7 +1442,7 @@ type KubernetesCluster struct {
 
 func (x *KubernetesCluster) Reset() {
 	*x = KubernetesCluster{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1270,7 +1454,7 @@ func (x *KubernetesCluster) String() string {
 func (*KubernetesCluster) ProtoMessage() {}
 
 func (x *KubernetesCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1283,7 +1467,7 @@ func (x *KubernetesCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesCluster.ProtoReflect.Descriptor instead.
 func (*KubernetesCluster) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{10}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *KubernetesCluster) GetName() string {
@@ -1335,7 +1519,7 @@ type SPIRE struct {
 
 func (x *SPIRE) Reset() {
 	*x = SPIRE{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1347,7 +1531,7 @@ func (x *SPIRE) String() string {
 func (*SPIRE) ProtoMessage() {}
 
 func (x *SPIRE) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1360,7 +1544,7 @@ func (x *SPIRE) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIRE.ProtoReflect.Descriptor instead.
 func (*SPIRE) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{11}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SPIRE) GetServer() string {
@@ -1392,7 +1576,7 @@ type SPIREParents struct {
 
 func (x *SPIREParents) Reset() {
 	*x = SPIREParents{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1404,7 +1588,7 @@ func (x *SPIREParents) String() string {
 func (*SPIREParents) ProtoMessage() {}
 
 func (x *SPIREParents) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1417,7 +1601,7 @@ func (x *SPIREParents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIREParents.ProtoReflect.Descriptor instead.
 func (*SPIREParents) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{12}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SPIREParents) GetNamespace() string {
@@ -1451,7 +1635,7 @@ type AdminLogin struct {
 
 func (x *AdminLogin) Reset() {
 	*x = AdminLogin{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1463,7 +1647,7 @@ func (x *AdminLogin) String() string {
 func (*AdminLogin) ProtoMessage() {}
 
 func (x *AdminLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[13]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1476,7 +1660,7 @@ func (x *AdminLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminLogin.ProtoReflect.Descriptor instead.
 func (*AdminLogin) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{13}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AdminLogin) GetUsers() *Users {
@@ -1521,7 +1705,7 @@ type DNSSuffix struct {
 
 func (x *DNSSuffix) Reset() {
 	*x = DNSSuffix{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1533,7 +1717,7 @@ func (x *DNSSuffix) String() string {
 func (*DNSSuffix) ProtoMessage() {}
 
 func (x *DNSSuffix) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[14]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1546,7 +1730,7 @@ func (x *DNSSuffix) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DNSSuffix.ProtoReflect.Descriptor instead.
 func (*DNSSuffix) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{14}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DNSSuffix) GetSuffix() string {
@@ -1581,7 +1765,7 @@ type FederatedTrustDomain struct {
 
 func (x *FederatedTrustDomain) Reset() {
 	*x = FederatedTrustDomain{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1593,7 +1777,7 @@ func (x *FederatedTrustDomain) String() string {
 func (*FederatedTrustDomain) ProtoMessage() {}
 
 func (x *FederatedTrustDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[15]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1606,7 +1790,7 @@ func (x *FederatedTrustDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FederatedTrustDomain.ProtoReflect.Descriptor instead.
 func (*FederatedTrustDomain) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{15}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *FederatedTrustDomain) GetTrustDomain() string {
@@ -1646,7 +1830,7 @@ type BundleEndpoint struct {
 
 func (x *BundleEndpoint) Reset() {
 	*x = BundleEndpoint{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1658,7 +1842,7 @@ func (x *BundleEndpoint) String() string {
 func (*BundleEndpoint) ProtoMessage() {}
 
 func (x *BundleEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[16]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1671,7 +1855,7 @@ func (x *BundleEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BundleEndpoint.ProtoReflect.Descriptor instead.
 func (*BundleEndpoint) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{16}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *BundleEndpoint) GetUrl() string {
@@ -1757,7 +1941,7 @@ type Workload struct {
 
 func (x *Workload) Reset() {
 	*x = Workload{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1769,7 +1953,7 @@ func (x *Workload) String() string {
 func (*Workload) ProtoMessage() {}
 
 func (x *Workload) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[17]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1782,7 +1966,7 @@ func (x *Workload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workload.ProtoReflect.Descriptor instead.
 func (*Workload) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{17}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Workload) GetServes() []*Port {
@@ -1912,7 +2096,7 @@ type AcceptedAddresses struct {
 
 func (x *AcceptedAddresses) Reset() {
 	*x = AcceptedAddresses{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1924,7 +2108,7 @@ func (x *AcceptedAddresses) String() string {
 func (*AcceptedAddresses) ProtoMessage() {}
 
 func (x *AcceptedAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[18]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1937,7 +2121,7 @@ func (x *AcceptedAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptedAddresses.ProtoReflect.Descriptor instead.
 func (*AcceptedAddresses) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{18}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AcceptedAddresses) GetWorkload() string {
@@ -1980,7 +2164,7 @@ type Attest struct {
 
 func (x *Attest) Reset() {
 	*x = Attest{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1992,7 +2176,7 @@ func (x *Attest) String() string {
 func (*Attest) ProtoMessage() {}
 
 func (x *Attest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[19]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2005,7 +2189,7 @@ func (x *Attest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attest.ProtoReflect.Descriptor instead.
 func (*Attest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{19}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Attest) GetUser() string {
@@ -2073,7 +2257,7 @@ type KubernetesEvidence struct {
 
 func (x *KubernetesEvidence) Reset() {
 	*x = KubernetesEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2085,7 +2269,7 @@ func (x *KubernetesEvidence) String() string {
 func (*KubernetesEvidence) ProtoMessage() {}
 
 func (x *KubernetesEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2098,7 +2282,7 @@ func (x *KubernetesEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesEvidence.ProtoReflect.Descriptor instead.
 func (*KubernetesEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{20}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *KubernetesEvidence) GetCluster() string {
@@ -2137,7 +2321,7 @@ type CertificateEvidence struct {
 
 func (x *CertificateEvidence) Reset() {
 	*x = CertificateEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2149,7 +2333,7 @@ func (x *CertificateEvidence) String() string {
 func (*CertificateEvidence) ProtoMessage() {}
 
 func (x *CertificateEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2162,7 +2346,7 @@ func (x *CertificateEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateEvidence.ProtoReflect.Descriptor instead.
 func (*CertificateEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{21}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CertificateEvidence) GetCa() string {
@@ -2194,7 +2378,7 @@ type TokenEvidence struct {
 
 func (x *TokenEvidence) Reset() {
 	*x = TokenEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2206,7 +2390,7 @@ func (x *TokenEvidence) String() string {
 func (*TokenEvidence) ProtoMessage() {}
 
 func (x *TokenEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2219,7 +2403,7 @@ func (x *TokenEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenEvidence.ProtoReflect.Descriptor instead.
 func (*TokenEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{22}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TokenEvidence) GetUsers() *Users {
@@ -2252,7 +2436,7 @@ type AWSEvidence struct {
 
 func (x *AWSEvidence) Reset() {
 	*x = AWSEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2264,7 +2448,7 @@ func (x *AWSEvidence) String() string {
 func (*AWSEvidence) ProtoMessage() {}
 
 func (x *AWSEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2277,7 +2461,7 @@ func (x *AWSEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSEvidence.ProtoReflect.Descriptor instead.
 func (*AWSEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{23}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *AWSEvidence) GetAccounts() []string {
@@ -2314,7 +2498,7 @@ type SPIREEvidence struct {
 
 func (x *SPIREEvidence) Reset() {
 	*x = SPIREEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2326,7 +2510,7 @@ func (x *SPIREEvidence) String() string {
 func (*SPIREEvidence) ProtoMessage() {}
 
 func (x *SPIREEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2339,7 +2523,7 @@ func (x *SPIREEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIREEvidence.ProtoReflect.Descriptor instead.
 func (*SPIREEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{24}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SPIREEvidence) GetParent() string {
@@ -2377,7 +2561,7 @@ type ExternalAuthorizer struct {
 
 func (x *ExternalAuthorizer) Reset() {
 	*x = ExternalAuthorizer{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2389,7 +2573,7 @@ func (x *ExternalAuthorizer) String() string {
 func (*ExternalAuthorizer) ProtoMessage() {}
 
 func (x *ExternalAuthorizer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2402,7 +2586,7 @@ func (x *ExternalAuthorizer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalAuthorizer.ProtoReflect.Descriptor instead.
 func (*ExternalAuthorizer) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{25}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ExternalAuthorizer) GetTarget() string {
@@ -2494,7 +2678,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2506,7 +2690,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2519,7 +2703,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{26}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Port) GetName() string {
@@ -2655,7 +2839,7 @@ type Affinity struct {
 
 func (x *Affinity) Reset() {
 	*x = Affinity{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2667,7 +2851,7 @@ func (x *Affinity) String() string {
 func (*Affinity) ProtoMessage() {}
 
 func (x *Affinity) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2680,7 +2864,7 @@ func (x *Affinity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Affinity.ProtoReflect.Descriptor instead.
 func (*Affinity) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{27}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Affinity) GetCookie() string {
@@ -2731,7 +2915,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2743,7 +2927,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2756,7 +2940,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{28}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Service) GetWorkloads() []string {
@@ -2829,7 +3013,7 @@ type External struct {
 
 func (x *External) Reset() {
 	*x = External{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2841,7 +3025,7 @@ func (x *External) String() string {
 func (*External) ProtoMessage() {}
 
 func (x *External) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2854,7 +3038,7 @@ func (x *External) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use External.ProtoReflect.Descriptor instead.
 func (*External) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{29}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *External) GetHosts() []string {
@@ -2966,7 +3150,7 @@ type ExternalTLS struct {
 
 func (x *ExternalTLS) Reset() {
 	*x = ExternalTLS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2978,7 +3162,7 @@ func (x *ExternalTLS) String() string {
 func (*ExternalTLS) ProtoMessage() {}
 
 func (x *ExternalTLS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2991,7 +3175,7 @@ func (x *ExternalTLS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalTLS.ProtoReflect.Descriptor instead.
 func (*ExternalTLS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{30}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ExternalTLS) GetCa() string {
@@ -3044,7 +3228,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3056,7 +3240,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3069,7 +3253,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{31}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Credential) GetHosts() []string {
@@ -3137,7 +3321,7 @@ type CertificateCredential struct {
 
 func (x *CertificateCredential) Reset() {
 	*x = CertificateCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3149,7 +3333,7 @@ func (x *CertificateCredential) String() string {
 func (*CertificateCredential) ProtoMessage() {}
 
 func (x *CertificateCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3162,7 +3346,7 @@ func (x *CertificateCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateCredential.ProtoReflect.Descriptor instead.
 func (*CertificateCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{32}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{34}
 }
 
 // LoginClientCredential has no settings. Write it as `loginClient: {}`.
@@ -3174,7 +3358,7 @@ type LoginClientCredential struct {
 
 func (x *LoginClientCredential) Reset() {
 	*x = LoginClientCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3186,7 +3370,7 @@ func (x *LoginClientCredential) String() string {
 func (*LoginClientCredential) ProtoMessage() {}
 
 func (x *LoginClientCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3199,7 +3383,7 @@ func (x *LoginClientCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginClientCredential.ProtoReflect.Descriptor instead.
 func (*LoginClientCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{33}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{35}
 }
 
 // HeaderCredential sends a value in a request header. It replaces any header of that name that the application
@@ -3216,7 +3400,7 @@ type HeaderCredential struct {
 
 func (x *HeaderCredential) Reset() {
 	*x = HeaderCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3228,7 +3412,7 @@ func (x *HeaderCredential) String() string {
 func (*HeaderCredential) ProtoMessage() {}
 
 func (x *HeaderCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3241,7 +3425,7 @@ func (x *HeaderCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderCredential.ProtoReflect.Descriptor instead.
 func (*HeaderCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{34}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *HeaderCredential) GetName() string {
@@ -3278,7 +3462,7 @@ type OAuthCredential struct {
 
 func (x *OAuthCredential) Reset() {
 	*x = OAuthCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3290,7 +3474,7 @@ func (x *OAuthCredential) String() string {
 func (*OAuthCredential) ProtoMessage() {}
 
 func (x *OAuthCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3303,7 +3487,7 @@ func (x *OAuthCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OAuthCredential.ProtoReflect.Descriptor instead.
 func (*OAuthCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{35}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *OAuthCredential) GetTokenUrl() string {
@@ -3354,7 +3538,7 @@ type AWSCredential struct {
 
 func (x *AWSCredential) Reset() {
 	*x = AWSCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3366,7 +3550,7 @@ func (x *AWSCredential) String() string {
 func (*AWSCredential) ProtoMessage() {}
 
 func (x *AWSCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3379,7 +3563,7 @@ func (x *AWSCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSCredential.ProtoReflect.Descriptor instead.
 func (*AWSCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *AWSCredential) GetService() string {
@@ -3411,7 +3595,7 @@ type CredentialSource struct {
 
 func (x *CredentialSource) Reset() {
 	*x = CredentialSource{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3423,7 +3607,7 @@ func (x *CredentialSource) String() string {
 func (*CredentialSource) ProtoMessage() {}
 
 func (x *CredentialSource) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3436,7 +3620,7 @@ func (x *CredentialSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialSource.ProtoReflect.Descriptor instead.
 func (*CredentialSource) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CredentialSource) GetVault() *VaultSecret {
@@ -3467,7 +3651,7 @@ type VaultSecret struct {
 
 func (x *VaultSecret) Reset() {
 	*x = VaultSecret{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3479,7 +3663,7 @@ func (x *VaultSecret) String() string {
 func (*VaultSecret) ProtoMessage() {}
 
 func (x *VaultSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3492,7 +3676,7 @@ func (x *VaultSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VaultSecret.ProtoReflect.Descriptor instead.
 func (*VaultSecret) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *VaultSecret) GetPath() string {
@@ -3525,7 +3709,7 @@ type KubernetesSecret struct {
 
 func (x *KubernetesSecret) Reset() {
 	*x = KubernetesSecret{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3537,7 +3721,7 @@ func (x *KubernetesSecret) String() string {
 func (*KubernetesSecret) ProtoMessage() {}
 
 func (x *KubernetesSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3550,7 +3734,7 @@ func (x *KubernetesSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesSecret.ProtoReflect.Descriptor instead.
 func (*KubernetesSecret) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *KubernetesSecret) GetCluster() string {
@@ -3606,7 +3790,7 @@ type EdgeGateway struct {
 
 func (x *EdgeGateway) Reset() {
 	*x = EdgeGateway{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3618,7 +3802,7 @@ func (x *EdgeGateway) String() string {
 func (*EdgeGateway) ProtoMessage() {}
 
 func (x *EdgeGateway) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3631,7 +3815,7 @@ func (x *EdgeGateway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EdgeGateway.ProtoReflect.Descriptor instead.
 func (*EdgeGateway) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *EdgeGateway) GetEgress() *GatewayEgress {
@@ -3725,7 +3909,7 @@ type GatewayListener struct {
 
 func (x *GatewayListener) Reset() {
 	*x = GatewayListener{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3737,7 +3921,7 @@ func (x *GatewayListener) String() string {
 func (*GatewayListener) ProtoMessage() {}
 
 func (x *GatewayListener) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3750,7 +3934,7 @@ func (x *GatewayListener) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayListener.ProtoReflect.Descriptor instead.
 func (*GatewayListener) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{41}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GatewayListener) GetHost() string {
@@ -3832,7 +4016,7 @@ type ACME struct {
 
 func (x *ACME) Reset() {
 	*x = ACME{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3844,7 +4028,7 @@ func (x *ACME) String() string {
 func (*ACME) ProtoMessage() {}
 
 func (x *ACME) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3857,7 +4041,7 @@ func (x *ACME) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ACME.ProtoReflect.Descriptor instead.
 func (*ACME) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{42}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ACME) GetDirectory() string {
@@ -3912,7 +4096,7 @@ type GatewayLogin struct {
 
 func (x *GatewayLogin) Reset() {
 	*x = GatewayLogin{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3924,7 +4108,7 @@ func (x *GatewayLogin) String() string {
 func (*GatewayLogin) ProtoMessage() {}
 
 func (x *GatewayLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3937,7 +4121,7 @@ func (x *GatewayLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayLogin.ProtoReflect.Descriptor instead.
 func (*GatewayLogin) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{43}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GatewayLogin) GetProvider() string {
@@ -4028,7 +4212,7 @@ type EdgeRoute struct {
 
 func (x *EdgeRoute) Reset() {
 	*x = EdgeRoute{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4040,7 +4224,7 @@ func (x *EdgeRoute) String() string {
 func (*EdgeRoute) ProtoMessage() {}
 
 func (x *EdgeRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4053,7 +4237,7 @@ func (x *EdgeRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EdgeRoute.ProtoReflect.Descriptor instead.
 func (*EdgeRoute) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{44}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *EdgeRoute) GetGateways() []string {
@@ -4128,7 +4312,7 @@ type RouteRule struct {
 
 func (x *RouteRule) Reset() {
 	*x = RouteRule{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4140,7 +4324,7 @@ func (x *RouteRule) String() string {
 func (*RouteRule) ProtoMessage() {}
 
 func (x *RouteRule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4153,7 +4337,7 @@ func (x *RouteRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRule.ProtoReflect.Descriptor instead.
 func (*RouteRule) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{45}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RouteRule) GetPaths() []string {
@@ -4235,7 +4419,7 @@ type RouteBackend struct {
 
 func (x *RouteBackend) Reset() {
 	*x = RouteBackend{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4247,7 +4431,7 @@ func (x *RouteBackend) String() string {
 func (*RouteBackend) ProtoMessage() {}
 
 func (x *RouteBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4260,7 +4444,7 @@ func (x *RouteBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteBackend.ProtoReflect.Descriptor instead.
 func (*RouteBackend) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{46}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RouteBackend) GetService() string {
@@ -4299,7 +4483,7 @@ type RouteRedirect struct {
 
 func (x *RouteRedirect) Reset() {
 	*x = RouteRedirect{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4311,7 +4495,7 @@ func (x *RouteRedirect) String() string {
 func (*RouteRedirect) ProtoMessage() {}
 
 func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4324,7 +4508,7 @@ func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRedirect.ProtoReflect.Descriptor instead.
 func (*RouteRedirect) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{47}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RouteRedirect) GetHost() string {
@@ -4363,7 +4547,7 @@ type HeaderChanges struct {
 
 func (x *HeaderChanges) Reset() {
 	*x = HeaderChanges{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4375,7 +4559,7 @@ func (x *HeaderChanges) String() string {
 func (*HeaderChanges) ProtoMessage() {}
 
 func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4388,7 +4572,7 @@ func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderChanges.ProtoReflect.Descriptor instead.
 func (*HeaderChanges) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{48}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *HeaderChanges) GetSet() map[string]string {
@@ -4435,7 +4619,7 @@ type CORS struct {
 
 func (x *CORS) Reset() {
 	*x = CORS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4447,7 +4631,7 @@ func (x *CORS) String() string {
 func (*CORS) ProtoMessage() {}
 
 func (x *CORS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4460,7 +4644,7 @@ func (x *CORS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CORS.ProtoReflect.Descriptor instead.
 func (*CORS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{49}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CORS) GetOrigins() []string {
@@ -4519,7 +4703,7 @@ type GatewayEgress struct {
 
 func (x *GatewayEgress) Reset() {
 	*x = GatewayEgress{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4531,7 +4715,7 @@ func (x *GatewayEgress) String() string {
 func (*GatewayEgress) ProtoMessage() {}
 
 func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4544,7 +4728,7 @@ func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayEgress.ProtoReflect.Descriptor instead.
 func (*GatewayEgress) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *GatewayEgress) GetNamespaces() []string {
@@ -4575,7 +4759,7 @@ type TCPCall struct {
 
 func (x *TCPCall) Reset() {
 	*x = TCPCall{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4587,7 +4771,7 @@ func (x *TCPCall) String() string {
 func (*TCPCall) ProtoMessage() {}
 
 func (x *TCPCall) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4600,7 +4784,7 @@ func (x *TCPCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPCall.ProtoReflect.Descriptor instead.
 func (*TCPCall) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *TCPCall) GetService() string {
@@ -4652,7 +4836,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4664,7 +4848,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4677,7 +4861,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Grant) GetFrom() *Caller {
@@ -4763,7 +4947,7 @@ type OnRequest struct {
 
 func (x *OnRequest) Reset() {
 	*x = OnRequest{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4775,7 +4959,7 @@ func (x *OnRequest) String() string {
 func (*OnRequest) ProtoMessage() {}
 
 func (x *OnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4788,7 +4972,7 @@ func (x *OnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OnRequest.ProtoReflect.Descriptor instead.
 func (*OnRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *OnRequest) GetApprovers() *Users {
@@ -4820,7 +5004,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4832,7 +5016,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4845,7 +5029,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Approval) GetGrant() string {
@@ -4900,7 +5084,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4912,7 +5096,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4925,7 +5109,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Caller) GetWorkloads() []string {
@@ -5010,7 +5194,7 @@ type Users struct {
 
 func (x *Users) Reset() {
 	*x = Users{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5022,7 +5206,7 @@ func (x *Users) String() string {
 func (*Users) ProtoMessage() {}
 
 func (x *Users) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5035,7 +5219,7 @@ func (x *Users) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Users.ProtoReflect.Descriptor instead.
 func (*Users) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Users) GetProvider() string {
@@ -5103,7 +5287,7 @@ type When struct {
 
 func (x *When) Reset() {
 	*x = When{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5115,7 +5299,7 @@ func (x *When) String() string {
 func (*When) ProtoMessage() {}
 
 func (x *When) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5128,7 +5312,7 @@ func (x *When) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use When.ProtoReflect.Descriptor instead.
 func (*When) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *When) GetHeaders() map[string]*Strings {
@@ -5177,7 +5361,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5189,7 +5373,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5202,7 +5386,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Window) GetZone() string {
@@ -5271,7 +5455,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5283,7 +5467,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5296,7 +5480,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Target) GetServices() []string {
@@ -5380,7 +5564,7 @@ type Except struct {
 
 func (x *Except) Reset() {
 	*x = Except{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5392,7 +5576,7 @@ func (x *Except) String() string {
 func (*Except) ProtoMessage() {}
 
 func (x *Except) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5405,7 +5589,7 @@ func (x *Except) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Except.ProtoReflect.Descriptor instead.
 func (*Except) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Except) GetMethods() []string {
@@ -5452,7 +5636,7 @@ type Block struct {
 
 func (x *Block) Reset() {
 	*x = Block{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5464,7 +5648,7 @@ func (x *Block) String() string {
 func (*Block) ProtoMessage() {}
 
 func (x *Block) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5477,7 +5661,7 @@ func (x *Block) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Block.ProtoReflect.Descriptor instead.
 func (*Block) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Block) GetWorkloads() []string {
@@ -5549,7 +5733,7 @@ type BlockedUsers struct {
 
 func (x *BlockedUsers) Reset() {
 	*x = BlockedUsers{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5561,7 +5745,7 @@ func (x *BlockedUsers) String() string {
 func (*BlockedUsers) ProtoMessage() {}
 
 func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5574,7 +5758,7 @@ func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedUsers.ProtoReflect.Descriptor instead.
 func (*BlockedUsers) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *BlockedUsers) GetProvider() string {
@@ -5632,7 +5816,7 @@ type IdentityProvider struct {
 
 func (x *IdentityProvider) Reset() {
 	*x = IdentityProvider{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5644,7 +5828,7 @@ func (x *IdentityProvider) String() string {
 func (*IdentityProvider) ProtoMessage() {}
 
 func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5657,7 +5841,7 @@ func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityProvider.ProtoReflect.Descriptor instead.
 func (*IdentityProvider) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *IdentityProvider) GetIssuer() string {
@@ -5754,7 +5938,7 @@ type JWKS struct {
 
 func (x *JWKS) Reset() {
 	*x = JWKS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5766,7 +5950,7 @@ func (x *JWKS) String() string {
 func (*JWKS) ProtoMessage() {}
 
 func (x *JWKS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5779,7 +5963,7 @@ func (x *JWKS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JWKS.ProtoReflect.Descriptor instead.
 func (*JWKS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *JWKS) GetUri() string {
@@ -5822,7 +6006,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5834,7 +6018,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5847,7 +6031,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Claim) GetName() string {
@@ -5887,7 +6071,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5899,7 +6083,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5912,7 +6096,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Forward) GetToken() bool {
@@ -5959,7 +6143,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5971,7 +6155,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5984,7 +6168,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Segment) GetNamespaces() []string {
@@ -6068,7 +6252,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6080,7 +6264,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6093,7 +6277,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Exception) GetFinding() string {
@@ -6158,7 +6342,7 @@ type Assertion struct {
 
 func (x *Assertion) Reset() {
 	*x = Assertion{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6170,7 +6354,7 @@ func (x *Assertion) String() string {
 func (*Assertion) ProtoMessage() {}
 
 func (x *Assertion) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6183,7 +6367,7 @@ func (x *Assertion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assertion.ProtoReflect.Descriptor instead.
 func (*Assertion) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Assertion) GetTests() []*Test {
@@ -6222,7 +6406,7 @@ type Statement struct {
 
 func (x *Statement) Reset() {
 	*x = Statement{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6234,7 +6418,7 @@ func (x *Statement) String() string {
 func (*Statement) ProtoMessage() {}
 
 func (x *Statement) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6247,7 +6431,7 @@ func (x *Statement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Statement.ProtoReflect.Descriptor instead.
 func (*Statement) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Statement) GetFrom() *Caller {
@@ -6292,7 +6476,7 @@ type Test struct {
 
 func (x *Test) Reset() {
 	*x = Test{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6304,7 +6488,7 @@ func (x *Test) String() string {
 func (*Test) ProtoMessage() {}
 
 func (x *Test) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6317,7 +6501,7 @@ func (x *Test) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Test.ProtoReflect.Descriptor instead.
 func (*Test) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Test) GetAs() *Subject {
@@ -6386,7 +6570,7 @@ type Subject struct {
 
 func (x *Subject) Reset() {
 	*x = Subject{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6398,7 +6582,7 @@ func (x *Subject) String() string {
 func (*Subject) ProtoMessage() {}
 
 func (x *Subject) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6411,7 +6595,7 @@ func (x *Subject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subject.ProtoReflect.Descriptor instead.
 func (*Subject) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Subject) GetWorkload() string {
@@ -6463,7 +6647,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6475,7 +6659,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6488,7 +6672,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{73}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *User) GetProvider() string {
@@ -6593,7 +6777,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xab\x0e\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xeb\x0e\n" +
 	"\x04Mesh\x12P\n" +
 	"\ftrust_domain\x18\x01 \x01(\tB-\xbaH*r(\x10\x01\x18\xf7\x012!^[a-z0-9]([-a-z0-9._]*[a-z0-9])?$R\vtrustDomain\x12F\n" +
 	"\bsvid_ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationB\x10\xbaH\r\xaa\x01\n" +
@@ -6634,7 +6818,20 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\venvoy_stats\x18\x19 \x01(\tB\x18\xbaH\x11r\x0fR\x00R\x05basicR\x04full\xa8\xa0&\x05R\n" +
 	"envoyStats\x12E\n" +
 	"\x17refuse_without_workload\x18\x1a \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80 \xa8\xa0&\x06R\x15refuseWithoutWorkload\x12X\n" +
-	"\x10accept_addresses\x18\x1b \x03(\v2\x1e.zt.v1alpha1.AcceptedAddressesB\r\xbaH\x06\x92\x01\x03\x10\x80\b\xa8\xa0&\x06R\x0facceptAddresses\"\xe8\x01\n" +
+	"\x10accept_addresses\x18\x1b \x03(\v2\x1e.zt.v1alpha1.AcceptedAddressesB\r\xbaH\x06\x92\x01\x03\x10\x80\b\xa8\xa0&\x06R\x0facceptAddresses\x12>\n" +
+	"\bnetworks\x18\x1c \x03(\v2\x14.zt.v1alpha1.NetworkB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x06R\bnetworks\"\xd4\x02\n" +
+	"\aNetwork\x12B\n" +
+	"\x04name\x18\x01 \x01(\tB.\xbaH'r%\x10\x01\x18(2\x1f^[a-z0-9]([-a-z0-9]*[a-z0-9])?$\xa8\xa0&\x06R\x04name\x12(\n" +
+	"\bclusters\x18\x02 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x06R\bclusters\x12#\n" +
+	"\x05cidrs\x18\x03 \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\x06R\x05cidrs\x12\x1c\n" +
+	"\x06routed\x18\x04 \x01(\bB\x04\xa8\xa0&\x06R\x06routed\x123\n" +
+	"\x0ereachable_from\x18\x05 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x06R\rreachableFrom\x12&\n" +
+	"\aservers\x18\x06 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10\x10\xa8\xa0&\x06R\aservers\x12;\n" +
+	"\agateway\x18\a \x01(\v2\x1b.zt.v1alpha1.NetworkGatewayB\x04\xa8\xa0&\x06R\agateway\"\x94\x01\n" +
+	"\x0eNetworkGateway\x12,\n" +
+	"\taddresses\x18\x01 \x03(\tB\x0e\xbaH\a\x92\x01\x04\b\x01\x10 \xa8\xa0&\x06R\taddresses\x12!\n" +
+	"\x04port\x18\x02 \x01(\rB\r\xbaH\x06*\x04\x18\xff\xff\x03\xa8\xa0&\x06R\x04port\x121\n" +
+	"\x06attest\x18\x03 \x01(\v2\x13.zt.v1alpha1.AttestB\x04\xa8\xa0&\x06R\x06attest\"\xe8\x01\n" +
 	"\fForwardProxy\x12 \n" +
 	"\x03url\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x04\xa8\xa0&\x05R\x03url\x12(\n" +
 	"\bno_proxy\x18\x02 \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\x05R\anoProxy\x12\x1d\n" +
@@ -7153,231 +7350,236 @@ func file_zt_v1alpha1_spec_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_spec_proto_rawDescData
 }
 
-var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
+var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
 var file_zt_v1alpha1_spec_proto_goTypes = []any{
 	(*Document)(nil),                  // 0: zt.v1alpha1.Document
 	(*Strings)(nil),                   // 1: zt.v1alpha1.Strings
 	(*Metadata)(nil),                  // 2: zt.v1alpha1.Metadata
 	(*Mesh)(nil),                      // 3: zt.v1alpha1.Mesh
-	(*ForwardProxy)(nil),              // 4: zt.v1alpha1.ForwardProxy
-	(*ForwardProxyHolders)(nil),       // 5: zt.v1alpha1.ForwardProxyHolders
-	(*VaultPath)(nil),                 // 6: zt.v1alpha1.VaultPath
-	(*Tracing)(nil),                   // 7: zt.v1alpha1.Tracing
-	(*Quota)(nil),                     // 8: zt.v1alpha1.Quota
-	(*Decisions)(nil),                 // 9: zt.v1alpha1.Decisions
-	(*KubernetesCluster)(nil),         // 10: zt.v1alpha1.KubernetesCluster
-	(*SPIRE)(nil),                     // 11: zt.v1alpha1.SPIRE
-	(*SPIREParents)(nil),              // 12: zt.v1alpha1.SPIREParents
-	(*AdminLogin)(nil),                // 13: zt.v1alpha1.AdminLogin
-	(*DNSSuffix)(nil),                 // 14: zt.v1alpha1.DNSSuffix
-	(*FederatedTrustDomain)(nil),      // 15: zt.v1alpha1.FederatedTrustDomain
-	(*BundleEndpoint)(nil),            // 16: zt.v1alpha1.BundleEndpoint
-	(*Workload)(nil),                  // 17: zt.v1alpha1.Workload
-	(*AcceptedAddresses)(nil),         // 18: zt.v1alpha1.AcceptedAddresses
-	(*Attest)(nil),                    // 19: zt.v1alpha1.Attest
-	(*KubernetesEvidence)(nil),        // 20: zt.v1alpha1.KubernetesEvidence
-	(*CertificateEvidence)(nil),       // 21: zt.v1alpha1.CertificateEvidence
-	(*TokenEvidence)(nil),             // 22: zt.v1alpha1.TokenEvidence
-	(*AWSEvidence)(nil),               // 23: zt.v1alpha1.AWSEvidence
-	(*SPIREEvidence)(nil),             // 24: zt.v1alpha1.SPIREEvidence
-	(*ExternalAuthorizer)(nil),        // 25: zt.v1alpha1.ExternalAuthorizer
-	(*Port)(nil),                      // 26: zt.v1alpha1.Port
-	(*Affinity)(nil),                  // 27: zt.v1alpha1.Affinity
-	(*Service)(nil),                   // 28: zt.v1alpha1.Service
-	(*External)(nil),                  // 29: zt.v1alpha1.External
-	(*ExternalTLS)(nil),               // 30: zt.v1alpha1.ExternalTLS
-	(*Credential)(nil),                // 31: zt.v1alpha1.Credential
-	(*CertificateCredential)(nil),     // 32: zt.v1alpha1.CertificateCredential
-	(*LoginClientCredential)(nil),     // 33: zt.v1alpha1.LoginClientCredential
-	(*HeaderCredential)(nil),          // 34: zt.v1alpha1.HeaderCredential
-	(*OAuthCredential)(nil),           // 35: zt.v1alpha1.OAuthCredential
-	(*AWSCredential)(nil),             // 36: zt.v1alpha1.AWSCredential
-	(*CredentialSource)(nil),          // 37: zt.v1alpha1.CredentialSource
-	(*VaultSecret)(nil),               // 38: zt.v1alpha1.VaultSecret
-	(*KubernetesSecret)(nil),          // 39: zt.v1alpha1.KubernetesSecret
-	(*EdgeGateway)(nil),               // 40: zt.v1alpha1.EdgeGateway
-	(*GatewayListener)(nil),           // 41: zt.v1alpha1.GatewayListener
-	(*ACME)(nil),                      // 42: zt.v1alpha1.ACME
-	(*GatewayLogin)(nil),              // 43: zt.v1alpha1.GatewayLogin
-	(*EdgeRoute)(nil),                 // 44: zt.v1alpha1.EdgeRoute
-	(*RouteRule)(nil),                 // 45: zt.v1alpha1.RouteRule
-	(*RouteBackend)(nil),              // 46: zt.v1alpha1.RouteBackend
-	(*RouteRedirect)(nil),             // 47: zt.v1alpha1.RouteRedirect
-	(*HeaderChanges)(nil),             // 48: zt.v1alpha1.HeaderChanges
-	(*CORS)(nil),                      // 49: zt.v1alpha1.CORS
-	(*GatewayEgress)(nil),             // 50: zt.v1alpha1.GatewayEgress
-	(*TCPCall)(nil),                   // 51: zt.v1alpha1.TCPCall
-	(*Grant)(nil),                     // 52: zt.v1alpha1.Grant
-	(*OnRequest)(nil),                 // 53: zt.v1alpha1.OnRequest
-	(*Approval)(nil),                  // 54: zt.v1alpha1.Approval
-	(*Caller)(nil),                    // 55: zt.v1alpha1.Caller
-	(*Users)(nil),                     // 56: zt.v1alpha1.Users
-	(*When)(nil),                      // 57: zt.v1alpha1.When
-	(*Window)(nil),                    // 58: zt.v1alpha1.Window
-	(*Target)(nil),                    // 59: zt.v1alpha1.Target
-	(*Except)(nil),                    // 60: zt.v1alpha1.Except
-	(*Block)(nil),                     // 61: zt.v1alpha1.Block
-	(*BlockedUsers)(nil),              // 62: zt.v1alpha1.BlockedUsers
-	(*IdentityProvider)(nil),          // 63: zt.v1alpha1.IdentityProvider
-	(*JWKS)(nil),                      // 64: zt.v1alpha1.JWKS
-	(*Claim)(nil),                     // 65: zt.v1alpha1.Claim
-	(*Forward)(nil),                   // 66: zt.v1alpha1.Forward
-	(*Segment)(nil),                   // 67: zt.v1alpha1.Segment
-	(*Exception)(nil),                 // 68: zt.v1alpha1.Exception
-	(*Assertion)(nil),                 // 69: zt.v1alpha1.Assertion
-	(*Statement)(nil),                 // 70: zt.v1alpha1.Statement
-	(*Test)(nil),                      // 71: zt.v1alpha1.Test
-	(*Subject)(nil),                   // 72: zt.v1alpha1.Subject
-	(*User)(nil),                      // 73: zt.v1alpha1.User
-	nil,                               // 74: zt.v1alpha1.Metadata.LabelsEntry
-	nil,                               // 75: zt.v1alpha1.Metadata.AnnotationsEntry
-	nil,                               // 76: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	nil,                               // 77: zt.v1alpha1.OAuthCredential.ParametersEntry
-	nil,                               // 78: zt.v1alpha1.RouteRule.HeadersEntry
-	nil,                               // 79: zt.v1alpha1.HeaderChanges.SetEntry
-	nil,                               // 80: zt.v1alpha1.HeaderChanges.AddEntry
-	nil,                               // 81: zt.v1alpha1.Users.ClaimsEntry
-	nil,                               // 82: zt.v1alpha1.When.HeadersEntry
-	nil,                               // 83: zt.v1alpha1.Forward.HeadersEntry
-	nil,                               // 84: zt.v1alpha1.Test.HeadersEntry
-	nil,                               // 85: zt.v1alpha1.User.ClaimsEntry
-	(*durationpb.Duration)(nil),       // 86: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),     // 87: google.protobuf.Timestamp
-	(*descriptorpb.FieldOptions)(nil), // 88: google.protobuf.FieldOptions
+	(*Network)(nil),                   // 4: zt.v1alpha1.Network
+	(*NetworkGateway)(nil),            // 5: zt.v1alpha1.NetworkGateway
+	(*ForwardProxy)(nil),              // 6: zt.v1alpha1.ForwardProxy
+	(*ForwardProxyHolders)(nil),       // 7: zt.v1alpha1.ForwardProxyHolders
+	(*VaultPath)(nil),                 // 8: zt.v1alpha1.VaultPath
+	(*Tracing)(nil),                   // 9: zt.v1alpha1.Tracing
+	(*Quota)(nil),                     // 10: zt.v1alpha1.Quota
+	(*Decisions)(nil),                 // 11: zt.v1alpha1.Decisions
+	(*KubernetesCluster)(nil),         // 12: zt.v1alpha1.KubernetesCluster
+	(*SPIRE)(nil),                     // 13: zt.v1alpha1.SPIRE
+	(*SPIREParents)(nil),              // 14: zt.v1alpha1.SPIREParents
+	(*AdminLogin)(nil),                // 15: zt.v1alpha1.AdminLogin
+	(*DNSSuffix)(nil),                 // 16: zt.v1alpha1.DNSSuffix
+	(*FederatedTrustDomain)(nil),      // 17: zt.v1alpha1.FederatedTrustDomain
+	(*BundleEndpoint)(nil),            // 18: zt.v1alpha1.BundleEndpoint
+	(*Workload)(nil),                  // 19: zt.v1alpha1.Workload
+	(*AcceptedAddresses)(nil),         // 20: zt.v1alpha1.AcceptedAddresses
+	(*Attest)(nil),                    // 21: zt.v1alpha1.Attest
+	(*KubernetesEvidence)(nil),        // 22: zt.v1alpha1.KubernetesEvidence
+	(*CertificateEvidence)(nil),       // 23: zt.v1alpha1.CertificateEvidence
+	(*TokenEvidence)(nil),             // 24: zt.v1alpha1.TokenEvidence
+	(*AWSEvidence)(nil),               // 25: zt.v1alpha1.AWSEvidence
+	(*SPIREEvidence)(nil),             // 26: zt.v1alpha1.SPIREEvidence
+	(*ExternalAuthorizer)(nil),        // 27: zt.v1alpha1.ExternalAuthorizer
+	(*Port)(nil),                      // 28: zt.v1alpha1.Port
+	(*Affinity)(nil),                  // 29: zt.v1alpha1.Affinity
+	(*Service)(nil),                   // 30: zt.v1alpha1.Service
+	(*External)(nil),                  // 31: zt.v1alpha1.External
+	(*ExternalTLS)(nil),               // 32: zt.v1alpha1.ExternalTLS
+	(*Credential)(nil),                // 33: zt.v1alpha1.Credential
+	(*CertificateCredential)(nil),     // 34: zt.v1alpha1.CertificateCredential
+	(*LoginClientCredential)(nil),     // 35: zt.v1alpha1.LoginClientCredential
+	(*HeaderCredential)(nil),          // 36: zt.v1alpha1.HeaderCredential
+	(*OAuthCredential)(nil),           // 37: zt.v1alpha1.OAuthCredential
+	(*AWSCredential)(nil),             // 38: zt.v1alpha1.AWSCredential
+	(*CredentialSource)(nil),          // 39: zt.v1alpha1.CredentialSource
+	(*VaultSecret)(nil),               // 40: zt.v1alpha1.VaultSecret
+	(*KubernetesSecret)(nil),          // 41: zt.v1alpha1.KubernetesSecret
+	(*EdgeGateway)(nil),               // 42: zt.v1alpha1.EdgeGateway
+	(*GatewayListener)(nil),           // 43: zt.v1alpha1.GatewayListener
+	(*ACME)(nil),                      // 44: zt.v1alpha1.ACME
+	(*GatewayLogin)(nil),              // 45: zt.v1alpha1.GatewayLogin
+	(*EdgeRoute)(nil),                 // 46: zt.v1alpha1.EdgeRoute
+	(*RouteRule)(nil),                 // 47: zt.v1alpha1.RouteRule
+	(*RouteBackend)(nil),              // 48: zt.v1alpha1.RouteBackend
+	(*RouteRedirect)(nil),             // 49: zt.v1alpha1.RouteRedirect
+	(*HeaderChanges)(nil),             // 50: zt.v1alpha1.HeaderChanges
+	(*CORS)(nil),                      // 51: zt.v1alpha1.CORS
+	(*GatewayEgress)(nil),             // 52: zt.v1alpha1.GatewayEgress
+	(*TCPCall)(nil),                   // 53: zt.v1alpha1.TCPCall
+	(*Grant)(nil),                     // 54: zt.v1alpha1.Grant
+	(*OnRequest)(nil),                 // 55: zt.v1alpha1.OnRequest
+	(*Approval)(nil),                  // 56: zt.v1alpha1.Approval
+	(*Caller)(nil),                    // 57: zt.v1alpha1.Caller
+	(*Users)(nil),                     // 58: zt.v1alpha1.Users
+	(*When)(nil),                      // 59: zt.v1alpha1.When
+	(*Window)(nil),                    // 60: zt.v1alpha1.Window
+	(*Target)(nil),                    // 61: zt.v1alpha1.Target
+	(*Except)(nil),                    // 62: zt.v1alpha1.Except
+	(*Block)(nil),                     // 63: zt.v1alpha1.Block
+	(*BlockedUsers)(nil),              // 64: zt.v1alpha1.BlockedUsers
+	(*IdentityProvider)(nil),          // 65: zt.v1alpha1.IdentityProvider
+	(*JWKS)(nil),                      // 66: zt.v1alpha1.JWKS
+	(*Claim)(nil),                     // 67: zt.v1alpha1.Claim
+	(*Forward)(nil),                   // 68: zt.v1alpha1.Forward
+	(*Segment)(nil),                   // 69: zt.v1alpha1.Segment
+	(*Exception)(nil),                 // 70: zt.v1alpha1.Exception
+	(*Assertion)(nil),                 // 71: zt.v1alpha1.Assertion
+	(*Statement)(nil),                 // 72: zt.v1alpha1.Statement
+	(*Test)(nil),                      // 73: zt.v1alpha1.Test
+	(*Subject)(nil),                   // 74: zt.v1alpha1.Subject
+	(*User)(nil),                      // 75: zt.v1alpha1.User
+	nil,                               // 76: zt.v1alpha1.Metadata.LabelsEntry
+	nil,                               // 77: zt.v1alpha1.Metadata.AnnotationsEntry
+	nil,                               // 78: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	nil,                               // 79: zt.v1alpha1.OAuthCredential.ParametersEntry
+	nil,                               // 80: zt.v1alpha1.RouteRule.HeadersEntry
+	nil,                               // 81: zt.v1alpha1.HeaderChanges.SetEntry
+	nil,                               // 82: zt.v1alpha1.HeaderChanges.AddEntry
+	nil,                               // 83: zt.v1alpha1.Users.ClaimsEntry
+	nil,                               // 84: zt.v1alpha1.When.HeadersEntry
+	nil,                               // 85: zt.v1alpha1.Forward.HeadersEntry
+	nil,                               // 86: zt.v1alpha1.Test.HeadersEntry
+	nil,                               // 87: zt.v1alpha1.User.ClaimsEntry
+	(*durationpb.Duration)(nil),       // 88: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),     // 89: google.protobuf.Timestamp
+	(*descriptorpb.FieldOptions)(nil), // 90: google.protobuf.FieldOptions
 }
 var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	2,   // 0: zt.v1alpha1.Document.metadata:type_name -> zt.v1alpha1.Metadata
 	3,   // 1: zt.v1alpha1.Document.mesh:type_name -> zt.v1alpha1.Mesh
-	17,  // 2: zt.v1alpha1.Document.workload:type_name -> zt.v1alpha1.Workload
-	52,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
-	69,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
-	28,  // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
-	61,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
-	63,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
-	67,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
-	68,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
-	31,  // 10: zt.v1alpha1.Document.credential:type_name -> zt.v1alpha1.Credential
-	40,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
-	44,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
-	74,  // 13: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
-	75,  // 14: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
-	86,  // 15: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
-	86,  // 16: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
-	15,  // 17: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
-	14,  // 18: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
-	11,  // 19: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
-	13,  // 20: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
-	86,  // 21: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
-	86,  // 22: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
-	86,  // 23: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
-	10,  // 24: zt.v1alpha1.Mesh.kubernetes:type_name -> zt.v1alpha1.KubernetesCluster
-	9,   // 25: zt.v1alpha1.Mesh.decisions:type_name -> zt.v1alpha1.Decisions
-	8,   // 26: zt.v1alpha1.Mesh.quotas:type_name -> zt.v1alpha1.Quota
-	7,   // 27: zt.v1alpha1.Mesh.tracing:type_name -> zt.v1alpha1.Tracing
-	4,   // 28: zt.v1alpha1.Mesh.forward_proxy:type_name -> zt.v1alpha1.ForwardProxy
-	6,   // 29: zt.v1alpha1.Mesh.vault_paths:type_name -> zt.v1alpha1.VaultPath
-	18,  // 30: zt.v1alpha1.Mesh.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
-	5,   // 31: zt.v1alpha1.ForwardProxy.holders:type_name -> zt.v1alpha1.ForwardProxyHolders
-	34,  // 32: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
-	35,  // 33: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	36,  // 34: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
-	76,  // 35: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	12,  // 36: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
-	56,  // 37: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
-	86,  // 38: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
-	16,  // 39: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
-	26,  // 40: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
-	51,  // 41: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
-	25,  // 42: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
-	19,  // 43: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
-	18,  // 44: zt.v1alpha1.Workload.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
-	21,  // 45: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
-	22,  // 46: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
-	23,  // 47: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
-	24,  // 48: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
-	20,  // 49: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
-	56,  // 50: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
-	86,  // 51: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
-	86,  // 52: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
-	86,  // 53: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
-	27,  // 54: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
-	29,  // 55: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
-	30,  // 56: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
-	86,  // 57: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
-	86,  // 58: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
-	34,  // 59: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
-	35,  // 60: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	36,  // 61: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
-	37,  // 62: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
-	86,  // 63: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
-	32,  // 64: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
-	33,  // 65: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
-	77,  // 66: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
-	38,  // 67: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
-	39,  // 68: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
-	50,  // 69: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
-	19,  // 70: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
-	41,  // 71: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
-	42,  // 72: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
-	43,  // 73: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
-	86,  // 74: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
-	86,  // 75: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
-	86,  // 76: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
-	45,  // 77: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
-	49,  // 78: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
-	78,  // 79: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
-	46,  // 80: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
-	47,  // 81: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
-	48,  // 82: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
-	48,  // 83: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
-	79,  // 84: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
-	80,  // 85: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
-	86,  // 86: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
-	55,  // 87: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
-	59,  // 88: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
-	57,  // 89: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
-	87,  // 90: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
-	53,  // 91: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
-	54,  // 92: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
-	56,  // 93: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
-	86,  // 94: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
-	56,  // 95: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
-	81,  // 96: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
-	86,  // 97: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
-	82,  // 98: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
-	58,  // 99: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
-	60,  // 100: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
-	62,  // 101: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
-	87,  // 102: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
-	64,  // 103: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
-	86,  // 104: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
-	65,  // 105: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
-	66,  // 106: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
-	83,  // 107: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
-	86,  // 108: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
-	86,  // 109: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
-	87,  // 110: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
-	71,  // 111: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
-	70,  // 112: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
-	70,  // 113: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
-	55,  // 114: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
-	59,  // 115: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
-	72,  // 116: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
-	87,  // 117: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
-	84,  // 118: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
-	73,  // 119: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
-	85,  // 120: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
-	87,  // 121: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
-	1,   // 122: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 123: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 124: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 125: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	88,  // 126: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
-	127, // [127:127] is the sub-list for method output_type
-	127, // [127:127] is the sub-list for method input_type
-	127, // [127:127] is the sub-list for extension type_name
-	126, // [126:127] is the sub-list for extension extendee
-	0,   // [0:126] is the sub-list for field type_name
+	19,  // 2: zt.v1alpha1.Document.workload:type_name -> zt.v1alpha1.Workload
+	54,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
+	71,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
+	30,  // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
+	63,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
+	65,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
+	69,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
+	70,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
+	33,  // 10: zt.v1alpha1.Document.credential:type_name -> zt.v1alpha1.Credential
+	42,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
+	46,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
+	76,  // 13: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
+	77,  // 14: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
+	88,  // 15: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
+	88,  // 16: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
+	17,  // 17: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
+	16,  // 18: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
+	13,  // 19: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
+	15,  // 20: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
+	88,  // 21: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
+	88,  // 22: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
+	88,  // 23: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
+	12,  // 24: zt.v1alpha1.Mesh.kubernetes:type_name -> zt.v1alpha1.KubernetesCluster
+	11,  // 25: zt.v1alpha1.Mesh.decisions:type_name -> zt.v1alpha1.Decisions
+	10,  // 26: zt.v1alpha1.Mesh.quotas:type_name -> zt.v1alpha1.Quota
+	9,   // 27: zt.v1alpha1.Mesh.tracing:type_name -> zt.v1alpha1.Tracing
+	6,   // 28: zt.v1alpha1.Mesh.forward_proxy:type_name -> zt.v1alpha1.ForwardProxy
+	8,   // 29: zt.v1alpha1.Mesh.vault_paths:type_name -> zt.v1alpha1.VaultPath
+	20,  // 30: zt.v1alpha1.Mesh.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
+	4,   // 31: zt.v1alpha1.Mesh.networks:type_name -> zt.v1alpha1.Network
+	5,   // 32: zt.v1alpha1.Network.gateway:type_name -> zt.v1alpha1.NetworkGateway
+	21,  // 33: zt.v1alpha1.NetworkGateway.attest:type_name -> zt.v1alpha1.Attest
+	7,   // 34: zt.v1alpha1.ForwardProxy.holders:type_name -> zt.v1alpha1.ForwardProxyHolders
+	36,  // 35: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
+	37,  // 36: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	38,  // 37: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
+	78,  // 38: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	14,  // 39: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
+	58,  // 40: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
+	88,  // 41: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
+	18,  // 42: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
+	28,  // 43: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
+	53,  // 44: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
+	27,  // 45: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
+	21,  // 46: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
+	20,  // 47: zt.v1alpha1.Workload.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
+	23,  // 48: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
+	24,  // 49: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
+	25,  // 50: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
+	26,  // 51: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
+	22,  // 52: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
+	58,  // 53: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
+	88,  // 54: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
+	88,  // 55: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
+	88,  // 56: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
+	29,  // 57: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
+	31,  // 58: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
+	32,  // 59: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
+	88,  // 60: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
+	88,  // 61: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
+	36,  // 62: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
+	37,  // 63: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	38,  // 64: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
+	39,  // 65: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
+	88,  // 66: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
+	34,  // 67: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
+	35,  // 68: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
+	79,  // 69: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
+	40,  // 70: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
+	41,  // 71: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
+	52,  // 72: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
+	21,  // 73: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
+	43,  // 74: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
+	44,  // 75: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
+	45,  // 76: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
+	88,  // 77: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
+	88,  // 78: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
+	88,  // 79: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
+	47,  // 80: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
+	51,  // 81: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
+	80,  // 82: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
+	48,  // 83: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
+	49,  // 84: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
+	50,  // 85: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
+	50,  // 86: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
+	81,  // 87: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
+	82,  // 88: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
+	88,  // 89: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
+	57,  // 90: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
+	61,  // 91: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
+	59,  // 92: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
+	89,  // 93: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
+	55,  // 94: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
+	56,  // 95: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
+	58,  // 96: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
+	88,  // 97: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
+	58,  // 98: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
+	83,  // 99: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
+	88,  // 100: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
+	84,  // 101: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
+	60,  // 102: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
+	62,  // 103: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
+	64,  // 104: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
+	89,  // 105: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
+	66,  // 106: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
+	88,  // 107: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
+	67,  // 108: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
+	68,  // 109: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
+	85,  // 110: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
+	88,  // 111: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
+	88,  // 112: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
+	89,  // 113: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
+	73,  // 114: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
+	72,  // 115: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
+	72,  // 116: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
+	57,  // 117: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
+	61,  // 118: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
+	74,  // 119: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
+	89,  // 120: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
+	86,  // 121: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
+	75,  // 122: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
+	87,  // 123: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
+	89,  // 124: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
+	1,   // 125: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 126: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 127: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 128: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	90,  // 129: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
+	130, // [130:130] is the sub-list for method output_type
+	130, // [130:130] is the sub-list for method input_type
+	130, // [130:130] is the sub-list for extension type_name
+	129, // [129:130] is the sub-list for extension extendee
+	0,   // [0:129] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_spec_proto_init() }
@@ -7399,16 +7601,16 @@ func file_zt_v1alpha1_spec_proto_init() {
 		(*Document_EdgeGateway)(nil),
 		(*Document_EdgeRoute)(nil),
 	}
-	file_zt_v1alpha1_spec_proto_msgTypes[7].OneofWrappers = []any{}
-	file_zt_v1alpha1_spec_proto_msgTypes[40].OneofWrappers = []any{}
-	file_zt_v1alpha1_spec_proto_msgTypes[46].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[9].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[42].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[48].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_spec_proto_rawDesc), len(file_zt_v1alpha1_spec_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   86,
+			NumMessages:   88,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

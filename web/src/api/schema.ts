@@ -1613,6 +1613,8 @@ export interface components {
             notListening?: string[];
             furtherAddresses?: string[];
             problems?: components["schemas"]["v1alpha1Diagnosis"][];
+            network?: string;
+            crossesNetworks?: boolean;
         };
         v1alpha1ProxyReceipt: {
             instance?: string;
@@ -2556,6 +2558,7 @@ export interface components {
             envoyStats?: string;
             refuseWithoutWorkload?: string[];
             acceptAddresses?: components["schemas"]["v1alpha1AcceptedAddresses"][];
+            networks?: components["schemas"]["v1alpha1Network"][];
         };
         v1alpha1Metadata: {
             namespace?: string;
@@ -2566,6 +2569,20 @@ export interface components {
             annotations?: {
                 [key: string]: string;
             };
+        };
+        v1alpha1Network: {
+            name?: string;
+            clusters?: string[];
+            cidrs?: string[];
+            routed?: boolean;
+            reachableFrom?: string[];
+            servers?: string[];
+            gateway?: components["schemas"]["v1alpha1NetworkGateway"];
+        };
+        v1alpha1NetworkGateway: {
+            addresses?: string[];
+            port?: number;
+            attest?: components["schemas"]["v1alpha1Attest"];
         };
         v1alpha1OAuthCredential: {
             tokenURL?: string;

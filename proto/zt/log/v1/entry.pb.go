@@ -3707,7 +3707,15 @@ type Instance struct {
 	// Whether the instance's agent is starting for the first time, next to an application that may already receive
 	// calls. Callers dial the application directly until `intercepts` is set, and the agent clears this field a
 	// little later. Since format 6.
-	Joining       bool `protobuf:"varint,26,opt,name=joining,proto3" json:"joining,omitempty"`
+	Joining bool `protobuf:"varint,26,opt,name=joining,proto3" json:"joining,omitempty"`
+	// The network whose gateway observed `proven_address` and relayed the connection. Empty if a server observed the
+	// address itself. Since format 6.
+	Network string `protobuf:"bytes,27,opt,name=network,proto3" json:"network,omitempty"`
+	// The ports on which the instance's proxy has confirmed a listener at its current address, sorted. They are
+	// recorded only for the instances of networks that have a gateway. Since format 6.
+	ConfirmedPorts []uint32 `protobuf:"varint,28,rep,packed,name=confirmed_ports,json=confirmedPorts,proto3" json:"confirmed_ports,omitempty"`
+	// When the instance of a network gateway last announced that it would end its open connections. Since format 6.
+	DrainedAt     *timestamppb.Timestamp `protobuf:"bytes,29,opt,name=drained_at,json=drainedAt,proto3" json:"drained_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3915,6 +3923,27 @@ func (x *Instance) GetJoining() bool {
 		return x.Joining
 	}
 	return false
+}
+
+func (x *Instance) GetNetwork() string {
+	if x != nil {
+		return x.Network
+	}
+	return ""
+}
+
+func (x *Instance) GetConfirmedPorts() []uint32 {
+	if x != nil {
+		return x.ConfirmedPorts
+	}
+	return nil
+}
+
+func (x *Instance) GetDrainedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.DrainedAt
+	}
+	return nil
 }
 
 // FurtherAddress is an address that a host has in addition to its instance's address. Since format 6.
@@ -4217,9 +4246,13 @@ func (x *Redeemed) GetExpires() *timestamppb.Timestamp {
 // Endpoints is a log entry that removes instances from load balancing or adds them back. Unknown instance IDs
 // are ignored, because an instance may be deregistered before the entry is applied.
 type Endpoints struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Withdraw      []string               `protobuf:"bytes,1,rep,name=withdraw,proto3" json:"withdraw,omitempty"`
-	Restore       []string               `protobuf:"bytes,2,rep,name=restore,proto3" json:"restore,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Withdraw []string               `protobuf:"bytes,1,rep,name=withdraw,proto3" json:"withdraw,omitempty"`
+	Restore  []string               `protobuf:"bytes,2,rep,name=restore,proto3" json:"restore,omitempty"`
+	// New values of Instance.confirmed_ports. Since format 6.
+	Confirmed []*ConfirmedPorts `protobuf:"bytes,3,rep,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// The instances whose Instance.drained_at is set to the time of the entry. Since format 6.
+	Drained       []string `protobuf:"bytes,4,rep,name=drained,proto3" json:"drained,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4268,6 +4301,82 @@ func (x *Endpoints) GetRestore() []string {
 	return nil
 }
 
+func (x *Endpoints) GetConfirmed() []*ConfirmedPorts {
+	if x != nil {
+		return x.Confirmed
+	}
+	return nil
+}
+
+func (x *Endpoints) GetDrained() []string {
+	if x != nil {
+		return x.Drained
+	}
+	return nil
+}
+
+// ConfirmedPorts lists the ports on which an instance's proxy listens. Since format 6.
+type ConfirmedPorts struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
+	// The value of Instance.address that the proxy confirmed. The item is ignored if the instance has moved since.
+	Address       string   `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Ports         []uint32 `protobuf:"varint,3,rep,packed,name=ports,proto3" json:"ports,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmedPorts) Reset() {
+	*x = ConfirmedPorts{}
+	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmedPorts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmedPorts) ProtoMessage() {}
+
+func (x *ConfirmedPorts) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmedPorts.ProtoReflect.Descriptor instead.
+func (*ConfirmedPorts) Descriptor() ([]byte, []int) {
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *ConfirmedPorts) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
+}
+
+func (x *ConfirmedPorts) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *ConfirmedPorts) GetPorts() []uint32 {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
 type Deregister struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
@@ -4282,7 +4391,7 @@ type Deregister struct {
 
 func (x *Deregister) Reset() {
 	*x = Deregister{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4294,7 +4403,7 @@ func (x *Deregister) String() string {
 func (*Deregister) ProtoMessage() {}
 
 func (x *Deregister) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[45]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4307,7 +4416,7 @@ func (x *Deregister) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deregister.ProtoReflect.Descriptor instead.
 func (*Deregister) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{45}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Deregister) GetInstance() string {
@@ -4345,14 +4454,16 @@ type Place struct {
 	// The new value of Instance.further_addresses. If unset, the value is unchanged. Since format 6.
 	FurtherAddresses *FurtherAddresses `protobuf:"bytes,11,opt,name=further_addresses,json=furtherAddresses,proto3" json:"further_addresses,omitempty"`
 	// If true, Instance.joining is cleared. Since format 6.
-	Joined        bool `protobuf:"varint,12,opt,name=joined,proto3" json:"joined,omitempty"`
+	Joined bool `protobuf:"varint,12,opt,name=joined,proto3" json:"joined,omitempty"`
+	// The new value of Instance.network. If unset, the value is unchanged. Since format 6.
+	Network       *string `protobuf:"bytes,13,opt,name=network,proto3,oneof" json:"network,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Place) Reset() {
 	*x = Place{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4364,7 +4475,7 @@ func (x *Place) String() string {
 func (*Place) ProtoMessage() {}
 
 func (x *Place) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[46]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4377,7 +4488,7 @@ func (x *Place) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Place.ProtoReflect.Descriptor instead.
 func (*Place) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{46}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Place) GetInstance() string {
@@ -4457,6 +4568,13 @@ func (x *Place) GetJoined() bool {
 	return false
 }
 
+func (x *Place) GetNetwork() string {
+	if x != nil && x.Network != nil {
+		return *x.Network
+	}
+	return ""
+}
+
 type Admin struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4496,7 +4614,7 @@ type Admin struct {
 
 func (x *Admin) Reset() {
 	*x = Admin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4508,7 +4626,7 @@ func (x *Admin) String() string {
 func (*Admin) ProtoMessage() {}
 
 func (x *Admin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[47]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4521,7 +4639,7 @@ func (x *Admin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Admin.ProtoReflect.Descriptor instead.
 func (*Admin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{47}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Admin) GetName() string {
@@ -4625,7 +4743,7 @@ type PutAdmin struct {
 
 func (x *PutAdmin) Reset() {
 	*x = PutAdmin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4637,7 +4755,7 @@ func (x *PutAdmin) String() string {
 func (*PutAdmin) ProtoMessage() {}
 
 func (x *PutAdmin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[48]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4650,7 +4768,7 @@ func (x *PutAdmin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutAdmin.ProtoReflect.Descriptor instead.
 func (*PutAdmin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{48}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PutAdmin) GetAdmin() *Admin {
@@ -4676,7 +4794,7 @@ type DeleteAdmin struct {
 
 func (x *DeleteAdmin) Reset() {
 	*x = DeleteAdmin{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4688,7 +4806,7 @@ func (x *DeleteAdmin) String() string {
 func (*DeleteAdmin) ProtoMessage() {}
 
 func (x *DeleteAdmin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[49]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4701,7 +4819,7 @@ func (x *DeleteAdmin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAdmin.ProtoReflect.Descriptor instead.
 func (*DeleteAdmin) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{49}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DeleteAdmin) GetName() string {
@@ -4731,7 +4849,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4743,7 +4861,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[50]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4756,7 +4874,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{50}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Server) GetId() string {
@@ -4824,7 +4942,7 @@ type PutServer struct {
 
 func (x *PutServer) Reset() {
 	*x = PutServer{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4836,7 +4954,7 @@ func (x *PutServer) String() string {
 func (*PutServer) ProtoMessage() {}
 
 func (x *PutServer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[51]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4849,7 +4967,7 @@ func (x *PutServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutServer.ProtoReflect.Descriptor instead.
 func (*PutServer) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{51}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PutServer) GetServer() *Server {
@@ -4868,7 +4986,7 @@ type DeleteServer struct {
 
 func (x *DeleteServer) Reset() {
 	*x = DeleteServer{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4880,7 +4998,7 @@ func (x *DeleteServer) String() string {
 func (*DeleteServer) ProtoMessage() {}
 
 func (x *DeleteServer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[52]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4893,7 +5011,7 @@ func (x *DeleteServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteServer.ProtoReflect.Descriptor instead.
 func (*DeleteServer) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{52}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DeleteServer) GetId() string {
@@ -4932,7 +5050,7 @@ type AnchorJournal struct {
 
 func (x *AnchorJournal) Reset() {
 	*x = AnchorJournal{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[53]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4944,7 +5062,7 @@ func (x *AnchorJournal) String() string {
 func (*AnchorJournal) ProtoMessage() {}
 
 func (x *AnchorJournal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[53]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4957,7 +5075,7 @@ func (x *AnchorJournal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnchorJournal.ProtoReflect.Descriptor instead.
 func (*AnchorJournal) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{53}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *AnchorJournal) GetServer() string {
@@ -5023,7 +5141,7 @@ type AcceptJournal struct {
 
 func (x *AcceptJournal) Reset() {
 	*x = AcceptJournal{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[54]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5035,7 +5153,7 @@ func (x *AcceptJournal) String() string {
 func (*AcceptJournal) ProtoMessage() {}
 
 func (x *AcceptJournal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[54]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5048,7 +5166,7 @@ func (x *AcceptJournal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptJournal.ProtoReflect.Descriptor instead.
 func (*AcceptJournal) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{54}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AcceptJournal) GetServer() string {
@@ -5080,7 +5198,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_zt_log_v1_entry_proto_msgTypes[55]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5092,7 +5210,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_log_v1_entry_proto_msgTypes[55]
+	mi := &file_zt_log_v1_entry_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5105,7 +5223,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{55}
+	return file_zt_log_v1_entry_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Access) GetKind() string {
@@ -5409,7 +5527,7 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\vsecret_hash\x18\x02 \x01(\fR\n" +
 	"secretHash\x12/\n" +
 	"\binstance\x18\x03 \x01(\v2\x13.zt.log.v1.InstanceR\binstance\x12)\n" +
-	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\xa0\a\n" +
+	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\x9e\b\n" +
 	"\bInstance\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -5438,7 +5556,11 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\x03pod\x18\x17 \x01(\v2\x0e.zt.log.v1.PodR\x03pod\x12%\n" +
 	"\x0eproven_address\x18\x18 \x01(\tR\rprovenAddress\x12F\n" +
 	"\x11further_addresses\x18\x19 \x03(\v2\x19.zt.log.v1.FurtherAddressR\x10furtherAddresses\x12\x18\n" +
-	"\ajoining\x18\x1a \x01(\bR\ajoining\"M\n" +
+	"\ajoining\x18\x1a \x01(\bR\ajoining\x12\x18\n" +
+	"\anetwork\x18\x1b \x01(\tR\anetwork\x12'\n" +
+	"\x0fconfirmed_ports\x18\x1c \x03(\rR\x0econfirmedPorts\x129\n" +
+	"\n" +
+	"drained_at\x18\x1d \x01(\v2\x1a.google.protobuf.TimestampR\tdrainedAt\"M\n" +
 	"\x0eFurtherAddress\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12!\n" +
 	"\fclosed_ports\x18\x02 \x03(\rR\vclosedPorts\"K\n" +
@@ -5457,14 +5579,20 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vsecret_hash\x18\x02 \x01(\fR\n" +
 	"secretHash\x124\n" +
-	"\aexpires\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\"A\n" +
+	"\aexpires\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\"\x94\x01\n" +
 	"\tEndpoints\x12\x1a\n" +
 	"\bwithdraw\x18\x01 \x03(\tR\bwithdraw\x12\x18\n" +
-	"\arestore\x18\x02 \x03(\tR\arestore\"q\n" +
+	"\arestore\x18\x02 \x03(\tR\arestore\x127\n" +
+	"\tconfirmed\x18\x03 \x03(\v2\x19.zt.log.v1.ConfirmedPortsR\tconfirmed\x12\x18\n" +
+	"\adrained\x18\x04 \x03(\tR\adrained\"\\\n" +
+	"\x0eConfirmedPorts\x12\x1a\n" +
+	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x14\n" +
+	"\x05ports\x18\x03 \x03(\rR\x05ports\"q\n" +
 	"\n" +
 	"Deregister\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12G\n" +
-	"\x11certificate_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x10certificateUntil\"\xa1\x03\n" +
+	"\x11certificate_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x10certificateUntil\"\xcc\x03\n" +
 	"\x05Place\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x16\n" +
@@ -5479,10 +5607,13 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\x0eegress_address\x18\n" +
 	" \x01(\tR\regressAddress\x12H\n" +
 	"\x11further_addresses\x18\v \x01(\v2\x1b.zt.log.v1.FurtherAddressesR\x10furtherAddresses\x12\x16\n" +
-	"\x06joined\x18\f \x01(\bR\x06joinedB\r\n" +
+	"\x06joined\x18\f \x01(\bR\x06joined\x12\x1d\n" +
+	"\anetwork\x18\r \x01(\tH\x02R\anetwork\x88\x01\x01B\r\n" +
 	"\v_interceptsB\f\n" +
 	"\n" +
-	"_proxyless\"\xe9\x02\n" +
+	"_proxylessB\n" +
+	"\n" +
+	"\b_network\"\xe9\x02\n" +
 	"\x05Admin\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\x12\x1e\n" +
@@ -5554,7 +5685,7 @@ func file_zt_log_v1_entry_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_log_v1_entry_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_log_v1_entry_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
+var file_zt_log_v1_entry_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_zt_log_v1_entry_proto_goTypes = []any{
 	(InstanceState)(0),            // 0: zt.log.v1.InstanceState
 	(*Entry)(nil),                 // 1: zt.log.v1.Entry
@@ -5602,29 +5733,30 @@ var file_zt_log_v1_entry_proto_goTypes = []any{
 	(*RenewKey)(nil),              // 43: zt.log.v1.RenewKey
 	(*Redeemed)(nil),              // 44: zt.log.v1.Redeemed
 	(*Endpoints)(nil),             // 45: zt.log.v1.Endpoints
-	(*Deregister)(nil),            // 46: zt.log.v1.Deregister
-	(*Place)(nil),                 // 47: zt.log.v1.Place
-	(*Admin)(nil),                 // 48: zt.log.v1.Admin
-	(*PutAdmin)(nil),              // 49: zt.log.v1.PutAdmin
-	(*DeleteAdmin)(nil),           // 50: zt.log.v1.DeleteAdmin
-	(*Server)(nil),                // 51: zt.log.v1.Server
-	(*PutServer)(nil),             // 52: zt.log.v1.PutServer
-	(*DeleteServer)(nil),          // 53: zt.log.v1.DeleteServer
-	(*AnchorJournal)(nil),         // 54: zt.log.v1.AnchorJournal
-	(*AcceptJournal)(nil),         // 55: zt.log.v1.AcceptJournal
-	(*Access)(nil),                // 56: zt.log.v1.Access
-	nil,                           // 57: zt.log.v1.Apply.BasesEntry
-	(*timestamppb.Timestamp)(nil), // 58: google.protobuf.Timestamp
-	(*PutLoginKeys)(nil),          // 59: zt.log.v1.PutLoginKeys
-	(*EndLogins)(nil),             // 60: zt.log.v1.EndLogins
-	(*PutACMEAccount)(nil),        // 61: zt.log.v1.PutACMEAccount
-	(*PutACMECertificate)(nil),    // 62: zt.log.v1.PutACMECertificate
-	(*RequestAccess)(nil),         // 63: zt.log.v1.RequestAccess
-	(*AccessDecision)(nil),        // 64: zt.log.v1.AccessDecision
-	(*RefreshClient)(nil),         // 65: zt.log.v1.RefreshClient
+	(*ConfirmedPorts)(nil),        // 46: zt.log.v1.ConfirmedPorts
+	(*Deregister)(nil),            // 47: zt.log.v1.Deregister
+	(*Place)(nil),                 // 48: zt.log.v1.Place
+	(*Admin)(nil),                 // 49: zt.log.v1.Admin
+	(*PutAdmin)(nil),              // 50: zt.log.v1.PutAdmin
+	(*DeleteAdmin)(nil),           // 51: zt.log.v1.DeleteAdmin
+	(*Server)(nil),                // 52: zt.log.v1.Server
+	(*PutServer)(nil),             // 53: zt.log.v1.PutServer
+	(*DeleteServer)(nil),          // 54: zt.log.v1.DeleteServer
+	(*AnchorJournal)(nil),         // 55: zt.log.v1.AnchorJournal
+	(*AcceptJournal)(nil),         // 56: zt.log.v1.AcceptJournal
+	(*Access)(nil),                // 57: zt.log.v1.Access
+	nil,                           // 58: zt.log.v1.Apply.BasesEntry
+	(*timestamppb.Timestamp)(nil), // 59: google.protobuf.Timestamp
+	(*PutLoginKeys)(nil),          // 60: zt.log.v1.PutLoginKeys
+	(*EndLogins)(nil),             // 61: zt.log.v1.EndLogins
+	(*PutACMEAccount)(nil),        // 62: zt.log.v1.PutACMEAccount
+	(*PutACMECertificate)(nil),    // 63: zt.log.v1.PutACMECertificate
+	(*RequestAccess)(nil),         // 64: zt.log.v1.RequestAccess
+	(*AccessDecision)(nil),        // 65: zt.log.v1.AccessDecision
+	(*RefreshClient)(nil),         // 66: zt.log.v1.RefreshClient
 }
 var file_zt_log_v1_entry_proto_depIdxs = []int32{
-	58, // 0: zt.log.v1.Entry.when:type_name -> google.protobuf.Timestamp
+	59, // 0: zt.log.v1.Entry.when:type_name -> google.protobuf.Timestamp
 	24, // 1: zt.log.v1.Entry.judged:type_name -> zt.log.v1.JudgedAdmin
 	2,  // 2: zt.log.v1.Entry.credential_key:type_name -> zt.log.v1.CredentialKey
 	25, // 3: zt.log.v1.Entry.init:type_name -> zt.log.v1.Init
@@ -5633,18 +5765,18 @@ var file_zt_log_v1_entry_proto_depIdxs = []int32{
 	37, // 6: zt.log.v1.Entry.delete_token:type_name -> zt.log.v1.DeleteToken
 	38, // 7: zt.log.v1.Entry.redeem:type_name -> zt.log.v1.Redeem
 	45, // 8: zt.log.v1.Entry.endpoints:type_name -> zt.log.v1.Endpoints
-	46, // 9: zt.log.v1.Entry.deregister:type_name -> zt.log.v1.Deregister
-	49, // 10: zt.log.v1.Entry.put_admin:type_name -> zt.log.v1.PutAdmin
-	50, // 11: zt.log.v1.Entry.delete_admin:type_name -> zt.log.v1.DeleteAdmin
-	52, // 12: zt.log.v1.Entry.put_server:type_name -> zt.log.v1.PutServer
-	53, // 13: zt.log.v1.Entry.delete_server:type_name -> zt.log.v1.DeleteServer
+	47, // 9: zt.log.v1.Entry.deregister:type_name -> zt.log.v1.Deregister
+	50, // 10: zt.log.v1.Entry.put_admin:type_name -> zt.log.v1.PutAdmin
+	51, // 11: zt.log.v1.Entry.delete_admin:type_name -> zt.log.v1.DeleteAdmin
+	53, // 12: zt.log.v1.Entry.put_server:type_name -> zt.log.v1.PutServer
+	54, // 13: zt.log.v1.Entry.delete_server:type_name -> zt.log.v1.DeleteServer
 	30, // 14: zt.log.v1.Entry.propose:type_name -> zt.log.v1.Propose
 	31, // 15: zt.log.v1.Entry.replace_root_key:type_name -> zt.log.v1.ReplaceRootKey
 	32, // 16: zt.log.v1.Entry.restored:type_name -> zt.log.v1.Restored
-	54, // 17: zt.log.v1.Entry.anchor_journal:type_name -> zt.log.v1.AnchorJournal
-	56, // 18: zt.log.v1.Entry.access:type_name -> zt.log.v1.Access
-	55, // 19: zt.log.v1.Entry.accept_journal:type_name -> zt.log.v1.AcceptJournal
-	47, // 20: zt.log.v1.Entry.place:type_name -> zt.log.v1.Place
+	55, // 17: zt.log.v1.Entry.anchor_journal:type_name -> zt.log.v1.AnchorJournal
+	57, // 18: zt.log.v1.Entry.access:type_name -> zt.log.v1.Access
+	56, // 19: zt.log.v1.Entry.accept_journal:type_name -> zt.log.v1.AcceptJournal
+	48, // 20: zt.log.v1.Entry.place:type_name -> zt.log.v1.Place
 	42, // 21: zt.log.v1.Entry.set_instance_state:type_name -> zt.log.v1.SetInstanceState
 	43, // 22: zt.log.v1.Entry.renew_key:type_name -> zt.log.v1.RenewKey
 	16, // 23: zt.log.v1.Entry.change_roots:type_name -> zt.log.v1.ChangeRoots
@@ -5653,15 +5785,15 @@ var file_zt_log_v1_entry_proto_depIdxs = []int32{
 	22, // 26: zt.log.v1.Entry.attest:type_name -> zt.log.v1.Attest
 	6,  // 27: zt.log.v1.Entry.kubernetes_facts:type_name -> zt.log.v1.KubernetesFacts
 	3,  // 28: zt.log.v1.Entry.put_credential:type_name -> zt.log.v1.PutCredential
-	59, // 29: zt.log.v1.Entry.put_login_keys:type_name -> zt.log.v1.PutLoginKeys
-	60, // 30: zt.log.v1.Entry.end_logins:type_name -> zt.log.v1.EndLogins
-	61, // 31: zt.log.v1.Entry.put_acme_account:type_name -> zt.log.v1.PutACMEAccount
-	62, // 32: zt.log.v1.Entry.put_acme_certificate:type_name -> zt.log.v1.PutACMECertificate
-	63, // 33: zt.log.v1.Entry.request_access:type_name -> zt.log.v1.RequestAccess
-	64, // 34: zt.log.v1.Entry.decide_access:type_name -> zt.log.v1.AccessDecision
-	65, // 35: zt.log.v1.Entry.add_refresh_client:type_name -> zt.log.v1.RefreshClient
+	60, // 29: zt.log.v1.Entry.put_login_keys:type_name -> zt.log.v1.PutLoginKeys
+	61, // 30: zt.log.v1.Entry.end_logins:type_name -> zt.log.v1.EndLogins
+	62, // 31: zt.log.v1.Entry.put_acme_account:type_name -> zt.log.v1.PutACMEAccount
+	63, // 32: zt.log.v1.Entry.put_acme_certificate:type_name -> zt.log.v1.PutACMECertificate
+	64, // 33: zt.log.v1.Entry.request_access:type_name -> zt.log.v1.RequestAccess
+	65, // 34: zt.log.v1.Entry.decide_access:type_name -> zt.log.v1.AccessDecision
+	66, // 35: zt.log.v1.Entry.add_refresh_client:type_name -> zt.log.v1.RefreshClient
 	4,  // 36: zt.log.v1.PutCredential.value:type_name -> zt.log.v1.CredentialValue
-	58, // 37: zt.log.v1.CredentialValue.set_at:type_name -> google.protobuf.Timestamp
+	59, // 37: zt.log.v1.CredentialValue.set_at:type_name -> google.protobuf.Timestamp
 	9,  // 38: zt.log.v1.KubernetesFacts.pods:type_name -> zt.log.v1.PodFacts
 	11, // 39: zt.log.v1.KubernetesFacts.put_services:type_name -> zt.log.v1.KubernetesService
 	11, // 40: zt.log.v1.KubernetesFacts.delete_services:type_name -> zt.log.v1.KubernetesService
@@ -5672,54 +5804,56 @@ var file_zt_log_v1_entry_proto_depIdxs = []int32{
 	12, // 45: zt.log.v1.KubernetesService.external_addresses:type_name -> zt.log.v1.KubernetesAddress
 	14, // 46: zt.log.v1.KubernetesPort.endpoints:type_name -> zt.log.v1.KubernetesEndpoint
 	17, // 47: zt.log.v1.ChangeRoots.roots:type_name -> zt.log.v1.Root
-	58, // 48: zt.log.v1.Root.since:type_name -> google.protobuf.Timestamp
+	59, // 48: zt.log.v1.Root.since:type_name -> google.protobuf.Timestamp
 	19, // 49: zt.log.v1.PutBundle.bundle:type_name -> zt.log.v1.TrustBundle
 	21, // 50: zt.log.v1.PutJWTKeys.keys:type_name -> zt.log.v1.JWTKey
-	58, // 51: zt.log.v1.JWTKey.until:type_name -> google.protobuf.Timestamp
+	59, // 51: zt.log.v1.JWTKey.until:type_name -> google.protobuf.Timestamp
 	39, // 52: zt.log.v1.Attest.instance:type_name -> zt.log.v1.Instance
 	23, // 53: zt.log.v1.Attest.evidence:type_name -> zt.log.v1.UsedEvidence
-	58, // 54: zt.log.v1.UsedEvidence.until:type_name -> google.protobuf.Timestamp
-	48, // 55: zt.log.v1.Init.admin:type_name -> zt.log.v1.Admin
-	57, // 56: zt.log.v1.Apply.bases:type_name -> zt.log.v1.Apply.BasesEntry
+	59, // 54: zt.log.v1.UsedEvidence.until:type_name -> google.protobuf.Timestamp
+	49, // 55: zt.log.v1.Init.admin:type_name -> zt.log.v1.Admin
+	58, // 56: zt.log.v1.Apply.bases:type_name -> zt.log.v1.Apply.BasesEntry
 	34, // 57: zt.log.v1.Apply.puts:type_name -> zt.log.v1.Put
 	33, // 58: zt.log.v1.Apply.deletes:type_name -> zt.log.v1.Key
 	29, // 59: zt.log.v1.Apply.retired:type_name -> zt.log.v1.Retired
-	48, // 60: zt.log.v1.Apply.judged:type_name -> zt.log.v1.Admin
+	49, // 60: zt.log.v1.Apply.judged:type_name -> zt.log.v1.Admin
 	28, // 61: zt.log.v1.Apply.virtual_addresses:type_name -> zt.log.v1.VirtualAddress
 	29, // 62: zt.log.v1.Apply.suspended:type_name -> zt.log.v1.Retired
 	27, // 63: zt.log.v1.Apply.files:type_name -> zt.log.v1.AppliedFiles
 	5,  // 64: zt.log.v1.Apply.credentials:type_name -> zt.log.v1.CredentialCheck
-	64, // 65: zt.log.v1.Apply.access:type_name -> zt.log.v1.AccessDecision
-	58, // 66: zt.log.v1.VirtualAddress.released:type_name -> google.protobuf.Timestamp
-	58, // 67: zt.log.v1.Retired.until:type_name -> google.protobuf.Timestamp
+	65, // 65: zt.log.v1.Apply.access:type_name -> zt.log.v1.AccessDecision
+	59, // 66: zt.log.v1.VirtualAddress.released:type_name -> google.protobuf.Timestamp
+	59, // 67: zt.log.v1.Retired.until:type_name -> google.protobuf.Timestamp
 	34, // 68: zt.log.v1.Propose.puts:type_name -> zt.log.v1.Put
-	51, // 69: zt.log.v1.Restored.server:type_name -> zt.log.v1.Server
+	52, // 69: zt.log.v1.Restored.server:type_name -> zt.log.v1.Server
 	33, // 70: zt.log.v1.Put.key:type_name -> zt.log.v1.Key
-	58, // 71: zt.log.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	59, // 71: zt.log.v1.Token.expires:type_name -> google.protobuf.Timestamp
 	35, // 72: zt.log.v1.PutToken.token:type_name -> zt.log.v1.Token
 	39, // 73: zt.log.v1.Redeem.instance:type_name -> zt.log.v1.Instance
-	51, // 74: zt.log.v1.Redeem.server:type_name -> zt.log.v1.Server
-	58, // 75: zt.log.v1.Instance.enrolled:type_name -> google.protobuf.Timestamp
+	52, // 74: zt.log.v1.Redeem.server:type_name -> zt.log.v1.Server
+	59, // 75: zt.log.v1.Instance.enrolled:type_name -> google.protobuf.Timestamp
 	44, // 76: zt.log.v1.Instance.redeemed:type_name -> zt.log.v1.Redeemed
 	0,  // 77: zt.log.v1.Instance.state:type_name -> zt.log.v1.InstanceState
-	58, // 78: zt.log.v1.Instance.suspended_until:type_name -> google.protobuf.Timestamp
-	58, // 79: zt.log.v1.Instance.other_roots_until:type_name -> google.protobuf.Timestamp
+	59, // 78: zt.log.v1.Instance.suspended_until:type_name -> google.protobuf.Timestamp
+	59, // 79: zt.log.v1.Instance.other_roots_until:type_name -> google.protobuf.Timestamp
 	10, // 80: zt.log.v1.Instance.pod:type_name -> zt.log.v1.Pod
 	40, // 81: zt.log.v1.Instance.further_addresses:type_name -> zt.log.v1.FurtherAddress
-	40, // 82: zt.log.v1.FurtherAddresses.addresses:type_name -> zt.log.v1.FurtherAddress
-	0,  // 83: zt.log.v1.SetInstanceState.state:type_name -> zt.log.v1.InstanceState
-	58, // 84: zt.log.v1.RenewKey.other_roots_until:type_name -> google.protobuf.Timestamp
-	58, // 85: zt.log.v1.Redeemed.expires:type_name -> google.protobuf.Timestamp
-	58, // 86: zt.log.v1.Deregister.certificate_until:type_name -> google.protobuf.Timestamp
-	41, // 87: zt.log.v1.Place.further_addresses:type_name -> zt.log.v1.FurtherAddresses
-	58, // 88: zt.log.v1.Admin.expires:type_name -> google.protobuf.Timestamp
-	48, // 89: zt.log.v1.PutAdmin.admin:type_name -> zt.log.v1.Admin
-	51, // 90: zt.log.v1.PutServer.server:type_name -> zt.log.v1.Server
-	91, // [91:91] is the sub-list for method output_type
-	91, // [91:91] is the sub-list for method input_type
-	91, // [91:91] is the sub-list for extension type_name
-	91, // [91:91] is the sub-list for extension extendee
-	0,  // [0:91] is the sub-list for field type_name
+	59, // 82: zt.log.v1.Instance.drained_at:type_name -> google.protobuf.Timestamp
+	40, // 83: zt.log.v1.FurtherAddresses.addresses:type_name -> zt.log.v1.FurtherAddress
+	0,  // 84: zt.log.v1.SetInstanceState.state:type_name -> zt.log.v1.InstanceState
+	59, // 85: zt.log.v1.RenewKey.other_roots_until:type_name -> google.protobuf.Timestamp
+	59, // 86: zt.log.v1.Redeemed.expires:type_name -> google.protobuf.Timestamp
+	46, // 87: zt.log.v1.Endpoints.confirmed:type_name -> zt.log.v1.ConfirmedPorts
+	59, // 88: zt.log.v1.Deregister.certificate_until:type_name -> google.protobuf.Timestamp
+	41, // 89: zt.log.v1.Place.further_addresses:type_name -> zt.log.v1.FurtherAddresses
+	59, // 90: zt.log.v1.Admin.expires:type_name -> google.protobuf.Timestamp
+	49, // 91: zt.log.v1.PutAdmin.admin:type_name -> zt.log.v1.Admin
+	52, // 92: zt.log.v1.PutServer.server:type_name -> zt.log.v1.Server
+	93, // [93:93] is the sub-list for method output_type
+	93, // [93:93] is the sub-list for method input_type
+	93, // [93:93] is the sub-list for extension type_name
+	93, // [93:93] is the sub-list for extension extendee
+	0,  // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_zt_log_v1_entry_proto_init() }
@@ -5764,14 +5898,14 @@ func file_zt_log_v1_entry_proto_init() {
 		(*Entry_AddRefreshClient)(nil),
 	}
 	file_zt_log_v1_entry_proto_msgTypes[2].OneofWrappers = []any{}
-	file_zt_log_v1_entry_proto_msgTypes[46].OneofWrappers = []any{}
+	file_zt_log_v1_entry_proto_msgTypes[47].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_log_v1_entry_proto_rawDesc), len(file_zt_log_v1_entry_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   57,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
