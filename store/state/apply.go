@@ -13,7 +13,7 @@ import (
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 
-// These are the only document kinds that Apply treats specially. Each instance requires its Workload or EdgeGateway
+// Apart from meshKind, these are the only document kinds that Apply treats specially. Each instance requires its Workload or EdgeGateway
 // to exist, and each credential value requires its Credential. ACME records and access requests depend on their
 // EdgeGateway and Grant.
 const (
@@ -297,8 +297,12 @@ func (s *State) changeDocuments(keys []Key, after map[Key][]byte) (changes []*lo
 		namespaces.Insert([]byte(k.Namespace), s.index)
 		changes = append(changes, &logv1.Change{Key: k.proto(), Before: before, After: want})
 	}
+	before := *s
 	if len(changes) > 0 {
 		s.documents, s.namespaces = docs.Commit(), namespaces.Commit()
+	}
+	if slices.ContainsFunc(changes, func(c *logv1.Change) bool { return c.GetKey().GetKind() == meshKind }) {
+		added = s.compareGateways(&before, added, deleted)
 	}
 	return changes, added, deleted
 }

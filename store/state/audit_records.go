@@ -240,11 +240,18 @@ func (a *about) addDocuments(before *State, e *logv1.Entry, r Result) {
 func (a *about) addInstances(before *State, e *logv1.Entry) {
 	switch op := e.GetOp().(type) {
 	case *logv1.Entry_Endpoints:
-		for _, id := range slices.Concat(op.Endpoints.GetWithdraw(), op.Endpoints.GetRestore()) {
+		ids := slices.Concat(op.Endpoints.GetWithdraw(), op.Endpoints.GetRestore(), op.Endpoints.GetDrained())
+		for _, c := range op.Endpoints.GetConfirmed() {
+			ids = append(ids, c.GetInstance())
+		}
+		for _, id := range ids {
 			in, _ := before.Instance(id)
 			a.of("Instance", in.GetWorkload(), id)
 		}
 		a.detail = fmt.Sprintf("%d withdrawn, %d restored", len(op.Endpoints.GetWithdraw()), len(op.Endpoints.GetRestore()))
+		if confirmed, drained := len(op.Endpoints.GetConfirmed()), len(op.Endpoints.GetDrained()); confirmed+drained > 0 {
+			a.detail += fmt.Sprintf(", %d with new ports for their network gateway, %d draining", confirmed, drained)
+		}
 	case *logv1.Entry_Place:
 		in, _ := before.Instance(op.Place.GetInstance())
 		a.of("Instance", in.GetWorkload(), op.Place.GetInstance())
@@ -263,6 +270,9 @@ func (a *about) addInstances(before *State, e *logv1.Entry) {
 		}
 		if address := op.Place.GetProvenAddress(); address != "" {
 			a.detail += ", connected from " + address
+		}
+		if network := op.Place.GetNetwork(); network != "" {
+			a.detail += ", through the gateway of network " + network
 		}
 		if address := op.Place.GetEgressAddress(); address != "" {
 			a.detail += ", egress address " + address

@@ -21,7 +21,7 @@ import (
 //   - Format 5 adds, among other data, credential values and the state of edge gateways. See
 //     docs/development/formats.md for the complete list.
 //   - Format 6 adds documents with newer fields, the OAuth clients that have received refresh tokens, the further
-//     addresses of instances, and the nodes, external addresses and IPv6 addresses in Kubernetes clusters.
+//     addresses, networks and confirmed ports of instances, and the nodes, external addresses and IPv6 addresses in Kubernetes clusters.
 //
 // Formats 1 to 5 are released and cannot be extended. Anything new in the log belongs to format 6.
 const Format = 6
@@ -87,7 +87,7 @@ func formatOfOperation(e *logv1.Entry) uint32 {
 		return formatOfFacts(op.KubernetesFacts)
 	case *logv1.Entry_Attest:
 		if op.Attest.GetReplaces() != "" {
-			return 5
+			return max(5, formatOfInstance(op.Attest.GetInstance()))
 		}
 		return max(4, formatOfInstance(op.Attest.GetInstance()))
 	case *logv1.Entry_RequestAccess:
@@ -113,8 +113,12 @@ func formatOfOperation(e *logv1.Entry) uint32 {
 		return formatOfToken(op.PutToken.GetToken())
 	case *logv1.Entry_Restored, *logv1.Entry_AnchorJournal, *logv1.Entry_Access, *logv1.Entry_AcceptJournal:
 		return 3
+	case *logv1.Entry_Endpoints:
+		if len(op.Endpoints.GetConfirmed())+len(op.Endpoints.GetDrained()) > 0 {
+			return 6
+		}
 	case *logv1.Entry_Place:
-		if op.Place.GetFurtherAddresses() != nil || op.Place.GetJoined() {
+		if op.Place.GetFurtherAddresses() != nil || op.Place.GetJoined() || op.Place.Network != nil {
 			return 6
 		}
 		if op.Place.GetProvenAddress() != "" || op.Place.GetEgressAddress() != "" {
@@ -227,7 +231,8 @@ func formatOfServer(v *logv1.Server) uint32 {
 
 func formatOfInstance(in *logv1.Instance) uint32 {
 	switch {
-	case len(in.GetFurtherAddresses()) > 0, in.GetJoining(), in.GetPod().GetNode() != "", in.GetPod().GetSecondAddress() != "":
+	case len(in.GetFurtherAddresses()) > 0, in.GetJoining(), in.GetPod().GetNode() != "", in.GetPod().GetSecondAddress() != "",
+		in.GetNetwork() != "", len(in.GetConfirmedPorts()) > 0, in.GetDrainedAt() != nil:
 		return 6
 	case in.GetProvenAddress() != "":
 		return 5

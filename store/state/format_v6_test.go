@@ -249,3 +249,54 @@ func TestJoining(t *testing.T) {
 		}
 	}
 }
+
+// meshWithGateways returns a Mesh that has a network with a gateway for each name.
+func meshWithGateways(t testing.TB, c *cluster, names ...string) *logv1.Entry {
+	m := &ztv1.Mesh{TrustDomain: "shop.example"}
+	for _, name := range names {
+		m.Networks = append(m.Networks, &ztv1.Network{Name: name, Cidrs: []string{"10.0.0.0/24"}, Gateway: &ztv1.NetworkGateway{Addresses: []string{"192.0.2.1:15443"}}})
+	}
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&ztv1.Document{
+		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "Mesh", Metadata: &ztv1.Metadata{Namespace: "mesh", Name: "mesh"}, Spec: &ztv1.Document_Mesh{Mesh: m},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	e := c.put(doc("Mesh", "mesh", "mesh", string(b)))
+	e.GetApply().DocumentsFormat = 6
+	return e
+}
+
+// sampleNetworks returns a cluster with a network gateway that has drained, and two instances that it has vouched for.
+func sampleNetworks(t testing.TB) *cluster {
+	c := sampleCluster4(t)
+	c.must(meshWithGateways(t, c, "site"))
+	op := &logv1.Endpoints{Drained: []string{"gateway"}}
+	for _, i := range [][3]string{{"gateway", "mesh/site", ""}, {"vouched", "shop/web", "site"}, {"moved", "shop/web", ""}} {
+		c.must(c.token(i[0], i[1]))
+		e := redeem(i[0], i[0], i[1])
+		e.GetRedeem().Instance.Network = i[2]
+		c.must(e)
+		op.Confirmed = append(op.Confirmed, &logv1.ConfirmedPorts{Instance: i[0], Address: e.GetRedeem().Instance.Address, Ports: []uint32{8080}})
+	}
+	c.must(&logv1.Entry{Op: &logv1.Entry_Endpoints{Endpoints: op}})
+	c.must(&logv1.Entry{Op: &logv1.Entry_Place{Place: &logv1.Place{Instance: "moved", Network: new("site")}}})
+	c.must(&logv1.Entry{Op: &logv1.Entry_Place{Place: &logv1.Place{Instance: "gateway", ProvenAddress: "192.0.2.7"}}})
+	return c
+}
+
+func TestNetworks(t *testing.T) {
+	c := sampleNetworks(t)
+	c.must(&logv1.Entry{Op: &logv1.Entry_Endpoints{Endpoints: &logv1.Endpoints{
+		Confirmed: []*logv1.ConfirmedPorts{{Instance: "moved", Address: "192.0.2.99", Ports: []uint32{22}}}, // an earlier address
+	}}})
+	for id, want := range map[string]int{"gateway": 1, "vouched": 1, "moved": 0} {
+		if i, _ := c.s.Instance(id); len(i.GetConfirmedPorts()) != want || (i.GetDrainedAt() != nil) != (id == "gateway") {
+			t.Errorf("instance %s has the confirmed ports %v and the drain %v, want %d ports", id, i.GetConfirmedPorts(), i.GetDrainedAt(), want)
+		}
+	}
+	c.must(meshWithGateways(t, c, "other"))
+	if i, ok := c.s.Instance("gateway"); ok {
+		t.Errorf("the gateway of a removed network still has the instance %v", i)
+	}
+}

@@ -71,7 +71,7 @@ func (s *State) workloadExists(workload string) bool {
 	ns, name, _ := bytes.Cut([]byte(workload), []byte("/"))
 	_, isWorkload := s.Document(Key{Kind: workloadKind, Namespace: string(ns), Name: string(name)})
 	_, isGateway := s.Document(Key{Kind: gatewayKind, Namespace: string(ns), Name: string(name)})
-	return isWorkload || isGateway
+	return isWorkload || isGateway || string(ns) == meshNamespace && slices.Contains(s.networkGateways(), workload)
 }
 
 func (s *State) putInstance(in *logv1.Instance) {
@@ -120,6 +120,7 @@ func (s *State) applyEndpoints(op *logv1.Endpoints) Result {
 	}
 	set(op.GetWithdraw(), true)
 	set(op.GetRestore(), false)
+	c.InstanceIDs = append(c.InstanceIDs, s.applyRelayed(op)...)
 	slices.Sort(c.InstanceIDs)
 	c.InstanceIDs = slices.Compact(c.InstanceIDs)
 	return Result{Changed: c}
@@ -146,6 +147,12 @@ func (s *State) applyPlace(op *logv1.Place) Result {
 	next.EgressAddress = cmp.Or(op.GetEgressAddress(), in.GetEgressAddress())
 	if further := op.GetFurtherAddresses(); further != nil {
 		next.FurtherAddresses = further.GetAddresses()
+	}
+	if op.Network != nil {
+		next.Network = op.GetNetwork()
+	}
+	if next.GetAddress() != in.GetAddress() || next.GetDialAddress() != in.GetDialAddress() || next.GetNetwork() != in.GetNetwork() || next.GetProxyless() {
+		next.ConfirmedPorts = nil // something else may listen at the new place
 	}
 	if proto.Equal(in, next) {
 		return Result{}
