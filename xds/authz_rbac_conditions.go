@@ -156,6 +156,10 @@ func (b *builder) conditions(c *Conditions) []*predicate {
 	}
 	if c.Sources != nil {
 		predicates = append(predicates, b.sourcePredicate(c.Sources))
+		// The address of a network gateway is not the caller's. A gateway may outlive its entry in Config.Networks.
+		if b.readsServerName() {
+			predicates = append(predicates, not(b.matches(b.typedConfig("sni", &networkinputv3.ServerNameInput{}), fullMatch(remoteExpr))))
+		}
 	}
 	for _, h := range c.Headers {
 		var matchers []*predicate

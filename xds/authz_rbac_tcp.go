@@ -83,6 +83,11 @@ func (b *builder) tcpPolicies(in *Inbound) map[string]*rbacv3.Policy {
 			Permissions: []*rbacv3.Permission{{Rule: &rbacv3.Permission_Any{Any: true}}},
 			Principals:  []*rbacv3.Principal{{Identifier: &rbacv3.Principal_AndIds{AndIds: &rbacv3.Principal_Set{Ids: conditions}}}},
 		}
+		if r.Sources != nil && b.readsServerName() { // the address of a network gateway is not the caller's
+			p.Permissions[0].Rule = &rbacv3.Permission_NotRule{NotRule: &rbacv3.Permission{Rule: &rbacv3.Permission_RequestedServerName{
+				RequestedServerName: &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_SafeRegex{SafeRegex: &typematcherv3.RegexMatcher{Regex: remoteExpr}}},
+			}}}
+		}
 		if expr := r.timeExpr(); expr != "" {
 			e, err := parseCEL(expr)
 			if err != nil {

@@ -164,7 +164,11 @@ func (b *builder) withLease(in *Inbound, authorizer proto.Message) proto.Message
 		add("hide", b.skipIf(b.markedByGateway(), "hide", hideProgress()))
 	}
 	if in.Continuous && b.holdsLeases() {
-		matches := slices.Insert(b.responseMatches(in.Name, portAttributes), 0, b.grpcMatch(in.Name, portAttributes))
+		attributes := portAttributes
+		if len(b.c.Networks) > 0 {
+			attributes = slices.Concat(attributes, []string{leasecall.ServerName})
+		}
+		matches := slices.Insert(b.responseMatches(in.Name, attributes), 0, b.grpcMatch(in.Name, attributes))
 		// Plaintext callers run this resource too. They must get no lease, because no grant allows their streams.
 		inMesh := b.matches(b.callerInput(), fullMatch(".+"))
 		add("lease", b.ownedByRequest(allOf(b.requestArrived(), inMesh), b.leaseFilter(matches...)))

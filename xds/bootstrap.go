@@ -38,6 +38,8 @@ func (c *BootstrapConfig) Validate() error {
 	v.check(c.SPIRESocket == "" || strings.HasPrefix(c.SPIRESocket, "/"), "SPIRE socket %q must be an absolute path", c.SPIRESocket)
 	v.check(c.Instance.SPIRE == (c.SPIRESocket != ""), "a SPIRE socket must be set if the instance uses SPIRE, and must be empty otherwise")
 	v.check(c.TerminateSocket == "" || strings.HasPrefix(c.TerminateSocket, "/"), "terminate socket %q must be an absolute path", c.TerminateSocket)
+	v.check(c.Instance.CrossesNetworks == strings.HasPrefix(c.ChecksSocket, "/"), "checks socket %q must be an absolute path if the proxy crosses networks", c.ChecksSocket)
+	v.check(!c.Instance.CrossesNetworks || c.Instance.InternalListeners && c.Instance.CountsTraffic, "crossing networks requires internal listeners and traffic counts")
 	v.check(c.PortalSocket == "" || strings.HasPrefix(c.PortalSocket, "/"), "portal socket %q must be an absolute path", c.PortalSocket)
 	v.check(c.PublicRoots == "" || strings.HasPrefix(c.PublicRoots, "/"), "public roots file %q must be an absolute path", c.PublicRoots)
 	v.check(c.Process == "" || c.Instance.Secrets == FromAgent && c.Instance.InternalListeners, "a process name requires an agent and internal listeners")
@@ -134,6 +136,7 @@ func (b *builder) bootstrap(c *BootstrapConfig) *bootstrapv3.Bootstrap {
 	}
 	b.limitHeap(bs, c.MaxHeap)
 	b.reportTraffic(bs, c)
+	b.addChecksListener(bs, c)
 	b.prepareReplacement(bs, c.Process)
 	return bs
 }
@@ -172,6 +175,7 @@ func (f *Features) byKey() map[string]*bool {
 		"leases_responses": &f.LeasesResponses,
 		"checks_listening": &f.ChecksListening,
 		"dual_stack":       &f.DualStack,
+		"crosses_networks": &f.CrossesNetworks,
 	}
 }
 
@@ -215,4 +219,14 @@ func (b *builder) socketCluster(name, socket string) *clusterv3.Cluster {
 	out := staticCluster(name, &corev3.Address{Address: &corev3.Address_Pipe{Pipe: &corev3.Pipe{Path: socket}}})
 	out.TypedExtensionProtocolOptions = b.httpOptions(http2(nil))
 	return out
+}
+
+// ChecksSocketOf returns the final path of a proxy's BootstrapConfig.ChecksSocket, or "" if it has no usable one.
+func ChecksSocketOf(n *corev3.Node) string {
+	const maxPath = 107 // of a Unix socket
+	path := n.GetMetadata().GetFields()[checksMetadata].GetStringValue()
+	if !FeaturesOf(n).CrossesNetworks || !strings.HasPrefix(path, "/") || len(path) > maxPath {
+		return ""
+	}
+	return path
 }

@@ -289,6 +289,7 @@ func parts(c *Config) []part {
 		{"outbound", &outbound, (*builder).outboundResources},
 		{"forward proxy", &outbound, (*builder).forwardProxyResources},
 		{"plain", &common, (*builder).plainResources},
+		{"networks", &common, (*builder).networkResources},
 		{"pod", &pod, (*builder).podResources},
 	}
 	for i := range c.Inbound {
@@ -296,7 +297,7 @@ func parts(c *Config) []part {
 			all = append(all, tunnelsPart(port, common))
 		}
 	}
-	return slices.Concat(all, egressGatewayParts(c.Gateway, common), edgeParts(c, common))
+	return slices.Concat(all, egressGatewayParts(c.Gateway, common), edgeParts(c, common), relayParts(c.Relay(), common))
 }
 
 // portParts splits the served ports into sections that change independently. For example, changing a grant affects a

@@ -35,7 +35,7 @@ func (c *Config) canonical() *Config {
 	s.Aliases, s.Federated, s.StripHeaders = sortedSet(c.Aliases), sortedSet(c.Federated), sortedSet(c.StripHeaders)
 	s.Interception.DNSServers = sortedSet(c.Interception.DNSServers)
 	s.Interception.UDPDestinations, s.ForbiddenAddresses = sortedSet(c.Interception.UDPDestinations), sortedSet(c.ForbiddenAddresses)
-	s.Gateway = c.Gateway.canonical()
+	s.Gateway, s.Networks = c.Gateway.canonical(), canonicalNetworks(c.Networks)
 	s.TCPCalls = sortedBy(c.TCPCalls, func(a, b TCPCall) int { return cmp.Compare(a.LocalPort, b.LocalPort) })
 	return &s
 }
@@ -217,7 +217,7 @@ func (g *Gateway) canonical() *Gateway {
 	if g == nil {
 		return nil
 	}
-	out := &Gateway{Ingress: g.Ingress.canonical()}
+	out := &Gateway{Ingress: g.Ingress.canonical(), Relay: g.Relay.canonical()}
 	if g.Egress == nil {
 		return out
 	}

@@ -124,10 +124,11 @@ type GatewayRoute struct {
 	Problem string `yaml:"problem,omitempty"`
 }
 
-// Gateway is the configuration that only the proxies of an EdgeGateway have. Each field is one role of the gateway.
+// Gateway is the configuration that only the proxies of a gateway have. Each field is one role of the gateway.
 type Gateway struct {
 	Egress  *GatewayEgress  `yaml:"egress,omitempty"`
 	Ingress *GatewayIngress `yaml:"ingress,omitempty"`
+	Relay   *Relay          `yaml:"relay,omitempty"`
 }
 
 // GatewayEgress describes the calls that leave the mesh through a gateway. The services are not in Config.Egress, so

@@ -49,7 +49,7 @@ type Config struct {
 	// ForbiddenAddresses lists the CIDR ranges that an external service must not resolve to, unless the service's
 	// AllowedAddresses contains them. It is needed only for wildcards and address ranges.
 	ForbiddenAddresses []string `yaml:"forbiddenAddresses,omitempty"`
-	// Gateway is set only if the proxies belong to an EdgeGateway instead of a Workload.
+	// Gateway is set only if the proxies belong to an EdgeGateway or a network gateway instead of a Workload.
 	Gateway *Gateway `yaml:"gateway,omitempty"`
 	// LoginKeys is the JWK Set that verifies login tokens. It is needed only by a gateway that has a login, and by a
 	// workload that has an Entrance with one. While it is empty, no login token is valid.
@@ -75,6 +75,10 @@ type Config struct {
 	Permits []Permit `yaml:"permits,omitempty"`
 	// Kubernetes affects only proxies that run in pods.
 	Kubernetes Kubernetes `yaml:"kubernetes,omitempty"`
+	// Networks lists the networks that have a gateway.
+	Networks []Network `yaml:"networks,omitempty"`
+	// Drained changes whenever an instance of one of those gateways starts to drain; see Endpoint.Drained.
+	Drained string `yaml:"drained,omitempty"`
 }
 
 // Protocol is the protocol of a port.
@@ -469,6 +473,9 @@ type Features struct {
 	ChecksListening bool `yaml:"checksListening,omitempty"`
 	// DualStack is true if a pod's proxy can deliver the calls that arrive at the pod's address in the other IP family.
 	DualStack bool `yaml:"dualStack,omitempty"`
+	// CrossesNetworks is true if the bootstrap has the listener for BootstrapConfig.ChecksSocket, so that the proxy can
+	// call through network gateways. It requires InternalListeners and CountsTraffic.
+	CrossesNetworks bool `yaml:"crossesNetworks,omitempty"`
 }
 
 // SecretSource specifies where a proxy gets its certificate and key.
@@ -661,6 +668,12 @@ type BootstrapConfig struct {
 	// TerminateLine and TerminateStalled). Envoy creates the socket with mode 0600. The path may be empty, and must be
 	// empty unless Envoy runs on Linux.
 	TerminateSocket string `yaml:"terminateSocket,omitempty"`
+
+	// ChecksSocket is the path of a Unix socket through which Envoy sends its own health checks to instances in other
+	// networks. Envoy creates the socket with mode 0600. The path is required by Instance.CrossesNetworks. If the agent
+	// renames the socket later, RenamedChecksSocket is the final path.
+	ChecksSocket        string `yaml:"checksSocket,omitempty"`
+	RenamedChecksSocket string `yaml:"renamedChecksSocket,omitempty"`
 
 	// PortalSocket is the path of the Unix socket on which the agent of a gateway serves the login pages over HTTP/1.1.
 	// A gateway needs it if Instance.ServesEdge is true. Other proxies do not use it.

@@ -40,6 +40,7 @@ func (c *Config) Validate() error {
 	v.egress(c)
 	v.egressGateway(c)
 	v.edgeGateway(c)
+	v.networks(c)
 	v.tcpCalls(c)
 	v.interception(&c.Interception)
 	v.tracing(c.Tracing)

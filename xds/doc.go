@@ -33,7 +33,7 @@
 //	inbound_    the ports that a workload serves, including calls from non-mesh callers
 //	egress_     calls to external services: their classification, credentials, and the egress gateway
 //	outbound_   the listeners, routes and clusters for all of a workload's calls, including intercepted calls
-//	gateway_    the edge gateway, which accepts requests from clients outside the mesh
+//	gateway_    the edge gateway, which accepts requests from clients outside the mesh, and the network gateway
 //
 // The entry points have no prefix and may use every layer: build.go builds a proxy's resources, bootstrap.go builds
 // its bootstrap configuration, and runtime.go builds its runtime layer. To follow a Config to Envoy, start with the

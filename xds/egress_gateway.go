@@ -143,6 +143,9 @@ func (b *builder) egressGatewayCluster(e *Egress, protocol Protocol, kind string
 		tls.Sni += gatewayHealthSuffix
 		b.useForHealthChecks(c, tls)
 	}
+	if kind == requestsName {
+		b.allowTunnels(c, &Destination{})
+	}
 	return c
 }
 

@@ -37,26 +37,28 @@ func Endpoints(cluster string, eps []Endpoint) *Resource {
 //
 // Callers prefer instances in their own zone as long as about 71% of those instances are healthy (Envoy's
 // overprovisioning factor of 140). Below that level, a growing share of calls goes to other zones. Callers in
-// a zone without instances distribute calls across all instances by weight.
+// a zone without instances distribute calls across all instances by weight. In the same way, callers prefer their own
+// network to all others.
 func NewAssignment(cluster string, eps []Endpoint) *Assignment {
+	eps = markAmbiguous(eps)
 	a := newAssignment(cluster, EndpointFilter{}.apply(eps))
 	a.variants = newVariants(cluster, eps)
 	return a
 }
 
 func newAssignment(cluster string, eps []Endpoint) *Assignment {
-	zones := map[string][]Endpoint{}
+	zones := map[locality][]Endpoint{}
 	for _, e := range sortedEndpoints(eps) {
-		zones[e.Zone] = append(zones[e.Zone], e)
+		zones[e.locality()] = append(zones[e.locality()], e)
 	}
 	// Omit the weights if they are all equal.
 	weighted := slices.ContainsFunc(eps, func(e Endpoint) bool { return e.weight() != eps[0].weight() })
 	a := &Assignment{anyZone: loadAssignment(cluster, zones, "", weighted)}
 	if len(zones) > 1 {
 		a.zones = map[string]*Resource{}
-		for zone := range zones {
-			if zone != "" {
-				a.zones[zone] = loadAssignment(cluster, zones, zone, weighted)
+		for l := range zones {
+			if l.zone != "" && l.network == "" {
+				a.zones[l.zone] = loadAssignment(cluster, zones, l.zone, weighted)
 			}
 		}
 	}
@@ -83,22 +85,54 @@ func (a *Assignment) Equal(b *Assignment) bool {
 
 func (e Endpoint) weight() uint32 { return cmp.Or(e.Weight, DefaultWeight) }
 
-// loadAssignment returns an endpoints resource that prioritizes the instances in callerZone over all others.
-func loadAssignment(cluster string, zones map[string][]Endpoint, callerZone string, weighted bool) *Resource {
+// locality identifies a group of endpoints. The network is empty for the caller's own network.
+type locality struct{ network, zone, drained string }
+
+func (e Endpoint) locality() locality {
+	l := locality{zone: e.Zone}
+	if e.remote {
+		l.network = e.Network
+	}
+	if e.checksSocket != "" {
+		l.drained = e.Drained
+	}
+	return l
+}
+
+// distance is 0 for the caller's zone, 1 for the rest of its network, and 2 for other networks.
+func (l locality) distance(callerZone string) int {
+	switch {
+	case l.network != "":
+		return 2
+	case callerZone != "" && l.zone != callerZone:
+		return 1
+	}
+	return 0
+}
+
+// loadAssignment returns an endpoints resource that prioritizes the instances by their distance from callerZone.
+func loadAssignment(cluster string, zones map[locality][]Endpoint, callerZone string, weighted bool) *Resource {
 	cla := &endpointv3.ClusterLoadAssignment{ClusterName: cluster}
-	for _, zone := range slices.Sorted(maps.Keys(zones)) {
-		group := &endpointv3.LocalityLbEndpoints{}
-		if zone != "" {
-			group.Locality = &corev3.Locality{Zone: zone}
+	var distances []int // Envoy requires consecutive priorities
+	for l := range zones {
+		distances = append(distances, l.distance(callerZone))
+	}
+	distances = sortedSetBy(distances, cmp.Compare[int])
+	for _, l := range slices.SortedFunc(maps.Keys(zones), func(a, b locality) int {
+		return cmp.Or(strings.Compare(a.network, b.network), strings.Compare(a.zone, b.zone), strings.Compare(a.drained, b.drained))
+	}) {
+		group := &endpointv3.LocalityLbEndpoints{Priority: uint32(slices.Index(distances, l.distance(callerZone)))}
+		if l != (locality{}) {
+			group.Locality = &corev3.Locality{Region: l.network, Zone: l.zone, SubZone: l.drained}
 		}
-		if callerZone != "" && zone != callerZone {
-			group.Priority = 1
-		}
-		for _, e := range zones[zone] {
+		for _, e := range zones[l] {
 			ep := lbEndpoint(socketAddress(e.Address, e.Port))
 			if e.Permit != "" {
 				ep = plainEndpoint(e)
+			} else if e.checksSocket != "" {
+				ep = tunnelEndpoint(e)
 			}
+			setHashKey(ep, e)
 			if e.Proxyless || e.Permit != "" {
 				ep.GetEndpoint().HealthCheckConfig = &endpointv3.Endpoint_HealthCheckConfig{DisableActiveHealthCheck: true}
 			}
@@ -115,7 +149,7 @@ func loadAssignment(cluster string, zones map[string][]Endpoint, callerZone stri
 func sortedEndpoints(eps []Endpoint) []Endpoint {
 	s := slices.SortedFunc(slices.Values(eps), func(a, b Endpoint) int {
 		return cmp.Or(strings.Compare(a.Zone, b.Zone), strings.Compare(a.Address, b.Address), cmp.Compare(a.Port, b.Port),
-			strings.Compare(a.Group, b.Group), strings.Compare(a.Permit, b.Permit))
+			strings.Compare(a.Group, b.Group), strings.Compare(a.Permit, b.Permit), strings.Compare(a.Network, b.Network), strings.Compare(a.Tunnel, b.Tunnel))
 	})
 	return slices.Compact(s)
 }
@@ -141,6 +175,22 @@ type Endpoint struct {
 	LastResort bool
 	// Node, if set, limits the endpoint to the proxies on that Kubernetes node; see EndpointFilter.
 	Node string
+
+	// Network is the instance's network. It is empty if the mesh declares none.
+	Network string
+	// InRanges is true if that network declares a range that contains Address.
+	InRanges bool
+	// Tunnel is the endpoint's TunnelName if the gateway of its network forwards to it, and empty otherwise.
+	Tunnel string
+	// Drained changes whenever an instance of that gateway starts to drain. Envoy then replaces the endpoint, and closes its
+	// pooled connections when their requests have finished. The new endpoint counts as unhealthy until its first check, which
+	// would move sessions. For a port with affinity, leave the field empty, because Config.Drained replaces the whole
+	// cluster instead.
+	Drained string
+
+	ambiguous    bool   // an endpoint in another network has the same address
+	remote       bool   // the caller is in another network
+	checksSocket string // set if the caller uses Tunnel; see Vantage
 }
 
 // DefaultWeight is the load balancing weight of an instance that does not specify one.
@@ -165,11 +215,12 @@ type EndpointFilter struct {
 	Permits  []string // the names of the permits that the proxy holds
 	Excluded []string // the values of Endpoint.Group that the proxy must not call
 	Node     string   // the proxy's Kubernetes node; if it is unknown, the proxy uses the endpoints of all nodes
+	Vantage  Vantage
 }
 
 // Equal reports whether two filters are the same.
 func (f EndpointFilter) Equal(o EndpointFilter) bool {
-	return slices.Equal(f.Permits, o.Permits) && slices.Equal(f.Excluded, o.Excluded) && f.Node == o.Node
+	return slices.Equal(f.Permits, o.Permits) && slices.Equal(f.Excluded, o.Excluded) && f.Node == o.Node && f.Vantage.Equal(o.Vantage)
 }
 
 // apply returns the endpoints that the filter selects.
@@ -178,6 +229,9 @@ func (f EndpointFilter) apply(eps []Endpoint) []Endpoint {
 		return slices.Contains(f.Excluded, e.Group) || e.Permit != "" && !slices.Contains(f.Permits, e.Permit) ||
 			e.Node != "" && f.Node != "" && e.Node != f.Node
 	})
+	if f.Vantage.Network != "" {
+		out = f.Vantage.route(out)
+	}
 	if slices.ContainsFunc(out, func(e Endpoint) bool { return !e.LastResort }) {
 		out = slices.DeleteFunc(out, func(e Endpoint) bool { return e.LastResort })
 	}
@@ -191,12 +245,16 @@ type variants struct {
 	endpoints []Endpoint     // sorted
 	relevant  EndpointFilter // all permits and groups that the endpoints name
 	byNode    bool           // some endpoints are limited to a node
+	networks  []string       // the networks of the endpoints; sorted
 }
 
 // newVariants returns nil if no filter can affect the endpoints.
 func newVariants(cluster string, eps []Endpoint) *variants {
-	var permits, groups []string
+	var permits, groups, networks []string
 	for _, e := range eps {
+		if e.Network != "" && !slices.Contains(networks, e.Network) {
+			networks = append(networks, e.Network)
+		}
 		if e.Permit != "" {
 			permits = append(permits, e.Permit)
 		}
@@ -205,10 +263,13 @@ func newVariants(cluster string, eps []Endpoint) *variants {
 		}
 	}
 	byNode := slices.ContainsFunc(eps, func(e Endpoint) bool { return e.Node != "" })
-	if permits == nil && groups == nil && !byNode {
+	if permits == nil && groups == nil && !byNode && networks == nil {
 		return nil
 	}
-	return &variants{cluster: cluster, endpoints: sortedEndpoints(eps), relevant: EndpointFilter{Permits: sortedSet(permits), Excluded: sortedSet(groups)}, byNode: byNode}
+	return &variants{
+		cluster: cluster, endpoints: sortedEndpoints(eps), relevant: EndpointFilter{Permits: sortedSet(permits), Excluded: sortedSet(groups)},
+		byNode: byNode, networks: sortedSet(networks),
+	}
 }
 
 func (v *variants) equal(o *variants) bool {
@@ -229,7 +290,12 @@ func (a *Assignment) Relevant(f EndpointFilter) (EndpointFilter, bool) {
 	if !a.variants.byNode {
 		f.Node = ""
 	}
-	return f, f.Permits != nil || f.Excluded != nil || f.Node != ""
+	if !slices.ContainsFunc(a.variants.networks, func(network string) bool { return network != f.Vantage.Network }) {
+		f.Vantage = Vantage{}
+	} else if !slices.ContainsFunc(a.variants.endpoints, func(e Endpoint) bool { return e.Tunnel != "" && !f.Vantage.Dials(e) }) {
+		f.Vantage.ChecksSocket = ""
+	}
+	return f, f.Permits != nil || f.Excluded != nil || f.Node != "" || f.Vantage.Network != ""
 }
 
 // Filtered builds the Assignment for proxies that have the given filter. Call ForZone on the result.

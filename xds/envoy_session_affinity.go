@@ -208,7 +208,7 @@ func (a Arrangement) Apply(endpoints *Resource) *Resource {
 			priority = uint32(min(rank, lowestPriority))
 		}
 		i := slices.IndexFunc(cla.Endpoints, func(g *endpointv3.LocalityLbEndpoints) bool {
-			return g.Priority == priority && g.Locality.GetZone() == e.locality.GetZone()
+			return g.Priority == priority && proto.Equal(g.Locality, e.locality)
 		})
 		if i < 0 {
 			i, cla.Endpoints = len(cla.Endpoints), append(cla.Endpoints, &endpointv3.LocalityLbEndpoints{Locality: e.locality, Priority: priority})
@@ -223,7 +223,11 @@ func (a Arrangement) Apply(endpoints *Resource) *Resource {
 // port is not hashed, so a caller uses the same instance for all ports of a service.
 func callerDistance(group uint32, e *endpointv3.LbEndpoint) float64 {
 	address := e.GetEndpoint().GetAddress()
-	sum := sha256.Sum256(fmt.Append(nil, group, " ", address.GetSocketAddress().GetAddress(), address.GetEnvoyInternalAddress().GetEndpointId()))
+	id := address.GetEnvoyInternalAddress().GetEndpointId()
+	if _, instance, _, tunnel := ReadTunnelName(id); tunnel {
+		id = instance
+	}
+	sum := sha256.Sum256(fmt.Append(nil, group, " ", address.GetSocketAddress().GetAddress(), id))
 	uniform := (float64(binary.BigEndian.Uint32(sum[:])) + 1) / (1 << 32)
 	return -math.Log(uniform) / float64(cmp.Or(e.GetLoadBalancingWeight().GetValue(), DefaultWeight))
 }

@@ -14,7 +14,9 @@ import (
 // backendCluster builds the cluster through which a gateway reaches the only destination of a part.
 func (b *builder) backendCluster() {
 	d := &b.c.Destinations[0]
-	b.add(d.Cluster(), b.gatewayAccessCluster(d))
+	c := b.gatewayAccessCluster(d)
+	b.allowTunnels(c, d)
+	b.add(d.Cluster(), c)
 }
 
 // destination returns the destination of a cluster in a canonical configuration, or nil if no grant allows calling it.

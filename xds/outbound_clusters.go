@@ -55,6 +55,7 @@ func (b *builder) plannedCluster(p plannedCluster) (c *clusterv3.Cluster) {
 		c = b.destinationCluster(p.to)
 		c.Name = p.name
 		b.allowPlainPods(c, p.to)
+		b.allowTunnels(c, p.to)
 	}
 	b.markOnDemand(c, p.to, p.host)
 	return c
@@ -62,7 +63,7 @@ func (b *builder) plannedCluster(p plannedCluster) (c *clusterv3.Cluster) {
 
 // clusterSettings returns the settings that every planned cluster depends on.
 func (b *builder) clusterSettings() *Config {
-	out := &Config{TrustDomain: b.c.TrustDomain, ByAddress: b.c.ByAddress}
+	out := &Config{TrustDomain: b.c.TrustDomain, ByAddress: b.c.ByAddress, Networks: b.c.Networks, Drained: b.c.Drained}
 	if b.c.SPIRE && b.host.SPIRE { // the name of a SPIRE certificate is the workload's identity
 		out.SPIRE, out.ID = true, b.c.ID
 	}

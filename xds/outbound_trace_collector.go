@@ -64,6 +64,7 @@ func (b *builder) collectorCluster(t *Tracing) *clusterv3.Cluster {
 		c = b.destinationCluster(t.To)
 		c.Name, c.HealthChecks, c.TransportSocketMatches = t.Cluster, nil, nil
 		b.allowPlainPods(c, t.To)
+		b.allowTunnels(c, t.To)
 		useHTTP2 = useHTTP2 || t.To.Protocol.IsHTTP()
 	}
 	protocol, idle := http1(), externalIdleTimeout

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -20,8 +21,10 @@ type endpoints struct {
 // assignment holds the endpoints of one cluster.
 type assignment struct {
 	*xds.Assignment
-	filtered sync.Map // caches an *xds.Assignment for each filter that a proxy has needed
-	arranged sync.Map // caches an *xds.Resource for each arrangedKey that a proxy has needed
+	filtered sync.Map     // caches an *xds.Assignment for each filter that a proxy has needed
+	arranged sync.Map     // caches an *xds.Resource for each arrangedKey that a proxy has needed
+	sockets  sync.Map     // the values of Vantage.ChecksSocket that may occur in these caches
+	seen     atomic.Int32 // the number of paths that were added to sockets
 }
 
 type arrangedKey struct {
@@ -33,6 +36,7 @@ type arrangedKey struct {
 func (a *assignment) forProxy(zone string, filter xds.EndpointFilter, arrangement xds.Arrangement) *xds.Resource {
 	selected := a.Assignment
 	if filter, matters := a.Relevant(filter); matters {
+		a.makeRoom(filter.Vantage.ChecksSocket)
 		selected = cached(&a.filtered, fmt.Sprint(filter), func() *xds.Assignment { return a.Filtered(filter) })
 	}
 	r := selected.ForZone(zone)
@@ -40,6 +44,18 @@ func (a *assignment) forProxy(zone string, filter xds.EndpointFilter, arrangemen
 		return r
 	}
 	return cached(&a.arranged, arrangedKey{r, arrangement}, func() *xds.Resource { return arrangement.Apply(r) })
+}
+
+// maxSockets limits the memory of an assignment, because each proxy chooses the path of its socket.
+const maxSockets = 256
+
+// makeRoom empties the caches if a path is one too many.
+func (a *assignment) makeRoom(socket string) {
+	if _, known := a.sockets.LoadOrStore(socket, nil); !known && a.seen.Add(1)%maxSockets == 0 {
+		a.sockets.Clear()
+		a.filtered.Clear()
+		a.arranged.Clear()
+	}
 }
 
 // cached returns the value for a key, and computes the value if the cache does not have it yet.

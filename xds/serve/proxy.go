@@ -219,7 +219,7 @@ func (p *proxy) otherHost(s *stream) *stream {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, o := range p.streams {
-		if !o.secretsOnly && !s.secretsOnly && o.features != s.features {
+		if !o.secretsOnly && !s.secretsOnly && (o.features != s.features || o.checksSocket != s.checksSocket) {
 			return o
 		}
 	}
@@ -319,6 +319,7 @@ func (p *proxy) status() (ProxyStatus, bool) {
 		NotListening: p.notListening,
 		Trust:        p.trust,
 		Features:     s.features,
+		ChecksSocket: s.checksSocket,
 	}, true
 }
 

@@ -47,6 +47,8 @@ type ProxyStatus struct {
 
 	// Features is the result of Fleet.Features.
 	Features xds.Features
+	// ChecksSocket is the result of xds.ChecksSocketOf. Like Features, it stays the same while the proxy is connected.
+	ChecksSocket string
 }
 
 // RestStatus is a proxy's progress on the resources that it does not reject. The fields have the same meaning as

@@ -89,6 +89,7 @@ type stream struct {
 	// The features field is set from the stream's first request. It does not change after the stream is
 	// attached to a proxy.
 	features           xds.Features
+	checksSocket       string // set like features
 	firstResponseAcked func() // releases the reservation from admission.reserve
 
 	// mu guards the stream's protocol state: the contents of each watch, and the fields below. The mutex is
@@ -201,7 +202,7 @@ func (s *stream) validate(r *discoveryv3.DeltaDiscoveryRequest) error {
 			return errRejected
 		}
 		if s.proxy == nil {
-			s.features = xds.FeaturesOf(r.GetNode())
+			s.features, s.checksSocket = xds.FeaturesOf(r.GetNode()), xds.ChecksSocketOf(r.GetNode())
 		}
 	}
 	if s.secretsOnly && r.GetTypeUrl() == "" {

@@ -47,9 +47,13 @@ const (
 	// A continuous port sends these attributes.
 	Caller             = "connection.uri_san_peer_certificate"
 	Source             = "source.address"
+	ServerName         = "connection.requested_server_name" // only if the mesh has network gateways
 	SavedLogin         = "filter_state['" + LoginKey + "']"
 	SavedAuthorization = "filter_state['" + AuthorizationKey + "']"
 )
+
+// ThroughGateway replaces the source of a call that has come through a network gateway. No range contains an address with a zone.
+const ThroughGateway = "::%gateway"
 
 // The kinds of streams.
 const (

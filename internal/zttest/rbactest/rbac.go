@@ -117,6 +117,8 @@ func (s *stream) permission(p *rbacv3.Permission) (bool, error) {
 		return s.matchHeader(t.Header)
 	case *rbacv3.Permission_DestinationPort:
 		return s.port == t.DestinationPort, nil
+	case *rbacv3.Permission_RequestedServerName:
+		return s.proxy.matchEnvoyString(t.RequestedServerName, s.req.ServerName)
 	case *rbacv3.Permission_SourcedMetadata:
 		return s.matchSourcedMetadata(t.SourcedMetadata)
 	default:

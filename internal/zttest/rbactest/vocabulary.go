@@ -93,7 +93,7 @@ var vocabulary = map[protoreflect.FullName]string{
 	// Rule-based RBAC.
 	"envoy.config.rbac.v3.RBAC":                    "action policies",
 	"envoy.config.rbac.v3.Policy":                  "permissions principals condition~",
-	"envoy.config.rbac.v3.Permission":              "any and_rules or_rules not_rule header destination_port sourced_metadata",
+	"envoy.config.rbac.v3.Permission":              "any and_rules or_rules not_rule header destination_port requested_server_name sourced_metadata",
 	"envoy.config.rbac.v3.SourcedMetadata":         "metadata_matcher metadata_source",
 	"envoy.config.rbac.v3.Permission.Set":          "rules",
 	"envoy.config.rbac.v3.Principal":               "any and_ids or_ids not_id authenticated direct_remote_ip remote_ip header sourced_metadata",
