@@ -74,6 +74,7 @@ func (c *compiler) workload(ref spec.Ref) (*xds.Config, error) {
 		SPIRE:            ix.Settings(ref).SPIRE,
 		Gateway:          c.gateway(enforced),
 		ByAddress:        ix.RoutesByAddress(),
+		Networks:         c.networks(),
 		Interception: xds.Interception{
 			Mode: w.Intercept.Mode, RefuseOthers: w.Intercept.RefuseOthers, Virtual: ix.VirtualRange().String(), DNSServers: w.DNSServers,
 			RefuseUDP: ix.RefusesUDP(w), UDPDestinations: w.UDPDestinations,

@@ -14,8 +14,11 @@ func (c *compiler) gatewayRoute(e *policy.External) *xds.GatewayRoute {
 	return &xds.GatewayRoute{Name: e.Via.String(), ID: policy.ID(c.ix.TrustDomain(), e.Via), Problem: e.ViaProblem}
 }
 
-// gateway returns the configuration of an EdgeGateway's roles, or nil for an ordinary workload.
+// gateway returns the configuration of a gateway's roles, or nil for an ordinary workload.
 func (c *compiler) gateway(enforced *policy.Inbound) *xds.Gateway {
+	if n := c.ix.NetworkOfGateway(c.w.Ref); n != nil {
+		return &xds.Gateway{Relay: &xds.Relay{Port: n.Gateway.Port}} // see AddRelayCallers
+	}
 	if enforced.Forwarding == nil && enforced.Ingress == nil {
 		return nil
 	}

@@ -82,8 +82,12 @@ func (ix *Index) SilentCaller(i Instance, callee spec.Ref, port string) (id stri
 // deniedByInterception reports whether the ports of a workload deny plaintext calls from an instance's
 // addresses because the instance intercepts its calls. See mayCallAnything for the calls that are exempt.
 //
-// A further address counts only if the Workload lists it, so that upgrading an agent denies no call.
+// A further address counts only if the Workload lists it, so that upgrading an agent denies no call. The address of a network
+// gateway is always denied, because a callee treats a forwarded connection as plaintext if its handshake arrives late.
 func (ix *Index) deniedByInterception(i Instance, callee spec.Ref) bool {
+	if ix.NetworkOfGateway(i.Workload) != nil {
+		return !i.Claimed
+	}
 	return ix.intercepts(i) && ix.countsAt(i, callee, i.Workload.Namespace) && (!i.Further || ix.covers(i))
 }
 
@@ -103,6 +107,9 @@ func (ix *Index) InterceptionDiffers(old *Index, workload spec.Ref) bool {
 }
 
 func interceptionHint(address string, workload spec.Ref) string {
+	if workload.Namespace == spec.MeshNamespace {
+		return fmt.Sprintf("the network gateway %s runs at %s, so no Exception applies to that address; call from another address, or move the gateway", workload, address)
+	}
 	return fmt.Sprintf("the instance of %s at %s uses interception, so it does not need an Exception; run the "+
 		"calling process as the application's user, and call the service by its mesh name", workload, address)
 }

@@ -7,7 +7,7 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// Gateway is a parsed EdgeGateway document. It is immutable.
+// Gateway is a parsed EdgeGateway document, or the gateway of a Network. It is immutable.
 //
 // A gateway has an identity and instances, so Index.Workload returns it as a workload without ports. Index.Workloads
 // omits it, and only a grant that lists it in from.gateways matches it. Blocks and Segments treat it like a workload.
@@ -19,6 +19,7 @@ type Gateway struct {
 	document  *ztv1.EdgeGateway
 	listeners spec.Listeners
 	login     *GatewayLogin // see Index.Login
+	relayPort uint32        // set only for the gateway of a Network
 }
 
 func (c *change) addGateway(d *spec.Document) {
@@ -56,7 +57,7 @@ func (ix *Index) IsGateway(ref spec.Ref) bool {
 
 // Gateways calls f with every EdgeGateway, sorted by name, until f returns false.
 func (ix *Index) Gateways(f func(*Gateway) bool) {
-	walk(ix.gateways, nil, func(g *Gateway) bool { return !ix.IsGateway(g.Ref) || f(g) })
+	walk(ix.gateways, nil, func(g *Gateway) bool { return g.relayPort != 0 || !ix.IsGateway(g.Ref) || f(g) })
 }
 
 // WorkloadsAndGateways calls f with everything that can have instances, until f returns false. The gateways follow
@@ -67,7 +68,7 @@ func (ix *Index) WorkloadsAndGateways(f func(*Workload) bool) {
 		more = f(w)
 		return more
 	})
-	ix.Gateways(func(g *Gateway) bool { return more && f(g.Workload) })
+	walk(ix.gateways, nil, func(g *Gateway) bool { return more && (!ix.IsGateway(g.Ref) || f(g.Workload)) })
 }
 
 // The caller method is like Workload, but does not return gateways.
@@ -93,6 +94,9 @@ func (d *delta) gateway(ref spec.Ref) {
 
 // ListensOn reports whether the gateway accepts connections on a port, in any of its roles. The port must not be 0.
 func (g *Gateway) ListensOn(port uint32) bool {
-	return g.egress != nil && g.EgressPort == port || g.HasListeners() && spec.HTTPPort(g.document) == port ||
+	return g.relayPort == port || g.egress != nil && g.EgressPort == port || g.HasListeners() && spec.HTTPPort(g.document) == port ||
 		slices.ContainsFunc(g.document.GetListeners(), func(l *ztv1.GatewayListener) bool { return spec.ListenerPort(l) == port })
 }
+
+// HasEgress reports whether calls can leave the mesh through the gateway.
+func (g *Gateway) HasEgress() bool { return g.egress != nil }

@@ -68,6 +68,7 @@ type mesh struct {
 	tracing       *Tracing      // nil if proxies create no spans
 	envoyStats    string        // empty if the Mesh does not set it
 	clusterDomain string        // completes a collector's name that ends in ".svc"
+	networks      []*Network    // see Index.Networks
 }
 
 func newMesh(trustDomain string, ref spec.Ref, m *ztv1.Mesh) *mesh {
@@ -92,7 +93,7 @@ func newMesh(trustDomain string, ref spec.Ref, m *ztv1.Mesh) *mesh {
 	out.settings.SamplePercent, out.learn = m.GetDecisions().GetSamplePercent(), sortedSet(m.GetDecisions().GetLearn())
 	out.settings.AccessLog = accessLogOf(m.GetAccessLog())
 	out.forwardProxy, out.envoyStats = newForwardProxy(m.GetForwardProxy()), m.GetEnvoyStats()
-	out.tracing, out.clusterDomain = newTracing(m.GetTracing()), clusterDomain(m)
+	out.tracing, out.clusterDomain, out.networks = newTracing(m.GetTracing()), clusterDomain(m), newNetworks(m)
 	for _, alias := range sortedSet(m.GetTrustDomainAliases()) {
 		if alias != trustDomain {
 			out.trust.Aliases = append(out.trust.Aliases, alias)
@@ -121,10 +122,16 @@ func newMesh(trustDomain string, ref spec.Ref, m *ztv1.Mesh) *mesh {
 }
 
 func (c *change) addMesh(d *spec.Document) {
-	c.meshes.Insert(key(d.Ref()), newMesh(c.trustDomain, d.Ref(), d.GetMesh()))
+	m := newMesh(c.trustDomain, d.Ref(), d.GetMesh())
+	c.meshes.Insert(key(d.Ref()), m)
+	c.addNetworkGateways(d.GetMesh(), m)
 }
 
-func (c *change) removeMesh(ref spec.Ref) { c.meshes.Delete(key(ref)) }
+func (c *change) removeMesh(ref spec.Ref) {
+	if m, ok := c.meshes.Delete(key(ref)); ok {
+		c.removeNetworkGateways(m)
+	}
+}
 
 // decodePEM returns the DER certificates in PEM text that spec.Check has accepted.
 func decodePEM(text string) (der [][]byte) {

@@ -203,7 +203,7 @@ func (ix *Index) mayCallAnything(port *Port, rules []Rule, i Instance) bool {
 			return r.Callers.contains(ix.identityOf(i)) && r.Unrestricted() && (r.Upgrades != nil) == upgrades && r.Sources == nil
 		})
 	}
-	return allows(false) && (!port.WebSocket || allows(true))
+	return allows(false) && (!port.WebSocket || allows(true)) && ix.NetworkOfGateway(i.Workload) == nil
 }
 
 // toleratedFrom reports whether a caller that mayCallAnything is exempt from interception's denial at all addresses of a

@@ -25,6 +25,7 @@ import (
 //	routing              the routing mode, which affects all workloads
 //	ForwardProxy         the forward proxy and its Credential, which affect all workloads
 //	BasicEnvoyStats      the selection of Envoy's statistics, which affects all workloads
+//	Networks             the networks' gateways, which affect all workloads
 //	Tracing              the collector and the sampling rate, which affect all workloads
 //
 // The result is empty for an edit that alters nothing in this list, such as changing a grant's owner.
@@ -45,7 +46,7 @@ func (ix *Index) TouchedBeyondGates(old *Index, changed []spec.Key, stop Stop) [
 
 func (ix *Index) touched(old *Index, changed []spec.Key, gates bool, stop Stop) []spec.Ref {
 	if !sameTrust(old, ix) || old.VirtualRange() != ix.VirtualRange() || old.RoutesByAddress() != ix.RoutesByAddress() || !equal(old.Tracing(), ix.Tracing()) ||
-		!sameForwardProxy(old, ix) || old.BasicEnvoyStats() != ix.BasicEnvoyStats() {
+		!sameForwardProxy(old, ix) || old.BasicEnvoyStats() != ix.BasicEnvoyStats() || !sameNetworkGateways(old, ix) {
 		return ix.AllWorkloads(old)
 	}
 	touched, renamed := map[spec.Ref]bool{}, map[spec.Ref]bool{}

@@ -71,6 +71,7 @@ const (
 	codeJWTIssuer         = "ZT1211"
 	codeLoginNamespaces   = "ZT1212"
 	codeQuotaTwice        = "ZT1213"
+	codeNetwork           = "ZT1214"
 )
 
 // Problems with Workload documents, reported by Parse and Check (kind_workload.go).
@@ -306,6 +307,7 @@ const (
 	WarnNotHolder      = "ZT3024"
 	WarnNoConsent      = "ZT3020"
 	WarnSegmentGateway = "ZT3021"
+	WarnUnreachable    = "ZT3025"
 )
 
 // Codes for conflicts with the cluster's stored state. Only the server reports them (packages apply and
@@ -375,6 +377,7 @@ var codeGroups = []codeGroup{
 		{codeJWTIssuer, "The jwtIssuer is not a valid issuer URL", "Use an https URL without a query string or a trailing slash."},
 		{codeLoginNamespaces, "An adminLogins entry must set namespaces for the editor role, and must omit namespaces for other roles", "For the editor role, list the namespaces that the editor may change. For other roles, remove the namespaces field."},
 		{codeQuotaTwice, "A namespace appears in more than one entry of the Mesh's quotas", "Put all limits for the namespace in one entry."},
+		{codeNetwork, "The Mesh's networks contradict each other, or no instance can join one of them", "Give each network its own name and clusters. A network of machines needs a gateway or \"routed: true\", and routed ranges must not overlap."},
 	}},
 	{"Workload", "", []codeInfo{
 		{codePortNameTwice, "Two ports of a workload have the same name", "Give each port a unique name."},
@@ -594,6 +597,7 @@ var codeGroups = []codeGroup{
 		{WarnNotHolder, "A workload or gateway has a destination behind the forward proxy, but may not hold its Credential", "Send the calls through a listed gateway, or add the caller to the Mesh's forwardProxy.holders."},
 		{WarnNoConsent, "An Exception for reserved addresses has no effect on the machines of another namespace, or on the servers", "Ask the namespace whose machine connects to add an Exception for the same subject. For an ACME server, that namespace is \"mesh\"."},
 		{WarnSegmentGateway, "A Grant lets a gateway into a Segment that includes or admits the gateway only through its namespace", "Add the gateway to the workloads of its Segment, or delete the Grant. Until then, the Grant stays in effect, but it and its routes cannot be changed."},
+		{WarnUnreachable, "A Grant's callers cannot reach any instance of the service, because the two are in different networks", "Give the service's network a gateway and start it, or list the callers' network in its reachableFrom. Upgrade callers whose agents are too old to use gateways."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{
 		{CodeNameReserved, "The name belonged to a deleted workload whose certificates may still be valid", "Choose another name, or apply the workload after the old certificates expire."},

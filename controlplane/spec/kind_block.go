@@ -129,7 +129,7 @@ func (c *setChecker) checkBlock(d *Document, b *ztv1.Block) {
 		return
 	}
 	for i, s := range b.GetWorkloads() {
-		if ref, _ := ParseRef(s, namespace); c.gateways[ref] == nil { // a Block can stop a gateway
+		if ref, _ := ParseRef(s, namespace); c.gateways[ref] == nil && !c.isNetworkGateway(ref) { // a Block can stop a gateway
 			c.checkWorkloadRef(d, itemPath("spec.workloads", i), s)
 		}
 	}

@@ -23,7 +23,7 @@ type gatewayKind struct{}
 
 func (gatewayKind) validate(r *documentChecker, d *Document) {
 	w := d.AsWorkload()
-	r.checkAttest(w.GetAttest())
+	r.checkAttest("spec.attest", w.GetAttest())
 	r.checkSPIREEvidence(w.GetAttest().GetSpire())
 	r.checkCIDRs("spec.addressCIDRs", w.GetAddressCidrs())
 	r.checkInPods(w)
@@ -45,7 +45,7 @@ func (gatewayKind) index(c *setChecker, d *Document) {
 }
 
 func (gatewayKind) check(c *setChecker, d *Document) {
-	c.checkAttest(d, d.AsWorkload().GetAttest())
+	c.checkAttest(d, "spec.attest", d.AsWorkload().GetAttest())
 	c.checkWorkloadSPIRE(d, d.AsWorkload())
 	c.checkPods(d)
 	c.checkIngress(d, d.GetEdgeGateway())

@@ -63,6 +63,9 @@ func (meshKind) check(c *setChecker, d *Document) {
 	for i, f := range d.GetMesh().GetFederation() {
 		c.checkAddress(d, itemPath("spec.federation", i)+".endpoint.url", f.GetEndpoint().GetUrl())
 	}
+	for i, n := range d.GetMesh().GetNetworks() {
+		c.checkAttest(d, itemPath("spec.networks", i)+".gateway.attest", n.GetGateway().GetAttest())
+	}
 	c.checkAddress(d, "spec.tracing.collector", d.GetMesh().GetTracing().GetCollector())
 	c.checkProxyCredential(d)
 }
@@ -82,6 +85,7 @@ func (meshKind) canonicalize(d *ztv1.Document) {
 	slices.SortFunc(d.GetMesh().GetSpire().GetParents(), func(a, b *ztv1.SPIREParents) int { return bytes.Compare(marshal(a), marshal(b)) })
 	slices.SortFunc(d.GetMesh().GetVaultPaths(), func(a, b *ztv1.VaultPath) int { return bytes.Compare(marshal(a), marshal(b)) })
 	slices.SortStableFunc(d.GetMesh().GetKubernetes(), func(a, b *ztv1.KubernetesCluster) int { return cmp.Compare(a.GetName(), b.GetName()) })
+	slices.SortStableFunc(d.GetMesh().GetNetworks(), func(a, b *ztv1.Network) int { return cmp.Compare(a.GetName(), b.GetName()) })
 }
 
 func (meshKind) summary(d *Document, _ time.Time) string {
@@ -92,11 +96,14 @@ func (meshKind) summary(d *Document, _ time.Time) string {
 	if p := d.GetMesh().GetForwardProxy(); p != nil {
 		words = append(words, "forward proxy "+p.GetUrl())
 	}
+	for _, n := range d.GetMesh().GetNetworks() {
+		words = append(words, "network "+n.GetName())
+	}
 	return shortList(append(words, tracingWords(d.GetMesh())...))
 }
 
 func (meshKind) trustChanges(before, after *Document) []string {
-	changed := changedFields(before.GetMesh(), after.GetMesh(), "acceptAddresses", "acceptExternal", "adminLogins", "federation", "forwardProxy", "kubernetes", "returnWithin", "routing", "spire", "vaultPaths")
+	changed := changedFields(before.GetMesh(), after.GetMesh(), "acceptAddresses", "acceptExternal", "adminLogins", "federation", "forwardProxy", "kubernetes", "networks", "returnWithin", "routing", "spire", "vaultPaths")
 	if collectorChanged(before.GetMesh(), after.GetMesh()) {
 		changed = append(changed, "tracing")
 	}
@@ -140,6 +147,7 @@ func (r *documentChecker) checkMesh(m *ztv1.Mesh) {
 	r.checkNames(m)
 	r.checkSPIRE(m)
 	r.checkClusters(m)
+	r.checkNetworks(m.GetNetworks())
 	r.checkQuotas(m.GetQuotas())
 	r.checkAcceptExternal(m.GetAcceptExternal())
 	r.checkAcceptAddresses(m.GetAcceptAddresses())

@@ -138,7 +138,7 @@ func (r *documentChecker) checkWorkload(w *ztv1.Workload) {
 	if a := w.GetExternalAuthorizer(); a != nil {
 		r.checkAuthorizer(w, a)
 	}
-	r.checkAttest(w.GetAttest())
+	r.checkAttest("spec.attest", w.GetAttest())
 	r.checkInPods(w)
 }
 
@@ -242,7 +242,7 @@ func loopback(s string) (addr netip.AddrPort, ok bool) {
 }
 
 func (c *setChecker) checkWorkload(d *Document, w *ztv1.Workload) {
-	c.checkAttest(d, w.GetAttest())
+	c.checkAttest(d, "spec.attest", w.GetAttest())
 	c.checkWorkloadSPIRE(d, w)
 	c.checkPods(d)
 	c.checkNotVirtual(d)
@@ -410,8 +410,7 @@ func (r *documentChecker) checkAcceptExternal(services []string) {
 	}
 }
 
-func (r *documentChecker) checkAttest(a *ztv1.Attest) {
-	const path = "spec.attest"
+func (r *documentChecker) checkAttest(path string, a *ztv1.Attest) {
 	for i, c := range a.GetX509() {
 		at := itemPath(path+".x509", i)
 		r.checkCA(at+".ca", c.GetCa())
@@ -440,9 +439,9 @@ func (r *documentChecker) checkAttest(a *ztv1.Attest) {
 
 // checkAttest checks the providers and claims in attest.tokens. It also reports each entry that would accept
 // a JWT that anyone can obtain.
-func (c *setChecker) checkAttest(d *Document, a *ztv1.Attest) {
+func (c *setChecker) checkAttest(d *Document, at string, a *ztv1.Attest) {
 	for i, t := range a.GetTokens() {
-		path := itemPath("spec.attest.tokens", i)
+		path := itemPath(at+".tokens", i)
 		c.checkUsers(d, path+".users", t.GetUsers())
 		c.checkPublicIssuer(d, path+".users", t.GetUsers())
 		p := c.providers[t.GetUsers().GetProvider()]

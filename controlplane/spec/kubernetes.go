@@ -121,9 +121,12 @@ func (c *setChecker) checkPods(d *Document) {
 	}
 }
 
-// WorkloadOf returns the Workload or EdgeGateway that selects a service account, or nil if there is none. The
+// WorkloadOf returns the Workload or gateway that selects a service account, or nil if there is none. The
 // inNamespace function returns the documents of a namespace.
 func WorkloadOf(m *ztv1.Mesh, account ServiceAccount, inNamespace func(string) iter.Seq[*Document]) *Document {
+	if d := networkGatewayOf(m, account); d != nil {
+		return d
+	}
 	for d := range inNamespace(PodsBelongTo(m, account.Cluster, account.Namespace)) {
 		if a, ok := d.ServiceAccount(); ok && a == account {
 			return d
