@@ -12,12 +12,12 @@ type configuration struct {
 	*xds.Config                                    // sorted into canonical order when the first entry is added to the prepared map
 	prepared    map[xds.HostFeatures]*xds.Prepared // built when the first proxy with those host features needs it
 	interned    map[xds.HostFeatures]bool          // whether the prepared resources have been added to the pool
-	peers       *peerList                          // nil until a proxy needs it
+	peers       map[string]*peerList               // by network; an entry is added when a proxy needs it
 	public      publicSecrets
 }
 
 func newConfiguration(c *xds.Config) *configuration {
-	return &configuration{Config: c, prepared: map[xds.HostFeatures]*xds.Prepared{}, interned: map[xds.HostFeatures]bool{}}
+	return &configuration{Config: c, prepared: map[xds.HostFeatures]*xds.Prepared{}, interned: map[xds.HostFeatures]bool{}, peers: map[string]*peerList{}}
 }
 
 // rebuild returns a new configuration built from the given xds.Config. The new configuration is prepared for

@@ -134,7 +134,7 @@ func (u *update) addGatewayEndpoints(out map[string]*xds.Assignment, workloads m
 		}
 		var instances []xds.Endpoint
 		for _, i := range callable(u.next.state, []spec.Ref{g.Ref}) {
-			instances = append(instances, instanceEndpoint(i, g.EgressPort))
+			instances = append(instances, u.next.instanceEndpoint(i, g.EgressPort))
 		}
 		for _, f := range u.next.index.GatewayServices(g.Ref) {
 			for _, tunnels := range []bool{false, true} {

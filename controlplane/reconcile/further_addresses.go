@@ -101,7 +101,7 @@ func (u *update) furtherAffected() (out []spec.Ref) {
 		}
 		before, after := view.ReportedAddresses(was), view.ReportedAddresses(is)
 		if slices.Equal(before, after) && was.GetWithdrawn() == is.GetWithdrawn() && was.GetAddress() == is.GetAddress() &&
-			was.GetIntercepts() == is.GetIntercepts() {
+			was.GetIntercepts() == is.GetIntercepts() && !u.changesNetworkOf(id) {
 			continue
 		}
 		addresses = slices.Concat(addresses, before, after)

@@ -29,6 +29,7 @@ type recentList struct {
 	*peerList
 	destinations []xds.Destination
 	virtual      string
+	network      string
 }
 
 // peerKey is a hash of everything in a workload's spec that its list depends on. Workloads with the same key share
@@ -51,27 +52,28 @@ type workloadPort struct {
 	port     uint32
 }
 
-// listFor returns the list for a workload's configuration. The directory must be up to date with s.
-func (ls *peerLists) listFor(s *servedState, ref spec.Ref, c *xds.Config) *peerList {
-	r := ls.recent[ref.Namespace]
-	if len(c.Destinations) > 0 && len(r.destinations) == len(c.Destinations) && &r.destinations[0] == &c.Destinations[0] &&
+// listFor returns the list for a workload's configuration and the network of one of its instances. The directory must be up to
+// date with s.
+func (ls *peerLists) listFor(s *servedState, ref spec.Ref, c *xds.Config, from *logv1.Instance) *peerList {
+	r, network := ls.recent[ref.Namespace], s.networks().NameOf(from)
+	if len(c.Destinations) > 0 && r.network == network && len(r.destinations) == len(c.Destinations) && &r.destinations[0] == &c.Destinations[0] &&
 		r.virtual == c.Interception.Virtual && r.caller.Cluster == s.clusterOf(ref) && r.caller.Consent == nil && s.index.ConsentOf(ref) == nil {
 		return r.peerList
 	}
-	l := ls.findOrBuild(s, ref, c)
-	ls.recent[ref.Namespace] = recentList{l, c.Destinations, c.Interception.Virtual}
+	l := ls.findOrBuild(s, ref, c, from)
+	ls.recent[ref.Namespace] = recentList{l, c.Destinations, c.Interception.Virtual, network}
 	return l
 }
 
 // findOrBuild is like listFor, but always computes the peerKey.
-func (ls *peerLists) findOrBuild(s *servedState, ref spec.Ref, c *xds.Config) *peerList {
+func (ls *peerLists) findOrBuild(s *servedState, ref spec.Ref, c *xds.Config, from *logv1.Instance) *peerList {
 	l := &peerList{targets: map[workloadPort]string{}, peers: map[netip.Addr][]xds.Peer{}}
 	l.claims, l.claimed = map[netip.Addr][]view.Claim{}, map[spec.Ref][]netip.Addr{}
 	l.caller = view.Caller{Namespace: ref.Namespace, Cluster: s.clusterOf(ref), Consent: s.index.ConsentOf(ref), Granted: func(workload string, port uint32) bool {
 		return l.targets[workloadPort{workload, port}] != ""
-	}}
+	}}.At(s.index, from)
 	hash := sha256.New()
-	fmt.Fprintln(hash, l.caller.Namespace, l.caller.Cluster, c.Interception.Virtual, l.caller.Consent)
+	fmt.Fprintln(hash, l.caller.Namespace, l.caller.Cluster, c.Interception.Virtual, l.caller.Consent, s.networks().NameOf(from))
 	var callees []string
 	for i := range c.Destinations {
 		d := &c.Destinations[i]
@@ -148,21 +150,26 @@ func (r *Reconciler) withPeers(s *servedState, i *logv1.Instance, p *proxy, c *c
 	if !c.InterceptsPeers(p.features) {
 		return resources
 	}
-	if c.peers == nil {
-		c.peers = r.peers.listFor(s, p.workload, c.Config)
+	network := s.networks().NameOf(i)
+	if c.peers[network] == nil {
+		c.peers[network] = r.peers.listFor(s, p.workload, c.Config, i)
 	}
-	if p.neighbors = c.peers.neighbors(s, r.peers.directory, i); len(p.neighbors) > 0 {
-		return resources.WithPeers(c.peers.encode(r.pool, p.neighbors))
+	l := c.peers[network]
+	if p.neighbors = l.neighbors(s, r.peers.directory, i); len(p.neighbors) > 0 {
+		return resources.WithPeers(l.encode(r.pool, p.neighbors))
 	}
-	if c.peers.resource == nil {
-		c.peers.resource = c.peers.encode(r.pool, nil)
+	if l.resource == nil {
+		l.resource = l.encode(r.pool, nil)
 	}
-	return resources.WithPeers(c.peers.resource)
+	return resources.WithPeers(l.resource)
 }
 
 // updatePeers brings the lists up to date, and adds them to the resources in an update. It also adds the resources
 // of the proxies for which only the list has changed. It modifies the lists in place, so the update must be pushed.
 func (r *Reconciler) updatePeers(u *update) {
+	if u.changesNetworks() { // every configuration has been replaced
+		r.peers = peerLists{}
+	}
 	addresses := r.peers.changedAddresses(u)
 	if len(addresses) > 0 || len(u.configs) > 0 {
 		r.dropUnusedLists()
@@ -179,16 +186,18 @@ func (r *Reconciler) updatePeers(u *update) {
 	}
 	if len(changed) > 0 {
 		for ref, c := range r.configs {
-			if changed[c.peers] {
-				for i := range u.next.state.InstancesOf(ref.String()) {
-					rebuild(i)
+			for _, l := range c.peers {
+				if changed[l] {
+					for i := range u.next.state.InstancesOf(ref.String()) {
+						rebuild(i)
+					}
 				}
 			}
 		}
 	}
 	for _, i := range r.peers.mayHaveNewNeighbors(u, addresses) {
 		if p := r.connected[i.Id]; p != nil && needsPeers(p) {
-			if l := configOf(p).peers; l != nil && !slices.Equal(p.neighbors, l.neighbors(u.next, r.peers.directory, i)) {
+			if l := configOf(p).peers[u.next.networks().NameOf(i)]; l != nil && !slices.Equal(p.neighbors, l.neighbors(u.next, r.peers.directory, i)) {
 				rebuild(i)
 			}
 		}
@@ -289,7 +298,9 @@ func (r *Reconciler) dropUnusedLists() {
 	}
 	used := make(map[*peerList]bool, len(r.peers.shared))
 	for _, c := range r.configs {
-		used[c.peers] = true
+		for _, l := range c.peers {
+			used[l] = true
+		}
 	}
 	maps.DeleteFunc(r.peers.shared, func(_ peerKey, l *peerList) bool { return !used[l] })
 	maps.DeleteFunc(r.peers.recent, func(_ string, l recentList) bool { return !used[l.peerList] })

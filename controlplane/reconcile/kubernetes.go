@@ -104,8 +104,9 @@ func (u *update) kubernetesEndpoints(names map[spec.Ref]bool) map[string]*xds.As
 		}
 	}
 	if len(names) > 0 {
+		all := u.changesRoutes()
 		for s := range u.next.state.KubernetesServices() {
-			if u.dependsOn(s, names) {
+			if all || u.dependsOn(s, names) {
 				changed[s] = true
 			}
 		}
@@ -208,7 +209,7 @@ func (s *servedState) portEndpoints(service *logv1.KubernetesService, p *logv1.K
 		}
 		for _, port := range ports {
 			if port != 0 {
-				add(instanceEndpoint(i, port), i.Workload, i.Pod.Node)
+				add(s.instanceEndpoint(i, port), i.Workload, i.Pod.Node)
 			}
 		}
 	}

@@ -299,7 +299,7 @@ func TestDualStack(t *testing.T) {
 	first, second := netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("fd00::10")
 	m.observe(&logv1.KubernetesFacts{Pods: []*logv1.PodFacts{{Instance: first.String(), SecondAddress: second.String()}}})
 	m.advance()
-	if got := web().peers.peers[second]; len(got) != 1 || got[0].Via != first {
+	if got := web().peers[""].peers[second]; len(got) != 1 || got[0].Via != first {
 		t.Errorf("the second address has the peers %v, want one at %s", got, first)
 	}
 	if i, _ := m.st.Instance(first.String()); !slices.Contains(view.Instance(i).Addresses, second) {
@@ -307,7 +307,7 @@ func TestDualStack(t *testing.T) {
 	}
 	m.observe(&logv1.KubernetesFacts{Gone: []string{first.String()}})
 	m.advance()
-	if got := web().peers.peers[second]; got != nil {
+	if got := web().peers[""].peers[second]; got != nil {
 		t.Errorf("the second address of a deleted pod has the peers %v, want none", got)
 	}
 }

@@ -27,7 +27,7 @@ func (u *update) plaintextAffected() []spec.Ref {
 		is, _ := u.next.state.Instance(id)
 		before, after := view.Instance(was), view.Instance(is)
 		claimedBefore, claimedAfter := view.ClaimedInstance(was), view.ClaimedInstance(is)
-		sameSharing := was.GetWithdrawn() == is.GetWithdrawn() && was.GetProvenAddress() == is.GetProvenAddress() // see policy.Instance.SharedWith
+		sameSharing := was.GetWithdrawn() == is.GetWithdrawn() && was.GetProvenAddress() == is.GetProvenAddress() && !u.changesNetworkOf(id) // see policy.Instance.SharedWith
 		if before.Equal(after) && claimedBefore.Equal(claimedAfter) && sameSharing && !u.next.index.InterceptionDiffers(u.old.index, after.Workload) {
 			continue
 		}

@@ -58,6 +58,7 @@ func (r *Reconciler) pushFilter(id string) {
 		return
 	}
 	filter := r.configs[p.workload].filterFor(i, p.features)
+	filter.Vantage = r.served.vantageOf(i, p)
 	if !slices.Equal(filter.Permits, p.permits) {
 		p.permits = filter.Permits
 		r.cfg.Fleet.SetGates(id, r.gatesOf(i.Workload, p))
@@ -86,6 +87,7 @@ func (s *servedState) plainEndpoint(e *logv1.KubernetesEndpoint) (xds.Endpoint, 
 		return xds.Endpoint{}, false
 	}
 	out := xds.Endpoint{Address: e.Address, Port: e.Target, Zone: e.Zone, Permit: xds.PermitName(e.Workload, e.Target), Protocol: xds.Protocol(w.Ports[i].Protocol)}
+	out.Network = s.networkOfCluster(s.clusterOf(ref))
 	return out, true
 }
 

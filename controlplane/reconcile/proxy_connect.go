@@ -80,7 +80,8 @@ func (r *Reconciler) connect(id string, built *prebuilt) error {
 			return err
 		}
 	}
-	p := &proxy{workload: ref, hasAgent: i.Agent, features: r.cfg.Fleet.Features(id)}
+	status, _ := r.cfg.Fleet.StatusOf(id)
+	p := &proxy{workload: ref, hasAgent: i.Agent, features: status.Features, checksSocket: status.ChecksSocket}
 	var resources *xds.Resources
 	if resources, p.listeners, err = c.resources(i, p.features, boundListeners{}, r.pool); err != nil {
 		return err

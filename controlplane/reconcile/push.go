@@ -126,6 +126,11 @@ func (u *update) endpoints() map[string]*xds.Assignment {
 	for _, ref := range u.workloads {
 		workloads[ref] = true
 	}
+	if u.changesRoutes() {
+		for _, ref := range u.next.index.AllWorkloads(u.old.index) {
+			workloads[ref] = true
+		}
+	}
 	for _, id := range u.instances {
 		for _, st := range []*state.State{u.old.state, u.next.state} {
 			if i, ok := st.Instance(id); ok {
@@ -178,14 +183,9 @@ func (u *update) changesOnlyGrants() bool {
 func (s *servedState) assignment(cluster string, b policy.Backend) *xds.Assignment {
 	eps := s.plainEndpoints(b)
 	for _, i := range callable(s.state, b.Workloads) {
-		eps = append(eps, instanceEndpoint(i, b.Number))
+		eps = append(eps, s.instanceEndpoint(i, b.Number))
 	}
 	return xds.NewAssignment(cluster, eps)
-}
-
-// instanceEndpoint returns the endpoint for one port of an instance.
-func instanceEndpoint(i *logv1.Instance, port uint32) xds.Endpoint {
-	return xds.Endpoint{Address: state.DialAddress(i), Port: port, Zone: i.Zone, Weight: i.Weight, Proxyless: i.Proxyless, LastResort: !state.Serving(i)}
 }
 
 // callable returns the instances of the given workloads that should receive traffic. These are normally the

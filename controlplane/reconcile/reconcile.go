@@ -85,16 +85,17 @@ type Config struct {
 
 // proxy is a connected instance.
 type proxy struct {
-	workload  spec.Ref
-	listeners boundListeners // the proxy's current listeners
-	features  xds.Features
-	neighbors []xds.Peer      // the peers that the proxy reaches at localhost
-	permits   []string        // see xds.EndpointFilter
-	hasAgent  bool            // if true, the agent manages the certificate; if false, this server manages it in the fields below
-	svid      *xds.Resource   // nil if not issued yet
-	lifetimes *ztv1.Lifetimes // expiration and renewal times of svid
-	root      []byte          // key ID of the root that svid chains to
-	renewAt   time.Time
+	workload     spec.Ref
+	listeners    boundListeners // the proxy's current listeners
+	features     xds.Features
+	checksSocket string          // see xds.Vantage
+	neighbors    []xds.Peer      // the peers that the proxy reaches at localhost
+	permits      []string        // see xds.EndpointFilter
+	hasAgent     bool            // if true, the agent manages the certificate; if false, this server manages it in the fields below
+	svid         *xds.Resource   // nil if not issued yet
+	lifetimes    *ztv1.Lifetimes // expiration and renewal times of svid
+	root         []byte          // key ID of the root that svid chains to
+	renewAt      time.Time
 	// catchingUp is the time at which a newly connected proxy's catch-up period ends. The field is zero after
 	// that time. During the catch-up period, recently reopened connection gates stay closed for this proxy,
 	// because the proxy may have been disconnected when they closed.
@@ -211,6 +212,7 @@ func (r *Reconciler) compile(u *update) error {
 	workloads := slices.Concat(u.workloads, u.plaintextAffected(), r.affectedByKubernetes(u), r.affectedByCollector(u), r.affectedByLookups(lookups))
 	workloads = append(workloads, r.affectedByCertificates(u)...)
 	workloads = append(workloads, r.affectedByLoginKeys(u)...)
+	workloads = append(workloads, r.affectedByNetworks(u)...)
 	slices.SortFunc(workloads, spec.Ref.Compare)
 	workloads = slices.Compact(workloads)
 	configs, failures := make([]*configuration, len(workloads)), make([]error, len(workloads))
@@ -252,14 +254,14 @@ func (r *Reconciler) compile(u *update) error {
 	return nil
 }
 
-// rebind rebuilds the resources of connected proxies whose instance address has changed, because their
-// listeners are bound to that address.
+// rebind rebuilds the resources of connected proxies whose instance address or network has changed, because their
+// listeners are bound to that address, and their peers depend on the network.
 func (r *Reconciler) rebind(u *update) {
 	for _, id := range u.instances {
 		p := r.connected[id]
 		i, enrolled := u.next.state.Instance(id)
 		if old, _ := u.old.state.Instance(id); p == nil || u.resources[id] != nil || !enrolled ||
-			old.GetAddress() == i.Address && old.GetPod().GetSecondAddress() == i.GetPod().GetSecondAddress() {
+			old.GetAddress() == i.Address && old.GetPod().GetSecondAddress() == i.GetPod().GetSecondAddress() && !u.changesNetworkOf(id) {
 			continue
 		}
 		if c := cmp.Or(u.configs[p.workload], r.configs[p.workload]); c != nil {

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/networks"
+
 	"github.com/ztmesh/ztmesh/controlplane/compile"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/resolve"
@@ -28,6 +30,9 @@ type servedState struct {
 	// accept plaintext need it.
 	instances func() []policy.Instance
 	byAddress func() map[netip.Addr][]policy.Instance // also computed lazily
+	seenFrom  compile.Memo                            // caches the results of instancesSeenBy
+
+	gateways map[string]networks.Gateway // by network
 
 	// These functions cache externalHosts and index.HasDynamicHosts, which every connecting proxy needs.
 	hosts           func() map[string]resolve.Host
@@ -64,6 +69,7 @@ func newServedState(views *view.Cache, st *state.State, at time.Time, log *slog.
 	})}
 	s.byAddress = sync.OnceValue(func() map[netip.Addr][]policy.Instance { return view.InstancesByAddress(st) })
 	s.index, s.expired = v.Index.WithoutExpired(at)
+	s.gateways, s.seenFrom = networks.Gateways(st, s.index), parallel.NewMemo()
 	s.hosts, s.hasDynamicHosts = sync.OnceValue(s.externalHosts), sync.OnceValue(s.index.HasDynamicHosts)
 	proposal, proposed, err := withProposals(v, st)
 	if err != nil {
@@ -135,9 +141,10 @@ func (s *servedState) compile(ref spec.Ref) (*xds.Config, error) {
 	}
 	s.addCertificates(c, ref)
 	c.SPIRE = c.SPIRE && s.trustsSPIRE()
-	compile.RefusePlaintext(c, s.index, ref, s.instances)
+	s.addNetworks(c, ref)
+	compile.RefusePlaintext(c, s.index, ref, s.instancesSeenBy(ref))
 	if w, ok := s.index.Workload(ref); ok && s.index.HasPlaintextPort(w) {
-		compile.AddFurtherAddresses(c, s.index, ref, s.instances, view.KnownAddresses(s.state, w), view.JoiningAddresses(s.state, ref))
+		compile.AddFurtherAddresses(c, s.index, ref, s.instancesSeenBy(ref), view.KnownAddresses(s.state, w), view.JoiningAddresses(s.state, ref))
 	}
 	s.addLoginKeys(c)
 	compile.AddPermits(c, s.index, s.at)

@@ -134,7 +134,8 @@ func (d Directory) PeersWith(ix *policy.Index, c Caller, address netip.Addr, cla
 	slices.SortFunc(claims, c.preferClaim)
 	for _, claim := range claims {
 		owned := slices.ContainsFunc(taken, func(p Peer) bool { return p.Port.Number == claim.Port.Number })
-		if claim.Address == address && !owned && c.Granted(claim.Workload.String(), claim.Port.Number) &&
+		if claim.Address == address && !owned && !c.networks.Shadowed(c.network, claim.Instance, address) &&
+			c.Granted(claim.Workload.String(), claim.Port.Number) &&
 			ix.AcceptsAddress(c.Namespace, c.Consent, claim.Workload, address) && !d.provenByOthers(c.Namespace, claim.Workload, address) {
 			out, taken = append(out, claim.Peer), append(taken, claim.Peer)
 		}

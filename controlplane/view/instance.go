@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/networks"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
@@ -28,9 +29,34 @@ func ProvenAddresses(i *logv1.Instance) []netip.Addr {
 // as the result of Instance. If its claims go further than that, it appears again with the Claimed field set.
 // It also appears once for each of its further addresses.
 func Instances(st *state.State) iter.Seq[policy.Instance] {
+	return instancesWithout(st, func(*logv1.Instance, netip.Addr) bool { return false })
+}
+
+// InstancesSeenFrom is like Instances, for callees in the given networks. It omits an address that belongs to another host
+// in each of those networks, so that the instance does not count against that host's plaintext calls. It also omits the
+// gateways of other networks.
+func InstancesSeenFrom(st *state.State, ix *policy.Index, callees []*policy.Network) iter.Seq[policy.Instance] {
+	all := networks.In(ix)
+	return instancesWithout(st, func(i *logv1.Instance, a netip.Addr) bool {
+		return len(callees) > 0 && !slices.ContainsFunc(callees, func(n *policy.Network) bool {
+			if own := all.Of(i); networks.IsGateway(own, i) {
+				return n == own
+			}
+			return !all.Shadowed(n, i, a)
+		})
+	})
+}
+
+// instancesWithout is like Instances, but omits the addresses for which the hidden function returns true.
+func instancesWithout(st *state.State, hidden func(*logv1.Instance, netip.Addr) bool) iter.Seq[policy.Instance] {
 	return func(yield func(policy.Instance) bool) {
-		namespaces := namespacesByAddress(st)
+		namespaces := namespacesByAddress(st, hidden)
 		for stored := range st.Instances() {
+			visit := func(i policy.Instance) bool {
+				before := len(i.Addresses)
+				i.Addresses = slices.DeleteFunc(i.Addresses, func(a netip.Addr) bool { return hidden(stored, a) })
+				return len(i.Addresses) == 0 && before > 0 || yield(i)
+			}
 			i, claimed := Instance(stored), ClaimedInstance(stored)
 			covered := i.Intercepts == claimed.Intercepts && slices.Equal(i.Addresses, claimed.Addresses)
 			for _, a := range i.Addresses {
@@ -38,11 +64,11 @@ func Instances(st *state.State) iter.Seq[policy.Instance] {
 					i.SharedWith = n
 				}
 			}
-			if !yield(i) || !covered && !yield(claimed) {
+			if !visit(i) || !covered && !visit(claimed) {
 				return
 			}
 			for _, further := range furtherInstances(stored, namespaces) {
-				if !yield(further) {
+				if !visit(further) {
 					return
 				}
 			}
@@ -51,12 +77,12 @@ func Instances(st *state.State) iter.Seq[policy.Instance] {
 }
 
 // namespacesByAddress returns the namespaces that have a connected instance at each proven address.
-func namespacesByAddress(st *state.State) map[netip.Addr][]string {
+func namespacesByAddress(st *state.State, hidden func(*logv1.Instance, netip.Addr) bool) map[netip.Addr][]string {
 	out := map[netip.Addr][]string{}
 	for i := range st.Instances() {
 		namespace := workloadOf(i).Namespace
 		for _, a := range ProvenAddresses(i) {
-			if !i.GetWithdrawn() && !slices.Contains(out[a], namespace) {
+			if !i.GetWithdrawn() && !slices.Contains(out[a], namespace) && !hidden(i, a) {
 				out[a] = append(out[a], namespace)
 			}
 		}
@@ -75,6 +101,9 @@ func Instance(i *logv1.Instance) policy.Instance {
 	out.Intercepts = i.GetIntercepts() && !i.GetWithdrawn() && slices.Equal(out.Addresses, ownAddresses(i))
 	if out.Addresses == nil {
 		out.Addresses = parseAddresses(state.DialAddress(i))
+	}
+	if out.Workload.Namespace == spec.MeshNamespace { // only admins enroll a network gateway, which dials from its own address
+		out.Addresses = ownAddresses(i)
 	}
 	return out
 }

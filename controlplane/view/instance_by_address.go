@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/networks"
+
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
@@ -28,6 +30,17 @@ type Caller struct {
 	Consent   policy.Consent // the further addresses that the workload accepts
 	// Granted reports whether a grant lets the workload connect to a port of another workload.
 	Granted func(workload string, port uint32) bool
+
+	network  *policy.Network // nil if it is unknown or the mesh has no networks
+	networks networks.List
+}
+
+// At returns the caller for one of the workload's instances, which may be nil. With overlapping ranges, an address selects
+// different instances for the callers in different networks.
+func (c Caller) At(ix *policy.Index, from *logv1.Instance) Caller {
+	c.networks = networks.In(ix)
+	c.network = c.networks.Of(from)
+	return c
 }
 
 // CallableAddress returns the address that selects an instance, or false if there is none. An address selects an
@@ -102,7 +115,7 @@ func (d Directory) owners(ix *policy.Index, c Caller, address netip.Addr) (out [
 	}
 	for _, i := range d[address] {
 		w, ok := ix.Workload(workloadOf(i))
-		if !ok {
+		if !ok || c.networks.Shadowed(c.network, i, address) {
 			continue
 		}
 		for n := range w.Ports {
@@ -120,6 +133,8 @@ func (c Caller) prefer(a, b Peer) int {
 	// A disconnected instance may have lost its address. Kubernetes assigns the addresses within one cluster.
 	for _, better := range []func(Peer) bool{
 		func(p Peer) bool { return !p.Instance.Withdrawn },
+		func(p Peer) bool { return c.network != nil && c.networks.Of(p.Instance) == c.network },
+		func(p Peer) bool { return c.network != nil && c.networks.Of(p.Instance).DialableFrom(c.network.Name) },
 		func(p Peer) bool { return c.Cluster != "" && p.Instance.GetPod().GetCluster() == c.Cluster },
 		func(p Peer) bool { return p.Workload.Namespace == c.Namespace },
 		func(p Peer) bool { return p.Instance.State != logv1.InstanceState_INSTANCE_STATE_LEAVING },
@@ -150,7 +165,9 @@ func (d Directory) Neighbors(ix *policy.Index, c Caller, from *logv1.Instance) [
 	if !ok || len(d[host]) < 2 || !ix.RoutesByAddress() {
 		return nil
 	}
-	onHost := func(i *logv1.Instance) bool { return i.Intercepts && i.Pod == nil && i.Address == host.String() }
+	onHost := func(i *logv1.Instance) bool {
+		return i.Intercepts && i.Pod == nil && i.Address == host.String() && networks.In(ix).Of(i) == networks.In(ix).Of(from)
+	}
 	w, ok := ix.Workload(workloadOf(from))
 	if !ok || !onHost(from) {
 		return nil
@@ -180,11 +197,11 @@ func noPeer(format string, args ...any) error {
 // Proxies are configured by the same rules. If the address selects no instance, the error is a *NoPeerError.
 //
 // The ix parameter is the index of v without expired documents. The from parameter is the calling instance. It
-// matters only for calls to Localhost or to an IPv6 address, and may be nil.
+// matters only for calls to Localhost or to an IPv6 address, and in a mesh with networks. It may be nil.
 func (v *View) PeerAt(st *state.State, ix *policy.Index, workload spec.Ref, from *logv1.Instance, dialed netip.AddrPort) (Peer, error) {
 	account, _ := v.ServiceAccount(workload)
 	destinations := ix.Destinations(workload)
-	c := v.CallerOf(ix, workload)
+	c := v.CallerOf(ix, workload).At(ix, from)
 	d, address, port := NewDirectory(st), dialed.Addr().Unmap(), uint32(dialed.Port())
 	caller, known := ix.Workload(workload)
 	redirectsIPv6 := ix.RoutesByAddress() || known && caller.Intercept.RefuseOthers

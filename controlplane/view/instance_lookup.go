@@ -1,11 +1,14 @@
 package view
 
 import (
+	"iter"
 	"net/netip"
 	"slices"
 
+	"github.com/ztmesh/ztmesh/controlplane/internal/networks"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/util/parallel"
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
@@ -32,8 +35,25 @@ func (d Directory) Owner(ix *policy.Index, c Caller, dialed netip.AddrPort) (Pee
 
 // InstancesByAddress indexes the result of Instances by address.
 func InstancesByAddress(st *state.State) map[netip.Addr][]policy.Instance {
+	return byAddress(Instances(st))
+}
+
+// Sources returns the instances that count as the source of a plaintext call to a workload from an address.
+type Sources func(callee spec.Ref, from netip.Addr) []policy.Instance
+
+// NewSources returns a function that indexes the results of InstancesSeenFrom on first use. It is safe for concurrent use.
+func NewSources(st *state.State, ix *policy.Index) Sources {
+	memo := parallel.NewMemo()
+	return func(callee spec.Ref, from netip.Addr) []policy.Instance {
+		used, _ := memo(callee, func() any { return networks.In(ix).Used(st, callee) }).([]*policy.Network)
+		all, _ := memo(networks.List(used).String(), func() any { return byAddress(InstancesSeenFrom(st, ix, used)) }).(map[netip.Addr][]policy.Instance)
+		return all[from]
+	}
+}
+
+func byAddress(instances iter.Seq[policy.Instance]) map[netip.Addr][]policy.Instance {
 	out := map[netip.Addr][]policy.Instance{}
-	for i := range Instances(st) {
+	for i := range instances {
 		for _, a := range i.Addresses {
 			out[a] = append(out[a], i)
 		}

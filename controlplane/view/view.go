@@ -9,6 +9,7 @@ package view
 import (
 	"fmt"
 	"iter"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -97,8 +98,16 @@ func (v *View) Mesh() *ztv1.Mesh {
 	return nil
 }
 
-// Workload returns the Workload or the EdgeGateway that declares an identity. See spec.Document.AsWorkload.
+// Workload returns the Workload or the EdgeGateway that declares an identity. See spec.Document.AsWorkload and
+// spec.NetworkGateways.
 func (v *View) Workload(ref spec.Ref) (*spec.Document, bool) {
+	if v.Index.NetworkOfGateway(ref) != nil {
+		for _, d := range spec.NetworkGateways(v.Mesh()) {
+			if d.Ref() == ref {
+				return d, true
+			}
+		}
+	}
 	if d, ok := v.Document(spec.Key{Kind: spec.KindWorkload, Namespace: ref.Namespace, Name: ref.Name}); ok {
 		return d, true
 	}
@@ -115,6 +124,7 @@ func (v *View) WorkloadsAndGateways() iter.Seq[*spec.Document] {
 				}
 			}
 		}
+		slices.Values(spec.NetworkGateways(v.Mesh()))(yield)
 	}
 }
 
@@ -126,7 +136,7 @@ func (v *View) ServiceAccount(workload spec.Ref) (spec.ServiceAccount, bool) {
 		return spec.ServiceAccount{}, false
 	}
 	a, ok := d.ServiceAccount()
-	return a, ok && spec.PodsBelongTo(v.Mesh(), a.Cluster, a.Namespace) == workload.Namespace
+	return a, ok && spec.MaySelect(v.Mesh(), workload, a)
 }
 
 // OfKind returns the documents of a kind, sorted by key.

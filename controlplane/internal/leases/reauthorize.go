@@ -2,9 +2,12 @@ package leases
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/ztmesh/ztmesh/controlplane/internal/networks"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -49,6 +52,9 @@ func (t *table) decide(l *lease, now time.Time) outcome {
 		}
 		caller, _ := t.index.WorkloadOf(l.peer)
 		r.CallerID, fromGateway = l.peer, t.index.IsGateway(caller)
+		if networks.IsGatewayAddress(t.state, t.index, t.own, r.Source) { // older agents do not report it
+			r.Source = netip.MustParseAddr(leasecall.ThroughGateway)
+		}
 	}
 	tok := l.bearer
 	if l.login != nil && fromGateway {
