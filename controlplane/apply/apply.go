@@ -28,6 +28,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/ztmesh/ztmesh/controlplane/view"
@@ -86,6 +88,8 @@ type Config struct {
 	Readable func(state.Feature) error
 	// Connected reports whether an instance's proxy is connected to any server.
 	Connected func(instance string) bool
+	// Proxy returns the status of an instance's proxy, or nil if it is not connected. The field may be nil.
+	Proxy func(instance string) *ztv1.Proxy
 	// Applied counts the changes that created a revision.
 	Applied prometheus.Counter
 	Now     func() time.Time

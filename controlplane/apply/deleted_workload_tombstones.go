@@ -208,7 +208,11 @@ func lifeBefore(c *logv1.Change) time.Duration {
 func (a *Applier) losses(stop policy.Stop, st *state.State, p *plan) []*ztv1.Loss {
 	var out []*ztv1.Loss
 	removed := map[string]bool{}
-	for _, k := range p.deletes {
+	deletes := slices.Clone(p.deletes)
+	for _, d := range gatewaysOnlyIn(p.old, p.next) {
+		deletes = append(deletes, logKey(d.Key()))
+	}
+	for _, k := range deletes {
 		if !spec.HasInstances(k.Kind) {
 			continue
 		}

@@ -127,6 +127,12 @@ func (a *Applier) setChanges(p *plan, puts []put, deletes []spec.Key) (err error
 			removed = append(removed, spec.Ref{Namespace: k.Namespace, Name: k.Name})
 		}
 	}
+	for _, d := range gatewaysOnlyIn(p.next, p.old) {
+		p.resume(p.on, d.Ref(), now)
+	}
+	for _, d := range gatewaysOnlyIn(p.old, p.next) {
+		removed = append(removed, d.Ref())
+	}
 	if len(removed) > 0 {
 		p.remove(p.on, withoutExpired(p.old, now).Index, removed, now, a.cfg.Readable(state.InstanceStates) == nil)
 	}

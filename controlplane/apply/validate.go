@@ -54,7 +54,8 @@ func (a *Applier) validateFiles(v validation, st *state.State, f parsedFiles) (*
 	if err != nil {
 		return nil, err
 	}
-	p.warnings = apierr.Problems(spec.Join(f.taken(old, next), withOwner(c, warnings), withOwner(c, broken), stillOpen, stale, undecided, withoutAddress(st, p, puts, now), blockedAddresses(next, puts), p.lint(v.stop, withoutExpired(next, now), f)))
+	p.warnings = apierr.Problems(spec.Join(f.taken(old, next), withOwner(c, warnings), withOwner(c, broken), stillOpen, stale, undecided, withoutAddress(st, p, puts, now), blockedAddresses(next, puts),
+		p.lint(v.stop, withoutExpired(next, now), f), a.newGaps(st, old, next, f, now)))
 	if len(deletes) > 0 || f.restored { // the author of an edit sees its effect in the files, but a rollback has no files
 		p.losses = a.losses(v.stop, st, p)
 	}
@@ -121,6 +122,7 @@ func unavailableNames(st *state.State, old *view.View, docs []*spec.Document, no
 			out = append(out, problemAt(d, "metadata.name", spec.CodeOperatorBlock,
 				fmt.Sprintf("%s was created with \"ztctl block\" and is still active", d.Key()), "run \"ztctl unblock\" to remove the Block, or choose another name"))
 		}
+		out = append(out, tombstonedGateways(st, old, d, now)...)
 		if !exists && spec.HasInstances(d.GetKind()) {
 			if other, taken := old.Workload(d.Ref()); taken && other.GetKind() != d.GetKind() && hasInstances(st)(d.Ref()) {
 				out = append(out, problemAt(d, "metadata.name", spec.CodeNameReserved,

@@ -187,7 +187,7 @@ func (w *trace) isNotListening(i *Instance) bool {
 // reportsNoListener reports whether isNotListening holds for the called instance at an address.
 func (w *trace) reportsNoListener(address string) bool {
 	for _, c := range w.callees {
-		if slices.ContainsFunc(c.instances, func(i *Instance) bool { return i.Address == address && w.isNotListening(i) }) {
+		if slices.ContainsFunc(c.instances, func(i *Instance) bool { return (i.Address == address || i.Instance == address) && w.isNotListening(i) }) {
 			return true
 		}
 	}

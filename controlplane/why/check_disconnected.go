@@ -24,9 +24,9 @@ func (w *trace) excuseDisconnected(side string, ref spec.Ref, all []*Instance) [
 		switch {
 		case i.Connected:
 			rest = append(rest, i)
-		case side == "caller" && pod.GetReady() && !pod.GetUnwatched(), checked && healthy[i.Address] == len(w.callers):
+		case side == "caller" && pod.GetReady() && !pod.GetUnwatched(), checked && healthy[i.Address]+healthy[i.Instance] == len(w.callers):
 			running = append(running, i)
-		case checked && unhealthy[i.Address] == len(w.callers) && hasOthers && w.balancesLoad():
+		case checked && unhealthy[i.Address]+unhealthy[i.Instance] == len(w.callers) && hasOthers && w.balancesLoad():
 			avoided = append(avoided, i)
 		default:
 			rest = append(rest, i)
@@ -54,7 +54,7 @@ func withoutAway(all []*Instance) []*Instance {
 	return preferring(all, func(i *Instance) bool { return i.Connected && !i.Withdrawn })
 }
 
-// healthByAddress returns the number of callers that consider the endpoint at each IP address healthy, and the number
+// healthByAddress returns the number of callers that consider the endpoint at each result of addressOf healthy, and the number
 // that consider it unhealthy.
 func (w *trace) healthByAddress() (healthy, unhealthy map[string]int) {
 	healthy, unhealthy = map[string]int{}, map[string]int{}
@@ -64,17 +64,21 @@ func (w *trace) healthByAddress() (healthy, unhealthy map[string]int) {
 	for _, from := range w.callers {
 		for _, h := range w.endpoints(from) {
 			if h.Unhealthy {
-				unhealthy[addressOf(h)]++
+				unhealthy[w.addressOf(h)]++
 			} else if !h.Ejected {
-				healthy[addressOf(h)]++
+				healthy[w.addressOf(h)]++
 			}
 		}
 	}
 	return healthy, unhealthy
 }
 
-// addressOf returns the IP address of an endpoint, or "" if it has none.
-func addressOf(h *ztv1.HostReading) string {
+// addressOf returns the IP address of an endpoint, or "" if it has none. For a tunnel, it returns the ID of the instance, whose
+// address may occur in several networks.
+func (w *trace) addressOf(h *ztv1.HostReading) string {
+	if i := w.tunnelTo(h); i != nil {
+		return i.Instance
+	}
 	a, err := netip.ParseAddrPort(h.Address)
 	if err != nil {
 		return ""

@@ -182,7 +182,9 @@ func (w *trace) requestOf(p path, from *Instance) (policy.Request, error) {
 		r.Authority = p.authority
 	}
 	if p.transport == plaintext {
-		if r.CallerID, r.Plaintext, r.ToFurther = "", true, p.further; w.Network.Sources != nil {
+		if r.CallerID, r.Plaintext, r.ToFurther = "", true, p.further; w.Network.SourcesAt != nil {
+			r.Instances = w.Network.SourcesAt(r.Service, r.Source)
+		} else if w.Network.Sources != nil {
 			r.Instances = w.Network.Sources(r.Source)
 		}
 	}

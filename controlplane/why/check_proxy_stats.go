@@ -43,7 +43,7 @@ func (w *trace) readProxies() {
 			}
 		}
 	}
-	add(w.callers, w.callerClusters()...)
+	add(w.callers, append(w.callerClusters(), w.gatewayClusters()...)...)
 	if _, instances := w.gateway(); instances != nil {
 		add(instances, w.failureReadings()...)
 	}
@@ -166,7 +166,7 @@ func (w *trace) checkConnections() {
 func (w *trace) endpoints(from *Instance) (out []*ztv1.HostReading) {
 	for _, name := range w.callerClusters() {
 		for _, h := range w.clusterOf(from, name).GetHosts() {
-			if address := addressOf(h); !w.byAddress || slices.ContainsFunc(w.only, func(i *Instance) bool { return i.Address == address }) {
+			if address := w.addressOf(h); !w.byAddress || slices.ContainsFunc(w.only, func(i *Instance) bool { return i.Address == address || i.Instance == address }) {
 				out = append(out, h)
 			}
 		}
@@ -200,11 +200,11 @@ func (w *trace) connectionFault(i *Instance) fault {
 	ejected := false
 	for _, h := range w.endpoints(i) {
 		hosts = append(hosts, h.Address)
-		if w.reportsNoListener(addressOf(h)) { // the proxy does respond, and checkApplications has reported the cause
+		if w.reportsNoListener(w.addressOf(h)) { // the proxy does respond, and checkApplications has reported the cause
 			continue
 		}
 		if out := h.Ejected && w.balancesLoad(); out || h.Unhealthy {
-			bad, ejected = append(bad, h.Address), ejected || out
+			bad, ejected = append(bad, w.endpointName(h)), ejected || out
 		}
 	}
 	switch {
@@ -216,6 +216,8 @@ func (w *trace) connectionFault(i *Instance) fault {
 		w.add("connection", note, fmt.Sprintf("check those instances, and that firewalls allow connections from %s", i.Address),
 			"calls avoid %s, because health checks or earlier calls failed", strings.Join(bad, ", ")).Code = codeUnreachable
 		return fault{}
+	case !slices.ContainsFunc(w.endpoints(i), func(h *ztv1.HostReading) bool { return !h.Unhealthy }) && w.routeFault(i, "").found():
+		return w.routeFault(i, strings.Join(bad, ", "))
 	case ejected:
 		return faultf(codeUnreachable, "check the application's log; the application may be returning status 502 to 504 or dropping connections",
 			"has temporarily removed %s from load balancing because of failed calls", strings.Join(bad, ", "))

@@ -26,6 +26,8 @@ const (
 	codeAuthorizerDown      = "authorizer-down"
 	codeProviderKeys        = "provider-keys"
 	codeUnreachable         = "peer-unreachable"
+	codeNoRoute             = "no-route"
+	codeGatewayDown         = "gateway-down"
 	codeExternalUnreachable = "external-unreachable"
 	codeExternalErrors      = "external-errors"
 	codeCredentialUnusable  = "credential-unusable"

@@ -34,6 +34,8 @@ type Network struct {
 	At func(netip.Addr) []*Instance
 	// Sources returns the instances that count as the source of a plaintext call from an address.
 	Sources func(netip.Addr) []policy.Instance
+	// SourcesAt is like Sources, but considers the networks of the callee. If it is set, Sources is not used.
+	SourcesAt func(callee spec.Ref, from netip.Addr) []policy.Instance
 }
 
 // transport describes how a call travels to the callee.

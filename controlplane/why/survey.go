@@ -211,6 +211,7 @@ func LinkProblems(c *Call, l Link, checked func(workload string) bool) (out []*z
 	w.checkRules()
 	w.checkCallees()
 	w.checkGateway()
+	w.checkNetworks()
 	w.checkCredential()
 	if !w.hasProblem() {
 		w.checkDelivery()
@@ -218,7 +219,7 @@ func LinkProblems(c *Call, l Link, checked func(workload string) bool) (out []*z
 	gateway, _ := w.gateway()
 	ends := map[string]spec.Ref{"application": l.Service, "callee": l.Service, "gateway": gateway}
 	for _, k := range w.answer.Checks {
-		switch end, own := ends[k.Part], []string{"connection", "traffic", "credential", "denied"}; {
+		switch end, own := ends[k.Part], []string{"network", "connection", "traffic", "credential", "denied"}; {
 		case isProblem(k) && end != (spec.Ref{}) && !checked(end.String()) && k.Code != codeBehind:
 			out = append(out, diagnosisOf(k, SeverityError, end))
 		case !slices.Contains(own, k.Part) && k.Code != codeExternalUnreachable, k.Code == "":

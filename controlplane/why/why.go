@@ -136,6 +136,9 @@ func (w *trace) follow() error {
 	w.checkRules()
 	w.checkCallees()
 	w.checkGateway()
+	if w.allowed {
+		w.checkNetworks()
+	}
 	w.checkCredential()
 	// Check connections only if nothing has failed so far, because any earlier problem already explains why
 	// the callers' proxies cannot reach the service.
