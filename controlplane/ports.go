@@ -194,7 +194,7 @@ func (s *Server) openPorts(ctx context.Context, g *errgroup.Group, l listeners, 
 			})
 		})
 	}
-	nodePort(admission.RecordRefusals("node port", s.connections.Tracking(admission.NewHandshakes(serverTLS, s.metrics)), s.recordConnection), l.node)
+	nodePort(p.api.AcceptRelayed(admission.RecordRefusals("node port", s.connections.Tracking(admission.NewHandshakes(serverTLS, s.metrics)), s.recordConnection)), l.node)
 	if l := benchport.From(ctx); l != nil {
 		s.benchmark = true
 		nodePort(insecure.NewCredentials(), l)

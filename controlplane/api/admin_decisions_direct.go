@@ -4,7 +4,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -19,9 +18,9 @@ import (
 // the host at that address has joined the mesh, its next connection needs a Grant instead of an Exception. The host may
 // join after the record was written, so the caller is determined when the record is read.
 type directCallers struct {
-	index     *policy.Index
-	instances func() map[netip.Addr][]policy.Instance
-	send      func([]*ztv1.DecisionRecord) error
+	index   *policy.Index
+	sources view.Sources
+	send    func([]*ztv1.DecisionRecord) error
 
 	reported map[directCall]bool    // the calls that the callers' own agents have reported
 	shared   []*ztv1.DecisionRecord // the records whose address has several workloads, which wait for reported
@@ -30,8 +29,7 @@ type directCallers struct {
 type directCall struct{ caller, service, port string }
 
 func newDirectCallers(st *state.State, ix *policy.Index, send func([]*ztv1.DecisionRecord) error) *directCallers {
-	instances := sync.OnceValue(func() map[netip.Addr][]policy.Instance { return view.InstancesByAddress(st) })
-	return &directCallers{index: ix, instances: instances, send: send, reported: map[directCall]bool{}}
+	return &directCallers{index: ix, sources: view.NewSources(st, ix), send: send, reported: map[directCall]bool{}}
 }
 
 // add passes records on, except for those that must wait for finish.
@@ -84,7 +82,7 @@ func (d *directCallers) finish() error {
 func (d *directCallers) candidates(r *ztv1.DecisionRecord) (ids []string) {
 	service, _ := spec.ParseRef(r.Service, "")
 	source, _ := netip.ParseAddr(r.Source)
-	instances := d.instances()[source]
+	instances := d.sources(service, source)
 	for _, w := range d.index.JoinedAt(service, source, instances) {
 		ids = append(ids, policy.ID(d.index.TrustDomain(), w))
 	}

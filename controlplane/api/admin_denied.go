@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
@@ -57,16 +56,14 @@ const maxExplained = 100
 // denialQuery matches denials against the filters in a ListDeniedRequest.
 type denialQuery struct {
 	*ztv1.ListDeniedRequest
-	index *policy.Index
-	named map[[2]string][2]string // caches the service and port for each host and caller
-	// instances returns the instances at each address.
-	instances func() map[netip.Addr][]policy.Instance
-	state     *state.State
+	index   *policy.Index
+	named   map[[2]string][2]string // caches the service and port for each host and caller
+	sources view.Sources
+	state   *state.State
 }
 
 func newDenialQuery(req *ztv1.ListDeniedRequest, ix *policy.Index, st *state.State) denialQuery {
-	instances := sync.OnceValue(func() map[netip.Addr][]policy.Instance { return view.InstancesByAddress(st) })
-	return denialQuery{req, ix, map[[2]string][2]string{}, instances, st}
+	return denialQuery{req, ix, map[[2]string][2]string{}, view.NewSources(st, ix), st}
 }
 
 // The "complete" method fills in a denial's service and port, if they are missing, by looking up the denial's
@@ -138,7 +135,7 @@ func (q denialQuery) hints(d *ztv1.Denial, now time.Time) []string {
 	}
 	r := policy.Request{CallerID: d.Caller, Service: service, Port: d.Port, Method: d.Method, Path: d.LastPath, Time: now}
 	if a, nonMesh := callerAddress(d); nonMesh {
-		r.CallerID, r.Plaintext, r.Source, r.Instances = "", true, a, q.instances()[a]
+		r.CallerID, r.Plaintext, r.Source, r.Instances = "", true, a, q.sources(service, a)
 		return append(furtherHints(q.state, q.index, r), nonMeshHints(q.index, d, r)...)
 	}
 	return q.index.Remedy(r)

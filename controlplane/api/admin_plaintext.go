@@ -35,7 +35,7 @@ func (s *Server) ListPlaintext(ctx context.Context, req *ztv1.ListPlaintextReque
 	for _, c := range calls {
 		callers[[2]string{c.Workload, c.Port}] = append(callers[[2]string{c.Workload, c.Port}], c.Caller)
 	}
-	resident, sources := residents(st), view.InstancesByAddress(st)
+	resident, sources := residents(st), view.NewSources(st, v.Index)
 	for _, p := range v.Index.PlaintextPorts(s.cfg.Now()) {
 		if req.Namespace != "" && req.Namespace != p.Workload.Namespace || req.Service != "" && !isPartOf(v.Index, p.Workload, req.Service) {
 			continue

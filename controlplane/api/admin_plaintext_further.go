@@ -14,7 +14,7 @@ import (
 
 // explainFurther completes a port's plaintext callers with the workloads that call from a further address, and with
 // the fix for the calls to a further address that a caller's proxy passes through.
-func explainFurther(st *state.State, ix *policy.Index, callee spec.Ref, callers []*ztv1.PlaintextCaller, sources map[netip.Addr][]policy.Instance) {
+func explainFurther(st *state.State, ix *policy.Index, callee spec.Ref, callers []*ztv1.PlaintextCaller, sources view.Sources) {
 	w, ok := ix.Workload(callee)
 	if !ok || len(callers) == 0 {
 		return
@@ -22,7 +22,7 @@ func explainFurther(st *state.State, ix *policy.Index, callee spec.Ref, callers 
 	known := view.KnownAddresses(st, w)
 	for _, c := range callers {
 		source, _ := netip.ParseAddr(c.Address)
-		for _, i := range sources[source.Unmap()] {
+		for _, i := range sources(callee, source.Unmap()) {
 			if !ix.Attributes(i, callee) {
 				continue
 			}

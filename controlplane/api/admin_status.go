@@ -50,7 +50,8 @@ func (q *whyQuery) status() (*ztv1.GetStatusResponse, map[string][]*why.Instance
 	instances := map[string][]*why.Instance{}
 	for _, p := range proxies {
 		h, _ := s.cfg.Proxies.Status(p.Instance)
-		instances[p.Workload] = append(instances[p.Workload], &why.Instance{Proxy: p, Applications: h.GetApplications()})
+		record, _ := st.Instance(p.Instance)
+		instances[p.Workload] = append(instances[p.Workload], &why.Instance{Proxy: p, Record: record, Applications: h.GetApplications()})
 	}
 	call := q.evidence(v.Index)
 	call.Instances = func(workload spec.Ref) []*why.Instance { return instances[workload.String()] }
@@ -63,7 +64,7 @@ func (q *whyQuery) status() (*ztv1.GetStatusResponse, map[string][]*why.Instance
 	}
 	return &ztv1.GetStatusResponse{
 		Revision: st.Revision(), Servers: s.cfg.Cluster.Members(), Proxies: proxies, Spire: s.spireStatus(v.Index, proxies),
-		Kubernetes: s.cfg.Kubernetes.Status(st, v), Warnings: s.withoutForeignUse(q.ctx, st, s.warnings(st, v, proxies, certificates)),
+		Kubernetes: s.cfg.Kubernetes.Status(st, v), Warnings: s.withoutForeignUse(q.ctx, st, s.warnings(st, v, proxies, certificates, q.sees)),
 		Certificates: certificateStatus(certificates),
 		Unresolved:   s.cfg.Hosts.Unresolved(), Bundles: s.cfg.Bundles.Status(), LeftBehind: s.changeable(q.ctx, st, apply.LeftBehind(st, v)),
 	}, instances
@@ -94,7 +95,7 @@ func (s *Server) proxy(i *logv1.Instance) *ztv1.Proxy {
 	}
 	p.Instance, p.Workload, p.Address, p.Withdrawn = i.Id, i.Workload, state.DialAddress(i), !state.Serving(i)
 	p.Zone, p.Weight, p.Intercepts = i.Zone, cmp.Or(i.Weight, 100), i.Intercepts
-	p.Proxyless = i.Proxyless
+	p.Proxyless, p.Network = i.Proxyless, s.networks().NameOf(i)
 	p.FurtherAddresses = nil
 	for _, a := range i.FurtherAddresses {
 		p.FurtherAddresses = append(p.FurtherAddresses, a.Address)

@@ -20,10 +20,10 @@ import (
 )
 
 // warnings returns the conditions that need an operator's attention, sorted by code and subject.
-func (s *Server) warnings(st *state.State, v *view.View, proxies []*ztv1.Proxy, certificates []publicCertificate) []*ztv1.Warning {
+func (s *Server) warnings(st *state.State, v *view.View, proxies []*ztv1.Proxy, certificates []publicCertificate, sees func(...string) bool) []*ztv1.Warning {
 	out := slices.Concat(s.rootWarnings(st, v), s.quotaWarnings(st, v), s.instanceWarnings(st), s.credentialWarnings(st, v), certificateWarnings(certificates),
 		unusableWarnings(st, v), routingWarnings(v, proxies), socketBalancingWarnings(proxies), s.cfg.Logins.Warnings(v), s.leaseWarnings(v, proxies),
-		gatewayWarnings(v, proxies), s.consentWarnings(v), s.expiryWarnings(v))
+		gatewayWarnings(v, proxies), s.consentWarnings(v), s.expiryWarnings(v), s.networkWarnings(st, v, proxies, sees), s.addressWarnings(st, v))
 	slices.SortStableFunc(out, func(a, b *ztv1.Warning) int {
 		return cmp.Or(strings.Compare(a.Code, b.Code), strings.Compare(a.Subject, b.Subject))
 	})

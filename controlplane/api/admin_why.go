@@ -316,14 +316,14 @@ func (q *whyQuery) network(ix *policy.Index, caller spec.Ref) why.Network {
 		}
 		return at[a]
 	}
-	sources := sync.OnceValue(func() map[netip.Addr][]policy.Instance { return view.InstancesByAddress(q.state) })
-	n.Sources = func(a netip.Addr) []policy.Instance { return sources()[a] }
+	n.SourcesAt = view.NewSources(q.state, ix)
 	n.ServiceAt = func(dialed netip.AddrPort, host string) (spec.Ref, string) {
 		return q.view.ServiceAt(q.state, caller, dialed, host)
 	}
 	type dial struct {
 		to      netip.AddrPort
 		fromPod bool
+		network string
 	}
 	type outcome struct {
 		id  string
@@ -331,7 +331,7 @@ func (q *whyQuery) network(ix *policy.Index, caller spec.Ref) why.Network {
 	}
 	peers := map[dial]outcome{}
 	n.PeerAt = func(from *why.Instance, dialed netip.AddrPort) (string, error) {
-		k := dial{dialed, from.Pod != ""}
+		k := dial{dialed, from.Pod != "", from.Network}
 		if _, known := peers[k]; !known || dialed.Addr() == view.Localhost() {
 			peer, err := q.view.PeerAt(q.state, ix, caller, from.Record, dialed)
 			peers[k] = outcome{peer.Instance.GetId(), err}

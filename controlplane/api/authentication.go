@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ztmesh/ztmesh/internal/wire/noderelay"
+
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
@@ -32,6 +34,7 @@ const (
 	metaPrincipal = "zt-principal"
 	metaKey       = "zt-key"
 	metaAddress   = "zt-address"
+	metaNetwork   = "zt-network" // see call.network
 	// metaNotAfter carries the expiration time of the caller's certificate, in Unix seconds. Older servers do
 	// not send it.
 	metaNotAfter = "zt-not-after"
@@ -49,6 +52,7 @@ type call struct {
 	principal Principal
 	key       []byte       // KeyHash of the caller's certificate; nil if there is none or it was not forwarded
 	address   string       // the caller's IP address
+	network   string       // the network whose gateway vouches for the address; empty for a direct connection
 	method    string       // the full gRPC method name
 	admin     *logv1.Admin // the caller's stored admin record; nil if the caller is not an admin
 	machine   machine      // the headers in which an agent describes its machine
@@ -60,6 +64,9 @@ type call struct {
 // metadata returns the gRPC metadata that identifies the original caller to another server.
 func (c call) metadata() metadata.MD {
 	md := metadata.Pairs(metaPrincipal, c.principal.String(), metaKey, hex.EncodeToString(c.key), metaAddress, c.address)
+	if c.network != "" {
+		md.Set(metaNetwork, c.network)
+	}
 	if !c.notAfter.IsZero() {
 		md.Set(metaNotAfter, strconv.FormatInt(c.notAfter.Unix(), 10))
 	}
@@ -86,6 +93,12 @@ func (s *Server) identifyCaller(ctx context.Context) (call, error) {
 	// The code Unavailable makes gRPC clients retry on a new connection, with their renewed certificate.
 	c, err := s.identifyTLS(info.State, hostOf(p.Addr), codes.Unavailable)
 	c.machine = machineOf(ctx)
+	if relayed, ok := p.Addr.(*noderelay.Addr); ok && err == nil {
+		if c.network, err = s.vouchedNetwork(relayed, relayed.AddrPort().Addr().Unmap()); err != nil {
+			_ = relayed.Conn.Close() // makes the agent connect in another way
+			return call{}, apierr.WithDetail(codes.Unavailable, err.Error(), &ztv1.NothingChanged{})
+		}
+	}
 	return c, err
 }
 
@@ -140,6 +153,9 @@ func (s *Server) identifyForwarded(ctx context.Context) (call, error) {
 	}
 	if a := md.Get(metaAddress); len(a) == 1 {
 		c.address = a[0]
+	}
+	if n := md.Get(metaNetwork); len(n) == 1 {
+		c.network = n[0]
 	}
 	if k := md.Get(metaKey); len(k) == 1 && k[0] != "" {
 		var err error

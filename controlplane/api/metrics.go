@@ -22,7 +22,7 @@ var warningCodes = []string{
 	warnRootExpires, warnRootPrepared, warnOldRootExpires, warnBundleExpires, warnUnusableBundle, warnUnusableCA, warnUnusableKeys, warnStreamsUnverified,
 	warnCertificateMissing, warnCertificateExpired, warnCertificateExpiring, warnCertificateRenewal,
 	"quota", "virtual-range", "instance-conflict", warnCredentialMissing, warnRoutingByName, warnOldAgents, warnGatewayUnusable, warnGatewayDown,
-	warnNoConsent,
+	warnNoConsent, warnUnreachable, warnForeignAddress,
 	logins.WarnUnchecked, logins.WarnFailing, logins.WarnRefused, warnGrantExpires, warnExceptionExpires, warnSocketLoadBalancing,
 }
 
@@ -50,7 +50,7 @@ func (s *Server) WarningMetrics() prometheus.Collector {
 		for _, code := range warningCodes {
 			counts[code] = 0
 		}
-		for _, w := range s.warnings(st, v, s.proxies(st, v), s.publicCertificates(st, v.Index)) {
+		for _, w := range s.warnings(st, v, s.proxies(st, v), s.publicCertificates(st, v.Index), func(...string) bool { return true }) {
 			counts[w.Code]++
 		}
 		for code, n := range counts {

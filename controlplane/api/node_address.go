@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
@@ -77,6 +78,12 @@ func (s *Server) setAddresses(ctx context.Context, i *logv1.Instance, address, d
 	if err != nil {
 		return err
 	}
+	if i.DialAddress != "" && strings.HasPrefix(i.Workload, spec.MeshNamespace+"/") {
+		return apierr.Errorf(codes.InvalidArgument, "a network gateway cannot use --advertise; list its public address in gateway.addresses in the Mesh")
+	}
+	if network := callOf(ctx).network; s.cfg.Cluster.Readable(state.ProvenAddresses) == nil && (network != "" || !s.pinsProof(i)) {
+		i.ProvenAddress, i.Network = from.String(), network
+	}
 	dialed, err := netip.ParseAddr(state.DialAddress(i))
 	switch {
 	case err != nil:
@@ -88,13 +95,45 @@ func (s *Server) setAddresses(ctx context.Context, i *logv1.Instance, address, d
 	if err != nil {
 		return err
 	}
-	if s.cfg.Cluster.Readable(state.ProvenAddresses) == nil {
-		i.ProvenAddress = from.String()
-	}
 	if i.DialAddress != "" {
 		return s.cfg.Cluster.Readable(state.DialAddresses)
 	}
 	return nil
+}
+
+// enrollAt is like setAddresses for an enrollment. If the request names no address, the instance gets the source address of
+// the call, unless the host does not have that address. It then gets the host's own address if addressCIDRs permits it.
+// Otherwise, the enrollment fails if anybody could call the instance, and has a warning if not.
+func (s *Server) enrollAt(ctx context.Context, i *logv1.Instance, req *ztv1.EnrolRequest) (warning string, err error) {
+	from, err := sessionAddress(callOf(ctx))
+	own := func(a string) bool { return canonicalIP(a) == from.String() || from.IsLoopback() && isLoopback(a) }
+	if err != nil || req.Address != "" || len(req.HostAddresses) == 0 || slices.ContainsFunc(req.HostAddresses, own) {
+		return "", s.setAddresses(ctx, i, req.Address, req.DialAddress)
+	}
+	for _, text := range req.HostAddresses {
+		if a, err := netip.ParseAddr(text); err == nil && s.inCIDRs(i.Workload, from, a) == nil {
+			return "", s.setAddresses(ctx, i, text, req.DialAddress)
+		}
+	}
+	w, err := s.workload(i.Workload)
+	if err != nil {
+		return "", err
+	}
+	problem := fmt.Sprintf("the connection to the servers comes from %s, which is not an address of this host (%s) but of a NAT or a load balancer; %s",
+		from, canonicalIP(req.HostAddresses[0]), foreignAddressFix(from.String(), i.Workload))
+	if len(w.GetServes()) > 0 || s.isGateway(i) {
+		return "", apierr.Errorf(codes.PermissionDenied, "%s", problem)
+	}
+	return problem, s.setAddresses(ctx, i, "", req.DialAddress)
+}
+
+// foreignAddressFix explains how an instance can register an address of its own although the servers see another one.
+func foreignAddressFix(seen, workload string) string {
+	if network, isGateway := strings.CutPrefix(workload, spec.MeshNamespace+"/"); isGateway {
+		return "add the host's address to the cidrs of network " + network + " in the Mesh"
+	}
+	return fmt.Sprintf("if the host is in a network with a gateway, pass the gateway's address to --server; if callers can dial the host, "+
+		"add its address to addressCIDRs of %s; if %s forwards their calls to the host, run ztagent with --advertise %[2]s", workload, seen)
 }
 
 func sameAddresses(a, b *logv1.Instance) bool {
@@ -108,11 +147,11 @@ func isLoopback(address string) bool {
 
 // occupies reports whether another instance keeps instance i from advertising an address.
 //
-// An instance of another namespace never does, because any editor can claim an address with addressCIDRs or
+// An instance in another network never does. Nor does an instance of another namespace, because any editor can claim an address with addressCIDRs or
 // from behind a shared NAT. Neither does an instance whose agent reports that it has left the address, because
 // two instances that have swapped addresses would otherwise wait for each other forever.
 func (s *Server) occupies(other, i *logv1.Instance, address netip.Addr) bool {
-	if other.Id == i.Id || !state.Serving(other) || state.DialAddress(other) != address.String() {
+	if other.Id == i.Id || !state.Serving(other) || state.DialAddress(other) != address.String() || s.networks().NameOf(other) != s.networks().NameOf(i) {
 		return false
 	}
 	namespace, _, _ := strings.Cut(i.Workload, "/")
@@ -139,8 +178,11 @@ func (s *Server) mayAdvertise(ctx context.Context, i *logv1.Instance, from, dial
 			return err
 		}
 	}
-	if err := notServer(ctx, st, dial); err != nil {
-		return err
+	// A gateway does not dial its own address, and a server in another network may have the same one.
+	if !strings.HasPrefix(i.Workload, spec.MeshNamespace+"/") {
+		if err := notServer(ctx, st, dial); err != nil {
+			return err
+		}
 	}
 	for other := range st.Instances() {
 		if s.occupies(other, i, dial) {
@@ -224,6 +266,9 @@ func (s *Server) inCIDRs(workload string, from, dial netip.Addr) error {
 		return err == nil && p.Contains(dial)
 	}) {
 		return nil
+	}
+	if strings.HasPrefix(workload, spec.MeshNamespace+"/") {
+		return apierr.Errorf(codes.PermissionDenied, "address %s differs from the source address of this connection (%s); %s", dial, from, foreignAddressFix("", workload))
 	}
 	return apierr.Errorf(codes.PermissionDenied, "address %s differs from the source address of this connection (%s). If a NAT or "+
 		"similar device forwards traffic from %s to this host, use --advertise %s. If the "+

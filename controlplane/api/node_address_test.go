@@ -262,7 +262,7 @@ func TestProveAddresses(t *testing.T) {
 		i, _ := l.State().Instance("0")
 		_, release, err := s.cfg.Claims.Hold(t.Context(), i, &ztv1.Claimant{Source: source})
 		if err == nil {
-			err = s.proveAddresses(t.Context())
+			err = s.proveAddresses(t.Context(), relayedProofs{})
 		}
 		if err != nil {
 			t.Fatal(err)

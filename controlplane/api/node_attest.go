@@ -145,8 +145,8 @@ func (s *Server) Return(ctx context.Context, req *ztv1.ReturnRequest) (*ztv1.Ret
 	if err != nil {
 		return nil, err
 	}
-	servers, near := s.nodeAddresses(in.Zone)
-	return &ztv1.ReturnResponse{Certificates: issued, Servers: servers, Near: near}, nil
+	servers, near := s.serversFor(in)
+	return &ztv1.ReturnResponse{Certificates: issued, Servers: servers, Near: near, Gateways: s.gatewaysFor(in)}, nil
 }
 
 // The returning method validates a request to replace an expired node certificate, and looks up the instance

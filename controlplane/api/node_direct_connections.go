@@ -34,17 +34,17 @@ type DirectConnections struct {
 // addressIndex finds the instances of one state by their addresses. It builds each part on first use.
 type addressIndex struct {
 	state     *state.State
-	instances func() map[netip.Addr][]policy.Instance
+	sources   view.Sources
 	directory func() view.Directory
 }
 
-func (d *DirectConnections) addressesOf(st *state.State) *addressIndex {
+func (d *DirectConnections) addressesOf(st *state.State, ix *policy.Index) *addressIndex {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.cached == nil || d.cached.state != st {
 		d.cached = &addressIndex{
 			state:     st,
-			instances: sync.OnceValue(func() map[netip.Addr][]policy.Instance { return view.InstancesByAddress(st) }),
+			sources:   view.NewSources(st, ix),
 			directory: sync.OnceValue(func() view.Directory { return view.NewDirectory(st) }),
 		}
 	}
@@ -95,10 +95,10 @@ func (s *Server) evaluateConnections(ctx context.Context, req *ztv1.EvaluateConn
 	if err != nil {
 		return decisions.Reporter{}, nil, nil, err
 	}
-	e := &connectionEvaluator{application: a, addressIndex: s.cfg.Direct.addressesOf(a.state), now: s.cfg.Now(), resolved: req.ResolvedHosts}
+	e := &connectionEvaluator{application: a, addressIndex: s.cfg.Direct.addressesOf(a.state, a.view.Index), now: s.cfg.Now(), resolved: req.ResolvedHosts}
 	e.index, _ = a.view.Index.WithoutExpired(e.now)
 	e.id = policy.ID(e.index.TrustDomain(), a.workload)
-	e.caller = sync.OnceValue(func() view.Caller { return a.view.CallerOf(e.index, a.workload) })
+	e.caller = sync.OnceValue(func() view.Caller { return a.view.CallerOf(e.index, a.workload).At(e.index, a.instance) })
 	for _, c := range req.Connections {
 		d, verdict := e.evaluate(c)
 		results, verdicts = append(results, d), append(verdicts, verdict)
@@ -195,7 +195,7 @@ func (e *connectionEvaluator) inbound(w *policy.Workload, peer netip.AddrPort) c
 	port, source := &w.Ports[i], peer.Addr()
 	return connectionResult{
 		Direct:   decisions.Direct{Source: source, Peer: source.String(), Service: w.Ref, Port: port.Name, TCP: port.Protocol == policy.TCP},
-		decision: e.index.DecideDirect(policy.Request{Service: w.Ref, Port: port.Name, Source: source, Instances: e.instances()[source], Time: e.now}),
+		decision: e.index.DecideDirect(policy.Request{Service: w.Ref, Port: port.Name, Source: source, Instances: e.sources(w.Ref, source), Time: e.now}),
 	}
 }
 
@@ -262,7 +262,7 @@ func (e *connectionEvaluator) toInstance(c *ztv1.OpenConnections, peer netip.Add
 		sources = append(sources, source)
 	}
 	for _, source := range sources {
-		request := policy.Request{Service: callee.Workload, Port: callee.Port.Name, Source: source, Instances: e.instances()[source], Time: e.now}
+		request := policy.Request{Service: callee.Workload, Port: callee.Port.Name, Source: source, Instances: e.sources(callee.Workload, source), Time: e.now}
 		r.sharesGrant = r.sharesGrant || e.index.DecideDirect(request).Allowed
 		request.CallerID = e.id
 		if r.decision = e.index.DecideDirect(request); r.decision.Allowed {

@@ -50,7 +50,7 @@ func canonicalIP(s string) string {
 }
 
 func (c call) claimant() *ztv1.Claimant {
-	return &ztv1.Claimant{Source: canonicalIP(c.address), Session: c.machine.session, Address: c.machine.address}
+	return &ztv1.Claimant{Source: canonicalIP(c.address), Session: c.machine.session, Address: c.machine.address, Network: c.network}
 }
 
 // mayChange returns an error if the caller is a copy of an instance that is running on another machine. The

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 
 	"google.golang.org/grpc/codes"
@@ -79,9 +80,10 @@ func (s *Server) Enrol(ctx context.Context, req *ztv1.EnrolRequest) (*ztv1.Enrol
 	}
 	// Check the addresses only after verifying the join token or attestation data. Otherwise, an
 	// unauthenticated caller could use the errors to find out which addresses are in use.
+	var warning string
 	if isWatched(instance) {
 		instance.Address = req.Address // the Kubernetes cluster has confirmed this address
-	} else if err := s.setAddresses(ctx, instance, req.Address, req.DialAddress); err != nil {
+	} else if warning, err = s.enrollAt(ctx, instance, req); err != nil {
 		return nil, err
 	}
 	instance.Joining = req.Joining && s.mayJoin(instance, workload)
@@ -107,11 +109,11 @@ func (s *Server) Enrol(ctx context.Context, req *ztv1.EnrolRequest) (*ztv1.Enrol
 		return nil, err
 	}
 	failpoint.Hit("api.enrol.issued")
-	servers, near := s.nodeAddresses(instance.Zone)
+	servers, near := s.serversFor(instance)
 	return &ztv1.EnrolResponse{
 		Instance: instance.Id, TrustDomain: s.cfg.Issuer.TrustDomain(), Certificates: issued,
 		Address: instance.Address, EgressAddress: instance.EgressAddress, Servers: servers, Near: near, Intercepts: instance.Intercepts,
-		Joining: instance.Joining,
+		Joining: instance.Joining, Warning: warning, Gateways: s.gatewaysFor(instance),
 	}, nil
 }
 
@@ -136,7 +138,7 @@ func (s *Server) resumeEnrollment(ctx context.Context, retried *logv1.Instance) 
 		return had, nil
 	}
 	next := proto.CloneOf(had)
-	next.Address, next.DialAddress, next.ProvenAddress = retried.Address, retried.DialAddress, retried.ProvenAddress
+	next.Address, next.DialAddress, next.ProvenAddress, next.Network = retried.Address, retried.DialAddress, retried.ProvenAddress, retried.Network
 	return next, s.move(ctx, had, next)
 }
 
@@ -224,14 +226,17 @@ func (s *Server) nodeAddresses(zone string) (addresses []string, near uint32) {
 }
 
 // Leave implements NodeService.Leave.
-func (s *Server) Leave(ctx context.Context, _ *ztv1.LeaveRequest) (*ztv1.LeaveResponse, error) {
+func (s *Server) Leave(ctx context.Context, req *ztv1.LeaveRequest) (*ztv1.LeaveResponse, error) {
 	id := callOf(ctx).principal.Name
 	i, ok := s.cfg.Log.State().Instance(id)
 	if !ok {
 		return nil, s.notEnrolled(callOf(ctx))
 	}
+	if req.GetAnnounceDrain() {
+		return &ztv1.LeaveResponse{}, s.announceDrain(ctx, i)
+	}
 	if i.State == logv1.InstanceState_INSTANCE_STATE_LEAVING {
-		return &ztv1.LeaveResponse{}, nil
+		return &ztv1.LeaveResponse{OtherGateways: s.hasOtherGateways(i)}, nil
 	}
 	if err := s.cfg.Cluster.Readable(state.InstanceStates); err != nil {
 		return nil, err
@@ -245,7 +250,7 @@ func (s *Server) Leave(ctx context.Context, _ *ztv1.LeaveRequest) (*ztv1.LeaveRe
 	_, err := s.propose(ctx, &logv1.Entry{Op: &logv1.Entry_SetInstanceState{SetInstanceState: &logv1.SetInstanceState{
 		Instance: id, State: logv1.InstanceState_INSTANCE_STATE_LEAVING,
 	}}})
-	return &ztv1.LeaveResponse{}, err
+	return &ztv1.LeaveResponse{OtherGateways: s.hasOtherGateways(i)}, err
 }
 
 // Deregister implements NodeService.Deregister.
@@ -259,17 +264,24 @@ func (s *Server) Deregister(ctx context.Context, _ *ztv1.DeregisterRequest) (*zt
 	return &ztv1.DeregisterResponse{}, s.deregister(ctx, idempotency{}, &logv1.Deregister{Instance: id})
 }
 
-// checkGatewayInstance returns an error if an instance of an EdgeGateway has no agent or no proxy.
+// checkGatewayInstance returns an error if an instance of a gateway has no agent or no proxy.
 func (s *Server) checkGatewayInstance(i *logv1.Instance) error {
+	if i.Agent && !i.Proxyless || !s.isGateway(i) {
+		return nil
+	}
+	kind := "an EdgeGateway"
+	if strings.HasPrefix(i.Workload, spec.MeshNamespace+"/") {
+		kind = "a network gateway"
+	}
+	return apierr.Errorf(codes.FailedPrecondition, "%s is %s, whose instances need both an agent and a proxy; start this instance with \"ztagent run\"", i.Workload, kind)
+}
+
+// isGateway reports whether an instance belongs to an EdgeGateway or a network gateway. It also returns true if the documents
+// cannot be read.
+func (s *Server) isGateway(i *logv1.Instance) bool {
 	v, err := s.cfg.Views.At(s.cfg.Log.State())
-	if err != nil {
-		return err
-	}
 	ref, _ := spec.ParseRef(i.Workload, "") // an invalid name is not a gateway
-	if v.Index.IsGateway(ref) && (!i.Agent || i.Proxyless) {
-		return apierr.Errorf(codes.FailedPrecondition, "%s is an EdgeGateway, whose instances need both an agent and a proxy; start this instance with \"ztagent run\"", ref)
-	}
-	return nil
+	return err != nil || v.Index.IsGateway(ref)
 }
 
 // redeemable returns the error with which the state machine would reject a join token, or nil if the token is

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"hash/crc32"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -45,10 +46,10 @@ func (s *Server) Place(ctx context.Context, req *ztv1.PlaceRequest) (*ztv1.Place
 	if err != nil {
 		return nil, err
 	}
-	servers, near := s.nodeAddresses(req.Zone)
+	servers, near := s.serversFor(next)
 	return &ztv1.PlaceResponse{
 		Servers: servers, Near: near, Address: next.Address, Intercepts: next.Intercepts, Proxyless: next.Proxyless, EgressAddress: next.EgressAddress,
-		RecordsFurtherAddresses: s.cfg.Cluster.Readable(state.FurtherAddresses) == nil,
+		RecordsFurtherAddresses: s.cfg.Cluster.Readable(state.FurtherAddresses) == nil, Gateways: s.gatewaysFor(next),
 	}, nil
 }
 
@@ -183,6 +184,9 @@ func (s *Server) move(ctx context.Context, from, to *logv1.Instance) error {
 		place.Joined = true
 		needs = state.JoiningInstances
 	}
+	if from.Network != to.Network { // a Mesh with networks already requires format 6
+		place.Network = &to.Network
+	}
 	limit := to.Id
 	if !proto.Equal(&logv1.FurtherAddresses{Addresses: from.FurtherAddresses}, &logv1.FurtherAddresses{Addresses: to.FurtherAddresses}) {
 		if needs == state.Places && from.Zone == to.Zone && from.Weight == to.Weight {
@@ -212,7 +216,7 @@ func (s *Server) ProveAddresses(ctx context.Context) error {
 	ctx = context.WithValue(ctx, callKey{}, call{
 		principal: Principal{Role: RoleServer, Name: s.cfg.ServerID}, method: ztv1.NodeService_Place_FullMethodName,
 	})
-	tick := time.NewTicker(proveEvery)
+	proofs, tick := relayedProofs{}, time.NewTicker(proveEvery)
 	defer tick.Stop()
 	for {
 		select {
@@ -221,28 +225,33 @@ func (s *Server) ProveAddresses(ctx context.Context) error {
 		case <-tick.C:
 		}
 		if !s.cfg.Log.IsLeader() || s.cfg.Log.Full() || s.cfg.Cluster.Readable(state.ProvenAddresses) != nil {
+			clear(proofs)
 			continue
 		}
-		if err := s.proveAddresses(ctx); err != nil && ctx.Err() == nil {
+		if err := s.proveAddresses(ctx, proofs); err != nil && ctx.Err() == nil {
 			s.cfg.Logger.Warn("the source address of an instance was not recorded; the server will try again", "error", err)
 		}
 	}
 }
 
-func (s *Server) proveAddresses(ctx context.Context) error {
+func (s *Server) proveAddresses(ctx context.Context, proofs relayedProofs) error {
+	maps.DeleteFunc(proofs, func(id string, _ time.Time) bool {
+		i, _ := s.cfg.Log.State().Instance(id)
+		return i.GetNetwork() == ""
+	})
 	for i := range s.cfg.Log.State().Instances() {
 		// Use a separate rate limit, so that a changing source address cannot delay the instance's own requests.
-		if s.newSource(i) == "" || s.limits.Move(i.Id+"/source") != nil {
+		if s.newSource(i, proofs) == nil || s.limits.Move(i.Id+"/source") != nil {
 			continue
 		}
-		if err := s.proveAddress(ctx, i.Id); err != nil {
+		if err := s.proveAddress(ctx, i.Id, proofs); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *Server) proveAddress(ctx context.Context, id string) error {
+func (s *Server) proveAddress(ctx context.Context, id string, proofs relayedProofs) error {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.Deadline)
 	defer cancel()
 	defer s.placing.lock(id)()
@@ -253,27 +262,37 @@ func (s *Server) proveAddress(ctx context.Context, id string) error {
 	if !ok {
 		return nil
 	}
-	source := s.newSource(i)
-	if source == "" {
+	source := s.newSource(i, proofs)
+	if source.GetSource() == "" {
 		return nil
 	}
-	_, err := s.propose(ctx, &logv1.Entry{Op: &logv1.Entry_Place{Place: &logv1.Place{Instance: id, Zone: i.Zone, Weight: i.Weight, ProvenAddress: source}}})
+	place := &logv1.Place{Instance: id, Zone: i.Zone, Weight: i.Weight, ProvenAddress: source.Source}
+	if source.Network != i.Network {
+		place.Network = &source.Network
+	}
+	_, err := s.propose(ctx, &logv1.Entry{Op: &logv1.Entry_Place{Place: place}})
 	return err
 }
 
-// newSource returns the address that should replace an instance's proven address, or "" if there is none.
-func (s *Server) newSource(i *logv1.Instance) string {
+// newSource returns the holder whose source should replace an instance's proven address, or nil if there is none.
+func (s *Server) newSource(i *logv1.Instance, proofs relayedProofs) *ztv1.Claimant {
 	holders := s.cfg.Claims.Holders(i)
-	if isWatched(i) || slices.ContainsFunc(holders, func(h *ztv1.Claimant) bool { return h.Source == i.ProvenAddress }) {
-		return ""
+	if relayed := slices.DeleteFunc(slices.Clone(holders), func(h *ztv1.Claimant) bool { return h.Network == "" }); len(relayed) > 0 {
+		holders = relayed // an agent moves only one of its streams to the gateway
+		delete(proofs, i.Id)
+	} else if i.Network != "" && (len(holders) == 0 || proofs.holds(s, i)) {
+		return nil
+	}
+	if isWatched(i) || slices.ContainsFunc(holders, func(h *ztv1.Claimant) bool { return h.Source == i.ProvenAddress && h.Network == i.Network }) {
+		return nil
 	}
 	for _, h := range holders {
 		switch {
-		case h.Source == i.Address && i.DialAddress != "": // this server is behind the same NAT, and peers see a different address
-		case isLoopback(h.Source) && i.ProvenAddress != "": // a local process can choose any loopback address
+		case h.Source == i.Address && i.DialAddress != "" && (h.Network != "" || i.Network == ""): // this server is behind the same NAT, and peers see a different address
+		case isLoopback(h.Source) && i.ProvenAddress != "" && h.Network == i.Network: // a local process can choose any loopback address
 		default:
-			return h.Source
+			return h
 		}
 	}
-	return ""
+	return nil
 }

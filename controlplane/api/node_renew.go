@@ -53,8 +53,8 @@ func (s *Server) Renew(ctx context.Context, req *ztv1.RenewRequest) (*ztv1.Renew
 		return nil, err
 	}
 	failpoint.Hit("api.renew.issued")
-	servers, near := s.nodeAddresses(i.Zone)
-	return &ztv1.RenewResponse{Certificates: issued, Servers: servers, Near: near}, nil
+	servers, near := s.serversFor(i)
+	return &ztv1.RenewResponse{Certificates: issued, Servers: servers, Near: near, Gateways: s.gatewaysFor(i)}, nil
 }
 
 // hearsLeader returns an error if this server has been out of contact with the leader for longer than

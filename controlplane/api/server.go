@@ -401,6 +401,7 @@ func New(cfg Config) *Server {
 			h, _ := s.cfg.Proxies.Status(instance)
 			return h.GetProxy().GetConnected()
 		},
+		Proxy: s.reportedProxy,
 	})
 	return s
 }

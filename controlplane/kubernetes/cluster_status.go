@@ -78,6 +78,9 @@ func (c *cluster) documentProblems(st *state.State, v *view.View) (out []string)
 // or Services.
 func (c *cluster) workloadProblems(st *state.State, v *view.View) (out []string) {
 	for d := range v.WorkloadsAndGateways() {
+		if v.Index.NetworkOfGateway(d.Ref()) != nil { // it may run on machines, and has the warning gateway-down
+			continue
+		}
 		if a, _ := d.ServiceAccount(); a.Cluster == c.name && c.accounts.get(a.Namespace, a.Name) == nil {
 			out = append(out, fmt.Sprintf("%s refers to a service account that does not exist; run \"kubectl create serviceaccount -n %s %s\"", d.Key(), a.Namespace, a.Name))
 		}

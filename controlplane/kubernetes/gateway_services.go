@@ -28,6 +28,10 @@ func withoutGateways(v *view.View, s *serviceObject, endpoints []endpoint) (rest
 			}
 			message := fmt.Sprintf("port %d of the Service %s/%s targets port %d, on which EdgeGateway %s does not listen; "+
 				"set the targetPort to the port of a listener or to the gateway's httpPort", p.Port, s.Namespace, s.Name, target, ref)
+			if n := v.Index.NetworkOfGateway(ref); n != nil {
+				message = fmt.Sprintf("port %d of the Service %s/%s targets port %d, but the gateway of network %s listens on port %d; "+
+					"change the targetPort, or gateway.port in the Mesh", p.Port, s.Namespace, s.Name, target, n.Name, n.Gateway.Port)
+			}
 			if !slices.Contains(problems, message) {
 				problems = append(problems, message)
 			}

@@ -1,6 +1,7 @@
 package kubernetes
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -88,7 +89,7 @@ func (in *injection) inject(st *state.State, v *view.View, account spec.ServiceA
 	if err := in.adaptContainers(in.waits || len(workload.GetWorkload().GetServes()) > 0 || workload.GetEdgeGateway() != nil); err != nil {
 		return err
 	}
-	args, err := in.arguments(st, account.Cluster, workload)
+	args, err := in.arguments(st, account, workload)
 	if err != nil {
 		return err
 	}
@@ -161,10 +162,15 @@ func (in *injection) addPullSecrets() {
 
 // arguments returns the agent's pod-specific command-line arguments. If the workload is nil, the agent asks the
 // servers for it.
-func (in *injection) arguments(st *state.State, cluster string, workload *spec.Document) ([]string, error) {
-	args := []string{"--kubernetes=" + cluster}
+func (in *injection) arguments(st *state.State, account spec.ServiceAccount, workload *spec.Document) ([]string, error) {
+	args := []string{"--kubernetes=" + account.Cluster}
 	if workload != nil {
 		args = append(args, "--workload="+workload.Ref().String())
+	}
+	// A network gateway's connections outlast the pod's containers. The chart's pods may start before the Mesh has the network.
+	if workload != nil && workload.Ref().Namespace == spec.MeshNamespace || account.Namespace == spec.NetworkGatewayAccount && account.Name == spec.NetworkGatewayAccount {
+		grace := *cmp.Or(in.pod.Spec.TerminationGracePeriodSeconds, new(int64(corev1.DefaultTerminationGracePeriodSeconds)))
+		args = append(args, fmt.Sprintf("--drain-timeout=%ds", max(0, grace-gatewayStopSeconds)))
 	}
 	for _, server := range in.servers(st) {
 		args = append(args, "--server="+server)
@@ -179,6 +185,10 @@ func (in *injection) arguments(st *state.State, cluster string, workload *spec.D
 	probes, err := json.Marshal(in.probes)
 	return append(args, probesFlag+strings.ReplaceAll(string(probes), "$", "$$")), err // escape $, because the kubelet expands $(NAME)
 }
+
+// gatewayStopSeconds is the part of a network gateway's termination grace period that its drain leaves to the pod's preStop
+// hook and to the end of the shutdown.
+const gatewayStopSeconds = 15
 
 // adaptContainers modifies the pod's existing containers to work with the sidecar.
 func (in *injection) adaptContainers(serves bool) error {
