@@ -400,6 +400,10 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 	for _, r := range renewers {
 		run(working, r.Run)
 	}
+	if a.isNetworkGateway() && !a.cfg.inPod() {
+		run(working, a.relayNodePort)
+	}
+	run(working, a.refreshGateways)
 	run(working, a.becomeReady)
 	run(working, a.syncPlacement)
 	run(working, a.confirm)

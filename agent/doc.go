@@ -53,6 +53,7 @@
 //	internal/lookups      the addresses that external hosts have resolved to
 //	internal/memory       limits Envoy's memory
 //	internal/metrics      the instance's Prometheus metrics
+//	internal/nodeport     relays the connections of a network's agents to the servers, for network_gateway.go
 //	internal/parent       the parent process, which restarts the agent and holds its sockets
 //	internal/portal       a gateway's login pages
 //	internal/reporting    sends traffic counts to the servers

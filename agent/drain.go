@@ -36,7 +36,12 @@ func (a *Agent) drain(ctx context.Context) {
 	defer cancel()
 	var leaving sync.WaitGroup
 	defer leaving.Wait()
-	leaving.Go(func() { a.leave(ctx) })
+	if !a.isNetworkGateway() {
+		leaving.Go(func() { a.leave(ctx) })
+	} else if a.leave(ctx).GetOtherGateways() { // the last instance keeps accepting connections
+		a.drainNetworkGateway(ctx)
+		return
+	}
 	before, err := a.activity(ctx)
 	if err == nil {
 		err = a.eachEnvoy(func(envoy *envoyproc.Admin) error { return envoy.Post(ctx, "/healthcheck/fail") })
@@ -103,19 +108,22 @@ func (a *Agent) undoDrain(ctx context.Context) error {
 // The leave method asks the control plane to remove the instance from load balancing until its proxy
 // reconnects. The request may fail, for example because an older server does not implement it. The method
 // only logs a failure, because the instance's callers also detect the shutdown through health checks.
-func (a *Agent) leave(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
-	defer cancel()
-	c, err := a.client(a.instance.Load())
-	if err == nil {
-		err = c.Call(ctx, func(ctx context.Context, node ztv1.NodeServiceClient) error {
-			_, err := node.Leave(ctx, &ztv1.LeaveRequest{})
-			return err
-		})
-	}
+func (a *Agent) leave(ctx context.Context) *ztv1.LeaveResponse {
+	resp, err := a.callLeave(ctx, &ztv1.LeaveRequest{})
 	if err != nil {
 		a.log.Info("callers notice by health checks that this instance leaves", "error", err)
 	}
+	return resp
+}
+
+func (a *Agent) callLeave(ctx context.Context, req *ztv1.LeaveRequest) (resp *ztv1.LeaveResponse, err error) {
+	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
+	defer cancel()
+	err = a.call(ctx, func(ctx context.Context, node ztv1.NodeServiceClient) (err error) {
+		resp, err = node.Leave(ctx, req)
+		return err
+	})
+	return resp, err
 }
 
 // waitForActivity waits for the requests and connections that were active when it was called. The activity

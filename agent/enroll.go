@@ -127,6 +127,9 @@ func (a *Agent) enroll(ctx context.Context, token identity.Token, nodeKey identi
 	}
 	r.TrustDomain, r.Address, r.EgressAddress = enrolled.TrustDomain, enrolled.Address, enrolled.EgressAddress
 	r.ServerList, r.Token, r.Intercepts, r.Joining = enrolled.ServerList, token.ID, enrolled.Intercepts, enrolled.Joining
+	if enrolled.Warning != "" {
+		a.log.Warn("the instance is registered with an address that peers cannot dial", "reason", enrolled.Warning)
+	}
 	r.Proxyless = false // registered later, as part of the placement
 	failpoint.Hit("agent.enrol.answered")
 	if err := a.replace(&datadir.Instance{Record: r, Certificates: enrolled.Certificates}); err != nil {

@@ -61,6 +61,10 @@ func (a *Agent) bootstrap(in *datadir.Instance, process string, socketPath func(
 	if err == nil && (a.terminatesThroughEnvoy() || a.memoryGuard != nil || a.cfg.upgradesEnvoy()) {
 		terminate, err = socketPath(datadir.TerminateSocket)
 	}
+	var checks string
+	if err == nil {
+		checks, err = socketPath(datadir.ChecksSocket)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -73,15 +77,16 @@ func (a *Agent) bootstrap(in *datadir.Instance, process string, socketPath func(
 		},
 		AdminSocket:     admin,
 		TerminateSocket: terminate,
-		AgentSocket:     a.runtime.Path(datadir.SDSSocket),
-		RelaySocket:     a.runtime.Path(datadir.XDSSocket),
-		PortalSocket:    a.runtime.Path(datadir.PortalSocket),
-		BindAddress:     at.BindAddress,
-		PublicRoots:     a.cfg.PublicRoots,
-		SPIRESocket:     a.cfg.SPIRESocket,
-		MaxHeap:         a.cfg.Envoy.MaxHeap,
-		Process:         process,
-		FlushOnAdmin:    a.supervisor != nil, // an external Envoy's admin socket may be closed to the agent
+		ChecksSocket:    checks, RenamedChecksSocket: filepath.Join(filepath.Dir(checks), datadir.ChecksSocket),
+		AgentSocket:  a.runtime.Path(datadir.SDSSocket),
+		RelaySocket:  a.runtime.Path(datadir.XDSSocket),
+		PortalSocket: a.runtime.Path(datadir.PortalSocket),
+		BindAddress:  at.BindAddress,
+		PublicRoots:  a.cfg.PublicRoots,
+		SPIRESocket:  a.cfg.SPIRESocket,
+		MaxHeap:      a.cfg.Envoy.MaxHeap,
+		Process:      process,
+		FlushOnAdmin: a.supervisor != nil, // an external Envoy's admin socket may be closed to the agent
 	})
 }
 
@@ -95,5 +100,6 @@ func (a *Agent) features() xds.Features {
 		LeasesResponses: true,
 		ChecksListening: true,
 		DualStack:       a.cfg.inPod(),
+		CrossesNetworks: true,
 	}
 }

@@ -57,6 +57,11 @@ func (a *Agent) enableUpgrades(ctx context.Context, in *datadir.Instance) {
 			a.removeUnusedRules()
 			_ = a.syncInterception(ctx) // the interceptor logs the error
 		},
+		HandedOver: func(ctx context.Context) {
+			if a.isNetworkGateway() {
+				a.announceDrain(ctx)
+			}
+		},
 	})
 }
 

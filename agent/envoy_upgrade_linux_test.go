@@ -277,7 +277,7 @@ func TestFailedEnvoyUpgrade(t *testing.T) {
 		{"", "no such file"},
 		{"echo 'envoy  version: 0/1.20.0/Clean'", "too old"},
 		{`[ "$1" = --version ] && exec ` + working + ` "$@"; exit 3`, "exit status 3"},
-		{"exec " + working + ` --disable-extensions envoy.filters.network/envoy.filters.network.tcp_proxy "$@"`, "rejects its configuration"},
+		{"exec " + working + ` --disable-extensions envoy.filters.http/envoy.filters.http.health_check "$@"`, "rejects its configuration"},
 	} {
 		if install(t, cfg.Envoy.Path, strings.NewReader("#!/bin/sh\n"+broken.script+"\n")); broken.script == "" {
 			check(t, os.Remove(cfg.Envoy.Path))

@@ -42,6 +42,7 @@ func (a *Agent) relayClient() (*nodeclient.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	c.Gateways = in.Gateways
 	c.Servers = a.servers(in) // the relay dials the servers concurrently, so outdated addresses delay it only briefly
 	for _, part := range [][]string{c.Servers[:in.Near], c.Servers[in.Near:len(in.Servers)]} {
 		rand.Shuffle(len(part), func(i, j int) { part[i], part[j] = part[j], part[i] })

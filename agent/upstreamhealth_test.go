@@ -85,7 +85,8 @@ func TestWhy(t *testing.T) {
 					return false
 				}
 				check(t, err)
-				i := slices.IndexFunc(resp.Checks, func(k *ztv1.WayCheck) bool { return k.State != "ok" })
+				// A call may have been denied while the Grant was on its way to the proxies.
+				i := slices.IndexFunc(resp.Checks, func(k *ztv1.WayCheck) bool { return k.State != "ok" && (k.Part != "denied" || k.State != "note") })
 				if i < 0 {
 					return resp.Ok && part == ""
 				}

@@ -46,6 +46,8 @@ type Client struct {
 	TLS     *tls.Config // from identity.ClientConfig or identity.PinnedClientConfig
 	// Headers holds gRPC metadata that is sent with every request. It may be nil.
 	Headers map[string]string
+	// Gateways lists the addresses to which a long-lived connection should move when they respond; see ServerList.
+	Gateways []string
 }
 
 // RefusedError is a permanent failure. Retrying the request, on the same server or another, would not change
@@ -224,6 +226,8 @@ func isRejection(c codes.Code) bool {
 type ServerList struct {
 	Servers []string `json:"servers"`        // node port addresses, nearest first
 	Near    int      `json:"near,omitempty"` // number of leading Servers that are in the instance's zone
+	// Gateways lists the network gateways that can relay the instance's connections to the servers.
+	Gateways []string `json:"gateways,omitempty"`
 }
 
 // Updated returns the server list from a server's response. If the response's list is empty or invalid,
@@ -238,7 +242,11 @@ func (l ServerList) Updated(answer interface {
 	if len(servers) == 0 || near > len(servers) || slices.ContainsFunc(servers, invalid) {
 		return l
 	}
-	return ServerList{slices.Clone(servers), near}
+	out := ServerList{Servers: slices.Clone(servers), Near: near}
+	if a, ok := answer.(interface{ GetGateways() []string }); ok && !slices.ContainsFunc(a.GetGateways(), invalid) {
+		out.Gateways = slices.Clone(a.GetGateways())
+	}
+	return out
 }
 
 // Sorted returns the servers in a stable order, with servers in the instance's zone first. The order is the

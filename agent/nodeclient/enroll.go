@@ -55,8 +55,9 @@ type Request struct {
 // Enrolled holds the registration and the certificates of a new instance.
 type Enrolled struct {
 	TrustDomain, Address, EgressAddress string
-	Intercepts                          bool // as registered; older servers always report false
-	Joining                             bool // as registered
+	Intercepts                          bool   // as registered; older servers always report false
+	Joining                             bool   // as registered
+	Warning                             string // a problem with Address that the user must see; may be empty
 	ServerList
 	Certificates
 }
@@ -111,6 +112,9 @@ func (r Request) ask(ctx context.Context, req *ztv1.EnrolRequest, pin identity.P
 		if req.Evidence, err = r.Evidence(ctx, claim); err != nil {
 			return nil, err
 		}
+	}
+	if r.Address == "" {
+		req.HostAddresses = hostAddresses(ctx, r.From, r.Servers)
 	}
 	client := &Client{Servers: r.Servers, From: r.From, TLS: config}
 	err = client.Call(ctx, func(ctx context.Context, node ztv1.NodeServiceClient) (err error) {
@@ -180,7 +184,7 @@ func (r Request) accept(resp *ztv1.EnrolResponse, pin identity.Pin) (*Enrolled, 
 	}
 	return &Enrolled{
 		TrustDomain: resp.TrustDomain, Address: resp.Address, EgressAddress: resp.EgressAddress, Intercepts: resp.Intercepts,
-		ServerList: ServerList{Servers: r.Servers}.Updated(resp), Certificates: certificates, Joining: resp.Joining,
+		ServerList: ServerList{Servers: r.Servers}.Updated(resp), Certificates: certificates, Joining: resp.Joining, Warning: resp.Warning,
 	}, nil
 }
 

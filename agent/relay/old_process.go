@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"sync"
 
+	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 
@@ -299,6 +300,9 @@ func (f *follower) changes(u Upgrade, features xds.Features, outdated <-chan str
 			removed, f.withheld = nil, true
 		}
 		portable := typeURL == xds.RuntimeType || typeURL == xds.SecretType || typeURL == xds.EndpointType
+		if typeURL == xds.EndpointType && !f.features.CrossesNetworks { // tunnels need a listener that this process lacks
+			changed = slices.DeleteFunc(changed, hasTunnels)
+		}
 		if serves && len(changed) > 0 && features != f.features && !portable {
 			changed, f.withheld = nil, true
 		}
@@ -370,4 +374,16 @@ func (f *follower) response(typeURL string, changed []*discoveryv3.Resource, rem
 func isInternalListener(r *discoveryv3.Resource) bool {
 	var l listenerv3.Listener
 	return r.GetResource().UnmarshalTo(&l) == nil && l.GetInternalListener() != nil
+}
+
+// hasTunnels reports whether an endpoints resource has instances behind a network gateway.
+func hasTunnels(r *discoveryv3.Resource) bool {
+	var endpoints endpointv3.ClusterLoadAssignment
+	_ = r.GetResource().UnmarshalTo(&endpoints) // Envoy reports a damaged resource
+	return slices.ContainsFunc(endpoints.GetEndpoints(), func(group *endpointv3.LocalityLbEndpoints) bool {
+		return slices.ContainsFunc(group.GetLbEndpoints(), func(e *endpointv3.LbEndpoint) bool {
+			_, _, _, tunnel := xds.ReadTunnelName(e.GetEndpoint().GetAddress().GetEnvoyInternalAddress().GetEndpointId())
+			return tunnel
+		})
+	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"slices"
@@ -27,6 +28,8 @@ const (
 	// The stable constant is the minimum lifetime of a healthy server connection. A connection that lasts
 	// this long resets the reconnection backoff.
 	stable = 10 * time.Second
+	// gatewayRetry is how often a relay that is connected directly tries to connect through its network's gateway.
+	gatewayRetry = 10 * time.Second
 )
 
 var errNoServer = errors.New("no server can be reached")
@@ -61,10 +64,7 @@ func (u *upstream) run(ctx context.Context) error {
 		u.set(s, err)
 		if err == nil {
 			connected := time.Now()
-			select {
-			case <-s.lost:
-			case <-ctx.Done():
-			}
+			s = u.keep(ctx, s)
 			u.set(nil, nil)
 			s.close()
 			lost = s.address
@@ -75,6 +75,37 @@ func (u *upstream) run(ctx context.Context) error {
 		_ = wait.Sleep(ctx, backoff.Next()) // the loop checks ctx
 	}
 	return nil
+}
+
+// keep waits until the connection is lost or ctx is canceled, and returns the last server. Meanwhile, it replaces a direct
+// connection with one through a network gateway, because the instance otherwise loses the proof of its address.
+func (u *upstream) keep(ctx context.Context, s *server) *server {
+	retry := time.NewTicker(gatewayRetry)
+	defer retry.Stop()
+	for {
+		select {
+		case <-s.lost:
+			return s
+		case <-ctx.Done():
+			return s
+		case <-retry.C:
+		}
+		c, err := u.client()
+		if err != nil || len(c.Gateways) == 0 || slices.Contains(c.Gateways, s.address) {
+			continue
+		}
+		dialing, cancel := context.WithCancel(ctx)
+		go func(lost <-chan struct{}) {
+			_ = wait.For(dialing, lost) // a failover must not wait for the dial
+			cancel()
+		}(s.lost)
+		relayed, err := dial(dialing, c, c.Gateways[rand.IntN(len(c.Gateways))])
+		if cancel(); err == nil {
+			u.set(relayed, nil)
+			s.close()
+			s = relayed
+		}
+	}
 }
 
 func (u *upstream) set(s *server, err error) {

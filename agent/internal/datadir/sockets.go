@@ -21,13 +21,15 @@ const (
 	XDSSocket       = "xds.sock"
 	AdminSocket     = "envoy-admin.sock"
 	TerminateSocket = "envoy-reset.sock"
-	PortalSocket    = "portal.sock" // serves a gateway's login pages
-	ParentSocket    = "parent.sock" // receives the requests of "ztagent reload"
+	ChecksSocket    = "envoy-check.sock" // carries Envoy's own health checks of instances in other networks
+	PortalSocket    = "portal.sock"      // serves a gateway's login pages
+	ParentSocket    = "parent.sock"      // receives the requests of "ztagent reload"
 	BootstrapName   = "bootstrap.json"
 
 	// During an upgrade of Envoy, these names belong to the process that does not serve yet, or that no longer does.
 	NewAdminSocket   = "new-admin.sock"
 	NewResetSocket   = "new-reset.sock"
+	NewChecksSocket  = "new-check.sock"
 	NewBootstrapName = "new-bootstrap.json"
 	OldAdminSocket   = "old-admin.sock"
 	OldResetSocket   = "old-reset.sock"

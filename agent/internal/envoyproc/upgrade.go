@@ -58,6 +58,8 @@ type Upgrades struct {
 	Rejection func() string
 	// Redirect is called when the new process serves, before the old one stops accepting.
 	Redirect func(context.Context)
+	// HandedOver, if set, is called when the old process has stopped accepting. It may block until the context is canceled.
+	HandedOver func(context.Context)
 }
 
 // Roles names the processes of an upgrade by their IDs. The zero value means that at most one process runs.
@@ -235,6 +237,7 @@ func (s *Supervisor) startNext(ctx context.Context) (next *Process, err error) {
 		return nil, fmt.Errorf("%w; the data directory must be writable and have free space", err)
 	}
 	_ = os.Link(s.upgrades.Files.Path(datadir.TerminateSocket), s.upgradePath(datadir.OldResetSocket)) // only needed until the handover ends
+	_ = os.Symlink(datadir.NewChecksSocket, s.upgradePath(datadir.ChecksSocket))                       // fails unless the old process has no such socket
 	release := s.hold.close(s.current.Load().ID())
 	defer release()
 	if next, err = s.launch(s.prepareNext, nil); err != nil {
@@ -251,7 +254,7 @@ func (s *Supervisor) startNext(ctx context.Context) (next *Process, err error) {
 // prepareNext prepares the start of the new process.
 func (s *Supervisor) prepareNext(process string) (l Launch, err error) {
 	l.Instance, l.Sockets = s.upgrades.Instance, Sockets{AdminSocket: datadir.NewAdminSocket, ResetSocket: datadir.NewResetSocket}
-	names := map[string]string{datadir.AdminSocket: l.AdminSocket, datadir.TerminateSocket: l.ResetSocket}
+	names := map[string]string{datadir.AdminSocket: l.AdminSocket, datadir.TerminateSocket: l.ResetSocket, datadir.ChecksSocket: datadir.NewChecksSocket}
 	l.Bootstrap, err = s.upgrades.Bootstrap(process, func(name string) (string, error) { return s.upgradePath(names[name]), nil })
 	if err != nil {
 		return l, err
@@ -272,14 +275,19 @@ func (s *Supervisor) handOver(ctx context.Context, old, next *Process) {
 	s.log.Info("envoy upgraded", "pid", next.PID(), "old_pid", old.PID(), "deadline", s.deadline(d))
 	s.upgrades.Redirect(ctx)
 	s.startDrain(ctx, d)
-	_ = wait.For(ctx, d.closed) // the next agent finishes the step
+	if wait.For(ctx, d.closed) == nil && s.upgrades.HandedOver != nil { // otherwise, the next agent finishes the step
+		go s.upgrades.HandedOver(ctx)
+	}
 }
 
 // promote gives the files of a new process the names of the serving process. The admin socket comes last, because it
 // tells the next agent that the step is complete.
 func (s *Supervisor) promote(next *Process) {
 	for _, names := range [][2]string{
-		{datadir.NewBootstrapName, datadir.BootstrapName}, {datadir.NewResetSocket, datadir.TerminateSocket}, {datadir.NewAdminSocket, datadir.AdminSocket},
+		{datadir.NewBootstrapName, datadir.BootstrapName},
+		{datadir.NewResetSocket, datadir.TerminateSocket},
+		{datadir.NewChecksSocket, datadir.ChecksSocket},
+		{datadir.NewAdminSocket, datadir.AdminSocket},
 	} {
 		if err := os.Rename(s.upgradePath(names[0]), s.upgradePath(names[1])); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			s.log.Error("a file of the new Envoy cannot be renamed; repair the data directory, and restart the agent", "error", err)
@@ -298,7 +306,7 @@ func (s *Supervisor) upgradePath(name string) string {
 
 // removeUpgradeFiles removes the files that only an upgrade needs.
 func (s *Supervisor) removeUpgradeFiles() {
-	for _, name := range []string{datadir.NewAdminSocket, datadir.NewResetSocket, datadir.NewBootstrapName, datadir.OldAdminSocket, datadir.OldResetSocket} {
+	for _, name := range []string{datadir.NewAdminSocket, datadir.NewResetSocket, datadir.NewChecksSocket, datadir.NewBootstrapName, datadir.OldAdminSocket, datadir.OldResetSocket} {
 		_ = os.Remove(s.upgradePath(name)) // most do not exist
 	}
 }

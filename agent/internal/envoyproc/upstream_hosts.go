@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strconv"
 
+	"github.com/ztmesh/ztmesh/xds"
+
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -47,6 +49,9 @@ type hostStatus struct {
 		Pipe struct {
 			Path string `json:"path"`
 		} `json:"pipe"`
+		Internal struct {
+			ID string `json:"endpoint_id"`
+		} `json:"envoy_internal_address"`
 	} `json:"address"`
 	Stats []struct {
 		Name  string `json:"name"`
@@ -62,6 +67,9 @@ func (h *hostStatus) reading() *ztv1.HostReading {
 	out := &ztv1.HostReading{Address: h.Address.Pipe.Path, Unhealthy: h.Health.Unhealthy, Ejected: h.Health.Ejected}
 	if s := h.Address.Socket; s.Address != "" {
 		out.Address = net.JoinHostPort(s.Address, strconv.Itoa(int(s.Port)))
+	}
+	if _, _, _, tunnel := xds.ReadTunnelName(h.Address.Internal.ID); tunnel {
+		out.Address = h.Address.Internal.ID
 	}
 	var unreachable, started, succeeded, active uint64
 	for _, s := range h.Stats {

@@ -18,6 +18,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
 	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 	edgev1 "github.com/ztmesh/ztmesh/proto/zt/edge/v1"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // errNoLease means that a call describes nothing that needs a lease.
@@ -59,7 +60,9 @@ func readRequest(m *extprocv3.ProcessingRequest, call metadata.MD) (*request, er
 		}
 		r.setTokens(login, savedHeader(m, leasecall.AuthorizationKey, leasecall.SavedAuthorization))
 		r.Peer = attribute(m, leasecall.Caller)
-		if source, err := netip.ParseAddrPort(attribute(m, leasecall.Source)); err == nil {
+		if xds.IsRemoteServerName(attribute(m, leasecall.ServerName)) {
+			r.Source = leasecall.ThroughGateway
+		} else if source, err := netip.ParseAddrPort(attribute(m, leasecall.Source)); err == nil {
 			r.Source = source.Addr().String()
 		}
 	}
