@@ -28,7 +28,7 @@ var (
 // The Kinds of names in the spec.
 var (
 	Namespace           = Kind{noun: "namespace", list: namespaces, also: fixed(spec.MeshNamespace)}
-	Workload            = Kind{noun: "workload", qualified: true, list: refs(spec.KindWorkload, spec.KindEdgeGateway)}
+	Workload            = Kind{noun: "workload", qualified: true, list: joined(refs(spec.KindWorkload, spec.KindEdgeGateway), networkGateways)}
 	NamespaceOrWorkload = Kind{noun: "namespace or workload", qualified: true, list: joined(namespaces, Workload.list), also: Namespace.also}
 	Caller              = Kind{noun: "workload", qualified: true, list: Workload.list, part: workloadOfCaller}
 	Service             = Kind{noun: "service", qualified: true, list: fromDocuments(serviceName, spec.KindWorkload, spec.KindService), also: Workload.list}
@@ -153,6 +153,18 @@ func fromDocuments(name func(*spec.Document) string, kinds ...string) lister {
 
 func refs(kinds ...string) lister {
 	return fromDocuments(func(d *spec.Document) string { return d.Ref().String() }, kinds...)
+}
+
+// networkGateways lists the gateways that the Mesh declares.
+func networkGateways(s *source, namespace string) (out []string, err error) {
+	if namespace != "" && namespace != spec.MeshNamespace {
+		return nil, nil
+	}
+	meshes, err := s.documents(spec.MeshNamespace, spec.KindMesh)
+	for _, m := range meshes {
+		out = append(out, each(spec.NetworkGateways(m.GetMesh()), func(d *spec.Document) string { return d.Ref().String() })...)
+	}
+	return out, err
 }
 
 func document(kind string) Kind { return Kind{noun: kind, qualified: true, list: refs(kind)} }

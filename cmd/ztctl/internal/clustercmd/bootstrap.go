@@ -155,6 +155,9 @@ func (a runner) bootstrap(ctx context.Context, dir string, o bootstrapOptions) e
 	if err != nil {
 		return err
 	}
+	if enrolled.Warning != "" {
+		a.Note("warning: %s", enrolled.Warning)
+	}
 	in := instance{
 		Instance: pending.ID, Workload: ref.String(), TrustDomain: enrolled.TrustDomain,
 		Address: enrolled.Address, EgressAddress: enrolled.EgressAddress, BindAddress: o.address != "", PublicRoots: identity.PublicRoots(),
@@ -373,15 +376,26 @@ func (in instance) subject() nodeclient.Subject {
 	return nodeclient.Subject{TrustDomain: in.TrustDomain, Workload: in.Workload, Instance: in.Instance}
 }
 
+// checksSocket returns a path next to the admin socket, because Envoy may be unable to write anywhere else, or "" if that path
+// is too long. The name is no longer than that of the default admin socket, and differs for proxies that share a directory.
+func (in instance) checksSocket() string {
+	path := filepath.Join(filepath.Dir(in.AdminSocket), in.Instance[:min(len(in.Instance), 5)]+".sock")
+	if preflight.SocketPath(path) != nil {
+		return ""
+	}
+	return path
+}
+
 // write writes all of the instance's files to dir.
 func (in instance) write(dir string, certificates nodeclient.Certificates) error {
 	bootstrap, err := xds.Bootstrap(xds.BootstrapConfig{
 		TrustDomain: in.TrustDomain, Workload: in.Workload, Servers: in.Sorted(), NearServers: in.Near, AdminSocket: in.AdminSocket,
 		Instance: xds.Instance{
 			ID: in.Instance, Address: in.Address, Egress: in.EgressAddress, Secrets: xds.FromADS,
-			Features: xds.Features{InternalListeners: true, SPIRE: in.SPIRESocket != "", CountsTraffic: true, IsolatesStreams: true},
+			Features: xds.Features{InternalListeners: true, SPIRE: in.SPIRESocket != "", CountsTraffic: true, IsolatesStreams: true, CrossesNetworks: in.checksSocket() != ""},
 		},
-		NodeDir: dir, BindAddress: in.BindAddress, PublicRoots: in.PublicRoots, SPIRESocket: in.SPIRESocket,
+		ChecksSocket: in.checksSocket(),
+		NodeDir:      dir, BindAddress: in.BindAddress, PublicRoots: in.PublicRoots, SPIRESocket: in.SPIRESocket,
 		MaxHeap: uint64(cmp.Or(in.EnvoyMemory, defaultEnvoyMemory)) << 20,
 	})
 	if err != nil {

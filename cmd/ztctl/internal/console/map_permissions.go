@@ -100,6 +100,9 @@ func newAccess(s *snapshot, now time.Time) *access {
 		}
 	}
 	s.index.WorkloadsAndGateways(func(w *policy.Workload) bool {
+		if s.index.NetworkOfGateway(w.Ref) != nil { // no Grant involves it
+			return true
+		}
 		a.protocols[w.Ref.String()] = nil
 		for _, p := range w.Ports {
 			addPort(w.Ref, p.Name, p.Protocol)

@@ -142,6 +142,10 @@ func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 	var rejected, late, stopped, limited []string
 	var failures []*ztv1.Diagnosis
 	header, pods := "WORKLOAD INSTANCE ADDRESS STATE SENT ACKED CONNECTED SERVER SECRETS", len(st.Kubernetes) > 0
+	networks := slices.ContainsFunc(st.Proxies, func(p *ztv1.Proxy) bool { return p.Network != "" })
+	if networks {
+		header += " NETWORK"
+	}
 	if pods {
 		header += " POD"
 	}
@@ -150,6 +154,9 @@ func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 			p.Workload, p.Instance, p.Address, proxyState(p, st.Revision), app.NumberOrEmpty(p.SentRevision), app.NumberOrEmpty(p.AckedRevision),
 			a.Age(p.ConnectedSince), p.Server, p.Secrets,
 		})
+		if networks {
+			rows[len(rows)-1] = append(rows[len(rows)-1], p.Network)
+		}
 		if pods {
 			rows[len(rows)-1] = append(rows[len(rows)-1], p.Pod)
 		}
