@@ -108,6 +108,17 @@ ports: [{name: https, port: 443, targetPort: 443}, {name: http, port: 80, target
 		m.equals(t, "null", "NetworkPolicy/door")
 	})
 
+	t.Run("network", func(t *testing.T) {
+		render(t, "").equals(t, "null", "Namespace/ztmesh-gateway")
+		m := render(t, ",networkGateway.enabled=true")
+		m.equals(t, "false", "ServiceAccount/ztmesh-gateway", "automountServiceAccountToken")
+		m.equals(t, "Cluster", "Service/ztmesh-gateway", "spec", "externalTrafficPolicy")
+		m.equals(t, "45", "Deployment/ztmesh-gateway", "spec", "template", "spec", "terminationGracePeriodSeconds")
+		m = render(t, ",networkGateway.enabled=true,networkGateway.port=16443,networkGateway.nodePort=30443,networkGateway.service.type=NodePort")
+		m.equals(t, "[{name: tunnels, port: 16443, targetPort: 16443, nodePort: 30443}]", "Service/ztmesh-gateway", "spec", "ports")
+		m.lists(t, "{from: [], ports: [{port: 16443}]}", "NetworkPolicy/ztmesh-gateway", "spec", "ingress")
+	})
+
 	t.Run("invalid", func(t *testing.T) {
 		for keys, want := range map[string]string{
 			`"ports": [{"port": 443, "targetPort": 15020}]`:                                 "cannot publish the port 15020",

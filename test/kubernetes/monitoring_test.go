@@ -26,6 +26,9 @@ func render(t *testing.T, values string) manifests {
 	out := manifests{}
 	for text := range strings.SplitSeq(run(t, renderChart+values), "\n---\n") {
 		if object := parseYAML(t, text); object != nil {
+			if field(object, "kind") == "ServiceAccountList" {
+				object = field(object, "items", 0)
+			}
 			out[field(object, "kind").(string)+"/"+field(object, "metadata", "name").(string)] = object
 		}
 	}

@@ -84,6 +84,13 @@ credentials:
 # with service or ports gets a Service and a NetworkPolicy. See docs/operations/helm.md for all keys.
 gateways: []
 
+# The gateway through which other networks call this cluster's pods. The Mesh must list the cluster in a network whose
+# gateway has the address of the Service ztmesh-gateway/ztmesh-gateway. See docs/guides/networks.md.
+networkGateway:
+  enabled: false
+  # You can also set replicas (default 2), port (15443), nodePort, drainSeconds (30), service, allowFrom, resources,
+  # nodeSelector, tolerations and podLabels. See docs/operations/helm.md.
+
 webhook:
   # The port on which the server pods receive the API server's calls. The default firewall rules of GKE and EKS permit
   # 10250. On EKS Fargate, the kubelet uses that port, so choose another.

@@ -1,4 +1,14 @@
-{{- range .Values.gateways }}
+{{- $all := .Values.gateways | default list }}
+{{- with (.Values.networkGateway).enabled | default false | ternary .Values.networkGateway nil }}
+{{- /* The gateway does not use the caller's address, and with the policy Cluster, a load balancer need not notice a drain. */}}
+{{- $service := merge (deepCopy (.service | default dict)) (ternary (dict) (dict "externalTrafficPolicy" "Cluster") (eq ((.service).type | default "") "ClusterIP")) }}
+{{- $port := dict "name" "tunnels" "port" (.port | default 15443) "nodePort" .nodePort }}
+{{- $all = append $all (merge (dict "namespace" "ztmesh-gateway" "name" "ztmesh-gateway" "network" true "service" $service "ports" (list $port)) (omit . "service")) }}
+apiVersion: v1
+kind: Namespace
+metadata: {name: ztmesh-gateway}
+{{- end }}
+{{- range $all }}
 {{- if has .namespace (list $.Release.Namespace "kube-system") }}
 {{- fail (printf "gateway %s cannot run in the namespace %s, whose pods get no proxy; use another namespace, such as edge" .name .namespace) }}
 {{- end }}
@@ -11,10 +21,15 @@
 {{- range $ports }}{{ $targets = append $targets (.targetPort | default .port | int) | uniq }}{{ end }}
 {{- $drain := hasKey . "drainSeconds" | ternary .drainSeconds (empty $ports | ternary 10 30) | int }}
 ---
+# Helm creates a list after the webhook, and no pod can start before its service account. Otherwise, the pods of a first
+# installation would get no proxy.
 apiVersion: v1
-kind: ServiceAccount
-metadata: {name: {{ quote .name }}, namespace: {{ quote .namespace }}}
-automountServiceAccountToken: false
+kind: ServiceAccountList
+items:
+- apiVersion: v1
+  kind: ServiceAccount
+  metadata: {name: {{ quote .name }}, namespace: {{ quote .namespace }}}
+  automountServiceAccountToken: false
 {{- include "ztmesh.constraint" (list $ .namespace .name "nonroot-v2") }}
 ---
 apiVersion: apps/v1
@@ -33,7 +48,9 @@ spec:
     spec:
       serviceAccountName: {{ quote .name }}
       enableServiceLinks: false
-      {{- if gt $drain 10 }}
+      {{- if .network }}
+      terminationGracePeriodSeconds: {{ add $drain 15 }} # the webhook derives the proxy's drain timeout from this
+      {{- else if gt $drain 10 }}
       terminationGracePeriodSeconds: {{ add $drain 20 }}
       {{- end }}
       imagePullSecrets: {{ toJson $.Values.image.pullSecrets }}
@@ -57,7 +74,7 @@ spec:
         - {containerPort: {{ . }}}
         {{- end }}
         {{- end }}
-        lifecycle: {preStop: {sleep: {seconds: {{ $drain }}}}} # keeps the proxy running while callers switch to the other pods
+        lifecycle: {preStop: {sleep: {seconds: {{ .network | default false | ternary 5 $drain }}}}} # keeps the proxy running while callers switch to the other pods
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -123,7 +140,9 @@ spec:
     {{- range $targets }}
     - {port: {{ . }}}
     {{- end }}
+  {{- if not .network }}
   - ports: [{port: {{ .egressPort | default 15443 | int }}}] # requires mutual TLS, and is closed unless the gateway has the egress role
+  {{- end }}
   - {ports: [{port: 15020}], from: {{ toJson $.Values.networkPolicy.metricsFrom }}}
 {{- end }}
 {{- else if .allowFrom }}
