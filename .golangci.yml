@@ -1,7 +1,7 @@
 # The linters that `make check` runs. Fix each finding, or suppress it on its line and give a reason.
 version: "2"
 run:
-  build-tags: [system, components, kubernetes, nodes, keycloak, seededbugs, soak, fixtures]
+  build-tags: [system, components, kubernetes, nodes, networks, keycloak, seededbugs, soak, fixtures]
 linters:
   default: none
   enable:

@@ -212,15 +212,17 @@ include test/suites.mk
 # A benchmark that has a goal prints this line once per round:
 #   figure NAME VALUE UNIT goal <=|>= LIMIT met|short
 # The last round is the one reported. A missed goal does not fail the target.
-.PHONY: bench bench-edge bench-path bench-policy bench-stalled bench-store bench-tools
+.PHONY: bench bench-edge bench-networks bench-path bench-policy bench-stalled bench-store bench-tools
 bench: envoy ## Run the benchmarks and summarize the results that have goals; requires Valgrind
 bench: dirs = $$($(call test_dirs,^func Benchmark))
 bench-policy: envoy ## Benchmark policy compilation and enforcement in Envoy
-bench-policy: SKIP = ^BenchmarkPath$$
+bench-policy: SKIP = ^Benchmark(Path|Networks)$$
 bench-policy: dirs = ./controlplane/policy ./controlplane/compile ./test/bench/policy
 bench-path: envoy ## Compare calls through the mesh with calls through two manually configured Envoys; requires Valgrind
-bench-path: dirs = ./test/bench/policy
+bench-path bench-networks: dirs = ./test/bench/policy
 bench-path: BENCH = ^BenchmarkPath$$
+bench-networks: envoy ## Compare the CPU time of calls through a network gateway with that of direct calls
+bench-networks: BENCH = ^BenchmarkNetworks$$
 bench-edge: envoy ## Compare an edge gateway with a manually configured Envoy gateway, and time logouts
 bench-edge bench-stalled: dirs = ./test/bench/edge
 bench bench-edge: SKIP = ^BenchmarkStalled$$
@@ -232,7 +234,7 @@ bench-tools: ## Benchmark import, plan, replay, suggest, and audit at the usual 
 bench-tools: dirs = ./test/bench/tools ./controlplane/plan
 bench-tools: BENCH = ^Benchmark(Tools|ManyGrants)$$
 BENCH ?= .
-bench bench-edge bench-path bench-policy bench-stalled bench-store bench-tools:
+bench bench-edge bench-networks bench-path bench-policy bench-stalled bench-store bench-tools:
 	@mkdir -p .bin; \
 	$(GO) test -run '^$$' -bench '$(BENCH)' $(if $(SKIP),-skip '$(SKIP)') -benchmem -timeout $(TEST_TIMEOUT) $(TESTFLAGS) $(dirs) | tee .bin/$@.txt; \
 	awk 'match($$0, /figure [^ ]+ [^ ]+ [^ ]+ goal (<=|>=) [^ ]+ (met|short)/) { \

@@ -21,7 +21,7 @@ GO_TEST = $(GO) test $(if $(race),$(RACE)) -vet=off -ldflags=-w -timeout $(TEST_
 # go test prints packages in order, so one slow package hides all progress. SUITE prints each package when it ends.
 FORMAT = $(if $(filter -json,$(TESTFLAGS)),json --hide-summary all,$(if $(filter -v,$(TESTFLAGS)),verbose,quiet))
 SUITE = $(if $(race),CGO_ENABLED=1) gotestsum --format standard-$(FORMAT) --jsonfile .bin/$@.json --raw-command -- $(GO_TEST) -json
-test test-race test-quick test-system test-components test-kubernetes test-nodes test-times: $(GOTESTSUM)
+test test-race test-quick test-system test-components test-kubernetes test-nodes test-networks test-times: $(GOTESTSUM)
 test-race test-components: private race = yes
 
 ##@ Tests
@@ -76,8 +76,10 @@ test-system test-components test-kubernetes: test-%:
 	tests=$$($(call test_files,'"$$tag"') | xargs sed -n 's/^func \(Test[^(]*\)(t .*/\1/p' | sort -u | paste -sd'|'); \
 	$(SUITE) -tags $* -p 3 -run "^($$tests)\$$" $(call full_only,$*) $(TESTFLAGS) $$($(call test_dirs,'"$$tag"'))
 
-# Only the full tier of CI runs this suite. Its result is never cached, because Go cannot see changes to the images.
-.PHONY: test-nodes
+# Only the full tier of CI runs these suites. Their results are never cached, because Go cannot see changes to the images.
+.PHONY: test-nodes test-networks
+test-networks: envoy build kubernetes ## Test calls between a cluster and two sites with overlapping ranges; requires root
+	@$(SUITE) -tags kubernetes,networks -count 1 -run '^TestNetworks$$' $(TESTFLAGS) ./test/kubernetes
 test-nodes: build kubernetes $(RELEASED) ## Test Services, node failures, and a chart upgrade on two dual-stack nodes; requires root
 	@$(SUITE) -tags kubernetes,nodes -count 1 -run '^TestNodes$$' $(TESTFLAGS) ./test/kubernetes
 

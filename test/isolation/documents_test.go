@@ -108,7 +108,7 @@ func (g *generator) mesh(string) string {
 	return mapping("trustDomain: "+trustDomain, "virtualCIDR: 240.0.0.0/22", g.maybe(70, "routing: address"),
 		g.maybe(80, "dnsSuffixes: [%s]", strings.Join(suffixes, ", ")),
 		g.maybe(g.acceptsPercent/3, "acceptExternal: [%q]", g.accepted()),
-		g.acceptAddresses(g.acceptsPercent/3),
+		g.acceptAddresses(g.acceptsPercent/3), g.networks(),
 		g.maybe(20, "accessLog: errors"),
 		g.maybe(40, "tracing: {collector: %q}", g.pick("http://web.shop.mesh:8080/v1/traces", "https://"+g.pick(g.hosts...)+":4317")),
 		g.maybe(30, "federation: [{trustDomain: bank.example, bundle: $CA}]"),

@@ -50,6 +50,7 @@ type generator struct {
 	attestation    string
 	acceptsPercent int
 	public         bool   // whether the round starts with gateways that have listeners
+	hasSites       bool   // whether the Mesh declares networks
 	partner        string // a namespace of the rival that has documents in both worlds; may be empty
 
 	// These fields describe the step that is being generated.
@@ -81,6 +82,7 @@ func generate(seed uint64) history {
 		g.pick("api.pay", "web.pay", "api.pay.example", "api.rival.example"),
 	}
 	g.attestation, g.acceptsPercent = []string{claimCA, claimAccount, claimSubject, claimSPIRE}[seed%4], []int{0, 10, 70}[seed%3]
+	g.hasSites = seed%13 >= 8
 	g.actAs(mesh)
 	g.write(spec.KindIdentityProvider, "")
 	g.write(spec.KindMesh, "")

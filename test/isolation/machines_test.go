@@ -28,12 +28,12 @@ func (i instance) id() string { return fmt.Sprintf("%032x", i.number) }
 
 // A placement is the address from which a machine really connects, and what the machine says about itself.
 type placement struct {
-	source, address, dial, further, zone string
-	intercepts                           bool
+	source, site, address, dial, further, zone string
+	intercepts                                 bool
 }
 
 func (p placement) String() string {
-	return fmt.Sprintf("from %s (address %q, dial address %q, further address %q, zone %q, intercepts %t)", p.source, p.address, p.dial, p.further, p.zone, p.intercepts)
+	return fmt.Sprintf("from %s (site %q, address %q, dial address %q, further address %q, zone %q, intercepts %t)", p.source, p.site, p.address, p.dial, p.further, p.zone, p.intercepts)
 }
 
 func (g *generator) placement() placement {
@@ -55,6 +55,7 @@ func (g *generator) placement() placement {
 	default:
 		p.address, p.dial = p.source, claimed
 	}
+	p.site = g.siteAt(p.source)
 	g.claim(claimAddress, p.address)
 	return p
 }
@@ -104,11 +105,11 @@ func (g *generator) enroll(action string) {
 
 func (w *world) enroll(p placement, req *ztv1.EnrolRequest) outcome {
 	req.NodeCsr, req.SvidCsr = []byte(req.Instance), []byte(req.Instance)
-	_, err := w.node.Enrol(w.from(p.source, ""), req)
+	_, err := w.node.Enrol(w.through(p, ""), req)
 	if err == nil {
-		w.sources[req.Instance] = p.source
+		w.sources[req.Instance], w.sites[req.Instance] = p.source, p.site
 		if p.further != "" { // the instance may be refused, as any Place request may
-			_, _ = w.node.Place(w.from(p.source, req.Instance), &ztv1.PlaceRequest{Zone: p.zone, FurtherAddresses: p.report()})
+			_, _ = w.node.Place(w.through(p, req.Instance), &ztv1.PlaceRequest{Zone: p.zone, FurtherAddresses: p.report()})
 		}
 	}
 	return outcome{err: err}
@@ -150,9 +151,9 @@ func (g *generator) move(action string) {
 		if namespaceOf(before.GetWorkload()) != i.namespace {
 			return outcome{err: fmt.Errorf("the machine has no certificate for instance %d", i.number)}
 		}
-		_, err := w.node.Place(w.from(p.source, i.id()), &ztv1.PlaceRequest{Address: p.address, DialAddress: p.dial, Zone: p.zone, Intercepts: proto.Bool(p.intercepts), FurtherAddresses: p.report()})
+		_, err := w.node.Place(w.through(p, i.id()), &ztv1.PlaceRequest{Address: p.address, DialAddress: p.dial, Zone: p.zone, Intercepts: proto.Bool(p.intercepts), FurtherAddresses: p.report()})
 		if after, _ := w.log.State().Instance(i.id()); after.Address != before.Address || after.DialAddress != before.DialAddress {
-			w.sources[i.id()] = p.source
+			w.sources[i.id()], w.sites[i.id()] = p.source, p.site
 		}
 		return outcome{err: err}
 	})

@@ -39,11 +39,12 @@ const (
 	tunnel        = "which ports a gateway's clients can reach"
 	forwarding    = "how a gateway forwards the calls to an external service"
 	reach         = "which reserved addresses a machine connects to"
+	relay         = "what a network gateway dials"
 )
 
 var properties = []string{
 	acceptance, confirmation, enrollment, registration, validity, inbound, plaintext, explicit, intercepted, connection, resolution, localPort, podCall,
-	instanceCall, plainCall, binding, publicRequest, tunnel, forwarding, reach,
+	instanceCall, plainCall, binding, publicRequest, tunnel, forwarding, reach, relay,
 }
 
 // A subject identifies one fact about a workload, such as the destination of a host name.
@@ -63,17 +64,19 @@ type observer struct {
 	rule
 	*world
 	view      *view.View
-	instances []policy.Instance
+	instances []policy.Instance // the result of sourcesFor for the current workload
 	facts     map[subject]fact
 }
 
 // observe returns what the workloads of "shop" and their callers can notice in a world.
 func (r rule) observe(w *world) map[subject]fact {
+	w.confirmEverything()
 	st := w.log.State()
-	o := &observer{r, w, w.view(), slices.Collect(view.Instances(st)), map[subject]fact{}}
+	o := &observer{r, w, w.view(), nil, map[subject]fact{}}
+	o.relayed()
 	for i := range st.Instances() {
 		if !r.isRival(i.Workload) {
-			o.add(registration, i.Workload, "instance "+strings.TrimLeft(i.Id, "0"), "", i.Address, i.DialAddress, i.Zone, i.Weight, i.Intercepts, i.State, i.Pod)
+			o.add(registration, i.Workload, "instance "+strings.TrimLeft(i.Id, "0"), "", i.Address, i.DialAddress, i.Zone, i.Weight, i.Intercepts, i.State, i.Pod, i.Network)
 		}
 	}
 	proposed := o.proposed()
@@ -134,6 +137,7 @@ func (o *observer) workload(ref spec.Ref, proposed *policy.Index) error {
 	for i := range c.Destinations {
 		c.Destinations[i].Number = st.VirtualAddress(c.Destinations[i].Service)
 	}
+	o.instances = o.sourcesFor(ref)
 	compile.RefusePlaintext(c, ix, ref, func() []policy.Instance { return o.instances })
 	compile.AddPermits(c, ix, time.Now())
 	account, inPods := o.view.ServiceAccount(ref)

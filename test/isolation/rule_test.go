@@ -205,7 +205,7 @@ func (r rule) mayChange(s subject, without, with fact) bool {
 	case plainCall:
 		return r.allow("the rival has an Exception for its own port", r.isRival(cmp.Or(without.cause, with.cause)))
 	case plaintext:
-		namespaces := r.shared.namespacesAt(addressIn(s.key))
+		namespaces := r.shared.namespacesSeenBy(s.workload, addressIn(s.key))
 		return r.allow("the rival's instance really has the address",
 			without.text == "" && slices.ContainsFunc(namespaces, r.isRival) && (!slices.Contains(namespaces, shop) || with.cause != "")) ||
 			r.mayChangeFurther(s, without, with)

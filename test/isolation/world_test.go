@@ -64,6 +64,7 @@ type world struct {
 	log        *memoryLog
 	cluster    *cluster
 	sources    map[string]string // by instance, the address from which the instance registered its addresses
+	sites      map[string]string // like sources, but the network whose gateway relayed the request
 	checkpoint *state.State      // the state that rollbacks return to
 
 	views  *view.Cache
@@ -74,7 +75,7 @@ type world struct {
 }
 
 func (l *lab) newWorld() *world {
-	w := &world{lab: l, log: &memoryLog{st: state.New()}, cluster: newCluster(l), sources: map[string]string{}}
+	w := &world{lab: l, log: &memoryLog{st: state.New()}, cluster: newCluster(l), sources: map[string]string{}, sites: map[string]string{}}
 	w.commit(&logv1.Entry{Op: &logv1.Entry_Init{Init: &logv1.Init{
 		TrustDomain: trustDomain, ClusterId: "test", Roots: [][]byte{l.corporate.CA()}, SealedRootKey: []byte("sealed"),
 		Admin: &logv1.Admin{Name: mesh, Role: "admin"},

@@ -78,6 +78,7 @@ var table = map[string]row{
 	"internal/wire/leasecall":    {pure: true, imports: []string{"internal/wire/logintoken"}},
 	"internal/wire/logintoken":   {pure: true},
 	"internal/wire/nodeheader":   {},
+	"internal/wire/noderelay":    {},
 	"internal/wire/recentcalls":  {pure: true},
 	"internal/wire/statsflush":   {pure: true},
 	"internal/wire/trafficstats": {imports: []string{"internal/wire/recentcalls", "xds"}},
@@ -120,6 +121,7 @@ var table = map[string]row{
 	}},
 	"controlplane/admission": {imports: []string{"controlplane/apierr", "identity", "internal/util/wait", "xds"}},
 	"controlplane/api": {imports: []string{
+		"controlplane/internal/networks", "internal/wire/noderelay",
 		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget",
 		"controlplane/decisions",
 		"controlplane/federation", "controlplane/fetch", "controlplane/internal/claims", "controlplane/internal/credentials",
@@ -131,6 +133,7 @@ var table = map[string]row{
 	}},
 	"controlplane/apierr": {imports: []string{"controlplane/spec", "store/state"}},
 	"controlplane/apply": {imports: []string{
+		"controlplane/internal/networks",
 		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota",
 		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/people",
 		"internal/util/parallel", "internal/util/phrase", "store/state", "xds",
@@ -178,6 +181,7 @@ var table = map[string]row{
 		"internal/certcheck", "internal/disk/textfile", "internal/util/broadcast", "internal/util/phrase", "store/state",
 	}},
 	"controlplane/internal/leases": {imports: []string{
+		"controlplane/internal/networks",
 		"controlplane/apierr", "controlplane/internal/logins", "controlplane/policy", "controlplane/spec",
 		"controlplane/tokens", "controlplane/view", "internal/wire/leasecall", "internal/wire/logintoken", "store/state",
 	}},
@@ -209,6 +213,9 @@ var table = map[string]row{
 		"controlplane/cluster", "controlplane/datadir", "controlplane/internal/credentials", "identity", "identity/atrest",
 		"internal/disk/files", "internal/failpoint", "internal/util/wait", "store", "store/state",
 	}},
+	"controlplane/internal/networks": {pure: true, imports: []string{
+		"controlplane/policy", "controlplane/spec", "internal/util/phrase", "store/state", "xds",
+	}},
 	"controlplane/kubernetes": {imports: []string{
 		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/internal/quota", "controlplane/policy",
 		"controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/util/broadcast",
@@ -229,6 +236,7 @@ var table = map[string]row{
 		"internal/util/broadcast", "internal/util/wait", "store", "store/state", "xds", "xds/serve",
 	}},
 	"controlplane/reconcile": {imports: []string{
+		"controlplane/internal/networks",
 		"controlplane/compile", "controlplane/internal/credentials", "controlplane/policy", "controlplane/resolve",
 		"controlplane/spec", "controlplane/view", "identity", "internal/util/parallel", "store/state", "xds", "xds/serve",
 	}},
@@ -253,16 +261,19 @@ var table = map[string]row{
 		"controlplane/internal/vault", "identity", "internal/certcheck", "internal/disk/privatefile",
 	}},
 	"controlplane/view": {imports: []string{
+		"controlplane/internal/networks", "internal/util/parallel", "xds",
 		"controlplane/compile", "controlplane/internal/quota", "controlplane/policy", "controlplane/spec",
 		"internal/certcheck", "internal/util/parallel", "internal/util/radix", "store/state", "xds",
 	}},
 	"controlplane/why": {pure: true, imports: []string{
+		"controlplane/internal/networks",
 		"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/util/phrase", "internal/util/typo",
 		"internal/net/protoprobe", "internal/wire/recentcalls", "xds",
 	}},
 
 	// The agent and the client library.
 	"agent": {imports: []string{
+		"internal/wire/noderelay",
 		"agent/internal/apphealth", "agent/internal/direct", "agent/internal/kubelet", "agent/internal/parent", "internal/wire/recentcalls",
 		"agent/intercept", "agent/internal/connections", "agent/internal/datadir", "agent/internal/envoyproc",
 		"agent/internal/hostnet", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi",

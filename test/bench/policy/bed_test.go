@@ -46,6 +46,7 @@ type bed struct {
 	features  xds.Features // of the proxies that start next
 	launcher  []string     // see envoy.Config; also for the proxies that start next
 	counted   requestCounter
+	checks    string // the checks socket of the proxy that started last, if it crosses networks
 }
 
 func newBed(b *testing.B) *bed {
@@ -191,9 +192,12 @@ func (d *bed) start(workload string, in xds.Instance) *envoy.Process {
 		d.check(os.WriteFile(filepath.Join(nodeDir, name), text, 0o600))
 	}
 	admin := filepath.Join(dir, "admin")
+	if d.checks = ""; in.CrossesNetworks {
+		d.checks = filepath.Join(dir, "checks")
+	}
 	boot, err := xds.Bootstrap(xds.BootstrapConfig{
 		TrustDomain: trustDomain, Workload: workload, Instance: in,
-		Servers: []string{d.server}, AdminSocket: admin, NodeDir: nodeDir,
+		Servers: []string{d.server}, AdminSocket: admin, NodeDir: nodeDir, ChecksSocket: d.checks,
 	})
 	d.check(err)
 	// The access log goes to /dev/null, so that reading it doesn't affect the result.

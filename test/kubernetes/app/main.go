@@ -4,10 +4,11 @@
 //
 //	app                  waits for SIGTERM, like a pod's sandbox container
 //	app serve            serves HTTP on 8080 and 8081, HTTPS on 8443, gRPC on 9090 and TCP on 5432 until SIGTERM
-//	app call CALL...     prints the outcome of each call: "GET URL [HOST]", "GRPC ADDRESS" or "TCP ADDRESS [TEXT]"
+//	app call CALL...     prints the outcome of each call: "GET URL [HOST]", "GRPC ADDRESS", "WEBSOCKET ADDRESS" or "TCP ADDRESS [TEXT]"
 //	app survey N CALL... makes each call N times, and prints the distinct outcomes of each call in JSON
 //	app resolve NAME     prints the addresses of a name
 //	app load GAP CALL... repeats the calls every GAP until stdin is closed, and prints a count for each outcome
+//	app outage CALL      repeats a call until stdin is closed, and prints the Unix time in milliseconds at which the last failure ended
 //	app hold ADDRESS     uses one TCP connection until it is terminated, and prints the connection's age
 //	app listen ADDRESS   is like hold, but sends nothing
 //
@@ -34,6 +35,7 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/net/websocket"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/health"
@@ -56,6 +58,8 @@ func main() {
 		fmt.Println(strings.Join(must(net.LookupHost(os.Args[2])), " "))
 	case "load":
 		load(must(time.ParseDuration(os.Args[2])), os.Args[3:])
+	case "outage":
+		outage(os.Args[2])
 	case "hold", "listen":
 		hold(os.Args[2], os.Args[1] == "listen")
 	case "serve":
@@ -96,6 +100,10 @@ func serve() {
 			fmt.Fprint(w, " for ", m[1])
 		}
 	})
+	http.Handle("/socket", websocket.Handler(func(conn *websocket.Conn) {
+		line, _ := bufio.NewReader(conn).ReadString('\n')
+		fmt.Fprint(conn, name, " got ", line)
+	}))
 	secure := &httptest.Server{Listener: must(net.Listen("tcp", ":8443")), Config: &http.Server{}}
 	secure.StartTLS()
 	go http.Serve(must(net.Listen("tcp4", podAddress()+":8081")), http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { // not on loopback
@@ -135,6 +143,16 @@ func call(text string) string {
 		defer conn.Close()
 		_, err := healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{})
 		return strings.TrimSpace(status.Code(err).String() + " " + status.Convert(err).Message())
+	case "WEBSOCKET":
+		conn, err := must(websocket.NewConfig("ws://"+words[1]+"/socket", "http://"+words[1])).DialContext(ctx)
+		if err != nil {
+			return "failed: " + err.Error()
+		}
+		defer conn.Close()
+		conn.SetDeadline(time.Now().Add(timeout))
+		fmt.Fprintln(conn, "ping")
+		reply, _ := bufio.NewReader(conn).ReadString('\n')
+		return strings.TrimSpace(reply)
 	case "TCP":
 		conn, err := net.DialTimeout("tcp", words[1], timeout)
 		if err != nil {
@@ -162,14 +180,29 @@ func call(text string) string {
 	return fmt.Sprint(resp.StatusCode, " ", strings.Join(strings.Fields(string(body)), " "))
 }
 
-func load(gap time.Duration, calls []string) {
+// untilEndOfInput returns a context that ends when stdin is closed.
+func untilEndOfInput() context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Minute)
 	go func() {
 		io.Copy(io.Discard, os.Stdin)
 		cancel()
 	}()
 	fmt.Println("started")
-	outcomes := map[string]int{}
+	return ctx
+}
+
+func outage(request string) {
+	var ended int64
+	for ctx, tick := untilEndOfInput(), time.Tick(50*time.Millisecond); ctx.Err() == nil; <-tick {
+		if !strings.HasPrefix(call(request), "200 ") {
+			ended = time.Now().UnixMilli()
+		}
+	}
+	fmt.Println(ended)
+}
+
+func load(gap time.Duration, calls []string) {
+	ctx, outcomes := untilEndOfInput(), map[string]int{}
 	for tick := time.Tick(gap); ctx.Err() == nil; <-tick {
 		for _, c := range calls {
 			start := time.Now()
