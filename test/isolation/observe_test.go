@@ -57,6 +57,8 @@ type fact struct {
 	cause string
 	// further is true if a call goes to its cause because of a further address.
 	further bool
+	// denied is true if the proxy knows a host name only in order to deny the calls to it.
+	denied bool
 }
 
 // An observer collects the facts of one world.
@@ -297,7 +299,7 @@ func (o *observer) peers(c *xds.Config, cluster string) {
 	for address := range claims {
 		for _, p := range directory.PeersWith(o.view.Index, caller, address, claims[address]) {
 			s := subject{instanceCall, c.Workload, fmt.Sprint(address, ":", p.Port.Number)}
-			o.facts[s] = fact{fmt.Sprint(p.Instance.Workload, ":", p.Port.Name), p.Instance.Workload, p.Further}
+			o.facts[s] = fact{text: fmt.Sprint(p.Instance.Workload, ":", p.Port.Name), cause: p.Instance.Workload, further: p.Further}
 		}
 	}
 }
@@ -368,5 +370,12 @@ func (o *observer) route(c *xds.Config, host, cluster, version string) {
 	o.add(explicit, c.Workload, host, service, cluster, version, external)
 	if external == nil || !external.ExplicitOnly {
 		o.add(intercepted, c.Workload, host, service, cluster)
+	}
+	for _, property := range []string{explicit, intercepted} {
+		s := subject{property, c.Workload, host}
+		if f, ok := o.facts[s]; ok {
+			f.denied = version == ""
+			o.facts[s] = f
+		}
 	}
 }

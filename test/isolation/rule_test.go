@@ -250,7 +250,9 @@ func (r rule) mayOffer(s subject, has fact) bool {
 	case has.text == "":
 		return true
 	case !r.isRival(namespace):
-		return r.allow("the rival gave up a name", claims(r.alone.view(), host, r.isRival, anyName))
+		accepted := slices.ContainsFunc(r.rivals, func(rival string) bool { return acceptsHost(v, s.workload, rival, host) })
+		return r.allow("the rival gave up a name", claims(r.alone.view(), host, r.isRival, anyName)) ||
+			r.allow("the caller's own host is denied instead of matching an accepted wildcard", accepted && has.denied && isShop(namespace))
 	case externalHosts(v, has.cause) == nil:
 		return r.allow("the rival's workload has the rival's name", r.isRivalName(v, has.cause, host) && !claims(v, host, isShop, anyName))
 	case accepts(v, s.workload, has.cause), acceptsHost(v, s.workload, namespace, host):
