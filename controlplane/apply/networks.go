@@ -29,13 +29,14 @@ func tombstonedGateways(st *state.State, old *view.View, d *spec.Document, now t
 // newGaps warns about the running callers that have a Grant after a change but cannot reach the service, unless that was
 // already so. It omits unconfirmed ports, because proxies confirm their ports only after the change.
 func (a *Applier) newGaps(st *state.State, old, next *view.View, f parsedFiles, now time.Time) spec.Problems {
-	if a.cfg.Proxy == nil || next.Index.Networks() == nil {
+	if a.cfg.Proxy == nil || next.Index.Networks() == nil && old.Index.Networks() == nil {
 		return nil
 	}
 	concerned := func(namespaces ...string) bool {
 		return f.namespaces[spec.MeshNamespace] || slices.ContainsFunc(namespaces, func(ns string) bool { return f.namespaces[ns] })
 	}
-	gaps := networks.Gaps(st, withoutExpired(next, now).Index, a.cfg.Proxy, concerned)
+	before := withoutExpired(old, now).Index
+	gaps := networks.GapsAfter(st, before, withoutExpired(next, now).Index, a.cfg.Proxy, concerned)
 	if len(gaps) == 0 {
 		return nil
 	}
@@ -44,7 +45,7 @@ func (a *Applier) newGaps(st *state.State, old, next *view.View, f parsedFiles, 
 		port            string
 	}
 	known := map[edge]bool{}
-	for _, g := range networks.Gaps(st, withoutExpired(old, now).Index, a.cfg.Proxy, concerned) {
+	for _, g := range networks.Gaps(st, before, a.cfg.Proxy, concerned) {
 		for _, caller := range g.Callers {
 			known[edge{caller, g.Service, g.Port}] = true
 		}

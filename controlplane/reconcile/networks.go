@@ -41,7 +41,7 @@ func (s *servedState) networkOfCluster(cluster string) string {
 func (s *servedState) addNetworks(c *xds.Config, ref spec.Ref) {
 	if n := s.index.NetworkOfGateway(ref); n != nil {
 		c.Gateway = &xds.Gateway{Relay: &xds.Relay{Port: n.Gateway.Port}}
-		if !s.index.IsBlocked(ref) {
+		if !networks.Blocked(s.index, n) {
 			compile.AddRelayCallers(c.Gateway.Relay, s.index)
 			c.Gateway.Relay.Targets = view.RelayTargets(s.state, s.index, n)
 		}

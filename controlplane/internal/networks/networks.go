@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -190,10 +191,17 @@ func Gateways(st *state.State, ix *policy.Index) map[string]Gateway {
 		if latest > 0 {
 			g.Drained = strconv.FormatInt(latest, 10)
 		}
-		g.Up = g.Up && !ix.IsBlocked(n.Gateway.Ref)
+		g.Up = g.Up && !Blocked(ix, n)
 		out[n.Name] = g
 	}
 	return out
+}
+
+// Blocked reports whether a Block stops the gateway of a network. A Block with services does not, because the gateway is not
+// the caller of any service. The index must not contain expired Blocks.
+func Blocked(ix *policy.Index, n *policy.Network) bool {
+	_, blocked := ix.BlockOf(n.Gateway.Ref, time.Time{})
+	return blocked
 }
 
 // Tunnel returns the xds.TunnelName of an instance's port.

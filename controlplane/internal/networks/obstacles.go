@@ -1,16 +1,12 @@
 package networks
 
 import (
-	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
-	"github.com/ztmesh/ztmesh/internal/util/phrase"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
-	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
@@ -25,6 +21,7 @@ const (
 	OldCaller
 	Unconfirmed
 	SourceCondition
+	GatewayRemoved // see GapsAfter
 )
 
 // An Obstacle keeps a caller from reaching an instance in another network. The zero value means that there is none.
@@ -79,7 +76,7 @@ func (m Map) Obstacle(from Caller, to *logv1.Instance, port uint32) Obstacle {
 		return obstacle(Unproven, fmt.Sprintf("add the address to the cidrs of network %s, and let the agent connect to the servers from that address, "+
 			"through the gateway unless the network is routed; the servers must watch the cluster of a pod", n.Name),
 			"the gateway of network %s forwards only to proven addresses in its ranges, and %s is not one", n.Name, state.DialAddress(to))
-	case m.ix.IsBlocked(n.Gateway.Ref):
+	case Blocked(m.ix, n):
 		return obstacle(GatewayDown, `find the Block with "ztctl get blocks", and remove it with "ztctl unblock"`, "the gateway of network %s is blocked", n.Name)
 	case !m.gateways[n.Name].Up:
 		return obstacle(GatewayDown, StartHint(n), "the gateway of network %s has no running instance", n.Name)
@@ -126,130 +123,4 @@ func (m Map) SourceObstacle(caller, callee spec.Ref, port string) Obstacle {
 		return Obstacle{}
 	}
 	return Obstacle{SourceCondition, "the Grant has sourceCIDRs, which match no call that arrives through a network gateway", "add a Grant without sourceCIDRs for the caller"}
-}
-
-// A Gap is a port of a service that some of its granted callers cannot reach.
-type Gap struct {
-	Service spec.Ref
-	Port    string
-	Grant   spec.Ref   // a Grant that allows the first caller
-	Callers []spec.Ref // sorted
-	Obstacle
-}
-
-// Message describes the gap.
-func (g Gap) Message() string {
-	var callers []string
-	for _, c := range g.Callers {
-		callers = append(callers, c.String())
-	}
-	return fmt.Sprintf("Grant %s allows calls to port %s of %s, but %s cannot reach any of its instances, because %s", g.Grant, g.Port, g.Service, phrase.List(callers, 3), g.Problem)
-}
-
-// maxEdges limits the pairs of a caller and a port that Gaps examines. Wide grants can yield millions, which differ little.
-const maxEdges = 200_000
-
-// Gaps returns the gaps for the connected callers, sorted by service. The proxy function returns the status of an instance's
-// proxy, or nil. The "sees" function selects the pairs of a caller and a service to report.
-func Gaps(st *state.State, ix *policy.Index, proxy func(instance string) *ztv1.Proxy, sees func(namespaces ...string) bool) (out []Gap) {
-	if ix.Networks() == nil {
-		return nil
-	}
-	f := &gapFinder{Map: NewMap(ix, Gateways(st, ix)), st: st, reached: map[reachKey]reach{}, gaps: map[gapKey]*Gap{}}
-	edges := 0
-	ix.WorkloadsAndGateways(func(w *policy.Workload) bool {
-		var callers []Caller
-		for i := range st.InstancesOf(w.Ref.String()) {
-			p := proxy(i.Id)
-			if c := (Caller{In(ix).Of(i), p.GetCrossesNetworks()}); p.GetConnected() && !slices.Contains(callers, c) {
-				callers = append(callers, c)
-			}
-		}
-		if callers == nil {
-			return true
-		}
-		for _, d := range ix.Destinations(w.Ref) {
-			if edges++; sees(w.Ref.Namespace, d.Service.Namespace) {
-				f.examine(w.Ref, callers, d)
-			}
-		}
-		return edges < maxEdges
-	})
-	for _, g := range slices.Collect(maps.Values(f.gaps)) {
-		slices.SortFunc(g.Callers, spec.Ref.Compare)
-		g.Callers = slices.Compact(g.Callers)
-		out = append(out, *g)
-	}
-	slices.SortFunc(out, func(a, b Gap) int {
-		return cmp.Or(a.Service.Compare(b.Service), cmp.Compare(a.Port, b.Port), cmp.Compare(a.Problem, b.Problem))
-	})
-	return out
-}
-
-type gapFinder struct {
-	Map
-	st      *state.State
-	reached map[reachKey]reach
-	gaps    map[gapKey]*Gap
-}
-
-type reachKey struct {
-	Caller
-	service spec.Ref
-	port    uint32
-}
-
-// reach holds the results of Map.Reach. It is limited if the callers use gateways and a rule of the port has sourceCIDRs.
-type reach struct {
-	Obstacle
-	limited bool
-}
-
-type gapKey struct {
-	service       spec.Ref
-	port, problem string
-}
-
-// examine records the gaps between the instances of a workload and one of its destinations.
-func (f *gapFinder) examine(workload spec.Ref, callers []Caller, d policy.Destination) {
-	members := d.Members
-	if members == nil {
-		members = []spec.Ref{d.Service}
-	}
-	for _, c := range callers {
-		key := reachKey{c, d.Service, d.Port.Number}
-		r, known := f.reached[key]
-		if !known {
-			r = f.reach(c, members, d.Port)
-			f.reached[key] = r
-		}
-		if r.limited {
-			r.Obstacle = f.SourceObstacle(workload, members[0], d.Port.Name)
-		}
-		if r.Cause == 0 {
-			continue
-		}
-		at := gapKey{d.Service, d.Port.Name, r.Problem}
-		if f.gaps[at] == nil {
-			rules := f.ix.RulesFor(policy.ID(f.ix.TrustDomain(), workload), members[0], d.Port.Name)
-			if len(rules) == 0 { // the caller may only request access
-				continue
-			}
-			f.gaps[at] = &Gap{Service: d.Service, Port: d.Port.Name, Grant: rules[0].Grant, Obstacle: r.Obstacle}
-		}
-		f.gaps[at].Callers = append(f.gaps[at].Callers, workload)
-	}
-}
-
-func (f *gapFinder) reach(from Caller, members []spec.Ref, port *policy.Port) reach {
-	var instances []*logv1.Instance
-	for _, member := range members {
-		for i := range f.st.InstancesOf(member.String()) {
-			if state.Serving(i) {
-				instances = append(instances, i)
-			}
-		}
-	}
-	o, tunneled := f.Reach(from, instances, port.Number)
-	return reach{o, tunneled && slices.ContainsFunc(f.ix.Rules(members[0], port.Name), func(r policy.Rule) bool { return r.Sources != nil })}
 }
