@@ -74,12 +74,26 @@ func (a *Agent) relayedClient() (*nodeclient.Client, error) {
 // gateway, because the response has the gateway's current addresses. It returns when ctx is canceled.
 func (a *Agent) refreshGateways(ctx context.Context) error {
 	const every = 10 * time.Minute // well within the hour for which the servers keep the proof of the address
+	var search gatewaySearch
+	search.due(a.now(), a.instance.Load().Gateways, "")
 	for wait.Sleep(ctx, wait.Jitter(every, 0.5)) == nil {
-		if known, server := a.instance.Load().Gateways, a.relay.Server(); len(known) > 0 && server != "" && !slices.Contains(known, server) {
+		if search.due(a.now(), a.instance.Load().Gateways, a.relay.Server()) {
 			a.askRenewal()
 		}
 	}
 	return ctx.Err()
+}
+
+// gatewaySearch decides when to ask for the gateway's addresses. It continues for a day after the list has become empty,
+// because the gateway may be replaced, or its removal rolled back.
+type gatewaySearch struct{ until time.Time }
+
+// due reports whether to ask, given the known addresses and the connected server.
+func (s *gatewaySearch) due(now time.Time, known []string, server string) bool {
+	if len(known) > 0 {
+		s.until = now.Add(24 * time.Hour)
+	}
+	return now.Before(s.until) && server != "" && !slices.Contains(known, server)
 }
 
 // drainNetworkGateway moves the callers to the gateway's other instances, and waits for the open connections until ctx is
