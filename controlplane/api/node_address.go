@@ -81,8 +81,8 @@ func (s *Server) setAddresses(ctx context.Context, i *logv1.Instance, address, d
 	if i.DialAddress != "" && strings.HasPrefix(i.Workload, spec.MeshNamespace+"/") {
 		return apierr.Errorf(codes.InvalidArgument, "a network gateway cannot use --advertise; list its public address in gateway.addresses in the Mesh")
 	}
-	if network := callOf(ctx).network; s.cfg.Cluster.Readable(state.ProvenAddresses) == nil && (network != "" || !s.pinsProof(i)) {
-		i.ProvenAddress, i.Network = from.String(), network
+	if s.cfg.Cluster.Readable(state.ProvenAddresses) == nil {
+		i.ProvenAddress, i.Network = from.String(), callOf(ctx).network
 	}
 	dialed, err := netip.ParseAddr(state.DialAddress(i))
 	switch {

@@ -149,6 +149,7 @@ func TestWhoClosesAnException(t *testing.T) {
 	}
 	intercepting := func(i *logv1.Instance) *logv1.Instance { i.Intercepts = true; return i }
 	gone := func(i *logv1.Instance) *logv1.Instance { i.Withdrawn = true; return i }
+	left := func(i *logv1.Instance) *logv1.Instance { i.FormerNetwork, i.FormerAddress = "site", here; return i }
 	pod := func(unwatched bool, i *logv1.Instance) *logv1.Instance {
 		i.Pod = &logv1.Pod{Unwatched: unwatched}
 		return i
@@ -171,6 +172,10 @@ func TestWhoClosesAnException(t *testing.T) {
 		{"its address after reassignment", block("b"), all{gone(at("b/web", here, "", here)), at("a/web", here, "", here)}, false},
 		{"a blocked instance from before the upgrade", block("b"), all{at("b/web", here, "", "")}, true},
 		{"its claimed listening address from before the upgrade", block("b"), all{at("b/web", here, there, "")}, false},
+		{"its address in a network that it has left", block("b"), all{left(at("b/web", here, "", there))}, true},
+		{"the same with a Block of the callee", strings.Replace(block("a"), "reason", "services: [web], reason", 1), all{left(at("b/web", there, "", there))}, true},
+		{"the same after reassignment", block("b"), all{left(at("b/web", here, "", there)), at("a/web", here, "", here)}, false},
+		{"the same without a Block", "", all{left(intercepting(at("b/web", here, "", there)))}, false},
 		{"a blocked pod", block("b"), all{pod(false, at("b/web", here, "", ""))}, true},
 		{"the claim of an unwatched pod", block("b"), all{pod(true, at("b/web", here, "", there))}, false},
 		{"an intercepting instance", "", all{intercepting(at("b/web", here, "", here))}, true},

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -15,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/noderelay"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -50,24 +52,44 @@ func (r *relayedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 		return err
 	})
 	var inner net.Conn
+	open, closed := context.WithCancel(context.Background())
+	conn := &relayedConn{outer, from, closed}
 	if from.TCPAddr = net.TCPAddrFromAddrPort(machine); err == nil {
-		inner, info, err = r.TransportCredentials.ServerHandshake(&relayedConn{outer, from})
+		inner, info, err = r.TransportCredentials.ServerHandshake(conn)
 	}
 	if err != nil {
-		return nil, nil, errors.Join(err, outer.Close())
+		return nil, nil, errors.Join(err, conn.Close())
 	}
+	go r.server.keepVouching(open, from)
 	return inner, info, nil
 }
 
 type relayedConn struct {
 	net.Conn
-	from *noderelay.Addr
+	from   *noderelay.Addr
+	closed context.CancelFunc
 }
 
 func (c *relayedConn) RemoteAddr() net.Addr { return c.from }
 
+func (c *relayedConn) Close() error {
+	c.closed()
+	return c.Conn.Close()
+}
+
+// keepVouching closes a relayed connection when its gateway may no longer vouch for it, because an open stream would keep
+// renewing the proof of its address. It also returns when ctx is canceled.
+func (s *Server) keepVouching(ctx context.Context, from *noderelay.Addr) {
+	for wait.Sleep(ctx, proveEvery) == nil {
+		if _, err := s.vouchedNetwork(from, from.AddrPort().Addr().Unmap()); err != nil {
+			_ = from.Conn.Close() // the agent connects in another way
+			return
+		}
+	}
+}
+
 // vouchedNetwork returns the network of the gateway that relays a connection, provided that the gateway may vouch for an
-// address. It runs again for each call, so that removing or blocking a gateway also affects its open connections.
+// address. It runs again for each call.
 func (s *Server) vouchedNetwork(from *noderelay.Addr, machine netip.Addr) (string, error) {
 	st := s.cfg.Log.State()
 	v, err := s.cfg.Views.At(st)
@@ -160,26 +182,22 @@ func (p relayedProofs) holds(s *Server, i *logv1.Instance) bool {
 	if p[i.Id].IsZero() {
 		p[i.Id] = s.cfg.Now()
 	}
-	return s.cfg.Now().Sub(p[i.Id]) < proofLifetime || s.pinsProof(i)
+	return s.cfg.Now().Sub(p[i.Id]) < proofLifetime
 }
 
-// hasOutage reports whether the gateway of a network is not blocked and runs on machines, none of which is connected.
+// hasOutage reports whether the gateway of a network is not blocked, and has either no instances or only disconnected machines.
 func (s *Server) hasOutage(n *policy.Network) bool {
-	connected := s.relayAddresses(n, func(g *logv1.Instance) bool { return s.reportedProxy(g.Id).GetConnected() })
-	return connected == nil && s.relayAddresses(n, func(*logv1.Instance) bool { return true }) != nil && !s.isBlocked(n.Gateway.Ref)
-}
-
-// pinsProof reports whether an instance must keep the address that a gateway has proven. A blocked instance could otherwise lift
-// the Block from that address by connecting directly.
-func (s *Server) pinsProof(i *logv1.Instance) bool {
-	return i.Network != "" && s.isBlocked(view.Instance(i).Workload)
-}
-
-func (s *Server) isBlocked(workload spec.Ref) bool {
+	var pods, machines bool
+	for g := range s.cfg.Log.State().InstancesOf(n.Gateway.Ref.String()) {
+		if g.Pod == nil && s.reportedProxy(g.Id).GetConnected() {
+			return false
+		}
+		pods, machines = pods || g.Pod != nil, machines || g.Pod == nil
+	}
 	v, err := s.cfg.Views.At(s.cfg.Log.State())
 	if err != nil {
-		return true
+		return true // nothing can renew a proof
 	}
-	ix, _ := v.Index.WithoutExpired(s.cfg.Now())
-	return ix.IsBlocked(workload)
+	_, blocked := v.Index.BlockOf(n.Gateway.Ref, s.cfg.Now())
+	return (machines || !pods) && !blocked
 }

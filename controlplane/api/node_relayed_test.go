@@ -2,10 +2,13 @@ package api
 
 import (
 	"context"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/view"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -55,23 +58,56 @@ func TestEnrollBehindNAT(t *testing.T) {
 	}
 }
 
-// TestBlockKeepsRelayedProof checks that only an instance without a Block loses its proven address by avoiding its gateway.
-func TestBlockKeepsRelayedProof(t *testing.T) {
+// TestProofLifetime checks when an instance that avoids its gateway loses its proven address. A Block must not prolong the proof,
+// because any editor can write one.
+func TestProofLifetime(t *testing.T) {
 	t.Parallel()
 	s, _ := serverWithSite(t)
-	if _, err := s.Block(as(t.Context(), "root"), &ztv1.BlockRequest{Namespace: "a", Name: "stop", Block: &ztv1.Block{Workloads: []string{"web"}, Reason: "test"}}); err != nil {
-		t.Fatal(err)
-	}
-	for workload, keeps := range map[string]bool{"a/web": true, "a/job": false} {
-		i := &logv1.Instance{Id: "old", Workload: workload, Address: "10.1.0.5", ProvenAddress: "10.1.0.5", Network: "site"}
-		if got := (relayedProofs{i.Id: time.Time{}.Add(time.Second)}).holds(s, i); got != keeps {
-			t.Errorf("%s keeps its proof after its lifetime: got %t", workload, got)
-		}
-		if err := s.setAddresses(context.WithValue(t.Context(), callKey{}, call{address: "192.0.2.9"}), i, "10.1.0.5", "192.0.2.9"); err != nil {
+	block := func(namespace, workload string) {
+		if _, err := s.Block(as(t.Context(), "root"), &ztv1.BlockRequest{Namespace: namespace, Name: "stop", Block: &ztv1.Block{Workloads: []string{workload}, Reason: "test"}}); err != nil {
 			t.Fatal(err)
 		}
-		if got := i.ProvenAddress == "10.1.0.5" && i.Network == "site"; got != keeps {
-			t.Errorf("%s keeps its proof after a direct request: got %t", workload, got)
+	}
+	i := &logv1.Instance{Id: "old", Workload: "a/web", Address: "10.1.0.5", ProvenAddress: "10.1.0.5", Network: "site"}
+	holds := func() bool { return (relayedProofs{i.Id: time.Time{}.Add(time.Second)}).holds(s, i) }
+	if !holds() {
+		t.Error("the proof has expired while the gateway has no instance")
+	}
+	block("mesh", "mesh/site")
+	block("a", "web")
+	if holds() {
+		t.Error("the proof outlives its lifetime while the gateway and the workload are blocked")
+	}
+}
+
+// TestFormerAddress checks that the address in a network that an instance has left stays out of overlapping networks, even
+// if its own network has been removed, and that no call from it is attributed to the instance.
+func TestFormerAddress(t *testing.T) {
+	t.Parallel()
+	s, l := serverWithSite(t)
+	enroll(t, l, "a/web", "moved")
+	for _, place := range []*logv1.Place{{Network: new("east"), ProvenAddress: "10.1.0.5"}, {Network: new(""), ProvenAddress: "192.0.2.9"}} {
+		place.Instance = "moved"
+		l.put(t, &logv1.Entry{Op: &logv1.Entry_Place{Place: place}})
+	}
+	v, err := s.cfg.Views.At(l.State())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, tt := range []struct {
+		network, cidr string
+		want          bool
+	}{{"east", "10.1.0.0/24", true}, {"west", "10.1.0.0/24", false}, {"north", "10.2.0.0/24", true}} {
+		callees := []*policy.Network{{Name: tt.network, CIDRs: []netip.Prefix{netip.MustParsePrefix(tt.cidr)}}}
+		got := false
+		for i := range view.InstancesSeenFrom(l.State(), v.Index, callees) {
+			got = got || i.Former
+			if _, isProxy := v.Index.SilentCaller(i, i.Workload, "http"); i.Former && (isProxy || v.Index.Attributes(i, i.Workload)) {
+				t.Errorf("calls from the former address are attributed to %s", i.Workload)
+			}
+		}
+		if got != tt.want {
+			t.Errorf("the former address counts in network %s: got %t", tt.network, got)
 		}
 	}
 }

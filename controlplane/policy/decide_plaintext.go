@@ -27,12 +27,18 @@ type Instance struct {
 	// Further marks one further address of an instance, which is the only element of Addresses. Claimed is set too, but the
 	// address also counts at the ports of the workloads that have accepted it.
 	Further bool
+	// Former marks the address that a network gateway had proven until the instance left the network. Claimed is set too.
+	// Blocks treat the address as proven, and it counts for nothing else.
+	Former bool
 }
 
 // countsAt reports whether the instance's addresses may be denied at the ports of a workload. The "by"
 // parameter is the namespace that causes the denial, either with a Block or by intercepting calls.
 func (ix *Index) countsAt(i Instance, callee spec.Ref, by string) bool {
 	namespace := callee.Namespace
+	if i.Former {
+		return false // see deniedByBlock
+	}
 	if i.Further {
 		return ix.furtherCountsAt(i, callee)
 	}
@@ -45,7 +51,7 @@ func (ix *Index) countsAt(i Instance, callee spec.Ref, by string) bool {
 // Equal reports whether two instances are equal in all fields.
 func (i Instance) Equal(o Instance) bool {
 	return i.Workload == o.Workload && i.Intercepts == o.Intercepts && slices.Equal(i.Addresses, o.Addresses) &&
-		i.Proxyless == o.Proxyless && i.Claimed == o.Claimed && i.Further == o.Further && slices.Equal(i.SharedWith, o.SharedWith)
+		i.Proxyless == o.Proxyless && i.Claimed == o.Claimed && i.Further == o.Further && i.Former == o.Former && slices.Equal(i.SharedWith, o.SharedWith)
 }
 
 // instancesAtSource returns the instances at the caller's address. Behind a NAT there may be several.
@@ -95,6 +101,9 @@ func (ix *Index) deniedByInterception(i Instance, callee spec.Ref) bool {
 // from an instance's addresses.
 func (ix *Index) deniedByBlock(i Instance, callee spec.Ref, b Block) bool {
 	by := b.Name.Namespace
+	if i.Former {
+		i.Claimed, i.Former = false, false
+	}
 	// A Block of the callee's namespace or of the mesh stands in for the consent to the further addresses.
 	consents := i.Further && len(i.SharedWith) == 0 && (by == callee.Namespace || by == spec.MeshNamespace)
 	return b.Callers.contains(ix.identityOf(i)) && (consents || ix.countsAt(i, callee, by))

@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"net/netip"
 	"slices"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -28,10 +29,16 @@ func (u *update) plaintextAffected() []spec.Ref {
 		before, after := view.Instance(was), view.Instance(is)
 		claimedBefore, claimedAfter := view.ClaimedInstance(was), view.ClaimedInstance(is)
 		sameSharing := was.GetWithdrawn() == is.GetWithdrawn() && was.GetProvenAddress() == is.GetProvenAddress() && !u.changesNetworkOf(id) // see policy.Instance.SharedWith
-		if before.Equal(after) && claimedBefore.Equal(claimedAfter) && sameSharing && !u.next.index.InterceptionDiffers(u.old.index, after.Workload) {
+		sameFormer := was.GetFormerAddress() == is.GetFormerAddress() && was.GetFormerNetwork() == is.GetFormerNetwork()
+		if before.Equal(after) && claimedBefore.Equal(claimedAfter) && sameSharing && sameFormer && !u.next.index.InterceptionDiffers(u.old.index, after.Workload) {
 			continue
 		}
 		addresses := slices.Concat(before.Addresses, after.Addresses, claimedBefore.Addresses, claimedAfter.Addresses)
+		for _, former := range []string{was.GetFormerAddress(), is.GetFormerAddress()} {
+			if a, err := netip.ParseAddr(former); err == nil {
+				addresses = append(addresses, a)
+			}
+		}
 		out = append(out, u.next.index.TakesPlaintextFrom(addresses)...)
 	}
 	slices.SortFunc(out, spec.Ref.Compare)

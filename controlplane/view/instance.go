@@ -27,9 +27,9 @@ func ProvenAddresses(i *logv1.Instance) []netip.Addr {
 
 // Instances returns the instances of a state in the form that package policy uses. An instance appears once
 // as the result of Instance. If its claims go further than that, it appears again with the Claimed field set.
-// It also appears once for each of its further addresses.
+// It also appears once for each of its further addresses, and for its address in a network that it has left.
 func Instances(st *state.State) iter.Seq[policy.Instance] {
-	return instancesWithout(st, func(*logv1.Instance, netip.Addr) bool { return false })
+	return instancesWithout(st, nil, func(*logv1.Instance, netip.Addr) bool { return false })
 }
 
 // InstancesSeenFrom is like Instances, for callees in the given networks. It omits an address that belongs to another host
@@ -37,7 +37,7 @@ func Instances(st *state.State) iter.Seq[policy.Instance] {
 // gateways of other networks.
 func InstancesSeenFrom(st *state.State, ix *policy.Index, callees []*policy.Network) iter.Seq[policy.Instance] {
 	all := networks.In(ix)
-	return instancesWithout(st, func(i *logv1.Instance, a netip.Addr) bool {
+	return instancesWithout(st, callees, func(i *logv1.Instance, a netip.Addr) bool {
 		return len(callees) > 0 && !slices.ContainsFunc(callees, func(n *policy.Network) bool {
 			if own := all.Of(i); networks.IsGateway(own, i) {
 				return n == own
@@ -47,8 +47,9 @@ func InstancesSeenFrom(st *state.State, ix *policy.Index, callees []*policy.Netw
 	})
 }
 
-// instancesWithout is like Instances, but omits the addresses for which the hidden function returns true.
-func instancesWithout(st *state.State, hidden func(*logv1.Instance, netip.Addr) bool) iter.Seq[policy.Instance] {
+// instancesWithout is like Instances, but omits the addresses for which the hidden function returns true, and the former
+// addresses that belong to other hosts in the networks of the callees.
+func instancesWithout(st *state.State, callees []*policy.Network, hidden func(*logv1.Instance, netip.Addr) bool) iter.Seq[policy.Instance] {
 	return func(yield func(policy.Instance) bool) {
 		namespaces := namespacesByAddress(st, hidden)
 		for stored := range st.Instances() {
@@ -59,12 +60,10 @@ func instancesWithout(st *state.State, hidden func(*logv1.Instance, netip.Addr) 
 			}
 			i, claimed := Instance(stored), ClaimedInstance(stored)
 			covered := i.Intercepts == claimed.Intercepts && slices.Equal(i.Addresses, claimed.Addresses)
-			for _, a := range i.Addresses {
-				if n := namespaces[a]; len(n) > 1 || len(n) == 1 && n[0] != i.Workload.Namespace {
-					i.SharedWith = n
-				}
+			if !visit(withSharing(i, namespaces)) || !covered && !visit(claimed) {
+				return
 			}
-			if !visit(i) || !covered && !visit(claimed) {
+			if former, ok := formerInstance(stored, callees); ok && !yield(withSharing(former, namespaces)) {
 				return
 			}
 			for _, further := range furtherInstances(stored, namespaces) {
@@ -74,6 +73,16 @@ func instancesWithout(st *state.State, hidden func(*logv1.Instance, netip.Addr) 
 			}
 		}
 	}
+}
+
+// withSharing returns an instance with the SharedWith field set, given the result of namespacesByAddress.
+func withSharing(i policy.Instance, namespaces map[netip.Addr][]string) policy.Instance {
+	for _, a := range i.Addresses {
+		if n := namespaces[a]; len(n) > 1 || len(n) == 1 && n[0] != i.Workload.Namespace {
+			i.SharedWith = n
+		}
+	}
+	return i
 }
 
 // namespacesByAddress returns the namespaces that have a connected instance at each proven address.

@@ -1,8 +1,11 @@
 package view
 
 import (
+	"slices"
+
 	"github.com/ztmesh/ztmesh/controlplane/internal/networks"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -10,4 +13,15 @@ import (
 // RelayTargets returns everything that the gateway of a network may dial.
 func RelayTargets(st *state.State, ix *policy.Index, n *policy.Network) []xds.RelayTarget {
 	return networks.Targets(st, ix, n)
+}
+
+// formerInstance returns an instance at its address in a network that it has left. It returns false if there is none, or if
+// each of the callees' networks has a host of its own at that address. The former network may no longer be declared.
+func formerInstance(i *logv1.Instance, callees []*policy.Network) (policy.Instance, bool) {
+	addresses := parseAddresses(i.FormerAddress)
+	if addresses == nil {
+		return policy.Instance{}, false
+	}
+	seen := len(callees) == 0 || slices.ContainsFunc(callees, func(n *policy.Network) bool { return n.Name == i.FormerNetwork || !n.Contains(addresses[0]) })
+	return policy.Instance{Workload: workloadOf(i), Addresses: addresses, Claimed: true, Former: true}, seen
 }

@@ -232,7 +232,7 @@ func formatOfServer(v *logv1.Server) uint32 {
 func formatOfInstance(in *logv1.Instance) uint32 {
 	switch {
 	case len(in.GetFurtherAddresses()) > 0, in.GetJoining(), in.GetPod().GetNode() != "", in.GetPod().GetSecondAddress() != "",
-		in.GetNetwork() != "", len(in.GetConfirmedPorts()) > 0, in.GetDrainedAt() != nil:
+		in.GetNetwork() != "", in.GetFormerNetwork() != "", in.GetFormerAddress() != "", len(in.GetConfirmedPorts()) > 0, in.GetDrainedAt() != nil:
 		return 6
 	case in.GetProvenAddress() != "":
 		return 5

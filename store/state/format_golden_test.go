@@ -31,6 +31,7 @@ func TestGoldenEntries(t *testing.T) {
 		"format-6-consent":   sampleConsent(t),
 		"format-6-addresses": sampleFurtherAddresses(t),
 		"format-6-networks":  sampleNetworks(t),
+		"format-6-former":    sampleFormerNetwork(t),
 		"format-6-joining":   sampleJoining(t),
 		"format-6-services":  sampleServiceAddresses(t),
 	} {

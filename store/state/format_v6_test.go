@@ -285,6 +285,25 @@ func sampleNetworks(t testing.TB) *cluster {
 	return c
 }
 
+// sampleFormerNetwork returns a cluster with an instance that has left its network.
+func sampleFormerNetwork(t testing.TB) *cluster {
+	c := sampleNetworks(t)
+	c.must(&logv1.Entry{Op: &logv1.Entry_Place{Place: &logv1.Place{Instance: "vouched", ProvenAddress: "10.0.0.5"}}})
+	c.must(&logv1.Entry{Op: &logv1.Entry_Place{Place: &logv1.Place{Instance: "vouched", ProvenAddress: "192.0.2.9", Network: new("")}}})
+	return c
+}
+
+func TestFormerNetwork(t *testing.T) {
+	c := sampleFormerNetwork(t)
+	if i, _ := c.s.Instance("vouched"); i.GetFormerNetwork() != "site" || i.GetFormerAddress() != "10.0.0.5" {
+		t.Errorf("an instance that has left its network is stored as %v", i)
+	}
+	c.must(&logv1.Entry{Op: &logv1.Entry_Place{Place: &logv1.Place{Instance: "vouched", ProvenAddress: "10.0.0.6", Network: new("site")}}})
+	if i, _ := c.s.Instance("vouched"); i.GetFormerNetwork()+i.GetFormerAddress() != "" {
+		t.Errorf("an instance that has returned to its network is stored as %v", i)
+	}
+}
+
 func TestNetworks(t *testing.T) {
 	c := sampleNetworks(t)
 	c.must(&logv1.Entry{Op: &logv1.Entry_Endpoints{Endpoints: &logv1.Endpoints{

@@ -149,7 +149,7 @@ func (s *State) applyPlace(op *logv1.Place) Result {
 		next.FurtherAddresses = further.GetAddresses()
 	}
 	if op.Network != nil {
-		next.Network = op.GetNetwork()
+		changeNetwork(in, next, op.GetNetwork())
 	}
 	if next.GetAddress() != in.GetAddress() || next.GetDialAddress() != in.GetDialAddress() || next.GetNetwork() != in.GetNetwork() || next.GetProxyless() {
 		next.ConfirmedPorts = nil // something else may listen at the new place

@@ -43,6 +43,17 @@ func (s *State) compareGateways(before *State, added []string, deleted map[strin
 	return append(added, slices.DeleteFunc(now, func(name string) bool { return slices.Contains(old, name) })...)
 }
 
+// changeNetwork sets the network of an instance's next version. It remembers an address that a gateway has proven, because
+// the instance could otherwise lift a Block from that address by connecting directly.
+func changeNetwork(in, next *logv1.Instance, network string) {
+	switch next.Network = network; {
+	case in.GetNetwork() != "" && in.GetNetwork() != network:
+		next.FormerNetwork, next.FormerAddress = in.GetNetwork(), in.GetProvenAddress()
+	case in.GetFormerNetwork() == network:
+		next.FormerNetwork, next.FormerAddress = "", ""
+	}
+}
+
 // applyRelayed records the parts of an Endpoints operation that concern network gateways, and returns the instances that changed.
 func (s *State) applyRelayed(op *logv1.Endpoints) (changed []string) {
 	update := func(id string, change func(*logv1.Instance)) {

@@ -103,6 +103,7 @@ func TestGoldenSnapshots(t *testing.T) {
 		"format-6-names.snapshot":         func(t testing.TB) *state.State { return sampleVerifiedName(t).s },
 		"format-6-addresses.snapshot":     func(t testing.TB) *state.State { return sampleFurtherAddresses(t).s },
 		"format-6-networks.snapshot":      func(t testing.TB) *state.State { return sampleNetworks(t).s },
+		"format-6-former.snapshot":        func(t testing.TB) *state.State { return sampleFormerNetwork(t).s },
 		"format-6-joining.snapshot":       func(t testing.TB) *state.State { return sampleJoining(t).s },
 		"format-6-services.snapshot":      func(t testing.TB) *state.State { return sampleServiceAddresses(t).s },
 	}

@@ -3715,7 +3715,11 @@ type Instance struct {
 	// recorded only for the instances of networks that have a gateway. Since format 6.
 	ConfirmedPorts []uint32 `protobuf:"varint,28,rep,packed,name=confirmed_ports,json=confirmedPorts,proto3" json:"confirmed_ports,omitempty"`
 	// When the instance of a network gateway last announced that it would end its open connections. Since format 6.
-	DrainedAt     *timestamppb.Timestamp `protobuf:"bytes,29,opt,name=drained_at,json=drainedAt,proto3" json:"drained_at,omitempty"`
+	DrainedAt *timestamppb.Timestamp `protobuf:"bytes,29,opt,name=drained_at,json=drainedAt,proto3" json:"drained_at,omitempty"`
+	// The last values of `network` and `proven_address` before the instance left a network. They are cleared when it
+	// returns. Since format 6.
+	FormerNetwork string `protobuf:"bytes,30,opt,name=former_network,json=formerNetwork,proto3" json:"former_network,omitempty"`
+	FormerAddress string `protobuf:"bytes,31,opt,name=former_address,json=formerAddress,proto3" json:"former_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3944,6 +3948,20 @@ func (x *Instance) GetDrainedAt() *timestamppb.Timestamp {
 		return x.DrainedAt
 	}
 	return nil
+}
+
+func (x *Instance) GetFormerNetwork() string {
+	if x != nil {
+		return x.FormerNetwork
+	}
+	return ""
+}
+
+func (x *Instance) GetFormerAddress() string {
+	if x != nil {
+		return x.FormerAddress
+	}
+	return ""
 }
 
 // FurtherAddress is an address that a host has in addition to its instance's address. Since format 6.
@@ -5527,7 +5545,7 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\vsecret_hash\x18\x02 \x01(\fR\n" +
 	"secretHash\x12/\n" +
 	"\binstance\x18\x03 \x01(\v2\x13.zt.log.v1.InstanceR\binstance\x12)\n" +
-	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\x9e\b\n" +
+	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\xec\b\n" +
 	"\bInstance\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -5560,7 +5578,9 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\anetwork\x18\x1b \x01(\tR\anetwork\x12'\n" +
 	"\x0fconfirmed_ports\x18\x1c \x03(\rR\x0econfirmedPorts\x129\n" +
 	"\n" +
-	"drained_at\x18\x1d \x01(\v2\x1a.google.protobuf.TimestampR\tdrainedAt\"M\n" +
+	"drained_at\x18\x1d \x01(\v2\x1a.google.protobuf.TimestampR\tdrainedAt\x12%\n" +
+	"\x0eformer_network\x18\x1e \x01(\tR\rformerNetwork\x12%\n" +
+	"\x0eformer_address\x18\x1f \x01(\tR\rformerAddress\"M\n" +
 	"\x0eFurtherAddress\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12!\n" +
 	"\fclosed_ports\x18\x02 \x03(\rR\vclosedPorts\"K\n" +
