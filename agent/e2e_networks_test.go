@@ -36,7 +36,7 @@ type networkWorld struct {
 	apiPort  string // of the external service api
 
 	web     *running
-	orders  *running    // the last instance
+	orders  [2]*running // the second has three times the weight of the first
 	running [2]*running // the gateway's instances
 }
 
@@ -69,6 +69,7 @@ spec:
   serves:
   - {name: http, port: 8080, protocol: http, target: "%[1]s"}
   - {name: sticky, port: 8081, protocol: http, target: "%[1]s", affinity: {cookie: session}}
+  - {name: hashed, port: 8083, protocol: http, target: "%[1]s", affinity: {header: x-user}}
   - {name: local, port: 8082, protocol: http, target: "%[1]s"}
   - {name: echo, port: 7001, protocol: tcp, target: "%[2]s"}
   - {name: greet, port: 7002, protocol: tcp, target: "%[3]s", serverFirst: true}
@@ -79,6 +80,10 @@ apiVersion: ztmesh.dev/v1alpha1
 kind: Grant
 metadata: {namespace: shop, name: web}
 spec: {from: {workloads: [web]}, to: {services: [orders], ports: [http, sticky, echo, greet]}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Workload, metadata: {namespace: shop, name: neighbor}, spec: {}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Grant, metadata: {namespace: shop, name: hashed}, spec: {from: {workloads: [web, neighbor]}, to: {services: [orders], ports: [hashed]}}}
 ---
 apiVersion: ztmesh.dev/v1alpha1
 kind: Grant
@@ -162,7 +167,9 @@ func (w *networkWorld) startAll() {
 		w.running[i] = w.run("mesh/site", func(c *agent.Config) { c.Address, c.DrainTimeout = address, mesh.Patience })
 	}
 	for i, address := range w.hosts {
-		w.orders = w.run("shop/orders", func(c *agent.Config) { c.Address, c.Servers = address, []string{w.gateways[i] + ":7401"} })
+		w.orders[i] = w.run("shop/orders", func(c *agent.Config) {
+			c.Address, c.Servers, c.Weight = address, []string{w.gateways[i] + ":7401"}, uint32(100+200*i)
+		})
 	}
 	w.web = w.run("shop/web", func(*agent.Config) {})
 	w.until("a call passes the gateway", func() error {
@@ -264,7 +271,7 @@ func TestCallsAcrossNetworks(t *testing.T) {
 	t.Parallel()
 	w := newNetworkWorld(t)
 	w.startAll()
-	for _, step := range []func(){w.checkCalls, w.checkNoOpenRelay, w.checkWarnings, w.checkEgress, w.checkDrain, w.checkBlocks, w.checkLostGateway} {
+	for _, step := range []func(){w.checkCalls, w.checkWeights, w.checkHeaderAffinity, w.checkNoOpenRelay, w.checkWarnings, w.checkEgress, w.checkDrain, w.checkBlocks, w.checkLostGateway} {
 		if step(); t.Failed() {
 			return
 		}
@@ -418,6 +425,15 @@ func (w *networkWorld) checkWarnings() {
 	if got := plan(w.meshWith("routed: true, reachableFrom: [site]")); !strings.Contains(got, "network default has no route to network site, which has no gateway") {
 		w.t.Errorf("the plan that removes the gateway has the warnings %s, want one about the missing route", got)
 	}
+	const withoutNetworks = "{apiVersion: ztmesh.dev/v1alpha1, kind: Mesh, metadata: {namespace: mesh, name: mesh}, spec: {trustDomain: shop.example}}"
+	for text, warns := range map[string]bool{
+		w.meshWith("routed: true"): true, withoutNetworks: true, strings.Replace(withoutNetworks, "example", "example, networks: [{name: other, clusters: [east]}]", 1): true,
+		w.meshWith("routed: true, reachableFrom: [default]"): false, w.meshWith("routed: true, " + w.gatewayField()): false,
+	} {
+		if got := plan(text); strings.Contains(got, "shop/web may lose the route to its instances, because the calls would no longer go through the gateway of network site") != warns {
+			w.t.Errorf("the plan for %s has the warnings %s, want a warning about the gateway: %t", text, got, warns)
+		}
+	}
 }
 
 // checkEgress sends requests and connections to external services through an egress gateway in the site.
@@ -480,6 +496,12 @@ func (w *networkWorld) block(namespace, workload string) (unblock func()) {
 	}
 }
 
+// isRelayed reports whether the last connection of an instance of orders to the servers goes through the gateway.
+func (w *networkWorld) isRelayed() bool {
+	lines := w.orders[1].lines("connected to a server")
+	return strings.HasSuffix(lines[len(lines)-1].Server, ":7401")
+}
+
 func (w *networkWorld) checkBlocks() {
 	conn := w.connect("7001", "ping\n", "ping\n")
 	unblock := w.block("shop", "web")
@@ -489,7 +511,17 @@ func (w *networkWorld) checkBlocks() {
 	})
 	unblock()
 
+	// A Block of all workloads at one service leaves the gateway running.
+	narrow := &ztv1.Block{TrustDomains: []string{"shop.example"}, Services: []string{"shop/api"}, Reason: "test"}
+	must(w.Admin().Block(w.t.Context(), &ztv1.BlockRequest{Namespace: "mesh", Name: "one", Block: narrow}))(w.t)
+	if got := w.warnings(); strings.Contains(got, "is blocked") {
+		w.t.Errorf("a Block for one service has blocked the gateway: %s", got)
+	}
+	w.connect("7001", "ping\n", "ping\n").Close()
+
+	w.Until("an agent's stream passes the gateway", w.isRelayed)
 	unblock = w.block("mesh", "mesh/site")
+	w.Until("the stream leaves the blocked gateway", func() bool { return !w.isRelayed() })
 	w.expectWarning("the gateway of network site is blocked")
 	w.Until("the blocked gateway refuses tunnels", func() bool {
 		name := xds.TunnelName("site", w.instances("shop/orders")[0].Instance, 7001, false)
@@ -529,10 +561,10 @@ func (w *networkWorld) checkLostGateway() {
 	w.Until("the instances of orders are connected", func() bool {
 		return !slices.ContainsFunc(w.instances("shop/orders"), func(p *ztv1.Proxy) bool { return !p.Connected || p.Network != "site" })
 	})
-	before := len(w.orders.lines("connected to a server"))
+	w.Until("an agent connects directly", func() bool { return !w.isRelayed() })
 	for _, gateway := range w.running {
 		gateway.cfg.DrainTimeout = 0
 		start(w.t, gateway.cfg)
 	}
-	w.Until("an agent returns to the gateway", func() bool { return len(w.orders.lines("connected to a server")) > before })
+	w.Until("an agent returns to the gateway", w.isRelayed)
 }

@@ -128,8 +128,9 @@ func withEnvoy(t *testing.T, cfg agent.Config) agent.Config {
 
 // line holds the log fields that the tests read.
 type line struct {
-	Msg string
-	PID int
+	Msg    string
+	PID    int
+	Server string
 }
 
 // lines returns the log lines with this message.
