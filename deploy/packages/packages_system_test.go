@@ -34,7 +34,7 @@ func TestPackages(t *testing.T) {
 		write(t, filepath.Join(root, "root/install", name+".sh"), commands)
 	}
 	run(t, nil, "install", "-m", "0644", "testdata/test.sh", "testdata/install.sh", "testdata/reboot.sh", "testdata/join.sh", "testdata/spec.yaml",
-		filepath.Join(root, "root"))
+		"testdata/gateway.sh", filepath.Join(root, "root"))
 	run(t, nil, "rm", filepath.Join(root, "etc/nginx/sites-enabled/default")) // the workload uses port 80
 	boot := func() ([]byte, error) {
 		return exec.Command("timeout", "-k", "1", "600", "testdata/boot.sh", root).CombinedOutput()

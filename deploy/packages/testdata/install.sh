@@ -60,12 +60,12 @@ if [ "$systemd" ]; then
   await eval 'ztctl status | grep "^shop/web .* current "'
   test -z "$(comm -12 <(sort <<<"$before") <(pids | sort) | grep .)"
   # Proxies on one host reach each other through the interception rules, although they run as different users.
-  called() { # prints the status of a call from shop/jobs to shop/web
-    exec 3<>/dev/tcp/127.0.0.2/15001
+  called() { # prints the status of a call to shop/web from the instance of shop/jobs with a given egress address
+    exec 3<>"/dev/tcp/$1/15001"
     printf 'GET / HTTP/1.1\r\nHost: web.shop.mesh\r\nConnection: close\r\n\r\n' >&3
     head -n 1 <&3
   }
-  await eval 'called | grep " 403 "' # only the proxy of shop/web knows that the Grant does not allow GET
+  await eval 'called 127.0.0.2 | grep " 403 "' # only the proxy of shop/web knows that the Grant does not allow GET
   test "$(systemctl is-enabled ztagent@shop-web ztagent-intercept@shop-web | uniq)" = enabled
   systemctl stop ztagent@shop-web
   chown -R ztagent /var/lib/ztagent/shop-web # as in releases that ran all instances as one user
@@ -74,6 +74,9 @@ if [ "$systemd" ]; then
   nft list tables | grep ztmesh
   systemctl start ztagent@shop-web
   test "$(stat -c %U /var/lib/ztagent/shop-web/svid.pem)" = ztagent-shop-web
+
+  : run a network gateway
+  . /root/gateway.sh
 else
   apt-get install ./*.deb
 fi
