@@ -53,8 +53,8 @@ func (a *Agent) relayNodePort(ctx context.Context) error {
 	}
 }
 
-// relayedClient returns the client for a relayed connection. Its servers are in random order, because an agent finds the
-// server that has its proxy's stream by chance, as it does behind a load balancer.
+// relayedClient returns the client for a relayed connection. It lists the servers in random order, like a load balancer, so
+// that an agent that reconnects eventually reaches the server that has its proxy's stream.
 func (a *Agent) relayedClient() (*nodeclient.Client, error) {
 	in := a.instance.Load()
 	c, err := a.client(in)
@@ -70,8 +70,8 @@ func (a *Agent) relayedClient() (*nodeclient.Client, error) {
 	return c, nil
 }
 
-// refreshGateways renews the workload certificate from time to time while the agent cannot connect through its network's
-// gateway, because the response has the gateway's current addresses. It returns when ctx is canceled.
+// refreshGateways periodically renews the workload certificate while the agent cannot connect through its network's gateway.
+// Each renewal returns the gateway's current addresses. The method runs until ctx is canceled.
 func (a *Agent) refreshGateways(ctx context.Context) error {
 	const every = 10 * time.Minute // well within the hour for which the servers keep the proof of the address
 	var search gatewaySearch

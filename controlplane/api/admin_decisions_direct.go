@@ -95,7 +95,7 @@ func (d *directCallers) candidates(r *ztv1.DecisionRecord) (ids []string) {
 		return nil
 	}
 	for _, i := range instances {
-		if id := policy.ID(d.index.TrustDomain(), i.Workload); (d.index.Attributes(i, service) || i.Workload.Namespace == service.Namespace && !i.Former) && !slices.Contains(ids, id) {
+		if id := policy.ID(d.index.TrustDomain(), i.Workload); d.index.MayBeCaller(i, service) && !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
 	}

@@ -102,7 +102,7 @@ func TestFormerAddress(t *testing.T) {
 		got := false
 		for i := range view.InstancesSeenFrom(l.State(), v.Index, callees) {
 			got = got || i.Former
-			if _, isProxy := v.Index.SilentCaller(i, i.Workload, "http"); i.Former && (isProxy || v.Index.Attributes(i, i.Workload)) {
+			if _, isProxy := v.Index.SilentCaller(i, i.Workload, "http"); i.Former && (isProxy || v.Index.Attributes(i, i.Workload) || v.Index.MayBeCaller(i, i.Workload)) {
 				t.Errorf("calls from the former address are attributed to %s", i.Workload)
 			}
 		}

@@ -47,7 +47,7 @@ func (ix *Index) DecideDirect(r Request) DirectDecision {
 	var callers []principal
 	if r.Plaintext {
 		for _, i := range r.instancesAtSource() {
-			if ix.Attributes(i, r.Service) || i.Workload.Namespace == r.Service.Namespace && !i.Former {
+			if ix.MayBeCaller(i, r.Service) {
 				callers = append(callers, ix.identityOf(i))
 			}
 		}

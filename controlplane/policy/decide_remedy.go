@@ -143,8 +143,7 @@ func (ix *Index) missingGrants(r Request, s *callee, port *Port) []string {
 	var hints []string
 	for _, i := range r.instancesAtSource() {
 		hint := fmt.Sprintf("%s is an instance of %s, and no grant allows %[2]s to connect to port %s of %s; add a Grant", r.source(), i.Workload, port.Name, r.Service)
-		counts := ix.Attributes(i, r.Service) || i.Workload.Namespace == r.Service.Namespace && !i.Former
-		if counts && len(hints) < maxHints && !slices.Contains(hints, hint) && !ix.gateAdmits(s, port, ix.identityOf(i)) {
+		if ix.MayBeCaller(i, r.Service) && len(hints) < maxHints && !slices.Contains(hints, hint) && !ix.gateAdmits(s, port, ix.identityOf(i)) {
 			hints = append(hints, hint)
 		}
 	}

@@ -183,6 +183,11 @@ func (ix *Index) Attributes(i Instance, callee spec.Ref) bool {
 	return !i.Claimed
 }
 
+// MayBeCaller is like Attributes, but also accepts the claimed addresses of instances in the callee's own namespace.
+func (ix *Index) MayBeCaller(i Instance, callee spec.Ref) bool {
+	return ix.Attributes(i, callee) || i.Workload.Namespace == callee.Namespace && !i.Former
+}
+
 // IsBlocked reports whether a Block of the mesh or of a workload's own namespace denies the workload's calls to others.
 func (ix *Index) IsBlocked(workload spec.Ref) (blocked bool) {
 	walk(ix.blocks, nil, func(b *block) bool {

@@ -47,8 +47,8 @@ func InstancesSeenFrom(st *state.State, ix *policy.Index, callees []*policy.Netw
 	})
 }
 
-// instancesWithout is like Instances, but omits the addresses for which the hidden function returns true, and the former
-// addresses that belong to other hosts in the networks of the callees.
+// instancesWithout is like Instances, but omits the addresses for which hidden returns true. It also omits a former address
+// that belongs to another host in the callees' networks.
 func instancesWithout(st *state.State, callees []*policy.Network, hidden func(*logv1.Instance, netip.Addr) bool) iter.Seq[policy.Instance] {
 	return func(yield func(policy.Instance) bool) {
 		namespaces := namespacesByAddress(st, hidden)

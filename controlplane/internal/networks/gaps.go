@@ -40,18 +40,21 @@ func (g Gap) Message() string {
 const maxEdges = 200_000
 
 // Gaps returns the gaps for the connected callers, sorted by service. The proxy function returns the status of an instance's
-// proxy, or nil. The "sees" function selects the pairs of a caller and a service to report.
+// proxy, or nil. A gap is reported only if sees returns true for the caller's and the service's namespaces.
 func Gaps(st *state.State, ix *policy.Index, proxy func(instance string) *ztv1.Proxy, sees func(namespaces ...string) bool) []Gap {
 	return GapsAfter(st, ix, ix, proxy, sees)
 }
 
-// GapsAfter is like Gaps for an index that replaces an old one. It also reports the callers that lose their way through a
-// gateway and dial the instances directly instead, although the Mesh declares no route.
+// GapsAfter is like Gaps for an index that replaces an old one. It also reports callers that stop using a gateway and
+// dial the instances directly, although the Mesh declares no route to them.
 func GapsAfter(st *state.State, old, ix *policy.Index, proxy func(instance string) *ztv1.Proxy, sees func(namespaces ...string) bool) (out []Gap) {
 	if ix.Networks() == nil && old.Networks() == nil {
 		return nil
 	}
-	f := &gapFinder{Map: NewMap(ix, Gateways(st, ix)), old: NewMap(old, Gateways(st, old)), st: st, reached: map[reachKey]reach{}, gaps: map[gapKey]*Gap{}}
+	f := &gapFinder{Map: NewMap(ix, Gateways(st, ix)), st: st, reached: map[reachKey]reach{}, gaps: map[gapKey]*Gap{}}
+	if !ix.SameNetworks(old) {
+		f.old = new(NewMap(old, Gateways(st, old)))
+	}
 	edges := 0
 	ix.WorkloadsAndGateways(func(w *policy.Workload) bool {
 		var callers []changedCaller
@@ -85,7 +88,7 @@ func GapsAfter(st *state.State, old, ix *policy.Index, proxy func(instance strin
 
 type gapFinder struct {
 	Map
-	old     Map
+	old     *Map // nil unless the networks have changed
 	st      *state.State
 	reached map[reachKey]reach
 	gaps    map[gapKey]*Gap
@@ -155,7 +158,7 @@ func (f *gapFinder) reach(from changedCaller, members []spec.Ref, port *policy.P
 		}
 	}
 	o, tunneled := f.Reach(from.Caller, instances, port.Number)
-	if o.Cause == 0 && !tunneled && !f.ix.SameNetworks(f.old.ix) {
+	if o.Cause == 0 && !tunneled && f.old != nil {
 		o = f.removedGateway(from, instances, port.Number)
 	}
 	return reach{o, tunneled && slices.ContainsFunc(f.ix.Rules(members[0], port.Name), func(r policy.Rule) bool { return r.Sources != nil })}
@@ -174,9 +177,9 @@ func (f *gapFinder) removedGateway(from changedCaller, instances []*logv1.Instan
 	}) {
 		return Obstacle{}
 	}
-	last := instances[slices.IndexFunc(instances, func(to *logv1.Instance) bool { return f.old.Obstacle(before, to, port).Cause == 0 })]
+	reached := instances[slices.IndexFunc(instances, func(to *logv1.Instance) bool { return f.old.Obstacle(before, to, port).Cause == 0 })]
 	return Obstacle{
-		GatewayRemoved, fmt.Sprintf("the calls would no longer go through the gateway of network %s", In(f.old.ix).NameOf(last)),
+		GatewayRemoved, fmt.Sprintf("the calls would no longer go through the gateway of network %s", In(f.old.ix).NameOf(reached)),
 		"keep the network and its gateway, unless the callers can dial the instances directly; list such a route in reachableFrom",
 	}
 }
