@@ -125,19 +125,21 @@ func (c cluster) checkEditors(t *testing.T) {
 			return c.Admin().AddAdmin(t.Context(), &ztv1.AddAdminRequest{Name: "of-" + namespace, Role: "editor", Namespaces: []string{namespace}, Csr: csr})
 		})
 		editor := ztv1.NewAdminServiceClient(c.Dial(c.Servers[0].Addresses().Admin, c.NewKeyPair(key, added.Chain)))
-		var resp *ztv1.WhyResponse
-		asExpected := func() bool {
-			resp = mesh.Retry(c.Mesh, "an answer", func() (*ztv1.WhyResponse, error) {
+		// On a busy machine, a proxy may be reconnecting, or a query to it may time out. Every response that gets as far
+		// as the application must respect the editor's namespaces.
+		c.Until("why checks the application for the editor of "+namespace, func() bool {
+			resp := mesh.Retry(c.Mesh, "an answer", func() (*ztv1.WhyResponse, error) {
 				return editor.Why(t.Context(), &ztv1.WhyRequest{Caller: "shop/web", Request: "GET orders /orders/7"})
 			})
 			i := slices.IndexFunc(resp.Checks, func(k *ztv1.WayCheck) bool { return k.Part == "application" })
-			return i >= 0 && (resp.Checks[i].State == "ok") == reaches && resp.Ok
-		}
-		if reaches { // a query to the proxies can time out on a busy machine
-			c.Until("the editor of "+namespace+" sees a healthy application", asExpected)
-		} else if !asExpected() {
-			t.Errorf("the editor of %s got %v", namespace, resp)
-		}
+			if i < 0 {
+				return false
+			}
+			if refused := strings.Contains(resp.Checks[i].Message, "only calls to or from your own namespaces"); refused == reaches {
+				t.Fatalf("the editor of %s got %v", namespace, resp)
+			}
+			return resp.Ok && (resp.Checks[i].State == "ok") == reaches
+		})
 	}
 }
 
