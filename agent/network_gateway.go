@@ -84,11 +84,11 @@ func (a *Agent) refreshGateways(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// gatewaySearch decides when to ask for the gateway's addresses. It continues for a day after the list has become empty,
-// because the gateway may be replaced, or its removal rolled back.
+// gatewaySearch decides when the agent asks the servers for the gateway's addresses. The agent keeps asking for a day after
+// the last address has disappeared, because an operator may replace or restore the gateway.
 type gatewaySearch struct{ until time.Time }
 
-// due reports whether to ask, given the known addresses and the connected server.
+// due reports whether the agent should ask now, given the gateway's known addresses and the server that it is connected to.
 func (s *gatewaySearch) due(now time.Time, known []string, server string) bool {
 	if len(known) > 0 {
 		s.until = now.Add(24 * time.Hour)

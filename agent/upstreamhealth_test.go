@@ -125,8 +125,8 @@ func (c cluster) checkEditors(t *testing.T) {
 			return c.Admin().AddAdmin(t.Context(), &ztv1.AddAdminRequest{Name: "of-" + namespace, Role: "editor", Namespaces: []string{namespace}, Csr: csr})
 		})
 		editor := ztv1.NewAdminServiceClient(c.Dial(c.Servers[0].Addresses().Admin, c.NewKeyPair(key, added.Chain)))
-		// On a busy machine, a proxy may be reconnecting, or a query to it may time out. Every response that gets as far
-		// as the application must respect the editor's namespaces.
+		// On a busy machine, a proxy may be reconnecting, or a query to it may time out. The test waits for
+		// those errors to clear, but fails immediately if a response violates the editor's permissions.
 		c.Until("why checks the application for the editor of "+namespace, func() bool {
 			resp := mesh.Retry(c.Mesh, "an answer", func() (*ztv1.WhyResponse, error) {
 				return editor.Why(t.Context(), &ztv1.WhyRequest{Caller: "shop/web", Request: "GET orders /orders/7"})

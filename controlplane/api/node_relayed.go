@@ -77,8 +77,8 @@ func (c *relayedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// keepVouching closes a relayed connection when its gateway may no longer vouch for it, because an open stream would keep
-// renewing the proof of its address. It also returns when ctx is canceled.
+// keepVouching closes a relayed connection as soon as its gateway is no longer allowed to vouch for the agent's address.
+// Otherwise, an open stream would keep the address proven. The method also returns when ctx is canceled.
 func (s *Server) keepVouching(ctx context.Context, from *noderelay.Addr) {
 	for wait.Sleep(ctx, proveEvery) == nil {
 		if _, err := s.vouchedNetwork(from, from.AddrPort().Addr().Unmap()); err != nil {

@@ -27,8 +27,8 @@ type Instance struct {
 	// Further marks one further address of an instance, which is the only element of Addresses. Claimed is set too, but the
 	// address also counts at the ports of the workloads that have accepted it.
 	Further bool
-	// Former marks the address that a network gateway had proven until the instance left the network. Claimed is set too.
-	// Blocks treat the address as proven, and it counts for nothing else.
+	// Former marks the address that the instance had before it left a network. Claimed is set too. Blocks treat the
+	// address as proven, and all other checks ignore it.
 	Former bool
 }
 

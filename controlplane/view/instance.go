@@ -27,7 +27,8 @@ func ProvenAddresses(i *logv1.Instance) []netip.Addr {
 
 // Instances returns the instances of a state in the form that package policy uses. An instance appears once
 // as the result of Instance. If its claims go further than that, it appears again with the Claimed field set.
-// It also appears once for each of its further addresses, and for its address in a network that it has left.
+// It also appears once for each of its further addresses. If it has left a network, it appears once more with the
+// address that it had there.
 func Instances(st *state.State) iter.Seq[policy.Instance] {
 	return instancesWithout(st, nil, func(*logv1.Instance, netip.Addr) bool { return false })
 }

@@ -15,8 +15,9 @@ func RelayTargets(st *state.State, ix *policy.Index, n *policy.Network) []xds.Re
 	return networks.Targets(st, ix, n)
 }
 
-// formerInstance returns an instance at its address in a network that it has left. It returns false if there is none, or if
-// each of the callees' networks has a host of its own at that address. The former network may no longer be declared.
+// formerInstance returns a policy.Instance with the address that i had before it left its network. The result is false if i has
+// no former address, or if that address belongs to a different host in all of the callees' networks. Networks are compared by
+// name, because the former network may have been removed from the Mesh.
 func formerInstance(i *logv1.Instance, callees []*policy.Network) (policy.Instance, bool) {
 	addresses := parseAddresses(i.FormerAddress)
 	if addresses == nil {

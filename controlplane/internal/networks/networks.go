@@ -197,8 +197,8 @@ func Gateways(st *state.State, ix *policy.Index) map[string]Gateway {
 	return out
 }
 
-// Blocked reports whether a Block stops the gateway of a network. A Block with services does not, because the gateway is not
-// the caller of any service. The index must not contain expired Blocks.
+// Blocked reports whether a network's gateway is blocked. Blocks that are limited to specific services do not apply, because
+// a gateway only forwards other workloads' calls. The index must not contain expired Blocks.
 func Blocked(ix *policy.Index, n *policy.Network) bool {
 	_, blocked := ix.BlockOf(n.Gateway.Ref, time.Time{})
 	return blocked
