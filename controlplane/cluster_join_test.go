@@ -24,7 +24,8 @@ import (
 func TestJoinSurvivesMistakes(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1, func(cfg *controlplane.Config) {
-		cfg.Timing, cfg.Autopilot.Stable = mesh.ClusterTiming, 10*patience // the first server stays the only voter
+		mesh.ExpectJoins(cfg)
+		cfg.Autopilot.Stable = 10 * patience // the first server stays the only voter
 	})
 	first, token, tmp := c.Servers[0], c.Token(""), t.TempDir()
 	path := func(name string) string { return filepath.Join(tmp, name) }

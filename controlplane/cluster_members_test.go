@@ -29,7 +29,7 @@ import (
 // withoutPromotions configures the autopilot so that it promotes no server during a test.
 func withoutPromotions(cfg *controlplane.Config) {
 	cfg.Autopilot.Stable = time.Hour
-	cfg.Timing = mesh.ClusterTiming // because other servers will join
+	mesh.ExpectJoins(cfg)
 }
 
 // member returns the leader's view of a server, or nil if the server is not a member.
@@ -231,7 +231,7 @@ func TestLeaderWithAWrongClock(t *testing.T) {
 func newOlderCluster(t *testing.T, format uint32) (c *cluster, upgrade func(*mesh.Server)) {
 	var upgraded sync.Map // by data directory
 	c = &cluster{mesh.New(t, mesh.Config{TrustDomain: trustDomain, Format: format, LogLevel: slog.LevelDebug, Tune: func(cfg *controlplane.Config) {
-		cfg.Timing = mesh.ClusterTiming
+		mesh.ExpectJoins(cfg)
 		if _, is := upgraded.Load(cfg.DataDir); !is {
 			cfg.Format = format
 		}
@@ -512,7 +512,10 @@ func TestServersMove(t *testing.T) {
 // request reports from each other only once an hour.
 func TestStatesAreComparedAtEachChange(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1, func(cfg *controlplane.Config) { cfg.Autopilot.Check = time.Hour })
+	c := newCluster(t, 1, func(cfg *controlplane.Config) {
+		mesh.ExpectJoins(cfg)
+		cfg.Autopilot.Check = time.Hour
+	})
 	c.Add(controlplane.JoinConfig{Replica: true})
 	c.WaitJoined()
 	first := c.Submit(shop).Revision

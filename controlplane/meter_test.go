@@ -338,7 +338,7 @@ func TestDenialsOfCallers(t *testing.T) {
 // TestCoverageOfAddedServer checks that a server that joins leaves all reported coverage unchanged.
 func TestCoverageOfAddedServer(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1, nil)
+	c := newCluster(t, 1, mesh.ExpectJoins)
 	c.Submit(shop)
 	coverage := func() (records, plaintext time.Time) {
 		c.Until("all servers respond", func() bool {

@@ -71,7 +71,10 @@ func adminHost(s *mesh.Server) string {
 // client accepts only a certificate without host names, as released clients do.
 func TestAdminPortNames(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1, func(cfg *controlplane.Config) { cfg.AdminNames = []string{"ZT.corp.example", "192.0.2.7"} })
+	c := newCluster(t, 1, func(cfg *controlplane.Config) {
+		mesh.ExpectJoins(cfg)
+		cfg.AdminNames = []string{"ZT.corp.example", "192.0.2.7"}
+	})
 	s, old := c.Servers[0], c.caRoots()
 	for _, flag := range []string{"--http1.1", "--tlsv1.3", "--no-alpn"} {
 		c.curl(s, adminHost(s), old, flag)

@@ -13,6 +13,7 @@ import (
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/incidentcmd"
 	"github.com/ztmesh/ztmesh/internal/zttest/demoidp"
 	"github.com/ztmesh/ztmesh/internal/zttest/edgetest"
+	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -26,7 +27,7 @@ type peopleWorld struct {
 
 const oddSubject = "idp|it's:a/b"
 
-func newPeopleWorld(t *testing.T) *peopleWorld {
+func newPeopleWorld(t *testing.T, servers mesh.Config) *peopleWorld {
 	with := func(name string, claims map[string]any) demoidp.User {
 		u := edgetest.User(name, "staff")
 		u.Claims = claims
@@ -39,7 +40,7 @@ func newPeopleWorld(t *testing.T) *peopleWorld {
 		with("tom", map[string]any{"email": "team@corp.example", "sub": oddSubject}),
 	}
 	users[3].Subject = oddSubject
-	e := newEdgeWorld(t, edgetest.Config{Documents: dbaGrant(""), Provider: demoidp.Config{Users: users}})
+	e := newEdgeWorld(t, edgetest.Config{Mesh: servers, Documents: dbaGrant(""), Provider: demoidp.Config{Users: users}})
 	w := &peopleWorld{e, e.laptop("operator"), e.Contexts(e.Servers...), map[string]string{}}
 	for _, name := range []string{"anna", "mallory", "oscar", "tina", "tom"} {
 		b := w.Network.Browser()
@@ -92,7 +93,7 @@ func (w *peopleWorld) wantBlocks(want int) {
 
 func TestBlockPeople(t *testing.T) {
 	t.Parallel()
-	w := newPeopleWorld(t)
+	w := newPeopleWorld(t, mesh.Config{})
 	w.checkForms()
 	w.checkRefusals()
 	w.checkUnknown()
@@ -209,7 +210,7 @@ func (w *peopleWorld) checkSessionEnd() {
 // TestBlockPeopleWithoutLogins stops the server that keeps the logins.
 func TestBlockPeopleWithoutLogins(t *testing.T) {
 	t.Parallel()
-	w := newPeopleWorld(t)
+	w := newPeopleWorld(t, mesh.Config{Tune: mesh.ExpectJoins})
 	w.Join("")
 	w.Join("")
 	w.config = w.Contexts(w.Servers...)

@@ -74,8 +74,7 @@ func server(ts *testscript.TestScript, neg bool, args []string) {
 		})
 		ts.Check(err)
 	case "start":
-		// Use the timing for multi-server clusters, because the script may add servers.
-		w.mesh = mesh.New(w.t, mesh.Config{Tune: func(c *controlplane.Config) { c.Timing = mesh.ClusterTiming }})
+		w.mesh = mesh.New(w.t, mesh.Config{Tune: mesh.ExpectJoins})
 		w.started(ts, name, w.mesh.Servers[0])
 	case "join":
 		w.started(ts, name, w.mesh.Join(strings.TrimSpace(ts.ReadFile(args[2]))))

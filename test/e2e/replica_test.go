@@ -15,7 +15,7 @@ import (
 // from a voter to the replica must not be sent its configuration again.
 func TestReplica(t *testing.T) {
 	t.Parallel()
-	m := mesh.New(t, mesh.Config{})
+	m := mesh.New(t, mesh.Config{Tune: mesh.ExpectJoins})
 	m.Apply(fmt.Sprintf(shopSpec, m.NewApp()))
 	voter, replica := m.Servers[0], m.Add(controlplane.JoinConfig{Replica: true})
 	m.WaitJoined()

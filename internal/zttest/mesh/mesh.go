@@ -142,6 +142,10 @@ func (m *Mesh) Join(token string) *Server {
 func (m *Mesh) Add(j controlplane.JoinConfig) *Server {
 	m.t.Helper()
 	by, s := m.running()[0], m.newServer()
+	if by.timing.Lease < ClusterTiming.Lease {
+		m.t.Fatalf("cannot add a server, because a leader lease of %s is too short for a cluster on a busy machine; "+
+			"set Config.Tune to mesh.ExpectJoins", by.timing.Lease)
+	}
 	j.DataDir, j.Server, j.Logger, j.KEK = s.Dir, by.Addresses().Node, s.log, m.c.KEK
 	if j.Now == nil {
 		j.Now = m.c.Clock.Now

@@ -31,6 +31,10 @@ import (
 // then step down.
 var ClusterTiming = store.Timing{Heartbeat: 2 * time.Second, Election: 2 * time.Second, Lease: 2 * time.Second}
 
+// ExpectJoins is a Tune function for a mesh that starts with one server and adds more later. Without it, such a
+// mesh has timeouts that are too short for an election among several servers, and [Mesh.Add] fails the test.
+func ExpectJoins(cfg *controlplane.Config) { cfg.Timing = ClusterTiming }
+
 // Server is one control plane server. It keeps its addresses across restarts.
 type Server struct {
 	*controlplane.Server        // replaced on each start
@@ -41,6 +45,7 @@ type Server struct {
 	log  *slog.Logger
 	conn *grpc.ClientConn // the connection to the admin port; created on the first start
 
+	timing store.Timing       // the Raft timing of the last start
 	cancel context.CancelFunc // nil while the server is not running
 	done   chan error         // receives the result of Run
 }
@@ -71,7 +76,7 @@ func (s *Server) Start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- server.Run(ctx) }()
-	s.Server, s.cancel, s.done = server, cancel, done
+	s.Server, s.timing, s.cancel, s.done = server, cfg.Timing, cancel, done
 	m.t.Cleanup(func() {
 		if s.Server == server {
 			s.Stop()
