@@ -257,8 +257,9 @@ func TestFollowerGetsSnapshot(t *testing.T) {
 func TestSnapshotOverUncommitted(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, loopback())
-	// The isolated leader must accept more than 80 entries before its lease expires.
-	c.timing.Heartbeat, c.timing.Election, c.timing.Lease = 4*time.Second, 4*time.Second, 4*time.Second
+	// The new leader writes just enough entries for a snapshot to truncate its log. The isolated leader has to
+	// write twice as many before its lease expires, which must be possible on a slow disk.
+	committed := c.timing.TrailingEntries + 2
 	a := c.begin("a", "b", "c")
 	mustPut(t, a, "old", "x")
 	for _, name := range []string{"b", "c"} {
@@ -268,7 +269,7 @@ func TestSnapshotOverUncommitted(t *testing.T) {
 	lost := uint64(0)
 	for ; lost < 200; lost++ {
 		_, err := a.Submit(c.ctx(), putEntry(a.State().Revision(), fmt.Sprint("lost", lost), "x"))
-		if errors.Is(err, ErrNotLeader) && lost > 80 { // on a busy machine, a may step down early
+		if errors.Is(err, ErrNotLeader) && lost > 2*committed { // on a busy machine, a may step down early
 			break
 		}
 		if err != nil {
@@ -278,7 +279,7 @@ func TestSnapshotOverUncommitted(t *testing.T) {
 	wait(t, a, func(uint64) bool { last, _ := a.disk.Log.LastIndex(); return last >= lost })
 	delete(c.servers, "a")
 	other := c.leader()
-	for i := range 40 {
+	for i := range committed {
 		mustPut(t, other, fmt.Sprint("g", i), "x")
 	}
 	for _, name := range []string{"b", "c"} {
