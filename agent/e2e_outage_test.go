@@ -61,6 +61,7 @@ func beginOutage(t *testing.T) (connect func() error, predicted [2]time.Time, ho
 	c := cluster{mesh.New(t, mesh.Config{Servers: 2})}
 	c.Apply(fmt.Sprintf(spec, "60s"))
 	web := start(t, withEnvoy(t, c.config(t, "shop/web")))
+	web.waitServing(t)
 	orders := c.Enrol("shop/orders").Start().WaitAcked()
 	addr := net.JoinHostPort(orders.Address, "8080")
 	var inUse [2]time.Time // expiration times of the certificates of orders and web
