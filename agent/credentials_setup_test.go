@@ -123,9 +123,7 @@ func TestCredentials(t *testing.T) {
 	}
 	wantAll(503, xds.ReasonCredentialMissing, "")
 	setAll("4")
-	m.Until("the configuration is stored", func() bool {
-		return !must(agent.ReadStatus(m.Agent.DataDir, time.Now()))(t).Outage.StartsUntil.IsZero()
-	})
+	waitStored(t, m.Agent)
 	m.Servers[0].Stop()
 	wantAll(200, "", "4")
 	stop()

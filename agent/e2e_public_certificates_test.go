@@ -10,11 +10,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc/status"
 
-	"github.com/ztmesh/ztmesh/agent"
 	"github.com/ztmesh/ztmesh/internal/zttest/credmesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/webca"
@@ -95,11 +93,7 @@ func TestPublicCertificates(t *testing.T) {
 	m.AwaitVisit(shop, ca.PEM(), open.Leaf())
 	check(t, first.Request())
 
-	var agentStatus *agent.Status
-	m.Until("the configuration is stored", func() bool {
-		agentStatus = must(agent.ReadStatus(m.Agent.DataDir, time.Now()))(t)
-		return !agentStatus.Outage.StartsUntil.IsZero()
-	})
+	agentStatus := waitStored(t, m.Agent)
 	admin := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", agentStatus.AdminSocket)
 	}}}

@@ -71,6 +71,7 @@ func TestWideGate(t *testing.T) {
 	}
 
 	member := c.Certificate(prefix + "w10")
+	waitStored(t, cfg)
 	c.Servers[0].Stop()
 	api.stop()
 	start(t, cfg)

@@ -336,6 +336,7 @@ func TestEnvoyUpgradeWaitsForCredentials(t *testing.T) {
 	r := start(t, cfg).waitReady(t)
 	m.Until("the call has its credential", works)
 	old := r.envoyPID(t, 1)
+	waitStored(t, cfg)
 	m.Servers[0].Stop()
 	r.detach(t)
 	cfg.Envoy.Concurrency = 2

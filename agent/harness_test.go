@@ -209,6 +209,17 @@ func (r *running) waitServing(t *testing.T) *agent.Status {
 	return s
 }
 
+// waitStored waits until an agent has stored a configuration that lets Envoy start without a server, and returns the
+// agent's status. Envoy can serve calls before that.
+func waitStored(t *testing.T, cfg agent.Config) (s *agent.Status) {
+	t.Helper()
+	mesh.Until(t, "the configuration is stored", func() bool {
+		s = must(agent.ReadStatus(cfg.DataDir, time.Now()))(t)
+		return s.Running && !s.Outage.StartsUntil.IsZero()
+	})
+	return s
+}
+
 // waitError waits until Run returns an error, and returns it.
 func (r *running) waitError(t *testing.T) error {
 	t.Helper()
