@@ -210,7 +210,7 @@ func (r *running) waitServing(t *testing.T) *agent.Status {
 }
 
 // waitStored waits until an agent has stored a configuration that lets Envoy start without a server, and returns the
-// agent's status. Envoy can serve calls before that.
+// agent's status. A successful call is not enough, because Envoy can serve calls before the configuration is stored.
 func waitStored(t *testing.T, cfg agent.Config) (s *agent.Status) {
 	t.Helper()
 	mesh.Until(t, "the configuration is stored", func() bool {

@@ -257,8 +257,8 @@ func TestFollowerGetsSnapshot(t *testing.T) {
 func TestSnapshotOverUncommitted(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, loopback())
-	// The new leader writes just enough entries for a snapshot to truncate its log. The isolated leader has to
-	// write twice as many before its lease expires, which must be possible on a slow disk.
+	// The new leader writes just enough entries for a snapshot to truncate its log. Keep this number small, because
+	// the isolated leader must write twice as many entries before its lease expires, even on a slow disk.
 	committed := c.timing.TrailingEntries + 2
 	a := c.begin("a", "b", "c")
 	mustPut(t, a, "old", "x")

@@ -15,9 +15,11 @@ func RelayTargets(st *state.State, ix *policy.Index, n *policy.Network) []xds.Re
 	return networks.Targets(st, ix, n)
 }
 
-// formerInstance returns a policy.Instance with the address that i had before it left its network. The result is false if i has
-// no former address, or if that address belongs to a different host in all of the callees' networks. Networks are compared by
-// name, because the former network may have been removed from the Mesh.
+// formerInstance returns a policy.Instance with the address that the instance had before it left its network. It returns false
+// if the instance has no former address. It also returns false if every callee is in another network whose range includes
+// that address, because the address identifies a different host there.
+//
+// The function compares networks by name, because the former network may have been removed from the Mesh.
 func formerInstance(i *logv1.Instance, callees []*policy.Network) (policy.Instance, bool) {
 	addresses := parseAddresses(i.FormerAddress)
 	if addresses == nil {

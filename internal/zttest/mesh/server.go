@@ -31,8 +31,8 @@ import (
 // then step down.
 var ClusterTiming = store.Timing{Heartbeat: 2 * time.Second, Election: 2 * time.Second, Lease: 2 * time.Second}
 
-// ExpectJoins is a Tune function for a mesh that starts with one server and adds more later. Without it, such a
-// mesh has timeouts that are too short for an election among several servers, and [Mesh.Add] fails the test.
+// ExpectJoins makes a server use [ClusterTiming]. Set Config.Tune to this function if a test starts one server and adds
+// more later. The default timeouts for a single server are too short for a cluster, so [Mesh.Add] rejects them.
 func ExpectJoins(cfg *controlplane.Config) { cfg.Timing = ClusterTiming }
 
 // Server is one control plane server. It keeps its addresses across restarts.
@@ -45,7 +45,7 @@ type Server struct {
 	log  *slog.Logger
 	conn *grpc.ClientConn // the connection to the admin port; created on the first start
 
-	timing store.Timing       // the Raft timing of the last start
+	timing store.Timing       // the Raft timing that the server was last started with
 	cancel context.CancelFunc // nil while the server is not running
 	done   chan error         // receives the result of Run
 }
