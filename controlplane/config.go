@@ -39,8 +39,8 @@ type Config struct {
 	// UpstreamCA specifies an external CA that holds the private key of the cluster's current root or of a
 	// future root. The value uses the syntax of upstream.Parse. By default, there is no upstream CA.
 	UpstreamCA string
-	// Vault is the URL of the Vault server that stores the values of Credentials. It accepts the query parameters
-	// token-file and ca-file. By default, Credentials cannot use Vault.
+	// Vault is the URL of the Vault server that stores the values of Credentials. Its query parameters select the
+	// CA and the token or login, as described in docs/reference/kinds/external-service.md. By default, Credentials cannot use Vault.
 	Vault string
 	// AdminFile is the path of the admin credential file that Init created. As long as the file exists, the
 	// server keeps the file's list of server addresses up to date. The default is DefaultAdminFile.

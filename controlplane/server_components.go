@@ -260,10 +260,10 @@ func proxyAuthorization(p *parts, views *view.Cache) fetch.Authorization {
 	}
 }
 
-// vaultClient returns the client for Config.Vault, or the zero value if the field is empty.
-func (c *Config) vaultClient() (vault.Client, error) {
+// vaultClient returns the client for Config.Vault, or nil if the field is empty.
+func (c *Config) vaultClient() (*vault.Client, error) {
 	if c.Vault == "" {
-		return vault.Client{}, nil
+		return nil, nil
 	}
 	return vault.ParseServer(c.Vault, sources.Manual)
 }

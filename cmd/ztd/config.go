@@ -82,8 +82,8 @@ func configFlags(c *config) *pflag.FlagSet {
 	f.StringVar(&c.KEK, "kek", "", "`SOURCE` of the key-encryption key: file:PATH, env:NAME or command:PROGRAM ARGUMENT... (default file:<data-dir>.kek)")
 	f.StringVar(&c.UpstreamCA, "upstream-ca", "", "`SOURCE` of the upstream CA that holds the cluster's root key: "+
 		"file:CERT,KEY or vault:URL (default: the servers hold the key)")
-	f.StringVar(&c.Vault, "vault", "", "`URL` of the Vault server that stores the values of Credentials, with the optional query parameters "+
-		"token-file and ca-file (default: none)")
+	f.StringVar(&c.Vault, "vault", "", "`URL` of the Vault server that stores the values of Credentials, with query parameters such as "+
+		"ca-file, token-file, auth=approle or auth=kubernetes (default: none)")
 	f.StringVar(&c.AdminFile, "admin-file", "", "`FILE` for the first admin's credential (default <data-dir>.admin.yaml)")
 	f.StringVar(&c.AdminListen, "admin-listen", d.AdminListen, "listen `ADDRESS` for the admin API (gRPC and REST)")
 	f.StringSliceVar(&c.AdminNames, "admin-name", nil, "further `HOST` name or IP address for the admin port's certificate, such as that of a "+

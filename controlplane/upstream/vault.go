@@ -21,12 +21,12 @@ const nearRootEnd = time.Hour
 
 // vault is a mount of Vault's PKI secrets engine.
 type vault struct {
-	vaultapi.Client
+	*vaultapi.Client
 	mount string // https://HOST:PORT/v1/MOUNT
 	role  string // the Vault role that signs node and admin certificates
 }
 
-// parseVault returns the Vault CA at a URL. The supported query parameters are role, token-file and ca-file.
+// parseVault returns the Vault CA at a URL. The query parameter role supplements those of the Vault client.
 func parseVault(text string) (CA, error) {
 	u, err := vaultapi.ParseURL(text)
 	if err != nil {
@@ -36,15 +36,11 @@ func parseVault(text string) (CA, error) {
 	if !isAPI || mount == "" {
 		return nil, fmt.Errorf("vault: %s must be the API URL of a PKI mount, such as https://vault.example:8200/v1/pki", u.Redacted())
 	}
-	api := u.Scheme + "://" + u.Host + "/v1"
-	v := vault{mount: api + "/" + mount, Client: vaultapi.Client{API: api, Manual: "docs/operations/ca.md#use-an-upstream-ca"}, role: "ztmesh"}
-	options := map[string]*string{"role": &v.role, "token-file": &v.TokenFile, "ca-file": &v.CAFile}
-	for key, values := range u.Query() {
-		if options[key] == nil || len(values) != 1 || values[0] == "" {
-			return nil, fmt.Errorf("vault: query parameter %q is unknown, empty or repeated; the supported parameters are role, token-file and ca-file", key)
-		}
-		*options[key] = values[0]
+	v := vault{role: "ztmesh"}
+	if v.Client, err = vaultapi.New(u, "docs/operations/ca.md#use-an-upstream-ca", map[string]*string{"role": &v.role}); err != nil {
+		return nil, err
 	}
+	v.mount = v.API + "/" + mount
 	return v, nil
 }
 
@@ -64,7 +60,8 @@ func (v vault) Check(ctx context.Context) error {
 	if _, err := v.Root(ctx); err != nil {
 		return err
 	}
-	return v.RenewToken(ctx)
+	_, err := v.RenewToken(ctx)
+	return err
 }
 
 func (v vault) Open(root *x509.Certificate, s identity.Signing) identity.RootCA {

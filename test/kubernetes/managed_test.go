@@ -32,6 +32,26 @@ func TestManagedValues(t *testing.T) {
 		podOf(m, "StatefulSet/ztd").lists(t, "--webhook-host=ztd.corp.example", "containers", 0, "args")
 	})
 
+	t.Run("vault", func(t *testing.T) {
+		const url, flag = ",credentials.vault.url=https://vault.example", "--vault=https://vault.example"
+		// With --reuse-values, a release of an earlier chart has no values for the login.
+		pod := podOf(render(t, url+",credentials.vault.secret=vault,credentials.vault.kubernetes=null"), "StatefulSet/ztd")
+		pod.lists(t, flag, "containers", 0, "args")
+		pod.lists(t, "{name: VAULT_TOKEN, valueFrom: {secretKeyRef: {name: vault, key: token}}}", "containers", 0, "env")
+		expect(t, renderChart+url, "or set credentials.vault.kubernetes.role")
+
+		login := url + ",credentials.vault.kubernetes.role=ztmesh"
+		pod = podOf(render(t, login), "StatefulSet/ztd")
+		pod.lists(t, flag+"?auth=kubernetes&auth-role=ztmesh&auth-path=kubernetes&jwt-file=/etc/ztmesh/vault-login/token", "containers", 0, "args")
+		pod.lists(t, "{name: vault-login, mountPath: /etc/ztmesh/vault-login, readOnly: true}", "containers", 0, "volumeMounts")
+		pod.lists(t, "{name: vault-login, projected: {sources: [{serviceAccountToken: {path: token, audience: vault, expirationSeconds: 600}}]}}", "volumes")
+		expect(t, renderChart+login+" | grep -c VAULT_TOKEN", "^0$")
+		expect(t, renderChart+login+",credentials.vault.privateCA=true", "Vault's CA certificate")
+		pod = podOf(render(t, login+",credentials.vault.privateCA=true,credentials.vault.secret=vault,credentials.vault.kubernetes.path=k8s/east"), "StatefulSet/ztd")
+		pod.lists(t, flag+"?ca-file=/etc/ztmesh/vault/ca.crt&auth=kubernetes&auth-role=ztmesh&auth-path=k8s%2Feast&jwt-file=/etc/ztmesh/vault-login/token",
+			"containers", 0, "args")
+	})
+
 	t.Run("owns", func(t *testing.T) {
 		for _, values := range []string{",'owns=team-*'", ",'owns={shop,team-*}'"} {
 			podOf(render(t, values), "StatefulSet/ztd").lists(t, "--kubernetes-owns=main=team-*", "containers", 0, "args")

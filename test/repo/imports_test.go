@@ -207,7 +207,7 @@ var table = map[string]row{
 		"controlplane/internal/vault", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/util/wait",
 		"store/state",
 	}},
-	"controlplane/internal/vault": {imports: []string{"internal/disk/privatefile"}},
+	"controlplane/internal/vault": {imports: []string{"internal/disk/privatefile", "internal/util/wait"}},
 	"controlplane/jwtkeys":        {imports: []string{"controlplane/datadir", "identity", "store/state"}},
 	"controlplane/keys": {imports: []string{
 		"controlplane/cluster", "controlplane/datadir", "controlplane/internal/credentials", "identity", "identity/atrest",

@@ -36,7 +36,7 @@ func (f *Follower) readVault(ctx context.Context, mesh *ztv1.Mesh, c *policy.Cre
 	if err := checkVaultPaths(mesh, c, b); err != nil {
 		return reading{}, err
 	}
-	if f.cfg.Vault.API == "" {
+	if f.cfg.Vault == nil {
 		return reading{}, errors.New("the leader runs without --vault")
 	}
 	secret, err := f.cfg.Vault.ReadKV(ctx, c.Source.Name)

@@ -34,12 +34,12 @@ const (
 	pausePerSecret = 20 * time.Millisecond
 	concurrency    = 8
 	readTimeout    = 10 * time.Second
-	renewalPause   = 10 * time.Second
+	pollInterval   = 30 * time.Second
 )
 
 // Config configures a Follower.
 type Config struct {
-	Vault    vault.Client // the zero value if the server has no Vault
+	Vault    *vault.Client // nil if the server has no Vault
 	Secrets  SecretReader
 	State    func() *state.State
 	IsLeader func() bool
@@ -66,7 +66,7 @@ func (f *Follower) Run(ctx context.Context) error {
 	var tasks sync.WaitGroup
 	tasks.Go(func() { f.follow(ctx, spec.SourceVault, f.readVault) })
 	tasks.Go(func() { f.follow(ctx, spec.SourceKubernetes, f.readKubernetes) })
-	if f.cfg.Vault.API != "" {
+	if f.cfg.Vault != nil {
 		tasks.Go(func() { f.renewToken(ctx) })
 	}
 	tasks.Wait()
@@ -75,12 +75,18 @@ func (f *Follower) Run(ctx context.Context) error {
 
 // renewToken keeps this server's Vault token valid, because any server can become the leader.
 func (f *Follower) renewToken(ctx context.Context) {
-	for failing := false; ; {
-		err := f.cfg.Vault.RenewToken(ctx)
+	defer f.cfg.Vault.CloseIdleConnections()
+	for failing, pause := false, pollInterval; ; {
+		lifetime, err := f.cfg.Vault.RenewToken(ctx)
 		if err != nil && !failing && ctx.Err() == nil {
 			f.cfg.Logger.Warn("cannot renew the Vault token", "error", err)
 		}
-		if failing = err != nil; wait.Sleep(ctx, renewalPause) != nil {
+		if lifetime > 0 {
+			pause = min(pollInterval, max(lifetime/5, minPause))
+		} else if err == nil {
+			pause = pollInterval
+		}
+		if failing = err != nil; wait.Sleep(ctx, pause) != nil {
 			return
 		}
 	}

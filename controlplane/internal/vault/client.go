@@ -11,28 +11,42 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"net/url"
 	"os"
+	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"time"
-
-	"github.com/ztmesh/ztmesh/internal/disk/privatefile"
 )
 
-// Time and size limits for a Vault response.
+// Limits on Vault's responses and on the connections to Vault.
 const (
-	timeout     = 5 * time.Second
-	maxResponse = 1 << 20
+	timeout        = 5 * time.Second
+	maxResponse    = 1 << 20
+	maxRetryAfter  = 5 * time.Minute
+	maxIdle        = 8
+	maxIdleTimeout = 90 * time.Second
 )
 
-// Client calls one Vault server.
+// Client calls one Vault server. It is safe for concurrent use.
 type Client struct {
-	API       string // https://HOST:PORT/v1
-	TokenFile string // if empty, VAULT_TOKEN is used
-	CAFile    string // if empty, VAULT_CACERT or the public roots are used
-	Manual    string // the page that describes the policy that the token needs
+	API string // https://HOST:PORT/v1
+
+	tokenFile string   // if empty and there is no login, VAULT_TOKEN is used
+	caFile    string   // if empty, VAULT_CACERT or the public roots are used
+	manual    string   // the page that describes the policy that the token needs
+	login     *session // nil unless the client obtains its own tokens
+
+	mu        sync.Mutex
+	http      *http.Client
+	roots     []byte    // the content of the CA file with which http verifies Vault
+	heldUntil time.Time // the end of the wait that Vault requested with Retry-After
+	heldBy    string    // the status of that response
+	mounts    map[string]cachedMount
 }
 
 // StatusError is a response with a status other than 200.
@@ -42,6 +56,14 @@ type StatusError struct {
 }
 
 func (e *StatusError) Error() string { return e.text }
+
+// statusOf returns the status code of a StatusError, and 0 for any other error.
+func statusOf(err error) int {
+	if status, ok := errors.AsType[*StatusError](err); ok {
+		return status.Code
+	}
+	return 0
+}
 
 // ParseURL parses the URL of a Vault server and checks that it is safe to send a token there.
 func ParseURL(text string) (*url.URL, error) {
@@ -59,121 +81,207 @@ func ParseURL(text string) (*url.URL, error) {
 	return u, nil
 }
 
-// RenewToken looks up the token and renews it once half of its lifetime has passed.
-func (c Client) RenewToken(ctx context.Context) error {
-	var token struct {
-		TTL         int64 // in seconds; 0 if the token never expires
-		CreationTTL int64 `json:"creation_ttl"`
-		Renewable   bool
+// New returns a client for the server in a URL from ParseURL, whose query parameters configure the client. The map
+// extra receives the values of the caller's own parameters. Errors about Vault's policies refer to the page manual.
+func New(u *url.URL, manual string, extra map[string]*string) (*Client, error) {
+	c := &Client{API: u.Scheme + "://" + u.Host + "/v1", manual: manual, mounts: map[string]cachedMount{}}
+	var m authMethod
+	options := map[string]*string{
+		"token-file": &c.tokenFile, "ca-file": &c.caFile, "auth": &m.kind, "auth-path": &m.path,
+		"auth-role": &m.role, "jwt-file": &m.jwtFile, "role-id-file": &m.roleIDFile, "secret-id-file": &m.secretIDFile,
 	}
-	if err := c.Call(ctx, http.MethodGet, c.API+"/auth/token/lookup-self", nil, &token); err != nil {
-		return err
+	maps.Copy(options, extra)
+	for key, values := range u.Query() {
+		if options[key] == nil || len(values) != 1 || values[0] == "" {
+			return nil, fmt.Errorf("vault: query parameter %q is unknown, empty or repeated; the supported parameters are %s",
+				key, strings.Join(slices.Sorted(maps.Keys(options)), ", "))
+		}
+		*options[key] = values[0]
 	}
-	if token.CreationTTL == 0 || token.TTL > token.CreationTTL/2 {
-		return nil
+	if m == (authMethod{}) {
+		return c, nil
 	}
-	if token.Renewable {
-		return c.Call(ctx, http.MethodPost, c.API+"/auth/token/renew-self", struct{}{}, nil)
+	if c.tokenFile != "" {
+		return nil, errors.New("vault: the URL has both token-file and the parameters of a login; remove one of them")
 	}
-	if c.TokenFile != "" { // the program that writes the file is responsible for replacing the token
-		return nil
+	var err error
+	if c.login, err = newSession(c, m); err != nil {
+		return nil, err
 	}
-	return fmt.Errorf("%s: the token in VAULT_TOKEN expires in %s and cannot be renewed", c.API, time.Duration(token.TTL)*time.Second)
+	return c, nil
 }
 
 // Call sends a request to the Vault API. It decodes the "data" field of the response into the last parameter.
-func (c Client) Call(ctx context.Context, method, url string, body, data any) error {
+func (c *Client) Call(ctx context.Context, method, url string, body, data any) error {
+	token, err := c.token(ctx)
+	if err != nil {
+		return err
+	}
+	r, err := c.send(ctx, method, url, token, body)
+	if statusOf(err) == http.StatusForbidden && c.login != nil && c.login.discardIfInvalid(ctx, token, err) {
+		if token, err = c.token(ctx); err != nil {
+			return err
+		}
+		r, err = c.send(ctx, method, url, token, body) // Vault did not act on the first request
+	}
+	if statusOf(err) == http.StatusForbidden {
+		return fmt.Errorf("%w; check that the token is valid, and see %s for the policy that it needs", err, c.manual)
+	}
+	if err != nil || data == nil {
+		return err
+	}
+	if err := json.Unmarshal(r.Data, data); err != nil {
+		return fmt.Errorf("%s: %w", url, err)
+	}
+	return nil
+}
+
+// response is the body of a response from Vault.
+type response struct {
+	Data   json.RawMessage
+	Auth   lease
+	Errors []string
+}
+
+// send sends one request, unless Vault has asked the client to wait. The token is empty for a login.
+func (c *Client) send(ctx context.Context, method, url, token string, body any) (response, error) {
+	if err := c.held(); err != nil {
+		return response{}, err
+	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	req, err := newRequest(ctx, method, url, token, body)
+	if err != nil {
+		return response{}, err
+	}
+	client, err := c.client()
+	if err != nil {
+		return response{}, err
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		client.CloseIdleConnections() // they probably lead to the same unresponsive server
+		return response{}, err        // the error already includes the method and URL
+	}
+	b, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
+	resp.Body.Close()
+	if err != nil {
+		return response{}, fmt.Errorf("%s: %w", url, err)
+	}
+	var r response
+	err = json.Unmarshal(b, &r)
+	if resp.StatusCode != http.StatusOK {
+		c.hold(resp)
+		if class := resp.StatusCode / 100; class == 3 || class == 5 {
+			client.CloseIdleConnections() // a new connection may reach the active node instead of a standby or sealed node
+		}
+		text := fmt.Sprintf("%s %s: %s %s", method, url, resp.Status, strings.Join(r.Errors, "; "))
+		return response{}, &StatusError{resp.StatusCode, strings.Join(strings.Fields(text), " ")}
+	}
+	if err != nil {
+		return response{}, fmt.Errorf("%s: not a valid Vault response: %w", url, err)
+	}
+	return r, nil
+}
+
+func newRequest(ctx context.Context, method, url, token string, body any) (*http.Request, error) {
 	var sent io.Reader
 	if body != nil {
 		b, err := json.Marshal(body)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		sent = bytes.NewReader(b)
 	}
 	req, err := http.NewRequestWithContext(ctx, method, url, sent)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if err := c.authenticate(req); err != nil {
-		return err
-	}
-	client, err := c.client()
-	if err != nil {
-		return err
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return err // the error already includes the method and URL
-	}
-	defer resp.Body.Close()
-	b, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
-	if err != nil {
-		return fmt.Errorf("%s: %w", url, err)
-	}
-	var response struct {
-		Data   json.RawMessage
-		Errors []string
-	}
-	if err := json.Unmarshal(b, &response); err != nil && resp.StatusCode == http.StatusOK {
-		return fmt.Errorf("%s: not a valid Vault response: %w", url, err)
-	}
-	if resp.StatusCode != http.StatusOK {
-		text := fmt.Sprintf("%s %s: %s %s", method, url, resp.Status, strings.Join(strings.Fields(strings.Join(response.Errors, "; ")), " "))
-		if resp.StatusCode == http.StatusForbidden {
-			text += "; see " + c.Manual + " for the policy that the token needs"
-		}
-		return &StatusError{resp.StatusCode, text}
-	}
-	if data == nil {
-		return nil
-	}
-	if err := json.Unmarshal(response.Data, data); err != nil {
-		return fmt.Errorf("%s: %w", url, err)
-	}
-	return nil
-}
-
-// authenticate adds the Vault token to a request. It rereads the token for every request, because another
-// program may have replaced the token.
-func (c Client) authenticate(req *http.Request) error {
-	token := os.Getenv("VAULT_TOKEN")
-	if c.TokenFile != "" {
-		b, err := privatefile.ReadFromGroup(c.TokenFile)
-		if err != nil {
-			return fmt.Errorf("read the Vault token: %w", err)
-		}
-		token = strings.TrimSpace(string(b))
-	}
-	if token == "" {
-		return errors.New("no Vault token; set VAULT_TOKEN, or specify a file with token-file= in the URL")
-	}
-	req.Header.Set("X-Vault-Token", token)
 	req.Header.Set("X-Vault-Request", "true")
+	if token != "" {
+		req.Header.Set("X-Vault-Token", token)
+	}
 	if namespace := os.Getenv("VAULT_NAMESPACE"); namespace != "" {
 		req.Header.Set("X-Vault-Namespace", namespace)
 	}
+	return req, nil
+}
+
+// hold suspends all requests for as long as the Retry-After header of a 429 or 503 response specifies.
+func (c *Client) hold(resp *http.Response) {
+	if resp.StatusCode != http.StatusTooManyRequests && resp.StatusCode != http.StatusServiceUnavailable {
+		return
+	}
+	until := time.Now().Add(retryAfter(resp.Header.Get("Retry-After")))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if until.After(c.heldUntil) {
+		c.heldUntil, c.heldBy = until, resp.Status
+	}
+}
+
+// held returns an error while requests are suspended.
+func (c *Client) held() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Now().Before(c.heldUntil) {
+		return fmt.Errorf("%s responded with %s, and its Retry-After header allows no request before %s", c.API, c.heldBy, c.heldUntil.UTC().Format(time.RFC3339))
+	}
 	return nil
 }
 
+// retryAfter returns the delay in a Retry-After header, which is a number of seconds or a date, up to maxRetryAfter.
+func retryAfter(header string) time.Duration {
+	if seconds, err := strconv.ParseUint(header, 10, 32); err == nil || errors.Is(err, strconv.ErrRange) {
+		return min(time.Duration(seconds)*time.Second, maxRetryAfter)
+	}
+	if date, err := http.ParseTime(header); err == nil {
+		return min(time.Until(date), maxRetryAfter)
+	}
+	return 0
+}
+
 // client returns an HTTP client that does not follow redirects, because following a redirect could send the
-// Vault token to another host.
-func (c Client) client() (*http.Client, error) {
-	config := &tls.Config{MinVersion: tls.VersionTLS12}
-	if file := cmp.Or(c.CAFile, os.Getenv("VAULT_CACERT")); file != "" {
-		pem, err := os.ReadFile(file)
-		if err != nil {
+// Vault token to another host. The client and its connections are replaced when the CA file changes.
+func (c *Client) client() (*http.Client, error) {
+	var roots []byte
+	file := cmp.Or(c.caFile, os.Getenv("VAULT_CACERT"))
+	if file != "" {
+		var err error
+		if roots, err = os.ReadFile(file); err != nil {
 			return nil, fmt.Errorf("read Vault's CA file: %w", err)
 		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.http != nil && bytes.Equal(roots, c.roots) {
+		return c.http, nil
+	}
+	config := &tls.Config{MinVersion: tls.VersionTLS12}
+	if file != "" {
 		config.RootCAs = x509.NewCertPool()
-		if !config.RootCAs.AppendCertsFromPEM(pem) {
+		if !config.RootCAs.AppendCertsFromPEM(roots) {
 			return nil, fmt.Errorf("the Vault CA file %s contains no certificate", file)
 		}
 	}
-	return &http.Client{
-		Transport:     &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: config, DisableKeepAlives: true},
+	if c.http != nil {
+		c.http.CloseIdleConnections()
+	}
+	c.roots, c.http = roots, &http.Client{
+		Transport: &http.Transport{
+			Proxy: http.ProxyFromEnvironment, TLSClientConfig: config, MaxIdleConnsPerHost: maxIdle, IdleConnTimeout: maxIdleTimeout,
+			DialContext: (&net.Dialer{Timeout: timeout}).DialContext, TLSHandshakeTimeout: timeout, // a dial outlives its request
+		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-	}, nil
+	}
+	return c.http, nil
+}
+
+// CloseIdleConnections closes the connections that no request is using.
+func (c *Client) CloseIdleConnections() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.http != nil {
+		c.http.CloseIdleConnections()
+	}
 }

@@ -15,23 +15,29 @@ import (
 var ErrNoSecret = errors.New("the secret does not exist")
 
 // ParseServer returns a client for the server at a URL such as https://vault.example:8200?token-file=/run/token.
-func ParseServer(text, manual string) (Client, error) {
+func ParseServer(text, manual string) (*Client, error) {
 	u, err := ParseURL(text)
 	if err != nil {
-		return Client{}, err
+		return nil, err
 	}
 	if u.Host == "" || strings.Trim(u.Path, "/") != "" {
-		return Client{}, errors.New("vault: the URL must have a host and no path, such as https://vault.example:8200")
+		return nil, errors.New("vault: the URL must have a host and no path, such as https://vault.example:8200")
 	}
-	c := Client{API: u.Scheme + "://" + u.Host + "/v1", Manual: manual}
-	options := map[string]*string{"token-file": &c.TokenFile, "ca-file": &c.CAFile}
-	for key, values := range u.Query() {
-		if options[key] == nil || len(values) != 1 || values[0] == "" {
-			return Client{}, fmt.Errorf("vault: query parameter %q is unknown, empty or repeated; the supported parameters are token-file and ca-file", key)
-		}
-		*options[key] = values[0]
-	}
-	return c, nil
+	return New(u, manual, nil)
+}
+
+// mountLifetime is how long the description of a KV engine is cached.
+const mountLifetime = time.Hour
+
+// mount describes a secrets engine.
+type mount struct {
+	Path, Type string // the path ends in a slash
+	Options    struct{ Version string }
+}
+
+type cachedMount struct {
+	mount
+	expires time.Time
 }
 
 // Secret is the current version of a secret in a KV engine.
@@ -41,17 +47,47 @@ type Secret struct {
 }
 
 // ReadKV reads a secret from version 1 or 2 of the KV engine. The path has the form that "vault kv get" accepts.
-func (c Client) ReadKV(ctx context.Context, path string) (Secret, error) {
-	var mount struct {
-		Path, Type string
-		Options    struct{ Version string }
+func (c *Client) ReadKV(ctx context.Context, path string) (secret Secret, err error) {
+	cached, ok := c.cachedMount(path)
+	if ok {
+		// If the engine was upgraded or moved, its former paths are denied or missing although the secret exists.
+		if secret, err = c.readFrom(ctx, cached, path); !errors.Is(err, ErrNoSecret) && statusOf(err) != http.StatusForbidden {
+			return secret, err
+		}
 	}
-	if err := c.Call(ctx, http.MethodGet, c.url("sys/internal/ui/mounts/"+path), nil, &mount); err != nil {
+	var current mount
+	if err := c.Call(ctx, http.MethodGet, c.url("sys/internal/ui/mounts/"+path), nil, &current); err != nil {
 		return Secret{}, err
 	}
-	if mount.Type != "kv" && mount.Type != "generic" { // reading from another engine could create credentials
-		return Secret{}, fmt.Errorf("%w, because %s is not in a KV engine", ErrNoSecret, path)
+	isKV := current.Type == "kv" || current.Type == "generic"
+	c.mu.Lock()
+	delete(c.mounts, cached.Path)
+	if isKV && strings.HasSuffix(current.Path, "/") {
+		c.mounts[current.Path] = cachedMount{current, time.Now().Add(mountLifetime)}
 	}
+	c.mu.Unlock()
+	switch {
+	case !isKV: // reading from another engine could create credentials
+		return Secret{}, fmt.Errorf("%w, because %s is not in a KV engine", ErrNoSecret, path)
+	case ok && current == cached:
+		return Secret{}, err
+	}
+	return c.readFrom(ctx, current, path)
+}
+
+// cachedMount returns the KV engine that contains a path, if an earlier read has found that engine.
+func (c *Client) cachedMount(path string) (mount, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for prefix, m := range c.mounts { // Vault does not nest mounts
+		if strings.HasPrefix(path, prefix) && time.Now().Before(m.expires) {
+			return m.mount, true
+		}
+	}
+	return mount{}, false
+}
+
+func (c *Client) readFrom(ctx context.Context, m mount, path string) (Secret, error) {
 	var response struct {
 		Data     map[string]json.RawMessage
 		Metadata struct {
@@ -59,11 +95,11 @@ func (c Client) ReadKV(ctx context.Context, path string) (Secret, error) {
 		}
 	}
 	var into any = &response.Data
-	if mount.Options.Version == "2" {
-		path, into = mount.Path+"data/"+strings.TrimPrefix(path, mount.Path), &response
+	if m.Options.Version == "2" {
+		path, into = m.Path+"data/"+strings.TrimPrefix(path, m.Path), &response
 	}
 	err := c.Call(ctx, http.MethodGet, c.url(path), nil, into)
-	if status, ok := errors.AsType[*StatusError](err); ok && status.Code == http.StatusNotFound {
+	if statusOf(err) == http.StatusNotFound {
 		err = ErrNoSecret
 	}
 	if err != nil {
@@ -79,4 +115,4 @@ func (c Client) ReadKV(ctx context.Context, path string) (Secret, error) {
 	return out, nil
 }
 
-func (c Client) url(path string) string { return c.API + "/" + (&url.URL{Path: path}).EscapedPath() }
+func (c *Client) url(path string) string { return c.API + "/" + (&url.URL{Path: path}).EscapedPath() }

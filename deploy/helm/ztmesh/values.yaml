@@ -74,6 +74,14 @@ credentials:
     # add the CA's certificate under the key "ca.crt", and set privateCA to true.
     secret: ""
     privateCA: false
+    kubernetes:
+      # The role with which the servers log in at Vault's Kubernetes auth method. If it is set, the servers need no
+      # Vault token, and need the Secret only for privateCA.
+      role: ""
+      # The path at which the auth method is enabled.
+      path: kubernetes
+      # The audience of the service account token that the servers send to Vault. It must match the role's audience.
+      audience: vault
 
 # The gateways to run. Each needs an EdgeGateway with the same namespace and name. For example:
 #

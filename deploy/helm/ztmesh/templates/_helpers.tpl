@@ -62,9 +62,9 @@ env:
 {{- $adminNames = concat $adminNames (list . $name (print $name ".svc") (print $name ".svc.cluster.local")) }}
 {{- end }}
 - {name: ADMIN_PORT_NAMES, value: {{ join " " $adminNames | quote }}} # not a flag, because an older image would reject that
-{{- if ((.Values.credentials).vault).url }}
+{{- if and ((.Values.credentials).vault).url (not (((.Values.credentials).vault).kubernetes).role) }}
 - name: VAULT_TOKEN
-  valueFrom: {secretKeyRef: {name: {{ required "set credentials.vault.secret to the Secret that holds the Vault token" .Values.credentials.vault.secret | quote }}, key: token}}
+  valueFrom: {secretKeyRef: {name: {{ required "set credentials.vault.secret to the Secret that holds the Vault token, or set credentials.vault.kubernetes.role" .Values.credentials.vault.secret | quote }}, key: token}}
 {{- end }}
 {{- with .Values.image.pullSecrets }}
 {{- $names := list }}{{ range . }}{{ $names = append $names .name }}{{ end }}

@@ -1,6 +1,12 @@
 {{- if .Values.servers.replicas }}
 {{- $servers := include "ztmesh.servers" . }}
 {{- $vault := (.Values.credentials).vault | default dict }}
+{{- $vaultLogin := $vault.kubernetes | default dict }}
+{{- $vaultQuery := list }}
+{{- if $vault.privateCA }}{{ $vaultQuery = append $vaultQuery "ca-file=/etc/ztmesh/vault/ca.crt" }}{{ end }}
+{{- with $vaultLogin.role }}
+{{- $vaultQuery = concat $vaultQuery (list "auth=kubernetes" (print "auth-role=" (urlquery .)) (print "auth-path=" ($vaultLogin.path | default "kubernetes" | urlquery)) "jwt-file=/etc/ztmesh/vault-login/token") }}
+{{- end }}
 {{- $webhookPort := .Values.webhook.port | default 10250 | int }}
 {{- if and (ge $webhookPort 7400) (le $webhookPort 7406) }}
 {{- fail (printf "webhook.port is %d, but the servers reserve the ports 7400 to 7406; choose another port, such as 9443" $webhookPort) }}
@@ -44,11 +50,16 @@ spec:
           {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
           - {weight: 100, podAffinityTerm: {topologyKey: {{ . }}, labelSelector: {matchLabels: {{ $servers }}}}}
           {{- end }}
-      {{- if or (.Values.trafficMetrics).enabled $vault.privateCA .Values.servers.extraVolumes }}
+      {{- if or (.Values.trafficMetrics).enabled $vault.privateCA $vaultLogin.role .Values.servers.extraVolumes }}
       volumes:
       {{- end }}
       {{- if $vault.privateCA }}
-      - {name: vault, secret: {secretName: {{ quote $vault.secret }}, items: [{key: ca.crt, path: ca.crt}]}}
+      - {name: vault, secret: {secretName: {{ required "set credentials.vault.secret to the Secret that holds Vault's CA certificate" $vault.secret | quote }}, items: [{key: ca.crt, path: ca.crt}]}}
+      {{- end }}
+      {{- if $vaultLogin.role }}
+      # The pod's own token would let Vault call the Kubernetes API with the servers' permissions.
+      - name: vault-login
+        projected: {sources: [{serviceAccountToken: {path: token, audience: {{ $vaultLogin.audience | default "vault" | quote }}, expirationSeconds: 600}}]}
       {{- end }}
       {{- if (.Values.trafficMetrics).enabled }}
       - name: traffic-token
@@ -75,6 +86,9 @@ spec:
         {{- if $vault.privateCA }}
         - {name: vault, mountPath: /etc/ztmesh/vault, readOnly: true}
         {{- end }}
+        {{- if $vaultLogin.role }}
+        - {name: vault-login, mountPath: /etc/ztmesh/vault-login, readOnly: true}
+        {{- end }}
         args:
         - run
         - --kubernetes={{ .Values.cluster }}=in-cluster
@@ -89,7 +103,7 @@ spec:
         - --traffic-metrics-token-file=/etc/ztmesh/traffic-metrics/token
         {{- end }}
         {{- if $vault.url }}
-        - {{ print "--vault=" $vault.url (ternary "" "?ca-file=/etc/ztmesh/vault/ca.crt" (not $vault.privateCA)) | quote }}
+        - {{ print "--vault=" $vault.url (ternary "" "?" (empty $vaultQuery)) (join "&" $vaultQuery) | quote }}
         {{- end }}
         - --sidecar-image={{ include "ztmesh.image" (list . "agent") }}
         - {{ print "--sidecar-resources=" (toJson .Values.sidecar.resources) | quote }}
