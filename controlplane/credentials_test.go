@@ -321,6 +321,7 @@ func TestSetCredentialRejections(t *testing.T) {
 		}
 	}
 	c.refused(codes.PermissionDenied, errorOf(c.as(c.Servers[0], stranger).UnsetCredential(c.ctx(), &ztv1.UnsetCredentialRequest{Credential: "shop/pay"})))
+	c.refused(codes.PermissionDenied, errorOf(c.as(c.Servers[0], stranger).RefreshCredential(c.ctx(), &ztv1.RefreshCredentialRequest{Credential: "shop/stored"})))
 	for body, want := range map[string]string{
 		`{"credential": "shop/pay", "value": "CANARY!"}`: "base64", `CANARY`: "base64", `{"credential": "shop/pay", "value": "AA=="}`: "control character",
 	} {

@@ -235,6 +235,9 @@ func (s *Server) newCredentials(p *parts, views *view.Cache) *api.Credentials {
 		}),
 		Direct: func() []*ztv1.CredentialHolder { return p.reconciler.CredentialHolders() },
 		Seen:   func(instance string) bool { return p.proxies.Seen(instance) },
+		Refresh: func(ctx context.Context, credential spec.Ref) (problem, hint string, err error) {
+			return p.sources.Refresh(ctx, credential)
+		},
 		Peers: func(ctx context.Context) ([]*ztv1.ListCredentialHoldersResponse, []string) {
 			answers, unreachable, _ := cluster.AskAll(ctx, p.cluster, func(ctx context.Context, c ztv1.PeerServiceClient) (*ztv1.ListCredentialHoldersResponse, error) {
 				return c.ListCredentialHolders(ctx, &ztv1.ListCredentialHoldersRequest{})

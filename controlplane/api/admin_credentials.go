@@ -29,6 +29,8 @@ type Credentials struct {
 	Direct func() []*ztv1.CredentialHolder
 	// Seen reports whether this server, as the leader, has seen an instance's proxy connected.
 	Seen func(instance string) bool
+	// Refresh reads a Credential's source on the leader, stores the value, and returns the problem with that read.
+	Refresh func(context.Context, spec.Ref) (problem, hint string, err error)
 	// Peers calls ListCredentialHolders on the other servers, and also returns the IDs of those that did not respond.
 	Peers func(context.Context) (answers []*ztv1.ListCredentialHoldersResponse, unreachable []string)
 }
@@ -156,6 +158,33 @@ func (s *Server) UnsetCredential(ctx context.Context, req *ztv1.UnsetCredentialR
 		}
 	}
 	return &ztv1.UnsetCredentialResponse{Credential: s.credentialStatus(c.state, c.index, c.credential)}, nil
+}
+
+// RefreshCredential implements AdminService.RefreshCredential.
+func (s *Server) RefreshCredential(ctx context.Context, req *ztv1.RefreshCredentialRequest) (*ztv1.RefreshCredentialResponse, error) {
+	before, err := s.changeValue(ctx, req.Credential)
+	if err != nil {
+		return nil, err
+	}
+	ref := before.credential.Ref
+	if before.credential.Source.Kind == spec.SourceSet {
+		return nil, apierr.Errorf(codes.FailedPrecondition, "credential %s has no source to read; to change its value, run \"ztctl credential set %[1]s\"", ref)
+	}
+	if err := s.limits.Question(callOf(ctx).principal.Name); err != nil { // all namespaces share the source
+		return nil, err
+	}
+	problem, hint, err := s.cfg.Credentials.Refresh(ctx, ref)
+	if err != nil {
+		return nil, cmp.Or(ctx.Err(), apierr.Errorf(codes.Unavailable, "credential %s: %s; try again", ref, err))
+	}
+	after, err := s.changeValue(ctx, req.Credential)
+	if err != nil {
+		return nil, err
+	}
+	status := s.credentialStatus(after.state, after.index, after.credential)
+	status.Problem, status.Hint = cmp.Or(problem, status.Problem), cmp.Or(hint, status.Hint)
+	previous := credentials.Usable(before.state, before.index, ref).GetVersion()
+	return &ztv1.RefreshCredentialResponse{Credential: status, Changed: status.Version != previous}, nil
 }
 
 // StoreCredential implements PeerService.StoreCredential. The request's binding is the token of the policy.Binding

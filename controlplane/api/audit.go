@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/ztmesh/ztmesh/controlplane/apierr"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -25,6 +26,11 @@ func accessBy(req any) *logv1.Access {
 	}
 	if key, ok := req.(interface{ GetKeyId() string }); ok {
 		e.Kind, e.Name = "Key", key.GetKeyId()
+	}
+	if refresh, ok := req.(*ztv1.RefreshCredentialRequest); ok {
+		if ref, err := spec.ParseRef(refresh.Credential, ""); err == nil { // other text may be a secret
+			e.Kind, e.Name = spec.KindCredential, ref.String()
+		}
 	}
 	return e
 }

@@ -327,6 +327,7 @@ func requests(f *fixture) map[string]proto.Message {
 		ztv1.AdminService_Logout_FullMethodName:             &ztv1.LogoutRequest{},
 		ztv1.AdminService_Block_FullMethodName:              &ztv1.BlockRequest{Namespace: "shop", Name: "c", Block: &ztv1.Block{Workloads: []string{"web"}, Reason: "why"}},
 		ztv1.AdminService_SetCredential_FullMethodName:      &ztv1.SetCredentialRequest{Credential: "shop/key", Value: []byte("new")},
+		ztv1.AdminService_RefreshCredential_FullMethodName:  &ztv1.RefreshCredentialRequest{Credential: "shop/sourced"},
 		ztv1.AdminService_UnsetCredential_FullMethodName:    &ztv1.UnsetCredentialRequest{Credential: "shop/key"},
 		ztv1.PeerService_StoreCredential_FullMethodName:     f.storeRequest(),
 		ztv1.AdminService_Unblock_FullMethodName:            &ztv1.UnblockRequest{Namespace: "shop", Name: "b"},
@@ -514,7 +515,11 @@ func (f *fixture) prepareCredentials(t *testing.T, method string) {
 	}})
 	check(r, err)
 	check(r, r.Err)
-	f.cfg.Credentials = &Credentials{Keyring: credentials.NewKeyring(func() atrest.KEKs { return keks })}
+	f.cfg.Credentials = &Credentials{Keyring: credentials.NewKeyring(func() atrest.KEKs { return keks }), Sources: &credentials.Sources{}}
+	f.cfg.Credentials.Refresh = func(context.Context, spec.Ref) (problem, hint string, err error) {
+		f.effects = append(f.effects, "read a source")
+		return "", "", nil
+	}
 	ctx := context.WithValue(t.Context(), callKey{}, call{principal: Principal{Role: RoleAdmin, Name: "root"}, method: "test"})
 	check(f.Apply(ctx, &ztv1.ApplyRequest{Merge: true, Files: files(`apiVersion: ztmesh.dev/v1alpha1
 kind: Credential

@@ -40,13 +40,17 @@ func egress(t *testing.T) {
 
 	run(t, piped("ztctl apply -f -", document("EdgeGateway", "edge/out", "{egress: {namespaces: [store]}, attest: {kubernetes: {cluster: main}}}"))+
 		upgradeChart(`--set 'credentials.namespaces={store}' --set 'gateways[0].name=out,gateways[0].namespace=edge,gateways[0].drainSeconds=1'`))
+	refresh := "ztctl credential refresh store/key --no-wait" // the next poll may be 30 seconds away
+	eventually(t, refresh, "is stored")
 	eventually(t, key, "^200 first$")
 
 	run(t, "kubectl -n edge rollout status deployment/out --timeout 5m\n"+piped("kubectl apply -f -", documents(", via: edge/out"))+
 		`kubectl -n store patch secret key -p '{"stringData": {"key": "second"}}'`)
+	eventually(t, refresh, "is stored")
 	eventually(t, `ztctl credential list -o json | jq -r '[.credentials[].holders[].workload] | join(" ")'`, "^edge/out edge/out$")
 	eventually(t, key, "^200 second$")
 	run(t, "kubectl -n store annotate secret key ztmesh.dev/hosts-")
+	eventually(t, refresh, "find no Secret")
 	eventually(t, key, "^503 ")
 
 	run(t, "kubectl -n store delete pod/client --wait=false\n"+piped("kubectl delete -f -", documents(""))+upgradeChart("--set-json 'gateways=[]'")+

@@ -32,6 +32,7 @@ func publicGateway(t *testing.T) {
 			`"service": {"type": "NodePort"}, "ports": [{"port": 443, "nodePort": `+nodePort+`}, {"port": 8080, "targetPort": 80}]}]'`)+`
 		kubectl -n edge rollout status deployment/public --timeout 5m
 		kubectl -n store wait ztedgeroutes/shop --for condition=Enforced --timeout 5m`)
+	eventually(t, "ztctl credential refresh edge/site --no-wait", "is stored") // the next poll may be 30 seconds away
 
 	// The requests come from the network of the pod "plain", which has no sidecar. They go to the node port and to each pod.
 	_, client := podOf(t, "plain")

@@ -2,19 +2,18 @@
 //
 // Only the leader reads the sources, and it stores each changed value in the Raft log. A value is stored only if its
 // source authorizes every destination to which the spec would send it.
+//
+// Kubernetes Secrets are polled like Vault. A watch would need permission to list the Secrets of a namespace.
 package sources
 
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/errgroup"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/internal/vault"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
@@ -28,14 +27,8 @@ import (
 // Manual is the page that describes how to set up the sources.
 const Manual = "docs/guides/remove-api-key.md#read-credentials-from-vault-or-kubernetes"
 
-// Limits on the load that the leader puts on one kind of source.
-const (
-	minPause       = time.Second // between two reads of a secret
-	pausePerSecret = 20 * time.Millisecond
-	concurrency    = 8
-	readTimeout    = 10 * time.Second
-	pollInterval   = 30 * time.Second
-)
+// statePoll is how often a Follower checks its own server for a changed spec and for leadership.
+const statePoll = 250 * time.Millisecond
 
 // Config configures a Follower.
 type Config struct {
@@ -54,23 +47,87 @@ type Config struct {
 }
 
 // Follower reads the sources of Credentials.
-type Follower struct{ cfg Config }
+type Follower struct {
+	cfg       Config
+	systems   map[string]*system // by the kind of source
+	refreshes chan refresh
+
+	// Only Run uses these fields.
+	pollers  map[spec.Ref]*poller
+	examined *state.State // the state to which the pollers were last matched
+}
+
+// system is one kind of source. Each has its own limits, so that an outage of one does not delay the other.
+type system struct {
+	read    func(context.Context, *ztv1.Mesh, *policy.Credential, policy.Binding) (reading, error)
+	secrets atomic.Int64
+	// Each read holds a place in one of these channels. The reads that a person is waiting for do not queue behind the polls.
+	routine, urgent chan struct{}
+}
+
+// refresh is a request to read one source now. The channel has a buffer for the single result.
+type refresh struct {
+	credential spec.Ref
+	result     chan outcome
+}
 
 // New returns a Follower.
-func New(cfg Config) *Follower { return &Follower{cfg} }
-
-type readFunc func(context.Context, *ztv1.Mesh, *policy.Credential, policy.Binding) (reading, error)
-
-// Run follows the sources until ctx is done. An outage of one kind of source does not delay the other.
-func (f *Follower) Run(ctx context.Context) error {
-	var tasks sync.WaitGroup
-	tasks.Go(func() { f.follow(ctx, spec.SourceVault, f.readVault) })
-	tasks.Go(func() { f.follow(ctx, spec.SourceKubernetes, f.readKubernetes) })
-	if f.cfg.Vault != nil {
-		tasks.Go(func() { f.renewToken(ctx) })
+func New(cfg Config) *Follower {
+	f := &Follower{cfg: cfg, refreshes: make(chan refresh), pollers: map[spec.Ref]*poller{}}
+	f.systems = map[string]*system{spec.SourceVault: {read: f.readVault}, spec.SourceKubernetes: {read: f.readKubernetes}}
+	for _, s := range f.systems {
+		s.routine, s.urgent = make(chan struct{}, concurrency), make(chan struct{}, concurrency)
 	}
-	tasks.Wait()
-	return ctx.Err()
+	return f
+}
+
+// Run follows the sources until ctx is done.
+func (f *Follower) Run(ctx context.Context) error {
+	var renewal sync.WaitGroup
+	defer renewal.Wait()
+	if f.cfg.Vault != nil {
+		renewal.Go(func() { f.renewToken(ctx) })
+	}
+	tick := time.NewTicker(statePoll)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			f.stopPollers(nil)
+			return ctx.Err()
+		case <-tick.C:
+			f.matchPollers(ctx)
+		case r := <-f.refreshes:
+			f.matchPollers(ctx)
+			if p := f.pollers[r.credential]; p != nil {
+				p.request(r.result)
+			} else {
+				close(r.result)
+			}
+		}
+	}
+}
+
+// ErrNotFollowed means that the server is no longer the leader, or that the Credential no longer has its source.
+var ErrNotFollowed = errors.New("the leader or the Credential changed before the source was read")
+
+// Refresh reads a Credential's source now, and stores or withdraws its value. It returns the problem with that read, if any.
+func (f *Follower) Refresh(ctx context.Context, credential spec.Ref) (problem, hint string, err error) {
+	r := refresh{credential, make(chan outcome, 1)}
+	select {
+	case f.refreshes <- r:
+	case <-ctx.Done():
+		return "", "", ctx.Err()
+	}
+	select {
+	case o, ok := <-r.result:
+		if !ok {
+			return "", "", ErrNotFollowed
+		}
+		return o.problem, o.hint, nil
+	case <-ctx.Done():
+		return "", "", ctx.Err()
+	}
 }
 
 // renewToken keeps this server's Vault token valid, because any server can become the leader.
@@ -92,88 +149,76 @@ func (f *Follower) renewToken(ctx context.Context) {
 	}
 }
 
-// follow repeatedly reads the Credentials that have one kind of source.
-func (f *Follower) follow(ctx context.Context, kind string, read readFunc) {
-	var reported map[string]*withdrawal
-	for {
-		problems := f.syncAll(ctx, kind, read)
-		if ctx.Err() != nil {
-			return
-		}
-		for credential := range reported {
-			if problems[credential] == nil {
-				f.cfg.Report(credential, "", "")
-			}
-			if _, read := problems[credential]; !read {
-				f.cfg.Unrestricted(credential, false)
-			}
-		}
-		for credential, p := range problems {
-			if p == nil {
-				continue
-			}
-			if before := reported[credential]; before == nil || before.problem != p.problem {
-				f.cfg.Logger.Warn("cannot use the source of a credential", "credential", credential, "problem", p.problem, "hint", p.hint)
-			}
-			f.cfg.Report(credential, p.problem, p.hint)
-		}
-		reported = problems
-		if wait.Sleep(ctx, max(minPause, time.Duration(len(problems))*pausePerSecret)) != nil {
-			return
-		}
-	}
-}
-
-// syncAll reads each Credential with one kind of source once. The result has an entry for each, which is nil unless
-// the Credential has a problem.
-func (f *Follower) syncAll(ctx context.Context, kind string, read readFunc) map[string]*withdrawal {
+// matchPollers gives each Credential with a source a poller while this server is the leader, and wakes the pollers
+// whose next read may have another result because of a change to the state.
+func (f *Follower) matchPollers(ctx context.Context) {
 	if !f.cfg.IsLeader() {
-		return nil
+		f.examined = nil
+		f.stopPollers(nil)
+		return
 	}
 	st := f.cfg.State()
+	if f.examined != nil && f.examined.Revision() == st.Revision() && len(state.DiffCredentials(f.examined, st)) == 0 {
+		return
+	}
 	v, err := f.cfg.Views.At(st)
 	if err != nil { // the reconciler reports this error
-		return nil
+		return
 	}
-	var mu sync.Mutex
-	var g errgroup.Group
-	g.SetLimit(concurrency)
-	problems := map[string]*withdrawal{}
+	f.examined = st
+	wanted := map[spec.Ref]*policy.Credential{}
 	v.Index.Credentials(func(c *policy.Credential) bool {
-		if c.Source.Kind == kind {
-			g.Go(func() error {
-				problem := f.sync(ctx, st, v, c, read)
-				mu.Lock()
-				defer mu.Unlock()
-				problems[c.Ref.String()] = problem
-				return nil
-			})
+		if f.systems[c.Source.Kind] != nil {
+			wanted[c.Ref] = c
 		}
 		return true
 	})
-	_ = g.Wait() // the tasks return no errors
-	return problems
+	f.stopPollers(wanted)
+	for ref, c := range wanted {
+		now := inputsOf(st, v, c)
+		p := f.pollers[ref]
+		switch {
+		case p == nil:
+			p = f.startPoller(ctx, c)
+			f.pollers[ref] = p
+		case p.inputs != now, p.lostValue(st):
+			p.request(nil)
+		}
+		p.inputs = now
+	}
 }
 
-// sync reads one Credential's source, and stores or withdraws its value. It returns the problem to report, if any.
-func (f *Follower) sync(ctx context.Context, st *state.State, v *view.View, c *policy.Credential, read readFunc) *withdrawal {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
-	defer cancel()
+// stopPollers stops the pollers whose source is not that of a wanted Credential, and waits for them.
+func (f *Follower) stopPollers(wanted map[spec.Ref]*policy.Credential) {
+	var stopped []*poller
+	for ref, p := range f.pollers {
+		if c := wanted[ref]; c == nil || c.Source != p.source {
+			p.cancel()
+			stopped = append(stopped, p)
+			delete(f.pollers, ref)
+		}
+	}
+	for _, p := range stopped {
+		<-p.done
+		p.rejectRequests()
+	}
+}
+
+// inputs has the parts of the spec on which the result of a read depends.
+type inputs struct {
+	revision uint64 // of the Credential's document
+	binding  string
+	mesh     string // whether the Mesh authorizes the source
+}
+
+func inputsOf(st *state.State, v *view.View, c *policy.Credential) inputs {
+	document, _ := st.Document(state.Key{Kind: spec.KindCredential, Namespace: c.Ref.Namespace, Name: c.Ref.Name})
 	binding, _ := v.Index.Binding(c.Ref)
-	got, err := read(ctx, v.Mesh(), c, binding)
-	problem, definite := errors.AsType[*withdrawal](err)
-	if err != nil && !definite {
-		return &withdrawal{"cannot read " + c.Source.String() + ": " + err.Error(), "any stored value stays in use; see " + Manual}
+	in := inputs{revision: document.Revision, binding: binding.Token()}
+	if c.Source.Kind == spec.SourceVault {
+		in.mesh = fmt.Sprint(checkVaultPaths(v.Mesh(), c, binding))
+	} else {
+		in.mesh = spec.PodsBelongTo(v.Mesh(), c.Source.Cluster, c.Ref.Namespace)
 	}
-	f.cfg.Unrestricted(c.Ref.String(), got.unrestricted)
-	req := &ztv1.StoreCredentialRequest{
-		Credential: c.Ref.String(), Value: got.value, Binding: binding.Token(), Replaces: st.CredentialValue(c.Ref.String()).GetVersion(),
-	}
-	if !got.changed.IsZero() {
-		req.ChangedAt = timestamppb.New(got.changed)
-	}
-	if err := f.cfg.Store(ctx, req); err != nil && status.Code(err) != codes.Aborted { // the next read uses the new state
-		return &withdrawal{"cannot store the value of " + c.Source.String() + ": " + status.Convert(err).Message(), "any stored value stays in use"}
-	}
-	return problem
+	return in
 }

@@ -61,6 +61,7 @@ const (
 	AdminService_ListExpectedCalls_FullMethodName  = "/zt.v1alpha1.AdminService/ListExpectedCalls"
 	AdminService_SetCredential_FullMethodName      = "/zt.v1alpha1.AdminService/SetCredential"
 	AdminService_UnsetCredential_FullMethodName    = "/zt.v1alpha1.AdminService/UnsetCredential"
+	AdminService_RefreshCredential_FullMethodName  = "/zt.v1alpha1.AdminService/RefreshCredential"
 	AdminService_ListCredentials_FullMethodName    = "/zt.v1alpha1.AdminService/ListCredentials"
 	AdminService_ListSessions_FullMethodName       = "/zt.v1alpha1.AdminService/ListSessions"
 	AdminService_EndSessions_FullMethodName        = "/zt.v1alpha1.AdminService/EndSessions"
@@ -222,6 +223,9 @@ type AdminServiceClient interface {
 	// UnsetCredential erases the value of a Credential. Calls that need the value then fail with status 503.
 	// Role: editor of the Credential's namespace.
 	UnsetCredential(ctx context.Context, in *UnsetCredentialRequest, opts ...grpc.CallOption) (*UnsetCredentialResponse, error)
+	// RefreshCredential reads the value of a Credential from Vault or Kubernetes now, instead of at the next poll.
+	// Role: editor of the Credential's namespace.
+	RefreshCredential(ctx context.Context, in *RefreshCredentialRequest, opts ...grpc.CallOption) (*RefreshCredentialResponse, error)
 	// ListCredentials returns the age, source and users of each Credential's value. An API client with the editor
 	// role sees only the Credentials of its own namespaces. Role: viewer.
 	ListCredentials(ctx context.Context, in *ListCredentialsRequest, opts ...grpc.CallOption) (*ListCredentialsResponse, error)
@@ -738,6 +742,16 @@ func (c *adminServiceClient) UnsetCredential(ctx context.Context, in *UnsetCrede
 	return out, nil
 }
 
+func (c *adminServiceClient) RefreshCredential(ctx context.Context, in *RefreshCredentialRequest, opts ...grpc.CallOption) (*RefreshCredentialResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RefreshCredentialResponse)
+	err := c.cc.Invoke(ctx, AdminService_RefreshCredential_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) ListCredentials(ctx context.Context, in *ListCredentialsRequest, opts ...grpc.CallOption) (*ListCredentialsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListCredentialsResponse)
@@ -1131,6 +1145,9 @@ type AdminServiceServer interface {
 	// UnsetCredential erases the value of a Credential. Calls that need the value then fail with status 503.
 	// Role: editor of the Credential's namespace.
 	UnsetCredential(context.Context, *UnsetCredentialRequest) (*UnsetCredentialResponse, error)
+	// RefreshCredential reads the value of a Credential from Vault or Kubernetes now, instead of at the next poll.
+	// Role: editor of the Credential's namespace.
+	RefreshCredential(context.Context, *RefreshCredentialRequest) (*RefreshCredentialResponse, error)
 	// ListCredentials returns the age, source and users of each Credential's value. An API client with the editor
 	// role sees only the Credentials of its own namespaces. Role: viewer.
 	ListCredentials(context.Context, *ListCredentialsRequest) (*ListCredentialsResponse, error)
@@ -1334,6 +1351,9 @@ func (UnimplementedAdminServiceServer) SetCredential(context.Context, *SetCreden
 }
 func (UnimplementedAdminServiceServer) UnsetCredential(context.Context, *UnsetCredentialRequest) (*UnsetCredentialResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UnsetCredential not implemented")
+}
+func (UnimplementedAdminServiceServer) RefreshCredential(context.Context, *RefreshCredentialRequest) (*RefreshCredentialResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RefreshCredential not implemented")
 }
 func (UnimplementedAdminServiceServer) ListCredentials(context.Context, *ListCredentialsRequest) (*ListCredentialsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListCredentials not implemented")
@@ -2161,6 +2181,24 @@ func _AdminService_UnsetCredential_Handler(srv interface{}, ctx context.Context,
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_RefreshCredential_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RefreshCredentialRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).RefreshCredential(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_RefreshCredential_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).RefreshCredential(ctx, req.(*RefreshCredentialRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_ListCredentials_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListCredentialsRequest)
 	if err := dec(in); err != nil {
@@ -2670,6 +2708,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "UnsetCredential",
 			Handler:    _AdminService_UnsetCredential_Handler,
+		},
+		{
+			MethodName: "RefreshCredential",
+			Handler:    _AdminService_RefreshCredential_Handler,
 		},
 		{
 			MethodName: "ListCredentials",

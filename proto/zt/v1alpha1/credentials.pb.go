@@ -238,6 +238,105 @@ func (x *UnsetCredentialResponse) GetCredential() *CredentialStatus {
 	return nil
 }
 
+type RefreshCredentialRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The Credential, as namespace/name.
+	Credential    string `protobuf:"bytes,1,opt,name=credential,proto3" json:"credential,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefreshCredentialRequest) Reset() {
+	*x = RefreshCredentialRequest{}
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefreshCredentialRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefreshCredentialRequest) ProtoMessage() {}
+
+func (x *RefreshCredentialRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefreshCredentialRequest.ProtoReflect.Descriptor instead.
+func (*RefreshCredentialRequest) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *RefreshCredentialRequest) GetCredential() string {
+	if x != nil {
+		return x.Credential
+	}
+	return ""
+}
+
+type RefreshCredentialResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The Credential after the read. Its `problem` is set if the source provided no usable value.
+	Credential *CredentialStatus `protobuf:"bytes,1,opt,name=credential,proto3" json:"credential,omitempty"`
+	// Whether the stored value changed during the call.
+	Changed       bool `protobuf:"varint,2,opt,name=changed,proto3" json:"changed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefreshCredentialResponse) Reset() {
+	*x = RefreshCredentialResponse{}
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefreshCredentialResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefreshCredentialResponse) ProtoMessage() {}
+
+func (x *RefreshCredentialResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefreshCredentialResponse.ProtoReflect.Descriptor instead.
+func (*RefreshCredentialResponse) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *RefreshCredentialResponse) GetCredential() *CredentialStatus {
+	if x != nil {
+		return x.Credential
+	}
+	return nil
+}
+
+func (x *RefreshCredentialResponse) GetChanged() bool {
+	if x != nil {
+		return x.Changed
+	}
+	return false
+}
+
 type ListCredentialsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Return only the Credentials in this namespace.
@@ -252,7 +351,7 @@ type ListCredentialsRequest struct {
 
 func (x *ListCredentialsRequest) Reset() {
 	*x = ListCredentialsRequest{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[4]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -264,7 +363,7 @@ func (x *ListCredentialsRequest) String() string {
 func (*ListCredentialsRequest) ProtoMessage() {}
 
 func (x *ListCredentialsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[4]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -277,7 +376,7 @@ func (x *ListCredentialsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCredentialsRequest.ProtoReflect.Descriptor instead.
 func (*ListCredentialsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{4}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListCredentialsRequest) GetNamespace() string {
@@ -313,7 +412,7 @@ type ListCredentialsResponse struct {
 
 func (x *ListCredentialsResponse) Reset() {
 	*x = ListCredentialsResponse{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -325,7 +424,7 @@ func (x *ListCredentialsResponse) String() string {
 func (*ListCredentialsResponse) ProtoMessage() {}
 
 func (x *ListCredentialsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[5]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -338,7 +437,7 @@ func (x *ListCredentialsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCredentialsResponse.ProtoReflect.Descriptor instead.
 func (*ListCredentialsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{5}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListCredentialsResponse) GetCredentials() []*CredentialStatus {
@@ -390,7 +489,7 @@ type CredentialStatus struct {
 
 func (x *CredentialStatus) Reset() {
 	*x = CredentialStatus{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -402,7 +501,7 @@ func (x *CredentialStatus) String() string {
 func (*CredentialStatus) ProtoMessage() {}
 
 func (x *CredentialStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[6]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -415,7 +514,7 @@ func (x *CredentialStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialStatus.ProtoReflect.Descriptor instead.
 func (*CredentialStatus) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{6}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CredentialStatus) GetCredential() string {
@@ -536,7 +635,7 @@ type CredentialHolder struct {
 
 func (x *CredentialHolder) Reset() {
 	*x = CredentialHolder{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -548,7 +647,7 @@ func (x *CredentialHolder) String() string {
 func (*CredentialHolder) ProtoMessage() {}
 
 func (x *CredentialHolder) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[7]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -561,7 +660,7 @@ func (x *CredentialHolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialHolder.ProtoReflect.Descriptor instead.
 func (*CredentialHolder) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{7}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CredentialHolder) GetCredential() string {
@@ -616,7 +715,7 @@ type WatchCredentialsRequest struct {
 
 func (x *WatchCredentialsRequest) Reset() {
 	*x = WatchCredentialsRequest{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -628,7 +727,7 @@ func (x *WatchCredentialsRequest) String() string {
 func (*WatchCredentialsRequest) ProtoMessage() {}
 
 func (x *WatchCredentialsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[8]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -641,7 +740,7 @@ func (x *WatchCredentialsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCredentialsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCredentialsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{8}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *WatchCredentialsRequest) GetHeld() []*CredentialHolder {
@@ -661,7 +760,7 @@ type WatchCredentialsResponse struct {
 
 func (x *WatchCredentialsResponse) Reset() {
 	*x = WatchCredentialsResponse{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -673,7 +772,7 @@ func (x *WatchCredentialsResponse) String() string {
 func (*WatchCredentialsResponse) ProtoMessage() {}
 
 func (x *WatchCredentialsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[9]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -686,7 +785,7 @@ func (x *WatchCredentialsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCredentialsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCredentialsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{9}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *WatchCredentialsResponse) GetCredentials() []*CredentialValue {
@@ -718,7 +817,7 @@ type CredentialValue struct {
 
 func (x *CredentialValue) Reset() {
 	*x = CredentialValue{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -730,7 +829,7 @@ func (x *CredentialValue) String() string {
 func (*CredentialValue) ProtoMessage() {}
 
 func (x *CredentialValue) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[10]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -743,7 +842,7 @@ func (x *CredentialValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialValue.ProtoReflect.Descriptor instead.
 func (*CredentialValue) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{10}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CredentialValue) GetCredential() string {
@@ -848,7 +947,7 @@ type OAuthClient struct {
 
 func (x *OAuthClient) Reset() {
 	*x = OAuthClient{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -860,7 +959,7 @@ func (x *OAuthClient) String() string {
 func (*OAuthClient) ProtoMessage() {}
 
 func (x *OAuthClient) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[11]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -873,7 +972,7 @@ func (x *OAuthClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OAuthClient.ProtoReflect.Descriptor instead.
 func (*OAuthClient) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{11}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *OAuthClient) GetTokenUrl() string {
@@ -965,7 +1064,7 @@ type AWSKey struct {
 
 func (x *AWSKey) Reset() {
 	*x = AWSKey{}
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -977,7 +1076,7 @@ func (x *AWSKey) String() string {
 func (*AWSKey) ProtoMessage() {}
 
 func (x *AWSKey) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[12]
+	mi := &file_zt_v1alpha1_credentials_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -990,7 +1089,7 @@ func (x *AWSKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSKey.ProtoReflect.Descriptor instead.
 func (*AWSKey) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{12}
+	return file_zt_v1alpha1_credentials_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AWSKey) GetAccessKeyId() string {
@@ -1038,7 +1137,16 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\x17UnsetCredentialResponse\x12=\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\v2\x1d.zt.v1alpha1.CredentialStatusR\n" +
-	"credential\"r\n" +
+	"credential\"E\n" +
+	"\x18RefreshCredentialRequest\x12)\n" +
+	"\n" +
+	"credential\x18\x01 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18\x7fR\n" +
+	"credential\"t\n" +
+	"\x19RefreshCredentialResponse\x12=\n" +
+	"\n" +
+	"credential\x18\x01 \x01(\v2\x1d.zt.v1alpha1.CredentialStatusR\n" +
+	"credential\x12\x18\n" +
+	"\achanged\x18\x02 \x01(\bR\achanged\"r\n" +
 	"\x16ListCredentialsRequest\x12%\n" +
 	"\tnamespace\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18?R\tnamespace\x12\x1b\n" +
 	"\x04name\x18\x02 \x01(\tB\a\xbaH\x04r\x02\x18?R\x04name\x12\x14\n" +
@@ -1122,41 +1230,44 @@ func file_zt_v1alpha1_credentials_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_credentials_proto_rawDescData
 }
 
-var file_zt_v1alpha1_credentials_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_zt_v1alpha1_credentials_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_zt_v1alpha1_credentials_proto_goTypes = []any{
-	(*SetCredentialRequest)(nil),     // 0: zt.v1alpha1.SetCredentialRequest
-	(*SetCredentialResponse)(nil),    // 1: zt.v1alpha1.SetCredentialResponse
-	(*UnsetCredentialRequest)(nil),   // 2: zt.v1alpha1.UnsetCredentialRequest
-	(*UnsetCredentialResponse)(nil),  // 3: zt.v1alpha1.UnsetCredentialResponse
-	(*ListCredentialsRequest)(nil),   // 4: zt.v1alpha1.ListCredentialsRequest
-	(*ListCredentialsResponse)(nil),  // 5: zt.v1alpha1.ListCredentialsResponse
-	(*CredentialStatus)(nil),         // 6: zt.v1alpha1.CredentialStatus
-	(*CredentialHolder)(nil),         // 7: zt.v1alpha1.CredentialHolder
-	(*WatchCredentialsRequest)(nil),  // 8: zt.v1alpha1.WatchCredentialsRequest
-	(*WatchCredentialsResponse)(nil), // 9: zt.v1alpha1.WatchCredentialsResponse
-	(*CredentialValue)(nil),          // 10: zt.v1alpha1.CredentialValue
-	(*OAuthClient)(nil),              // 11: zt.v1alpha1.OAuthClient
-	(*AWSKey)(nil),                   // 12: zt.v1alpha1.AWSKey
-	nil,                              // 13: zt.v1alpha1.OAuthClient.ParametersEntry
-	(*timestamppb.Timestamp)(nil),    // 14: google.protobuf.Timestamp
+	(*SetCredentialRequest)(nil),      // 0: zt.v1alpha1.SetCredentialRequest
+	(*SetCredentialResponse)(nil),     // 1: zt.v1alpha1.SetCredentialResponse
+	(*UnsetCredentialRequest)(nil),    // 2: zt.v1alpha1.UnsetCredentialRequest
+	(*UnsetCredentialResponse)(nil),   // 3: zt.v1alpha1.UnsetCredentialResponse
+	(*RefreshCredentialRequest)(nil),  // 4: zt.v1alpha1.RefreshCredentialRequest
+	(*RefreshCredentialResponse)(nil), // 5: zt.v1alpha1.RefreshCredentialResponse
+	(*ListCredentialsRequest)(nil),    // 6: zt.v1alpha1.ListCredentialsRequest
+	(*ListCredentialsResponse)(nil),   // 7: zt.v1alpha1.ListCredentialsResponse
+	(*CredentialStatus)(nil),          // 8: zt.v1alpha1.CredentialStatus
+	(*CredentialHolder)(nil),          // 9: zt.v1alpha1.CredentialHolder
+	(*WatchCredentialsRequest)(nil),   // 10: zt.v1alpha1.WatchCredentialsRequest
+	(*WatchCredentialsResponse)(nil),  // 11: zt.v1alpha1.WatchCredentialsResponse
+	(*CredentialValue)(nil),           // 12: zt.v1alpha1.CredentialValue
+	(*OAuthClient)(nil),               // 13: zt.v1alpha1.OAuthClient
+	(*AWSKey)(nil),                    // 14: zt.v1alpha1.AWSKey
+	nil,                               // 15: zt.v1alpha1.OAuthClient.ParametersEntry
+	(*timestamppb.Timestamp)(nil),     // 16: google.protobuf.Timestamp
 }
 var file_zt_v1alpha1_credentials_proto_depIdxs = []int32{
-	6,  // 0: zt.v1alpha1.SetCredentialResponse.credential:type_name -> zt.v1alpha1.CredentialStatus
-	6,  // 1: zt.v1alpha1.UnsetCredentialResponse.credential:type_name -> zt.v1alpha1.CredentialStatus
-	6,  // 2: zt.v1alpha1.ListCredentialsResponse.credentials:type_name -> zt.v1alpha1.CredentialStatus
-	14, // 3: zt.v1alpha1.CredentialStatus.set_at:type_name -> google.protobuf.Timestamp
-	7,  // 4: zt.v1alpha1.CredentialStatus.holders:type_name -> zt.v1alpha1.CredentialHolder
-	7,  // 5: zt.v1alpha1.CredentialStatus.disconnected:type_name -> zt.v1alpha1.CredentialHolder
-	7,  // 6: zt.v1alpha1.WatchCredentialsRequest.held:type_name -> zt.v1alpha1.CredentialHolder
-	10, // 7: zt.v1alpha1.WatchCredentialsResponse.credentials:type_name -> zt.v1alpha1.CredentialValue
-	11, // 8: zt.v1alpha1.CredentialValue.oauth:type_name -> zt.v1alpha1.OAuthClient
-	12, // 9: zt.v1alpha1.CredentialValue.aws:type_name -> zt.v1alpha1.AWSKey
-	13, // 10: zt.v1alpha1.OAuthClient.parameters:type_name -> zt.v1alpha1.OAuthClient.ParametersEntry
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	8,  // 0: zt.v1alpha1.SetCredentialResponse.credential:type_name -> zt.v1alpha1.CredentialStatus
+	8,  // 1: zt.v1alpha1.UnsetCredentialResponse.credential:type_name -> zt.v1alpha1.CredentialStatus
+	8,  // 2: zt.v1alpha1.RefreshCredentialResponse.credential:type_name -> zt.v1alpha1.CredentialStatus
+	8,  // 3: zt.v1alpha1.ListCredentialsResponse.credentials:type_name -> zt.v1alpha1.CredentialStatus
+	16, // 4: zt.v1alpha1.CredentialStatus.set_at:type_name -> google.protobuf.Timestamp
+	9,  // 5: zt.v1alpha1.CredentialStatus.holders:type_name -> zt.v1alpha1.CredentialHolder
+	9,  // 6: zt.v1alpha1.CredentialStatus.disconnected:type_name -> zt.v1alpha1.CredentialHolder
+	9,  // 7: zt.v1alpha1.WatchCredentialsRequest.held:type_name -> zt.v1alpha1.CredentialHolder
+	12, // 8: zt.v1alpha1.WatchCredentialsResponse.credentials:type_name -> zt.v1alpha1.CredentialValue
+	13, // 9: zt.v1alpha1.CredentialValue.oauth:type_name -> zt.v1alpha1.OAuthClient
+	14, // 10: zt.v1alpha1.CredentialValue.aws:type_name -> zt.v1alpha1.AWSKey
+	15, // 11: zt.v1alpha1.OAuthClient.parameters:type_name -> zt.v1alpha1.OAuthClient.ParametersEntry
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_credentials_proto_init() }
@@ -1164,7 +1275,7 @@ func file_zt_v1alpha1_credentials_proto_init() {
 	if File_zt_v1alpha1_credentials_proto != nil {
 		return
 	}
-	file_zt_v1alpha1_credentials_proto_msgTypes[10].OneofWrappers = []any{
+	file_zt_v1alpha1_credentials_proto_msgTypes[12].OneofWrappers = []any{
 		(*CredentialValue_Header)(nil),
 		(*CredentialValue_Oauth)(nil),
 		(*CredentialValue_Aws)(nil),
@@ -1175,7 +1286,7 @@ func file_zt_v1alpha1_credentials_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_credentials_proto_rawDesc), len(file_zt_v1alpha1_credentials_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -41,7 +41,7 @@ command displays a value.
 To see the documents themselves, run "ztctl get credentials".`,
 		Example: "  ztctl credential list",
 	}
-	cmd.AddCommand(a.newCredentialSet(), a.newCredentialUnset(), a.newCredentialList())
+	cmd.AddCommand(a.newCredentialSet(), a.newCredentialUnset(), a.newCredentialRefresh(), a.newCredentialList())
 	return cmd
 }
 
@@ -137,6 +137,26 @@ This command requires the editor role for the Credential's namespace.`,
 	return cmd
 }
 
+func (a runner) newCredentialRefresh() *cobra.Command {
+	var w proxywait.Options
+	cmd := &cobra.Command{
+		Use: "refresh NAMESPACE/NAME", Short: "Read the value of a Credential from Vault or Kubernetes now", Args: cobra.ExactArgs(1),
+		Long: `The servers read the source of a Credential every 30 seconds. refresh makes them
+read it now, and waits until every proxy that needs the value uses it. You can
+then revoke the previous value at its issuer.
+
+If the source cannot be read or has no usable value, refresh exits with code 1.
+If a proxy is disconnected or does not confirm the value in time, refresh exits
+with code 4.
+
+This command requires the editor role for the Credential's namespace.`,
+		Example: "  ztctl credential refresh shop/pay",
+		RunE:    func(cmd *cobra.Command, args []string) error { return a.refreshCredential(cmd.Context(), args[0], w) },
+	}
+	w.Flags(cmd)
+	return cmd
+}
+
 // credentialRef parses the name of a Credential. Its error does not quote the argument, which may be a secret.
 func (a runner) credentialRef(name string) (spec.Ref, error) {
 	ref, err := spec.ParseRef(name, a.Settings.Namespace)
@@ -225,6 +245,34 @@ func (a runner) unsetCredential(ctx context.Context, name string, o valueOptions
 			return err
 		}
 		return a.awaitHolders(ctx, c, o.wait, resp.Credential, false)
+	})
+}
+
+func (a runner) refreshCredential(ctx context.Context, name string, w proxywait.Options) error {
+	ref, err := a.credentialToChange(name)
+	if err != nil {
+		return err
+	}
+	return a.WithClient(func(c *client.Client) error {
+		resp, err := app.Mutate(ctx, a.App, c.RefreshCredential, &ztv1.RefreshCredentialRequest{Credential: ref.String()})
+		if err != nil {
+			return err
+		}
+		status := resp.Credential
+		if status.GetProblem() == "" {
+			if !resp.Changed {
+				a.Note("the servers already had the source's current value")
+			}
+			return a.awaitHolders(ctx, c, w, status, false)
+		}
+		kept := fmt.Sprintf("%s has no value", ref)
+		if status.Version > 0 {
+			kept = fmt.Sprintf("version %d of %s stays in use", status.Version, ref)
+		}
+		if err := a.printValueChange(status, "%s", kept); err != nil {
+			return err
+		}
+		return cli.WithHint(errors.New(app.Printable(status.Problem)), "%s", app.Printable(status.Hint))
 	})
 }
 

@@ -64,6 +64,7 @@ echo "$(wc -l <statuses) requests succeeded"
 step a value from Vault
 await prints "$(key CANARY-vault-1)" get http://files.test/
 vault kv put secret/shop/files key=CANARY-vault-2 >/dev/null
+prints "is stored" ztctl credential refresh shop/files
 await prints "$(key CANARY-vault-2)" get http://files.test/
 prints " 503 " get -i http://x.cdn.test/
 prints "does not authorize the host x.cdn.test" ztctl credential list
@@ -120,6 +121,7 @@ await prints " 503 " get -i http://other.test/
 apply "via: edge/out"
 await prints " 503 " get -i http://api.pay.test/
 vault kv delete secret/shop/files >/dev/null
+prints "does not exist" ztctl credential refresh shop/files
 await prints " 503 " get -i http://files.test/
 
 step done

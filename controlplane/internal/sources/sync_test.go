@@ -1,0 +1,200 @@
+package sources
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/controlplane/view"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/store/state"
+)
+
+var pay = spec.Ref{Namespace: "shop", Name: "pay"}
+
+// bed runs a Follower with a fake clock. The Credential shop/pay follows the Secret pay. Reads of other Secrets hang.
+type bed struct {
+	*Follower
+	t *testing.T
+
+	mu       sync.Mutex
+	state    *state.State
+	follower bool
+	secret   string
+	err      error // of each read
+	reads    int
+	problems map[string]string
+}
+
+func withBed(t *testing.T, test func(*testing.T, *bed)) {
+	synctest.Test(t, func(t *testing.T) {
+		b := &bed{t: t, state: state.New(), secret: "first", problems: map[string]string{}}
+		b.commit(&logv1.Entry{Op: &logv1.Entry_Init{Init: &logv1.Init{TrustDomain: "shop.example", ClusterId: "c", Admin: &logv1.Admin{Name: "root", Role: "admin"}}}})
+		b.follow("pay", "")
+		b.Follower = New(Config{
+			Secrets: b.read, Store: b.store, Views: view.NewCache(), Logger: slog.New(slog.DiscardHandler),
+			State:        func() (st *state.State) { b.locked(func() { st = b.state }); return st },
+			IsLeader:     func() (leads bool) { b.locked(func() { leads = !b.follower }); return leads },
+			Report:       func(credential, problem, _ string) { b.locked(func() { b.problems[credential] = problem }) },
+			Unrestricted: func(string, bool) {},
+		})
+		ctx, cancel := context.WithCancel(t.Context())
+		var running sync.WaitGroup
+		running.Go(func() { _ = b.Run(ctx) })
+		defer running.Wait()
+		defer cancel()
+		b.expect("the start", time.Second, 1, "first")
+		test(t, b)
+	})
+}
+
+func (b *bed) locked(f func()) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	f()
+}
+
+func (b *bed) commit(e *logv1.Entry) {
+	b.locked(func() {
+		e.Format, e.When = state.FormatOf(e), timestamppb.Now()
+		next, r := state.Apply(b.state, b.state.Index()+1, e)
+		if b.state = next; r.Err != nil {
+			b.t.Error(r.Err)
+		}
+	})
+}
+
+func (b *bed) current() (st *state.State) {
+	b.locked(func() { st = b.state })
+	return st
+}
+
+func (b *bed) apply(kind, namespace, name, body string, checks ...*logv1.CredentialCheck) {
+	docs, problems := spec.Parse([]spec.File{{Content: fmt.Appendf(nil,
+		"{apiVersion: ztmesh.dev/v1alpha1, kind: %s, metadata: {namespace: %s, name: %s}, spec: {%s}}", kind, namespace, name, body)}})
+	if len(docs) != 1 {
+		b.t.Fatal(problems)
+	}
+	lineage := b.current().Lineage()
+	b.commit(&logv1.Entry{Op: &logv1.Entry_Apply{Apply: &logv1.Apply{
+		Lineage: lineage[:], ValidatedAt: b.current().Revision(), Credentials: checks,
+		Puts: []*logv1.Put{{Key: &logv1.Key{Kind: kind, Namespace: namespace, Name: name}, Document: spec.Canonical(docs[0])}},
+	}}})
+}
+
+func (b *bed) follow(name, more string) {
+	b.apply("Credential", "shop", name, "hosts: [a.example], header: {name: x-key}, source: {kubernetes: {cluster: main, secret: "+name+"}}"+more)
+}
+
+func (b *bed) read(ctx context.Context, _, _, name string) (map[string][]byte, map[string]string, error) {
+	if name != pay.Name {
+		<-ctx.Done()
+		return nil, nil, ctx.Err()
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.reads++
+	return map[string][]byte{"key": []byte(b.secret)}, map[string]string{hostsAnnotation: "a.example"}, b.err
+}
+
+// store stores a value without encrypting it.
+func (b *bed) store(_ context.Context, req *ztv1.StoreCredentialRequest) error {
+	st := b.current()
+	if string(st.CredentialValue(req.Credential).GetSealed()) == string(req.Value) {
+		return nil
+	}
+	op := &logv1.PutCredential{Value: &logv1.CredentialValue{Credential: req.Credential, Sealed: req.Value, Binding: []byte("{}")}, Base: st.NamespaceRevision("shop")}
+	if len(st.SealedCredentialKey()) == 0 {
+		op.SealedKey = []byte("key")
+	}
+	b.commit(&logv1.Entry{Op: &logv1.Entry_PutCredential{PutCredential: op}})
+	return nil
+}
+
+// expect lets time pass. It then checks the number of reads since the previous call, and the stored value.
+func (b *bed) expect(event string, d time.Duration, reads int, value string) {
+	b.t.Helper()
+	time.Sleep(d)
+	synctest.Wait()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if got := string(b.state.CredentialValue(pay.String()).GetSealed()); b.reads != reads || got != value {
+		b.t.Errorf("%s after %s: got %d reads and the value %q, want %d and %q", d, event, b.reads, got, reads, value)
+	}
+	b.reads = 0
+}
+
+func TestPolling(t *testing.T) {
+	withBed(t, func(_ *testing.T, b *bed) {
+		b.locked(func() { b.secret = "second" })
+		b.apply("Workload", "shop", "web", "")
+		b.expect("a rotation and an unrelated change", 25*time.Second, 0, "first")
+		b.expect("that", 5*time.Second, 1, "second")
+		b.expect("the first poll", 2*time.Minute, 4, "second")
+	})
+}
+
+func TestChangesAreReadAtOnce(t *testing.T) {
+	withBed(t, func(t *testing.T, b *bed) {
+		b.follow("pay", ", rotateAfter: 700h")
+		b.expect("an edit", time.Second, 1, "first")
+		b.apply("Service", "shop", "pay", "external: {hosts: [a.example], port: 443, credential: pay}")
+		b.expect("a new destination", time.Second, 1, "first")
+		b.apply("Workload", "shop", "web", "", &logv1.CredentialCheck{
+			Credential: pay.String(), BindingHash: state.BindingHash(b.current().CredentialValue(pay.String())), Erase: "an edit that was undone",
+		})
+		b.expect("an erasure", time.Second, 1, "first")
+
+		b.locked(func() { b.follower, b.secret = true, "second" })
+		b.expect("the loss of leadership", time.Minute, 0, "first")
+		if _, _, err := b.Refresh(t.Context(), pay); !errors.Is(err, ErrNotFollowed) {
+			t.Errorf("refreshing on a follower: got %v, want ErrNotFollowed", err)
+		}
+		b.locked(func() { b.follower = false })
+		b.expect("an election", time.Second, 1, "second")
+
+		b.apply("Mesh", "mesh", "mesh", "trustDomain: shop.example, kubernetes: [{name: main, provider: main, podsBelongTo: {shop: bank}}]")
+		b.expect("the Mesh withdrew the source", time.Second, 0, "")
+	})
+}
+
+func TestRetries(t *testing.T) {
+	withBed(t, func(t *testing.T, b *bed) {
+		b.locked(func() { b.err = errors.New("unreachable") })
+		if problem, _, err := b.Refresh(t.Context(), pay); err != nil || !strings.HasSuffix(problem, "unreachable") {
+			t.Errorf("refreshing from an unreachable source: got %q, %v; want its error as the problem", problem, err)
+		}
+		b.expect("a failure", 16*time.Second, 5, "first") // after 0, 1, 3, 7 and 15 seconds
+		b.expect("five failures", 80*time.Second, 3, "first")
+		b.locked(func() { b.err, b.secret = nil, "second" })
+		b.expect("the recovery", 30*time.Second, 1, "second")
+		if problem := b.problems[pay.String()]; problem != "" {
+			t.Errorf("after the recovery: got the problem %q, want none", problem)
+		}
+	})
+}
+
+func TestRefreshOvertakesPolls(t *testing.T) {
+	withBed(t, func(t *testing.T, b *bed) {
+		for i := range 5 * concurrency {
+			b.follow(fmt.Sprint("slow-", i), "")
+		}
+		time.Sleep(2 * time.Minute)
+		b.locked(func() { b.secret, b.reads = "second", 0 })
+		began := time.Now()
+		if problem, _, err := b.Refresh(t.Context(), pay); problem != "" || err != nil || time.Since(began) > 0 {
+			t.Errorf("refreshing: got %q, %v after %s; want success without waiting", problem, err, time.Since(began))
+		}
+		b.expect("a refresh", 0, 1, "second")
+	})
+}
