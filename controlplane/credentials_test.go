@@ -352,6 +352,32 @@ func TestSetCredentialRejections(t *testing.T) {
 	}
 }
 
+// TestSourceWarning checks who sees that a source fails. The source is a Kubernetes cluster that the servers lack.
+func TestSourceWarning(t *testing.T) {
+	t.Parallel()
+	c := newCredentialCluster(t, 1)
+	const sourced = "{hosts: [a.example], header: {name: x-key}, source: {kubernetes: {cluster: east, secret: a}}}"
+	c.Submit(document("Credential", "shop", "a", sourced) + document("Credential", "shop", "b", sourced))
+	owner, stranger := c.addAdmin("sam", "editor", "shop"), c.addAdmin("eve", "editor", "other")
+	warnings := func(by *identity.KeyPair) []*ztv1.Warning {
+		resp := mesh.Retry(c.Mesh, "reading the status", func() (*ztv1.GetStatusResponse, error) {
+			return c.as(c.Servers[0], by).GetStatus(c.ctx(), &ztv1.GetStatusRequest{})
+		})
+		return slices.DeleteFunc(resp.Warnings, func(w *ztv1.Warning) bool { return w.Code != "source-failing" })
+	}
+	metric := func() float64 { return c.Servers[0].Metric(`zt_api_status_warnings{code="source-failing"`) }
+	c.Until("the metric counts a warning", func() bool { return metric() == 1 })
+	c.Until("one warning names both Credentials and the cause", func() bool {
+		got := warnings(owner)
+		return len(got) == 1 && got[0].Subject == "shop" && strings.Contains(got[0].Message, "(shop/a, shop/b)") && strings.Contains(got[0].Message, "--kubernetes east=")
+	})
+	if got := warnings(stranger); len(got) > 0 {
+		t.Errorf("another namespace's editor got the warnings %v, want none", got)
+	}
+	c.Submit(payCredential)
+	c.Until("the warning ends with its Credentials", func() bool { return metric() == 0 })
+}
+
 // TestCredentialsOverADS checks that only an agentless proxy with a grant gets a value in its xDS stream.
 func TestCredentialsOverADS(t *testing.T) {
 	t.Parallel()

@@ -279,7 +279,8 @@ func (s *Server) newSources(p *parts, views *view.Cache) (*sources.Follower, err
 	}
 	return sources.New(sources.Config{
 		Vault: client, Secrets: p.kubernetes.ReadSecret, State: p.raft.State, IsLeader: p.raft.IsLeader, Views: views,
-		Store: p.api.StoreOwnCredential, Report: p.values.Sources.Report, Unrestricted: p.values.Sources.Unrestricted, Logger: s.cfg.Logger,
+		Store: p.api.StoreOwnCredential, Report: p.values.Sources.Report, Unrestricted: p.values.Sources.Unrestricted,
+		Failing: p.values.Sources.Failing, Logger: s.cfg.Logger,
 	}), nil
 }
 

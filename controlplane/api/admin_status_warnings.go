@@ -23,7 +23,8 @@ import (
 func (s *Server) warnings(st *state.State, v *view.View, proxies []*ztv1.Proxy, certificates []publicCertificate, sees func(...string) bool) []*ztv1.Warning {
 	out := slices.Concat(s.rootWarnings(st, v), s.quotaWarnings(st, v), s.instanceWarnings(st), s.credentialWarnings(st, v), certificateWarnings(certificates),
 		unusableWarnings(st, v), routingWarnings(v, proxies), socketBalancingWarnings(proxies), s.cfg.Logins.Warnings(v), s.leaseWarnings(v, proxies),
-		gatewayWarnings(v, proxies), s.consentWarnings(v), s.expiryWarnings(v), s.networkWarnings(st, v, proxies, sees), s.addressWarnings(st, v))
+		gatewayWarnings(v, proxies), s.consentWarnings(v), s.expiryWarnings(v), s.networkWarnings(st, v, proxies, sees), s.addressWarnings(st, v),
+		s.sourceWarnings(v, sees))
 	slices.SortStableFunc(out, func(a, b *ztv1.Warning) int {
 		return cmp.Or(strings.Compare(a.Code, b.Code), strings.Compare(a.Subject, b.Subject))
 	})
@@ -81,6 +82,46 @@ func gatewayWarnings(v *view.View, proxies []*ztv1.Proxy) (out []*ztv1.Warning) 
 		}
 		return true
 	})
+	return out
+}
+
+const warnSourceFailing = "source-failing"
+
+// sourceWarnings returns a warning for each namespace and kind of source with Credentials that the leader cannot update,
+// so that an outage of Vault does not flood the status. The errors can describe a namespace's secrets, so the result
+// covers only the namespaces for which sees returns true.
+func (s *Server) sourceWarnings(v *view.View, sees func(...string) bool) (out []*ztv1.Warning) {
+	if s.cfg.Credentials == nil {
+		return nil
+	}
+	type failure struct {
+		credential, problem string
+		since               time.Time
+	}
+	groups := map[[2]string][]failure{}
+	v.Index.Credentials(func(c *policy.Credential) bool {
+		if since, problem := s.cfg.Credentials.Sources.Failure(c.Ref.String()); !since.IsZero() && sees(c.Ref.Namespace) {
+			key := [2]string{c.Ref.Namespace, c.Source.Kind}
+			groups[key] = append(groups[key], failure{c.Ref.String(), problem, since})
+		}
+		return true
+	})
+	for key, failures := range groups {
+		slices.SortFunc(failures, func(a, b failure) int { return strings.Compare(a.credential, b.credential) })
+		var names []string
+		for _, f := range failures {
+			names = append(names, f.credential)
+		}
+		first := failures[0]
+		out = append(out, &ztv1.Warning{
+			Code: warnSourceFailing, Subject: key[0],
+			Message: fmt.Sprintf("the servers cannot update %s (%s), so a rotation would not reach the proxies; %s has been failing since %s: %s",
+				phrase.Count(len(names), "credential", "credentials"), phrase.List(names, 3), first.credential, first.since.UTC().Format(time.RFC3339), first.problem),
+			Hint: fmt.Sprintf("repair the source or the servers' access to it, and run \"ztctl credential refresh %s\"; any stored value stays in use, "+
+				"and \"ztctl credential list -n %s\" shows each error", first.credential, key[0]),
+		})
+	}
+	slices.SortFunc(out, func(a, b *ztv1.Warning) int { return strings.Compare(a.Hint, b.Hint) })
 	return out
 }
 

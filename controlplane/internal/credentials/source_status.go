@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -15,6 +16,7 @@ import (
 type Sources struct {
 	mu       sync.Mutex
 	problems map[string]*ztv1.CredentialStatus // the elements are replaced, never modified
+	failing  map[string]time.Time
 }
 
 // Report records why this server cannot read the value of a Credential ("namespace/name"). An empty problem removes
@@ -26,6 +28,28 @@ func (s *Sources) Report(credential, problem, hint string) {
 // Unrestricted sets CredentialStatus.UnrestrictedSecret for a Credential.
 func (s *Sources) Unrestricted(credential string, unrestricted bool) {
 	s.update(credential, func(status *ztv1.CredentialStatus) { status.UnrestrictedSecret = unrestricted })
+}
+
+// Failing records since when a reported problem has kept a Credential's value from being updated. The zero time removes
+// the record.
+func (s *Sources) Failing(credential string, since time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if since.IsZero() {
+		delete(s.failing, credential)
+		return
+	}
+	if s.failing == nil {
+		s.failing = map[string]time.Time{}
+	}
+	s.failing[credential] = since
+}
+
+// Failure returns the time that Failing recorded for a Credential, or the zero time, and the latest problem.
+func (s *Sources) Failure(credential string) (since time.Time, problem string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.failing[credential], s.problems[credential].GetProblem()
 }
 
 func (s *Sources) update(credential string, edit func(*ztv1.CredentialStatus)) {

@@ -27,6 +27,12 @@ const (
 	readTimeout    = 10 * time.Second
 )
 
+// A source counts as failing after this many consecutive failures, if they span at least this time.
+const (
+	minFailures    = 3
+	minFailingTime = 10 * time.Second
+)
+
 // outcome is the result of reading a source once.
 type outcome struct {
 	problem, hint string // empty if the source's value is stored
@@ -45,6 +51,10 @@ type poller struct {
 	done   chan struct{}
 	wake   chan struct{}
 
+	// Only the poller's goroutine uses these fields.
+	failures     int // the number of consecutive failed reads
+	failingSince time.Time
+
 	mu       sync.Mutex
 	waiting  []chan<- outcome // the callers that wait for the next read
 	hasValue bool             // whether the last definite read stored a value
@@ -58,6 +68,7 @@ func (f *Follower) startPoller(ctx context.Context, c *policy.Credential) *polle
 		defer close(p.done)
 		p.run(ctx)
 		p.system.secrets.Add(-1)
+		f.cfg.Failing(p.ref.String(), time.Time{})
 		f.cfg.Report(p.ref.String(), "", "")
 		f.cfg.Unrestricted(p.ref.String(), false)
 	}()
@@ -177,7 +188,16 @@ func (p *poller) report(last, o outcome) {
 	default:
 		cfg.Logger.Warn("cannot use the source of a credential", "credential", credential, "problem", o.problem, "hint", o.hint)
 	}
+	if !o.failed {
+		p.failures = 0
+		cfg.Failing(credential, time.Time{})
+	} else if p.failures++; p.failures == 1 {
+		p.failingSince = time.Now()
+	}
 	cfg.Report(credential, o.problem, o.hint)
+	if p.failures >= minFailures && time.Since(p.failingSince) >= minFailingTime {
+		cfg.Failing(credential, p.failingSince)
+	}
 }
 
 // sync reads the source, and stores or withdraws the value.

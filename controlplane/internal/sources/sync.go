@@ -41,6 +41,9 @@ type Config struct {
 	Store func(context.Context, *ztv1.StoreCredentialRequest) error
 	// Report records why a Credential's source cannot be used. An empty problem removes the record.
 	Report func(credential, problem, hint string)
+	// Failing records since when a Credential's value cannot be updated, once the failure has outlasted the first
+	// retries. The zero time removes the record.
+	Failing func(credential string, since time.Time)
 	// Unrestricted records whether a Credential's Secret allows every header, OAuth client and AWS service.
 	Unrestricted func(credential string, unrestricted bool)
 	Logger       *slog.Logger

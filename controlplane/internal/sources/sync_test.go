@@ -34,6 +34,8 @@ type bed struct {
 	err      error // of each read
 	reads    int
 	problems map[string]string
+	failing  bool
+	warnings int // how often failing was set
 }
 
 func withBed(t *testing.T, test func(*testing.T, *bed)) {
@@ -47,6 +49,13 @@ func withBed(t *testing.T, test func(*testing.T, *bed)) {
 			IsLeader:     func() (leads bool) { b.locked(func() { leads = !b.follower }); return leads },
 			Report:       func(credential, problem, _ string) { b.locked(func() { b.problems[credential] = problem }) },
 			Unrestricted: func(string, bool) {},
+			Failing: func(_ string, since time.Time) {
+				b.locked(func() {
+					if b.failing = !since.IsZero(); b.failing {
+						b.warnings++
+					}
+				})
+			},
 		})
 		ctx, cancel := context.WithCancel(t.Context())
 		var running sync.WaitGroup
@@ -180,6 +189,46 @@ func TestRetries(t *testing.T) {
 		b.expect("the recovery", 30*time.Second, 1, "second")
 		if problem := b.problems[pay.String()]; problem != "" {
 			t.Errorf("after the recovery: got the problem %q, want none", problem)
+		}
+	})
+}
+
+func TestOnlyLastingFailuresWarn(t *testing.T) {
+	withBed(t, func(t *testing.T, b *bed) {
+		fail := func(d time.Duration) {
+			b.locked(func() { b.err = errors.New("unreachable") })
+			for range minFailures {
+				if _, _, err := b.Refresh(t.Context(), pay); err != nil {
+					t.Fatal(err)
+				}
+			}
+			time.Sleep(d)
+			synctest.Wait()
+		}
+		repair := func() {
+			b.locked(func() { b.err = nil })
+			time.Sleep(pollInterval)
+			synctest.Wait()
+		}
+		for range 3 {
+			fail(5 * time.Second)
+			repair()
+		}
+		if b.warnings > 0 {
+			t.Errorf("brief failures caused %d warnings, want none", b.warnings)
+		}
+		for name, end := range map[string]func(){"a repair": repair, "the loss of leadership": func() {
+			b.locked(func() { b.follower = true })
+			time.Sleep(time.Second)
+			synctest.Wait()
+		}} {
+			b.locked(func() { b.follower = false })
+			if fail(16 * time.Second); !b.failing {
+				t.Errorf("before %s: a lasting failure caused no warning", name)
+			}
+			if end(); b.failing {
+				t.Errorf("the warning outlasted %s", name)
+			}
 		}
 	})
 }
