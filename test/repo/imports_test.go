@@ -59,6 +59,7 @@ var table = map[string]row{
 	"internal/net/openid":        {},
 	"internal/net/protoprobe":    {},
 	"internal/net/reach":         {},
+	"internal/net/retryafter":    {},
 	"internal/net/tunnelconn":    {},
 	"internal/net/webclient":     {imports: []string{"internal/net/egressaddr"}},
 	"internal/net/wellknown":     {pure: true},
@@ -169,7 +170,7 @@ var table = map[string]row{
 	}},
 	"controlplane/internal/acme": {imports: []string{
 		"controlplane/fetch", "controlplane/internal/credentials", "controlplane/policy", "controlplane/spec",
-		"controlplane/view", "internal/certcheck", "internal/util/phrase", "internal/util/wait", "store/state",
+		"controlplane/view", "internal/certcheck", "internal/net/retryafter", "internal/util/phrase", "internal/util/wait", "store/state",
 	}},
 	"controlplane/internal/ca": {imports: []string{
 		"controlplane/apierr", "controlplane/cluster", "controlplane/datadir", "controlplane/jwtkeys", "controlplane/upstream",

@@ -5,11 +5,12 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"strconv"
 	"strings"
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"github.com/ztmesh/ztmesh/internal/net/retryafter"
 )
 
 // maxRetryAfter limits the delay that a CA can impose. It is the longest window of Let's Encrypt's rate limits.
@@ -46,7 +47,7 @@ func (t *transport) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, errors.Unwrap(err) // the outer client adds the method and the URL again
 	}
 	resp.Header.Del("Link") // package acmez would follow the links of a certificate without a limit
-	if resp.StatusCode == http.StatusTooManyRequests || resp.StatusCode == http.StatusServiceUnavailable {
+	if retryafter.Overloaded(resp) {
 		t.retryAt = retryAfter(resp, t.now())
 	}
 	if resp.StatusCode >= 300 && !strings.HasPrefix(resp.Header.Get("Content-Type"), "application/problem+json") {
@@ -59,12 +60,8 @@ func (t *transport) RoundTrip(req *http.Request) (*http.Response, error) {
 
 // retryAfter returns the time in a response's Retry-After header, or the zero time.
 func retryAfter(resp *http.Response, now time.Time) time.Time {
-	text := resp.Header.Get("Retry-After")
-	if seconds, err := strconv.ParseUint(text, 10, 64); err == nil {
-		return now.Add(time.Duration(min(seconds, uint64(maxRetryAfter/time.Second))) * time.Second)
-	}
-	if at, err := http.ParseTime(text); err == nil {
-		return now.Add(min(at.Sub(now), maxRetryAfter))
+	if delay, ok := retryafter.Delay(resp.Header, now, maxRetryAfter); ok {
+		return now.Add(delay)
 	}
 	return time.Time{}
 }
