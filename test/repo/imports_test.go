@@ -56,7 +56,7 @@ var table = map[string]row{
 	"internal/net/egressaddr":    {pure: true},
 	"internal/net/hostaddr":      {},
 	"internal/net/jwtscan":       {pure: true},
-	"internal/net/openid":        {},
+	"internal/net/openid":        {imports: []string{"internal/net/retryafter", "internal/util/wait"}},
 	"internal/net/protoprobe":    {},
 	"internal/net/reach":         {},
 	"internal/net/retryafter":    {},

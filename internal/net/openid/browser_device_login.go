@@ -63,7 +63,7 @@ type metadata struct {
 
 // Token runs the login flow and returns the user's ID token. It waits for the user until ctx is done.
 func (l Login) Token(ctx context.Context) (string, error) {
-	client := &http.Client{Timeout: timeout}
+	client := patientClient(http.DefaultTransport, l.Tell)
 	m, err := discover(ctx, client, l.Issuer)
 	if err != nil {
 		return "", fmt.Errorf("identity provider %s: %w", l.Issuer, err)
