@@ -18,6 +18,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/fetch"
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/net/retryafter"
 )
 
 const (
@@ -62,6 +63,7 @@ type keySet struct {
 	fetched time.Time         // time of the last successful fetch
 	tried   time.Time         // time of the last attempt
 	failure error             // error from the last attempt
+	pause   time.Duration     // that the provider asked for in the last attempt
 }
 
 // setOf returns a provider's cached key set. It starts a new set if the provider's URL or CA has changed.
@@ -77,8 +79,8 @@ func (v *Verifier) setOf(p *policy.Provider) *keySet {
 }
 
 // keysOf returns an identity provider's keys. It fetches the keys if the cache is stale or the caller
-// requests newer keys. Fetches are at least fetchPause apart. If a fetch fails, the cached keys remain in
-// use.
+// requests newer keys. Fetches are at least fetchPause apart, and honor Retry-After. If a fetch fails, the
+// cached keys remain in use.
 func (v *Verifier) keysOf(ctx context.Context, ix *policy.Index, p *policy.Provider, newer bool) ([]jose.JSONWebKey, error) {
 	if p.KeysURI == "" {
 		return parseKeys([]byte(p.InlineKeys))
@@ -91,11 +93,11 @@ func (v *Verifier) keysOf(ctx context.Context, ix *policy.Index, p *policy.Provi
 		return nil, ctx.Err()
 	}
 	now := v.cfg.Now()
-	if (newer || now.Sub(s.fetched) >= keysLifetime) && now.Sub(s.tried) >= fetchPause {
-		s.tried = now
+	if (newer || now.Sub(s.fetched) >= keysLifetime) && now.Sub(s.tried) >= max(fetchPause, s.pause) {
+		s.tried, s.pause = now, 0
 		// Ignore this caller's cancellation during the fetch, because other callers are waiting for the same
 		// keys.
-		keys, err := s.fetch(context.WithoutCancel(ctx), v.client(ix, p))
+		keys, err := s.fetch(context.WithoutCancel(ctx), v.client(ix, p), now)
 		result := "fetched"
 		if s.failure = err; err == nil {
 			s.keys, s.fetched = keys, now
@@ -125,8 +127,8 @@ func (v *Verifier) client(ix *policy.Index, p *policy.Provider) *http.Client {
 	return client
 }
 
-// fetch downloads the keys.
-func (s *keySet) fetch(ctx context.Context, client *http.Client) ([]jose.JSONWebKey, error) {
+// fetch downloads the keys, and records the pause that the provider asks for.
+func (s *keySet) fetch(ctx context.Context, client *http.Client, now time.Time) ([]jose.JSONWebKey, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.uri, nil)
 	if err != nil {
 		return nil, err
@@ -137,6 +139,7 @@ func (s *keySet) fetch(ctx context.Context, client *http.Client) ([]jose.JSONWeb
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
+		s.pause = retryafter.Pause(resp, now)
 		return nil, fmt.Errorf("%s returned %s", s.uri, resp.Status)
 	}
 	text, err := io.ReadAll(resp.Body)

@@ -288,6 +288,17 @@ func TestFetchedKeys(t *testing.T) {
 	at = at.Add(time.Hour)
 	step("provider down", second, true, 1)
 	step("provider still down", second, true, 0)
+	p.serve(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Retry-After", "3600")
+		w.WriteHeader(http.StatusTooManyRequests)
+	})
+	at = at.Add(time.Minute)
+	step("provider asks for a pause", second, true, 1)
+	p.serveText(jwks(t, first))
+	at = at.Add(4 * time.Minute)
+	step("during the pause", second, true, 0)
+	at = at.Add(time.Minute)
+	step("after the longest pause", first, true, 1)
 }
 
 // TestKeysNotFetched checks that invalid responses are rejected, and that connecting to a reserved address

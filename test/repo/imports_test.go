@@ -256,7 +256,7 @@ var table = map[string]row{
 		"controlplane/policy", "controlplane/spec", "controlplane/view", "internal/certcheck", "internal/util/wait",
 		"store/state",
 	}},
-	"controlplane/tokens":  {imports: []string{"controlplane/fetch", "controlplane/policy", "controlplane/spec"}},
+	"controlplane/tokens":  {imports: []string{"controlplane/fetch", "controlplane/policy", "controlplane/spec", "internal/net/retryafter"}},
 	"controlplane/traffic": {pure: true, imports: []string{"controlplane/policy", "controlplane/spec"}},
 	"controlplane/upstream": {imports: []string{
 		"controlplane/internal/vault", "identity", "internal/certcheck", "internal/disk/privatefile",
