@@ -134,3 +134,36 @@ func TestMaxUncheckedWithoutIssuer(t *testing.T) {
 	w.awaitRechecks("anna", 10) // longer than the limit
 	w.isValid(wikiURL, healthy)
 }
+
+// TestProviderPause checks that one Retry-After holds back the rechecks of all logins, but neither delays nor ends a login.
+func TestProviderPause(t *testing.T) {
+	t.Parallel()
+	w := loginWorld{edgetest.New(t, edgetest.Config{
+		Provider:  demoidp.Config{Users: []demoidp.User{edgetest.User("later", "staff")}},
+		Documents: map[string]string{"EdgeGateway edge/public": edgetest.GatewaySpec("client: edge, recheck: 1s")},
+	}).Start(1), t}
+	var refreshes atomic.Int32
+	throttle := func(seconds string) {
+		w.Provider.FailIf(demoidp.Token, func(r *http.Request) bool { return r.PostForm.Has("refresh_token") }, func(rw http.ResponseWriter, _ *http.Request) {
+			refreshes.Add(1)
+			rw.Header().Set("Retry-After", seconds)
+			rw.WriteHeader(http.StatusTooManyRequests)
+		})
+	}
+	_, anna := w.loggedIn("anna")
+	throttle("2")
+	w.Until("the provider asks for a short pause", func() bool { return refreshes.Load() > 0 })
+	w.Provider.Heal()
+	w.awaitRechecks("anna", 2)
+
+	refreshes.Store(0)
+	throttle("300")
+	w.awaitWarning("login-unchecked", "asked for a pause")
+	_, later := w.loggedIn("later")
+	w.awaitWarning("login-unchecked", "2 logins")
+	w.lasts(anna)
+	w.lasts(later)
+	if got := refreshes.Load(); got != 1 {
+		t.Errorf("the provider got %d refreshes, want only the one that started the pause", got)
+	}
+}

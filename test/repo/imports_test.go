@@ -200,7 +200,7 @@ var table = map[string]row{
 		"internal/util/phrase", "internal/util/wait", "internal/wire/trafficstats", "xds",
 	}},
 	"controlplane/internal/oidcclient": {imports: []string{
-		"internal/secret", "internal/util/phrase", "internal/util/wait",
+		"internal/net/retryafter", "internal/secret", "internal/util/phrase", "internal/util/wait",
 	}},
 	"controlplane/internal/quota":   {pure: true, imports: []string{"controlplane/spec", "store/state"}},
 	"controlplane/internal/sockets": {pure: true, imports: []string{"controlplane/policy"}},

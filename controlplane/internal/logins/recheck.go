@@ -40,6 +40,12 @@ func retryDelay(failures int, interval time.Duration) time.Duration {
 	return jitter(wait.Backoff{First: firstRetry, Max: min(longestRetry, interval)}.Delay(failures))
 }
 
+// pauseDelay returns the time until the next recheck, given the rest of the provider's pause. The rechecks resume soon
+// after the pause, because maxUnchecked keeps counting, but not all at once. The delay is at most one interval (see isDue).
+func pauseDelay(rest, interval time.Duration) time.Duration {
+	return min(rest+wait.Jitter(min(longestRetry, interval)/3, 1), interval)
+}
+
 // runRechecks visits each session when it is due. It waits for the running rechecks before it returns, because
 // abandoning one could lose a refresh token that the provider has already replaced.
 func (m *Manager) runRechecks(ctx context.Context) error {
@@ -214,6 +220,9 @@ func (m *Manager) record(st *state.State, g *gateway, asked entry, result verdic
 		case result.failure != nil:
 			e.failures++
 			e.Problem, e.due = strings.ToValidUTF8(result.failure.Error(), "?"), m.cfg.Now().Add(retryDelay(e.failures, interval))
+			if pause, ok := errors.AsType[*oidcclient.PauseError](result.failure); ok {
+				e.due = m.cfg.Now().Add(pauseDelay(pause.Until.Sub(m.cfg.Now()), interval))
+			}
 		default:
 			claims := g.encodeClaims(result.claims)
 			write = write || !bytes.Equal(claims, e.Claims)
@@ -255,6 +264,9 @@ func (m *Manager) ask(ctx context.Context, st *state.State, g *gateway, e entry)
 func (m *Manager) refresh(ctx context.Context, st *state.State, g *gateway, e entry) verdict {
 	if e.GetRefreshToken() == "" {
 		return verdict{failure: errNoRefreshToken}
+	}
+	if err := m.client(g).Paused(); err != nil {
+		return verdict{failure: err}
 	}
 	client, err := m.authenticatedClient(ctx, st, g)
 	if err != nil {

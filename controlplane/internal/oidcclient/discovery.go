@@ -54,6 +54,8 @@ type entry struct {
 	failure  error         // the result of the last fetch
 	fetching chan struct{} // closed when the current fetch ends; nil if there is none
 
+	pausedUntil time.Time // see PauseError
+
 	posts map[string]*atomic.Bool // by client ID: whether to try client_secret_post first
 }
 
@@ -70,11 +72,12 @@ func (c Client) entry() *entry {
 }
 
 // Metadata returns the provider's discovery document. It waits for the provider only until one fetch has succeeded.
-// After that, it refreshes the document in the background, and keeps the old document if the refresh fails.
+// After that, it refreshes the document in the background, and keeps the old document if the refresh fails. It
+// starts no fetch during a pause.
 func (c Client) Metadata(ctx context.Context) (*Metadata, error) {
 	c.Cache.mu.Lock()
 	e, now := c.entry(), c.Now()
-	if e.fetching == nil && now.Sub(e.fetched).Abs() >= metadataLifetime && now.Sub(e.tried).Abs() >= fetchPause {
+	if e.fetching == nil && !now.Before(e.pausedUntil) && now.Sub(e.fetched).Abs() >= metadataLifetime && now.Sub(e.tried).Abs() >= fetchPause {
 		e.fetching = make(chan struct{})
 		go c.update(context.WithoutCancel(ctx), e) // other callers may wait for the same fetch
 	}

@@ -8,6 +8,8 @@ import (
 	"net/url"
 	"strings"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/net/retryafter"
 )
 
 const (
@@ -19,6 +21,7 @@ const (
 type response struct {
 	status int
 	body   []byte
+	pause  time.Duration // that the provider asks for
 }
 
 // send sends a GET request, or a POST request if there is a form. The endpoint's name appears in errors.
@@ -47,11 +50,12 @@ func (c Client) send(ctx context.Context, name, address, authorization string, f
 		return response{}, unreachable(name, err)
 	}
 	defer resp.Body.Close()
-	body, err := io.ReadAll(http.MaxBytesReader(nil, resp.Body, maxBody))
-	if err != nil {
+	out := response{status: resp.StatusCode, pause: retryafter.Pause(resp, c.Now())}
+	c.pause(out)
+	if out.body, err = io.ReadAll(http.MaxBytesReader(nil, resp.Body, maxBody)); err != nil {
 		return response{}, unreachable(name, err)
 	}
-	return response{resp.StatusCode, body}, nil
+	return out, nil
 }
 
 // unreachable returns the error for a request without a complete response.

@@ -43,7 +43,7 @@ func FuzzTokenResponse(f *testing.F) {
 	f.Add(400, []byte(`{"error": "invalid_request", "error_description": "Refresh token expired."}`), true)
 	f.Add(401, []byte(`{"error": "invalid_client"}`), false)
 	f.Fuzz(func(t *testing.T, status int, body []byte, refresh bool) {
-		login, err := offlineClient().parseTokens(response{status, body}, refresh)
+		login, err := offlineClient().parseTokens(response{status: status, body: body}, refresh)
 		if err != nil {
 			checkError(t, err)
 		}
