@@ -147,9 +147,11 @@ func (h *Holder) fetch(ctx context.Context, config *clientcredentials.Config, c 
 	}
 	lifetime := min(lifetimeOf(token), maxLifetime)
 	expires := started.Add(lifetime - min(lifetime/10, maxMargin))
+	otherType := slices.IndexFunc(otherTokenTypes, func(name string) bool { return strings.EqualFold(name, token.TokenType) })
 	switch {
-	case token.Type() != "Bearer":
-		return value{}, errors.New("the token endpoint returned a token whose type is not Bearer")
+	case otherType >= 0:
+		return value{}, fmt.Errorf("the token endpoint returned a token of the type %s, which is not a bearer token; "+
+			"configure the client at the provider to receive bearer tokens", otherTokenTypes[otherType])
 	case len(token.AccessToken) > maxToken || strings.ContainsFunc(token.AccessToken, unprintable):
 		return value{}, errors.New("the token endpoint returned a token that cannot be sent in a header")
 	case remaining(expires) <= 0:
@@ -157,6 +159,10 @@ func (h *Holder) fetch(ctx context.Context, config *clientcredentials.Config, c 
 	}
 	return value{header: []byte("Bearer " + token.AccessToken), expires: expires}, nil
 }
+
+// otherTokenTypes lists the types that are known not to be bearer tokens. Any other type is accepted, because vendors have
+// their own names for bearer tokens, such as Apigee's BearerToken.
+var otherTokenTypes = []string{"DPoP", "MAC", "PoP", "N_A"}
 
 // lifetimeOf returns how long a new token is valid. If the response has no expires_in, it uses a JWT's exp claim.
 func lifetimeOf(token *oauth2.Token) time.Duration {

@@ -76,7 +76,10 @@ func TestTokenEndpointFails(t *testing.T) {
 		"status 400; check":    respond(400, `{"error": "CANARY1"}`),
 		"not followed":         respond(307, ""),
 		"no access token":      respond(200, "<html>CANARY1"),
-		"not Bearer":           respond(200, `{"access_token": "x", "token_type": "CANARY1"}`),
+		"type DPoP":            respond(200, `{"access_token": "x", "token_type": "dpop"}`),
+		"type MAC":             respond(200, `{"access_token": "x", "token_type": "mac"}`),
+		"type PoP":             respond(200, `{"access_token": "x", "token_type": "pop"}`),
+		"type N_A":             respond(200, `{"access_token": "x", "token_type": "N_A"}`),
 		"sent in a header":     respond(200, `{"access_token": "x\r\ny: z"}`),
 		"already expired":      respond(200, `{"access_token": "x", "expires_in": -1}`),
 	} {
@@ -122,4 +125,19 @@ func TestOAuthRotation(t *testing.T) {
 		b.want(b.subscribe("second"), "")
 		b.want(first, "")
 	})
+}
+
+func TestVendorTokenTypes(t *testing.T) {
+	for _, name := range []string{"BearerToken", "bearer", "JWT", "access_token", ""} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newBed(t)
+			b.endpoint = respond(200, fmt.Sprintf(`{"access_token": "x", "token_type": %q, "expires_in": "1799"}`, name))
+			envoy := b.subscribe("first")
+			b.list("a", oauth(1, "first"))
+			b.want(envoy, "Bearer x")
+			if got, want := time.Until(b.Status()[0].Expires), 1799*time.Second-maxMargin; got != want {
+				t.Errorf("a token of the type %q is used for %v, want %v", name, got, want)
+			}
+		})
+	}
 }
