@@ -279,7 +279,7 @@ var table = map[string]row{
 		"agent/intercept", "agent/internal/connections", "agent/internal/datadir", "agent/internal/envoyproc",
 		"agent/internal/hostnet", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi",
 		"identity", "internal/disk/files", "internal/disk/privatefile", "internal/disk/textfile", "internal/failpoint",
-		"internal/net/bearer", "internal/net/egressaddr", "internal/net/jwtscan", "internal/net/reach",
+		"internal/net/bearer", "internal/net/egressaddr", "internal/net/jwtscan", "internal/net/reach", "internal/net/retryafter",
 		"internal/net/webclient", "internal/preflight", "internal/util/broadcast", "internal/util/fair",
 		"internal/util/phrase", "internal/util/wait", "internal/version", "internal/wire/heaplimit", "internal/wire/leasecall",
 		"internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/trafficstats", "xds", "xds/serve",

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"golang.org/x/oauth2/clientcredentials"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/ztmesh/ztmesh/internal/net/retryafter"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -46,6 +48,8 @@ type source struct {
 	token   value
 	tried   bool   // the first request has finished
 	problem string // why the last request failed
+
+	pausedUntil time.Time // the end of the pause that the token endpoint has asked for
 }
 
 // supplies reports whether an entry gets its tokens from s.
@@ -59,6 +63,7 @@ func (h *Holder) syncSources(ctx context.Context) {
 			wanted[e.credential] = e.latest
 		}
 	}
+	previous := maps.Clone(h.sources)
 	for credential, s := range h.sources {
 		if v := wanted[credential]; v.GetVersion() != s.version || !proto.Equal(v.GetOauth(), s.client) {
 			s.stop()
@@ -69,6 +74,9 @@ func (h *Holder) syncSources(ctx context.Context) {
 		if h.sources[credential] == nil {
 			ctx, stop := context.WithCancel(ctx)
 			s := &source{version: v.GetVersion(), client: v.GetOauth(), stop: stop}
+			if p := previous[credential]; p != nil && p.client.GetTokenUrl() == s.client.GetTokenUrl() && remaining(p.pausedUntil) > 0 {
+				s.tried, s.problem, s.pausedUntil = true, p.problem, p.pausedUntil // a new secret does not end a pause
+			}
 			h.sources[credential] = s
 			h.tasks.Go(func() { h.refresh(ctx, credential, s) })
 		}
@@ -96,22 +104,35 @@ func (h *Holder) refresh(ctx context.Context, credential string, s *source) {
 		config.EndpointParams.Set(name, v)
 	}
 	backoff := wait.Backoff{First: firstRetry, Max: maxRetry}
-	for ctx.Err() == nil {
+	// The instances of a workload must not all refresh at the same time, so each delay has a random part.
+	for h.sleepUntil(ctx, h.endOfPause(s)); ctx.Err() == nil; h.sleepUntil(ctx, h.endOfPause(s)) {
 		token, err := h.fetch(ctx, config, s.client)
 		h.update(func() {
 			if ctx.Err() == nil {
 				h.record(credential, s, token, err)
 			}
 		})
-		delay := backoff.Next()
-		if err == nil {
-			delay = max(remaining(token.expires)*2/3, firstRetry)
-			backoff.Reset()
+		if err != nil {
+			h.sleepUntil(ctx, time.Now().Add(wait.Jitter(backoff.Next(), 0.25)))
+			continue
 		}
-		// The instances of a workload must not all refresh at the same time.
-		for next := time.Now().Add(wait.Jitter(delay, 0.25)); remaining(next) > 0 && ctx.Err() == nil; {
-			_ = wait.Sleep(ctx, min(remaining(next), maxRetry))
-		}
+		backoff.Reset()
+		h.sleepUntil(ctx, time.Now().Add(wait.Jitter(max(remaining(token.expires)*2/3, firstRetry), 0.25)))
+	}
+}
+
+// endOfPause returns the earliest time for a source's next token request.
+func (h *Holder) endOfPause(s *source) time.Time {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return s.pausedUntil
+}
+
+// sleepUntil waits until a deadline passes or ctx is canceled. It sleeps in short steps, because timers do not advance
+// while the host is suspended.
+func (*Holder) sleepUntil(ctx context.Context, deadline time.Time) {
+	for remaining(deadline) > 0 && ctx.Err() == nil {
+		_ = wait.Sleep(ctx, min(remaining(deadline), maxRetry))
 	}
 }
 
@@ -119,6 +140,9 @@ func (h *Holder) refresh(ctx context.Context, credential string, s *source) {
 func (h *Holder) record(credential string, s *source, token value, err error) {
 	before := s.problem
 	s.tried, s.problem = true, ""
+	if overload, ok := errors.AsType[*overloadError](err); ok {
+		s.pausedUntil = time.Now().Add(overload.pause + wait.Jitter(overload.pause/20, 1))
+	}
 	if err != nil {
 		if s.problem = printable("the agent cannot get an access token: " + err.Error()); before == "" {
 			h.cfg.Logger.Error("a token request has failed", "credential", credential, "error", s.problem)
@@ -140,8 +164,13 @@ func (h *Holder) fetch(ctx context.Context, config *clientcredentials.Config, c 
 		return value{}, err
 	}
 	client.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	guard := &overloadGuard{next: client.Transport}
+	client.Transport = guard
 	started := time.Now()
 	token, err := config.Token(context.WithValue(ctx, oauth2.HTTPClient, client))
+	if guard.err != nil {
+		return value{}, guard.err
+	}
 	if err != nil {
 		return value{}, explain(err)
 	}
@@ -163,6 +192,39 @@ func (h *Holder) fetch(ctx context.Context, config *clientcredentials.Config, c 
 // otherTokenTypes lists the types that are known not to be bearer tokens. Any other type is accepted, because vendors have
 // their own names for bearer tokens, such as Apigee's BearerToken.
 var otherTokenTypes = []string{"DPoP", "MAC", "PoP", "N_A"}
+
+// An overloadError describes a response with status 429 or 503.
+type overloadError struct {
+	status int
+	pause  time.Duration
+}
+
+func (e *overloadError) Error() string {
+	text := fmt.Sprintf("the token endpoint responded with status %d", e.status)
+	if e.pause > 0 {
+		text += fmt.Sprintf(", so the agent waits for %s as requested", e.pause.Round(time.Second))
+	}
+	return text
+}
+
+// An overloadGuard sends no further request once the token endpoint is overloaded. Package oauth2 would repeat the request
+// at once with another authentication method.
+type overloadGuard struct {
+	next http.RoundTripper
+	err  *overloadError
+}
+
+// RoundTrip implements http.RoundTripper.
+func (g *overloadGuard) RoundTrip(req *http.Request) (*http.Response, error) {
+	if g.err != nil {
+		return nil, errors.Join(g.err, req.Body.Close())
+	}
+	resp, err := g.next.RoundTrip(req)
+	if err == nil && retryafter.Overloaded(resp) {
+		g.err = &overloadError{resp.StatusCode, retryafter.Pause(resp, time.Now())}
+	}
+	return resp, err
+}
 
 // lifetimeOf returns how long a new token is valid. If the response has no expires_in, it uses a JWT's exp claim.
 func lifetimeOf(token *oauth2.Token) time.Duration {

@@ -80,6 +80,7 @@ func TestTokenEndpointFails(t *testing.T) {
 		"type MAC":             respond(200, `{"access_token": "x", "token_type": "mac"}`),
 		"type PoP":             respond(200, `{"access_token": "x", "token_type": "pop"}`),
 		"type N_A":             respond(200, `{"access_token": "x", "token_type": "N_A"}`),
+		"status 429":           respond(429, "CANARY1"),
 		"sent in a header":     respond(200, `{"access_token": "x\r\ny: z"}`),
 		"already expired":      respond(200, `{"access_token": "x", "expires_in": -1}`),
 	} {
@@ -138,6 +139,36 @@ func TestVendorTokenTypes(t *testing.T) {
 			if got, want := time.Until(b.Status()[0].Expires), 1799*time.Second-maxMargin; got != want {
 				t.Errorf("a token of the type %q is used for %v, want %v", name, got, want)
 			}
+		})
+	}
+}
+
+// TestRetryAfter checks that nothing shortens a pause: neither the search for an authentication method nor a new secret.
+func TestRetryAfter(t *testing.T) {
+	for _, tt := range []struct {
+		status int
+		header string
+		pause  time.Duration
+	}{{429, "60", time.Minute}, {503, "Sat, 01 Jan 2000 00:02:00 GMT", 2 * time.Minute}, {429, "86400", 5 * time.Minute}} {
+		synctest.Test(t, func(t *testing.T) {
+			b, requests := newBed(t), 0
+			b.endpoint = func(w http.ResponseWriter, _ *http.Request) {
+				if requests++; requests == 1 {
+					w.Header().Set("Retry-After", tt.header)
+					w.WriteHeader(tt.status)
+				}
+				fmt.Fprint(w, `{"access_token": "x"}`)
+			}
+			envoy := b.subscribe("first")
+			b.list("a", oauth(1, "first"))
+			b.pass(time.Second)
+			b.list("a", oauth(2, "first"))
+			b.pass(tt.pause - 2*time.Second)
+			b.want(envoy, "")
+			b.wantStatus(0, fmt.Sprintf("status %d, so the agent waits for %v", tt.status, tt.pause))
+			b.pass(time.Second + tt.pause/20)
+			b.want(envoy, "Bearer x")
+			b.wantStatus(2, "")
 		})
 	}
 }
