@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -10,8 +11,10 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/agent/internal/credentials"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/internal/net/egressaddr"
 	"github.com/ztmesh/ztmesh/internal/net/webclient"
+	"github.com/ztmesh/ztmesh/internal/util/wait"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -21,14 +24,16 @@ type CredentialStatus struct {
 	Version    uint64 `json:"version"`    // the version that the proxy uses, or 0 if it has no value
 	// Expires is when the proxy stops using its current OAuth access token. It is omitted for other types.
 	Expires time.Time `json:"expires,omitzero"`
-	Problem string    `json:"problem,omitempty"` // why the proxy does not use the newest version
+	Problem string    `json:"problem,omitempty"` // why the proxy does not use the newest version, or why its tokens fail
+	// TokensRevoked is true if the proxy's OAuth access tokens repeatedly work at first and are then rejected.
+	TokensRevoked bool `json:"tokensRevoked,omitempty"`
 }
 
 // newCredentials returns the holder of the instance's credentials.
 func (a *Agent) newCredentials() *credentials.Holder {
 	return credentials.New(credentials.Config{
 		Servers: a.reportServers, Preferred: func() string { return a.relay.Server() }, Connect: a.connect, Lifetime: a.svidLifetime,
-		LastContact: a.lastContact, TokenClient: a.tokenClient, Prepare: a.limitEnvoyLog, Logger: a.log,
+		LastContact: a.lastContact, TokenClient: a.tokenClient, FlushCounts: a.flushCounts, Prepare: a.limitEnvoyLog, Logger: a.log,
 	})
 }
 
@@ -46,6 +51,17 @@ func (a *Agent) credentialStatus() (out []CredentialStatus) {
 		out = append(out, CredentialStatus(s))
 	}
 	return out
+}
+
+// flushCounts makes Envoy send its traffic counts, and gives them a moment to arrive.
+func (a *Agent) flushCounts(ctx context.Context) error {
+	const timeout, arrival = 2 * time.Second, 200 * time.Millisecond
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if err := a.eachEnvoy(func(envoy *envoyproc.Admin) error { return envoy.Flush(limited) }); err != nil {
+		return err
+	}
+	return wait.Sleep(ctx, arrival)
 }
 
 // tokenClient returns the HTTP client for an OAuth token endpoint.

@@ -58,6 +58,7 @@ func (a *Agent) count(f trafficstats.Flush) {
 	a.reporter.Add(f)
 	a.traffic.Add(f.Samples)
 	a.health.Record(f)
+	a.secrets.credentials.Count(f.Samples)
 	a.savedCounts.Changed()
 }
 

@@ -65,6 +65,9 @@ func (b *builder) externalClusters(e *Egress) {
 			if e.Protocol.IsHTTP() {
 				c := b.serviceCluster(e, e.requestCluster(host, port), e.requestServer(host, port))
 				b.addCredential(c, e)
+				if e.Credential != nil && e.Credential.Type == OAuthCredential {
+					b.reportRejectedTokens(c, CredentialSecretName(e.Credential.Name, e.Credential.Binding))
+				}
 				b.add(c.Name, c)
 			}
 			if e.forwardsConnections() {

@@ -36,7 +36,7 @@ func (b *builder) logConnectFailures(proxy *tcpproxyv3.TcpProxy) {
 }
 
 // logRequestFailures is logConnectFailures for a connection manager. Of the successful requests, it reports only those
-// that waited for a new connection and a sample of the others.
+// that waited for a new connection and a sample of the others. It also reports the rejected access tokens.
 func (b *builder) logRequestFailures(hcm *hcmv3.HttpConnectionManager) {
 	if !b.agentCollectsEgress() {
 		return
@@ -44,9 +44,9 @@ func (b *builder) logRequestFailures(hcm *hcmv3.HttpConnectionManager) {
 	hcm.AccessLog = append(hcm.AccessLog, b.failureLog(allFilters(
 		// Calls within the mesh have no result, so this cheap check rules them out.
 		rbacResult(RBACStatPrefix+"enforced_engine_result", "allowed"),
-		anyFilter(connectFailed(), sampled(), b.celFilter(`upstream.cx_pool_ready_duration > duration('50us')`)),
+		anyFilter(connectFailed(), sampled(), b.tokenRejected(), b.celFilter(`upstream.cx_pool_ready_duration > duration('50us')`)),
 		b.celFilter(toExternal),
-	), upstreamCluster, customTag(authorityTag, "%REQ(:AUTHORITY)%")))
+	), upstreamCluster, append(tokenTags(), customTag(authorityTag, "%REQ(:AUTHORITY)%"))...))
 }
 
 // ForwardProxyFailures is the FailureQuery.Service of the tunnels that the forward proxy did not open. The tunnels of

@@ -54,6 +54,10 @@ func (w *trace) checkCredential() {
 			return fault{}
 		}
 		h := status.Holders[at]
+		if h.Version >= status.Version {
+			w.add("credential", note, "", "instance %s has a problem with %s: %s", i.Instance, name, h.Problem)
+			return fault{}
+		}
 		if h.Version != 0 {
 			w.add("credential", note, "", "instance %s still uses an older value of %s: %s", i.Instance, name, h.Problem)
 			return fault{}

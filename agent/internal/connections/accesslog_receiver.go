@@ -36,6 +36,8 @@ type Options struct {
 	NameOf func(netip.Addr) string
 	// OnOutgoing, which may be nil, receives the calls in xds.EgressLog, each with the application's end of its connection.
 	OnOutgoing func(application netip.AddrPort, o xds.Outgoing)
+	// OnRejectedToken receives the requests whose OAuth access tokens an external server has rejected.
+	OnRejectedToken func(xds.RejectedToken)
 	// CountBytes receives each entry, and reports whether the entry belongs to xds.BytesLog.
 	CountBytes func(*accesslogdatav3.TCPAccessLogEntry) bool
 	// CloseShed, which may be nil, receives each batch of entries (see xds.ReadShedConnection).
@@ -108,6 +110,9 @@ func (m *Monitor) record(e *accesslogdatav3.TCPAccessLogEntry) {
 			m.options.OnOutgoing(application, o)
 		}
 	case m.failures.record(e, m.options.Now()):
+		if r, ok := xds.ReadRejectedToken(e.GetCommonProperties()); ok {
+			m.options.OnRejectedToken(r)
+		}
 	case m.refused.record(e):
 	default:
 		m.inbound.record(e.GetCommonProperties())

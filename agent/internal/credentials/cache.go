@@ -43,6 +43,8 @@ type Config struct {
 	LastContact func() time.Time
 	// TokenClient returns the HTTP client for a token endpoint.
 	TokenClient func(*ztv1.OAuthClient) (*http.Client, error)
+	// FlushCounts returns when Holder.Count has received Envoy's latest traffic counts.
+	FlushCounts func(context.Context) error
 	// Prepare is called before a stream from Envoy gets its first value. After an error, the stream gets no value.
 	Prepare func(context.Context) error
 	Logger  *slog.Logger
@@ -236,7 +238,9 @@ type Status struct {
 	Credential string
 	Version    uint64    // the version that Envoy uses, or 0 if it has no value
 	Expires    time.Time // when the agent stops using the current access token; zero for other types
-	Problem    string    // why Envoy does not use the newest version
+	Problem    string    // why Envoy does not use the newest version, or why its tokens fail
+
+	TokensRevoked bool // the access tokens repeatedly work at first and are then rejected
 }
 
 // Status returns the state of the credentials that Envoy has asked for, sorted by name.
@@ -248,6 +252,9 @@ func (h *Holder) Status() []Status {
 		out := Status{Credential: xds.CredentialOf(s.secret), Version: s.accepted, Problem: cmp.Or(s.problem, h.problemOf(s.secret))}
 		if e := h.entries[s.secret]; e != nil {
 			out.Expires = e.value.expires
+		}
+		if source := h.sources[out.Credential]; source != nil {
+			out.TokensRevoked = source.rejections.problem() == tokensRevoked
 		}
 		if h.keepsInherited(s) {
 			out.Expires, out.Problem = s.inherited.expires, "Envoy keeps the value from the previous agent: "+out.Problem
@@ -271,7 +278,7 @@ func (h *Holder) problemOf(secret string) string {
 		return "the Credential has no value"
 	}
 	if s := h.sources[e.credential]; s != nil {
-		return s.problem
+		return cmp.Or(s.problem, s.rejections.problem())
 	}
 	return ""
 }

@@ -50,6 +50,7 @@ func newBed(t *testing.T) *bed {
 		},
 		Lifetime:    func() time.Duration { return lifetime },
 		TokenClient: func(*ztv1.OAuthClient) (*http.Client, error) { return &http.Client{Transport: b}, nil },
+		FlushCounts: func(context.Context) error { return nil },
 		Prepare:     func(context.Context) error { return nil },
 		Logger:      slog.New(slog.DiscardHandler),
 	})

@@ -30,6 +30,7 @@ type subscription struct {
 	sent     uint64 // the version in the last response
 	accepted uint64 // the version in the last response that Envoy has ACKed
 	problem  string
+	delivery delivery
 	// The inherited field describes the value that Envoy already had, until that value is replaced. Without a server, the
 	// value expires at inheritedUntil.
 	inherited      value
@@ -166,7 +167,7 @@ func (h *Holder) send(stream grpc.ServerStream, s *subscription, v value) error 
 		}
 	}
 	h.mu.Lock()
-	s.nonce, s.sent = s.nonce+1, v.version
+	s.nonce, s.sent, s.delivery = s.nonce+1, v.version, delivery{revision: v.revision}
 	nonce := strconv.Itoa(s.nonce)
 	h.mu.Unlock()
 	return stream.SendMsg(&discoveryv3.DeltaDiscoveryResponse{
@@ -183,7 +184,7 @@ func (s *subscription) acknowledge(r *discoveryv3.DeltaDiscoveryRequest) {
 	case r.GetErrorDetail() != nil:
 		s.problem = "Envoy has rejected the value; see Envoy's log"
 	case s.sent > 0:
-		s.accepted, s.problem = s.sent, ""
+		s.accepted, s.problem, s.delivery.acked = s.sent, "", time.Now()
 	default:
 		s.accepted = 0
 	}

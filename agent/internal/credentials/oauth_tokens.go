@@ -43,6 +43,7 @@ type source struct {
 	version uint64
 	client  *ztv1.OAuthClient
 	stop    context.CancelFunc
+	wake    chan struct{} // signals the first rejection of the token
 
 	// Holder.mu guards these fields.
 	token   value
@@ -50,6 +51,7 @@ type source struct {
 	problem string // why the last request failed
 
 	pausedUntil time.Time // the end of the pause that the token endpoint has asked for
+	rejections  rejections
 }
 
 // supplies reports whether an entry gets its tokens from s.
@@ -73,7 +75,7 @@ func (h *Holder) syncSources(ctx context.Context) {
 	for credential, v := range wanted {
 		if h.sources[credential] == nil {
 			ctx, stop := context.WithCancel(ctx)
-			s := &source{version: v.GetVersion(), client: v.GetOauth(), stop: stop}
+			s := &source{version: v.GetVersion(), client: v.GetOauth(), stop: stop, wake: make(chan struct{}, 1)}
 			if p := previous[credential]; p != nil && p.client.GetTokenUrl() == s.client.GetTokenUrl() && remaining(p.pausedUntil) > 0 {
 				s.tried, s.problem, s.pausedUntil = true, p.problem, p.pausedUntil // a new secret does not end a pause
 			}
@@ -105,7 +107,7 @@ func (h *Holder) refresh(ctx context.Context, credential string, s *source) {
 	}
 	backoff := wait.Backoff{First: firstRetry, Max: maxRetry}
 	// The instances of a workload must not all refresh at the same time, so each delay has a random part.
-	for h.sleepUntil(ctx, h.endOfPause(s)); ctx.Err() == nil; h.sleepUntil(ctx, h.endOfPause(s)) {
+	for h.sleepUntil(ctx, h.endOfPause(s), nil); ctx.Err() == nil; h.sleepUntil(ctx, h.endOfPause(s), nil) {
 		token, err := h.fetch(ctx, config, s.client)
 		h.update(func() {
 			if ctx.Err() == nil {
@@ -113,11 +115,11 @@ func (h *Holder) refresh(ctx context.Context, credential string, s *source) {
 			}
 		})
 		if err != nil {
-			h.sleepUntil(ctx, time.Now().Add(wait.Jitter(backoff.Next(), 0.25)))
+			h.sleepUntil(ctx, time.Now().Add(wait.Jitter(backoff.Next(), 0.25)), nil)
 			continue
 		}
 		backoff.Reset()
-		h.sleepUntil(ctx, time.Now().Add(wait.Jitter(max(remaining(token.expires)*2/3, firstRetry), 0.25)))
+		h.keepToken(ctx, credential, s, time.Now().Add(wait.Jitter(max(remaining(token.expires)*2/3, firstRetry), 0.25)))
 	}
 }
 
@@ -128,11 +130,18 @@ func (h *Holder) endOfPause(s *source) time.Time {
 	return s.pausedUntil
 }
 
-// sleepUntil waits until a deadline passes or ctx is canceled. It sleeps in short steps, because timers do not advance
-// while the host is suspended.
-func (*Holder) sleepUntil(ctx context.Context, deadline time.Time) {
-	for remaining(deadline) > 0 && ctx.Err() == nil {
-		_ = wait.Sleep(ctx, min(remaining(deadline), maxRetry))
+// sleepUntil waits until a deadline passes, wake delivers a value, or ctx is canceled. It sleeps in short steps, because
+// timers do not advance while the host is suspended. Each step updates the status, whose problems can expire.
+func (h *Holder) sleepUntil(ctx context.Context, deadline time.Time, wake <-chan struct{}) {
+	for remaining(deadline) > 0 {
+		select {
+		case <-ctx.Done():
+			return
+		case <-wake:
+			return
+		case <-time.After(min(remaining(deadline), maxRetry)):
+			h.changed.Send()
+		}
 	}
 }
 
@@ -153,7 +162,7 @@ func (h *Holder) record(credential string, s *source, token value, err error) {
 		h.cfg.Logger.Info("token requests succeed again", "credential", credential)
 	}
 	token.version = s.version
-	s.token = h.newValue(token)
+	s.token, s.rejections.first, s.rejections.repeated = h.newValue(token), time.Time{}, false
 	h.distribute(credential)
 }
 

@@ -145,7 +145,9 @@ func (h *Holder) report(ctx context.Context, stream ztv1.NodeService_WatchCreden
 		changed := h.changed.Next()
 		next := &ztv1.WatchCredentialsRequest{}
 		for _, s := range h.Status() {
-			next.Held = append(next.Held, &ztv1.CredentialHolder{Credential: s.Credential, Version: s.Version, Problem: printable(s.Problem)})
+			next.Held = append(next.Held, &ztv1.CredentialHolder{
+				Credential: s.Credential, Version: s.Version, Problem: printable(s.Problem), TokensRevoked: s.TokensRevoked,
+			})
 		}
 		next.Held = next.Held[:min(len(next.Held), maxHeld)]
 		if !proto.Equal(last, next) {

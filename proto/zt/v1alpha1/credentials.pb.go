@@ -628,7 +628,9 @@ type CredentialHolder struct {
 	// Why the proxy cannot use the newest version, such as an error from the token endpoint.
 	Problem string `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`
 	// Whether the proxy has yet to confirm which version it uses. If so, `version` is 0 even if the proxy has a value.
-	Unconfirmed   bool `protobuf:"varint,6,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	Unconfirmed bool `protobuf:"varint,6,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	// Whether the proxy's OAuth access tokens repeatedly work at first and are then rejected.
+	TokensRevoked bool `protobuf:"varint,7,opt,name=tokens_revoked,json=tokensRevoked,proto3" json:"tokens_revoked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -701,6 +703,13 @@ func (x *CredentialHolder) GetProblem() string {
 func (x *CredentialHolder) GetUnconfirmed() bool {
 	if x != nil {
 		return x.Unconfirmed
+	}
+	return false
+}
+
+func (x *CredentialHolder) GetTokensRevoked() bool {
+	if x != nil {
+		return x.TokensRevoked
 	}
 	return false
 }
@@ -1171,7 +1180,7 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\x05users\x18\v \x03(\tR\x05users\x127\n" +
 	"\aholders\x18\f \x03(\v2\x1d.zt.v1alpha1.CredentialHolderR\aholders\x12A\n" +
 	"\fdisconnected\x18\r \x03(\v2\x1d.zt.v1alpha1.CredentialHolderR\fdisconnected\x12/\n" +
-	"\x13unrestricted_secret\x18\x0e \x01(\bR\x12unrestrictedSecret\"\xca\x01\n" +
+	"\x13unrestricted_secret\x18\x0e \x01(\bR\x12unrestrictedSecret\"\xf1\x01\n" +
 	"\x10CredentialHolder\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tR\n" +
@@ -1180,7 +1189,8 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\binstance\x18\x03 \x01(\tR\binstance\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\x12\"\n" +
 	"\aproblem\x18\x05 \x01(\tB\b\xbaH\x05r\x03\x18\x80\bR\aproblem\x12 \n" +
-	"\vunconfirmed\x18\x06 \x01(\bR\vunconfirmed\"W\n" +
+	"\vunconfirmed\x18\x06 \x01(\bR\vunconfirmed\x12%\n" +
+	"\x0etokens_revoked\x18\a \x01(\bR\rtokensRevoked\"W\n" +
 	"\x17WatchCredentialsRequest\x12<\n" +
 	"\x04held\x18\x01 \x03(\v2\x1d.zt.v1alpha1.CredentialHolderB\t\xbaH\x06\x92\x01\x03\x10\x80 R\x04held\"Z\n" +
 	"\x18WatchCredentialsResponse\x12>\n" +
