@@ -127,3 +127,53 @@ func TestRevokedToken(t *testing.T) {
 		}
 	}
 }
+
+// TestInstancesRevokeTokens checks that every status shows the warning, including that of a server without agents.
+// The tokens of one Credential belong to the callers, and those of the other to an egress gateway.
+func TestInstancesRevokeTokens(t *testing.T) {
+	t.Parallel()
+	w := newOAuthWorld(t, 2, map[string]string{"api": "", "far": "via: out,"})
+	var agents []*running
+	for _, workload := range []string{"shop/web", "shop/web", "shop/out", "shop/out"} {
+		cfg := withEnvoy(t, w.config(t, workload))
+		cfg.Servers = []string{w.Servers[0].Addresses().Node}
+		agents = append(agents, start(t, cfg))
+	}
+	until := func(what string, done func() bool) {
+		t.Helper()
+		w.Until(what, func() bool {
+			for _, a := range agents[:2] {
+				w.call(a, "api.example")
+				w.call(a, "far.example")
+			}
+			return done()
+		})
+	}
+	for n := range int64(9) { // each token has its own deadline, because the agents back off
+		until(fmt.Sprint("the agents have requested token ", n+1), func() bool { return w.newest["api"].Load() > n })
+	}
+	until("an agent reports the revocations", func() bool {
+		return slices.ContainsFunc(agents, func(a *running) bool {
+			c := must(agent.ReadStatus(a.cfg.DataDir, time.Now()))(t).Credentials
+			return len(c) == 1 && c[0].TokensRevoked && strings.Contains(c[0].Problem, "`via`")
+		})
+	})
+	until("the list of credentials has the problem", func() bool {
+		resp, err := w.Admin().ListCredentials(t.Context(), &ztv1.ListCredentialsRequest{Namespace: "shop", Name: "api"})
+		return err == nil && slices.ContainsFunc(resp.Credentials[0].Holders, func(h *ztv1.CredentialHolder) bool { return strings.Contains(h.Problem, "`via`") })
+	})
+	warnings := func(s *mesh.Server) int {
+		resp, err := s.Admin().GetStatus(t.Context(), &ztv1.GetStatusRequest{Stale: true})
+		if err != nil {
+			return -1
+		}
+		return len(slices.DeleteFunc(resp.Warnings, func(w *ztv1.Warning) bool { return w.Code != "oauth-tokens-revoked" }))
+	}
+	for _, s := range w.Servers {
+		until("each server warns about both Credentials", func() bool { return warnings(s) == 2 })
+	}
+	for _, a := range agents {
+		a.stop()
+	}
+	w.Until("the warning ends with the instances", func() bool { return warnings(w.Servers[0]) == 0 && warnings(w.Servers[1]) == 0 })
+}

@@ -33,6 +33,8 @@ type Credentials struct {
 	Refresh func(context.Context, spec.Ref) (problem, hint string, err error)
 	// Peers calls ListCredentialHolders on the other servers, and also returns the IDs of those that did not respond.
 	Peers func(context.Context) (answers []*ztv1.ListCredentialHoldersResponse, unreachable []string)
+
+	revokedAtPeers revokedAtPeers
 }
 
 // The values of the label "change" of zt_api_credential_changes_total.

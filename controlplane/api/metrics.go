@@ -25,6 +25,7 @@ var warningCodes = []string{
 	warnNoConsent, warnUnreachable, warnForeignAddress,
 	logins.WarnUnchecked, logins.WarnFailing, logins.WarnRefused, warnGrantExpires, warnExceptionExpires, warnSocketLoadBalancing,
 	warnSourceFailing,
+	warnTokensRevoked,
 }
 
 // stateSampler returns a collector that derives metrics from this server's state. The collector has no series while

@@ -414,6 +414,7 @@ func (fs *Feeds) note(f *feed, report *ztv1.WatchCredentialsRequest) {
 		}, phrase.Truncate(h.GetProblem(), maxProblem, "..."))
 		f.held[h.GetCredential()] = &ztv1.CredentialHolder{
 			Credential: h.GetCredential(), Workload: f.workload.String(), Instance: f.instance, Version: h.GetVersion(), Problem: problem,
+			TokensRevoked: h.GetTokensRevoked(),
 		}
 	}
 }
