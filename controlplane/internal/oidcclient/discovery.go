@@ -54,7 +54,7 @@ type entry struct {
 	failure  error         // the result of the last fetch
 	fetching chan struct{} // closed when the current fetch ends; nil if there is none
 
-	pausedUntil time.Time // see PauseError
+	pausedUntil map[string]time.Time // by client ID; see PauseError
 
 	posts map[string]*atomic.Bool // by client ID: whether to try client_secret_post first
 }
@@ -66,7 +66,7 @@ func (c Client) entry() *entry {
 		c.Cache.entries = map[cacheKey]*entry{}
 	}
 	if c.Cache.entries[key] == nil {
-		c.Cache.entries[key] = &entry{posts: map[string]*atomic.Bool{}}
+		c.Cache.entries[key] = &entry{posts: map[string]*atomic.Bool{}, pausedUntil: map[string]time.Time{}}
 	}
 	return c.Cache.entries[key]
 }
@@ -77,7 +77,7 @@ func (c Client) entry() *entry {
 func (c Client) Metadata(ctx context.Context) (*Metadata, error) {
 	c.Cache.mu.Lock()
 	e, now := c.entry(), c.Now()
-	if e.fetching == nil && !now.Before(e.pausedUntil) && now.Sub(e.fetched).Abs() >= metadataLifetime && now.Sub(e.tried).Abs() >= fetchPause {
+	if e.fetching == nil && !now.Before(e.pausedUntil[c.ID]) && now.Sub(e.fetched).Abs() >= metadataLifetime && now.Sub(e.tried).Abs() >= fetchPause {
 		e.fetching = make(chan struct{})
 		go c.update(context.WithoutCancel(ctx), e) // other callers may wait for the same fetch
 	}

@@ -21,7 +21,7 @@ const (
 type response struct {
 	status int
 	body   []byte
-	pause  time.Duration // that the provider asks for
+	pause  time.Duration // the delay in the Retry-After header
 }
 
 // send sends a GET request, or a POST request if there is a form. The endpoint's name appears in errors.
@@ -51,7 +51,9 @@ func (c Client) send(ctx context.Context, name, address, authorization string, f
 	}
 	defer resp.Body.Close()
 	out := response{status: resp.StatusCode, pause: retryafter.Pause(resp, c.Now())}
-	c.pause(out)
+	if form.Get("grant_type") != "authorization_code" {
+		c.pause(out)
+	}
 	if out.body, err = io.ReadAll(http.MaxBytesReader(nil, resp.Body, maxBody)); err != nil {
 		return response{}, unreachable(name, err)
 	}

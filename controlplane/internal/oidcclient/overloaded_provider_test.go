@@ -24,9 +24,9 @@ func TestPause(t *testing.T) {
 	f.elapsed.Add(299)
 	other := f.Client
 	other.ID = "other"
-	wantClass(t, other.Paused(), ErrUnavailable)
-	if pause, ok := errors.AsType[*PauseError](other.Paused()); !ok || pause.Until.Sub(f.Now()) != time.Second {
-		t.Errorf("after 299 seconds, another client got %v, want a pause of one more second", pause)
+	wantClass(t, other.Paused(), nil)
+	if pause, ok := errors.AsType[*PauseError](f.Paused()); !ok || pause.Until.Sub(f.Now()) != time.Second {
+		t.Errorf("after 299 seconds, the client got %v, want a pause of one more second", pause)
 	}
 	discoveries := f.idp.Requests(demoidp.Discovery)
 	f.login(Request{})
