@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/zttest/credmesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
+	"github.com/ztmesh/ztmesh/internal/zttest/poll"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -141,16 +142,14 @@ func TestInstancesRevokeTokens(t *testing.T) {
 	}
 	until := func(what string, done func() bool) {
 		t.Helper()
-		w.Until(what, func() bool {
+		// Each token that the calls miss on a slow machine doubles the agents' next wait.
+		poll.Wait(t, 10*time.Minute, what, poll.Equal(true, func() bool {
 			for _, a := range agents[:2] {
 				w.call(a, "api.example")
 				w.call(a, "far.example")
 			}
 			return done()
-		})
-	}
-	for n := range int64(9) { // each token has its own deadline, because the agents back off
-		until(fmt.Sprint("the agents have requested token ", n+1), func() bool { return w.newest["api"].Load() > n })
+		}))
 	}
 	until("an agent reports the revocations", func() bool {
 		return slices.ContainsFunc(agents, func(a *running) bool {

@@ -23,8 +23,8 @@ const (
 	// token, up to maxReplacement. The first rejected token is replaced at once.
 	firstReplacement = 3 * time.Second
 	maxReplacement   = 5 * time.Minute
-	// calm is the time without a rejection after which the agent forgets the earlier rejections.
-	calm = 2 * maxReplacement
+	// forgetAfter is the time without a rejection after which the agent forgets the earlier rejections.
+	forgetAfter = 2 * maxReplacement
 
 	// propagation is the time that Envoy's workers may need to get a token that Envoy has ACKed.
 	propagation = 100 * time.Millisecond
@@ -40,7 +40,7 @@ const (
 const (
 	tokensRevoked = "the external server keeps rejecting access tokens that worked at first, so instances probably revoke each other's tokens; " +
 		"set `via` on the Service to an egress gateway with one instance, or use a separate OAuth client for each instance"
-	tokensUseless = "the external server has responded with status 401 to several new access tokens, and accepted none of them; " +
+	tokensNeverAccepted = "the external server has responded with status 401 to several new access tokens, and accepted none of them; " +
 		"check the Credential's scopes and parameters, and the client's permissions at the provider"
 )
 
@@ -56,12 +56,12 @@ type rejections struct {
 	first    time.Time // zero if the token has not been rejected
 	repeated bool      // the token was rejected again after the settling time
 
-	last     time.Time
-	total    successes // of the service that was the first to reject the latest rejected token
-	replaced int       // the number of rejected tokens before the current one
-	baseline successes // when the last of those tokens was replaced
-	revoked  int       // the tokens that worked and then stopped working
-	useless  int       // the consecutive tokens that never worked
+	last          time.Time
+	total         successes // the running count for the service that has most recently begun to reject a token
+	replaced      int       // the number of rejected tokens before the current one
+	baseline      successes // the value of total when the last of those tokens was replaced
+	revoked       int       // the tokens that worked and then stopped working
+	neverAccepted int       // the consecutive tokens that never worked
 }
 
 // successes counts the successful responses of a service. The service is empty if the count is unknown.
@@ -112,7 +112,7 @@ func (h *Holder) Count(samples []*ztv1.TrafficSample) {
 
 // add records a rejection of the current token, and reports whether it is the first one.
 func (r *rejections) add(service string) (first bool) {
-	if time.Since(r.last) > calm {
+	if time.Since(r.last) > forgetAfter {
 		*r = rejections{}
 	}
 	if r.last, first = time.Now(), r.first.IsZero(); first {
@@ -137,8 +137,8 @@ func (r *rejections) problem() string {
 	case time.Since(r.last) > max(minReport, 2*r.minAge()):
 	case r.revoked >= suspiciousTokens:
 		return tokensRevoked
-	case r.useless >= suspiciousTokens:
-		return tokensUseless
+	case r.neverAccepted >= suspiciousTokens:
+		return tokensNeverAccepted
 	}
 	return ""
 }
@@ -193,12 +193,12 @@ func (r *rejections) evaluate(settled, final successes) {
 	switch {
 	case final.service == "" || before.service != final.service || settled.service != final.service:
 	case final.count == before.count:
-		r.useless++
+		r.neverAccepted++
 	case final.count > settled.count: // the token still works, so the server rejects only some requests
-		r.revoked, r.useless = max(0, r.revoked-1), 0
+		r.revoked, r.neverAccepted = max(0, r.revoked-1), 0
 	case r.repeated:
-		r.revoked, r.useless = min(r.revoked+1, suspiciousTokens+1), 0
+		r.revoked, r.neverAccepted = min(r.revoked+1, suspiciousTokens+1), 0
 	default:
-		r.useless = 0
+		r.neverAccepted = 0
 	}
 }

@@ -66,7 +66,7 @@ func TestRejectedToken(t *testing.T) {
 			i.want(i.envoy, token)
 			i.pass(time.Minute)
 			i.reject(2 * time.Minute) // the request carried the previous token
-			i.pass(calm)
+			i.pass(forgetAfter)
 			i.want(i.envoy, token)
 			i.wantStatus(1, "")
 		}
@@ -107,7 +107,7 @@ func TestEndlessRejections(t *testing.T) {
 				t.Errorf("%s: got %d tokens in the first minute and %d in the next hour, want at most 6 and then 11 to 18", tt.name, early, later)
 			}
 			i.wantStatus(1, tt.problem)
-			i.pass(calm + time.Second)
+			i.pass(forgetAfter + time.Second)
 			i.wantStatus(1, "")
 		})
 	}
@@ -126,7 +126,7 @@ func TestMutualRevocation(t *testing.T) {
 					t.Fatalf("with a call every %v, the statuses at %v are %+v and %+v, want a revocation", interval, time.Now(), first.Status(), second.Status())
 				}
 			})
-			repeat(maxReplacement+calm+time.Minute, interval, first.call)
+			repeat(maxReplacement+forgetAfter+time.Minute, interval, first.call)
 			if first.want(first.envoy, fmt.Sprint("Bearer ", p.issued.Load())); warned() {
 				t.Errorf("with one instance left, the statuses are %+v and %+v, want no revocation", first.Status(), second.Status())
 			}
