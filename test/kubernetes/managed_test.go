@@ -50,6 +50,7 @@ func TestManagedValues(t *testing.T) {
 		pod = podOf(render(t, login+",credentials.vault.privateCA=true,credentials.vault.secret=vault,credentials.vault.kubernetes.path=k8s/east"), "StatefulSet/ztd")
 		pod.lists(t, flag+"?ca-file=/etc/ztmesh/vault/ca.crt&auth=kubernetes&auth-role=ztmesh&auth-path=k8s%2Feast&jwt-file=/etc/ztmesh/vault-login/token",
 			"containers", 0, "args")
+		pod.lists(t, "{name: VAULT_TOKEN, valueFrom: {secretKeyRef: {name: vault, key: token, optional: true}}}", "containers", 0, "env")
 	})
 
 	t.Run("owns", func(t *testing.T) {

@@ -57,7 +57,7 @@ type poller struct {
 
 	mu       sync.Mutex
 	waiting  []chan<- outcome // the callers that wait for the next read
-	hasValue bool             // whether the last definite read stored a value
+	hasValue bool             // whether the last read that did not fail stored a value
 }
 
 func (f *Follower) startPoller(ctx context.Context, c *policy.Credential) *poller {

@@ -17,17 +17,17 @@ import (
 	"net/url"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/net/retryafter"
 )
 
 // Limits on Vault's responses and on the connections to Vault.
 const (
 	timeout        = 5 * time.Second
 	maxResponse    = 1 << 20
-	maxRetryAfter  = 5 * time.Minute
 	maxIdle        = 8
 	maxIdleTimeout = 90 * time.Second
 )
@@ -41,12 +41,11 @@ type Client struct {
 	manual    string   // the page that describes the policy that the token needs
 	login     *session // nil unless the client obtains its own tokens
 
-	mu        sync.Mutex
-	http      *http.Client
-	roots     []byte    // the content of the CA file with which http verifies Vault
-	heldUntil time.Time // the end of the wait that Vault requested with Retry-After
-	heldBy    string    // the status of that response
-	mounts    map[string]cachedMount
+	mu     sync.Mutex
+	http   *http.Client
+	roots  []byte          // the content of the CA file with which http verifies Vault
+	holds  map[string]hold // by the result of scopeOf
+	mounts map[string]cachedMount
 }
 
 // StatusError is a response with a status other than 200.
@@ -145,7 +144,7 @@ type response struct {
 
 // send sends one request, unless Vault has asked the client to wait. The token is empty for a login.
 func (c *Client) send(ctx context.Context, method, url, token string, body any) (response, error) {
-	if err := c.held(); err != nil {
+	if err := c.held(url); err != nil {
 		return response{}, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -171,7 +170,7 @@ func (c *Client) send(ctx context.Context, method, url, token string, body any) 
 	var r response
 	err = json.Unmarshal(b, &r)
 	if resp.StatusCode != http.StatusOK {
-		c.hold(resp)
+		c.hold(url, resp)
 		if class := resp.StatusCode / 100; class == 3 || class == 5 {
 			client.CloseIdleConnections() // a new connection may reach the active node instead of a standby or sealed node
 		}
@@ -207,38 +206,41 @@ func newRequest(ctx context.Context, method, url, token string, body any) (*http
 	return req, nil
 }
 
-// hold suspends all requests for as long as the Retry-After header of a 429 or 503 response specifies.
-func (c *Client) hold(resp *http.Response) {
-	if resp.StatusCode != http.StatusTooManyRequests && resp.StatusCode != http.StatusServiceUnavailable {
-		return
-	}
-	until := time.Now().Add(retryAfter(resp.Header.Get("Retry-After")))
+// A hold is a wait that Vault has requested with Retry-After.
+type hold struct {
+	until  time.Time
+	status string // of the response
+}
+
+// scopeOf returns the first element of a URL's path in the API, such as "auth" or the name of a mount. Vault can limit the
+// rate for each mount, and one team's exhausted limit must stop neither the other mounts nor the renewal of the token.
+func (c *Client) scopeOf(url string) string {
+	scope, _, _ := strings.Cut(strings.TrimPrefix(url, c.API+"/"), "/")
+	return scope
+}
+
+// hold suspends the requests in a URL's scope for as long as the Retry-After header of a 429 or 503 response specifies.
+func (c *Client) hold(url string, resp *http.Response) {
+	now, scope := time.Now(), c.scopeOf(url)
+	until := now.Add(retryafter.Pause(resp, now))
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if until.After(c.heldUntil) {
-		c.heldUntil, c.heldBy = until, resp.Status
+	if c.holds == nil {
+		c.holds = map[string]hold{}
+	}
+	if until.After(now) && until.After(c.holds[scope].until) {
+		c.holds[scope] = hold{until, resp.Status}
 	}
 }
 
-// held returns an error while requests are suspended.
-func (c *Client) held() error {
+// held returns an error while the requests in a URL's scope are suspended.
+func (c *Client) held(url string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Now().Before(c.heldUntil) {
-		return fmt.Errorf("%s responded with %s, and its Retry-After header allows no request before %s", c.API, c.heldBy, c.heldUntil.UTC().Format(time.RFC3339))
+	if h := c.holds[c.scopeOf(url)]; time.Now().Before(h.until) {
+		return fmt.Errorf("%s responded with %s, and its Retry-After header allows no request before %s", c.API, h.status, h.until.UTC().Format(time.RFC3339))
 	}
 	return nil
-}
-
-// retryAfter returns the delay in a Retry-After header, which is a number of seconds or a date, up to maxRetryAfter.
-func retryAfter(header string) time.Duration {
-	if seconds, err := strconv.ParseUint(header, 10, 32); err == nil || errors.Is(err, strconv.ErrRange) {
-		return min(time.Duration(seconds)*time.Second, maxRetryAfter)
-	}
-	if date, err := http.ParseTime(header); err == nil {
-		return min(time.Until(date), maxRetryAfter)
-	}
-	return 0
 }
 
 // client returns an HTTP client that does not follow redirects, because following a redirect could send the

@@ -16,6 +16,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/ztmesh/ztmesh/internal/net/retryafter"
 )
 
 // fakeVault serves one KV engine at secret/ and an AppRole login. The components suite tests against a real Vault.
@@ -159,8 +161,8 @@ func TestParseServer(t *testing.T) {
 
 func TestRetryAfter(t *testing.T) {
 	for header, want := range map[string]time.Duration{
-		"20": 20 * time.Second, "3600": maxRetryAfter, "99999999999999999999999": maxRetryAfter, "": 0, "-1": 0, "soon": 0,
-		"Sat, 01 Jan 2000 00:01:00 GMT": time.Minute, "Sun, 02 Jan 2000 00:00:00 GMT": maxRetryAfter, "Fri, 31 Dec 1999 00:00:00 GMT": 0,
+		"20": 20 * time.Second, "3600": retryafter.MaxPause, "99999999999999999999999": retryafter.MaxPause, "": 0, "-1": 0, "soon": 0,
+		"Sat, 01 Jan 2000 00:01:00 GMT": time.Minute, "Sun, 02 Jan 2000 00:00:00 GMT": retryafter.MaxPause, "Fri, 31 Dec 1999 00:00:00 GMT": 0,
 	} {
 		for _, status := range []int{http.StatusTooManyRequests, http.StatusServiceUnavailable} {
 			withFake(t, func(t *testing.T, v *fakeVault, c *Client) { // the clock starts on January 1, 2000
@@ -171,6 +173,9 @@ func TestRetryAfter(t *testing.T) {
 					time.Sleep(want - time.Second)
 					mustFail(t, c, "secret/pay", "Retry-After")
 					v.expect(t, "pay", 2)
+					if err := c.held(c.API + "/auth/token/renew-self"); err != nil {
+						t.Errorf("a renewal while a mount is suspended: got %v, want no error", err)
+					}
 					time.Sleep(time.Second)
 				}
 				mustRead(t, c)

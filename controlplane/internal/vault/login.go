@@ -30,11 +30,11 @@ const (
 	minDoubtfulTokenAge = 5 * time.Minute
 )
 
-// The delays after failed logins with the same credentials. A rejected secret ID is retried slowly, because by default
-// five rejections lock the role, and therefore the other servers, for 15 minutes.
+// The delays after failed logins with the same credentials. By default, five rejections of a secret ID lock the role,
+// and therefore the other servers. Vault resets that count after 15 minutes without a rejection.
 var (
 	loginRetries    = wait.Backoff{First: time.Second, Max: 30 * time.Second, Jitter: 0.1}
-	secretIDRetries = wait.Backoff{First: time.Minute, Max: 5 * time.Minute}
+	secretIDRetries = wait.Backoff{First: 16 * time.Minute, Max: 16 * time.Minute}
 )
 
 // authMethod has the query parameters that configure a login.

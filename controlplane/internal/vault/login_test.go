@@ -68,9 +68,9 @@ func TestDeniedPathCausesNoLogins(t *testing.T) {
 func TestRejectedSecretID(t *testing.T) {
 	withFake(t, func(t *testing.T, v *fakeVault, c *Client) {
 		v.secretID = "CANARY-2"
-		for range 600 {
+		for range 60 {
 			mustFail(t, c, "secret/pay", "invalid secret id [redacted]")
-			time.Sleep(time.Second)
+			time.Sleep(time.Minute)
 		}
 		v.expect(t, "login", 4)
 		writeFile(t, c.login.method.secretIDFile, "")

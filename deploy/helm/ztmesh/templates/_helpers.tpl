@@ -65,6 +65,9 @@ env:
 {{- if and ((.Values.credentials).vault).url (not (((.Values.credentials).vault).kubernetes).role) }}
 - name: VAULT_TOKEN
   valueFrom: {secretKeyRef: {name: {{ required "set credentials.vault.secret to the Secret that holds the Vault token, or set credentials.vault.kubernetes.role" .Values.credentials.vault.secret | quote }}, key: token}}
+{{- else if and ((.Values.credentials).vault).url ((.Values.credentials).vault).secret }}
+- name: VAULT_TOKEN # an upstream CA may still need the token
+  valueFrom: {secretKeyRef: {name: {{ quote .Values.credentials.vault.secret }}, key: token, optional: true}}
 {{- end }}
 {{- with .Values.image.pullSecrets }}
 {{- $names := list }}{{ range . }}{{ $names = append $names .name }}{{ end }}
