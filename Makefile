@@ -53,6 +53,7 @@ VULN := .bin/.vuln-$(call key,tools/vuln)
 # make test-system runs this software through the mesh, in addition to Debian packages.
 DJANGO := .bin/.django-$(shell cksum tools/django.txt | cut -d' ' -f1)
 SPIFFE := .bin/.spiffe-$(shell cksum tools/spiffe.txt | cut -d' ' -f1)
+PYCLIENTS := .bin/.pyclients-$(shell cksum tools/pyclients.txt | cut -d' ' -f1)
 MINIO := .bin/.minio-2025.01.20.14.49.07
 # make docs renders the manual with Sphinx.
 SPHINX := .bin/.sphinx-$(shell cksum tools/docs/requirements.txt | cut -d' ' -f1)
@@ -294,11 +295,11 @@ keepalived: $(KEEPALIVED) ## Download keepalived into .bin/keepalived
 packaging-tools: $(NFPM) $(OCIIMAGE)
 system-tools: envoy packaging-tools $(DJANGO) $(SPIFFE) $(MINIO)
 system-tools: $(if $(OMIT),,$(KEEPALIVED))
-component-tools: envoy $(NODE_MODULES) $(MINIO) $(OIDC) $(OTLP) $(VAULT) $(if $(OMIT),,$(OPA) $(SPIRE))
+component-tools: envoy $(NODE_MODULES) $(PYCLIENTS) $(MINIO) $(OIDC) $(OTLP) $(VAULT) $(if $(OMIT),,$(OPA) $(SPIRE))
 
 # downloads fetches the prebuilt tools and the modules of the other tools. CI runs it while the product compiles.
 .PHONY: downloads
-downloads: envoy protos $(BUF) $(LINT) $(ACTIONLINT) $(DJANGO) $(SPIFFE) $(SPHINX) $(NODE_MODULES) $(MINIO) $(VAULT) $(KUBERNETES)
+downloads: envoy protos $(BUF) $(LINT) $(ACTIONLINT) $(DJANGO) $(SPIFFE) $(PYCLIENTS) $(SPHINX) $(NODE_MODULES) $(MINIO) $(VAULT) $(KUBERNETES)
 	@for tool in tools tools/{packages,ociimage,gotestsum,oidc,otlp$(if $(OMIT),,,opa)}; do GOWORK=off $(GO) list -C $$tool -deps tool >/dev/null; done
 
 .PHONY: tools
@@ -362,13 +363,17 @@ define install_python
 	@new=$$(mktemp -d .bin/new.XXXXXX); trap 'rm -rf "$$new"' EXIT; \
 	python3 -m venv "$$new/venv"; \
 	"$$new/venv/bin/python" -m pip --disable-pip-version-check --quiet install \
-	  --no-deps --only-binary :all: --require-hashes --requirement $(1) --target "$$new/$(2)"; \
+	  --no-deps --only-binary :all: --require-hashes --requirement $(1) --target "$$new/$(2)" $(3); \
 	rm -rf .bin/$(2); mv "$$new/$(2)" .bin/
 	@rm -f .bin/.$(2)-*; touch $@
 endef
 
 $(DJANGO):
 	$(call install_python,tools/django.txt,django)
+
+# The tests run these packages as an unprivileged user, with the system's Python.
+$(PYCLIENTS):
+	$(call install_python,tools/pyclients.txt,pyclients,--python-version "$$(/usr/bin/python3 -V | cut -d' ' -f2)")
 
 $(SPIFFE):
 	$(call install_python,tools/spiffe.txt,spiffe)

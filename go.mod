@@ -55,6 +55,7 @@ require (
 	github.com/go-logr/logr v1.4.4
 	github.com/miekg/dns v1.1.73
 	go.opentelemetry.io/proto/otlp v1.11.0
+	software.sslmate.com/src/go-pkcs12 v0.8.0
 )
 
 require github.com/pbnjay/memory v0.0.0-20210728143218-7b4eea64cf58 // indirect

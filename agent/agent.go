@@ -243,6 +243,7 @@ func (a *Agent) becomeReady(ctx context.Context) error {
 		}
 		_ = a.syncInterception(ctx) // the interceptor logs the error
 	}
+	a.secrets.instanceCA.Sync() // a failure is logged, and must not keep the host from starting
 	close(a.ready)
 	wait.Wake(a.claim.check) // the placement includes whether the instance intercepts
 	return nil
@@ -269,7 +270,7 @@ func (a *Agent) serve(ctx context.Context) error {
 		OnDemand: a.cfg.OnDemand, Preload: a.cfg.Preload, ListenersRemoved: a.ports.Release, UndeliveredPath: a.dir.UndeliveredFile(),
 	})
 	a.applications = a.newApplications()
-	a.secrets.applications = a.applications
+	a.secrets.applications, a.secrets.instanceCA = a.applications, a.newInstanceCA(in)
 	defer a.ports.ReleaseAll()
 	a.enableUpgrades(ctx, in)
 	if a.cfg.inPod() {
@@ -363,6 +364,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 	run(serving, a.dir.Run)
 	run(serving, func(ctx context.Context) error { return a.newPortal().Serve(ctx, ownListener{portal}) })
 	run(serving, a.secrets.credentials.Run)
+	run(serving, a.secrets.instanceCA.Run)
 	run(serving, a.secrets.leases.Run)
 	if a.workloadAPI != nil {
 		run(serving, func(ctx context.Context) error { return a.workloadAPI.serve(ctx, workloadAPI) })

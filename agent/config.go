@@ -89,6 +89,10 @@ type Config struct {
 	// PublicRoots is a PEM file with the CA certificates that Envoy uses to verify servers outside the mesh.
 	// The default is the host's CA bundle (see identity.PublicRoots).
 	PublicRoots string
+	// TrustDir is the directory in which the agent writes the application's trust bundles if the Workload sets
+	// instanceCA. The default is DataDir with the suffix "-trust". A pod has no default, because the directory must be a
+	// volume that the application shares.
+	TrustDir string
 
 	// MetricsListen is the address (IP:port) on which the agent serves the instance's Prometheus metrics. If it is
 	// empty, only a sidecar serves them, on the port of its probes. MetricsTokenFile contains the bearer token that a
@@ -189,6 +193,9 @@ func (c Config) Problems() []Problem {
 	check(c.Weight <= identity.MaxWeight, "weight", "weight %d exceeds the maximum of %d", c.Weight, identity.MaxWeight)
 	check(c.SPIRESocket == "" || filepath.IsAbs(c.SPIRESocket), "spire-socket", "SPIRE socket %q must be an absolute path", c.SPIRESocket)
 	check(c.PublicRoots == "" || filepath.IsAbs(c.PublicRoots), "public-roots", "public roots file %q must be an absolute path", c.PublicRoots)
+	check(c.TrustDir == "" || filepath.IsAbs(c.TrustDir), "trust-dir", "trust directory %q must be an absolute path", c.TrustDir)
+	check(c.TrustDir == "" || !strings.HasPrefix(filepath.Clean(c.TrustDir)+"/", c.DataDir+"/"),
+		"trust-dir", "trust directory %q must be outside the data directory, which the application cannot read", c.TrustDir)
 	check(c.WorkloadAPI == "" || filepath.IsAbs(c.WorkloadAPI) && len(c.WorkloadAPI) <= maxSocket,
 		"workload-api", "socket %q must be an absolute path of at most %d bytes", c.WorkloadAPI, maxSocket)
 	check(!c.Proxyless || c.WorkloadAPI != "", "proxyless", "proxyless mode requires workload-api, because the application fetches its certificate from that socket")
@@ -221,6 +228,9 @@ func (c Config) Problems() []Problem {
 
 func (c Config) withDefaults() Config {
 	c.PublicRoots = cmp.Or(c.PublicRoots, identity.PublicRoots())
+	if c.TrustDir == "" && !c.inPod() {
+		c.TrustDir = c.DataDir + "-trust"
+	}
 	c.Envoy.LogLevel = cmp.Or(c.Envoy.LogLevel, "warning")
 	c.Envoy.Grace = cmp.Or(c.Envoy.Grace, 10*time.Second)
 	c.Envoy.Adopt = c.Envoy.Adopt && c.Envoy.Path != "" && runtime.GOOS == "linux"

@@ -220,7 +220,7 @@ func (a *Agent) respond(ctx context.Context, request *ztv1.ConfirmResponse) *ztv
 	if a.syncInterception(ctx) != nil || a.syncDirect(ctx) != nil {
 		delete(reply.Digests, xds.ListenerType) // traffic does not reach the listeners as configured
 	}
-	if a.mayMissRevocation(ctx) {
+	if a.mayMissRevocation(ctx) || !a.secrets.instanceCA.Sync() {
 		delete(reply.Digests, xds.ListenerType)
 	}
 	a.confirmOldEnvoy(ctx, reply)

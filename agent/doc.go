@@ -48,6 +48,7 @@
 //	internal/credentials  the values that Envoy adds to requests for external services
 //	internal/direct       reports and terminates the open connections that bypass Envoy
 //	internal/handover     leaves a listening socket to the next agent without losing a request
+//	internal/instanceca   the CA with which Envoy terminates the application's TLS, and the application's trust bundles
 //	internal/kubelet      keeps a new pod unready during an unsafe rollout, and guards the pod's lifecycle hooks
 //	internal/leases       ends open streams that have lost their permission
 //	internal/lookups      the addresses that external hosts have resolved to
@@ -69,6 +70,7 @@
 //	roots.pem         the cluster's root certificates
 //	accepted.xds      the configuration that Envoy has accepted; contains no secrets
 //	trust.json        the trust bundles for the Workload API
+//	instance-ca.pem   the key and certificate of the instance's own CA, if the Workload has set instanceCA
 //	unreported.json   the traffic counts that no server had accepted when the agent stopped
 //	undelivered-logs  the time since which decision reports have been waiting for a server
 //	counts.json       the unreported traffic counts, for the agent that adopts Envoy

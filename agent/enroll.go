@@ -75,6 +75,9 @@ func (a *Agent) enrollNew(ctx context.Context, workload string) error {
 	if err := a.checkHost(ctx, datadir.Record{Workload: workload}); err != nil {
 		return err
 	}
+	if err := a.forgetInstanceCA(); err != nil {
+		return err
+	}
 	var token identity.Token
 	if a.cfg.Attest.Method == "" {
 		var err error

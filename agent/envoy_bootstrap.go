@@ -101,5 +101,6 @@ func (a *Agent) features() xds.Features {
 		ChecksListening: true,
 		DualStack:       a.cfg.inPod(),
 		CrossesNetworks: true,
+		TerminatesTLS:   a.cfg.TrustDir != "",
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
+	"github.com/ztmesh/ztmesh/agent/internal/instanceca"
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/xds"
@@ -29,7 +30,8 @@ type secretServer struct {
 	fleet    *serve.Fleet
 	// The credentials field serves the values that Envoy adds to requests for external services.
 	credentials *credentials.Holder
-	leases      *leases.Holder // ends the proxy's open streams
+	instanceCA  *instanceca.Manager // signs the certificates with which Envoy terminates the application's TLS
+	leases      *leases.Holder      // ends the proxy's open streams
 	// The applications field tells Envoy's health filters whether the applications are listening.
 	applications *hostnet.Applications
 }
@@ -66,7 +68,8 @@ func (s *secretServer) publish(in *datadir.Instance) error {
 // serve serves certificates on l until ctx is canceled. On the same socket, it receives Envoy's access log,
 // holds leases and serves the resources of a hostnet.DialServer and of the supervisor, which may be nil.
 func (s *secretServer) serve(ctx context.Context, l net.Listener, monitor *connections.Monitor, dials *hostnet.DialServer, supervisor *envoyproc.Supervisor) error {
-	server := grpc.NewServer(grpc.Creds(peerCredentials()), grpc.ConnectionTimeout(10*time.Second), grpc.StreamInterceptor(s.credentials.Intercept))
+	server := grpc.NewServer(grpc.Creds(peerCredentials()), grpc.ConnectionTimeout(10*time.Second),
+		grpc.ChainStreamInterceptor(s.instanceCA.Intercept, s.credentials.Intercept))
 	s.fleet.RegisterSecrets(server)
 	monitor.Register(server)
 	dials.Register(server)

@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
+	"github.com/ztmesh/ztmesh/agent/internal/instanceca"
 	"github.com/ztmesh/ztmesh/agent/internal/kubelet"
 	"github.com/ztmesh/ztmesh/agent/internal/metrics"
 	"github.com/ztmesh/ztmesh/agent/internal/parent"
@@ -50,6 +51,11 @@ func (a *Agent) startSidecar() (stop func(), err error) {
 		return nil, err
 	}
 	a.apps = hostnet.TrackPodApps(a.cfg.Address, a.log)
+	if a.cfg.TrustDir != "" {
+		if err := instanceca.WriteInitialBundles(a.cfg.TrustDir, a.rootFiles()); err != nil {
+			return nil, fmt.Errorf("write the trust bundles: %w", err)
+		}
+	}
 	// If a pod's network was recreated with a new address, the pod must enroll as a new instance, so delete
 	// its registration. Also delete the stored Envoy configuration, because the pod's new address may
 	// previously have belonged to a peer. A stored listener would then mistake connections to this pod for
@@ -93,9 +99,9 @@ func (a *Agent) sidecarReady(ctx context.Context) bool {
 	return ready()
 }
 
-// proxyReady reports whether the pod has enrolled and its traffic is subject to the spec.
+// proxyReady reports whether the pod has enrolled, its traffic is subject to the spec, and its trust bundles exist.
 func (a *Agent) proxyReady(ctx context.Context) bool {
-	return a.prepared.Load() && a.envoy.ServesOrDrains(ctx) && a.podEgress.Ready(ctx)
+	return a.prepared.Load() && a.envoy.ServesOrDrains(ctx) && a.podEgress.Ready(ctx) && a.secrets.instanceCA.Sync()
 }
 
 // LeavePod takes a pod's proxy out of load balancing, without contacting the control plane. The proxy,

@@ -46,6 +46,8 @@ type Status struct {
 	Disk *DiskStatus `json:"disk,omitempty"`
 	// Credentials lists the credentials that the proxy adds to requests. It is empty if no agent is running.
 	Credentials []CredentialStatus `json:"credentials,omitempty"`
+	// InstanceCA is nil unless an agent is running and the Workload sets instanceCA.
+	InstanceCA *InstanceCAStatus `json:"instanceCA,omitempty"`
 	// Parent describes the parent process, which restarts the agent. It is nil if there is no such process.
 	Parent *ParentStatus `json:"parent,omitempty"`
 	// DirectConnections is the number of open connections that bypass the proxy. It is 0 if no agent is running.
@@ -108,7 +110,7 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 		out = statusOf(in, runtime, now)
 		out.DirectConnections = live.DirectConnections
 		out.Ports = live.Ports
-		out.Credentials, out.Envoy = live.Credentials, live.Envoy
+		out.Credentials, out.InstanceCA, out.Envoy = live.Credentials, live.InstanceCA, live.Envoy
 	}
 	if out.Parent = process; process == nil && !running {
 		for _, p := range envoyproc.Find(abs) {
@@ -148,7 +150,7 @@ func (a *Agent) serveStatus(w http.ResponseWriter, r *http.Request) {
 	out.Disk, out.Credentials = a.dir.Status(), a.credentialStatus()
 	out.DirectConnections = a.directConnections()
 	out.Ports = a.applicationStates(r.Context())
-	out.Envoy = a.envoyStatus()
+	out.Envoy, out.InstanceCA = a.envoyStatus(), (*InstanceCAStatus)(a.secrets.instanceCA.Status())
 	if since, err := a.relay.StoreFailure(); err != nil {
 		out.Disk = cmp.Or(out.Disk, &DiskStatus{Error: err.Error(), Since: since})
 		out.Disk.Unsaved = append(out.Disk.Unsaved, filepath.Base(a.dir.AcceptedFile()))

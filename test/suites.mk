@@ -90,7 +90,7 @@ test-keycloak: envoy $(KEYCLOAK) ## Test the gateway's login against Keycloak; r
 
 # make test-system, test-components and test-kubernetes include these tests.
 .PHONY: test-egress
-test-egress: envoy build kubernetes $(MINIO) $(OIDC) $(VAULT) ## Test egress control and credentials with third-party software and pods; requires root
+test-egress: envoy build kubernetes $(NODE) $(PYCLIENTS) $(MINIO) $(OIDC) $(VAULT) ## Test egress control and credentials with third-party software and pods; requires root
 	$(GO_TEST) -tags components $(TESTFLAGS) ./test/system/egress
 	$(GO_TEST) -tags system -run '^Test(RealNames|ForwardProxy)$$' $(TESTFLAGS) ./test/system/hosts
 	$(GO_TEST) -tags kubernetes -run '^TestChart$$/^egress$$' $(TESTFLAGS) ./test/kubernetes

@@ -176,6 +176,7 @@ func (f *Features) byKey() map[string]*bool {
 		"checks_listening": &f.ChecksListening,
 		"dual_stack":       &f.DualStack,
 		"crosses_networks": &f.CrossesNetworks,
+		"terminates_tls":   &f.TerminatesTLS,
 	}
 }
 

@@ -268,7 +268,7 @@ type portPart struct {
 func (c *Config) common() Config {
 	common := *c
 	common.Inbound, common.Destinations, common.TCPCalls, common.Egress, common.UngrantedEgress = nil, nil, nil, nil, nil
-	common.Gateway, common.Kubernetes = nil, Kubernetes{}
+	common.Gateway, common.Kubernetes, common.InstanceCA = nil, Kubernetes{}, nil
 	return common
 }
 

@@ -44,6 +44,9 @@ type Egress struct {
 	// ConnectionGrant names a grant that allows connections that the proxy cannot inspect. If it is empty, an HTTP
 	// service accepts only plain requests. A TCP service is listed only if the workload has a grant.
 	ConnectionGrant string `yaml:"connectionGrant,omitempty"`
+	// TerminateTLS is true if the proxy terminates the application's TLS, and handles the requests like plain ones. It
+	// takes precedence over Passthrough on the proxies that have Features.TerminatesTLS, and requires Config.InstanceCA.
+	TerminateTLS bool `yaml:"terminateTLS,omitempty"`
 	// Credential is added to every request. It is nil if there is none, or if Gateway adds it.
 	Credential *Credential `yaml:"credential,omitempty"`
 	// Gateway is the egress gateway through which calls leave, or nil if the proxy connects directly.
@@ -62,6 +65,12 @@ func (e *Egress) ports() []uint32 {
 
 // isWildcard reports whether an entry of Egress.Hosts matches subdomains.
 func isWildcard(host string) bool { return strings.HasPrefix(host, "*.") }
+
+// InstanceCA holds the settings of the CA that an agent creates for its own instance. The agent signs the certificates
+// with which its proxy terminates the application's TLS.
+type InstanceCA struct {
+	AdditionalRoots string `yaml:"additionalRoots,omitempty"` // CA certificates as PEM, for the application's trust bundles
+}
 
 // CredentialType is the way in which a proxy adds a credential to a request.
 type CredentialType string
@@ -209,6 +218,8 @@ func (v *validation) egress(c *Config) {
 		v.check(e.Protocol.IsHTTP() || e.Protocol == TCP, "unknown protocol %q", e.Protocol)
 		v.check(!e.Plaintext || e.CA == "", "a plaintext service must not specify a CA")
 		v.check(!e.Passthrough || e.Credential == nil, "a passthrough service must not have a credential")
+		v.check(!e.TerminateTLS || c.InstanceCA != nil && e.Protocol.IsHTTP() && !e.Plaintext && !e.ExplicitOnly,
+			"terminating TLS requires an instance CA and an accepted HTTP service that uses TLS")
 		v.egressDestinations(e, served)
 		if e.Protocol == TCP {
 			v.check(!e.EncodedSlashes, "a TCP service does not support encoded slashes in paths")

@@ -126,6 +126,9 @@ func PeersSecret(port string) string { return "zt/peers/" + port }
 // Agents of earlier releases respond with no hosts.
 const InterceptionReading = "agent/interception"
 
+// TrustReading is like InterceptionReading for the application's trust bundles. The host's address is their directory.
+const TrustReading = "agent/trust"
+
 // ConfigReading is a name that servers query like a cluster's name in order to get Envoy's configuration.
 const ConfigReading = "agent/config"
 

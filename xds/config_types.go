@@ -44,6 +44,8 @@ type Config struct {
 	// UngrantedEgress lists the external services in the workload's namespace that the workload may not call. Calls
 	// to them are denied even if other destinations are passed through. Only the names and ports are set.
 	UngrantedEgress []Egress `yaml:"ungrantedEgress,omitempty"`
+	// InstanceCA is nil unless each instance has a CA with which its proxy can terminate the application's TLS.
+	InstanceCA *InstanceCA `yaml:"instanceCA,omitempty"`
 	// ForwardProxy is nil if connections to hosts outside the mesh are direct.
 	ForwardProxy *ForwardProxy `yaml:"forwardProxy,omitempty"`
 	// ForbiddenAddresses lists the CIDR ranges that an external service must not resolve to, unless the service's
@@ -476,6 +478,9 @@ type Features struct {
 	// CrossesNetworks is true if the bootstrap has the listener for BootstrapConfig.ChecksSocket, so that the proxy can
 	// call through network gateways. It requires InternalListeners and CountsTraffic.
 	CrossesNetworks bool `yaml:"crossesNetworks,omitempty"`
+	// TerminatesTLS is true if the agent can be the instance's CA (see InstanceCA), and has a directory for the trust
+	// bundles. It requires InternalListeners and SortsEgress.
+	TerminatesTLS bool `yaml:"terminatesTLS,omitempty"`
 }
 
 // SecretSource specifies where a proxy gets its certificate and key.

@@ -39,7 +39,8 @@ import (
 //     (outbound_http_connect.go) receives CONNECT requests. They select a service by what is known before the client sends
 //     data, and choose an inspection.
 //  2. An internal listener inspects the first bytes. An SNI overrides the selected service (see verdictValues), and
-//     plain HTTP is classified request by request (see classifierManager).
+//     plain HTTP is classified request by request (see classifierManager). TLS that the proxy terminates goes on to
+//     another listener (egress_tls_termination.go).
 //
 // Each inspection has its own listener, because only a fixed list of ports can disable a listener filter. Everything that
 // depends on the spec is in ECDS and RDS resources, so no update drains a connection.
@@ -277,17 +278,23 @@ func (b *builder) verdictValues() []*setstatev3.FilterStateValue {
 	compute(selectionKey, selected(verdictField)+"=='"+VerdictNotAccepted+"'&&"+rangeGranted()+"?"+stateText(rangeKey)+":''")
 	compute(selectionKey, sni+"==''&&"+selected(kindField)+"=='"+kindHTTP+"'&&"+selected(verdictField)+"=='"+VerdictGrant+"'?"+deny(VerdictNotInspectable)+":''")
 
+	values = append(values, b.selectTermination(sniKey)...)
+
 	compute(classifiedVerdictKey, selected(verdictField))
 	compute(classifiedServiceKey, selected(serviceField))
 	compute(actionKey, selected(actionField))
 	compute(classifiedHostKey, sni+"==''||"+inTunnel+"?"+stateText(dialedNameKey)+":"+stateText(sniKey))
+	destination := destinationState(stateFormat(serverKey))
+	if b.hasInstanceCA() { // the requests of a terminated connection could not override the connection's destination
+		destination.SkipIfEmpty, destination.GetFormatString().OmitEmptyValues = true, true
+	}
 	return append(values,
 		filterStateValue(classifiedAddressKey, "%DOWNSTREAM_LOCAL_ADDRESS%"),
 		// The proxy connects to the name that selected the service. Only an address range uses the dialed address.
 		filterStateValue(addressKey, "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%"),
 		b.computed(serverKey, selected(kindField)+" in ['"+kindHTTP+"','"+kindTCP+"']?"+stateText(classifiedHostKey)+":"+
 			selected(kindField)+"=='"+kindAddress+"'?"+stateText(addressKey)+":''"),
-		destinationState(stateFormat(serverKey)),
+		destination,
 		forEnvoy(b.computed("envoy.tcp_proxy.per_connection_idle_timeout_ms", selected(idleField))),
 		forEnvoy(b.computed("envoy.tcp_proxy.cluster", selected(clusterField))),
 	)
@@ -385,10 +392,15 @@ func (b *builder) listOpenServices(rc *routev3.RouteConfiguration) {
 			services = append(services, e.Service)
 		}
 	}
+	setAgentMetadata(rc, openMetadata, map[string]*structpb.Value{openServices: structpb.NewStringValue(strings.Join(services, " "))})
+}
+
+// setAgentMetadata sets one namespace of the route metadata that the agent reads.
+func setAgentMetadata(rc *routev3.RouteConfiguration, namespace string, fields map[string]*structpb.Value) {
 	if rc.Metadata == nil {
 		rc.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{}}
 	}
-	rc.Metadata.FilterMetadata[openMetadata] = &structpb.Struct{Fields: map[string]*structpb.Value{openServices: structpb.NewStringValue(strings.Join(services, " "))}}
+	rc.Metadata.FilterMetadata[namespace] = &structpb.Struct{Fields: fields}
 }
 
 // ReadOpenServices returns the external services to which a proxy may keep connections open, given its OutboundHTTP

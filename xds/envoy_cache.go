@@ -119,6 +119,7 @@ func (c *Config) withoutOwnFields(identified bool) *Config {
 	out := *c
 	out.Inbound, out.Destinations, out.TCPCalls, out.Egress, out.UngrantedEgress = nil, nil, nil, nil, nil
 	out.Providers, out.StripHeaders, out.Interception.Served, out.Kubernetes.Exposed = nil, nil, nil, nil
+	out.InstanceCA = nil
 	if !identified {
 		out.Workload, out.ID = "", ""
 	}

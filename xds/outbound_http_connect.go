@@ -133,11 +133,11 @@ func (b *builder) tunnelRoutes() *routev3.RouteConfiguration {
 
 // tunnelRoute returns the route for the tunnels to the port of a rule whose destination matches.
 func (b *builder) tunnelRoute(r classifierRule, s selection, destination *typematcherv3.FilterStateMatcher) *routev3.Route {
-	// A tunnel to a port without TLS may carry plain requests, which the proxy can inspect.
-	plain := s.verdict == VerdictNotInspectable && (r.Plaintext || !r.hasPort(r.port))
+	// The proxy can inspect the plain requests in a tunnel to a port without TLS, and the TLS that it terminates.
+	inspected := s.verdict == VerdictNotInspectable && (r.Plaintext || !r.hasPort(r.port) || r.TerminateTLS && b.hasInstanceCA())
 	var route *routev3.Route
 	switch {
-	case s.verdict == VerdictGrant || plain:
+	case s.verdict == VerdictGrant || inspected:
 		route = b.openTunnel(r, s)
 	case s.verdict == VerdictNoGrant:
 		route = b.ungrantedTunnel(filterStateValue(classifiedVerdictKey, s.verdict), filterStateValue(classifiedServiceKey, s.service))

@@ -162,4 +162,5 @@ func (b *builder) classifierResources() {
 	b.add(classifierLoopCluster, b.classifierLoop())
 	b.addExtension(verdictName, &networkstatev3.Config{OnNewConnection: b.verdictValues()})
 	b.tunnelResources()
+	b.terminationResources()
 }

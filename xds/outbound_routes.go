@@ -24,6 +24,7 @@ func (b *builder) addOutboundRoutes() {
 	if !b.sharesHosts(len(b.c.Destinations)) {
 		rc.VirtualHosts, rc.Metadata = append(separateHosts(b.hostsByName()), rc.VirtualHosts...), b.interceptionMetadata(b.interceptedHosts())
 		b.listOpenServices(rc)
+		b.describeInstanceCA(rc)
 		b.add(OutboundHTTP, rc)
 		return
 	}
@@ -37,6 +38,7 @@ func (b *builder) addOutboundRoutes() {
 	})
 	rc.Metadata = b.interceptionMetadata("")
 	b.listOpenServices(rc)
+	b.describeInstanceCA(rc)
 	var metadata []byte
 	if l.names > 0 {
 		metadata, rc.Metadata = b.openHostsMetadata(rc.Metadata, l.names), nil

@@ -341,15 +341,20 @@ func offerLongRequests(hcm *hcmv3.HttpConnectionManager) {
 		return
 	}
 	hcm.AccessLogOptions = &hcmv3.HttpConnectionManager_HcmAccessLogOptions{AccessLogFlushInterval: durationpb.New(longRequestInterval)}
-	ended := logType(accesslogdatav3.AccessLogType_DownstreamPeriodic)
-	ended.GetLogTypeFilter().Exclude = true
 	for _, l := range hcm.AccessLog {
 		if l.Filter == nil {
-			l.Filter = ended
+			l.Filter = requestEnded()
 		} else {
-			l.Filter = allFilters(ended, l.Filter)
+			l.Filter = allFilters(requestEnded(), l.Filter)
 		}
 	}
+}
+
+// requestEnded matches the entries of a connection manager other than the periodic ones.
+func requestEnded() *accesslogv3.AccessLogFilter {
+	ended := logType(accesslogdatav3.AccessLogType_DownstreamPeriodic)
+	ended.GetLogTypeFilter().Exclude = true
+	return ended
 }
 
 // openStream matches the first periodic entry of an allowed request, and a sample of the later ones.

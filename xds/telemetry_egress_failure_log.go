@@ -23,6 +23,11 @@ const (
 	attemptTag = "attempt" // the cluster
 	flagsTag   = "flags"
 	serverTag  = "server"
+
+	// Only the entries about HandshakeFailures have these tags.
+	handshakeTag = "handshake" // Envoy's description of the failure
+	completedTag = "completed" // set if the handshake has completed
+	spokenTag    = "spoken"    // set if the application has sent a request
 )
 
 // connectFailed matches a connection that failed, a cluster without addresses, and a name that did not resolve.
@@ -44,10 +49,20 @@ func (b *builder) logRequestFailures(hcm *hcmv3.HttpConnectionManager) {
 	hcm.AccessLog = append(hcm.AccessLog, b.failureLog(allFilters(
 		// Calls within the mesh have no result, so this cheap check rules them out.
 		rbacResult(RBACStatPrefix+"enforced_engine_result", "allowed"),
-		anyFilter(connectFailed(), sampled(), b.tokenRejected(), b.celFilter(`upstream.cx_pool_ready_duration > duration('50us')`)),
+		anyFilter(connectFailed(), sampled(), b.tokenRejected(), b.celFilter(waitedForConnection)),
 		b.celFilter(toExternal),
 	), upstreamCluster, append(tokenTags(), customTag(authorityTag, "%REQ(:AUTHORITY)%"))...))
 }
+
+// waitedForConnection is a CEL expression that matches the requests that did not reuse a connection.
+const waitedForConnection = `upstream.cx_pool_ready_duration > duration('50us')`
+
+// HandshakeFailures is the FailureQuery.Service of the TLS handshakes between the application and its own proxy.
+const HandshakeFailures = "-/instance-ca"
+
+// Some clients, such as Git, complete a handshake before they verify the certificate. A connection that ends within
+// promptClose and without a request therefore counts as a failed handshake.
+const promptClose = 2 * time.Second
 
 // ForwardProxyFailures is the FailureQuery.Service of the tunnels that the forward proxy did not open. The tunnels of
 // all services share one listener.
@@ -108,6 +123,13 @@ func ReadAttempt(common *accesslogdatav3.AccessLogCommon) (a Attempt, ok bool) {
 		return Attempt{}, ok
 	}
 	switch flags := common.GetResponseFlags(); {
+	case cluster[1]+"/"+cluster[2] == HandshakeFailures:
+		if tag(spokenTag) != "" {
+			break
+		} else if tag(completedTag) != "" && common.GetDuration().AsDuration() > promptClose {
+			return Attempt{}, true // a client may open a connection that it never needs
+		}
+		a.Failure = cmp.Or(tag(handshakeTag), "closed without a request")
 	case tag(detailsTag) == viaUpstream, common.GetAccessLogType() == accesslogdatav3.AccessLogType_TcpUpstreamConnected:
 	case flags.GetUpstreamConnectionFailure(), flags.GetNoHealthyUpstream(), flags.GetDnsResolutionFailure():
 		detail := cmp.Or(common.GetUpstreamTransportFailureReason(), tag(detailsTag))

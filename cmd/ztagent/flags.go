@@ -48,6 +48,7 @@ type config struct {
 	Proxyless        bool
 	OnDemand         string
 	PublicRoots      string
+	TrustDir         string
 	SPIRESocket      string
 	MetricsListen    string
 	MetricsTokenFile string
@@ -105,6 +106,7 @@ func keys(c *config) *pflag.FlagSet {
 	f.BoolVar(&c.Proxyless, "proxyless", false, "run without a proxy; the application handles TLS itself and uses the --workload-api socket to authorize requests")
 	f.StringVar(&c.OnDemand, "on-demand", "auto", fmt.Sprintf("`WHEN` Envoy loads and health-checks a granted port only after the first call to it: "+
 		"always, never, or auto (if only temporary Grants allow the port, or the workload may call more than %d ports)", autoPreload))
+	f.StringVar(&c.TrustDir, "trust-dir", "", "`DIRECTORY` for the application's trust bundles, if the Workload sets instanceCA (default: the data directory with the suffix -trust)")
 	f.StringVar(&c.PublicRoots, "public-roots", "", "PEM `FILE` with the CA certificates that Envoy uses to verify servers outside the mesh (default: the host's CA bundle)")
 	f.StringVar(&c.SPIRESocket, "spire-socket", "", "Unix `SOCKET` of the local SPIRE agent; if SPIRE issues the workload's "+
 		"certificates, Envoy fetches them from this socket (default: none)")
@@ -192,7 +194,7 @@ func (c config) agentConfig() agent.Config {
 		Attest:      agent.Attestation{Method: c.Attest, Certificate: c.AttestCert, Key: c.AttestKey, Audience: c.AttestAudience, ClientID: c.AttestClientID, MetadataURL: c.MetadataURL, Kubernetes: c.Kubernetes},
 		Cluster:     c.Cluster,
 		SPIRESocket: strings.TrimPrefix(c.SPIRESocket, "unix://"),
-		Address:     c.Address, Advertise: c.Advertise, EgressAddress: c.EgressAddress, PublicRoots: c.PublicRoots,
+		Address:     c.Address, Advertise: c.Advertise, EgressAddress: c.EgressAddress, PublicRoots: c.PublicRoots, TrustDir: c.TrustDir,
 		Zone: c.Zone, Weight: c.Weight, Intercept: c.Intercept, InterceptInterfaces: c.Interfaces, InterceptSubnets: c.Subnets,
 		WorkloadAPI: strings.TrimPrefix(c.WorkloadAPI, "unix://"), User: c.User, Proxyless: c.Proxyless, OnDemand: c.OnDemand != "never",
 		MetricsListen: c.MetricsListen, MetricsTokenFile: c.MetricsTokenFile,

@@ -110,6 +110,10 @@ func (p *program) printStatus(s *agent.Status) error {
 	for _, c := range s.Credentials {
 		fmt.Fprintf(w, "credential %s:\t%s\n", c.Credential, credentialState(c))
 	}
+	if ca := s.InstanceCA; ca != nil {
+		fmt.Fprintf(w, "trust bundles:\t%s\n", cmp.Or(ca.Problem, ca.Dir))
+		fmt.Fprintf(w, "terminates TLS for:\t%s\n", cmp.Or(strings.Join(ca.Hosts, ", "), "no host"))
+	}
 	if c := s.Configuration; c != nil && c.Conflict != "" {
 		fmt.Fprintf(w, "\n%s\n", c.Conflict)
 	}

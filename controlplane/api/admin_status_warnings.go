@@ -24,7 +24,7 @@ func (s *Server) warnings(st *state.State, v *view.View, proxies []*ztv1.Proxy, 
 	out := slices.Concat(s.rootWarnings(st, v), s.quotaWarnings(st, v), s.instanceWarnings(st), s.credentialWarnings(st, v), certificateWarnings(certificates),
 		unusableWarnings(st, v), routingWarnings(v, proxies), socketBalancingWarnings(proxies), s.cfg.Logins.Warnings(v), s.leaseWarnings(v, proxies),
 		gatewayWarnings(v, proxies), s.consentWarnings(v), s.expiryWarnings(v), s.networkWarnings(st, v, proxies, sees), s.addressWarnings(st, v),
-		s.sourceWarnings(v, sees), s.revokedTokenWarnings(v))
+		s.sourceWarnings(v, sees), s.revokedTokenWarnings(v), terminationWarnings(v, proxies))
 	slices.SortStableFunc(out, func(a, b *ztv1.Warning) int {
 		return cmp.Or(strings.Compare(a.Code, b.Code), strings.Compare(a.Subject, b.Subject))
 	})
@@ -289,6 +289,30 @@ func unusableWarnings(st *state.State, v *view.View) (out []*ztv1.Warning) {
 			_, err := certcheck.KeySet(jwks.GetInline())
 			field(warnUnusableKeys, spec.KindIdentityProvider, d.Ref(), "jwks.inline", err)
 		}
+	}
+	return out
+}
+
+const warnNoInstanceCA = "instance-ca-missing"
+
+// terminationWarnings returns a warning for each workload that sets instanceCA and has instances without a CA.
+func terminationWarnings(v *view.View, proxies []*ztv1.Proxy) (out []*ztv1.Warning) {
+	lacking := map[string][]string{}
+	for _, p := range proxies {
+		if !p.Connected || p.TerminatesTls || p.Proxyless {
+			continue
+		}
+		ref, _ := spec.ParseRef(p.Workload, "") // the API enrolls only valid workload names
+		if w, declared := v.Index.Workload(ref); declared && w.InstanceCA != nil {
+			lacking[p.Workload] = append(lacking[p.Workload], cmp.Or(p.Pod, p.Instance))
+		}
+	}
+	for workload, instances := range lacking {
+		out = append(out, &ztv1.Warning{
+			Code: warnNoInstanceCA, Subject: workload,
+			Message: fmt.Sprintf("Workload %s sets instanceCA, but these instances have no CA and cannot terminate TLS: %s", workload, phrase.List(instances, 3)),
+			Hint:    "recreate the pods that existed before the setting, and run other proxies with a current ztagent",
+		})
 	}
 	return out
 }

@@ -13,6 +13,9 @@ func (c *compiler) addEgressSettings(out *xds.Config) {
 	if out.ForwardProxy = ForwardProxy(c.ix); !c.ix.ForwardProxy().MayHold(c.w.Ref) {
 		out.ForwardProxy.Credential = nil
 	}
+	if ca := c.w.InstanceCA; ca != nil {
+		out.InstanceCA = &xds.InstanceCA{AdditionalRoots: ca.AdditionalRoots}
+	}
 	if out.HasDynamicHosts() {
 		out.ForbiddenAddresses = ForbiddenAddresses(c.ix, nil)
 	}

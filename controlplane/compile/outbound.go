@@ -68,6 +68,7 @@ func (c *compiler) egress(reached []policy.External) []xds.Egress {
 		to := egressOf(&e)
 		to.Rules, to.Blocks = c.own(e.Rules), c.blocks(e.Blocks)
 		to.Credential, to.Gateway = c.credential(e), c.gatewayRoute(&e)
+		to.TerminateTLS = !e.ExplicitOnly && c.ix.TerminatesTLS(c.w.Ref, e.Service)
 		if to.Protocol.IsHTTP() && (c.proposed != nil || e.ShadowRules != nil) {
 			would := e
 			if c.proposed != nil {

@@ -103,16 +103,19 @@ func (in *injection) inject(st *state.State, v *view.View, account spec.ServiceA
 	}
 	proxy := in.proxy(resources, append(args, onDemand...))
 	in.addHookToken(proxy.StartupProbe.HTTPGet, proxy.ReadinessProbe.HTTPGet) // the agent learns the kubelet's address from these
-	tokenVolumes, err := mountMetricsToken(p, &proxy)
+	ownVolumes, err := mountMetricsToken(p, &proxy)
 	if err != nil {
 		return err
+	}
+	if workload.GetWorkload().GetInstanceCa() != nil || mountsTrust(p) {
+		ownVolumes = append(ownVolumes, in.shareTrust(&proxy))
 	}
 	containers := []corev1.Container{in.rules(resources), proxy}
 	if in.cni {
 		containers = containers[1:]
 	}
 	prepend(in, "/spec/initContainers", p.Spec.InitContainers, containers) // first, so that other init containers can call the mesh
-	prepend(in, "/spec/volumes", p.Spec.Volumes, append(volumes(st.TrustDomain()), tokenVolumes...))
+	prepend(in, "/spec/volumes", p.Spec.Volumes, append(volumes(st.TrustDomain()), ownVolumes...))
 	in.addPullSecrets()
 	return nil
 }
@@ -137,13 +140,20 @@ func (in *injection) mark() {
 	p := in.pod
 	metav1.SetMetaDataLabel(&p.ObjectMeta, pod.InjectedKey, "true")
 	metav1.SetMetaDataAnnotation(&p.ObjectMeta, pod.InjectedKey, "true")
-	for _, key := range []string{evictableVolumes, unsavedVolumes} {
-		if !slices.Contains(strings.Split(p.Annotations[key], ","), stateVolume) {
-			p.Annotations[key] = strings.TrimPrefix(p.Annotations[key]+","+stateVolume, ",")
-		}
-	}
+	in.markDisposable(stateVolume)
 	in.set("/metadata/labels", p.Labels)
 	in.set("/metadata/annotations", p.Annotations)
+}
+
+// markDisposable tells the cluster autoscaler and Velero that a volume needs no saving. The patch refers to the pod's
+// annotations, so the method may be called after mark.
+func (in *injection) markDisposable(volume string) {
+	annotations := in.pod.Annotations
+	for _, key := range []string{evictableVolumes, unsavedVolumes} {
+		if !slices.Contains(strings.Split(annotations[key], ","), volume) {
+			annotations[key] = strings.TrimPrefix(annotations[key]+","+volume, ",")
+		}
+	}
 }
 
 // addPullSecrets adds references to the Secrets for the sidecar's image. The kubelet skips those that the pod's namespace

@@ -27,7 +27,7 @@ func (in *injection) removeSidecar() (bool, error) {
 	}
 	remove(in, "/spec/initContainers", &s.InitContainers, func(c corev1.Container) bool { return c.Name == sidecarName || c.Name == rulesName })
 	remove(in, "/spec/volumes", &s.Volumes, func(v corev1.Volume) bool {
-		return v.Name == stateVolume || v.Name == tokenVolume || v.Name == metricsTokenVolume
+		return v.Name == stateVolume || v.Name == tokenVolume || v.Name == metricsTokenVolume || v.Name == trustVolume
 	})
 	return true, nil
 }

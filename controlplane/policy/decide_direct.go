@@ -105,6 +105,8 @@ func (ix *Index) DecideDirectDial(caller spec.Ref, d Dial, now time.Time) (spec.
 	e, found := ix.External(service)
 	if found && e.Protocol != TCP && e.Plaintext && d.Protocol == TCP {
 		d.Protocol = HTTP
+	} else if d.Protocol == TLS {
+		d.Protocol = TCP // the proxy cannot terminate the TLS of a connection that is already open
 	}
 	_, decision := ix.DecideDial(caller, d, Request{Time: now})
 	if !found || e.Protocol == TCP || d.Protocol != HTTP || decision.Reason == ReasonPassed || decision.Blocks != nil {

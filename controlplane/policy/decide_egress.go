@@ -44,7 +44,7 @@ func (ix *Index) decideExternal(r Request, s *service) Decision {
 	}
 	if r.TCP && s.external.Protocol != TCP {
 		e.port = connectionPort(s.external)
-		return e.first(e.checkTunnelAccepted, e.checkBlocks, e.checkInspectable, e.checkGrants)
+		return e.explainTermination(e.first(e.checkTunnelAccepted, e.checkBlocks, e.checkInspectable, e.checkGrants))
 	}
 	return e.first(
 		e.checkWellFormed,
@@ -111,7 +111,7 @@ func (e *evaluation) checkInspectable() *Decision {
 // The parts of the hint about a grant that does not allow connections to a passthrough service.
 const (
 	restrictsRequests     = "has methods, paths, or conditions, which the proxy cannot check because it cannot inspect a connection that the application encrypts"
-	unrestrictOrCallPlain = "make the application call http:// instead of https:// so that the proxy adds TLS, or add a grant without methods, paths, and conditions"
+	unrestrictOrCallPlain = "list the service in terminateTLS of the caller's Workload, make the application call http:// instead of https://, or add a grant without methods, paths, and conditions"
 )
 
 // needsPlainRequests explains why an HTTP service without passthrough accepts no connections.
@@ -121,10 +121,9 @@ func needsPlainRequests(e *External) string {
 	case e.Plaintext:
 		return fmt.Sprintf("%s, and %s does not use TLS: make the application call http://", cause, e.Service)
 	case e.Credential != spec.Ref{}:
-		return fmt.Sprintf("%s, so it cannot add the credential of %s: make the application call http:// instead of https:// so that the proxy adds TLS", cause, e.Service)
+		return fmt.Sprintf("%s, so it cannot add the credential of %s: %s", cause, e.Service, terminateHint(e.Service))
 	}
-	return fmt.Sprintf("%s, and %s does not allow passthrough: set \"tls: {passthrough: true}\" in the Service, "+
-		"or make the application call http:// instead of https:// so that the proxy adds TLS", cause, e.Service)
+	return fmt.Sprintf("%s, and %s does not allow passthrough: set \"tls: {passthrough: true}\" in the Service, %s", cause, e.Service, terminateHint(e.Service))
 }
 
 // cededHost is an entry of another service that takes some of the names that a wildcard matches.
@@ -331,7 +330,7 @@ func (ix *Index) decideSelected(caller, service spec.Ref, d Dial, r Request) Dec
 		return *deny(ReasonNotAccepted, fmt.Sprintf("%s has not accepted the external service %s; %s", caller, service, AcceptHint(caller, service)))
 	}
 	call := Request{CallerID: ID(ix.trustDomain, caller), Service: service, Port: spec.ExternalPort, Time: r.Time, TCP: true}
-	if d.Protocol == HTTP && e.Protocol != TCP {
+	if d.Protocol == HTTP && e.Protocol != TCP || d.Protocol == TLS && ix.TerminatesTLS(caller, service) {
 		call.TCP, call.Method, call.Path = false, cmp.Or(r.Method, "GET"), cmp.Or(r.Path, "/")
 	}
 	return ix.Decide(call)

@@ -45,6 +45,8 @@ type Workload struct {
 	UDPDestinations []string
 	// Addresses lists the further addresses of the workload's hosts, as single addresses and ranges; sorted.
 	Addresses []netip.Prefix
+	// InstanceCA is nil unless the workload's instances have CAs of their own.
+	InstanceCA *InstanceCA
 
 	otherUDP  string              // empty means the cluster's default
 	accessLog string              // empty means the Mesh default
@@ -114,7 +116,7 @@ type TCPCall struct {
 func newWorkload(trustDomain string, ref spec.Ref, w *ztv1.Workload) *Workload {
 	out := &Workload{Ref: ref, ID: ID(trustDomain, ref), Aliases: sortedSet(w.GetAliases()), Intercept: interceptionOf(w), identity: w.GetIdentity()}
 	out.accepted, out.DNSServers = sortedSet(w.GetAcceptExternal()), sortedSet(w.GetDnsServers())
-	out.accessLog = w.GetAccessLog()
+	out.accessLog, out.InstanceCA = w.GetAccessLog(), newInstanceCA(ref.Namespace, w)
 	out.Addresses, out.consent = hostAddresses(w.GetAddresses()), newConsent(w.GetAcceptAddresses())
 	out.otherUDP, out.UDPDestinations = w.GetOtherUdp(), sortedSet(w.GetUdpDestinations())
 	if e := w.GetAttest().GetSpire(); e != nil {

@@ -112,6 +112,7 @@ func (l *linter) outage(kind string, ref spec.Ref, ttl time.Duration) {
 
 func (l *linter) workload(w *Workload) bool {
 	l.ownFetches(w.Ref)
+	l.notTerminated(w)
 	for _, p := range w.Ports {
 		if p.Protocol == TCP {
 			continue

@@ -165,8 +165,8 @@ func withoutAffinity(in *Inbound) *Inbound {
 	return in
 }
 
-// sameInterception reports whether agents intercept a workload's connections and DNS queries the same way in both
-// indexes.
+// sameInterception reports whether agents intercept a workload's connections, TLS and DNS queries the same way in
+// both indexes.
 func sameInterception(old, now *Index, ref spec.Ref) bool {
 	before, was := old.Workload(ref)
 	after, is := now.Workload(ref)
@@ -175,6 +175,7 @@ func sameInterception(old, now *Index, ref spec.Ref) bool {
 	}
 	return before.Intercept == after.Intercept && slices.Equal(before.DNSServers, after.DNSServers) &&
 		old.RefusesUDP(before) == now.RefusesUDP(after) && slices.Equal(before.UDPDestinations, after.UDPDestinations) &&
+		equal(before.InstanceCA, after.InstanceCA) &&
 		before.ListsFamilyOf(netip.IPv4Unspecified()) == after.ListsFamilyOf(netip.IPv4Unspecified()) &&
 		before.ListsFamilyOf(netip.IPv6Unspecified()) == after.ListsFamilyOf(netip.IPv6Unspecified())
 }

@@ -172,7 +172,8 @@ func (t *Tracker) newStatus(s serve.ProxyStatus) *ztv1.HeldProxy {
 		Instance: s.Instance, Connected: true, Server: t.cfg.Self, ConnectedSince: timestamppb.New(s.Since), Agent: s.Agent, Differs: s.Differs,
 		CutsSilent: s.Features.CutsSilent, Spire: s.Features.SPIRE, Transparent: s.Features.Transparent, CallerAddress: s.Features.CallerAddress,
 		SocketLoadBalancing: s.Features.SocketLoadBalancing, NotListening: s.NotListening, CrossesNetworks: s.ChecksSocket != "",
-		Intercepts: s.Features.Intercepts, // the status shows the registered value instead
+		TerminatesTls: s.Features.TerminatesTLS,
+		Intercepts:    s.Features.Intercepts, // the status shows the registered value instead
 	}
 	if !s.AckedAt.IsZero() {
 		proxy.AckedAt = timestamppb.New(s.AckedAt)

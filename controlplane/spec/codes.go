@@ -308,6 +308,7 @@ const (
 	WarnNoConsent      = "ZT3020"
 	WarnSegmentGateway = "ZT3021"
 	WarnUnreachable    = "ZT3025"
+	WarnNotTerminated  = "ZT3026"
 )
 
 // Codes for conflicts with the cluster's stored state. Only the server reports them (packages apply and
@@ -326,6 +327,8 @@ const (
 	CodeBlockedAddress = "ZT4010"
 	CodeLoginAudience  = "ZT4011"
 	CodeSegmentGateway = "ZT4015"
+	CodeUntrustedCA    = "ZT4016"
+	CodeHTTPSLost      = "ZT4017"
 )
 
 // codeGroups lists every ztmesh problem code. docs/reference/problems.md is generated from this table.
@@ -598,6 +601,7 @@ var codeGroups = []codeGroup{
 		{WarnNoConsent, "An Exception for reserved addresses has no effect on the machines of another namespace, or on the servers", "Ask the namespace whose machine connects to add an Exception for the same subject. For an ACME server, that namespace is \"mesh\"."},
 		{WarnSegmentGateway, "A Grant lets a gateway into a Segment that includes or admits the gateway only through its namespace", "Add the gateway to the workloads of its Segment, or delete the Grant. Until then, the Grant stays in effect, but it and its routes cannot be changed."},
 		{WarnUnreachable, "A Grant's callers cannot reach any instance of the service, because the two are in different networks", "Give the service's network a gateway and start it, or list the callers' network in its reachableFrom. Upgrade callers whose agents are too old to use gateways."},
+		{WarnNotTerminated, "An entry of a Workload's terminateTLS has no effect", "List only external HTTP services that use TLS, and that the workload has accepted and may call."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{
 		{CodeNameReserved, "The name belonged to a deleted workload whose certificates may still be valid", "Choose another name, or apply the workload after the old certificates expire."},
@@ -613,6 +617,8 @@ var codeGroups = []codeGroup{
 		{CodeBlockedAddress, "A Block lists an email address as a subject, so it may stop nobody (a warning that does not reject the change)", "Unless the provider uses addresses as subjects, list the subject that `ztctl session list` shows."},
 		{CodeLoginAudience, "A new or changed login client is already one of its provider's audiences", "Register a separate client for the gateway, or remove the client from the provider's audiences."},
 		{CodeSegmentGateway, "The change lets a gateway into a Segment, or alters its access, although no Segment names the gateway", "Ask an administrator to add the gateway to the workloads of its Segment."},
+		{CodeUntrustedCA, "The change terminates TLS with a CA that the running applications cannot trust yet (a warning that does not reject the change)", "Apply instanceCA alone, restart the applications, and then add terminateTLS."},
+		{CodeHTTPSLost, "The change stops terminating TLS for a service whose connections are not passed through (a warning that does not reject the change)", "Keep the service in terminateTLS, unless the application calls it with http://."},
 	}},
 }
 

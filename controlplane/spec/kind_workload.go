@@ -84,7 +84,7 @@ func (workloadKind) summary(d *Document, _ time.Time) string {
 }
 
 func (workloadKind) trustChanges(before, after *Document) []string {
-	return changedFields(before.GetWorkload(), after.GetWorkload(), "acceptAddresses", "acceptExternal", "addresses", "attest", "dnsServers", "otherUDP", "udpDestinations")
+	return changedFields(before.GetWorkload(), after.GetWorkload(), "acceptAddresses", "acceptExternal", "addresses", "attest", "dnsServers", "instanceCA", "otherUDP", "terminateTLS", "udpDestinations")
 }
 
 func (r *documentChecker) checkWorkload(w *ztv1.Workload) {
@@ -135,6 +135,7 @@ func (r *documentChecker) checkWorkload(w *ztv1.Workload) {
 	}
 	r.checkDNSServers(w)
 	r.checkUDP(w)
+	r.checkTLSTermination(w)
 	if a := w.GetExternalAuthorizer(); a != nil {
 		r.checkAuthorizer(w, a)
 	}
@@ -407,6 +408,23 @@ func (r *documentChecker) checkAcceptExternal(services []string) {
 		if ns, name, _ := strings.Cut(s, "/"); !isLabel(ns) || name != "*" && !isLabel(name) {
 			r.report(codeReference, itemPath("spec.acceptExternal", i), "Use the form namespace/name or namespace/*.", "%s does not name an external service", quote(s))
 		}
+	}
+}
+
+// checkTLSTermination checks the fields instanceCA and terminateTLS. As in acceptExternal, the services do not have to
+// exist.
+func (r *documentChecker) checkTLSTermination(w *ztv1.Workload) {
+	if roots := w.GetInstanceCa().GetAdditionalRoots(); roots != "" {
+		r.checkCA("spec.instanceCA.additionalRoots", roots)
+	}
+	for i, s := range w.GetTerminateTls() {
+		if _, err := ParseRef(s, r.namespace); err != nil {
+			r.report(codeReference, itemPath("spec.terminateTLS", i), "List each external service as name or namespace/name.", "%v", err)
+		}
+	}
+	if len(w.GetTerminateTls()) > 0 && w.GetInstanceCa() == nil {
+		r.report(codeNoUse, "spec.terminateTLS", `Apply "instanceCA: {}" first, restart the applications so that they trust the CA, and then add terminateTLS.`,
+			"terminateTLS requires instanceCA")
 	}
 }
 

@@ -43,7 +43,7 @@ func (w *trace) readProxies() {
 			}
 		}
 	}
-	add(w.callers, append(w.callerClusters(), w.gatewayClusters()...)...)
+	add(w.callers, slices.Concat(w.callerClusters(), w.gatewayClusters(), w.terminationReadings())...)
 	if _, instances := w.gateway(); instances != nil {
 		add(instances, w.failureReadings()...)
 	}

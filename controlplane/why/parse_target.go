@@ -31,6 +31,7 @@ type target struct {
 	port         uint16 // 0 if the description has no port
 	scheme       string // empty unless the description is a URL
 	hostHeader   string // the request's Host header, if it differs from the dialed host
+	terminated   bool   // the caller's proxy terminates the call's TLS, and so sees its requests
 }
 
 // parseTarget parses "[METHOD] URL", "TCP HOST[:PORT]", "METHOD HOST[:PORT] /PATH", and the syntax of
@@ -121,7 +122,9 @@ func (t target) text(service string) string {
 }
 
 // isHTTP reports whether the application sends HTTP without TLS.
-func (t target) isHTTP() bool { return t.method != "TCP" && t.scheme != "https" && t.scheme != "wss" }
+func (t target) isHTTP() bool {
+	return t.method != "TCP" && (t.terminated || t.scheme != "https" && t.scheme != "wss")
+}
 
 // address returns the dialed address, and reports whether the host is an IP address.
 func (t target) address() (netip.AddrPort, bool) {

@@ -15,10 +15,10 @@ func (t target) dial() policy.Dial {
 	if address, ok := t.address(); ok {
 		d.Host, d.Address = "", address.Addr()
 	}
-	if t.isHTTP() {
-		d.Protocol, d.Port = policy.HTTP, cmp.Or(d.Port, uint32(defaultPorts["http"]))
-	} else if t.scheme == "https" || t.scheme == "wss" {
+	if t.scheme == "https" || t.scheme == "wss" {
 		d.Protocol = policy.TLS
+	} else if t.isHTTP() {
+		d.Protocol, d.Port = policy.HTTP, cmp.Or(d.Port, uint32(defaultPorts["http"]))
 	}
 	return d
 }
@@ -53,7 +53,7 @@ func (w *trace) pathToExternal(from *Instance) (path, bool) {
 	switch {
 	case reason != "" && w.refuses(from):
 		return path{}.says(wrong, hint, "the call to %s is refused, because %s", service, reason), true
-	case reason != "" && e.Passthrough && d.Protocol != policy.HTTP && !hasLocalPort:
+	case reason != "" && (e.Passthrough || w.target.terminated) && d.Protocol != policy.HTTP && !hasLocalPort:
 		return to(explicit, service, spec.ExternalPort).says(unknown, hint+", or set https_proxy in the application's environment",
 			"the call bypasses the grants of %s unless the application sets https_proxy=http://%s, because %s", service, from.egress(spec.EgressPort), reason), true
 	case reason != "":
@@ -65,6 +65,8 @@ func (w *trace) pathToExternal(from *Instance) (path, bool) {
 	}
 	how := "the proxy forwards the connection unchanged"
 	switch {
+	case w.target.terminated:
+		how = "the proxy terminates TLS, authorizes each request and adds TLS again"
 	case e.Protocol != policy.TCP && d.Protocol == policy.HTTP && e.Plaintext:
 		how = "the proxy authorizes each request"
 	case e.Protocol != policy.TCP && d.Protocol == policy.HTTP:

@@ -48,6 +48,12 @@ func (f *fleet) wantCheck(t *testing.T, caller, request, state, text string) {
 func TestExternalRoutes(t *testing.T) {
 	refuse := func(f *fleet) { f.put("Workload", "web", "intercept: all, otherDestinations: refuse") }
 	byName := func(f *fleet) { f.call.Index = f.call.Index.WithDefaultRouting(spec.RoutingName) }
+	terminate := func(can bool) func(*fleet) {
+		return func(f *fleet) {
+			f.put("Workload", "web", "instanceCA: {}, terminateTLS: [stripe, files]")
+			f.proxies["web"][0].TerminatesTls = can
+		}
+	}
 	old := func(f *fleet) { refuse(f); f.proxies["web"][0].Transparent = false }
 	for _, tt := range []struct {
 		caller, request string
@@ -59,6 +65,9 @@ func TestExternalRoutes(t *testing.T) {
 		{"web", "ssh://192.0.2.7", nil, "ok", "selects the external service shop/lab"},
 		{"web", "TCP sql", nil, "ok", "can connect to sql.example on port 5432"},
 		{"web", "https://api.stripe.example/", nil, "wrong", "not-inspectable"},
+		{"web", "https://api.stripe.example/v1", terminate(true), "ok", "the proxy terminates TLS"},
+		{"web", "https://api.stripe.example/v1", terminate(false), "wrong", "cannot terminate TLS"},
+		{"web", "https://a.files.example/", terminate(false), "ok", "allowed by"},
 		{"jobs", "https://a.files.example/", nil, "wrong", "no grant allows the call"},
 		{"web", "https://other.example/", nil, "unknown", "neither routes nor denies"},
 		{"web", "https://other.example/", refuse, "wrong", "ztctl suggest --denied -n shop"},

@@ -29,7 +29,7 @@ func newTrace(c *Call) *trace {
 
 // InstanceQuestion returns the query whose result InstanceProblems needs for its most thorough checks.
 func InstanceQuestion(c *Call, i *Instance) Question {
-	q := Question{i.Instance, []string{xds.InterceptionReading, xds.AuthorizerCluster}}
+	q := Question{i.Instance, []string{xds.InterceptionReading, xds.TrustReading, xds.AuthorizerCluster}}
 	if of, declared := c.Index.Workload(i.workload()); declared {
 		for _, p := range of.Ports {
 			q.Clusters = append(q.Clusters, xds.AppCluster(p.Name), applicationQuery(p))
@@ -74,7 +74,7 @@ func InstanceProblems(c *Call, i *Instance, reading *ztv1.ProxyReading) (out []*
 		report(severity, faultf(codeAgentDown, `run "ztagent status" on `+i.Address+", and restart ztagent if it does not respond",
 			"has an agent that does not respond, so it receives neither changes nor new certificates"))
 	}
-	report(severity, cmp.Or(w.envoyFault(i), w.rulesFault(i), w.authorizerFault(i)))
+	report(severity, cmp.Or(w.envoyFault(i), w.rulesFault(i), w.authorizerFault(i), w.bundleFault(i)))
 	w.checkClock(i)
 	for _, k := range w.answer.Checks {
 		add(severity, k.Code, k.Message, k.Hint)

@@ -108,6 +108,7 @@ func (w *trace) followFromProxy() error {
 	if err := w.compileCaller(); err != nil {
 		return err
 	}
+	w.target.terminated = w.terminatesTLS()
 	return w.mergeAll(w.branches(), (*trace).follow)
 }
 
@@ -134,6 +135,7 @@ func (w *trace) follow() error {
 	}
 	w.checkClocks()
 	w.checkRules()
+	w.checkTermination()
 	w.checkCallees()
 	w.checkGateway()
 	if w.allowed {

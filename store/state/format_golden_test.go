@@ -26,14 +26,15 @@ func TestGoldenEntries(t *testing.T) {
 		"format-6-vault": sampleCredentialLimits(t), "format-6-holders": sampleProxyHolders(t),
 		"format-6-pods": samplePodDefault(t),
 		"format-6-urls": sampleURLTests(t), "format-6-refresh": sampleRefreshClients(t),
-		"format-6-exposure":  sampleExposure(t),
-		"format-6-names":     sampleVerifiedName(t),
-		"format-6-consent":   sampleConsent(t),
-		"format-6-addresses": sampleFurtherAddresses(t),
-		"format-6-networks":  sampleNetworks(t),
-		"format-6-former":    sampleFormerNetwork(t),
-		"format-6-joining":   sampleJoining(t),
-		"format-6-services":  sampleServiceAddresses(t),
+		"format-6-exposure":    sampleExposure(t),
+		"format-6-termination": sampleInstanceCA(t),
+		"format-6-names":       sampleVerifiedName(t),
+		"format-6-consent":     sampleConsent(t),
+		"format-6-addresses":   sampleFurtherAddresses(t),
+		"format-6-networks":    sampleNetworks(t),
+		"format-6-former":      sampleFormerNetwork(t),
+		"format-6-joining":     sampleJoining(t),
+		"format-6-services":    sampleServiceAddresses(t),
 	} {
 		file := filepath.Join("testdata", name+".entries")
 		if _, err := os.Stat(file); *update && errors.Is(err, os.ErrNotExist) {

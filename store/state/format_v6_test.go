@@ -205,6 +205,22 @@ func sampleFurtherAddresses(t testing.TB) *cluster {
 	return c
 }
 
+// sampleInstanceCA returns a cluster with a Workload that terminates TLS.
+func sampleInstanceCA(t testing.TB) *cluster {
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&ztv1.Document{
+		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "Workload", Metadata: &ztv1.Metadata{Namespace: "shop", Name: "db"},
+		Spec: &ztv1.Document_Workload{Workload: &ztv1.Workload{InstanceCa: &ztv1.InstanceCA{AdditionalRoots: "roots"}, TerminateTls: []string{"pay"}}},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := sampleIntercepts(t)
+	e := c.put(doc("Workload", "shop", "db", string(b)))
+	e.GetApply().DocumentsFormat = 6
+	c.must(e)
+	return c
+}
+
 func reportAddresses(addresses ...*logv1.FurtherAddress) *logv1.Entry {
 	return &logv1.Entry{Op: &logv1.Entry_Place{Place: &logv1.Place{Instance: "i", FurtherAddresses: &logv1.FurtherAddresses{Addresses: addresses}}}}
 }

@@ -100,6 +100,7 @@ func TestGoldenSnapshots(t *testing.T) {
 		"format-6-urls.snapshot":          func(t testing.TB) *state.State { return sampleURLTests(t).s },
 		"format-6-consent.snapshot":       func(t testing.TB) *state.State { return sampleConsent(t).s },
 		"format-6-refresh.snapshot":       func(t testing.TB) *state.State { return sampleRefreshClients(t).s },
+		"format-6-termination.snapshot":   func(t testing.TB) *state.State { return sampleInstanceCA(t).s },
 		"format-6-names.snapshot":         func(t testing.TB) *state.State { return sampleVerifiedName(t).s },
 		"format-6-addresses.snapshot":     func(t testing.TB) *state.State { return sampleFurtherAddresses(t).s },
 		"format-6-networks.snapshot":      func(t testing.TB) *state.State { return sampleNetworks(t).s },

@@ -83,6 +83,7 @@ var table = map[string]row{
 	"internal/wire/recentcalls":  {pure: true},
 	"internal/wire/statsflush":   {pure: true},
 	"internal/wire/trafficstats": {imports: []string{"internal/wire/recentcalls", "xds"}},
+	"internal/wire/trustfiles":   {pure: true},
 	"internal/wire/xdswire":      {imports: []string{"xds"}},
 
 	// Three foundations: identities, replicated state and Envoy configuration.
@@ -208,7 +209,7 @@ var table = map[string]row{
 		"controlplane/internal/vault", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/util/wait",
 		"store/state",
 	}},
-	"controlplane/internal/vault": {imports: []string{"internal/disk/privatefile", "internal/util/wait"}},
+	"controlplane/internal/vault": {imports: []string{"internal/disk/privatefile", "internal/net/retryafter", "internal/util/wait"}},
 	"controlplane/jwtkeys":        {imports: []string{"controlplane/datadir", "identity", "store/state"}},
 	"controlplane/keys": {imports: []string{
 		"controlplane/cluster", "controlplane/datadir", "controlplane/internal/credentials", "identity", "identity/atrest",
@@ -220,7 +221,7 @@ var table = map[string]row{
 	"controlplane/kubernetes": {imports: []string{
 		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/internal/quota", "controlplane/policy",
 		"controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/util/broadcast",
-		"internal/util/phrase", "internal/util/wait", "store/state",
+		"internal/util/phrase", "internal/util/wait", "internal/wire/trustfiles", "store/state",
 	}},
 	"controlplane/learn": {pure: true, imports: []string{
 		"controlplane/policy", "controlplane/spec", "controlplane/traffic", "identity/names", "internal/util/phrase", "internal/util/toolmark",
@@ -269,7 +270,7 @@ var table = map[string]row{
 	"controlplane/why": {pure: true, imports: []string{
 		"controlplane/internal/networks",
 		"controlplane/compile", "controlplane/policy", "controlplane/spec", "internal/util/phrase", "internal/util/typo",
-		"internal/net/protoprobe", "internal/wire/recentcalls", "xds",
+		"internal/net/protoprobe", "internal/wire/recentcalls", "internal/wire/trustfiles", "xds",
 	}},
 
 	// The agent and the client library.

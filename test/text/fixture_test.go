@@ -86,6 +86,7 @@ var fixture = zttest.Documents{
 		{to: [{service: wiki, port: http}]}]}`,
 
 	"Workload " + caller: `{tcpCalls: [{service: "wiki:db", localPort: 15432}], acceptExternal: [wiki/api], addressCIDRs: [127.0.0.0/8],
+		instanceCA: {additionalRoots: $CA}, terminateTLS: [wiki/api],
 		acceptAddresses: [{workload: wiki/wiki, addresses: [10.0.0.100]}]}`,
 	"Workload " + callee: `{aliases: [zz.wiki.test], addresses: [10.0.0.100], serves: [
 		{name: http, port: 8080, protocol: http, target: $APP, healthPath: /health, encodedSlashes: allow, upgrades: [websocket], hosts: [zz.host.test], affinity: {cookie: c}},

@@ -49,6 +49,9 @@ func (d Dir) AcceptedFile() string { return d.file("accepted.xds") }
 // TrustFile returns the path of the trust bundles for the Workload API.
 func (d Dir) TrustFile() string { return d.file("trust.json") }
 
+// InstanceCAFile returns the path of the certificate and key of the instance's own CA.
+func (d Dir) InstanceCAFile() string { return d.file("instance-ca.pem") }
+
 func (d Dir) reserveFile() string { return d.file("reserve") }
 
 func (d Dir) lockFile() string { return d.file("lock") }
@@ -136,7 +139,7 @@ func (d Dir) Clear() error {
 	for _, f := range []string{
 		d.RecordFile(), d.EnrollingFile(), d.svidFile(), d.nodeFile(), d.RootsFile(), d.BootstrapFile(), d.TrustFile(), d.reserveFile(), d.UnreportedFile(),
 		d.AcceptedFile(), d.AcceptedFile() + files.UnfinishedSuffix, d.ExternalAddressesFile(), d.ConnectionsFile(), d.CountsFile(),
-		d.DirectConnectionsFile(), d.UndeliveredFile(),
+		d.DirectConnectionsFile(), d.UndeliveredFile(), d.InstanceCAFile(),
 	} {
 		errs = append(errs, removeIfExists(f))
 	}

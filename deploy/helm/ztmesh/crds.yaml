@@ -4410,6 +4410,17 @@ spec:
                     - spire
                   nullable: true
                   type: string
+                instanceCA:
+                  description: If set, each instance creates a CA of its own, and its agent writes trust bundles that contain this CA. New pods get environment variables that point to the bundles. The setting changes no call. Restart the applications before you list a service in `terminateTLS`.
+                  nullable: true
+                  properties:
+                    additionalRoots:
+                      description: PEM-encoded CA certificates that the bundles contain in addition to the instance's CA and the system's roots. List the private CAs that the application trusts today.
+                      maxLength: 65536
+                      nullable: true
+                      type: string
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
                 intercept:
                   description: 'Selects which outbound calls the agent redirects through Envoy: "off" for none, "mesh" for calls to services, or "all" for all TCP connections. The setting applies only on hosts that are set up for interception. Such a host always redirects inbound connections to the workload''s ports through Envoy, even if the value is "off". Default: mesh.'
                   enum:
@@ -4585,6 +4596,13 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   maxItems: 64
+                  nullable: true
+                  type: array
+                terminateTLS:
+                  description: The external HTTP services for which the proxy terminates the application's TLS, each written as name or namespace/name. The proxy then authorizes each request and adds the service's credential, as it does for http:// calls. Requires `instanceCA`.
+                  items:
+                    type: string
+                  maxItems: 256
                   nullable: true
                   type: array
                 udpDestinations:

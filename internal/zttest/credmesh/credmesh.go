@@ -151,6 +151,11 @@ func (m *Mesh) Call(method, target string) mesh.Answer {
 	if err != nil {
 		return mesh.Answer{Body: err.Error()}
 	}
+	return m.Do(req)
+}
+
+// Do is like Call for any request.
+func (m *Mesh) Do(req *http.Request) mesh.Answer {
 	resp, err := m.Client.Do(req)
 	if err != nil {
 		return mesh.Answer{Body: err.Error()}

@@ -41,3 +41,10 @@ func (m *maker) addPatternExternal(ns string) {
 	m.via(ns, e)
 	m.add(spec.KindService, ref, &ztv1.Document{Spec: &ztv1.Document_Service{Service: &ztv1.Service{External: e}}})
 }
+
+// terminateTLS gives a workload an instance CA in some cases. The listed services do not have to exist.
+func (m *maker) terminateTLS(w *ztv1.Workload) {
+	if m.oneIn(4) {
+		w.InstanceCa, w.TerminateTls = &ztv1.InstanceCA{}, m.some([]string{"ext", patternService, m.pick(namespaces) + "/ext"})
+	}
+}

@@ -271,6 +271,7 @@ func (m *maker) addWorkload(ref spec.Ref) {
 		w.Attest = &ztv1.Attest{User: ref.Namespace + "-" + ref.Name, Aws: []*ztv1.AWSEvidence{{Accounts: []string{"111122223333"}}}}
 	}
 	w.AcceptExternal, w.AccessLog = m.accepted(), m.accessLog()
+	m.terminateTLS(w)
 	m.add(spec.KindWorkload, ref, &ztv1.Document{Spec: &ztv1.Document_Workload{Workload: w}})
 }
 

@@ -2871,8 +2871,11 @@ type Proxy struct {
 	Network string `protobuf:"bytes,42,opt,name=network,proto3" json:"network,omitempty"`
 	// Whether the instance's agent is new enough to call through network gateways.
 	CrossesNetworks bool `protobuf:"varint,43,opt,name=crosses_networks,json=crossesNetworks,proto3" json:"crosses_networks,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Whether the instance can terminate the application's TLS. It cannot if its agent is too old, if it has no agent,
+	// or if its pod was created before the Workload set `instanceCA`.
+	TerminatesTls bool `protobuf:"varint,44,opt,name=terminates_tls,json=terminatesTls,proto3" json:"terminates_tls,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Proxy) Reset() {
@@ -3118,6 +3121,13 @@ func (x *Proxy) GetNetwork() string {
 func (x *Proxy) GetCrossesNetworks() bool {
 	if x != nil {
 		return x.CrossesNetworks
+	}
+	return false
+}
+
+func (x *Proxy) GetTerminatesTls() bool {
+	if x != nil {
+		return x.TerminatesTls
 	}
 	return false
 }
@@ -9875,7 +9885,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnamed_by\x18\x02 \x03(\tR\anamedBy\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xd9\b\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\x80\t\n" +
 	"\x05Proxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -9911,7 +9921,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x11further_addresses\x18( \x03(\tR\x10furtherAddresses\x122\n" +
 	"\bproblems\x18) \x03(\v2\x16.zt.v1alpha1.DiagnosisR\bproblems\x12\x18\n" +
 	"\anetwork\x18* \x01(\tR\anetwork\x12)\n" +
-	"\x10crosses_networks\x18+ \x01(\bR\x0fcrossesNetworks\"\xa1\x01\n" +
+	"\x10crosses_networks\x18+ \x01(\bR\x0fcrossesNetworks\x12%\n" +
+	"\x0eterminates_tls\x18, \x01(\bR\rterminatesTls\"\xa1\x01\n" +
 	"\x04Nack\x12\x19\n" +
 	"\btype_url\x18\x01 \x01(\tR\atypeUrl\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x18\n" +

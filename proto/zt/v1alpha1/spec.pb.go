@@ -1935,8 +1935,16 @@ type Workload struct {
 	// as calls of that workload. The addresses of workloads in the same namespace and in namespace "mesh" are always
 	// accepted.
 	AcceptAddresses []*AcceptedAddresses `protobuf:"bytes,16,rep,name=accept_addresses,json=acceptAddresses,proto3" json:"accept_addresses,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// If set, each instance creates a CA of its own, and its agent writes trust bundles that contain this CA. New pods
+	// get environment variables that point to the bundles. The setting changes no call. Restart the applications
+	// before you list a service in `terminateTLS`.
+	InstanceCa *InstanceCA `protobuf:"bytes,17,opt,name=instance_ca,json=instanceCA,proto3" json:"instance_ca,omitempty"`
+	// The external HTTP services for which the proxy terminates the application's TLS, each written as name or
+	// namespace/name. The proxy then authorizes each request and adds the service's credential, as it does for http://
+	// calls. Requires `instanceCA`.
+	TerminateTls  []string `protobuf:"bytes,18,rep,name=terminate_tls,json=terminateTLS,proto3" json:"terminate_tls,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Workload) Reset() {
@@ -2081,6 +2089,67 @@ func (x *Workload) GetAcceptAddresses() []*AcceptedAddresses {
 	return nil
 }
 
+func (x *Workload) GetInstanceCa() *InstanceCA {
+	if x != nil {
+		return x.InstanceCa
+	}
+	return nil
+}
+
+func (x *Workload) GetTerminateTls() []string {
+	if x != nil {
+		return x.TerminateTls
+	}
+	return nil
+}
+
+// InstanceCA configures the trust bundles with which applications verify their own proxy.
+type InstanceCA struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// PEM-encoded CA certificates that the bundles contain in addition to the instance's CA and the system's roots.
+	// List the private CAs that the application trusts today.
+	AdditionalRoots string `protobuf:"bytes,1,opt,name=additional_roots,json=additionalRoots,proto3" json:"additional_roots,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *InstanceCA) Reset() {
+	*x = InstanceCA{}
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InstanceCA) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InstanceCA) ProtoMessage() {}
+
+func (x *InstanceCA) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InstanceCA.ProtoReflect.Descriptor instead.
+func (*InstanceCA) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *InstanceCA) GetAdditionalRoots() string {
+	if x != nil {
+		return x.AdditionalRoots
+	}
+	return ""
+}
+
 // AcceptedAddresses is the consent to further addresses of another namespace's workloads. The servers cannot prove
 // such addresses.
 type AcceptedAddresses struct {
@@ -2096,7 +2165,7 @@ type AcceptedAddresses struct {
 
 func (x *AcceptedAddresses) Reset() {
 	*x = AcceptedAddresses{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2108,7 +2177,7 @@ func (x *AcceptedAddresses) String() string {
 func (*AcceptedAddresses) ProtoMessage() {}
 
 func (x *AcceptedAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[20]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2121,7 +2190,7 @@ func (x *AcceptedAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptedAddresses.ProtoReflect.Descriptor instead.
 func (*AcceptedAddresses) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{20}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AcceptedAddresses) GetWorkload() string {
@@ -2164,7 +2233,7 @@ type Attest struct {
 
 func (x *Attest) Reset() {
 	*x = Attest{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2176,7 +2245,7 @@ func (x *Attest) String() string {
 func (*Attest) ProtoMessage() {}
 
 func (x *Attest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[21]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2189,7 +2258,7 @@ func (x *Attest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attest.ProtoReflect.Descriptor instead.
 func (*Attest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{21}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Attest) GetUser() string {
@@ -2257,7 +2326,7 @@ type KubernetesEvidence struct {
 
 func (x *KubernetesEvidence) Reset() {
 	*x = KubernetesEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2269,7 +2338,7 @@ func (x *KubernetesEvidence) String() string {
 func (*KubernetesEvidence) ProtoMessage() {}
 
 func (x *KubernetesEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[22]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2282,7 +2351,7 @@ func (x *KubernetesEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesEvidence.ProtoReflect.Descriptor instead.
 func (*KubernetesEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{22}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *KubernetesEvidence) GetCluster() string {
@@ -2321,7 +2390,7 @@ type CertificateEvidence struct {
 
 func (x *CertificateEvidence) Reset() {
 	*x = CertificateEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2333,7 +2402,7 @@ func (x *CertificateEvidence) String() string {
 func (*CertificateEvidence) ProtoMessage() {}
 
 func (x *CertificateEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[23]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2346,7 +2415,7 @@ func (x *CertificateEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateEvidence.ProtoReflect.Descriptor instead.
 func (*CertificateEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{23}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CertificateEvidence) GetCa() string {
@@ -2378,7 +2447,7 @@ type TokenEvidence struct {
 
 func (x *TokenEvidence) Reset() {
 	*x = TokenEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2390,7 +2459,7 @@ func (x *TokenEvidence) String() string {
 func (*TokenEvidence) ProtoMessage() {}
 
 func (x *TokenEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[24]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2403,7 +2472,7 @@ func (x *TokenEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenEvidence.ProtoReflect.Descriptor instead.
 func (*TokenEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{24}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TokenEvidence) GetUsers() *Users {
@@ -2436,7 +2505,7 @@ type AWSEvidence struct {
 
 func (x *AWSEvidence) Reset() {
 	*x = AWSEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2448,7 +2517,7 @@ func (x *AWSEvidence) String() string {
 func (*AWSEvidence) ProtoMessage() {}
 
 func (x *AWSEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[25]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2461,7 +2530,7 @@ func (x *AWSEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSEvidence.ProtoReflect.Descriptor instead.
 func (*AWSEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{25}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AWSEvidence) GetAccounts() []string {
@@ -2498,7 +2567,7 @@ type SPIREEvidence struct {
 
 func (x *SPIREEvidence) Reset() {
 	*x = SPIREEvidence{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2510,7 +2579,7 @@ func (x *SPIREEvidence) String() string {
 func (*SPIREEvidence) ProtoMessage() {}
 
 func (x *SPIREEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[26]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2523,7 +2592,7 @@ func (x *SPIREEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SPIREEvidence.ProtoReflect.Descriptor instead.
 func (*SPIREEvidence) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{26}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SPIREEvidence) GetParent() string {
@@ -2561,7 +2630,7 @@ type ExternalAuthorizer struct {
 
 func (x *ExternalAuthorizer) Reset() {
 	*x = ExternalAuthorizer{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2573,7 +2642,7 @@ func (x *ExternalAuthorizer) String() string {
 func (*ExternalAuthorizer) ProtoMessage() {}
 
 func (x *ExternalAuthorizer) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[27]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2586,7 +2655,7 @@ func (x *ExternalAuthorizer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalAuthorizer.ProtoReflect.Descriptor instead.
 func (*ExternalAuthorizer) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{27}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ExternalAuthorizer) GetTarget() string {
@@ -2678,7 +2747,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2690,7 +2759,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[28]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2703,7 +2772,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{28}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Port) GetName() string {
@@ -2839,7 +2908,7 @@ type Affinity struct {
 
 func (x *Affinity) Reset() {
 	*x = Affinity{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2851,7 +2920,7 @@ func (x *Affinity) String() string {
 func (*Affinity) ProtoMessage() {}
 
 func (x *Affinity) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[29]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2864,7 +2933,7 @@ func (x *Affinity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Affinity.ProtoReflect.Descriptor instead.
 func (*Affinity) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{29}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Affinity) GetCookie() string {
@@ -2915,7 +2984,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2927,7 +2996,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[30]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2940,7 +3009,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{30}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Service) GetWorkloads() []string {
@@ -3013,7 +3082,7 @@ type External struct {
 
 func (x *External) Reset() {
 	*x = External{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3025,7 +3094,7 @@ func (x *External) String() string {
 func (*External) ProtoMessage() {}
 
 func (x *External) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[31]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3038,7 +3107,7 @@ func (x *External) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use External.ProtoReflect.Descriptor instead.
 func (*External) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{31}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *External) GetHosts() []string {
@@ -3150,7 +3219,7 @@ type ExternalTLS struct {
 
 func (x *ExternalTLS) Reset() {
 	*x = ExternalTLS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3162,7 +3231,7 @@ func (x *ExternalTLS) String() string {
 func (*ExternalTLS) ProtoMessage() {}
 
 func (x *ExternalTLS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3175,7 +3244,7 @@ func (x *ExternalTLS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalTLS.ProtoReflect.Descriptor instead.
 func (*ExternalTLS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{32}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ExternalTLS) GetCa() string {
@@ -3228,7 +3297,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3240,7 +3309,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3253,7 +3322,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{33}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Credential) GetHosts() []string {
@@ -3321,7 +3390,7 @@ type CertificateCredential struct {
 
 func (x *CertificateCredential) Reset() {
 	*x = CertificateCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3333,7 +3402,7 @@ func (x *CertificateCredential) String() string {
 func (*CertificateCredential) ProtoMessage() {}
 
 func (x *CertificateCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3346,7 +3415,7 @@ func (x *CertificateCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateCredential.ProtoReflect.Descriptor instead.
 func (*CertificateCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{34}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{35}
 }
 
 // LoginClientCredential has no settings. Write it as `loginClient: {}`.
@@ -3358,7 +3427,7 @@ type LoginClientCredential struct {
 
 func (x *LoginClientCredential) Reset() {
 	*x = LoginClientCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3439,7 @@ func (x *LoginClientCredential) String() string {
 func (*LoginClientCredential) ProtoMessage() {}
 
 func (x *LoginClientCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3452,7 @@ func (x *LoginClientCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginClientCredential.ProtoReflect.Descriptor instead.
 func (*LoginClientCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{35}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
 }
 
 // HeaderCredential sends a value in a request header. It replaces any header of that name that the application
@@ -3400,7 +3469,7 @@ type HeaderCredential struct {
 
 func (x *HeaderCredential) Reset() {
 	*x = HeaderCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3412,7 +3481,7 @@ func (x *HeaderCredential) String() string {
 func (*HeaderCredential) ProtoMessage() {}
 
 func (x *HeaderCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3425,7 +3494,7 @@ func (x *HeaderCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderCredential.ProtoReflect.Descriptor instead.
 func (*HeaderCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HeaderCredential) GetName() string {
@@ -3462,7 +3531,7 @@ type OAuthCredential struct {
 
 func (x *OAuthCredential) Reset() {
 	*x = OAuthCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3474,7 +3543,7 @@ func (x *OAuthCredential) String() string {
 func (*OAuthCredential) ProtoMessage() {}
 
 func (x *OAuthCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3487,7 +3556,7 @@ func (x *OAuthCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OAuthCredential.ProtoReflect.Descriptor instead.
 func (*OAuthCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *OAuthCredential) GetTokenUrl() string {
@@ -3538,7 +3607,7 @@ type AWSCredential struct {
 
 func (x *AWSCredential) Reset() {
 	*x = AWSCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3550,7 +3619,7 @@ func (x *AWSCredential) String() string {
 func (*AWSCredential) ProtoMessage() {}
 
 func (x *AWSCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3563,7 +3632,7 @@ func (x *AWSCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSCredential.ProtoReflect.Descriptor instead.
 func (*AWSCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *AWSCredential) GetService() string {
@@ -3595,7 +3664,7 @@ type CredentialSource struct {
 
 func (x *CredentialSource) Reset() {
 	*x = CredentialSource{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3607,7 +3676,7 @@ func (x *CredentialSource) String() string {
 func (*CredentialSource) ProtoMessage() {}
 
 func (x *CredentialSource) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3620,7 +3689,7 @@ func (x *CredentialSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialSource.ProtoReflect.Descriptor instead.
 func (*CredentialSource) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *CredentialSource) GetVault() *VaultSecret {
@@ -3651,7 +3720,7 @@ type VaultSecret struct {
 
 func (x *VaultSecret) Reset() {
 	*x = VaultSecret{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3663,7 +3732,7 @@ func (x *VaultSecret) String() string {
 func (*VaultSecret) ProtoMessage() {}
 
 func (x *VaultSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3676,7 +3745,7 @@ func (x *VaultSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VaultSecret.ProtoReflect.Descriptor instead.
 func (*VaultSecret) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *VaultSecret) GetPath() string {
@@ -3709,7 +3778,7 @@ type KubernetesSecret struct {
 
 func (x *KubernetesSecret) Reset() {
 	*x = KubernetesSecret{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3721,7 +3790,7 @@ func (x *KubernetesSecret) String() string {
 func (*KubernetesSecret) ProtoMessage() {}
 
 func (x *KubernetesSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3734,7 +3803,7 @@ func (x *KubernetesSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesSecret.ProtoReflect.Descriptor instead.
 func (*KubernetesSecret) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{41}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *KubernetesSecret) GetCluster() string {
@@ -3790,7 +3859,7 @@ type EdgeGateway struct {
 
 func (x *EdgeGateway) Reset() {
 	*x = EdgeGateway{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3802,7 +3871,7 @@ func (x *EdgeGateway) String() string {
 func (*EdgeGateway) ProtoMessage() {}
 
 func (x *EdgeGateway) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3815,7 +3884,7 @@ func (x *EdgeGateway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EdgeGateway.ProtoReflect.Descriptor instead.
 func (*EdgeGateway) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{42}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *EdgeGateway) GetEgress() *GatewayEgress {
@@ -3909,7 +3978,7 @@ type GatewayListener struct {
 
 func (x *GatewayListener) Reset() {
 	*x = GatewayListener{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3921,7 +3990,7 @@ func (x *GatewayListener) String() string {
 func (*GatewayListener) ProtoMessage() {}
 
 func (x *GatewayListener) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3934,7 +4003,7 @@ func (x *GatewayListener) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayListener.ProtoReflect.Descriptor instead.
 func (*GatewayListener) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{43}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GatewayListener) GetHost() string {
@@ -4016,7 +4085,7 @@ type ACME struct {
 
 func (x *ACME) Reset() {
 	*x = ACME{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4028,7 +4097,7 @@ func (x *ACME) String() string {
 func (*ACME) ProtoMessage() {}
 
 func (x *ACME) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4041,7 +4110,7 @@ func (x *ACME) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ACME.ProtoReflect.Descriptor instead.
 func (*ACME) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{44}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ACME) GetDirectory() string {
@@ -4096,7 +4165,7 @@ type GatewayLogin struct {
 
 func (x *GatewayLogin) Reset() {
 	*x = GatewayLogin{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4108,7 +4177,7 @@ func (x *GatewayLogin) String() string {
 func (*GatewayLogin) ProtoMessage() {}
 
 func (x *GatewayLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4121,7 +4190,7 @@ func (x *GatewayLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayLogin.ProtoReflect.Descriptor instead.
 func (*GatewayLogin) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{45}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GatewayLogin) GetProvider() string {
@@ -4212,7 +4281,7 @@ type EdgeRoute struct {
 
 func (x *EdgeRoute) Reset() {
 	*x = EdgeRoute{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4224,7 +4293,7 @@ func (x *EdgeRoute) String() string {
 func (*EdgeRoute) ProtoMessage() {}
 
 func (x *EdgeRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4237,7 +4306,7 @@ func (x *EdgeRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EdgeRoute.ProtoReflect.Descriptor instead.
 func (*EdgeRoute) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{46}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *EdgeRoute) GetGateways() []string {
@@ -4312,7 +4381,7 @@ type RouteRule struct {
 
 func (x *RouteRule) Reset() {
 	*x = RouteRule{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4324,7 +4393,7 @@ func (x *RouteRule) String() string {
 func (*RouteRule) ProtoMessage() {}
 
 func (x *RouteRule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4337,7 +4406,7 @@ func (x *RouteRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRule.ProtoReflect.Descriptor instead.
 func (*RouteRule) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{47}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RouteRule) GetPaths() []string {
@@ -4419,7 +4488,7 @@ type RouteBackend struct {
 
 func (x *RouteBackend) Reset() {
 	*x = RouteBackend{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4431,7 +4500,7 @@ func (x *RouteBackend) String() string {
 func (*RouteBackend) ProtoMessage() {}
 
 func (x *RouteBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4444,7 +4513,7 @@ func (x *RouteBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteBackend.ProtoReflect.Descriptor instead.
 func (*RouteBackend) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{48}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RouteBackend) GetService() string {
@@ -4483,7 +4552,7 @@ type RouteRedirect struct {
 
 func (x *RouteRedirect) Reset() {
 	*x = RouteRedirect{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4495,7 +4564,7 @@ func (x *RouteRedirect) String() string {
 func (*RouteRedirect) ProtoMessage() {}
 
 func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4508,7 +4577,7 @@ func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRedirect.ProtoReflect.Descriptor instead.
 func (*RouteRedirect) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{49}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RouteRedirect) GetHost() string {
@@ -4547,7 +4616,7 @@ type HeaderChanges struct {
 
 func (x *HeaderChanges) Reset() {
 	*x = HeaderChanges{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4559,7 +4628,7 @@ func (x *HeaderChanges) String() string {
 func (*HeaderChanges) ProtoMessage() {}
 
 func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4572,7 +4641,7 @@ func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderChanges.ProtoReflect.Descriptor instead.
 func (*HeaderChanges) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *HeaderChanges) GetSet() map[string]string {
@@ -4619,7 +4688,7 @@ type CORS struct {
 
 func (x *CORS) Reset() {
 	*x = CORS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4631,7 +4700,7 @@ func (x *CORS) String() string {
 func (*CORS) ProtoMessage() {}
 
 func (x *CORS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4644,7 +4713,7 @@ func (x *CORS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CORS.ProtoReflect.Descriptor instead.
 func (*CORS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CORS) GetOrigins() []string {
@@ -4703,7 +4772,7 @@ type GatewayEgress struct {
 
 func (x *GatewayEgress) Reset() {
 	*x = GatewayEgress{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4715,7 +4784,7 @@ func (x *GatewayEgress) String() string {
 func (*GatewayEgress) ProtoMessage() {}
 
 func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4728,7 +4797,7 @@ func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayEgress.ProtoReflect.Descriptor instead.
 func (*GatewayEgress) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GatewayEgress) GetNamespaces() []string {
@@ -4759,7 +4828,7 @@ type TCPCall struct {
 
 func (x *TCPCall) Reset() {
 	*x = TCPCall{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4771,7 +4840,7 @@ func (x *TCPCall) String() string {
 func (*TCPCall) ProtoMessage() {}
 
 func (x *TCPCall) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4784,7 +4853,7 @@ func (x *TCPCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPCall.ProtoReflect.Descriptor instead.
 func (*TCPCall) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *TCPCall) GetService() string {
@@ -4836,7 +4905,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4848,7 +4917,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4861,7 +4930,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Grant) GetFrom() *Caller {
@@ -4947,7 +5016,7 @@ type OnRequest struct {
 
 func (x *OnRequest) Reset() {
 	*x = OnRequest{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4959,7 +5028,7 @@ func (x *OnRequest) String() string {
 func (*OnRequest) ProtoMessage() {}
 
 func (x *OnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4972,7 +5041,7 @@ func (x *OnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OnRequest.ProtoReflect.Descriptor instead.
 func (*OnRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *OnRequest) GetApprovers() *Users {
@@ -5004,7 +5073,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5016,7 +5085,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5029,7 +5098,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Approval) GetGrant() string {
@@ -5084,7 +5153,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5096,7 +5165,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5109,7 +5178,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Caller) GetWorkloads() []string {
@@ -5194,7 +5263,7 @@ type Users struct {
 
 func (x *Users) Reset() {
 	*x = Users{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5206,7 +5275,7 @@ func (x *Users) String() string {
 func (*Users) ProtoMessage() {}
 
 func (x *Users) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5219,7 +5288,7 @@ func (x *Users) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Users.ProtoReflect.Descriptor instead.
 func (*Users) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Users) GetProvider() string {
@@ -5287,7 +5356,7 @@ type When struct {
 
 func (x *When) Reset() {
 	*x = When{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5299,7 +5368,7 @@ func (x *When) String() string {
 func (*When) ProtoMessage() {}
 
 func (x *When) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5312,7 +5381,7 @@ func (x *When) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use When.ProtoReflect.Descriptor instead.
 func (*When) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *When) GetHeaders() map[string]*Strings {
@@ -5361,7 +5430,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5373,7 +5442,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5386,7 +5455,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Window) GetZone() string {
@@ -5455,7 +5524,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5467,7 +5536,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5480,7 +5549,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Target) GetServices() []string {
@@ -5564,7 +5633,7 @@ type Except struct {
 
 func (x *Except) Reset() {
 	*x = Except{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5576,7 +5645,7 @@ func (x *Except) String() string {
 func (*Except) ProtoMessage() {}
 
 func (x *Except) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5589,7 +5658,7 @@ func (x *Except) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Except.ProtoReflect.Descriptor instead.
 func (*Except) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Except) GetMethods() []string {
@@ -5636,7 +5705,7 @@ type Block struct {
 
 func (x *Block) Reset() {
 	*x = Block{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5648,7 +5717,7 @@ func (x *Block) String() string {
 func (*Block) ProtoMessage() {}
 
 func (x *Block) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5661,7 +5730,7 @@ func (x *Block) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Block.ProtoReflect.Descriptor instead.
 func (*Block) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Block) GetWorkloads() []string {
@@ -5733,7 +5802,7 @@ type BlockedUsers struct {
 
 func (x *BlockedUsers) Reset() {
 	*x = BlockedUsers{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5745,7 +5814,7 @@ func (x *BlockedUsers) String() string {
 func (*BlockedUsers) ProtoMessage() {}
 
 func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5758,7 +5827,7 @@ func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedUsers.ProtoReflect.Descriptor instead.
 func (*BlockedUsers) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *BlockedUsers) GetProvider() string {
@@ -5816,7 +5885,7 @@ type IdentityProvider struct {
 
 func (x *IdentityProvider) Reset() {
 	*x = IdentityProvider{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5828,7 +5897,7 @@ func (x *IdentityProvider) String() string {
 func (*IdentityProvider) ProtoMessage() {}
 
 func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5841,7 +5910,7 @@ func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityProvider.ProtoReflect.Descriptor instead.
 func (*IdentityProvider) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *IdentityProvider) GetIssuer() string {
@@ -5938,7 +6007,7 @@ type JWKS struct {
 
 func (x *JWKS) Reset() {
 	*x = JWKS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5950,7 +6019,7 @@ func (x *JWKS) String() string {
 func (*JWKS) ProtoMessage() {}
 
 func (x *JWKS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5963,7 +6032,7 @@ func (x *JWKS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JWKS.ProtoReflect.Descriptor instead.
 func (*JWKS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *JWKS) GetUri() string {
@@ -6006,7 +6075,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6018,7 +6087,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6031,7 +6100,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Claim) GetName() string {
@@ -6071,7 +6140,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6083,7 +6152,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6096,7 +6165,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Forward) GetToken() bool {
@@ -6143,7 +6212,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6155,7 +6224,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6168,7 +6237,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Segment) GetNamespaces() []string {
@@ -6252,7 +6321,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6264,7 +6333,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6277,7 +6346,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Exception) GetFinding() string {
@@ -6342,7 +6411,7 @@ type Assertion struct {
 
 func (x *Assertion) Reset() {
 	*x = Assertion{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6354,7 +6423,7 @@ func (x *Assertion) String() string {
 func (*Assertion) ProtoMessage() {}
 
 func (x *Assertion) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6367,7 +6436,7 @@ func (x *Assertion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assertion.ProtoReflect.Descriptor instead.
 func (*Assertion) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Assertion) GetTests() []*Test {
@@ -6406,7 +6475,7 @@ type Statement struct {
 
 func (x *Statement) Reset() {
 	*x = Statement{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6418,7 +6487,7 @@ func (x *Statement) String() string {
 func (*Statement) ProtoMessage() {}
 
 func (x *Statement) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6431,7 +6500,7 @@ func (x *Statement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Statement.ProtoReflect.Descriptor instead.
 func (*Statement) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Statement) GetFrom() *Caller {
@@ -6476,7 +6545,7 @@ type Test struct {
 
 func (x *Test) Reset() {
 	*x = Test{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6488,7 +6557,7 @@ func (x *Test) String() string {
 func (*Test) ProtoMessage() {}
 
 func (x *Test) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6501,7 +6570,7 @@ func (x *Test) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Test.ProtoReflect.Descriptor instead.
 func (*Test) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{73}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Test) GetAs() *Subject {
@@ -6570,7 +6639,7 @@ type Subject struct {
 
 func (x *Subject) Reset() {
 	*x = Subject{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6582,7 +6651,7 @@ func (x *Subject) String() string {
 func (*Subject) ProtoMessage() {}
 
 func (x *Subject) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6595,7 +6664,7 @@ func (x *Subject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subject.ProtoReflect.Descriptor instead.
 func (*Subject) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{74}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Subject) GetWorkload() string {
@@ -6647,7 +6716,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6659,7 +6728,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6672,7 +6741,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{75}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *User) GetProvider() string {
@@ -6908,7 +6977,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\bendpoint\x18\x03 \x01(\v2\x1b.zt.v1alpha1.BundleEndpointB\x04\xa8\xa0&\x04R\bendpoint\"]\n" +
 	"\x0eBundleEndpoint\x12 \n" +
 	"\x03url\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x10\xa8\xa0&\x04R\x03url\x12)\n" +
-	"\tspiffe_id\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x10\xa8\xa0&\x04R\bspiffeID\"\xb5\a\n" +
+	"\tspiffe_id\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x10\xa8\xa0&\x04R\bspiffeID\"\xa9\b\n" +
 	"\bWorkload\x123\n" +
 	"\x06serves\x18\x01 \x03(\v2\x11.zt.v1alpha1.PortB\b\xbaH\x05\x92\x01\x02\x10 R\x06serves\x12;\n" +
 	"\ttcp_calls\x18\x02 \x03(\v2\x14.zt.v1alpha1.TCPCallB\b\xbaH\x05\x92\x01\x02\x10@R\btcpCalls\x12P\n" +
@@ -6928,7 +6997,13 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\tother_udp\x18\r \x01(\tB\x19\xbaH\x12r\x10R\x00R\x04passR\x06refuse\xa8\xa0&\x05R\botherUDP\x127\n" +
 	"\x10udp_destinations\x18\x0e \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x05R\x0fudpDestinations\x12*\n" +
 	"\taddresses\x18\x0f \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x06R\taddresses\x12X\n" +
-	"\x10accept_addresses\x18\x10 \x03(\v2\x1e.zt.v1alpha1.AcceptedAddressesB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\x06R\x0facceptAddresses\"l\n" +
+	"\x10accept_addresses\x18\x10 \x03(\v2\x1e.zt.v1alpha1.AcceptedAddressesB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\x06R\x0facceptAddresses\x12>\n" +
+	"\vinstance_ca\x18\x11 \x01(\v2\x17.zt.v1alpha1.InstanceCAB\x04\xa8\xa0&\x06R\n" +
+	"instanceCA\x122\n" +
+	"\rterminate_tls\x18\x12 \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\x06R\fterminateTLS\"F\n" +
+	"\n" +
+	"InstanceCA\x128\n" +
+	"\x10additional_roots\x18\x01 \x01(\tB\r\xbaH\x06r\x04\x18\x80\x80\x04\xa8\xa0&\x06R\x0fadditionalRoots\"l\n" +
 	"\x11AcceptedAddresses\x12)\n" +
 	"\bworkload\x18\x01 \x01(\tB\r\xbaH\x06r\x04\x10\x01\x18\x7f\xa8\xa0&\x06R\bworkload\x12,\n" +
 	"\taddresses\x18\x02 \x03(\tB\x0e\xbaH\a\x92\x01\x04\b\x01\x10@\xa8\xa0&\x06R\taddresses\"\xac\x03\n" +
@@ -7350,7 +7425,7 @@ func file_zt_v1alpha1_spec_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_spec_proto_rawDescData
 }
 
-var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
+var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 89)
 var file_zt_v1alpha1_spec_proto_goTypes = []any{
 	(*Document)(nil),                  // 0: zt.v1alpha1.Document
 	(*Strings)(nil),                   // 1: zt.v1alpha1.Strings
@@ -7372,214 +7447,216 @@ var file_zt_v1alpha1_spec_proto_goTypes = []any{
 	(*FederatedTrustDomain)(nil),      // 17: zt.v1alpha1.FederatedTrustDomain
 	(*BundleEndpoint)(nil),            // 18: zt.v1alpha1.BundleEndpoint
 	(*Workload)(nil),                  // 19: zt.v1alpha1.Workload
-	(*AcceptedAddresses)(nil),         // 20: zt.v1alpha1.AcceptedAddresses
-	(*Attest)(nil),                    // 21: zt.v1alpha1.Attest
-	(*KubernetesEvidence)(nil),        // 22: zt.v1alpha1.KubernetesEvidence
-	(*CertificateEvidence)(nil),       // 23: zt.v1alpha1.CertificateEvidence
-	(*TokenEvidence)(nil),             // 24: zt.v1alpha1.TokenEvidence
-	(*AWSEvidence)(nil),               // 25: zt.v1alpha1.AWSEvidence
-	(*SPIREEvidence)(nil),             // 26: zt.v1alpha1.SPIREEvidence
-	(*ExternalAuthorizer)(nil),        // 27: zt.v1alpha1.ExternalAuthorizer
-	(*Port)(nil),                      // 28: zt.v1alpha1.Port
-	(*Affinity)(nil),                  // 29: zt.v1alpha1.Affinity
-	(*Service)(nil),                   // 30: zt.v1alpha1.Service
-	(*External)(nil),                  // 31: zt.v1alpha1.External
-	(*ExternalTLS)(nil),               // 32: zt.v1alpha1.ExternalTLS
-	(*Credential)(nil),                // 33: zt.v1alpha1.Credential
-	(*CertificateCredential)(nil),     // 34: zt.v1alpha1.CertificateCredential
-	(*LoginClientCredential)(nil),     // 35: zt.v1alpha1.LoginClientCredential
-	(*HeaderCredential)(nil),          // 36: zt.v1alpha1.HeaderCredential
-	(*OAuthCredential)(nil),           // 37: zt.v1alpha1.OAuthCredential
-	(*AWSCredential)(nil),             // 38: zt.v1alpha1.AWSCredential
-	(*CredentialSource)(nil),          // 39: zt.v1alpha1.CredentialSource
-	(*VaultSecret)(nil),               // 40: zt.v1alpha1.VaultSecret
-	(*KubernetesSecret)(nil),          // 41: zt.v1alpha1.KubernetesSecret
-	(*EdgeGateway)(nil),               // 42: zt.v1alpha1.EdgeGateway
-	(*GatewayListener)(nil),           // 43: zt.v1alpha1.GatewayListener
-	(*ACME)(nil),                      // 44: zt.v1alpha1.ACME
-	(*GatewayLogin)(nil),              // 45: zt.v1alpha1.GatewayLogin
-	(*EdgeRoute)(nil),                 // 46: zt.v1alpha1.EdgeRoute
-	(*RouteRule)(nil),                 // 47: zt.v1alpha1.RouteRule
-	(*RouteBackend)(nil),              // 48: zt.v1alpha1.RouteBackend
-	(*RouteRedirect)(nil),             // 49: zt.v1alpha1.RouteRedirect
-	(*HeaderChanges)(nil),             // 50: zt.v1alpha1.HeaderChanges
-	(*CORS)(nil),                      // 51: zt.v1alpha1.CORS
-	(*GatewayEgress)(nil),             // 52: zt.v1alpha1.GatewayEgress
-	(*TCPCall)(nil),                   // 53: zt.v1alpha1.TCPCall
-	(*Grant)(nil),                     // 54: zt.v1alpha1.Grant
-	(*OnRequest)(nil),                 // 55: zt.v1alpha1.OnRequest
-	(*Approval)(nil),                  // 56: zt.v1alpha1.Approval
-	(*Caller)(nil),                    // 57: zt.v1alpha1.Caller
-	(*Users)(nil),                     // 58: zt.v1alpha1.Users
-	(*When)(nil),                      // 59: zt.v1alpha1.When
-	(*Window)(nil),                    // 60: zt.v1alpha1.Window
-	(*Target)(nil),                    // 61: zt.v1alpha1.Target
-	(*Except)(nil),                    // 62: zt.v1alpha1.Except
-	(*Block)(nil),                     // 63: zt.v1alpha1.Block
-	(*BlockedUsers)(nil),              // 64: zt.v1alpha1.BlockedUsers
-	(*IdentityProvider)(nil),          // 65: zt.v1alpha1.IdentityProvider
-	(*JWKS)(nil),                      // 66: zt.v1alpha1.JWKS
-	(*Claim)(nil),                     // 67: zt.v1alpha1.Claim
-	(*Forward)(nil),                   // 68: zt.v1alpha1.Forward
-	(*Segment)(nil),                   // 69: zt.v1alpha1.Segment
-	(*Exception)(nil),                 // 70: zt.v1alpha1.Exception
-	(*Assertion)(nil),                 // 71: zt.v1alpha1.Assertion
-	(*Statement)(nil),                 // 72: zt.v1alpha1.Statement
-	(*Test)(nil),                      // 73: zt.v1alpha1.Test
-	(*Subject)(nil),                   // 74: zt.v1alpha1.Subject
-	(*User)(nil),                      // 75: zt.v1alpha1.User
-	nil,                               // 76: zt.v1alpha1.Metadata.LabelsEntry
-	nil,                               // 77: zt.v1alpha1.Metadata.AnnotationsEntry
-	nil,                               // 78: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	nil,                               // 79: zt.v1alpha1.OAuthCredential.ParametersEntry
-	nil,                               // 80: zt.v1alpha1.RouteRule.HeadersEntry
-	nil,                               // 81: zt.v1alpha1.HeaderChanges.SetEntry
-	nil,                               // 82: zt.v1alpha1.HeaderChanges.AddEntry
-	nil,                               // 83: zt.v1alpha1.Users.ClaimsEntry
-	nil,                               // 84: zt.v1alpha1.When.HeadersEntry
-	nil,                               // 85: zt.v1alpha1.Forward.HeadersEntry
-	nil,                               // 86: zt.v1alpha1.Test.HeadersEntry
-	nil,                               // 87: zt.v1alpha1.User.ClaimsEntry
-	(*durationpb.Duration)(nil),       // 88: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),     // 89: google.protobuf.Timestamp
-	(*descriptorpb.FieldOptions)(nil), // 90: google.protobuf.FieldOptions
+	(*InstanceCA)(nil),                // 20: zt.v1alpha1.InstanceCA
+	(*AcceptedAddresses)(nil),         // 21: zt.v1alpha1.AcceptedAddresses
+	(*Attest)(nil),                    // 22: zt.v1alpha1.Attest
+	(*KubernetesEvidence)(nil),        // 23: zt.v1alpha1.KubernetesEvidence
+	(*CertificateEvidence)(nil),       // 24: zt.v1alpha1.CertificateEvidence
+	(*TokenEvidence)(nil),             // 25: zt.v1alpha1.TokenEvidence
+	(*AWSEvidence)(nil),               // 26: zt.v1alpha1.AWSEvidence
+	(*SPIREEvidence)(nil),             // 27: zt.v1alpha1.SPIREEvidence
+	(*ExternalAuthorizer)(nil),        // 28: zt.v1alpha1.ExternalAuthorizer
+	(*Port)(nil),                      // 29: zt.v1alpha1.Port
+	(*Affinity)(nil),                  // 30: zt.v1alpha1.Affinity
+	(*Service)(nil),                   // 31: zt.v1alpha1.Service
+	(*External)(nil),                  // 32: zt.v1alpha1.External
+	(*ExternalTLS)(nil),               // 33: zt.v1alpha1.ExternalTLS
+	(*Credential)(nil),                // 34: zt.v1alpha1.Credential
+	(*CertificateCredential)(nil),     // 35: zt.v1alpha1.CertificateCredential
+	(*LoginClientCredential)(nil),     // 36: zt.v1alpha1.LoginClientCredential
+	(*HeaderCredential)(nil),          // 37: zt.v1alpha1.HeaderCredential
+	(*OAuthCredential)(nil),           // 38: zt.v1alpha1.OAuthCredential
+	(*AWSCredential)(nil),             // 39: zt.v1alpha1.AWSCredential
+	(*CredentialSource)(nil),          // 40: zt.v1alpha1.CredentialSource
+	(*VaultSecret)(nil),               // 41: zt.v1alpha1.VaultSecret
+	(*KubernetesSecret)(nil),          // 42: zt.v1alpha1.KubernetesSecret
+	(*EdgeGateway)(nil),               // 43: zt.v1alpha1.EdgeGateway
+	(*GatewayListener)(nil),           // 44: zt.v1alpha1.GatewayListener
+	(*ACME)(nil),                      // 45: zt.v1alpha1.ACME
+	(*GatewayLogin)(nil),              // 46: zt.v1alpha1.GatewayLogin
+	(*EdgeRoute)(nil),                 // 47: zt.v1alpha1.EdgeRoute
+	(*RouteRule)(nil),                 // 48: zt.v1alpha1.RouteRule
+	(*RouteBackend)(nil),              // 49: zt.v1alpha1.RouteBackend
+	(*RouteRedirect)(nil),             // 50: zt.v1alpha1.RouteRedirect
+	(*HeaderChanges)(nil),             // 51: zt.v1alpha1.HeaderChanges
+	(*CORS)(nil),                      // 52: zt.v1alpha1.CORS
+	(*GatewayEgress)(nil),             // 53: zt.v1alpha1.GatewayEgress
+	(*TCPCall)(nil),                   // 54: zt.v1alpha1.TCPCall
+	(*Grant)(nil),                     // 55: zt.v1alpha1.Grant
+	(*OnRequest)(nil),                 // 56: zt.v1alpha1.OnRequest
+	(*Approval)(nil),                  // 57: zt.v1alpha1.Approval
+	(*Caller)(nil),                    // 58: zt.v1alpha1.Caller
+	(*Users)(nil),                     // 59: zt.v1alpha1.Users
+	(*When)(nil),                      // 60: zt.v1alpha1.When
+	(*Window)(nil),                    // 61: zt.v1alpha1.Window
+	(*Target)(nil),                    // 62: zt.v1alpha1.Target
+	(*Except)(nil),                    // 63: zt.v1alpha1.Except
+	(*Block)(nil),                     // 64: zt.v1alpha1.Block
+	(*BlockedUsers)(nil),              // 65: zt.v1alpha1.BlockedUsers
+	(*IdentityProvider)(nil),          // 66: zt.v1alpha1.IdentityProvider
+	(*JWKS)(nil),                      // 67: zt.v1alpha1.JWKS
+	(*Claim)(nil),                     // 68: zt.v1alpha1.Claim
+	(*Forward)(nil),                   // 69: zt.v1alpha1.Forward
+	(*Segment)(nil),                   // 70: zt.v1alpha1.Segment
+	(*Exception)(nil),                 // 71: zt.v1alpha1.Exception
+	(*Assertion)(nil),                 // 72: zt.v1alpha1.Assertion
+	(*Statement)(nil),                 // 73: zt.v1alpha1.Statement
+	(*Test)(nil),                      // 74: zt.v1alpha1.Test
+	(*Subject)(nil),                   // 75: zt.v1alpha1.Subject
+	(*User)(nil),                      // 76: zt.v1alpha1.User
+	nil,                               // 77: zt.v1alpha1.Metadata.LabelsEntry
+	nil,                               // 78: zt.v1alpha1.Metadata.AnnotationsEntry
+	nil,                               // 79: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	nil,                               // 80: zt.v1alpha1.OAuthCredential.ParametersEntry
+	nil,                               // 81: zt.v1alpha1.RouteRule.HeadersEntry
+	nil,                               // 82: zt.v1alpha1.HeaderChanges.SetEntry
+	nil,                               // 83: zt.v1alpha1.HeaderChanges.AddEntry
+	nil,                               // 84: zt.v1alpha1.Users.ClaimsEntry
+	nil,                               // 85: zt.v1alpha1.When.HeadersEntry
+	nil,                               // 86: zt.v1alpha1.Forward.HeadersEntry
+	nil,                               // 87: zt.v1alpha1.Test.HeadersEntry
+	nil,                               // 88: zt.v1alpha1.User.ClaimsEntry
+	(*durationpb.Duration)(nil),       // 89: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),     // 90: google.protobuf.Timestamp
+	(*descriptorpb.FieldOptions)(nil), // 91: google.protobuf.FieldOptions
 }
 var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	2,   // 0: zt.v1alpha1.Document.metadata:type_name -> zt.v1alpha1.Metadata
 	3,   // 1: zt.v1alpha1.Document.mesh:type_name -> zt.v1alpha1.Mesh
 	19,  // 2: zt.v1alpha1.Document.workload:type_name -> zt.v1alpha1.Workload
-	54,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
-	71,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
-	30,  // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
-	63,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
-	65,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
-	69,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
-	70,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
-	33,  // 10: zt.v1alpha1.Document.credential:type_name -> zt.v1alpha1.Credential
-	42,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
-	46,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
-	76,  // 13: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
-	77,  // 14: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
-	88,  // 15: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
-	88,  // 16: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
+	55,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
+	72,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
+	31,  // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
+	64,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
+	66,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
+	70,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
+	71,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
+	34,  // 10: zt.v1alpha1.Document.credential:type_name -> zt.v1alpha1.Credential
+	43,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
+	47,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
+	77,  // 13: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
+	78,  // 14: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
+	89,  // 15: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
+	89,  // 16: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
 	17,  // 17: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
 	16,  // 18: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
 	13,  // 19: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
 	15,  // 20: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
-	88,  // 21: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
-	88,  // 22: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
-	88,  // 23: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
+	89,  // 21: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
+	89,  // 22: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
+	89,  // 23: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
 	12,  // 24: zt.v1alpha1.Mesh.kubernetes:type_name -> zt.v1alpha1.KubernetesCluster
 	11,  // 25: zt.v1alpha1.Mesh.decisions:type_name -> zt.v1alpha1.Decisions
 	10,  // 26: zt.v1alpha1.Mesh.quotas:type_name -> zt.v1alpha1.Quota
 	9,   // 27: zt.v1alpha1.Mesh.tracing:type_name -> zt.v1alpha1.Tracing
 	6,   // 28: zt.v1alpha1.Mesh.forward_proxy:type_name -> zt.v1alpha1.ForwardProxy
 	8,   // 29: zt.v1alpha1.Mesh.vault_paths:type_name -> zt.v1alpha1.VaultPath
-	20,  // 30: zt.v1alpha1.Mesh.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
+	21,  // 30: zt.v1alpha1.Mesh.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
 	4,   // 31: zt.v1alpha1.Mesh.networks:type_name -> zt.v1alpha1.Network
 	5,   // 32: zt.v1alpha1.Network.gateway:type_name -> zt.v1alpha1.NetworkGateway
-	21,  // 33: zt.v1alpha1.NetworkGateway.attest:type_name -> zt.v1alpha1.Attest
+	22,  // 33: zt.v1alpha1.NetworkGateway.attest:type_name -> zt.v1alpha1.Attest
 	7,   // 34: zt.v1alpha1.ForwardProxy.holders:type_name -> zt.v1alpha1.ForwardProxyHolders
-	36,  // 35: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
-	37,  // 36: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	38,  // 37: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
-	78,  // 38: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	37,  // 35: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
+	38,  // 36: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	39,  // 37: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
+	79,  // 38: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
 	14,  // 39: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
-	58,  // 40: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
-	88,  // 41: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
+	59,  // 40: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
+	89,  // 41: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
 	18,  // 42: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
-	28,  // 43: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
-	53,  // 44: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
-	27,  // 45: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
-	21,  // 46: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
-	20,  // 47: zt.v1alpha1.Workload.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
-	23,  // 48: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
-	24,  // 49: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
-	25,  // 50: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
-	26,  // 51: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
-	22,  // 52: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
-	58,  // 53: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
-	88,  // 54: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
-	88,  // 55: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
-	88,  // 56: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
-	29,  // 57: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
-	31,  // 58: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
-	32,  // 59: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
-	88,  // 60: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
-	88,  // 61: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
-	36,  // 62: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
-	37,  // 63: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	38,  // 64: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
-	39,  // 65: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
-	88,  // 66: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
-	34,  // 67: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
-	35,  // 68: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
-	79,  // 69: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
-	40,  // 70: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
-	41,  // 71: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
-	52,  // 72: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
-	21,  // 73: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
-	43,  // 74: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
-	44,  // 75: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
-	45,  // 76: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
-	88,  // 77: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
-	88,  // 78: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
-	88,  // 79: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
-	47,  // 80: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
-	51,  // 81: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
-	80,  // 82: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
-	48,  // 83: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
-	49,  // 84: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
-	50,  // 85: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
-	50,  // 86: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
-	81,  // 87: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
-	82,  // 88: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
-	88,  // 89: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
-	57,  // 90: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
-	61,  // 91: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
-	59,  // 92: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
-	89,  // 93: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
-	55,  // 94: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
-	56,  // 95: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
-	58,  // 96: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
-	88,  // 97: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
-	58,  // 98: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
-	83,  // 99: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
-	88,  // 100: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
-	84,  // 101: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
-	60,  // 102: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
-	62,  // 103: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
-	64,  // 104: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
-	89,  // 105: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
-	66,  // 106: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
-	88,  // 107: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
-	67,  // 108: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
-	68,  // 109: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
-	85,  // 110: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
-	88,  // 111: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
-	88,  // 112: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
-	89,  // 113: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
-	73,  // 114: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
-	72,  // 115: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
-	72,  // 116: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
-	57,  // 117: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
-	61,  // 118: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
-	74,  // 119: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
-	89,  // 120: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
-	86,  // 121: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
-	75,  // 122: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
-	87,  // 123: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
-	89,  // 124: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
-	1,   // 125: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 126: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 127: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 128: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	90,  // 129: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
-	130, // [130:130] is the sub-list for method output_type
-	130, // [130:130] is the sub-list for method input_type
-	130, // [130:130] is the sub-list for extension type_name
-	129, // [129:130] is the sub-list for extension extendee
-	0,   // [0:129] is the sub-list for field type_name
+	29,  // 43: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
+	54,  // 44: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
+	28,  // 45: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
+	22,  // 46: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
+	21,  // 47: zt.v1alpha1.Workload.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
+	20,  // 48: zt.v1alpha1.Workload.instance_ca:type_name -> zt.v1alpha1.InstanceCA
+	24,  // 49: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
+	25,  // 50: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
+	26,  // 51: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
+	27,  // 52: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
+	23,  // 53: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
+	59,  // 54: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
+	89,  // 55: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
+	89,  // 56: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
+	89,  // 57: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
+	30,  // 58: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
+	32,  // 59: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
+	33,  // 60: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
+	89,  // 61: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
+	89,  // 62: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
+	37,  // 63: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
+	38,  // 64: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	39,  // 65: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
+	40,  // 66: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
+	89,  // 67: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
+	35,  // 68: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
+	36,  // 69: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
+	80,  // 70: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
+	41,  // 71: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
+	42,  // 72: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
+	53,  // 73: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
+	22,  // 74: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
+	44,  // 75: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
+	45,  // 76: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
+	46,  // 77: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
+	89,  // 78: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
+	89,  // 79: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
+	89,  // 80: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
+	48,  // 81: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
+	52,  // 82: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
+	81,  // 83: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
+	49,  // 84: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
+	50,  // 85: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
+	51,  // 86: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
+	51,  // 87: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
+	82,  // 88: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
+	83,  // 89: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
+	89,  // 90: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
+	58,  // 91: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
+	62,  // 92: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
+	60,  // 93: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
+	90,  // 94: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
+	56,  // 95: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
+	57,  // 96: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
+	59,  // 97: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
+	89,  // 98: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
+	59,  // 99: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
+	84,  // 100: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
+	89,  // 101: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
+	85,  // 102: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
+	61,  // 103: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
+	63,  // 104: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
+	65,  // 105: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
+	90,  // 106: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
+	67,  // 107: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
+	89,  // 108: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
+	68,  // 109: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
+	69,  // 110: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
+	86,  // 111: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
+	89,  // 112: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
+	89,  // 113: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
+	90,  // 114: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
+	74,  // 115: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
+	73,  // 116: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
+	73,  // 117: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
+	58,  // 118: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
+	62,  // 119: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
+	75,  // 120: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
+	90,  // 121: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
+	87,  // 122: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
+	76,  // 123: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
+	88,  // 124: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
+	90,  // 125: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
+	1,   // 126: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 127: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 128: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 129: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	91,  // 130: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
+	131, // [131:131] is the sub-list for method output_type
+	131, // [131:131] is the sub-list for method input_type
+	131, // [131:131] is the sub-list for extension type_name
+	130, // [130:131] is the sub-list for extension extendee
+	0,   // [0:130] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_spec_proto_init() }
@@ -7602,15 +7679,15 @@ func file_zt_v1alpha1_spec_proto_init() {
 		(*Document_EdgeRoute)(nil),
 	}
 	file_zt_v1alpha1_spec_proto_msgTypes[9].OneofWrappers = []any{}
-	file_zt_v1alpha1_spec_proto_msgTypes[42].OneofWrappers = []any{}
-	file_zt_v1alpha1_spec_proto_msgTypes[48].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[43].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[49].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_spec_proto_rawDesc), len(file_zt_v1alpha1_spec_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   88,
+			NumMessages:   89,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

@@ -105,6 +105,9 @@ func serve() {
 		fmt.Fprint(conn, name, " got ", line)
 	}))
 	secure := &httptest.Server{Listener: must(net.Listen("tcp", ":8443")), Config: &http.Server{}}
+	if text := []byte(os.Getenv("CERTIFICATE")); len(text) > 0 {
+		secure.TLS = &tls.Config{Certificates: []tls.Certificate{must(tls.X509KeyPair(text, text))}}
+	}
 	secure.StartTLS()
 	go http.Serve(must(net.Listen("tcp4", podAddress()+":8081")), http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { // not on loopback
 		fmt.Fprint(w, name, " on its own address")

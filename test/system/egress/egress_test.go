@@ -4,6 +4,7 @@
 package egress_test
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,29 +12,59 @@ import (
 	"testing"
 
 	"github.com/ztmesh/ztmesh/internal/zttest"
+	"github.com/ztmesh/ztmesh/internal/zttest/loadgen"
 )
 
-// TestEgress runs the scripts in testdata as root, each in its own network, mount and process namespaces.
-func TestEgress(t *testing.T) {
+// build compiles a program in testdata, and returns its path.
+func build(t testing.TB, name string) string {
+	t.Helper()
+	program := filepath.Join(t.TempDir(), name)
+	if out, err := exec.Command("go", "build", "-o", program, "./testdata/"+name).CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	return program
+}
+
+// runScript runs a script in testdata as root, in its own network, mount and process namespaces, and returns its output.
+func runScript(t testing.TB, script string, env ...string) string {
+	t.Helper()
 	testdata, err := filepath.Abs("testdata")
 	if err != nil {
 		t.Fatal(err)
 	}
-	client := filepath.Join(t.TempDir(), "get")
-	if out, err := exec.Command("go", "build", "-o", client, "./testdata/get").CombinedOutput(); err != nil {
+	cmd := exec.Command("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
+		"timeout", "-k", "1", "1200", "bash", filepath.Join(testdata, script+".sh"))
+	cmd.Env = append(append(os.Environ(), env...), "PATH="+zttest.Programs(t)+":"+os.Getenv("PATH"), "TESTDATA="+testdata)
+	out, err := cmd.CombinedOutput()
+	if err != nil || !strings.HasSuffix(string(out), "== done\n") {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	for _, script := range []string{"clients", "credentials"} {
+	return string(out)
+}
+
+func TestEgress(t *testing.T) {
+	client := build(t, "get")
+	for _, script := range []string{"clients", "credentials", "https"} {
 		t.Run(script, func(t *testing.T) {
 			zttest.ClaimSlot(t)
-			cmd := exec.Command("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
-				"timeout", "-k", "1", "1200", "bash", filepath.Join(testdata, script+".sh"))
-			cmd.Env = append(os.Environ(), "PATH="+zttest.Programs(t)+":"+os.Getenv("PATH"), "TESTDATA="+testdata, "GO_CLIENT="+client)
-			out, err := cmd.CombinedOutput()
-			if err != nil || !strings.HasSuffix(string(out), "== done\n") {
-				t.Fatalf("%v\n%s", err, out)
-			}
-			t.Logf("%s", out)
+			t.Log(runScript(t, script, "GO_CLIENT="+client))
 		})
+	}
+}
+
+// BenchmarkHTTPS measures the cost of terminating the application's TLS. See docs/development/benchmarks.md.
+func BenchmarkHTTPS(b *testing.B) {
+	for b.Loop() {
+		for line := range strings.Lines(runScript(b, "throughput", "GO_CLIENT="+build(b, "get"), "LOAD="+build(b, "load"))) {
+			var way string
+			var plain, secure, ratio float64
+			if _, err := fmt.Sscan(line, &way, &plain, &secure, &ratio); err != nil {
+				continue
+			}
+			fmt.Printf("%s: %.0f requests/s over http://, %.0f over https://, ratio %.2f\n", way, plain, secure, ratio)
+			if way == "intercepted" {
+				loadgen.Goal(os.Stdout, "credential-https-throughput", ratio, "x", ">=", 0.8)
+			}
+		}
 	}
 }

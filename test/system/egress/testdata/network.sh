@@ -52,9 +52,9 @@ mount --bind hosts /etc/hosts
 key=(-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2)
 openssl req -x509 "${key[@]}" -subj /CN=root -keyout ca.key -out ca.pem -addext keyUsage=keyCertSign 2>/dev/null
 openssl req -x509 "${key[@]}" -subj /CN=server -keyout server.key -out server.pem -CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE \
-    -addext "subjectAltName=DNS:api.pay.test,DNS:files.test,DNS:other.test,DNS:login.test,DNS:db.test,DNS:s3.test,DNS:*.cdn.test" 2>/dev/null
+    -addext "subjectAltName=DNS:api.pay.test,DNS:files.test,DNS:other.test,DNS:login.test,DNS:db.test,DNS:s3.test,DNS:registry.test,DNS:*.cdn.test" 2>/dev/null
 outside dnsmasq --keep-in-foreground --conf-file=/dev/null --pid-file= --user=root --no-resolv --no-hosts --local=/#/ \
     --address=/pay.test/10.0.0.60 --address=/files.test/other.test/login.test/10.0.0.61 --address=/cdn.test/10.0.0.62 \
-    --address=/db.test/10.0.0.63 --address=/s3.test/10.0.0.64 --address=/local.cdn.test/127.0.0.1 >dns.log 2>&1 &
+    --address=/db.test/10.0.0.63 --address=/s3.test/registry.test/10.0.0.64 --address=/local.cdn.test/127.0.0.1 >dns.log 2>&1 &
 outside python3 api.py >api.log 2>&1 &
 await prints "^10.0.0.60:443" get https://api.pay.test/
