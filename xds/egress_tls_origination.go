@@ -9,6 +9,21 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
+// externalTLSParameters returns Envoy's default algorithms, extended by P-384 and P-521. In TLS 1.2, the curves limit
+// the server's certificate as well as the key exchange.
+func externalTLSParameters() *tlsv3.TlsParameters {
+	return &tlsv3.TlsParameters{
+		TlsMinimumProtocolVersion: tlsv3.TlsParameters_TLSv1_2,
+		TlsMaximumProtocolVersion: tlsv3.TlsParameters_TLSv1_3,
+		EcdhCurves:                []string{"X25519MLKEM768", "X25519", "P-256", "P-384", "P-521"},
+		SignatureAlgorithms: []string{
+			"ecdsa_secp256r1_sha256", "rsa_pss_rsae_sha256", "rsa_pkcs1_sha256",
+			"ecdsa_secp384r1_sha384", "rsa_pss_rsae_sha384", "rsa_pkcs1_sha384",
+			"ecdsa_secp521r1_sha512", "rsa_pss_rsae_sha512", "rsa_pkcs1_sha512", "rsa_pkcs1_sha1",
+		},
+	}
+}
+
 // externalTLS returns the TLS settings for an external server. The server's certificate must chain to a
 // trusted root and contain the server's exact host name.
 func (b *builder) externalTLS(o externalServer) *corev3.TransportSocket {
@@ -21,12 +36,7 @@ func (b *builder) externalTLS(o externalServer) *corev3.TransportSocket {
 		san.SanType, sni = tlsv3.SubjectAltNameMatcher_IP_ADDRESS, "" // an SNI cannot be an IP address (RFC 6066, section 3)
 	}
 	validation := &tlsv3.CertificateValidationContext{MatchTypedSubjectAltNames: []*tlsv3.SubjectAltNameMatcher{san}}
-	common := &tlsv3.CommonTlsContext{
-		TlsParams: &tlsv3.TlsParameters{
-			TlsMinimumProtocolVersion: tlsv3.TlsParameters_TLSv1_2,
-			TlsMaximumProtocolVersion: tlsv3.TlsParameters_TLSv1_3,
-		},
-	}
+	common := &tlsv3.CommonTlsContext{TlsParams: externalTLSParameters()}
 	if o.ca != "" {
 		validation.TrustedCa = inlineBytes([]byte(o.ca))
 		common.ValidationContextType = &tlsv3.CommonTlsContext_ValidationContext{ValidationContext: validation}

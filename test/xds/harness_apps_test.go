@@ -95,7 +95,13 @@ type externalServer struct {
 
 func newExternalServer(t *testing.T, host string, h http.Handler) externalServer {
 	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	return newTLSServer(t, host, h, elliptic.P256(), &tls.Config{MinVersion: tls.VersionTLS12})
+}
+
+// newTLSServer is like newExternalServer, but takes the curve of the server's key and the TLS settings.
+func newTLSServer(t *testing.T, host string, h http.Handler, curve elliptic.Curve, config *tls.Config) externalServer {
+	t.Helper()
+	key, err := ecdsa.GenerateKey(curve, rand.Reader)
 	check(t, err)
 	ca := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "outside"}, IsCA: true, BasicConstraintsValid: true,
@@ -112,7 +118,7 @@ func newExternalServer(t *testing.T, host string, h http.Handler) externalServer
 	s := httptest.NewUnstartedServer(h)
 	s.EnableHTTP2 = true
 	s.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelError) // handshakes are supposed to fail
-	s.TLS = &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}, MinVersion: tls.VersionTLS12}
+	s.TLS, config.Certificates = config, []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}
 	s.StartTLS()
 	t.Cleanup(s.Close)
 	return externalServer{
