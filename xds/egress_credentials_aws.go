@@ -87,9 +87,10 @@ func signingRoutes(c *Credential, routes []*routev3.Route) []*routev3.Route {
 	return out
 }
 
-// acceptsUnsignedPayload reports whether an AWS service accepts a signature that does not cover the body.
+// acceptsUnsignedPayload reports whether an AWS service accepts a signature that does not cover the body. VPC Lattice
+// accepts no other signature.
 func acceptsUnsignedPayload(service string) bool {
-	return slices.Contains([]string{"s3", "s3-object-lambda", "s3-outposts", "s3express"}, service)
+	return slices.Contains([]string{"s3", "s3-object-lambda", "s3-outposts", "s3express", "vpc-lattice-svcs"}, service)
 }
 
 // CredentialSigner returns the ECDS resource with the given name, which signs requests with an AWS key. If the key is

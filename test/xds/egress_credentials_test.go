@@ -14,8 +14,8 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// credentialBed is a proxy that may call pay.example with a header credential, and s3.example and sqs.example with AWS
-// credentials. It starts without values.
+// credentialBed is a proxy that may call pay.example with a header credential, and s3.example, sqs.example and
+// vpc-lattice-svcs.example with AWS credentials. It starts without values.
 type credentialBed struct {
 	*proxy
 	received atomic.Int64
@@ -25,6 +25,8 @@ var (
 	paySecret = xds.CredentialSecretName("shop/pay", "b")
 	s3Signer  = xds.CredentialSecretName("shop/s3", "b") + "@aws/s3/eu-west-1"
 	sqsSigner = xds.CredentialSecretName("shop/sqs", "b") + "@aws/sqs/eu-west-1"
+
+	latticeSigner = xds.CredentialSecretName("shop/vpc-lattice-svcs", "b") + "@aws/vpc-lattice-svcs/eu-west-1"
 )
 
 func newCredentialBed(t *testing.T, secrets xds.SecretSource, holds bool) *credentialBed {
@@ -35,7 +37,7 @@ func newCredentialBed(t *testing.T, secrets xds.SecretSource, holds bool) *crede
 	conf.Destinations, conf.TCPCalls = nil, nil
 	d.proxy = startProxy(t, p, c, conf, secrets)
 	d.in.HoldsCredentials = holds
-	for _, name := range []string{"pay", "s3", "sqs"} {
+	for _, name := range []string{"pay", "s3", "sqs", "vpc-lattice-svcs"} {
 		credential := &xds.Credential{Name: "shop/" + name, Binding: "b", Type: xds.AWSCredential, AWSService: name, AWSRegion: "eu-west-1"}
 		if name == "pay" {
 			credential = &xds.Credential{Name: "shop/pay", Binding: "b", Type: xds.HeaderCredential, Header: "x-key"}
@@ -47,7 +49,7 @@ func newCredentialBed(t *testing.T, secrets xds.SecretSource, holds bool) *crede
 		})
 		c.set("i-shop-web", server.endpoints(xds.ExternalCluster("shop/"+name, name+".example")))
 	}
-	c.set("i-shop-web", xds.CredentialSecret(paySecret, "", nil), signingFilter(t, s3Signer, nil), signingFilter(t, sqsSigner, nil))
+	c.set("i-shop-web", xds.CredentialSecret(paySecret, "", nil), signingFilter(t, s3Signer, nil), signingFilter(t, sqsSigner, nil), signingFilter(t, latticeSigner, nil))
 	d.apply(d.build(conf).All()...)
 	for _, e := range conf.Egress { // an ACK does not mean that a cluster is active
 		d.until(func() bool { return strings.HasPrefix(d.send("GET", e.Hosts[0], "/", "").reason, "credential-") })
@@ -119,8 +121,8 @@ func TestCredentials(t *testing.T) {
 
 	short := &xds.AWSKey{ID: "CANARYID", Secret: "CANARY/secret", SessionToken: "CANARYtoken=="}
 	long := &xds.AWSKey{ID: "LONG", Secret: "CANARYsecret", SessionToken: "CANARY" + strings.Repeat("t", 5000)}
-	d.apply(xds.CredentialSecret(paySecret, "1", []byte("CANARY %REQ(x)%")), signingFilter(t, s3Signer, short), signingFilter(t, sqsSigner, long))
-	for _, host := range []string{"pay.example", "s3.example", "sqs.example"} {
+	d.apply(xds.CredentialSecret(paySecret, "1", []byte("CANARY %REQ(x)%")), signingFilter(t, s3Signer, short), signingFilter(t, sqsSigner, long), signingFilter(t, latticeSigner, short))
+	for _, host := range []string{"pay.example", "s3.example", "sqs.example", "vpc-lattice-svcs.example"} {
 		d.until(func() bool { return d.send("GET", host, "/", "").status == 200 })
 		wantAnswer(t, d.send("TRACE", host, "/", ""), 403)
 		wantAnswer(t, d.send("GET", host, "/unauthorized", ""), 401, "!"+xds.ReasonCredentialMissing)
@@ -130,6 +132,7 @@ func TestCredentials(t *testing.T) {
 	wantAnswer(t, d.send("PUT", "s3.example", "/", large, own...), 200, "size=3145728\n", "!own,", "!,own", "!date=own",
 		"=AWS4-HMAC-SHA256 Credential=CANARYID/", "/eu-west-1/s3/", "token=CANARYtoken==\n", "sha256=UNSIGNED-PAYLOAD\n")
 	wantAnswer(t, d.send("PUT", "sqs.example", "/", large), 200, "size=3145728\n", "Credential=LONG/", "token="+long.SessionToken+"\n", "!UNSIGNED")
+	wantAnswer(t, d.send("PUT", "vpc-lattice-svcs.example", "/", large), 200, "size=3145728\n", "/eu-west-1/vpc-lattice-svcs/", "sha256=UNSIGNED-PAYLOAD\n")
 	wantAnswer(t, d.send("GET", "s3.example", "/%c3%a9%7E%20?a=%7e&X-Amz-Signature=1&X-Amz-Date=2&b", ""), 200, "uri=/%C3%A9~%20?a=%7e&b\n")
 
 	chunked := []string{"X-Amz-Content-Sha256: STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER", "Content-Encoding: aws-chunked, gzip", "X-Amz-Trailer: x-amz-checksum-crc32"}
