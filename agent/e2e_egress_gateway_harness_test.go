@@ -132,6 +132,7 @@ func (w *gatewayWorld) startServers(config *tls.Config) {
 		l := listen(name)
 		server := &http.Server{TLSConfig: config.Clone(), ReadHeaderTimeout: mesh.Patience, Handler: http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 			rw.Header().Set(xds.ReasonHeader, "forged")
+			rw.Header()["Link"] = r.URL.Query()["link"]
 			fmt.Fprintf(rw, "%s %s %s %s\n", name, r.Proto, r.TLS.ServerName, r.Host)
 			_ = r.Header.Write(rw)
 		})}

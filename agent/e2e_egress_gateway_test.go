@@ -1,10 +1,13 @@
 package agent_test
 
 import (
+	"bufio"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"net/http"
+	"net/url"
 	"os"
 	"slices"
 	"strconv"
@@ -27,7 +30,7 @@ func TestEgressGateway(t *testing.T) {
 	t.Parallel()
 	w := newGatewayWorld(t)
 	for _, step := range []func(){
-		w.checkRequests, w.checkTunnels, w.checkDirectCallers, w.checkCounts, w.checkExclusions, w.checkRevocation, w.checkConsent,
+		w.checkRequests, w.checkLinks, w.checkTunnels, w.checkDirectCallers, w.checkCounts, w.checkExclusions, w.checkRevocation, w.checkConsent,
 		w.checkFailover, w.checkWithdrawal, w.checkEnrollment,
 	} {
 		if step(); t.Failed() {
@@ -219,6 +222,34 @@ func (w *gatewayWorld) checkCounts() {
 			t.Errorf("%s: %d calls were counted, want 1", tt.service, counted)
 		}
 	}
+}
+
+// checkLinks checks that the caller's proxy rewrites the links in a response that has passed the gateway, unless the
+// caller may follow them itself.
+func (w *gatewayWorld) checkLinks() {
+	check := func(host, path, sent, want string) {
+		w.t.Helper()
+		target := path + "?link=" + url.QueryEscape(w.values.Replace(sent))
+		var got string
+		w.Until("the link from "+host+" arrives", func() bool {
+			conn := must(w.dial(net.JoinHostPort(w.web.cfg.EgressAddress, "15001")))(w.t)
+			defer conn.Close()
+			fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: %s\r\n\r\n", target, host)
+			resp := must(http.ReadResponse(bufio.NewReader(conn), nil))(w.t)
+			defer resp.Body.Close()
+			got = resp.Header.Get("Link")
+			return got != ""
+		})
+		if want = w.values.Replace(want); got != want {
+			w.t.Errorf("the link from %s: got %q, want %q", host, got, want)
+		}
+	}
+	const files = "<https://a.files.localhost:$WEB2/>, <https://b.files.localhost:$WEB/>"
+	check("api.pay.example", "/v1/a", "<https://api.pay.example:$WEB/v1/b>", "<http://api.pay.example:$WEB/v1/b>")
+	check("a.files.localhost", "/", files, files)
+	w.change(map[string]string{"Grant shop/web-files": "{from: {workloads: [web]}, to: {services: [files], methods: [GET]}}"})
+	check("a.files.localhost", "/", files, "<http://a.files.localhost:$WEB2/>, <https://b.files.localhost:$WEB/>")
+	w.change(nil)
 }
 
 // ends reports whether a silent client's connection is closed before its deadline.

@@ -1,6 +1,7 @@
 package xds
 
 import (
+	"slices"
 	"strconv"
 
 	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
@@ -94,10 +95,11 @@ func (b *builder) egressPolicies() {
 	}
 	b.addExtension(EgressBlocks, blockFilter)
 	b.addExtension(EgressShadow, shadowFilter)
-	b.addExtension(EgressPolicy, b.policyChain(policyInputs, &httprbacv3.RBAC{
+	policy := b.policyChain(policyInputs, &httprbacv3.RBAC{
 		Matcher:         asMatcher(b.byExact(b.filterStateInput(routeStateKey), rules, otherRoutes)),
 		RulesStatPrefix: RBACStatPrefix,
-	}))
+	})
+	b.addExtension(EgressPolicy, filterChain(slices.Concat(chainedFilters(policy), b.linkFilters())...))
 }
 
 // externalRules compiles the rules of an external service into a matcher. It ignores the rules' callers,

@@ -89,10 +89,12 @@ func (b *builder) externalHost(sharing, matching []hostEntry) *routev3.VirtualHo
 	if isWildcard(fallback.host) {
 		routes = slices.Insert(routes, 0, b.denyOddHosts(fallback.host, taken))
 	}
+	routes = append(routes, b.externalRoutes(fallback, fallback.Port)...)
+	b.rewriteLinks(routes, fallback, matching)
 	return &routev3.VirtualHost{
 		Name:                    ExternalCluster(sharing[0].Service, fallback.host),
 		Domains:                 hostDomains(fallback.host),
-		Routes:                  append(routes, b.externalRoutes(fallback, fallback.Port)...),
+		Routes:                  routes,
 		RequestHeadersToRemove:  append(overrideHeaders(), "x-forwarded-proto", externalAddress),
 		ResponseHeadersToRemove: []string{ReasonHeader, DecisionHeader},
 		ResponseHeadersToAdd:    b.explainUnreachable(fallback.host),

@@ -17,6 +17,9 @@ func (s *stream) runLua(m *luav3.Lua) (*Verdict, error) {
 		}
 		s.proxy.compiled[m] = vm
 	}
+	if vm.GetGlobal("envoy_on_request") == lua.LNil { // the script handles only responses
+		return nil, nil
+	}
 	var answer *Verdict
 	headers := vm.NewTable()
 	for _, h := range s.headers {
