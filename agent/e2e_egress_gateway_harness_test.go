@@ -11,6 +11,7 @@ import (
 	"encoding/pem"
 	"fmt"
 	"io"
+	"maps"
 	"math/big"
 	"net"
 	"net/http"
@@ -131,6 +132,10 @@ func (w *gatewayWorld) startServers(config *tls.Config) {
 	for _, name := range []string{"WEB", "WEB2"} {
 		l := listen(name)
 		server := &http.Server{TLSConfig: config.Clone(), ReadHeaderTimeout: mesh.Patience, Handler: http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+			if r.Header.Get("Upgrade") != "" {
+				echoSocket(rw, r)
+				return
+			}
 			rw.Header().Set(xds.ReasonHeader, "forged")
 			rw.Header()["Link"] = r.URL.Query()["link"]
 			fmt.Fprintf(rw, "%s %s %s %s\n", name, r.Proto, r.TLS.ServerName, r.Host)
@@ -160,7 +165,18 @@ func (w *gatewayWorld) startServers(config *tls.Config) {
 	serve(listen("DOWNLOAD"), func(conn net.Conn) { _, _ = conn.Write(make([]byte, downloadSize)) })
 }
 
-// spec returns gatewayDocuments with some documents replaced. An empty replacement removes the document. The key
+// echoSocket accepts a WebSocket, and echoes its input. The response repeats the request's X-Key.
+func echoSocket(w http.ResponseWriter, r *http.Request) {
+	conn, rw, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+	fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nX-Key: %s\r\n\r\n", r.Header.Get("X-Key"))
+	_, _ = io.Copy(conn, rw)
+}
+
+// spec returns gatewayDocuments with some documents added or replaced. An empty replacement removes the document. The key
 // "consent" removes the Exceptions with which the gateway's namespace opens its loopback address.
 func (w *gatewayWorld) spec(changes map[string]string) string {
 	var out []string
@@ -169,10 +185,10 @@ func (w *gatewayWorld) spec(changes map[string]string) string {
 		namespace, name, _ := strings.Cut(ref, "/")
 		out = append(out, fmt.Sprintf("apiVersion: ztmesh.dev/v1alpha1\nkind: %s\nmetadata: {namespace: %s, name: %s}\nspec: %s\n", kind, namespace, name, body))
 	}
-	for key, body := range gatewayDocuments {
-		if changed, ok := changes[key]; ok {
-			body = changed
-		}
+	documents := maps.Clone(gatewayDocuments)
+	maps.Copy(documents, changes)
+	delete(documents, "consent")
+	for key, body := range documents {
 		if body != "" {
 			add(key, body)
 		}

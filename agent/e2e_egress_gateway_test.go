@@ -30,8 +30,8 @@ func TestEgressGateway(t *testing.T) {
 	t.Parallel()
 	w := newGatewayWorld(t)
 	for _, step := range []func(){
-		w.checkRequests, w.checkLinks, w.checkTunnels, w.checkDirectCallers, w.checkCounts, w.checkExclusions, w.checkRevocation, w.checkConsent,
-		w.checkFailover, w.checkWithdrawal, w.checkEnrollment,
+		w.checkRequests, w.checkLinks, w.checkTunnels, w.checkDirectCallers, w.checkCounts, w.checkExclusions, w.checkWebSockets,
+		w.checkRevocation, w.checkConsent, w.checkFailover, w.checkWithdrawal, w.checkEnrollment,
 	} {
 		if step(); t.Failed() {
 			return
@@ -256,6 +256,40 @@ func (w *gatewayWorld) checkLinks() {
 func ends(conn net.Conn) bool {
 	_, err := io.Copy(io.Discard, conn)
 	return !errors.Is(err, os.ErrDeadlineExceeded)
+}
+
+// checkWebSockets checks that the gateway adds the credential to a WebSocket's handshake, and that the WebSocket ends
+// with its Grant although the caller keeps another Grant for the service.
+func (w *gatewayWorld) checkWebSockets() {
+	t := w.t
+	const live = "{from: {workloads: [web]}, to: {services: [pay], paths: [/live], upgrades: [websocket]}}"
+	changes := map[string]string{
+		"Credential shop/key": "{hosts: [api.pay.example], header: {name: x-key}}",
+		"Service shop/pay":    "{external: {hosts: [api.pay.example], port: $WEB, tls: {ca: $CA}, via: edge/out, credential: key}}",
+		"Grant shop/web-live": live,
+		"Grant shop/web-feed": strings.Replace(live, "/live", "/feed", 1),
+	}
+	w.change(changes)
+	must(w.Admin().SetCredential(t.Context(), &ztv1.SetCredentialRequest{Credential: "shop/key", Value: []byte("secret")}))(t)
+	open := func(path string) net.Conn {
+		return w.opens("a WebSocket to "+path, func() (net.Conn, error) { return w.dial(net.JoinHostPort(w.web.cfg.EgressAddress, "15001")) }, func(conn net.Conn) bool {
+			fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: api.pay.example\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n", path)
+			resp := must(http.ReadResponse(bufio.NewReader(conn), nil))(t)
+			defer resp.Body.Close()
+			return resp.StatusCode == http.StatusSwitchingProtocols && resp.Header.Get("X-Key") == "secret" && echoes(conn)
+		})
+	}
+	revoked, kept := open("/live"), open("/feed")
+	if a := w.request(w.web.cfg.EgressAddress, "GET", "api.pay.example", "/v1/a", "Connection: Upgrade", "Upgrade: websocket"); a.Status != 403 {
+		t.Errorf("a WebSocket under a Grant without upgrades: got %+v, want status 403", a)
+	}
+	delete(changes, "Grant shop/web-live")
+	if w.change(changes); !ends(revoked) || !echoes(kept) {
+		t.Error("removing a Grant did not end exactly its WebSocket")
+	}
+	if w.change(nil); !ends(kept) {
+		t.Error("removing the last Grant with upgrades did not end its WebSocket")
+	}
 }
 
 // checkRevocation checks that the gateway ends exactly the tunnels that have lost their grant.

@@ -57,6 +57,10 @@ func TestNewFieldsWaitForAllServers(t *testing.T) {
 		ways[field] = &ztv1.ApplyRequest{Files: []*ztv1.File{{Name: "shop.yaml", Content: []byte(shop + provider + grant)}}}
 		waits(field, "spec.to."+field)
 	}
+	socket := document("Service", "shop", "api", "{external: {hosts: [api.example], port: 443}}") +
+		document("Grant", "shop", "live", "{from: {workloads: [web]}, to: {services: [api], upgrades: [websocket]}}")
+	ways["an external WebSocket"] = &ztv1.ApplyRequest{Files: []*ztv1.File{{Name: "shop.yaml", Content: []byte(shop + socket)}}}
+	waits("an external WebSocket", "spec.to.upgrades")
 	c.Submit(shop + workload("more", "one"))
 	_, web := c.enrol("shop/web")
 	leave := func() (*ztv1.LeaveResponse, error) { return c.node(first, web).Leave(c.ctx(), &ztv1.LeaveRequest{}) }
@@ -67,7 +71,7 @@ func TestNewFieldsWaitForAllServers(t *testing.T) {
 
 	upgrade(second)
 	mesh.Retry(c.Mesh, "an instance leaves", leave)
-	for _, way := range []string{"a dry run", "a proposal", "an apply", "except", "userPaths"} {
+	for _, way := range []string{"a dry run", "a proposal", "an apply", "except", "userPaths", "an external WebSocket"} {
 		mesh.Retry(c.Mesh, way, func() (*ztv1.ApplyResponse, error) { return c.Leader().Admin().Apply(c.ctx(), ways[way]) })
 	}
 	c.WaitJoined()

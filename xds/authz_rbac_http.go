@@ -71,14 +71,7 @@ func (b *builder) shadow(in *Inbound) proto.Message {
 //	upgrade: other      → DENY form
 //	                    → rules without Upgrades, then default-deny
 func (b *builder) requestMatcher(in *Inbound, rules []Rule) *matcherv3.Matcher {
-	var plain, upgrades []Rule
-	for _, r := range rules {
-		if r.Upgrades == nil {
-			plain = append(plain, r)
-		} else {
-			upgrades = append(upgrades, r)
-		}
-	}
+	plain, upgrades := splitUpgrades(rules)
 	var m *matcherv3.Matcher
 	if len(in.Upgrades) > 0 {
 		m = b.malformedChecks(comparePaths(rules), in.EncodedSlashes, b.inboundRules(in, upgrades))
@@ -87,6 +80,18 @@ func (b *builder) requestMatcher(in *Inbound, rules []Rule) *matcherv3.Matcher {
 	}
 	m.OnNoMatch = b.inboundRules(in, plain)
 	return m
+}
+
+// splitUpgrades returns the rules for ordinary requests, and the rules for upgrade requests.
+func splitUpgrades(rules []Rule) (plain, upgrades []Rule) {
+	for _, r := range rules {
+		if r.Upgrades == nil {
+			plain = append(plain, r)
+		} else {
+			upgrades = append(upgrades, r)
+		}
+	}
+	return plain, upgrades
 }
 
 // inboundRules compiles the rules of a port into a matcher. If a path contains encoded slashes, a rule must

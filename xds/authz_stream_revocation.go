@@ -92,11 +92,15 @@ var (
 func (b *builder) leaseCluster(socket string) *clusterv3.Cluster {
 	c := staticCluster(LeaseCluster, targetAddress("unix:"+socket))
 	c.TypedExtensionProtocolOptions = b.httpOptions(http2(nil), limitStreams(leasesPerConnection))
+	c.CircuitBreakers = unlimitedCalls()
+	return c
+}
+
+func unlimitedCalls() *clusterv3.CircuitBreakers {
 	unlimited := wrapperspb.UInt32(math.MaxUint32)
-	c.CircuitBreakers = &clusterv3.CircuitBreakers{Thresholds: []*clusterv3.CircuitBreakers_Thresholds{{
+	return &clusterv3.CircuitBreakers{Thresholds: []*clusterv3.CircuitBreakers_Thresholds{{
 		MaxConnections: unlimited, MaxPendingRequests: unlimited, MaxRequests: unlimited,
 	}}}
-	return c
 }
 
 func (b *builder) holdsLeases() bool { return b.host.ServesEdge && b.host.Secrets == FromAgent }

@@ -63,6 +63,14 @@ func (e *Egress) ports() []uint32 {
 	return e.Ports
 }
 
+// upgrades returns the upgrades that a grant for the service can allow.
+func (e *Egress) upgrades() []string {
+	if e.Protocol != HTTP {
+		return nil
+	}
+	return []string{"websocket"}
+}
+
 // isWildcard reports whether an entry of Egress.Hosts matches subdomains.
 func isWildcard(host string) bool { return strings.HasPrefix(host, "*.") }
 
@@ -235,7 +243,8 @@ func (v *validation) egress(c *Config) {
 		for j := range rules {
 			r := &rules[j]
 			v.rule(r)
-			v.check(r.Users == nil && r.Sources == nil && r.Upgrades == nil, "grant %s: an external service does not support users, sources or upgrades", r.Grant)
+			v.check(r.Users == nil && r.Sources == nil, "grant %s: an external service does not support users or sources", r.Grant)
+			v.upgrades(r.Upgrades, e.Protocol)
 			v.check(r.Callers.includes(c, c.ID), "grant %s: the callers do not include workload %s", r.Grant, c.Workload)
 		}
 	}
@@ -326,5 +335,8 @@ func (v *validation) egressGateway(c *Config) {
 
 // The inbound method returns the service's rules in the form of a served port.
 func (s *ForwardedService) inbound() *Inbound {
-	return &Inbound{Protocol: s.Protocol, Rules: s.Rules, Shadow: s.Shadow, Blocks: s.Blocks, EncodedSlashes: s.EncodedSlashes, ProtectedHeaders: s.ProtectedHeaders}
+	return &Inbound{
+		Protocol: s.Protocol, Upgrades: s.upgrades(), Rules: s.Rules, Shadow: s.Shadow, Blocks: s.Blocks,
+		EncodedSlashes: s.EncodedSlashes, ProtectedHeaders: s.ProtectedHeaders,
+	}
 }

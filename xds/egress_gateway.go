@@ -135,7 +135,9 @@ func (b *builder) egressGatewayClusters(e *Egress) {
 // egressGatewayCluster returns a cluster of the gateway's instances. It has the settings of any callee's cluster. The kind
 // selects the SNI.
 func (b *builder) egressGatewayCluster(e *Egress, protocol Protocol, kind string) *clusterv3.Cluster {
-	c := b.destinationCluster(&Destination{Service: e.Service, Port: ExternalPort, ID: e.Gateway.ID, Protocol: protocol, Host: gatewayServerName(kind, e.Service)})
+	c := b.destinationCluster(&Destination{
+		Service: e.Service, Port: ExternalPort, ID: e.Gateway.ID, Protocol: protocol, Host: gatewayServerName(kind, e.Service), Upgrades: e.upgrades(),
+	})
 	c.Name = GatewayCluster(e.Service, e.Gateway.Name, protocol == TCP)
 	c.TransportSocketMatches, c.HealthChecks[0].TransportSocketMatchCriteria = nil, nil // healthName already marks health checks
 	if kind == requestsName && b.host.CountsTraffic {
@@ -289,6 +291,8 @@ func (b *builder) egressGatewayRequestFilter() *listenerv3.Filter {
 	// Only HTTP/2 has pings, which let the gate terminate the requests of a caller that has lost access.
 	hcm.CodecType = hcmv3.HttpConnectionManager_HTTP2
 	hcm.Http2ProtocolOptions.ConnectionKeepalive = &corev3.KeepaliveSettings{Interval: durationpb.New(pingInterval), Timeout: durationpb.New(pingTimeout)}
+	// The routes decide which requests may be WebSockets. The gateways of earlier releases keep their listeners.
+	hcm.Http2ProtocolOptions.AllowConnect = b.host.IsolatesStreams
 	hcm.CommonHttpProtocolOptions.MaxConnectionDuration = durationpb.New(b.c.MaxConnectionAge)
 	b.listenerWindows(hcm, peerStreamWindow, peerConnectionWindow)
 	// The server learns neither the caller's identity nor its address.

@@ -99,17 +99,33 @@ func (b *builder) egressPolicies() {
 		Matcher:         asMatcher(b.byExact(b.filterStateInput(routeStateKey), rules, otherRoutes)),
 		RulesStatPrefix: RBACStatPrefix,
 	})
-	b.addExtension(EgressPolicy, filterChain(slices.Concat(chainedFilters(policy), b.linkFilters())...))
+	b.addExtension(EgressPolicy, filterChain(slices.Concat(chainedFilters(policy), b.leaseWebSockets(), b.linkFilters())...))
 }
 
 // externalRules compiles the rules of an external service into a matcher. It ignores the rules' callers,
-// because the workload itself is the only possible caller. The matcher denies all upgrades.
+// because the workload itself is the only possible caller. Upgrade requests have their own rules, as in requestMatcher.
 func (b *builder) externalRules(e *Egress, rules []Rule) *onMatch {
+	plain, upgrades := splitUpgrades(rules)
+	denyMalformed := b.action(ActionForm, rbacv3.RBAC_DENY)
+	fields := []*fieldMatch{{Predicate: b.malformed(e.EncodedSlashes), OnMatch: denyMalformed}}
+	for _, u := range e.upgrades() {
+		// If no rule matches, Envoy continues with the next field.
+		requested := b.matches(b.headerInput("upgrade"), ignoringCase(equals(u)))
+		if len(upgrades) > 0 {
+			fields = append(fields, &fieldMatch{Predicate: requested, OnMatch: b.externalPaths(e, upgrades)})
+		}
+		fields = append(fields, &fieldMatch{Predicate: requested, OnMatch: b.action(ActionDefault, rbacv3.RBAC_DENY)})
+	}
+	fields = append(fields, &fieldMatch{Predicate: b.matches(b.headerInput("upgrade"), fullMatch(".+")), OnMatch: denyMalformed})
+	return asOnMatch(matcherList(b.externalPaths(e, plain), fields...))
+}
+
+// externalPaths returns the matcher that applies rules of an external service to a well-formed request.
+func (b *builder) externalPaths(e *Egress, rules []Rule) *onMatch {
 	l, t := newLowering(b), &pathTree{}
 	for i := range rules {
 		t.add(&rules[i])
 	}
-	denyMalformed := b.action(ActionForm, rbacv3.RBAC_DENY)
 	next := l.paths(t)
 	if next == nil {
 		next = b.action(ActionDefault, rbacv3.RBAC_DENY)
@@ -121,10 +137,7 @@ func (b *builder) externalRules(e *Egress, rules []Rule) *onMatch {
 			return l.paths(t)
 		})
 	}
-	return asOnMatch(matcherList(next,
-		&fieldMatch{Predicate: b.malformed(e.EncodedSlashes), OnMatch: denyMalformed},
-		&fieldMatch{Predicate: b.matches(b.headerInput("upgrade"), fullMatch(".+")), OnMatch: denyMalformed},
-	))
+	return next
 }
 
 // blockedBy looks for a Block that denies every call from the workload to e. It returns the name of the

@@ -127,6 +127,7 @@ func (b *builder) externalRoutes(h hostEntry, port uint32) []*routev3.Route {
 		HostRewriteSpecifier: &routev3.RouteAction_HostRewriteLiteral{HostRewriteLiteral: h.host + e.portSuffix(port)},
 	}
 	e.setTimeouts(action)
+	e.allowUpgrades(action)
 	if isWildcard(h.host) {
 		action.HostRewriteSpecifier = &routev3.RouteAction_HostRewrite{HostRewrite: dynamicHost + e.portSuffix(port)}
 	}

@@ -105,7 +105,7 @@ func (a *Applier) buildPlan(v validation, st *state.State, old, next *view.View,
 
 // setChanges sets the documents that a plan writes and deletes, and the resulting changes to instances.
 func (a *Applier) setChanges(p *plan, puts []put, deletes []spec.Key) (err error) {
-	if p.format, err = a.formatOf(puts); err != nil {
+	if p.format, err = a.formatOf(p.next.Index, puts); err != nil {
 		return err
 	}
 	p.changed = make([]spec.Key, 0, len(puts)+len(deletes))

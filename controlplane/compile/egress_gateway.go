@@ -52,7 +52,7 @@ func (c *compiler) forwarding(f *policy.Forwarding) *xds.GatewayEgress {
 			to.TunnelRules = append(to.TunnelRules, xds.Rule{Grant: r.Grant.String(), Callers: c.callers(r.Callers)})
 		}
 		if would, ok := proposed[s.Service]; to.Protocol.IsHTTP() && ok {
-			to.Shadow = shadow(to.Rules, c.rules(would))
+			to.Shadow = shadow(to.Rules, supportedBy(to.Protocol, c.rules(would)))
 		} else if s.ShadowRules != nil {
 			to.Shadow = shadow(to.Rules, c.rules(s.ShadowRules))
 		}

@@ -74,11 +74,16 @@ func (c *compiler) egress(reached []policy.External) []xds.Egress {
 			if c.proposed != nil {
 				would = proposed[e.Service] // even if the proposal changes the protocol, calls still use the current protocol
 			}
-			to.Shadow = shadow(to.Rules, c.own(withShadow(would.Rules, would.ShadowRules)))
+			to.Shadow = shadow(to.Rules, supportedBy(to.Protocol, c.own(withShadow(would.Rules, would.ShadowRules))))
 		}
 		out = append(out, to)
 	}
 	return out
+}
+
+// supportedBy removes the proposed rules for WebSockets if the current protocol of an external service has no upgrades.
+func supportedBy(protocol xds.Protocol, proposed []xds.Rule) []xds.Rule {
+	return slices.DeleteFunc(proposed, func(r xds.Rule) bool { return r.Upgrades != nil && protocol != xds.HTTP })
 }
 
 // egressOf translates an external service, except for its rules, Blocks, credential and gateway.

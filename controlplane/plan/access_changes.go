@@ -125,8 +125,12 @@ func newRequests(c policy.Change, of *census, now time.Time) Requests {
 	return r
 }
 
-// acceptsWebSockets reports whether a port of a workload, or of any workload of a Service, accepts WebSocket upgrades.
+// acceptsWebSockets reports whether an external service, or a port of a workload or of any workload of a Service, accepts
+// WebSocket upgrades.
 func (c *census) acceptsWebSockets(service spec.Ref, port string) bool {
+	if e, ok := c.External(service); ok {
+		return e.Protocol == policy.HTTP
+	}
 	return slices.ContainsFunc(c.Resolve(service), func(ref spec.Ref) bool {
 		w, _ := c.Workload(ref)
 		return w != nil && slices.ContainsFunc(w.Ports, func(p policy.Port) bool { return p.Name == port && p.WebSocket })

@@ -244,7 +244,9 @@ func (g *grant) appliesToExternal(p *Port) bool {
 // server-first regardless of how its protocol behaves. External TCP services cannot support grant conditions,
 // and the mark enforces this limit because grant.matchOn already rejects conditions on server-first ports.
 func externalPort(e *External) *Port {
-	return &Port{Name: spec.ExternalPort, Number: e.Port, Protocol: e.Protocol, ServerFirst: e.Protocol == TCP, EncodedSlashes: e.EncodedSlashes}
+	return &Port{
+		Name: spec.ExternalPort, Number: e.Port, Protocol: e.Protocol, ServerFirst: e.Protocol == TCP, WebSocket: e.Protocol == HTTP, EncodedSlashes: e.EncodedSlashes,
+	}
 }
 
 // target is a request's destination, which is either a workload or an external service. It includes all names

@@ -62,6 +62,9 @@ func (c *setChecker) lookUpService(ref Ref) *resolvedService {
 	}
 	if e := d.GetService().GetExternal(); e != nil {
 		port := &ztv1.Port{Name: ExternalPort, Port: DefaultExternalPort(ExternalPorts(e)), Protocol: ExternalProtocol(e)}
+		if port.Protocol == "http" {
+			port.Upgrades = []string{websocket}
+		}
 		return &resolvedService{ref: ref, external: true, ports: []*ztv1.Port{port}}
 	}
 	s := &resolvedService{ref: ref}

@@ -209,7 +209,12 @@ func (c *setChecker) resolveWideTarget(d *Document, path string, to *ztv1.Target
 
 // checkProtocols reports methods, paths and upgrades that the selected ports do not support.
 func (c *setChecker) checkProtocols(d *Document, path string, to *ztv1.Target, ports []portTraits) {
-	if len(to.GetUpgrades()) > 0 && slices.ContainsFunc(ports, func(p portTraits) bool { return !p.upgrades }) {
+	switch i := slices.IndexFunc(ports, func(p portTraits) bool { return !p.upgrades }); {
+	case len(to.GetUpgrades()) == 0 || i < 0:
+	case ports[i].external:
+		c.report(d, codeUpgrade, path+".upgrades", "Set \"protocol: http\" in the Service, or remove the upgrades field.",
+			"one of the selected external services does not accept upgrades, because its protocol is not \"http\"")
+	default:
 		c.report(d, codeUpgrade, path+".upgrades", "", "one of the selected ports does not accept upgrades")
 	}
 	lists := requestLists(path, to)

@@ -290,7 +290,7 @@ func portOfHost(authority string) uint32 {
 // portsOf returns the ports of a workload, a Service or an external service.
 func portsOf(ix *policy.Index, service spec.Ref) []policy.Port {
 	if e, ok := ix.External(service); ok {
-		return []policy.Port{{Name: spec.ExternalPort, Number: e.Port, Protocol: e.Protocol}}
+		return []policy.Port{{Name: spec.ExternalPort, Number: e.Port, Protocol: e.Protocol, WebSocket: e.Protocol == policy.HTTP}}
 	}
 	var ports []policy.Port
 	for _, b := range ix.Backends(service) {

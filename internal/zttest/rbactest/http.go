@@ -13,6 +13,7 @@ import (
 	matchingv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/common/matching/v3"
 	compositev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/composite/v3"
 	authzv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/ext_authz/v3"
+	extprocv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/ext_proc/v3"
 	filterchainv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/filter_chain/v3"
 	headermutationv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/header_mutation/v3"
 	headermetav3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/header_to_metadata/v3"
@@ -225,6 +226,11 @@ func (s *stream) httpFilter(m proto.Message) (*Verdict, error) {
 		}
 		if s.req.Refused && s.found { // Envoy does not call the authorizer for a request without a route
 			return &Verdict{Status: 403, Policy: "external"}, nil
+		}
+		return nil, nil
+	case *extprocv3.ExternalProcessor:
+		if !m.GetObservabilityMode() {
+			return nil, errors.New("an external processor that can change a request is not supported")
 		}
 		return nil, nil
 	case *routerv3.Router, *localratelimitv3.LocalRateLimit: // the rate limit has no effect, because the vocabulary does not allow filter_enforced

@@ -49,6 +49,7 @@ var vocabulary = map[protoreflect.FullName]string{
 	"envoy.config.core.v3.HeaderValueOption":                                                          "header append_action",
 	"envoy.config.core.v3.HeaderValue":                                                                "key value",
 	"envoy.config.common.mutation_rules.v3.HeaderMutation.RemoveOnMatch":                              "key_matcher",
+	"envoy.extensions.filters.http.ext_proc.v3.ExternalProcessor":                                     "observability_mode stat_prefix~ grpc_service~ message_timeout~ processing_mode~ forward_rules~ route_cache_action~ emit_client_span~ status_on_error~ deferred_close_timeout~",
 	"envoy.extensions.filters.http.composite.v3.Composite":                                            "",
 	"envoy.extensions.filters.http.composite.v3.ExecuteFilterAction":                                  "typed_config filter_chain~", // such a chain handles only responses
 	"envoy.extensions.common.matching.v3.ExtensionWithMatcher":                                        "extension_config xds_matcher",

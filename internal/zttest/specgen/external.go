@@ -36,7 +36,7 @@ func (m *maker) addPatternExternal(ns string) {
 	}
 	protocol := spec.ExternalProtocol(e)
 	e.ServerFirst = protocol == "tcp" && m.oneIn(2)
-	m.serve(ref, []*ztv1.Port{{Name: spec.ExternalPort, Port: spec.DefaultExternalPort(e.Ports), Protocol: protocol}})
+	m.serve(ref, externalPorts(spec.DefaultExternalPort(e.Ports), protocol))
 	m.external[ref] = true
 	m.via(ns, e)
 	m.add(spec.KindService, ref, &ztv1.Document{Spec: &ztv1.Document_Service{Service: &ztv1.Service{External: e}}})
@@ -47,4 +47,13 @@ func (m *maker) terminateTLS(w *ztv1.Workload) {
 	if m.oneIn(4) {
 		w.InstanceCa, w.TerminateTls = &ztv1.InstanceCA{}, m.some([]string{"ext", patternService, m.pick(namespaces) + "/ext"})
 	}
+}
+
+// externalPorts returns the only port of an external service, as a grant sees it.
+func externalPorts(number uint32, protocol string) []*ztv1.Port {
+	p := &ztv1.Port{Name: spec.ExternalPort, Port: number, Protocol: protocol}
+	if protocol == "http" {
+		p.Upgrades = []string{"websocket"}
+	}
+	return []*ztv1.Port{p}
 }

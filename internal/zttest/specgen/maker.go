@@ -511,7 +511,7 @@ func (m *maker) addExternal(ns string) {
 	}
 	e.Timeout, e.IdleTimeout, e.MaxConnections = m.limits(protocol)
 	e.EncodedSlashes = m.slashes(protocol)
-	m.serve(ref, []*ztv1.Port{{Name: spec.ExternalPort, Port: e.Port, Protocol: protocol}})
+	m.serve(ref, externalPorts(e.Port, protocol))
 	m.external[ref] = true
 	m.via(ns, e)
 	m.add(spec.KindService, ref, &ztv1.Document{Spec: &ztv1.Document_Service{Service: &ztv1.Service{External: e}}})
