@@ -59,6 +59,7 @@ func (s *Server) ListCredentials(ctx context.Context, req *ztv1.ListCredentialsR
 			status.Problem, status.Hint = cmp.Or(p.Problem, status.Problem), cmp.Or(p.Hint, status.Hint)
 			status.UnrestrictedSecret = p.UnrestrictedSecret
 		}
+		s.addExpiration(status, st, ix, c)
 		status.Holders, status.Disconnected = s.credentialHolders(st, ix, c, reports)
 		resp.Credentials = append(resp.Credentials, status)
 	}

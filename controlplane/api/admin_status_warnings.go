@@ -24,7 +24,7 @@ func (s *Server) warnings(st *state.State, v *view.View, proxies []*ztv1.Proxy, 
 	out := slices.Concat(s.rootWarnings(st, v), s.quotaWarnings(st, v), s.instanceWarnings(st), s.credentialWarnings(st, v), certificateWarnings(certificates),
 		unusableWarnings(st, v), routingWarnings(v, proxies), socketBalancingWarnings(proxies), s.cfg.Logins.Warnings(v), s.leaseWarnings(v, proxies),
 		gatewayWarnings(v, proxies), s.consentWarnings(v), s.expiryWarnings(v), s.networkWarnings(st, v, proxies, sees), s.addressWarnings(st, v),
-		s.sourceWarnings(v, sees), s.revokedTokenWarnings(v), terminationWarnings(v, proxies))
+		s.sourceWarnings(v, sees), s.revokedTokenWarnings(v), terminationWarnings(v, proxies), s.valueExpirationWarnings(st, v))
 	slices.SortStableFunc(out, func(a, b *ztv1.Warning) int {
 		return cmp.Or(strings.Compare(a.Code, b.Code), strings.Compare(a.Subject, b.Subject))
 	})

@@ -43,6 +43,9 @@ func (w *trace) checkCredential() {
 		w.add("credential", wrong, cmp.Or(status.Hint, "set the value with \"ztctl credential set "+name.String()+"\""),
 			"requests fail with status 503, because the Credential %s has no usable value%s", name, prefixed(": ", status.Problem, "")).Code = codeCredentialUnusable
 		return
+	case status.ExpiresAt != nil && !w.Now.Before(status.ExpiresAt.AsTime()):
+		w.add("credential", wrong, status.Hint, "the Credential %s is unusable%s", name, prefixed(": ", status.Problem, "")).Code = codeCredentialUnusable
+		return
 	}
 	holder, instances := w.gateway()
 	if holder == (spec.Ref{}) {

@@ -11,7 +11,7 @@ import (
 
 // failingWarnings lists the codes of the status warnings that mean that calls are failing now.
 var failingWarnings = []string{
-	"certificate-expired", "certificate-missing", "credential-missing", "gateway-down", "gateway-unusable", "instance-conflict",
+	"certificate-expired", "certificate-missing", "credential-expired", "credential-missing", "gateway-down", "gateway-unusable", "instance-conflict",
 	"login-failing", "socket-load-balancing",
 }
 

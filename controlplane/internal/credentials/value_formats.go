@@ -7,12 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 	"unicode"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -40,6 +42,9 @@ func Parse(c *policy.Credential, raw []byte, now time.Time) ([]byte, error) {
 		key, err := ParseAWSKey(text)
 		if err != nil {
 			return nil, err
+		}
+		if end := key.ExpiresAt.AsTime(); key.ExpiresAt != nil && !now.Before(end) {
+			return nil, fmt.Errorf("the AWS session expired at %s; provide current credentials", end.Format(time.RFC3339))
 		}
 		return proto.MarshalOptions{Deterministic: true}.Marshal(key)
 	}
@@ -87,9 +92,14 @@ func ParseAWSKey(text string) (*ztv1.AWSKey, error) {
 	return AWSKeyOf(fields)
 }
 
+// plainAWSName returns a field name in lowercase, without punctuation and the prefix "aws".
+func plainAWSName(name string) string {
+	return strings.TrimPrefix(strings.NewReplacer("_", "", "-", "", " ", "").Replace(strings.ToLower(name)), "aws")
+}
+
 // awsPart returns the part of an access key that a field name refers to, or "" if there is none.
 func awsPart(name string) string {
-	name = strings.TrimPrefix(strings.NewReplacer("_", "", "-", "", " ", "").Replace(strings.ToLower(name)), "aws")
+	name = plainAWSName(name)
 	name = cmp.Or(map[string]string{"accesskey": "accesskeyid", "secretkey": "secretaccesskey", "securitytoken": "sessiontoken"}[name], name)
 	if name != "accesskeyid" && name != "secretaccesskey" && name != "sessiontoken" {
 		return ""
@@ -118,7 +128,11 @@ func AWSKeyOf(fields map[string]string) (*ztv1.AWSKey, error) {
 	if parts["accesskeyid"] == "" || parts["secretaccesskey"] == "" {
 		return nil, errAWSFormat
 	}
-	return &ztv1.AWSKey{AccessKeyId: parts["accesskeyid"], SecretAccessKey: []byte(parts["secretaccesskey"]), SessionToken: []byte(parts["sessiontoken"])}, nil
+	key := &ztv1.AWSKey{AccessKeyId: parts["accesskeyid"], SecretAccessKey: []byte(parts["secretaccesskey"]), SessionToken: []byte(parts["sessiontoken"])}
+	if end := awsExpiration(fields); !end.IsZero() {
+		key.ExpiresAt = timestamppb.New(end)
+	}
+	return key, nil
 }
 
 func awsJSON(text string) (map[string]string, error) {
@@ -135,6 +149,8 @@ func awsJSON(text string) (map[string]string, error) {
 	for name, value := range object {
 		if s, ok := value.(string); ok {
 			fields[name] = s
+		} else if n, ok := value.(float64); ok && isAWSExpiration(name) {
+			fields[name] = strconv.FormatFloat(n, 'f', -1, 64)
 		}
 	}
 	return fields, nil

@@ -15,6 +15,8 @@ var awsKeys = map[string]string{
 	"aws_access_key_id": "AWS_ACCESS_KEY_ID", "access_key_id": "AWS_ACCESS_KEY_ID", "access_key": "AWS_ACCESS_KEY_ID",
 	"aws_secret_access_key": "AWS_SECRET_ACCESS_KEY", "secret_access_key": "AWS_SECRET_ACCESS_KEY", "secret_key": "AWS_SECRET_ACCESS_KEY",
 	"aws_session_token": "AWS_SESSION_TOKEN", "session_token": "AWS_SESSION_TOKEN",
+	"aws_credential_expiration": "AWS_CREDENTIAL_EXPIRATION", "aws_expiration": "AWS_CREDENTIAL_EXPIRATION", "expiration": "AWS_CREDENTIAL_EXPIRATION",
+	"aws_session_expiration": "AWS_CREDENTIAL_EXPIRATION", "x_security_token_expires": "AWS_CREDENTIAL_EXPIRATION",
 }
 
 // certificateKeys lists the usual keys of a certificate and its private key: those of a Kubernetes TLS Secret, of Vault's

@@ -26,3 +26,11 @@ func TestSelectCertificate(t *testing.T) {
 		}
 	}
 }
+
+func TestSelectAWSExpiration(t *testing.T) {
+	data := map[string][]byte{"access_key": []byte("ID"), "expiration": []byte("2030-01-02T03:04:05Z\n"), "note": []byte("x"), "secret_key": []byte("S")}
+	const want = "AWS_ACCESS_KEY_ID=ID\nAWS_CREDENTIAL_EXPIRATION=2030-01-02T03:04:05Z\nAWS_SECRET_ACCESS_KEY=S\n"
+	if value, err := selectValue(&policy.Credential{Type: spec.CredentialAWS}, data); string(value) != want {
+		t.Errorf("selecting an AWS key: got %q and %v, want %q", value, err, want)
+	}
+}

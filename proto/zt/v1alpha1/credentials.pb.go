@@ -459,7 +459,7 @@ type CredentialStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Credential, as namespace/name.
 	Credential string `protobuf:"bytes,1,opt,name=credential,proto3" json:"credential,omitempty"`
-	// "header", "oauth", "aws", "certificate" or "loginClient".
+	// "header", "oauth", "aws", "clientCertificate", "certificate" or "loginClient".
 	Type string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
 	// "set", "vault" or "kubernetes".
 	Source string   `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
@@ -483,8 +483,10 @@ type CredentialStatus struct {
 	Disconnected []*CredentialHolder `protobuf:"bytes,13,rep,name=disconnected,proto3" json:"disconnected,omitempty"`
 	// Whether the value comes from a Kubernetes Secret that authorizes any header, OAuth client or AWS service.
 	UnrestrictedSecret bool `protobuf:"varint,14,opt,name=unrestricted_secret,json=unrestrictedSecret,proto3" json:"unrestricted_secret,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// When the value expires. It is set for a client certificate, and for an AWS key that came with an expiration.
+	ExpiresAt     *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CredentialStatus) Reset() {
@@ -613,6 +615,13 @@ func (x *CredentialStatus) GetUnrestrictedSecret() bool {
 		return x.UnrestrictedSecret
 	}
 	return false
+}
+
+func (x *CredentialStatus) GetExpiresAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpiresAt
+	}
+	return nil
 }
 
 // CredentialHolder describes a proxy that needs a credential's value.
@@ -816,6 +825,7 @@ type CredentialValue struct {
 	//	*CredentialValue_Header
 	//	*CredentialValue_Oauth
 	//	*CredentialValue_Aws
+	//	*CredentialValue_ClientCertificate
 	Kind isCredentialValue_Kind `protobuf_oneof:"kind"`
 	// Identifies the destinations for which the value is valid, so that a proxy with an outdated configuration
 	// cannot send the value to other destinations.
@@ -902,6 +912,15 @@ func (x *CredentialValue) GetAws() *AWSKey {
 	return nil
 }
 
+func (x *CredentialValue) GetClientCertificate() []byte {
+	if x != nil {
+		if x, ok := x.Kind.(*CredentialValue_ClientCertificate); ok {
+			return x.ClientCertificate
+		}
+	}
+	return nil
+}
+
 func (x *CredentialValue) GetBinding() string {
 	if x != nil {
 		return x.Binding
@@ -926,11 +945,18 @@ type CredentialValue_Aws struct {
 	Aws *AWSKey `protobuf:"bytes,5,opt,name=aws,proto3,oneof"`
 }
 
+type CredentialValue_ClientCertificate struct {
+	// A certificate chain followed by its private key, in PEM format.
+	ClientCertificate []byte `protobuf:"bytes,7,opt,name=client_certificate,json=clientCertificate,proto3,oneof"`
+}
+
 func (*CredentialValue_Header) isCredentialValue_Kind() {}
 
 func (*CredentialValue_Oauth) isCredentialValue_Kind() {}
 
 func (*CredentialValue_Aws) isCredentialValue_Kind() {}
+
+func (*CredentialValue_ClientCertificate) isCredentialValue_Kind() {}
 
 // OAuthClient has what an agent needs to request access tokens. See OAuthCredential.
 type OAuthClient struct {
@@ -1067,8 +1093,10 @@ type AWSKey struct {
 	AccessKeyId     string                 `protobuf:"bytes,1,opt,name=access_key_id,json=accessKeyId,proto3" json:"access_key_id,omitempty"`
 	SecretAccessKey []byte                 `protobuf:"bytes,2,opt,name=secret_access_key,json=secretAccessKey,proto3" json:"secret_access_key,omitempty"`
 	SessionToken    []byte                 `protobuf:"bytes,3,opt,name=session_token,json=sessionToken,proto3" json:"session_token,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// When temporary credentials expire, if known.
+	ExpiresAt     *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AWSKey) Reset() {
@@ -1122,6 +1150,13 @@ func (x *AWSKey) GetSessionToken() []byte {
 	return nil
 }
 
+func (x *AWSKey) GetExpiresAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpiresAt
+	}
+	return nil
+}
+
 var File_zt_v1alpha1_credentials_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
@@ -1162,7 +1197,7 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\x05stale\x18\x03 \x01(\bR\x05stale\"|\n" +
 	"\x17ListCredentialsResponse\x12?\n" +
 	"\vcredentials\x18\x01 \x03(\v2\x1d.zt.v1alpha1.CredentialStatusR\vcredentials\x12 \n" +
-	"\vunreachable\x18\x02 \x03(\tR\vunreachable\"\xe5\x03\n" +
+	"\vunreachable\x18\x02 \x03(\tR\vunreachable\"\xa0\x04\n" +
 	"\x10CredentialStatus\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tR\n" +
@@ -1180,7 +1215,9 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\x05users\x18\v \x03(\tR\x05users\x127\n" +
 	"\aholders\x18\f \x03(\v2\x1d.zt.v1alpha1.CredentialHolderR\aholders\x12A\n" +
 	"\fdisconnected\x18\r \x03(\v2\x1d.zt.v1alpha1.CredentialHolderR\fdisconnected\x12/\n" +
-	"\x13unrestricted_secret\x18\x0e \x01(\bR\x12unrestrictedSecret\"\xf1\x01\n" +
+	"\x13unrestricted_secret\x18\x0e \x01(\bR\x12unrestrictedSecret\x129\n" +
+	"\n" +
+	"expires_at\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\texpiresAt\"\xf1\x01\n" +
 	"\x10CredentialHolder\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tR\n" +
@@ -1194,7 +1231,7 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\x17WatchCredentialsRequest\x12<\n" +
 	"\x04held\x18\x01 \x03(\v2\x1d.zt.v1alpha1.CredentialHolderB\t\xbaH\x06\x92\x01\x03\x10\x80 R\x04held\"Z\n" +
 	"\x18WatchCredentialsResponse\x12>\n" +
-	"\vcredentials\x18\x01 \x03(\v2\x1c.zt.v1alpha1.CredentialValueR\vcredentials\"\xe7\x01\n" +
+	"\vcredentials\x18\x01 \x03(\v2\x1c.zt.v1alpha1.CredentialValueR\vcredentials\"\x9d\x02\n" +
 	"\x0fCredentialValue\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x01 \x01(\tR\n" +
@@ -1202,7 +1239,8 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x1d\n" +
 	"\x06header\x18\x03 \x01(\fB\x03\x80\x01\x01H\x00R\x06header\x120\n" +
 	"\x05oauth\x18\x04 \x01(\v2\x18.zt.v1alpha1.OAuthClientH\x00R\x05oauth\x12'\n" +
-	"\x03aws\x18\x05 \x01(\v2\x13.zt.v1alpha1.AWSKeyH\x00R\x03aws\x12\x18\n" +
+	"\x03aws\x18\x05 \x01(\v2\x13.zt.v1alpha1.AWSKeyH\x00R\x03aws\x124\n" +
+	"\x12client_certificate\x18\a \x01(\fB\x03\x80\x01\x01H\x00R\x11clientCertificate\x12\x18\n" +
 	"\abinding\x18\x06 \x01(\tR\abindingB\x06\n" +
 	"\x04kind\"\xee\x03\n" +
 	"\vOAuthClient\x12\x1b\n" +
@@ -1222,11 +1260,13 @@ const file_zt_v1alpha1_credentials_proto_rawDesc = "" +
 	"\x13proxy_authorization\x18\v \x01(\fB\x03\x80\x01\x01R\x12proxyAuthorization\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8c\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc7\x01\n" +
 	"\x06AWSKey\x12'\n" +
 	"\raccess_key_id\x18\x01 \x01(\tB\x03\x80\x01\x01R\vaccessKeyId\x12/\n" +
 	"\x11secret_access_key\x18\x02 \x01(\fB\x03\x80\x01\x01R\x0fsecretAccessKey\x12(\n" +
-	"\rsession_token\x18\x03 \x01(\fB\x03\x80\x01\x01R\fsessionTokenB7Z5github.com/ztmesh/ztmesh/proto/zt/v1alpha1;ztv1alpha1b\x06proto3"
+	"\rsession_token\x18\x03 \x01(\fB\x03\x80\x01\x01R\fsessionToken\x129\n" +
+	"\n" +
+	"expires_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\texpiresAtB7Z5github.com/ztmesh/ztmesh/proto/zt/v1alpha1;ztv1alpha1b\x06proto3"
 
 var (
 	file_zt_v1alpha1_credentials_proto_rawDescOnce sync.Once
@@ -1268,16 +1308,18 @@ var file_zt_v1alpha1_credentials_proto_depIdxs = []int32{
 	16, // 4: zt.v1alpha1.CredentialStatus.set_at:type_name -> google.protobuf.Timestamp
 	9,  // 5: zt.v1alpha1.CredentialStatus.holders:type_name -> zt.v1alpha1.CredentialHolder
 	9,  // 6: zt.v1alpha1.CredentialStatus.disconnected:type_name -> zt.v1alpha1.CredentialHolder
-	9,  // 7: zt.v1alpha1.WatchCredentialsRequest.held:type_name -> zt.v1alpha1.CredentialHolder
-	12, // 8: zt.v1alpha1.WatchCredentialsResponse.credentials:type_name -> zt.v1alpha1.CredentialValue
-	13, // 9: zt.v1alpha1.CredentialValue.oauth:type_name -> zt.v1alpha1.OAuthClient
-	14, // 10: zt.v1alpha1.CredentialValue.aws:type_name -> zt.v1alpha1.AWSKey
-	15, // 11: zt.v1alpha1.OAuthClient.parameters:type_name -> zt.v1alpha1.OAuthClient.ParametersEntry
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	16, // 7: zt.v1alpha1.CredentialStatus.expires_at:type_name -> google.protobuf.Timestamp
+	9,  // 8: zt.v1alpha1.WatchCredentialsRequest.held:type_name -> zt.v1alpha1.CredentialHolder
+	12, // 9: zt.v1alpha1.WatchCredentialsResponse.credentials:type_name -> zt.v1alpha1.CredentialValue
+	13, // 10: zt.v1alpha1.CredentialValue.oauth:type_name -> zt.v1alpha1.OAuthClient
+	14, // 11: zt.v1alpha1.CredentialValue.aws:type_name -> zt.v1alpha1.AWSKey
+	15, // 12: zt.v1alpha1.OAuthClient.parameters:type_name -> zt.v1alpha1.OAuthClient.ParametersEntry
+	16, // 13: zt.v1alpha1.AWSKey.expires_at:type_name -> google.protobuf.Timestamp
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_credentials_proto_init() }
@@ -1289,6 +1331,7 @@ func file_zt_v1alpha1_credentials_proto_init() {
 		(*CredentialValue_Header)(nil),
 		(*CredentialValue_Oauth)(nil),
 		(*CredentialValue_Aws)(nil),
+		(*CredentialValue_ClientCertificate)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
