@@ -131,7 +131,9 @@ func (w *gatewayWorld) startServers(config *tls.Config) {
 	}
 	for _, name := range []string{"WEB", "WEB2"} {
 		l := listen(name)
-		server := &http.Server{TLSConfig: config.Clone(), ReadHeaderTimeout: mesh.Patience, Handler: http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+		optional := config.Clone()
+		optional.ClientAuth = tls.RequestClientCert
+		server := &http.Server{TLSConfig: optional, ReadHeaderTimeout: mesh.Patience, Handler: http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 			if r.Header.Get("Upgrade") != "" {
 				echoSocket(rw, r)
 				return
@@ -140,6 +142,9 @@ func (w *gatewayWorld) startServers(config *tls.Config) {
 			rw.Header()["Link"] = r.URL.Query()["link"]
 			fmt.Fprintf(rw, "%s %s %s %s\n", name, r.Proto, r.TLS.ServerName, r.Host)
 			_ = r.Header.Write(rw)
+			for _, c := range r.TLS.PeerCertificates {
+				fmt.Fprintln(rw, "client", c.Subject.CommonName)
+			}
 		})}
 		w.t.Cleanup(func() { server.Close() })
 		go func() { _ = server.ServeTLS(l, "", "") }()

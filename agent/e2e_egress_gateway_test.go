@@ -31,7 +31,7 @@ func TestEgressGateway(t *testing.T) {
 	w := newGatewayWorld(t)
 	for _, step := range []func(){
 		w.checkRequests, w.checkLinks, w.checkTunnels, w.checkDirectCallers, w.checkCounts, w.checkExclusions, w.checkWebSockets,
-		w.checkRevocation, w.checkConsent, w.checkFailover, w.checkWithdrawal, w.checkEnrollment,
+		w.checkClientCertificate, w.checkRevocation, w.checkConsent, w.checkFailover, w.checkWithdrawal, w.checkEnrollment,
 	} {
 		if step(); t.Failed() {
 			return
@@ -290,6 +290,27 @@ func (w *gatewayWorld) checkWebSockets() {
 	if w.change(nil); !ends(kept) {
 		t.Error("removing the last Grant with upgrades did not end its WebSocket")
 	}
+}
+
+// checkClientCertificate checks that the gateway presents the client certificate of a wildcard, and that the caller does
+// not receive it.
+func (w *gatewayWorld) checkClientCertificate() {
+	t := w.t
+	w.change(map[string]string{
+		"Credential shop/cert": "{hosts: ['*.files.localhost'], clientCertificate: {}}",
+		"Service shop/files":   "{external: {hosts: ['*.files.localhost'], port: $WEB, tls: {ca: $CA, clientCertificate: cert}, via: edge/out}}",
+	})
+	call := func() mesh.Answer { return w.request(w.web.cfg.EgressAddress, "GET", "a.files.localhost", "/") }
+	w.Until("the gateway reports the missing certificate", func() bool { return call().Reason == xds.ReasonCredentialMissing })
+	value, _ := clientCertificate(t, "shop", time.Now().Add(20*time.Hour))
+	must(w.Admin().SetCredential(t.Context(), &ztv1.SetCredentialRequest{Credential: "shop/cert", Value: []byte(value)}))(t)
+	w.Until("the server sees the certificate", func() bool { return strings.Contains(call().Body, "client shop\n") })
+	w.Until("only the gateway's instances hold the certificate", func() bool {
+		resp, err := w.Admin().ListCredentials(t.Context(), &ztv1.ListCredentialsRequest{Namespace: "shop", Name: "cert"})
+		holders := func() []*ztv1.CredentialHolder { return resp.Credentials[0].Holders }
+		return err == nil && len(holders()) == 2 && holders()[0].Workload == "edge/out" && holders()[1].Workload == "edge/out"
+	})
+	w.change(nil)
 }
 
 // checkRevocation checks that the gateway ends exactly the tunnels that have lost their grant.

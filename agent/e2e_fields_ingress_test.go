@@ -106,8 +106,9 @@ var serverFields = []protoreflect.FullName{"Grant.approval", "Approval.grant", "
 // ingressEdits has one edit of everyIngressField for each field. Only the servers use most of the quiet fields, so the
 // tests of logins, certificates and access requests check their effect.
 var ingressEdits = map[protoreflect.FullName]edit{
-	"Credential.certificate":  {"header: {name: x-key}", "certificate: {}", true},
-	"Credential.login_client": {"header: {name: x-key}", "loginClient: {}", true},
+	"Credential.certificate":        {"header: {name: x-key}", "certificate: {}", true},
+	"Credential.client_certificate": {"header: {name: x-key}", "clientCertificate: {}", true},
+	"Credential.login_client":       {"header: {name: x-key}", "loginClient: {}", true},
 
 	"EdgeGateway.listeners":               {"  httpPort:", "  - {host: new.corp.example, port: 8445, certificate: wild}\n  httpPort:", false},
 	"EdgeGateway.acme":                    {`directory", email: ops@corp.example, ca: $CA1}`, `directory"}`, true},

@@ -306,6 +306,11 @@ spec:
 ---
 apiVersion: ztmesh.dev/v1alpha1
 kind: Credential
+metadata: {namespace: shop, name: mutual}
+spec: {hosts: ["api.pay.example"], clientCertificate: {}}
+---
+apiVersion: ztmesh.dev/v1alpha1
+kind: Credential
 metadata: {namespace: shop, name: signer}
 spec: {hosts: [files.example], aws: {service: s3, region: us-east-1}, source: {kubernetes: {cluster: east, secret: files, key: profile}}}
 ---
@@ -538,25 +543,26 @@ var edits = map[protoreflect.FullName]edit{
 	"Affinity.caller":          {"encodedSlashes: refuse", "encodedSlashes: refuse\n    affinity: {caller: true}", false},
 	"Port.encoded_slashes":     {"encodedSlashes: refuse", "encodedSlashes: allow", true},
 
-	"Service.workloads":        {"{workloads: [orders]}", "{workloads: [db]}", false},
-	"Service.aliases":          {"{workloads: [orders]}", "{workloads: [orders], aliases: [everything]}", false},
-	"Service.external":         {"hosts: [printer.example], port: 631", "hosts: [printer.example], port: 632", false},
-	"External.hosts":           {"[api.pay.example]", "[api.pay.example, pay.example]", false},
-	"External.port":            {"port: 8443", "port: 8444", false},
-	"External.protocol":        {"port: 8443\n    protocol: http\n", "port: 8443\n    protocol: http2\n", false},
-	"External.tls":             {"tls: {ca: $CA1}", "tls: {ca: $CA2}", false},
-	"External.timeout":         {"timeout: 51s", "timeout: 54s", true},
-	"External.idle_timeout":    {"idleTimeout: 52m", "idleTimeout: 54m", true},
-	"External.max_connections": {"maxConnections: 5300", "maxConnections: 5400", true},
-	"External.encoded_slashes": {"encodedSlashes: allow\n---", "encodedSlashes: refuse\n---", true},
-	"External.ports":           {"port: 8443", "ports: [443, 8443]", false},
-	"External.addresses":       {"hosts: [printer.example], port: 631", "addresses: [192.0.2.0/24], port: 631", false},
-	"External.server_first":    {"hosts: [printer.example], port: 631", "hosts: [printer.example], port: 631, protocol: tcp, serverFirst: true", false},
-	"ExternalTLS.passthrough":  {"tls: {ca: $CA1}", "tls: {ca: $CA1, passthrough: true}", false},
-	"ExternalTLS.ca":           {"tls: {ca: $CA1}", "tls: {ca: $CA3}", false},
-	"ExternalTLS.disabled":     {", tls: {disabled: true}}}" + exceptionOfPrinter, "}}", false},
-	"TCPCall.service":          {"\"db:pg\", localPort", "\"db:raw\", localPort", false},
-	"TCPCall.local_port":       {"localPort: 15432", "localPort: 15434", false},
+	"Service.workloads":              {"{workloads: [orders]}", "{workloads: [db]}", false},
+	"Service.aliases":                {"{workloads: [orders]}", "{workloads: [orders], aliases: [everything]}", false},
+	"Service.external":               {"hosts: [printer.example], port: 631", "hosts: [printer.example], port: 632", false},
+	"External.hosts":                 {"[api.pay.example]", "[api.pay.example, pay.example]", false},
+	"External.port":                  {"port: 8443", "port: 8444", false},
+	"External.protocol":              {"port: 8443\n    protocol: http\n", "port: 8443\n    protocol: http2\n", false},
+	"External.tls":                   {"tls: {ca: $CA1}", "tls: {ca: $CA2}", false},
+	"External.timeout":               {"timeout: 51s", "timeout: 54s", true},
+	"External.idle_timeout":          {"idleTimeout: 52m", "idleTimeout: 54m", true},
+	"External.max_connections":       {"maxConnections: 5300", "maxConnections: 5400", true},
+	"External.encoded_slashes":       {"encodedSlashes: allow\n---", "encodedSlashes: refuse\n---", true},
+	"External.ports":                 {"port: 8443", "ports: [443, 8443]", false},
+	"External.addresses":             {"hosts: [printer.example], port: 631", "addresses: [192.0.2.0/24], port: 631", false},
+	"External.server_first":          {"hosts: [printer.example], port: 631", "hosts: [printer.example], port: 631, protocol: tcp, serverFirst: true", false},
+	"ExternalTLS.client_certificate": {"tls: {ca: $CA1}", "tls: {ca: $CA1, clientCertificate: mutual}", false},
+	"ExternalTLS.passthrough":        {"tls: {ca: $CA1}", "tls: {ca: $CA1, passthrough: true}", false},
+	"ExternalTLS.ca":                 {"tls: {ca: $CA1}", "tls: {ca: $CA3}", false},
+	"ExternalTLS.disabled":           {", tls: {disabled: true}}}" + exceptionOfPrinter, "}}", false},
+	"TCPCall.service":                {"\"db:pg\", localPort", "\"db:raw\", localPort", false},
+	"TCPCall.local_port":             {"localPort: 15432", "localPort: 15434", false},
 
 	"External.via":              {", via: edge/out", "", false},
 	"EdgeGateway.egress":        {"{namespaces: [far], port: 15443}", "{namespaces: ['*'], port: 15445}", false},

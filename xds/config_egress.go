@@ -49,6 +49,8 @@ type Egress struct {
 	TerminateTLS bool `yaml:"terminateTLS,omitempty"`
 	// Credential is added to every request. It is nil if there is none, or if Gateway adds it.
 	Credential *Credential `yaml:"credential,omitempty"`
+	// ClientCertificate is presented when the proxy adds TLS. It is nil if there is none, or if Gateway presents it.
+	ClientCertificate *Credential `yaml:"clientCertificate,omitempty"`
 	// Gateway is the egress gateway through which calls leave, or nil if the proxy connects directly.
 	Gateway *GatewayRoute `yaml:"gateway,omitempty"`
 
@@ -88,6 +90,8 @@ const (
 	HeaderCredential CredentialType = "header" // a fixed value in a header
 	OAuthCredential  CredentialType = "oauth"  // an access token that the agent fetches
 	AWSCredential    CredentialType = "aws"    // an AWS Signature Version 4
+
+	ClientCertificateCredential CredentialType = "clientCertificate" // only for Egress.ClientCertificate
 )
 
 // Credential describes the secret that a proxy adds to the requests for an external service. It does not contain the
@@ -109,6 +113,7 @@ type externalServer struct {
 	port           uint32
 	ca             string // CA certificates as PEM; if empty, the host's public roots are used
 	plaintext      bool
+	certificate    *Credential // the client certificate, or nil
 	protocol       Protocol
 	maxConnections uint32 // limit on concurrent requests or TCP connections; 0 means DefaultMaxConnections
 }
@@ -228,6 +233,9 @@ func (v *validation) egress(c *Config) {
 		v.check(!e.Passthrough || e.Credential == nil, "a passthrough service must not have a credential")
 		v.check(!e.TerminateTLS || c.InstanceCA != nil && e.Protocol.IsHTTP() && !e.Plaintext && !e.ExplicitOnly,
 			"terminating TLS requires an instance CA and an accepted HTTP service that uses TLS")
+		if c := e.ClientCertificate; c != nil {
+			v.check(c.Type == ClientCertificateCredential && !e.Passthrough && !e.Plaintext, "a client certificate needs its own type, and TLS that the proxy adds")
+		}
 		v.egressDestinations(e, served)
 		if e.Protocol == TCP {
 			v.check(!e.EncodedSlashes, "a TCP service does not support encoded slashes in paths")
@@ -304,7 +312,7 @@ func (v *validation) egressGateway(c *Config) {
 		if g := c.Egress[i].Gateway; g != nil {
 			v.location = location{"egress", c.Egress[i].Service, ""}
 			v.check(isRef(g.Name) && v.isID(g.ID), "gateway %q with the id %q is not in trust domain %s", g.Name, g.ID, v.trustDomain)
-			v.check(c.Egress[i].Credential == nil, "only the gateway may have the credential")
+			v.check(c.Egress[i].Credential == nil && c.Egress[i].ClientCertificate == nil, "only the gateway may have the credential")
 		}
 	}
 	v.location = location{}

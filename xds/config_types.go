@@ -456,6 +456,8 @@ type Features struct {
 	SortsEgress bool `yaml:"sortsEgress,omitempty"`
 	// HoldsCredentials is true if the agent serves the values of credentials.
 	HoldsCredentials bool `yaml:"holdsCredentials,omitempty"`
+	// HoldsCertificates is true if those values include client certificates. It requires HoldsCredentials.
+	HoldsCertificates bool `yaml:"holdsCertificates,omitempty"`
 	// ServesEdge is true if the agent serves the login pages behind PortalCluster, and holds the leases of open
 	// streams.
 	ServesEdge bool `yaml:"servesEdge,omitempty"`

@@ -93,7 +93,9 @@ func (c *Config) connected() (out []*Egress) {
 
 // requestServer describes the server behind e.requestCluster.
 func (e *Egress) requestServer(host string, port uint32) externalServer {
-	return externalServer{host: host, port: port, ca: e.CA, plaintext: e.Plaintext, protocol: e.Protocol, maxConnections: e.MaxConnections}
+	return externalServer{
+		host: host, port: port, ca: e.CA, plaintext: e.Plaintext, certificate: e.ClientCertificate, protocol: e.Protocol, maxConnections: e.MaxConnections,
+	}
 }
 
 // connectionServer describes the server behind e.connectionCluster.

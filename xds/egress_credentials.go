@@ -32,15 +32,20 @@ const (
 // server does not respond, because they send an empty secret for a missing value.
 const credentialTimeout = 5 * time.Second
 
-// addCredential makes a cluster add the service's credential, if it has one, to every request. The cluster must
-// already have its HTTP options.
+// addCredential makes a cluster add the service's credential, if it has one, to every request, and check
+// for the service's client certificate. The cluster must already have its HTTP options.
 func (b *builder) addCredential(c *clusterv3.Cluster, e *Egress) {
-	if e.Credential == nil {
+	if e.Credential == nil && e.ClientCertificate == nil {
 		return
 	}
 	b.changeHTTPOptions(c, func(o *upstreamhttpv3.HttpProtocolOptions) {
-		o.HttpFilters = append(append(o.HttpFilters, b.credentialFilters(e.Credential)...),
-			b.httpFilter("envoy.filters.http.upstream_codec", &codecv3.UpstreamCodec{}))
+		if e.ClientCertificate != nil {
+			b.requireCertificate(o, e.ClientCertificate)
+		}
+		if e.Credential != nil {
+			o.HttpFilters = append(o.HttpFilters, b.credentialFilters(e.Credential)...)
+		}
+		o.HttpFilters = append(o.HttpFilters, b.httpFilter("envoy.filters.http.upstream_codec", &codecv3.UpstreamCodec{}))
 	})
 }
 
@@ -54,9 +59,11 @@ func (b *builder) credentialFilters(c *Credential) []*hcmv3.HttpFilter {
 		return []*hcmv3.HttpFilter{b.httpFilter("unsupported", unavailable(ReasonCredentialUnsupported,
 			"the request was not sent, because this proxy cannot add the Credential "+c.Name+"; "+fix))}
 	}
-	header := "authorization"
+	header, flags := "authorization", ""
 	if c.Type == HeaderCredential {
 		header = c.Header
+	} else if c.Type == ClientCertificateCredential {
+		header, flags = presenceHeader, " --cert FILE --key FILE"
 	}
 	var filters []*hcmv3.HttpFilter
 	if c.Type == AWSCredential {
@@ -70,7 +77,7 @@ func (b *builder) credentialFilters(c *Credential) []*hcmv3.HttpFilter {
 		})}
 	}
 	missing := unavailable(ReasonCredentialMissing, "the request was not sent, because the proxy has no value for the Credential "+c.Name+
-		"; run `ztctl credential list` to see why, or `ztctl credential set "+c.Name+"` to provide a value")
+		"; run `ztctl credential list` to see why, or `ztctl credential set "+c.Name+flags+"` to provide a value")
 	present := b.matches(b.headerInput(header), fullMatch(`\C+`))
 	return append(filters, b.httpFilter("missing", b.skipIf(present, "missing", missing)))
 }
@@ -78,12 +85,17 @@ func (b *builder) credentialFilters(c *Credential) []*hcmv3.HttpFilter {
 // cannotHold returns an empty string if the proxy can receive the credential's value. Otherwise it returns the fix.
 func (b *builder) cannotHold(c *Credential) string {
 	switch {
-	case b.host.Secrets == FromAgent && !b.host.HoldsCredentials:
+	case b.host.Secrets == FromAgent && !b.host.Holds(c.Type):
 		return "upgrade ztagent on this host"
-	case b.host.Secrets != FromAgent && c.Type != HeaderCredential:
+	case b.host.Secrets != FromAgent && c.Type != HeaderCredential && c.Type != ClientCertificateCredential:
 		return "run the proxy with ztagent, or send the service's calls through an egress gateway with `via`"
 	}
 	return ""
+}
+
+// Holds reports whether an agent with these features serves the values of a type of credential.
+func (f Features) Holds(t CredentialType) bool {
+	return f.HoldsCredentials && (t != ClientCertificateCredential || f.HoldsCertificates)
 }
 
 // credentialSource returns the config source for the values of credentials.
@@ -147,5 +159,5 @@ func CredentialOf(secret string) string {
 // CredentialSecretOf returns the result of CredentialSecretName on which an SDS secret or a signing filter depends.
 func CredentialSecretOf(resource string) string {
 	secret, _, _ := strings.Cut(resource, signerInfix)
-	return secret
+	return strings.TrimSuffix(secret, certificateSuffix)
 }

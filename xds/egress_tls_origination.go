@@ -10,7 +10,7 @@ import (
 )
 
 // externalTLSParameters returns Envoy's default algorithms, extended by P-384 and P-521. In TLS 1.2, the curves limit
-// the server's certificate as well as the key exchange.
+// the server's certificate as well as the key exchange. The list must not include Ed25519 (see unusableCertificate).
 func externalTLSParameters() *tlsv3.TlsParameters {
 	return &tlsv3.TlsParameters{
 		TlsMinimumProtocolVersion: tlsv3.TlsParameters_TLSv1_2,
@@ -65,6 +65,9 @@ func (b *builder) externalTLS(o externalServer) *corev3.TransportSocket {
 		// and the session may belong to another host.
 		san.Matcher.MatchPattern = &typematcherv3.StringMatcher_Exact{Exact: missingHost}
 		context.Sni, context.AutoSniSanValidation, context.MaxSessionKeys = "", true, wrapperspb.UInt32(0)
+	}
+	if o.certificate != nil {
+		b.presentCertificate(context, san, o.certificate)
 	}
 	return b.tlsSocket(context)
 }

@@ -40,6 +40,8 @@ func (s *Server) valueExpiration(st *state.State, ix *policy.Index, c *policy.Cr
 	}
 	if c.Source.Kind != spec.SourceSet {
 		w.Hint = "store a new value in " + c.Source.String()
+	} else if c.Type == spec.CredentialClientCertificate {
+		w.Hint = certificateHint(ix, c.Ref)
 	}
 	return e.At, w
 }

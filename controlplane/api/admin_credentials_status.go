@@ -187,6 +187,8 @@ func (s *Server) credentialWarnings(st *state.State, v *view.View) (out []*ztv1.
 		switch c.Type {
 		case spec.CredentialCertificate:
 			return true // see certificateWarnings
+		case spec.CredentialClientCertificate:
+			effect = "the requests that need it fail with status 503, and the TCP connections are closed"
 		case spec.CredentialLoginClient:
 			effect = "nobody can log in at the gateways that use it"
 		}

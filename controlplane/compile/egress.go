@@ -62,3 +62,12 @@ func (c *compiler) credential(e policy.External) *xds.Credential {
 		AWSService: use.AWSService, AWSRegion: use.AWSRegion,
 	}
 }
+
+// clientCertificate is like credential for the certificate that the proxy presents to an external service.
+func (c *compiler) clientCertificate(e policy.External) *xds.Credential {
+	use, ok := c.ix.ClientCertificateUse(e.Service)
+	if !ok || e.Via.Name != "" && e.Via != c.w.Ref {
+		return nil
+	}
+	return &xds.Credential{Name: use.Credential.String(), Type: xds.ClientCertificateCredential, Binding: use.Token}
+}

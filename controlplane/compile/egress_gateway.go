@@ -44,7 +44,8 @@ func (c *compiler) forwarding(f *policy.Forwarding) *xds.GatewayEgress {
 			RequestGate: gate(c.w.Ref, policy.GatewayPort(s.Service, false), s.Requesters),
 			TunnelGate:  gate(c.w.Ref, policy.GatewayPort(s.Service, true), s.Connectors),
 		}
-		to.Rules, to.Blocks, to.Credential = c.rules(s.Rules), c.blocks(s.Blocks), c.credential(s.External)
+		to.Rules, to.Blocks = c.rules(s.Rules), c.blocks(s.Blocks)
+		to.Credential, to.ClientCertificate = c.credential(s.External), c.clientCertificate(s.External)
 		for j := range s.Excluded {
 			to.Excluded = append(to.Excluded, egressOf(&s.Excluded[j]))
 		}

@@ -67,8 +67,8 @@ func (c *compiler) egress(reached []policy.External) []xds.Egress {
 	for _, e := range reached {
 		to := egressOf(&e)
 		to.Rules, to.Blocks = c.own(e.Rules), c.blocks(e.Blocks)
-		to.Credential, to.Gateway = c.credential(e), c.gatewayRoute(&e)
 		to.TerminateTLS = !e.ExplicitOnly && c.ix.TerminatesTLS(c.w.Ref, e.Service)
+		to.Credential, to.ClientCertificate, to.Gateway = c.credential(e), c.clientCertificate(e), c.gatewayRoute(&e)
 		if to.Protocol.IsHTTP() && (c.proposed != nil || e.ShadowRules != nil) {
 			would := e
 			if c.proposed != nil {

@@ -81,7 +81,7 @@ func (a *auditor) unrestrictedSecrets() {
 	}
 	for _, d := range a.Docs {
 		c, ok := a.Index.Credential(d.Ref())
-		if d.GetCredential() == nil || !ok || spec.IsGatewayCredential(c.Type) {
+		if d.GetCredential() == nil || !ok || c.Use().IsZero() { // the other types have no settings
 			continue
 		}
 		f := Finding{Message: c.Source.String() + " may be used with any header, OAuth client or AWS service"}
@@ -127,7 +127,7 @@ func (a *auditor) oldCredentials() {
 		if !ok || d == nil || age <= c.RotateAfter {
 			continue
 		}
-		if c.Type == spec.CredentialCertificate && d.GetCredential().GetRotateAfter() == nil {
+		if spec.IsKeyPairCredential(c.Type) && d.GetCredential().GetRotateAfter() == nil {
 			continue // a certificate expires, and the status warns about that
 		}
 		fix := Fix{"create a new secret at its issuer, set it, and revoke the old secret", "ztctl credential set " + status.Credential}

@@ -14,20 +14,21 @@ import (
 
 // External is a service outside the mesh. The caller's own proxy authorizes calls to it.
 type External struct {
-	Service          spec.Ref
-	Hosts            []string       // lowercase and sorted; an entry may start with "*."
-	Addresses        []netip.Prefix // an alternative to Hosts; sorted
-	Port             uint32         // the port for a request that names none of Ports
-	Ports            []uint32       // every port, sorted
-	Passthrough      bool           // applications may use TLS themselves
-	ServerFirst      bool           // the server sends data first; TCP only
-	Credential       spec.Ref       // zero if requests get no credential
-	Via              spec.Ref       // the EdgeGateway through which calls leave, or zero
-	Protocol         string
-	CA               string   // PEM; empty means the public root CAs
-	Plaintext        bool     // called without TLS, which requires an Exception
-	EncodedSlashes   bool     // paths may contain encoded slashes; unused for TCP
-	ProtectedHeaders []string // see protectedHeaders; unused for TCP
+	Service           spec.Ref
+	Hosts             []string       // lowercase and sorted; an entry may start with "*."
+	Addresses         []netip.Prefix // an alternative to Hosts; sorted
+	Port              uint32         // the port for a request that names none of Ports
+	Ports             []uint32       // every port, sorted
+	Passthrough       bool           // applications may use TLS themselves
+	ServerFirst       bool           // the server sends data first; TCP only
+	Credential        spec.Ref       // zero if requests get no credential
+	ClientCertificate spec.Ref       // the Credential that the proxy presents when it adds TLS, or zero
+	Via               spec.Ref       // the EdgeGateway through which calls leave, or zero
+	Protocol          string
+	CA                string   // PEM; empty means the public root CAs
+	Plaintext         bool     // called without TLS, which requires an Exception
+	EncodedSlashes    bool     // paths may contain encoded slashes; unused for TCP
+	ProtectedHeaders  []string // see protectedHeaders; unused for TCP
 	Limits
 	Rules       []Rule // unused for TCP, where grants only determine whether the service may be called
 	ShadowRules []Rule // the rules that would apply if shadow grants were enforced; nil if they equal Rules
@@ -57,7 +58,10 @@ func newExternal(ref spec.Ref, d *ztv1.External) (e *External, caProblem error) 
 	if name := d.GetCredential(); name != "" {
 		e.Credential = spec.Ref{Namespace: ref.Namespace, Name: name}
 	}
-	e.Passthrough = d.GetTls().GetPassthrough() && d.GetCredential() == ""
+	if name := d.GetTls().GetClientCertificate(); name != "" && !e.Plaintext {
+		e.ClientCertificate = spec.Ref{Namespace: ref.Namespace, Name: name}
+	}
+	e.Passthrough = d.GetTls().GetPassthrough() && e.Credentials() == nil
 	if via := references([]string{d.GetVia()}, ref.Namespace); len(via) > 0 {
 		e.Via = via[0]
 	}
@@ -77,6 +81,16 @@ func newExternal(ref spec.Ref, d *ztv1.External) (e *External, caProblem error) 
 	}
 	e.CA, caProblem = safeCAs(d.GetTls().GetCa())
 	return e, caProblem
+}
+
+// Credentials returns the Credentials that the service names.
+func (e *External) Credentials() (out []spec.Ref) {
+	for _, ref := range [...]spec.Ref{e.Credential, e.ClientCertificate} {
+		if ref != (spec.Ref{}) {
+			out = append(out, ref)
+		}
+	}
+	return out
 }
 
 // allowsConnection reports whether a rule of the service allows a connection that the proxy cannot inspect.

@@ -28,7 +28,7 @@ type Forwarded struct {
 	// this service, sorted. Only the name, the protocol, those destinations and the shared ports are set.
 	Excluded []External
 
-	credential CredentialUse // makes Touched notice a change
+	credentials []CredentialUse // makes Touched notice a change
 }
 
 // tunnelSuffix marks the gateway port that carries a service's connections instead of its requests.
@@ -106,7 +106,7 @@ func (ix *Index) GatewayServices(gateway spec.Ref) []Forwarded {
 			return true
 		}
 		f := Forwarded{External: *s.external}
-		f.credential, _ = ix.CredentialUse(ref)
+		f.credentials = ix.credentialUses(ref)
 		if f.HasPatterns() {
 			f.AllowedAddresses, f.Excluded = ix.serviceAddresses(s.external), ix.exclusions(s.external)
 		}

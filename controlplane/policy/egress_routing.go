@@ -62,7 +62,7 @@ func (e *External) competes(o *External) bool {
 // sameServer reports whether both services point to the same server with the same settings.
 func (e *External) sameServer(o *External) bool {
 	return slices.Equal(e.Ports, o.Ports) && e.Protocol == o.Protocol && e.CA == o.CA && e.Plaintext == o.Plaintext &&
-		e.Passthrough == o.Passthrough && e.Credential == o.Credential && e.Via == o.Via
+		e.Passthrough == o.Passthrough && e.Credential == o.Credential && e.ClientCertificate == o.ClientCertificate && e.Via == o.Via
 }
 
 // yieldsTo reports whether e must give up an entry to a rival. The rival has the same entry if same is true, and

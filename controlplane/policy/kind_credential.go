@@ -124,7 +124,7 @@ func (ix *Index) CredentialServices(credential spec.Ref) []spec.Ref {
 // of the forward proxy.
 type CredentialUse struct {
 	Credential            spec.Ref
-	Type                  string // empty if the Credential does not exist or belongs to a gateway
+	Type                  string // empty if the Credential does not exist or has the wrong type
 	Header                string
 	AWSService, AWSRegion string
 	// Token identifies the destinations to which the service sends the value. A proxy gets a value only for the
@@ -142,25 +142,48 @@ func (ix *Index) CredentialUse(service spec.Ref) (CredentialUse, bool) {
 	if !ok || s.external.Credential == (spec.Ref{}) {
 		return CredentialUse{}, false
 	}
-	use := CredentialUse{Credential: s.external.Credential, Token: "none"}
-	if c, ok := ix.Credential(use.Credential); ok && !spec.IsGatewayCredential(c.Type) {
-		use.Type, use.Header, use.AWSService, use.AWSRegion = c.Type, c.Header, c.AWSService, c.AWSRegion
-		use.Token = useToken(c, routeOf(s.external))
+	return ix.useOf(s.external, s.external.Credential, spec.CredentialHeader, spec.CredentialOAuth, spec.CredentialAWS), true
+}
+
+// ClientCertificateUse is like CredentialUse for the client certificate of an external service.
+func (ix *Index) ClientCertificateUse(service spec.Ref) (CredentialUse, bool) {
+	s, ok := ix.externalService(service)
+	if !ok || s.external.ClientCertificate == (spec.Ref{}) {
+		return CredentialUse{}, false
 	}
-	return use, true
+	return ix.useOf(s.external, s.external.ClientCertificate, spec.CredentialClientCertificate), true
+}
+
+// useOf describes a Credential that a service names in a field that accepts the given types.
+func (ix *Index) useOf(e *External, credential spec.Ref, types ...string) CredentialUse {
+	use := CredentialUse{Credential: credential, Token: "none"}
+	if c, ok := ix.Credential(credential); ok && slices.Contains(types, c.Type) {
+		use.Type, use.Header, use.AWSService, use.AWSRegion = c.Type, c.Header, c.AWSService, c.AWSRegion
+		use.Token = useToken(c, routeOf(e))
+	}
+	return use
+}
+
+// credentialUses returns the results of CredentialUse and ClientCertificateUse for which a proxy can get a value.
+func (ix *Index) credentialUses(service spec.Ref) (out []CredentialUse) {
+	if use, _ := ix.CredentialUse(service); use.Type != "" {
+		out = append(out, use)
+	}
+	if use, _ := ix.ClientCertificateUse(service); use.Type != "" {
+		out = append(out, use)
+	}
+	return out
 }
 
 func (ix *Index) hasCredential(service spec.Ref) bool {
 	s, ok := ix.externalService(service)
-	return ok && s.external.Credential != (spec.Ref{})
+	return ok && s.external.Credentials() != nil
 }
 
-// sameCredential reports whether the proxy of a caller or gateway describes the Credential of an external service
+// sameCredential reports whether the proxy of a caller or gateway describes the Credentials of an external service
 // in the same way in both indexes.
 func sameCredential(old, now *Index, service spec.Ref) bool {
-	before, _ := old.CredentialUse(service)
-	after, _ := now.CredentialUse(service)
-	return before == after
+	return slices.Equal(old.credentialUses(service), now.credentialUses(service))
 }
 
 // CredentialNeeds returns the values that the proxies of a workload or gateway need at the given time, sorted by
@@ -170,11 +193,7 @@ func (ix *Index) CredentialNeeds(holder spec.Ref, now time.Time) []CredentialUse
 		return nil
 	}
 	var out []CredentialUse
-	need := func(service spec.Ref) {
-		if use, ok := ix.CredentialUse(service); ok && use.Type != "" {
-			out = append(out, use)
-		}
-	}
+	need := func(service spec.Ref) { out = append(out, ix.credentialUses(service)...) }
 	if slices.ContainsFunc(ix.externalsNamedFor(principal{workload: holder, domain: ix.trustDomain}), ix.hasCredential) { // a quick test
 		for _, e := range ix.calledAt(holder, now) {
 			if e.Via == (spec.Ref{}) {

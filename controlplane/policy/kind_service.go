@@ -49,8 +49,10 @@ func (c *change) addService(d *spec.Document) {
 	}
 	c.addAliases(ref, s.aliases)
 	c.addHosts(s)
-	if e := s.external; e != nil && e.Credential != (spec.Ref{}) {
-		c.byCredential.Insert(pairKey(key(e.Credential), ref), ref)
+	if e := s.external; e != nil {
+		for _, credential := range e.Credentials() {
+			c.byCredential.Insert(pairKey(key(credential), ref), ref)
+		}
 	}
 	if e := s.external; e != nil && e.Via != (spec.Ref{}) {
 		c.byGateway.Insert(pairKey(key(e.Via), ref), ref)
@@ -68,7 +70,9 @@ func (c *change) removeService(ref spec.Ref) {
 	c.removeAliases(ref, s.aliases)
 	c.removeHosts(s)
 	if e := s.external; e != nil {
-		c.byCredential.Delete(pairKey(key(e.Credential), ref))
+		for _, credential := range e.Credentials() {
+			c.byCredential.Delete(pairKey(key(credential), ref))
+		}
 		c.byGateway.Delete(pairKey(key(e.Via), ref))
 	}
 }

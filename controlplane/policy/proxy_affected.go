@@ -234,7 +234,7 @@ func sameOutbound(old, now *Index, e edge) (same, sameNames bool) {
 	if len(is) > 0 && !slices.Equal(old.AcceptedAddresses(e.caller.workload, e.callee), now.AcceptedAddresses(e.caller.workload, e.callee)) {
 		return false, sameNames
 	}
-	if before.Credential != (spec.Ref{}) && before.Via == (spec.Ref{}) && !sameCredential(old, now, e.callee) {
+	if before.Credentials() != nil && before.Via == (spec.Ref{}) && !sameCredential(old, now, e.callee) {
 		return false, sameNames
 	}
 	return equal(before, after) && (sameNames || equal(was, is)), sameNames

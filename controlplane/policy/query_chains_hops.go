@@ -122,7 +122,10 @@ func (s *chainSearch) tryCredentials(from, only *chainNode) {
 	}
 	switch from.Kind {
 	case PartyExternal:
-		if use, _ := s.ix.CredentialUse(from.ref); use.Type != "" && from.external != nil {
+		if from.external == nil {
+			return
+		}
+		for _, use := range s.ix.credentialUses(from.ref) {
 			var needs Needs
 			if from.external.external.Via != (spec.Ref{}) {
 				needs = NeedsGateway
@@ -160,8 +163,10 @@ func (s *chainSearch) heldBy(n, only *chainNode) []spec.Ref {
 		}
 	}
 	walk(s.ix.byGateway, key(n.ref), func(service spec.Ref) bool {
-		if use, _ := s.ix.CredentialUse(service); use.Type != "" && s.forwards(n, s.node(PartyExternal, service)) {
-			n.held = append(n.held, use.Credential)
+		for _, use := range s.ix.credentialUses(service) {
+			if s.forwards(n, s.node(PartyExternal, service)) {
+				n.held = append(n.held, use.Credential)
+			}
 		}
 		return true
 	})

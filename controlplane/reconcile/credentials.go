@@ -15,8 +15,10 @@ import (
 // credentialsOf returns the Credentials that a configuration refers to.
 func credentialsOf(c *xds.Config) (out []*xds.Credential) {
 	for i := range c.Egress {
-		if credential := c.Egress[i].Credential; credential != nil {
-			out = append(out, credential)
+		for _, credential := range []*xds.Credential{c.Egress[i].Credential, c.Egress[i].ClientCertificate} {
+			if credential != nil {
+				out = append(out, credential)
+			}
 		}
 	}
 	if c.UsesForwardProxy() && c.ForwardProxy.Credential != nil {
@@ -25,12 +27,12 @@ func credentialsOf(c *xds.Config) (out []*xds.Credential) {
 	return out
 }
 
-// credentialSecrets returns the secrets that hold the header values of an agentless proxy. A secret is empty if the
+// credentialSecrets returns the secrets that hold the headers and client certificates of an agentless proxy. A secret is empty if the
 // value is missing or the workload may not have it now. A proxy with an agent gets no values here, because the agent
 // writes this stream to disk.
 func (r *Reconciler) credentialSecrets(id string, p *proxy, c *xds.Config) (out []*xds.Resource) {
-	configured := credentialsOf(c)
-	if len(configured) == 0 || p.hasAgent && p.features.HoldsCredentials {
+	configured := slices.DeleteFunc(credentialsOf(c), func(credential *xds.Credential) bool { return p.hasAgent && p.features.Holds(credential.Type) })
+	if len(configured) == 0 {
 		delete(r.direct, id)
 		return nil
 	}
@@ -42,36 +44,47 @@ func (r *Reconciler) credentialSecrets(id string, p *proxy, c *xds.Config) (out 
 		held[credential.Name] = h
 		switch {
 		case p.hasAgent:
-			h.Problem = "the agent is too old to add credentials; upgrade ztagent and restart the proxy"
+			h.Problem = "the agent is too old to add this type of credential; upgrade ztagent and restart the proxy"
 			continue
-		case credential.Type != xds.HeaderCredential:
-			h.Problem = "a proxy without an agent can add only header credentials; run the proxy with ztagent, or use an egress gateway"
+		case credential.Type != xds.HeaderCredential && credential.Type != xds.ClientCertificateCredential:
+			h.Problem = "a proxy without an agent can add only headers and client certificates; run the proxy with ztagent, or use an egress gateway"
 			continue
 		}
 		var value []byte
 		if i := slices.IndexFunc(needs, func(n policy.CredentialUse) bool {
 			return n.Credential.String() == credential.Name && n.Token == credential.Binding
 		}); i >= 0 {
-			value = r.headerValue(needs[i].Credential, h)
+			value = r.credentialValue(needs[i], h)
 		}
 		// The prefix is part of the value, and changes with the document.
 		ref, _ := spec.ParseRef(credential.Name, "")
 		d, _ := r.served.state.Document(state.Key{Kind: spec.KindCredential, Namespace: ref.Namespace, Name: ref.Name})
 		revision := strconv.FormatUint(h.Version, 10) + "/" + strconv.FormatUint(d.Revision, 10)
-		out = append(out, xds.CredentialSecret(xds.CredentialSecretName(credential.Name, credential.Binding), revision, value))
+		name := xds.CredentialSecretName(credential.Name, credential.Binding)
+		if credential.Type == xds.ClientCertificateCredential {
+			certificate, presence := xds.ClientCertificateSecrets(name, revision, value)
+			out = append(out, certificate, presence)
+		} else {
+			out = append(out, xds.CredentialSecret(name, revision, value))
+		}
 	}
 	return out
 }
 
-// headerValue returns the header of a Credential, or nil if there is no usable value. It sets the holder's version.
-func (r *Reconciler) headerValue(ref spec.Ref, h *ztv1.CredentialHolder) []byte {
-	header, version, err := r.cfg.Credentials.Header(r.served.state, r.served.index, ref)
+// credentialValue returns the header or the client certificate of a Credential, or nil if there is no usable value. It
+// sets the holder's version.
+func (r *Reconciler) credentialValue(use policy.CredentialUse, h *ztv1.CredentialHolder) []byte {
+	open := r.cfg.Credentials.Header
+	if use.Type == spec.CredentialClientCertificate {
+		open = r.cfg.Credentials.ClientCertificate
+	}
+	value, version, err := open(r.served.state, r.served.index, use.Credential)
 	if err != nil {
 		r.cfg.Logger.Error("credential value is not delivered", "instance", h.Instance, "credential", h.Credential, "error", err)
 		h.Problem = "the proxy's server cannot decrypt the value; run \"ztctl key status\""
 	}
 	h.Version = version
-	return header
+	return value
 }
 
 // pushCredentials updates the values of the agentless proxies, unless only instances or servers have changed.

@@ -500,13 +500,13 @@ var codeGroups = []codeGroup{
 			"or declare a separate Service with one host and one port."},
 	}},
 	{"Credential", "", []codeInfo{
-		{codeCredentialOne, "A Credential must set exactly one of header, oauth, aws, certificate and loginClient", "Set one of the five fields."},
-		{codeCredentialHost, "A Credential does not list a host of a service or listener that uses it, or lists a wildcard although its type is not aws or certificate", "Add the exact host name to the Credential's hosts, or move the host to a Service without the Credential."},
+		{codeCredentialOne, "A Credential must set exactly one of header, oauth, aws, clientCertificate, certificate and loginClient", "Set one of the six fields."},
+		{codeCredentialHost, "A Credential does not list a host of a service or listener that uses it, or lists a wildcard although its type is not aws, certificate or clientCertificate", "Add the exact host name to the Credential's hosts, or move the host to a Service without the Credential."},
 		{codeCredentialHeader, "The header cannot carry a credential", "Use the header that the API documents, such as authorization or x-api-key."},
 		{codeCredentialSource, "A Credential's source must set exactly one of vault and kubernetes", "Set one of the two fields. To provide the value with `ztctl credential set`, remove the source field."},
 		{codeCredentialValue, "A document cannot contain a secret value", valueHint},
 		{codeNoCredential, "The Credential does not exist", "Check the spelling. A Service or a gateway can use only a Credential in its own namespace."},
-		{codeCredentialType, "The Credential has the wrong type for this use", "Use header, oauth or aws for an external service, certificate for a listener, and loginClient for a login."},
+		{codeCredentialType, "The Credential has the wrong type for this use", "Use header, oauth or aws for the credential of an external service, clientCertificate for its TLS, certificate for a listener, and loginClient for a login."},
 	}},
 	{"IdentityProvider", "", []codeInfo{
 		{codeIssuerTwice, "Two identity providers have the same issuer", "Define only one IdentityProvider for each issuer."},

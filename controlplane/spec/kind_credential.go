@@ -56,7 +56,7 @@ func (credentialKind) trustChanges(before, after *Document) []string {
 	if a == nil || b == nil {
 		return nil
 	}
-	return changedFields(a, b, "aws", "certificate", "header", "hosts", "loginClient", "oauth", "source")
+	return changedFields(a, b, "aws", "certificate", "clientCertificate", "header", "hosts", "loginClient", "oauth", "source")
 }
 
 func (r *documentChecker) checkCredential(c *ztv1.Credential) {
@@ -70,8 +70,8 @@ func (r *documentChecker) checkCredential(c *ztv1.Credential) {
 			r.checkPublicHost(path, h, true)
 		case !isExternalHost(suffix) || wildcard && !strings.Contains(suffix, "."):
 			r.report(codeExternalHost, path, "", "%s is not a valid external host name", quote(h))
-		case wildcard && c.GetAws() == nil && c.GetCertificate() == nil:
-			r.report(codeCredentialHost, path, "List each host by its exact name.", "%s is a wildcard, which only an aws or certificate Credential can list", quote(h))
+		case wildcard && c.GetAws() == nil && c.GetCertificate() == nil && c.GetClientCertificate() == nil:
+			r.report(codeCredentialHost, path, "List each host by its exact name.", "%s is a wildcard, which only an aws, certificate or clientCertificate Credential can list", quote(h))
 		case slices.Contains(c.GetHosts()[:i], h):
 			r.report(codeHostTwice, path, "", "host %s is listed twice", h)
 		}
@@ -178,11 +178,16 @@ func (c *setChecker) findCredential(d *Document, path, name string, types ...str
 	return nil
 }
 
-// checkCredentialUse reports an external service whose Credential does not exist or does not list all of the
+// checkCredentialUse reports an external service whose Credentials do not exist or do not list all of the
 // service's hosts.
 func (c *setChecker) checkCredentialUse(d *Document, e *ztv1.External) {
-	ref := Ref{d.Ref().Namespace, e.GetCredential()}
-	used := c.findCredential(d, "spec.external.credential", ref.Name, CredentialHeader, CredentialOAuth, CredentialAWS)
+	c.checkCredentialHosts(d, e, "spec.external.credential", e.GetCredential(), CredentialHeader, CredentialOAuth, CredentialAWS)
+	c.checkCredentialHosts(d, e, clientCertificatePath, e.GetTls().GetClientCertificate(), CredentialClientCertificate)
+}
+
+func (c *setChecker) checkCredentialHosts(d *Document, e *ztv1.External, path, name string, types ...string) {
+	ref := Ref{d.Ref().Namespace, name}
+	used := c.findCredential(d, path, name, types...)
 	if used == nil {
 		return
 	}
@@ -222,6 +227,8 @@ const (
 	CredentialOAuth  = "oauth"
 	CredentialAWS    = "aws"
 
+	CredentialClientCertificate = "clientCertificate"
+
 	CredentialCertificate = "certificate"
 	CredentialLoginClient = "loginClient"
 )
@@ -247,6 +254,7 @@ func credentialTypes(c *ztv1.Credential) []field {
 		{CredentialHeader, c.GetHeader() != nil},
 		{CredentialOAuth, c.GetOauth() != nil},
 		{CredentialAWS, c.GetAws() != nil},
+		{CredentialClientCertificate, c.GetClientCertificate() != nil},
 		{CredentialCertificate, c.GetCertificate() != nil},
 		{CredentialLoginClient, c.GetLoginClient() != nil},
 	}
@@ -256,6 +264,11 @@ func credentialTypes(c *ztv1.Credential) []field {
 // to a request.
 func IsGatewayCredential(credentialType string) bool {
 	return credentialType == CredentialCertificate || credentialType == CredentialLoginClient
+}
+
+// IsKeyPairCredential reports whether the value of a type of Credential is a certificate chain with its private key.
+func IsKeyPairCredential(credentialType string) bool {
+	return credentialType == CredentialCertificate || credentialType == CredentialClientCertificate
 }
 
 // CredentialSource returns the source of c's value.

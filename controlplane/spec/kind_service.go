@@ -32,6 +32,7 @@ func (serviceKind) mentions(m *mentions, d *Document) {
 	m.hosts(e.GetHosts())
 	m.hosts(addressRanges(e))
 	m.name(e.GetCredential())
+	m.name(e.GetTls().GetClientCertificate())
 	m.name(e.GetVia())
 	m.hosts(d.GetService().GetAliases())
 }
@@ -221,6 +222,9 @@ func externalSummary(e *ztv1.External) string {
 	if e.GetCredential() != "" {
 		words = append(words, "credential", e.GetCredential())
 	}
+	if name := e.GetTls().GetClientCertificate(); name != "" {
+		words = append(words, "clientCertificate", name)
+	}
 	if e.GetVia() != "" {
 		words = append(words, "via", e.GetVia())
 	}
@@ -243,14 +247,22 @@ func (r *documentChecker) checkExternal(e *ztv1.External) {
 	r.checkExternalAddresses(e)
 	r.checkExternalProtocol(e)
 	r.checkExternalTLS(e)
-	if name := e.GetCredential(); strings.Contains(name, "/") {
-		r.report(codeReference, externalPath+".credential", "Write only the name. A service can use only the Credentials of its own namespace.",
-			"credential %s must not include a namespace", quote(name))
-	} else if name != "" {
-		r.checkLabel(externalPath+".credential", name)
-	}
+	r.checkServiceCredential(externalPath+".credential", e.GetCredential())
+	r.checkServiceCredential(clientCertificatePath, e.GetTls().GetClientCertificate())
 	if e.GetVia() != "" {
 		r.checkRef(externalPath+".via", e.GetVia())
+	}
+}
+
+const clientCertificatePath = externalPath + ".tls.clientCertificate"
+
+// checkServiceCredential checks the name of a Credential in an external service. The name may be empty.
+func (r *documentChecker) checkServiceCredential(path, name string) {
+	if strings.Contains(name, "/") {
+		r.report(codeReference, path, "Write only the name. A service can use only the Credentials of its own namespace.",
+			"credential %s must not include a namespace", quote(name))
+	} else if name != "" {
+		r.checkLabel(path, name)
 	}
 }
 
@@ -363,8 +375,15 @@ func (r *documentChecker) checkExternalTLS(e *ztv1.External) {
 				"the ca field has no effect, because the proxy does not verify the servers of a TCP service with passthrough")
 		}
 	}
+	if tls.GetClientCertificate() != "" && tls.GetDisabled() {
+		r.report(codeNoUse, clientCertificatePath, "Remove tls.disabled or tls.clientCertificate.", "the clientCertificate field has no effect, because TLS is disabled")
+	}
 	if !tls.GetPassthrough() {
 		return
+	}
+	if tls.GetClientCertificate() != "" {
+		r.report(codePassthrough, clientCertificatePath, "Remove tls.passthrough, and make the application call without TLS. The proxy then adds TLS with the certificate.",
+			"a passthrough service cannot have a client certificate, because the proxy cannot add one to a connection that the application encrypts")
 	}
 	if tls.GetDisabled() {
 		r.report(codePassthrough, path+".passthrough", "Keep passthrough if the application uses TLS itself. Keep disabled if the calls are not encrypted at all.",

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -29,19 +30,29 @@ func (w *trace) checkGateway() {
 	w.listProxies("gateway", instances)
 }
 
-// checkCredential checks that the proxies that add the external service's credential can use its value.
+// checkCredential checks that the proxies that add the external service's credential and client certificate can use
+// their values.
 func (w *trace) checkCredential() {
-	if w.external == nil || w.external.Credential == (spec.Ref{}) || !w.allowed || w.Credential == nil {
+	if w.external == nil || !w.allowed || w.Credential == nil {
 		return
 	}
-	name, status := w.external.Credential, w.Credential(w.external.Credential)
+	for _, name := range w.external.Credentials() {
+		w.checkCredentialValue(name)
+	}
+}
+
+func (w *trace) checkCredentialValue(name spec.Ref) {
+	status, effect := w.Credential(name), "requests fail with status 503"
+	if w.external.Protocol == policy.TCP {
+		effect = "connections are closed"
+	}
 	switch {
 	case status == nil:
 		w.add("credential", unknown, "ask an editor of the namespace "+name.Namespace, "could not check the Credential %s", name)
 		return
 	case status.Version == 0:
 		w.add("credential", wrong, cmp.Or(status.Hint, "set the value with \"ztctl credential set "+name.String()+"\""),
-			"requests fail with status 503, because the Credential %s has no usable value%s", name, prefixed(": ", status.Problem, "")).Code = codeCredentialUnusable
+			"%s, because the Credential %s has no usable value%s", effect, name, prefixed(": ", status.Problem, "")).Code = codeCredentialUnusable
 		return
 	case status.ExpiresAt != nil && !w.Now.Before(status.ExpiresAt.AsTime()):
 		w.add("credential", wrong, status.Hint, "the Credential %s is unusable%s", name, prefixed(": ", status.Problem, "")).Code = codeCredentialUnusable

@@ -24,7 +24,7 @@ const (
 	mustStaple = "1.3.6.1.5.5.7.1.24"
 )
 
-// KeyPair is the certificate chain and private key of a TLS server, in a form that Envoy accepts.
+// KeyPair is the certificate chain and private key of a TLS server or client, in a form that Envoy accepts.
 type KeyPair struct {
 	Leaf  *x509.Certificate
 	Chain []byte // PEM, starting with the leaf
@@ -33,7 +33,12 @@ type KeyPair struct {
 
 // ParseKeyPair validates PEM text that contains a certificate chain and its private key. The key may be anywhere in
 // the text. No error quotes the key.
-func ParseKeyPair(text []byte) (*KeyPair, error) {
+func ParseKeyPair(text []byte) (*KeyPair, error) { return parseKeyPair(text, checkServerLeaf) }
+
+// ParseClientKeyPair is like ParseKeyPair for the certificate of a TLS client, which needs no DNS name.
+func ParseClientKeyPair(text []byte) (*KeyPair, error) { return parseKeyPair(text, checkClientLeaf) }
+
+func parseKeyPair(text []byte, checkLeaf func(*x509.Certificate) error) (*KeyPair, error) {
 	certificates, key, err := decodeKeyPair(text)
 	if err != nil {
 		return nil, err
@@ -52,7 +57,7 @@ func ParseKeyPair(text []byte) (*KeyPair, error) {
 	if err := checkOrder(chain, key); err != nil {
 		return nil, err
 	}
-	if err := checkServerLeaf(pair.Leaf); err != nil {
+	if err := checkLeaf(pair.Leaf); err != nil {
 		return nil, err
 	}
 	der, err := x509.MarshalPKCS8PrivateKey(key)
@@ -175,6 +180,20 @@ func checkServerLeaf(c *x509.Certificate) error {
 		return errors.New("the certificate's extended key usage lacks serverAuth; request a server certificate")
 	case slices.ContainsFunc(c.Extensions, func(e pkix.Extension) bool { return e.Id.String() == mustStaple }):
 		return errors.New("the certificate requires OCSP stapling, which gateways do not provide; request a certificate without must-staple")
+	}
+	return nil
+}
+
+// checkClientLeaf returns an error for a client certificate that Envoy or servers would reject.
+func checkClientLeaf(c *x509.Certificate) error {
+	usable := func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageClientAuth || u == x509.ExtKeyUsageAny }
+	switch {
+	case malformedLeafPart(c) == "keyUsage":
+		return errors.New("the certificate's keyUsage extension does not allow signatures; request a client certificate")
+	case len(c.ExtKeyUsage)+len(c.UnknownExtKeyUsage) > 0 && !slices.ContainsFunc(c.ExtKeyUsage, usable):
+		return errors.New("the certificate's extended key usage lacks clientAuth; request a client certificate")
+	case slices.ContainsFunc(c.Extensions, func(e pkix.Extension) bool { return e.Id.String() == mustStaple }):
+		return errors.New("the certificate requires OCSP stapling, which proxies do not provide; request a certificate without must-staple")
 	}
 	return nil
 }

@@ -92,6 +92,25 @@ func sampleProxyHolders(t testing.TB) *cluster {
 	}})
 }
 
+// sampleClientCertificate returns a cluster with an external service that has a client certificate.
+func sampleClientCertificate(t testing.TB) *cluster {
+	c, hosts := newCluster(t), []string{"api.bank.example"}
+	for _, d := range []*ztv1.Document{
+		{Kind: "Credential", Spec: &ztv1.Document_Credential{Credential: &ztv1.Credential{Hosts: hosts, ClientCertificate: &ztv1.ClientCertificateCredential{}}}},
+		{Kind: "Service", Spec: &ztv1.Document_Service{Service: &ztv1.Service{External: &ztv1.External{Hosts: hosts, Port: 443, Tls: &ztv1.ExternalTLS{ClientCertificate: "bank"}}}}},
+	} {
+		d.ApiVersion, d.Metadata = "ztmesh.dev/v1alpha1", &ztv1.Metadata{Namespace: "shop", Name: "bank"}
+		b, err := proto.MarshalOptions{Deterministic: true}.Marshal(d)
+		if err != nil {
+			t.Fatal(err)
+		}
+		e := c.put(doc(d.Kind, "shop", "bank", string(b)))
+		e.GetApply().DocumentsFormat = 6
+		c.must(e)
+	}
+	return c
+}
+
 // sampleMesh6 returns a cluster with a Mesh that needs format 6.
 func sampleMesh6(t testing.TB, m *ztv1.Mesh) *cluster {
 	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&ztv1.Document{

@@ -1,10 +1,13 @@
 package xds_test
 
 import (
+	"crypto/elliptic"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -163,4 +166,64 @@ func TestUnsupportedCredentials(t *testing.T) {
 	}
 	alone.apply(xds.CredentialSecret(paySecret, "1", []byte("value")))
 	alone.until(func() bool { return strings.Contains(alone.send("GET", "pay.example", "/", "").body, "x-key=value\n") })
+}
+
+// TestClientCertificateSupport checks that a proxy without an agent presents a client certificate, and that a proxy with
+// an older agent sends nothing.
+func TestClientCertificateSupport(t *testing.T) {
+	t.Parallel()
+	for _, secrets := range []xds.SecretSource{xds.FromADS, xds.FromAgent} {
+		var received atomic.Int64
+		server := newTLSServer(t, "bank.example", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			received.Add(1)
+			fmt.Fprint(w, len(r.TLS.PeerCertificates) > 0)
+		}), elliptic.P256(), &tls.Config{MaxVersion: tls.VersionTLS12, ClientAuth: tls.RequestClientCert})
+		p := newPKI(t)
+		c, conf := newControl(t, p), xdstest.WebConfig()
+		conf.Destinations, conf.TCPCalls = nil, nil
+		d := &credentialBed{proxy: startProxy(t, p, c, conf, secrets)}
+		d.in.HoldsCredentials = secrets == xds.FromAgent
+		bank := xds.Egress{
+			Service: "shop/queue", Hosts: []string{"bank.example"}, Port: 8443, Protocol: xds.TCP, CA: server.ca,
+			ClientCertificate: &xds.Credential{Name: "shop/pay", Binding: "b", Type: xds.ClientCertificateCredential},
+		}
+		conf.Egress, conf.TCPCalls = append(conf.Egress, bank), []xds.TCPCall{{LocalPort: 7100, Service: bank.Service, Port: xds.ExternalPort}}
+		bank.Service, bank.Port, bank.Protocol = "shop/bank", 443, xds.HTTP
+		bank.Rules = []xds.Rule{{Grant: "shop/all", Callers: xds.Callers{IDs: []string{conf.ID}}}}
+		conf.Egress = append(conf.Egress, bank)
+		set := func(chain, key []byte) {
+			certificate, presence := xds.ClientCertificateSecrets(paySecret, fmt.Sprint(len(chain)), slices.Concat(chain, key))
+			c.set("i-shop-web", certificate, presence)
+		}
+		overTCP := func() answer {
+			conn, err := net.Dial("tcp", d.address(7100))
+			if err != nil {
+				return answer{status: -1}
+			}
+			defer conn.Close()
+			check(t, conn.SetDeadline(time.Now().Add(patience)))
+			return exchange(conn, get("GET", "bank.example", "/"))
+		}
+		wantFailure := func(reason string) {
+			t.Helper()
+			d.until(func() bool { return d.send("GET", "bank.example", "/", "").reason == reason && overTCP().status == 0 })
+		}
+		set(nil, nil)
+		c.set("i-shop-web", server.endpoints(xds.ExternalCluster("shop/bank", "bank.example")), server.endpoints(xds.ExternalCluster("shop/queue", "bank.example")))
+		d.apply(d.build(conf).All()...)
+		if secrets == xds.FromAgent {
+			wantFailure(xds.ReasonCredentialUnsupported)
+		} else {
+			wantFailure(xds.ReasonCredentialMissing)
+		}
+		if n := received.Load(); n > 0 {
+			t.Errorf("the server received %d requests without a certificate, want none", n)
+		}
+		if secrets == xds.FromADS {
+			set(certPEM(t, p.svid(t, conf.ID)))
+			d.until(func() bool { return d.send("GET", "bank.example", "/", "").body == "true" && overTCP().body == "true" })
+			set(nil, nil)
+			wantFailure(xds.ReasonCredentialMissing)
+		}
+	}
 }

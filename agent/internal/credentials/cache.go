@@ -82,6 +82,7 @@ type value struct {
 	revision string
 	header   []byte
 	key      *xds.AWSKey
+	keyPair  []byte    // a client certificate and its key
 	expires  time.Time // zero if the value does not expire
 }
 
@@ -171,6 +172,8 @@ func (h *Holder) accept(e *entry, v *ztv1.CredentialValue) {
 		e.value = h.newValue(value{version: v.GetVersion(), key: &xds.AWSKey{
 			ID: key.GetAccessKeyId(), Secret: string(key.GetSecretAccessKey()), SessionToken: string(key.GetSessionToken()),
 		}})
+	case len(v.GetClientCertificate()) > 0:
+		e.value = h.newValue(value{version: v.GetVersion(), keyPair: v.GetClientCertificate()})
 	case len(v.GetHeader()) > 0:
 		e.value = h.newValue(value{version: v.GetVersion(), header: v.GetHeader()})
 	default:

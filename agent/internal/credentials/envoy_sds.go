@@ -159,12 +159,9 @@ func (h *Holder) unsubscribe(s *subscription) {
 }
 
 func (h *Holder) send(stream grpc.ServerStream, s *subscription, v value) error {
-	r := xds.CredentialSecret(s.resource, v.revision, v.header)
-	if s.signer {
-		var err error
-		if r, err = xds.CredentialSigner(s.resource, v.revision, v.key); err != nil {
-			return err
-		}
+	r, err := s.render(v)
+	if err != nil {
+		return err
 	}
 	h.mu.Lock()
 	s.nonce, s.sent, s.delivery = s.nonce+1, v.version, delivery{revision: v.revision}
@@ -174,6 +171,22 @@ func (h *Holder) send(stream grpc.ServerStream, s *subscription, v value) error 
 		TypeUrl: r.Type, Nonce: nonce, SystemVersionInfo: r.Version,
 		Resources: []*discoveryv3.Resource{{Name: r.Name, Version: resourceVersion(r.Version, v), Resource: r.Any()}},
 	})
+}
+
+// render returns the subscription's resource for a value.
+func (s *subscription) render(v value) (*xds.Resource, error) {
+	if s.signer {
+		return xds.CredentialSigner(s.resource, v.revision, v.key)
+	}
+	wantsCertificate := xds.IsClientCertificateSecret(s.resource)
+	if !wantsCertificate && v.keyPair == nil {
+		return xds.CredentialSecret(s.resource, v.revision, v.header), nil
+	}
+	certificate, presence := xds.ClientCertificateSecrets(s.secret, v.revision, v.keyPair)
+	if wantsCertificate {
+		return certificate, nil
+	}
+	return presence, nil
 }
 
 // acknowledge records Envoy's ACK or NACK. It drops the text of a NACK, which may quote the resource. The caller must

@@ -363,6 +363,8 @@ func (fs *Feeds) values(now *snapshot, holder spec.Ref, needs []policy.Credentia
 		switch c, _ := now.index.Credential(use.Credential); c.Type {
 		case spec.CredentialHeader:
 			v.Kind = &ztv1.CredentialValue_Header{Header: header(c, value)}
+		case spec.CredentialClientCertificate:
+			v.Kind = &ztv1.CredentialValue_ClientCertificate{ClientCertificate: value}
 		case spec.CredentialOAuth:
 			client, err := fs.oauthClient(now, holder, c, value)
 			if err != nil {

@@ -22,11 +22,15 @@ func parseCertificate(c *policy.Credential, raw []byte, now time.Time) ([]byte, 
 	if len(raw) > MaxCertificate {
 		return nil, fmt.Errorf("the value is larger than %d bytes; provide only the server's certificate, its intermediates and its key", MaxCertificate)
 	}
-	pair, err := certcheck.ParseKeyPair(raw)
+	parse, hosts := certcheck.ParseKeyPair, c.Hosts
+	if c.Type == spec.CredentialClientCertificate {
+		parse, hosts = certcheck.ParseClientKeyPair, nil // the hosts are those of the servers
+	}
+	pair, err := parse(raw)
 	if err != nil {
 		return nil, err
 	}
-	if err := pair.ValidFor(c.Hosts, now); err != nil {
+	if err := pair.ValidFor(hosts, now); err != nil {
 		return nil, err
 	}
 	return pair.PEM(), nil

@@ -105,7 +105,7 @@ func Missing(st *state.State, ix *policy.Index, c *policy.Credential) (problem, 
 	if c.Source.Kind != spec.SourceSet {
 		return problem, "check that " + c.Source.String() + " exists and authorizes the Credential's hosts and settings"
 	}
-	if c.Type == spec.CredentialCertificate {
+	if spec.IsKeyPairCredential(c.Type) {
 		return problem, fmt.Sprintf("run \"ztctl credential set %s --cert FILE --key FILE\"", c.Ref)
 	}
 	return problem, fmt.Sprintf("run \"ztctl credential set %s\"", c.Ref)

@@ -74,6 +74,20 @@ func (k *Keyring) Header(st *state.State, ix *policy.Index, credential spec.Ref)
 	return header(c, value), stored.GetVersion(), nil
 }
 
+// ClientCertificate returns the chain followed by the key of a clientCertificate Credential, and the value's version.
+// Both are zero if the Credential has no usable value.
+func (k *Keyring) ClientCertificate(st *state.State, ix *policy.Index, credential spec.Ref) (value []byte, version uint64, err error) {
+	c, _ := ix.Credential(credential)
+	stored := Usable(st, ix, credential)
+	if stored == nil || c.Type != spec.CredentialClientCertificate {
+		return nil, 0, nil
+	}
+	if value, err = k.Open(st, stored); err != nil {
+		return nil, 0, err
+	}
+	return value, stored.GetVersion(), nil
+}
+
 // ProxyAuthorization returns the header value that authenticates to the Mesh's forward proxy, or nil if there is none.
 func (k *Keyring) ProxyAuthorization(st *state.State, ix *policy.Index) ([]byte, error) {
 	use, ok := ix.ForwardProxyCredential()

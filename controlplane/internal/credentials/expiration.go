@@ -9,6 +9,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/certcheck"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
 )
@@ -32,7 +33,7 @@ func expirationOf(start, end time.Time) Expiration {
 // Expiration returns the expiration of a Credential's usable value. It is part of the sealed value, so that servers of
 // every version store it. The result is zero if this server cannot decrypt the value, which the delivery reports.
 func (k *Keyring) Expiration(st *state.State, ix *policy.Index, c *policy.Credential) Expiration {
-	if c.Type != spec.CredentialAWS {
+	if c.Type != spec.CredentialAWS && c.Type != spec.CredentialClientCertificate {
 		return Expiration{}
 	}
 	stored := Usable(st, ix, c.Ref)
@@ -43,7 +44,11 @@ func (k *Keyring) Expiration(st *state.State, ix *policy.Index, c *policy.Creden
 	if err != nil {
 		return Expiration{}
 	}
-	if key := (&ztv1.AWSKey{}); proto.Unmarshal(value, key) == nil && key.ExpiresAt != nil {
+	if c.Type == spec.CredentialClientCertificate {
+		if leaf, err := certcheck.Leaf(value); err == nil {
+			return expirationOf(leaf.NotBefore, leaf.NotAfter)
+		}
+	} else if key := (&ztv1.AWSKey{}); proto.Unmarshal(value, key) == nil && key.ExpiresAt != nil {
 		return expirationOf(stored.GetSetAt().AsTime(), key.ExpiresAt.AsTime())
 	}
 	return Expiration{}

@@ -28,7 +28,7 @@ const MaxValue = 16 << 10
 // Parse checks a value as a user or a source provides it, and returns the form that is stored.
 func Parse(c *policy.Credential, raw []byte, now time.Time) ([]byte, error) {
 	raw = textfile.FromUTF16(raw)
-	if c.Type == spec.CredentialCertificate {
+	if spec.IsKeyPairCredential(c.Type) {
 		return parseCertificate(c, raw, now)
 	}
 	if len(raw) > MaxValue {

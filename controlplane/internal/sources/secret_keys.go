@@ -26,7 +26,7 @@ var certificateKeys = [][2]string{{"tls.crt", "tls.key"}, {"certificate", "priva
 // selectValue returns the Credential's value among the keys of a secret.
 func selectValue(c *policy.Credential, data map[string][]byte) ([]byte, error) {
 	keys, key := slices.Sorted(maps.Keys(data)), c.Source.Key
-	if c.Type == spec.CredentialCertificate {
+	if spec.IsKeyPairCredential(c.Type) {
 		for _, pair := range certificateKeys {
 			if chain, private := data[pair[0]], data[pair[1]]; len(chain) > 0 && len(private) > 0 && (key == "" || key == pair[0]) {
 				return slices.Concat(chain, []byte("\n"), private), nil

@@ -224,7 +224,7 @@ spec:
                             nullable: true
                             type: array
                           upgrades:
-                            description: The allowed protocol upgrades. Only "websocket" is supported. A grant that sets this field allows only upgrade requests. The destination port must also list the protocol in its own `upgrades` field.
+                            description: The allowed protocol upgrades. Only "websocket" is supported. A grant that sets this field allows only upgrade requests. The destination port must also list the protocol in its own `upgrades` field, unless the destination is an external service.
                             items:
                               type: string
                             maxItems: 1
@@ -422,7 +422,7 @@ spec:
                             nullable: true
                             type: array
                           upgrades:
-                            description: The allowed protocol upgrades. Only "websocket" is supported. A grant that sets this field allows only upgrade requests. The destination port must also list the protocol in its own `upgrades` field.
+                            description: The allowed protocol upgrades. Only "websocket" is supported. A grant that sets this field allows only upgrade requests. The destination port must also list the protocol in its own `upgrades` field, unless the destination is an external service.
                             items:
                               type: string
                             maxItems: 1
@@ -820,7 +820,7 @@ spec:
       name: v1alpha1
       schema:
         openAPIV3Schema:
-          description: Credential describes a secret that the mesh uses, so that applications never hold it. The document does not contain the value. Proxies add a `header`, `oauth` or `aws` credential to the requests for an external service. An EdgeGateway uses a `certificate` or a `loginClient`. Set exactly one of these five fields.
+          description: Credential describes a secret that the mesh uses, so that applications never hold it. The document does not contain the value. Proxies add a `header`, `oauth` or `aws` credential to the requests for an external service, and present a `clientCertificate`. An EdgeGateway uses a `certificate` or a `loginClient`. Set exactly one of these fields.
           properties:
             spec:
               properties:
@@ -853,6 +853,12 @@ spec:
                   properties: {}
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
+                clientCertificate:
+                  description: Uses the value as the certificate chain and private key with which proxies authenticate to an external service.
+                  nullable: true
+                  properties: {}
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
                 header:
                   description: Sends the value in a request header.
                   nullable: true
@@ -873,7 +879,7 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 hosts:
-                  description: The only hosts to which the credential is sent, or the hosts for which a certificate is presented. Only an `aws` or `certificate` credential can list wildcards.
+                  description: The only hosts to which the credential is sent, or the hosts for which a certificate is presented. Only an `aws`, `certificate` or `clientCertificate` credential can list wildcards.
                   items:
                     type: string
                   maxItems: 64
@@ -2315,7 +2321,7 @@ spec:
                       nullable: true
                       type: array
                     upgrades:
-                      description: The allowed protocol upgrades. Only "websocket" is supported. A grant that sets this field allows only upgrade requests. The destination port must also list the protocol in its own `upgrades` field.
+                      description: The allowed protocol upgrades. Only "websocket" is supported. A grant that sets this field allows only upgrade requests. The destination port must also list the protocol in its own `upgrades` field, unless the destination is an external service.
                       items:
                         type: string
                       maxItems: 1
@@ -3984,6 +3990,11 @@ spec:
                         ca:
                           description: PEM-encoded CA certificates to trust instead of the public roots.
                           maxLength: 65536
+                          nullable: true
+                          type: string
+                        clientCertificate:
+                          description: The name of a `clientCertificate` Credential in the service's namespace. The proxy presents the certificate when it adds TLS. The service can also have a `credential`.
+                          maxLength: 63
                           nullable: true
                           type: string
                         disabled:

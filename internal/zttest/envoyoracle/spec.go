@@ -210,7 +210,7 @@ func (s *Spec) config(c *Harness, ref spec.Ref) (*xds.Config, error) {
 	for i := range conf.Egress {
 		// The harness has neither gateways nor credential values, so allowed requests would otherwise fail with a 503.
 		e := &conf.Egress[i]
-		e.CA, e.Credential, e.Gateway = "", nil, nil
+		e.CA, e.Credential, e.ClientCertificate, e.Gateway = "", nil, nil, nil
 	}
 	conf.ForwardProxy, conf.LoginKeys = nil, specgen.JWKS(loginSigner)
 	return conf, nil

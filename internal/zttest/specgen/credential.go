@@ -36,6 +36,21 @@ func (m *maker) addCredential(ns string) {
 	m.add(spec.KindCredential, spec.Ref{Namespace: ns, Name: credentialName}, &ztv1.Document{Spec: &ztv1.Document_Credential{Credential: c}})
 }
 
+// addClientCertificate adds the clientCertificate Credential of a namespace. Most of the previously generated services
+// to which proxies add TLS use it.
+func (m *maker) addClientCertificate(ns string) {
+	const name = "client-certificate"
+	c := &ztv1.Credential{Hosts: []string{hosts[slices.Index(namespaces, ns)]}, ClientCertificate: &ztv1.ClientCertificateCredential{}}
+	for _, d := range m.docs {
+		if e := d.GetService().GetExternal(); e != nil && d.Ref().Namespace == ns && !e.GetTls().GetPassthrough() && !e.GetTls().GetDisabled() && !m.oneIn(4) {
+			e.Tls = &ztv1.ExternalTLS{Ca: e.GetTls().GetCa(), ClientCertificate: name}
+			c.Hosts = append(c.Hosts, e.Hosts...)
+		}
+	}
+	c.Hosts = slices.Compact(slices.Sorted(slices.Values(c.Hosts)))
+	m.add(spec.KindCredential, spec.Ref{Namespace: ns, Name: name}, &ztv1.Document{Spec: &ztv1.Document_Credential{Credential: c}})
+}
+
 // canUse reports whether an external service may name a Credential, provided that the Credential lists its hosts.
 func canUse(e *ztv1.External, c *ztv1.Credential) bool {
 	return spec.ExternalProtocol(e) != policy.TCP && !e.GetTls().GetPassthrough() && (c.Aws != nil || !slices.ContainsFunc(e.Hosts, spec.IsWildcard))

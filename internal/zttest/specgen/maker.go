@@ -132,6 +132,9 @@ func (m *maker) addEverythingElse() {
 		}
 		if m.oneIn(3) {
 			m.addCredential(ns)
+			if m.oneIn(2) {
+				m.addClientCertificate(ns)
+			}
 		}
 	}
 	if m.rarely(6) {

@@ -3212,9 +3212,12 @@ type ExternalTLS struct {
 	// If true, applications may use TLS themselves, and the proxy forwards their connections without decrypting
 	// them. Only a grant without methods, paths and conditions allows such a connection. A passthrough service
 	// cannot have a credential.
-	Passthrough   bool `protobuf:"varint,3,opt,name=passthrough,proto3" json:"passthrough,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Passthrough bool `protobuf:"varint,3,opt,name=passthrough,proto3" json:"passthrough,omitempty"`
+	// The name of a `clientCertificate` Credential in the service's namespace. The proxy presents the certificate when
+	// it adds TLS. The service can also have a `credential`.
+	ClientCertificate string `protobuf:"bytes,4,opt,name=client_certificate,json=clientCertificate,proto3" json:"client_certificate,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ExternalTLS) Reset() {
@@ -3268,13 +3271,20 @@ func (x *ExternalTLS) GetPassthrough() bool {
 	return false
 }
 
+func (x *ExternalTLS) GetClientCertificate() string {
+	if x != nil {
+		return x.ClientCertificate
+	}
+	return ""
+}
+
 // Credential describes a secret that the mesh uses, so that applications never hold it. The document does not
-// contain the value. Proxies add a `header`, `oauth` or `aws` credential to the requests for an external service.
-// An EdgeGateway uses a `certificate` or a `loginClient`. Set exactly one of these five fields.
+// contain the value. Proxies add a `header`, `oauth` or `aws` credential to the requests for an external service, and
+// present a `clientCertificate`. An EdgeGateway uses a `certificate` or a `loginClient`. Set exactly one of these fields.
 type Credential struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The only hosts to which the credential is sent, or the hosts for which a certificate is presented. Only an
-	// `aws` or `certificate` credential can list wildcards.
+	// `aws`, `certificate` or `clientCertificate` credential can list wildcards.
 	Hosts []string `protobuf:"bytes,1,rep,name=hosts,proto3" json:"hosts,omitempty"`
 	// Sends the value in a request header.
 	Header *HeaderCredential `protobuf:"bytes,2,opt,name=header,proto3" json:"header,omitempty"`
@@ -3290,9 +3300,11 @@ type Credential struct {
 	Certificate *CertificateCredential `protobuf:"bytes,7,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// Uses the value as the secret of a gateway's OpenID Connect client. Only the servers receive the value, and
 	// `hosts` must list the host of the provider's token endpoint.
-	LoginClient   *LoginClientCredential `protobuf:"bytes,8,opt,name=login_client,json=loginClient,proto3" json:"login_client,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	LoginClient *LoginClientCredential `protobuf:"bytes,8,opt,name=login_client,json=loginClient,proto3" json:"login_client,omitempty"`
+	// Uses the value as the certificate chain and private key with which proxies authenticate to an external service.
+	ClientCertificate *ClientCertificateCredential `protobuf:"bytes,9,opt,name=client_certificate,json=clientCertificate,proto3" json:"client_certificate,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Credential) Reset() {
@@ -3381,6 +3393,13 @@ func (x *Credential) GetLoginClient() *LoginClientCredential {
 	return nil
 }
 
+func (x *Credential) GetClientCertificate() *ClientCertificateCredential {
+	if x != nil {
+		return x.ClientCertificate
+	}
+	return nil
+}
+
 // CertificateCredential has no settings. Write it as `certificate: {}`.
 type CertificateCredential struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3418,6 +3437,43 @@ func (*CertificateCredential) Descriptor() ([]byte, []int) {
 	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{35}
 }
 
+// ClientCertificateCredential has no settings. Write it as `clientCertificate: {}`.
+type ClientCertificateCredential struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClientCertificateCredential) Reset() {
+	*x = ClientCertificateCredential{}
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClientCertificateCredential) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClientCertificateCredential) ProtoMessage() {}
+
+func (x *ClientCertificateCredential) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClientCertificateCredential.ProtoReflect.Descriptor instead.
+func (*ClientCertificateCredential) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
+}
+
 // LoginClientCredential has no settings. Write it as `loginClient: {}`.
 type LoginClientCredential struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3427,7 +3483,7 @@ type LoginClientCredential struct {
 
 func (x *LoginClientCredential) Reset() {
 	*x = LoginClientCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3439,7 +3495,7 @@ func (x *LoginClientCredential) String() string {
 func (*LoginClientCredential) ProtoMessage() {}
 
 func (x *LoginClientCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3452,7 +3508,7 @@ func (x *LoginClientCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginClientCredential.ProtoReflect.Descriptor instead.
 func (*LoginClientCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{36}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
 }
 
 // HeaderCredential sends a value in a request header. It replaces any header of that name that the application
@@ -3469,7 +3525,7 @@ type HeaderCredential struct {
 
 func (x *HeaderCredential) Reset() {
 	*x = HeaderCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3481,7 +3537,7 @@ func (x *HeaderCredential) String() string {
 func (*HeaderCredential) ProtoMessage() {}
 
 func (x *HeaderCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3494,7 +3550,7 @@ func (x *HeaderCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderCredential.ProtoReflect.Descriptor instead.
 func (*HeaderCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{37}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *HeaderCredential) GetName() string {
@@ -3531,7 +3587,7 @@ type OAuthCredential struct {
 
 func (x *OAuthCredential) Reset() {
 	*x = OAuthCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3543,7 +3599,7 @@ func (x *OAuthCredential) String() string {
 func (*OAuthCredential) ProtoMessage() {}
 
 func (x *OAuthCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[38]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3556,7 +3612,7 @@ func (x *OAuthCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OAuthCredential.ProtoReflect.Descriptor instead.
 func (*OAuthCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{38}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *OAuthCredential) GetTokenUrl() string {
@@ -3607,7 +3663,7 @@ type AWSCredential struct {
 
 func (x *AWSCredential) Reset() {
 	*x = AWSCredential{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3619,7 +3675,7 @@ func (x *AWSCredential) String() string {
 func (*AWSCredential) ProtoMessage() {}
 
 func (x *AWSCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[39]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3632,7 +3688,7 @@ func (x *AWSCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSCredential.ProtoReflect.Descriptor instead.
 func (*AWSCredential) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{39}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *AWSCredential) GetService() string {
@@ -3664,7 +3720,7 @@ type CredentialSource struct {
 
 func (x *CredentialSource) Reset() {
 	*x = CredentialSource{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3676,7 +3732,7 @@ func (x *CredentialSource) String() string {
 func (*CredentialSource) ProtoMessage() {}
 
 func (x *CredentialSource) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3689,7 +3745,7 @@ func (x *CredentialSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialSource.ProtoReflect.Descriptor instead.
 func (*CredentialSource) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{40}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *CredentialSource) GetVault() *VaultSecret {
@@ -3720,7 +3776,7 @@ type VaultSecret struct {
 
 func (x *VaultSecret) Reset() {
 	*x = VaultSecret{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3732,7 +3788,7 @@ func (x *VaultSecret) String() string {
 func (*VaultSecret) ProtoMessage() {}
 
 func (x *VaultSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3745,7 +3801,7 @@ func (x *VaultSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VaultSecret.ProtoReflect.Descriptor instead.
 func (*VaultSecret) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{41}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *VaultSecret) GetPath() string {
@@ -3778,7 +3834,7 @@ type KubernetesSecret struct {
 
 func (x *KubernetesSecret) Reset() {
 	*x = KubernetesSecret{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3790,7 +3846,7 @@ func (x *KubernetesSecret) String() string {
 func (*KubernetesSecret) ProtoMessage() {}
 
 func (x *KubernetesSecret) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3803,7 +3859,7 @@ func (x *KubernetesSecret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesSecret.ProtoReflect.Descriptor instead.
 func (*KubernetesSecret) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{42}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *KubernetesSecret) GetCluster() string {
@@ -3859,7 +3915,7 @@ type EdgeGateway struct {
 
 func (x *EdgeGateway) Reset() {
 	*x = EdgeGateway{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3871,7 +3927,7 @@ func (x *EdgeGateway) String() string {
 func (*EdgeGateway) ProtoMessage() {}
 
 func (x *EdgeGateway) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3884,7 +3940,7 @@ func (x *EdgeGateway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EdgeGateway.ProtoReflect.Descriptor instead.
 func (*EdgeGateway) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{43}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *EdgeGateway) GetEgress() *GatewayEgress {
@@ -3978,7 +4034,7 @@ type GatewayListener struct {
 
 func (x *GatewayListener) Reset() {
 	*x = GatewayListener{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3990,7 +4046,7 @@ func (x *GatewayListener) String() string {
 func (*GatewayListener) ProtoMessage() {}
 
 func (x *GatewayListener) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4003,7 +4059,7 @@ func (x *GatewayListener) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayListener.ProtoReflect.Descriptor instead.
 func (*GatewayListener) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{44}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GatewayListener) GetHost() string {
@@ -4085,7 +4141,7 @@ type ACME struct {
 
 func (x *ACME) Reset() {
 	*x = ACME{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4097,7 +4153,7 @@ func (x *ACME) String() string {
 func (*ACME) ProtoMessage() {}
 
 func (x *ACME) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4110,7 +4166,7 @@ func (x *ACME) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ACME.ProtoReflect.Descriptor instead.
 func (*ACME) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{45}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ACME) GetDirectory() string {
@@ -4165,7 +4221,7 @@ type GatewayLogin struct {
 
 func (x *GatewayLogin) Reset() {
 	*x = GatewayLogin{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4177,7 +4233,7 @@ func (x *GatewayLogin) String() string {
 func (*GatewayLogin) ProtoMessage() {}
 
 func (x *GatewayLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4190,7 +4246,7 @@ func (x *GatewayLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayLogin.ProtoReflect.Descriptor instead.
 func (*GatewayLogin) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{46}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GatewayLogin) GetProvider() string {
@@ -4281,7 +4337,7 @@ type EdgeRoute struct {
 
 func (x *EdgeRoute) Reset() {
 	*x = EdgeRoute{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4293,7 +4349,7 @@ func (x *EdgeRoute) String() string {
 func (*EdgeRoute) ProtoMessage() {}
 
 func (x *EdgeRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4306,7 +4362,7 @@ func (x *EdgeRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EdgeRoute.ProtoReflect.Descriptor instead.
 func (*EdgeRoute) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{47}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *EdgeRoute) GetGateways() []string {
@@ -4381,7 +4437,7 @@ type RouteRule struct {
 
 func (x *RouteRule) Reset() {
 	*x = RouteRule{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4393,7 +4449,7 @@ func (x *RouteRule) String() string {
 func (*RouteRule) ProtoMessage() {}
 
 func (x *RouteRule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4406,7 +4462,7 @@ func (x *RouteRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRule.ProtoReflect.Descriptor instead.
 func (*RouteRule) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{48}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RouteRule) GetPaths() []string {
@@ -4488,7 +4544,7 @@ type RouteBackend struct {
 
 func (x *RouteBackend) Reset() {
 	*x = RouteBackend{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4500,7 +4556,7 @@ func (x *RouteBackend) String() string {
 func (*RouteBackend) ProtoMessage() {}
 
 func (x *RouteBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4513,7 +4569,7 @@ func (x *RouteBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteBackend.ProtoReflect.Descriptor instead.
 func (*RouteBackend) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{49}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RouteBackend) GetService() string {
@@ -4552,7 +4608,7 @@ type RouteRedirect struct {
 
 func (x *RouteRedirect) Reset() {
 	*x = RouteRedirect{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4564,7 +4620,7 @@ func (x *RouteRedirect) String() string {
 func (*RouteRedirect) ProtoMessage() {}
 
 func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4577,7 +4633,7 @@ func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRedirect.ProtoReflect.Descriptor instead.
 func (*RouteRedirect) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RouteRedirect) GetHost() string {
@@ -4616,7 +4672,7 @@ type HeaderChanges struct {
 
 func (x *HeaderChanges) Reset() {
 	*x = HeaderChanges{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4628,7 +4684,7 @@ func (x *HeaderChanges) String() string {
 func (*HeaderChanges) ProtoMessage() {}
 
 func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4641,7 +4697,7 @@ func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderChanges.ProtoReflect.Descriptor instead.
 func (*HeaderChanges) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *HeaderChanges) GetSet() map[string]string {
@@ -4688,7 +4744,7 @@ type CORS struct {
 
 func (x *CORS) Reset() {
 	*x = CORS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4700,7 +4756,7 @@ func (x *CORS) String() string {
 func (*CORS) ProtoMessage() {}
 
 func (x *CORS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4713,7 +4769,7 @@ func (x *CORS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CORS.ProtoReflect.Descriptor instead.
 func (*CORS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CORS) GetOrigins() []string {
@@ -4772,7 +4828,7 @@ type GatewayEgress struct {
 
 func (x *GatewayEgress) Reset() {
 	*x = GatewayEgress{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4784,7 +4840,7 @@ func (x *GatewayEgress) String() string {
 func (*GatewayEgress) ProtoMessage() {}
 
 func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4797,7 +4853,7 @@ func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayEgress.ProtoReflect.Descriptor instead.
 func (*GatewayEgress) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GatewayEgress) GetNamespaces() []string {
@@ -4828,7 +4884,7 @@ type TCPCall struct {
 
 func (x *TCPCall) Reset() {
 	*x = TCPCall{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4840,7 +4896,7 @@ func (x *TCPCall) String() string {
 func (*TCPCall) ProtoMessage() {}
 
 func (x *TCPCall) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4853,7 +4909,7 @@ func (x *TCPCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPCall.ProtoReflect.Descriptor instead.
 func (*TCPCall) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *TCPCall) GetService() string {
@@ -4905,7 +4961,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4917,7 +4973,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4930,7 +4986,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Grant) GetFrom() *Caller {
@@ -5016,7 +5072,7 @@ type OnRequest struct {
 
 func (x *OnRequest) Reset() {
 	*x = OnRequest{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5028,7 +5084,7 @@ func (x *OnRequest) String() string {
 func (*OnRequest) ProtoMessage() {}
 
 func (x *OnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5041,7 +5097,7 @@ func (x *OnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OnRequest.ProtoReflect.Descriptor instead.
 func (*OnRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *OnRequest) GetApprovers() *Users {
@@ -5073,7 +5129,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5085,7 +5141,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5098,7 +5154,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Approval) GetGrant() string {
@@ -5153,7 +5209,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5165,7 +5221,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5178,7 +5234,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Caller) GetWorkloads() []string {
@@ -5263,7 +5319,7 @@ type Users struct {
 
 func (x *Users) Reset() {
 	*x = Users{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5275,7 +5331,7 @@ func (x *Users) String() string {
 func (*Users) ProtoMessage() {}
 
 func (x *Users) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5288,7 +5344,7 @@ func (x *Users) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Users.ProtoReflect.Descriptor instead.
 func (*Users) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Users) GetProvider() string {
@@ -5356,7 +5412,7 @@ type When struct {
 
 func (x *When) Reset() {
 	*x = When{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5368,7 +5424,7 @@ func (x *When) String() string {
 func (*When) ProtoMessage() {}
 
 func (x *When) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5381,7 +5437,7 @@ func (x *When) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use When.ProtoReflect.Descriptor instead.
 func (*When) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *When) GetHeaders() map[string]*Strings {
@@ -5430,7 +5486,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5442,7 +5498,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5455,7 +5511,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Window) GetZone() string {
@@ -5505,7 +5561,8 @@ type Target struct {
 	// ports. Default: all paths, unless `userPaths` is set.
 	Paths []string `protobuf:"bytes,4,rep,name=paths,proto3" json:"paths,omitempty"`
 	// The allowed protocol upgrades. Only "websocket" is supported. A grant that sets this field allows only
-	// upgrade requests. The destination port must also list the protocol in its own `upgrades` field.
+	// upgrade requests. The destination port must also list the protocol in its own `upgrades` field, unless
+	// the destination is an external service.
 	Upgrades []string `protobuf:"bytes,5,rep,name=upgrades,proto3" json:"upgrades,omitempty"`
 	// Selects every service in the listed namespaces. Only grants in namespace "mesh" can set this field.
 	Namespaces []string `protobuf:"bytes,6,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
@@ -5524,7 +5581,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5536,7 +5593,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5549,7 +5606,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Target) GetServices() []string {
@@ -5633,7 +5690,7 @@ type Except struct {
 
 func (x *Except) Reset() {
 	*x = Except{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5645,7 +5702,7 @@ func (x *Except) String() string {
 func (*Except) ProtoMessage() {}
 
 func (x *Except) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5658,7 +5715,7 @@ func (x *Except) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Except.ProtoReflect.Descriptor instead.
 func (*Except) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Except) GetMethods() []string {
@@ -5705,7 +5762,7 @@ type Block struct {
 
 func (x *Block) Reset() {
 	*x = Block{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5717,7 +5774,7 @@ func (x *Block) String() string {
 func (*Block) ProtoMessage() {}
 
 func (x *Block) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5730,7 +5787,7 @@ func (x *Block) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Block.ProtoReflect.Descriptor instead.
 func (*Block) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Block) GetWorkloads() []string {
@@ -5802,7 +5859,7 @@ type BlockedUsers struct {
 
 func (x *BlockedUsers) Reset() {
 	*x = BlockedUsers{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5814,7 +5871,7 @@ func (x *BlockedUsers) String() string {
 func (*BlockedUsers) ProtoMessage() {}
 
 func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5827,7 +5884,7 @@ func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedUsers.ProtoReflect.Descriptor instead.
 func (*BlockedUsers) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *BlockedUsers) GetProvider() string {
@@ -5885,7 +5942,7 @@ type IdentityProvider struct {
 
 func (x *IdentityProvider) Reset() {
 	*x = IdentityProvider{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5897,7 +5954,7 @@ func (x *IdentityProvider) String() string {
 func (*IdentityProvider) ProtoMessage() {}
 
 func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5910,7 +5967,7 @@ func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityProvider.ProtoReflect.Descriptor instead.
 func (*IdentityProvider) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *IdentityProvider) GetIssuer() string {
@@ -6007,7 +6064,7 @@ type JWKS struct {
 
 func (x *JWKS) Reset() {
 	*x = JWKS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6019,7 +6076,7 @@ func (x *JWKS) String() string {
 func (*JWKS) ProtoMessage() {}
 
 func (x *JWKS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6032,7 +6089,7 @@ func (x *JWKS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JWKS.ProtoReflect.Descriptor instead.
 func (*JWKS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *JWKS) GetUri() string {
@@ -6075,7 +6132,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6087,7 +6144,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6100,7 +6157,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Claim) GetName() string {
@@ -6140,7 +6197,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6152,7 +6209,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6165,7 +6222,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Forward) GetToken() bool {
@@ -6212,7 +6269,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6224,7 +6281,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6237,7 +6294,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Segment) GetNamespaces() []string {
@@ -6321,7 +6378,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6333,7 +6390,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6346,7 +6403,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Exception) GetFinding() string {
@@ -6411,7 +6468,7 @@ type Assertion struct {
 
 func (x *Assertion) Reset() {
 	*x = Assertion{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6423,7 +6480,7 @@ func (x *Assertion) String() string {
 func (*Assertion) ProtoMessage() {}
 
 func (x *Assertion) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6436,7 +6493,7 @@ func (x *Assertion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assertion.ProtoReflect.Descriptor instead.
 func (*Assertion) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Assertion) GetTests() []*Test {
@@ -6475,7 +6532,7 @@ type Statement struct {
 
 func (x *Statement) Reset() {
 	*x = Statement{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6487,7 +6544,7 @@ func (x *Statement) String() string {
 func (*Statement) ProtoMessage() {}
 
 func (x *Statement) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6500,7 +6557,7 @@ func (x *Statement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Statement.ProtoReflect.Descriptor instead.
 func (*Statement) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{73}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Statement) GetFrom() *Caller {
@@ -6545,7 +6602,7 @@ type Test struct {
 
 func (x *Test) Reset() {
 	*x = Test{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6557,7 +6614,7 @@ func (x *Test) String() string {
 func (*Test) ProtoMessage() {}
 
 func (x *Test) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6570,7 +6627,7 @@ func (x *Test) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Test.ProtoReflect.Descriptor instead.
 func (*Test) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{74}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Test) GetAs() *Subject {
@@ -6639,7 +6696,7 @@ type Subject struct {
 
 func (x *Subject) Reset() {
 	*x = Subject{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6651,7 +6708,7 @@ func (x *Subject) String() string {
 func (*Subject) ProtoMessage() {}
 
 func (x *Subject) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6664,7 +6721,7 @@ func (x *Subject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subject.ProtoReflect.Descriptor instead.
 func (*Subject) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{75}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Subject) GetWorkload() string {
@@ -6716,7 +6773,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6728,7 +6785,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6741,7 +6798,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{76}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *User) GetProvider() string {
@@ -7090,11 +7147,12 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"credential\x18\v \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x05R\n" +
 	"credential\x12\x1d\n" +
 	"\x03via\x18\f \x01(\tB\v\xbaH\x04r\x02\x18\x7f\xa8\xa0&\x05R\x03via\x12'\n" +
-	"\fserver_first\x18\r \x01(\bB\x04\xa8\xa0&\x05R\vserverFirst\"l\n" +
+	"\fserver_first\x18\r \x01(\bB\x04\xa8\xa0&\x05R\vserverFirst\"\xa8\x01\n" +
 	"\vExternalTLS\x12\x19\n" +
 	"\x02ca\x18\x01 \x01(\tB\t\xbaH\x06r\x04\x18\x80\x80\x04R\x02ca\x12\x1a\n" +
 	"\bdisabled\x18\x02 \x01(\bR\bdisabled\x12&\n" +
-	"\vpassthrough\x18\x03 \x01(\bB\x04\xa8\xa0&\x05R\vpassthrough\"\x89\x04\n" +
+	"\vpassthrough\x18\x03 \x01(\bB\x04\xa8\xa0&\x05R\vpassthrough\x12:\n" +
+	"\x12client_certificate\x18\x04 \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x06R\x11clientCertificate\"\xe8\x04\n" +
 	"\n" +
 	"Credential\x12$\n" +
 	"\x05hosts\x18\x01 \x03(\tB\x0e\xbaH\a\x92\x01\x04\b\x01\x10@\xa8\xa0&\x05R\x05hosts\x12;\n" +
@@ -7104,8 +7162,10 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x06source\x18\x05 \x01(\v2\x1d.zt.v1alpha1.CredentialSourceB\x04\xa8\xa0&\x05R\x06source\x12T\n" +
 	"\frotate_after\x18\x06 \x01(\v2\x19.google.protobuf.DurationB\x16\xbaH\x0f\xaa\x01\f\"\x06\b\x80\x86\xb0\x96\x012\x02\b\x01\xa8\xa0&\x05R\vrotateAfter\x12J\n" +
 	"\vcertificate\x18\a \x01(\v2\".zt.v1alpha1.CertificateCredentialB\x04\xa8\xa0&\x05R\vcertificate\x12K\n" +
-	"\flogin_client\x18\b \x01(\v2\".zt.v1alpha1.LoginClientCredentialB\x04\xa8\xa0&\x05R\vloginClient\"\x17\n" +
-	"\x15CertificateCredential\"\x17\n" +
+	"\flogin_client\x18\b \x01(\v2\".zt.v1alpha1.LoginClientCredentialB\x04\xa8\xa0&\x05R\vloginClient\x12]\n" +
+	"\x12client_certificate\x18\t \x01(\v2(.zt.v1alpha1.ClientCertificateCredentialB\x04\xa8\xa0&\x06R\x11clientCertificate\"\x17\n" +
+	"\x15CertificateCredential\"\x1d\n" +
+	"\x1bClientCertificateCredential\"\x17\n" +
 	"\x15LoginClientCredential\"\\\n" +
 	"\x10HeaderCredential\x12\"\n" +
 	"\x04name\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x01\xa8\xa0&\x05R\x04name\x12$\n" +
@@ -7425,126 +7485,127 @@ func file_zt_v1alpha1_spec_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_spec_proto_rawDescData
 }
 
-var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 89)
+var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 90)
 var file_zt_v1alpha1_spec_proto_goTypes = []any{
-	(*Document)(nil),                  // 0: zt.v1alpha1.Document
-	(*Strings)(nil),                   // 1: zt.v1alpha1.Strings
-	(*Metadata)(nil),                  // 2: zt.v1alpha1.Metadata
-	(*Mesh)(nil),                      // 3: zt.v1alpha1.Mesh
-	(*Network)(nil),                   // 4: zt.v1alpha1.Network
-	(*NetworkGateway)(nil),            // 5: zt.v1alpha1.NetworkGateway
-	(*ForwardProxy)(nil),              // 6: zt.v1alpha1.ForwardProxy
-	(*ForwardProxyHolders)(nil),       // 7: zt.v1alpha1.ForwardProxyHolders
-	(*VaultPath)(nil),                 // 8: zt.v1alpha1.VaultPath
-	(*Tracing)(nil),                   // 9: zt.v1alpha1.Tracing
-	(*Quota)(nil),                     // 10: zt.v1alpha1.Quota
-	(*Decisions)(nil),                 // 11: zt.v1alpha1.Decisions
-	(*KubernetesCluster)(nil),         // 12: zt.v1alpha1.KubernetesCluster
-	(*SPIRE)(nil),                     // 13: zt.v1alpha1.SPIRE
-	(*SPIREParents)(nil),              // 14: zt.v1alpha1.SPIREParents
-	(*AdminLogin)(nil),                // 15: zt.v1alpha1.AdminLogin
-	(*DNSSuffix)(nil),                 // 16: zt.v1alpha1.DNSSuffix
-	(*FederatedTrustDomain)(nil),      // 17: zt.v1alpha1.FederatedTrustDomain
-	(*BundleEndpoint)(nil),            // 18: zt.v1alpha1.BundleEndpoint
-	(*Workload)(nil),                  // 19: zt.v1alpha1.Workload
-	(*InstanceCA)(nil),                // 20: zt.v1alpha1.InstanceCA
-	(*AcceptedAddresses)(nil),         // 21: zt.v1alpha1.AcceptedAddresses
-	(*Attest)(nil),                    // 22: zt.v1alpha1.Attest
-	(*KubernetesEvidence)(nil),        // 23: zt.v1alpha1.KubernetesEvidence
-	(*CertificateEvidence)(nil),       // 24: zt.v1alpha1.CertificateEvidence
-	(*TokenEvidence)(nil),             // 25: zt.v1alpha1.TokenEvidence
-	(*AWSEvidence)(nil),               // 26: zt.v1alpha1.AWSEvidence
-	(*SPIREEvidence)(nil),             // 27: zt.v1alpha1.SPIREEvidence
-	(*ExternalAuthorizer)(nil),        // 28: zt.v1alpha1.ExternalAuthorizer
-	(*Port)(nil),                      // 29: zt.v1alpha1.Port
-	(*Affinity)(nil),                  // 30: zt.v1alpha1.Affinity
-	(*Service)(nil),                   // 31: zt.v1alpha1.Service
-	(*External)(nil),                  // 32: zt.v1alpha1.External
-	(*ExternalTLS)(nil),               // 33: zt.v1alpha1.ExternalTLS
-	(*Credential)(nil),                // 34: zt.v1alpha1.Credential
-	(*CertificateCredential)(nil),     // 35: zt.v1alpha1.CertificateCredential
-	(*LoginClientCredential)(nil),     // 36: zt.v1alpha1.LoginClientCredential
-	(*HeaderCredential)(nil),          // 37: zt.v1alpha1.HeaderCredential
-	(*OAuthCredential)(nil),           // 38: zt.v1alpha1.OAuthCredential
-	(*AWSCredential)(nil),             // 39: zt.v1alpha1.AWSCredential
-	(*CredentialSource)(nil),          // 40: zt.v1alpha1.CredentialSource
-	(*VaultSecret)(nil),               // 41: zt.v1alpha1.VaultSecret
-	(*KubernetesSecret)(nil),          // 42: zt.v1alpha1.KubernetesSecret
-	(*EdgeGateway)(nil),               // 43: zt.v1alpha1.EdgeGateway
-	(*GatewayListener)(nil),           // 44: zt.v1alpha1.GatewayListener
-	(*ACME)(nil),                      // 45: zt.v1alpha1.ACME
-	(*GatewayLogin)(nil),              // 46: zt.v1alpha1.GatewayLogin
-	(*EdgeRoute)(nil),                 // 47: zt.v1alpha1.EdgeRoute
-	(*RouteRule)(nil),                 // 48: zt.v1alpha1.RouteRule
-	(*RouteBackend)(nil),              // 49: zt.v1alpha1.RouteBackend
-	(*RouteRedirect)(nil),             // 50: zt.v1alpha1.RouteRedirect
-	(*HeaderChanges)(nil),             // 51: zt.v1alpha1.HeaderChanges
-	(*CORS)(nil),                      // 52: zt.v1alpha1.CORS
-	(*GatewayEgress)(nil),             // 53: zt.v1alpha1.GatewayEgress
-	(*TCPCall)(nil),                   // 54: zt.v1alpha1.TCPCall
-	(*Grant)(nil),                     // 55: zt.v1alpha1.Grant
-	(*OnRequest)(nil),                 // 56: zt.v1alpha1.OnRequest
-	(*Approval)(nil),                  // 57: zt.v1alpha1.Approval
-	(*Caller)(nil),                    // 58: zt.v1alpha1.Caller
-	(*Users)(nil),                     // 59: zt.v1alpha1.Users
-	(*When)(nil),                      // 60: zt.v1alpha1.When
-	(*Window)(nil),                    // 61: zt.v1alpha1.Window
-	(*Target)(nil),                    // 62: zt.v1alpha1.Target
-	(*Except)(nil),                    // 63: zt.v1alpha1.Except
-	(*Block)(nil),                     // 64: zt.v1alpha1.Block
-	(*BlockedUsers)(nil),              // 65: zt.v1alpha1.BlockedUsers
-	(*IdentityProvider)(nil),          // 66: zt.v1alpha1.IdentityProvider
-	(*JWKS)(nil),                      // 67: zt.v1alpha1.JWKS
-	(*Claim)(nil),                     // 68: zt.v1alpha1.Claim
-	(*Forward)(nil),                   // 69: zt.v1alpha1.Forward
-	(*Segment)(nil),                   // 70: zt.v1alpha1.Segment
-	(*Exception)(nil),                 // 71: zt.v1alpha1.Exception
-	(*Assertion)(nil),                 // 72: zt.v1alpha1.Assertion
-	(*Statement)(nil),                 // 73: zt.v1alpha1.Statement
-	(*Test)(nil),                      // 74: zt.v1alpha1.Test
-	(*Subject)(nil),                   // 75: zt.v1alpha1.Subject
-	(*User)(nil),                      // 76: zt.v1alpha1.User
-	nil,                               // 77: zt.v1alpha1.Metadata.LabelsEntry
-	nil,                               // 78: zt.v1alpha1.Metadata.AnnotationsEntry
-	nil,                               // 79: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	nil,                               // 80: zt.v1alpha1.OAuthCredential.ParametersEntry
-	nil,                               // 81: zt.v1alpha1.RouteRule.HeadersEntry
-	nil,                               // 82: zt.v1alpha1.HeaderChanges.SetEntry
-	nil,                               // 83: zt.v1alpha1.HeaderChanges.AddEntry
-	nil,                               // 84: zt.v1alpha1.Users.ClaimsEntry
-	nil,                               // 85: zt.v1alpha1.When.HeadersEntry
-	nil,                               // 86: zt.v1alpha1.Forward.HeadersEntry
-	nil,                               // 87: zt.v1alpha1.Test.HeadersEntry
-	nil,                               // 88: zt.v1alpha1.User.ClaimsEntry
-	(*durationpb.Duration)(nil),       // 89: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),     // 90: google.protobuf.Timestamp
-	(*descriptorpb.FieldOptions)(nil), // 91: google.protobuf.FieldOptions
+	(*Document)(nil),                    // 0: zt.v1alpha1.Document
+	(*Strings)(nil),                     // 1: zt.v1alpha1.Strings
+	(*Metadata)(nil),                    // 2: zt.v1alpha1.Metadata
+	(*Mesh)(nil),                        // 3: zt.v1alpha1.Mesh
+	(*Network)(nil),                     // 4: zt.v1alpha1.Network
+	(*NetworkGateway)(nil),              // 5: zt.v1alpha1.NetworkGateway
+	(*ForwardProxy)(nil),                // 6: zt.v1alpha1.ForwardProxy
+	(*ForwardProxyHolders)(nil),         // 7: zt.v1alpha1.ForwardProxyHolders
+	(*VaultPath)(nil),                   // 8: zt.v1alpha1.VaultPath
+	(*Tracing)(nil),                     // 9: zt.v1alpha1.Tracing
+	(*Quota)(nil),                       // 10: zt.v1alpha1.Quota
+	(*Decisions)(nil),                   // 11: zt.v1alpha1.Decisions
+	(*KubernetesCluster)(nil),           // 12: zt.v1alpha1.KubernetesCluster
+	(*SPIRE)(nil),                       // 13: zt.v1alpha1.SPIRE
+	(*SPIREParents)(nil),                // 14: zt.v1alpha1.SPIREParents
+	(*AdminLogin)(nil),                  // 15: zt.v1alpha1.AdminLogin
+	(*DNSSuffix)(nil),                   // 16: zt.v1alpha1.DNSSuffix
+	(*FederatedTrustDomain)(nil),        // 17: zt.v1alpha1.FederatedTrustDomain
+	(*BundleEndpoint)(nil),              // 18: zt.v1alpha1.BundleEndpoint
+	(*Workload)(nil),                    // 19: zt.v1alpha1.Workload
+	(*InstanceCA)(nil),                  // 20: zt.v1alpha1.InstanceCA
+	(*AcceptedAddresses)(nil),           // 21: zt.v1alpha1.AcceptedAddresses
+	(*Attest)(nil),                      // 22: zt.v1alpha1.Attest
+	(*KubernetesEvidence)(nil),          // 23: zt.v1alpha1.KubernetesEvidence
+	(*CertificateEvidence)(nil),         // 24: zt.v1alpha1.CertificateEvidence
+	(*TokenEvidence)(nil),               // 25: zt.v1alpha1.TokenEvidence
+	(*AWSEvidence)(nil),                 // 26: zt.v1alpha1.AWSEvidence
+	(*SPIREEvidence)(nil),               // 27: zt.v1alpha1.SPIREEvidence
+	(*ExternalAuthorizer)(nil),          // 28: zt.v1alpha1.ExternalAuthorizer
+	(*Port)(nil),                        // 29: zt.v1alpha1.Port
+	(*Affinity)(nil),                    // 30: zt.v1alpha1.Affinity
+	(*Service)(nil),                     // 31: zt.v1alpha1.Service
+	(*External)(nil),                    // 32: zt.v1alpha1.External
+	(*ExternalTLS)(nil),                 // 33: zt.v1alpha1.ExternalTLS
+	(*Credential)(nil),                  // 34: zt.v1alpha1.Credential
+	(*CertificateCredential)(nil),       // 35: zt.v1alpha1.CertificateCredential
+	(*ClientCertificateCredential)(nil), // 36: zt.v1alpha1.ClientCertificateCredential
+	(*LoginClientCredential)(nil),       // 37: zt.v1alpha1.LoginClientCredential
+	(*HeaderCredential)(nil),            // 38: zt.v1alpha1.HeaderCredential
+	(*OAuthCredential)(nil),             // 39: zt.v1alpha1.OAuthCredential
+	(*AWSCredential)(nil),               // 40: zt.v1alpha1.AWSCredential
+	(*CredentialSource)(nil),            // 41: zt.v1alpha1.CredentialSource
+	(*VaultSecret)(nil),                 // 42: zt.v1alpha1.VaultSecret
+	(*KubernetesSecret)(nil),            // 43: zt.v1alpha1.KubernetesSecret
+	(*EdgeGateway)(nil),                 // 44: zt.v1alpha1.EdgeGateway
+	(*GatewayListener)(nil),             // 45: zt.v1alpha1.GatewayListener
+	(*ACME)(nil),                        // 46: zt.v1alpha1.ACME
+	(*GatewayLogin)(nil),                // 47: zt.v1alpha1.GatewayLogin
+	(*EdgeRoute)(nil),                   // 48: zt.v1alpha1.EdgeRoute
+	(*RouteRule)(nil),                   // 49: zt.v1alpha1.RouteRule
+	(*RouteBackend)(nil),                // 50: zt.v1alpha1.RouteBackend
+	(*RouteRedirect)(nil),               // 51: zt.v1alpha1.RouteRedirect
+	(*HeaderChanges)(nil),               // 52: zt.v1alpha1.HeaderChanges
+	(*CORS)(nil),                        // 53: zt.v1alpha1.CORS
+	(*GatewayEgress)(nil),               // 54: zt.v1alpha1.GatewayEgress
+	(*TCPCall)(nil),                     // 55: zt.v1alpha1.TCPCall
+	(*Grant)(nil),                       // 56: zt.v1alpha1.Grant
+	(*OnRequest)(nil),                   // 57: zt.v1alpha1.OnRequest
+	(*Approval)(nil),                    // 58: zt.v1alpha1.Approval
+	(*Caller)(nil),                      // 59: zt.v1alpha1.Caller
+	(*Users)(nil),                       // 60: zt.v1alpha1.Users
+	(*When)(nil),                        // 61: zt.v1alpha1.When
+	(*Window)(nil),                      // 62: zt.v1alpha1.Window
+	(*Target)(nil),                      // 63: zt.v1alpha1.Target
+	(*Except)(nil),                      // 64: zt.v1alpha1.Except
+	(*Block)(nil),                       // 65: zt.v1alpha1.Block
+	(*BlockedUsers)(nil),                // 66: zt.v1alpha1.BlockedUsers
+	(*IdentityProvider)(nil),            // 67: zt.v1alpha1.IdentityProvider
+	(*JWKS)(nil),                        // 68: zt.v1alpha1.JWKS
+	(*Claim)(nil),                       // 69: zt.v1alpha1.Claim
+	(*Forward)(nil),                     // 70: zt.v1alpha1.Forward
+	(*Segment)(nil),                     // 71: zt.v1alpha1.Segment
+	(*Exception)(nil),                   // 72: zt.v1alpha1.Exception
+	(*Assertion)(nil),                   // 73: zt.v1alpha1.Assertion
+	(*Statement)(nil),                   // 74: zt.v1alpha1.Statement
+	(*Test)(nil),                        // 75: zt.v1alpha1.Test
+	(*Subject)(nil),                     // 76: zt.v1alpha1.Subject
+	(*User)(nil),                        // 77: zt.v1alpha1.User
+	nil,                                 // 78: zt.v1alpha1.Metadata.LabelsEntry
+	nil,                                 // 79: zt.v1alpha1.Metadata.AnnotationsEntry
+	nil,                                 // 80: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	nil,                                 // 81: zt.v1alpha1.OAuthCredential.ParametersEntry
+	nil,                                 // 82: zt.v1alpha1.RouteRule.HeadersEntry
+	nil,                                 // 83: zt.v1alpha1.HeaderChanges.SetEntry
+	nil,                                 // 84: zt.v1alpha1.HeaderChanges.AddEntry
+	nil,                                 // 85: zt.v1alpha1.Users.ClaimsEntry
+	nil,                                 // 86: zt.v1alpha1.When.HeadersEntry
+	nil,                                 // 87: zt.v1alpha1.Forward.HeadersEntry
+	nil,                                 // 88: zt.v1alpha1.Test.HeadersEntry
+	nil,                                 // 89: zt.v1alpha1.User.ClaimsEntry
+	(*durationpb.Duration)(nil),         // 90: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),       // 91: google.protobuf.Timestamp
+	(*descriptorpb.FieldOptions)(nil),   // 92: google.protobuf.FieldOptions
 }
 var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	2,   // 0: zt.v1alpha1.Document.metadata:type_name -> zt.v1alpha1.Metadata
 	3,   // 1: zt.v1alpha1.Document.mesh:type_name -> zt.v1alpha1.Mesh
 	19,  // 2: zt.v1alpha1.Document.workload:type_name -> zt.v1alpha1.Workload
-	55,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
-	72,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
+	56,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
+	73,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
 	31,  // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
-	64,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
-	66,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
-	70,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
-	71,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
+	65,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
+	67,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
+	71,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
+	72,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
 	34,  // 10: zt.v1alpha1.Document.credential:type_name -> zt.v1alpha1.Credential
-	43,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
-	47,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
-	77,  // 13: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
-	78,  // 14: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
-	89,  // 15: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
-	89,  // 16: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
+	44,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
+	48,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
+	78,  // 13: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
+	79,  // 14: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
+	90,  // 15: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
+	90,  // 16: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
 	17,  // 17: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
 	16,  // 18: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
 	13,  // 19: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
 	15,  // 20: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
-	89,  // 21: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
-	89,  // 22: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
-	89,  // 23: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
+	90,  // 21: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
+	90,  // 22: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
+	90,  // 23: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
 	12,  // 24: zt.v1alpha1.Mesh.kubernetes:type_name -> zt.v1alpha1.KubernetesCluster
 	11,  // 25: zt.v1alpha1.Mesh.decisions:type_name -> zt.v1alpha1.Decisions
 	10,  // 26: zt.v1alpha1.Mesh.quotas:type_name -> zt.v1alpha1.Quota
@@ -7556,16 +7617,16 @@ var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	5,   // 32: zt.v1alpha1.Network.gateway:type_name -> zt.v1alpha1.NetworkGateway
 	22,  // 33: zt.v1alpha1.NetworkGateway.attest:type_name -> zt.v1alpha1.Attest
 	7,   // 34: zt.v1alpha1.ForwardProxy.holders:type_name -> zt.v1alpha1.ForwardProxyHolders
-	37,  // 35: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
-	38,  // 36: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	39,  // 37: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
-	79,  // 38: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	38,  // 35: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
+	39,  // 36: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	40,  // 37: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
+	80,  // 38: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
 	14,  // 39: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
-	59,  // 40: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
-	89,  // 41: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
+	60,  // 40: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
+	90,  // 41: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
 	18,  // 42: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
 	29,  // 43: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
-	54,  // 44: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
+	55,  // 44: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
 	28,  // 45: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
 	22,  // 46: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
 	21,  // 47: zt.v1alpha1.Workload.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
@@ -7575,88 +7636,89 @@ var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	26,  // 51: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
 	27,  // 52: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
 	23,  // 53: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
-	59,  // 54: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
-	89,  // 55: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
-	89,  // 56: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
-	89,  // 57: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
+	60,  // 54: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
+	90,  // 55: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
+	90,  // 56: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
+	90,  // 57: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
 	30,  // 58: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
 	32,  // 59: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
 	33,  // 60: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
-	89,  // 61: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
-	89,  // 62: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
-	37,  // 63: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
-	38,  // 64: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	39,  // 65: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
-	40,  // 66: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
-	89,  // 67: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
+	90,  // 61: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
+	90,  // 62: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
+	38,  // 63: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
+	39,  // 64: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	40,  // 65: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
+	41,  // 66: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
+	90,  // 67: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
 	35,  // 68: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
-	36,  // 69: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
-	80,  // 70: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
-	41,  // 71: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
-	42,  // 72: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
-	53,  // 73: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
-	22,  // 74: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
-	44,  // 75: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
-	45,  // 76: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
-	46,  // 77: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
-	89,  // 78: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
-	89,  // 79: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
-	89,  // 80: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
-	48,  // 81: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
-	52,  // 82: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
-	81,  // 83: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
-	49,  // 84: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
-	50,  // 85: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
-	51,  // 86: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
-	51,  // 87: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
-	82,  // 88: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
-	83,  // 89: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
-	89,  // 90: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
-	58,  // 91: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
-	62,  // 92: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
-	60,  // 93: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
-	90,  // 94: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
-	56,  // 95: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
-	57,  // 96: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
-	59,  // 97: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
-	89,  // 98: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
-	59,  // 99: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
-	84,  // 100: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
-	89,  // 101: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
-	85,  // 102: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
-	61,  // 103: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
-	63,  // 104: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
-	65,  // 105: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
-	90,  // 106: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
-	67,  // 107: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
-	89,  // 108: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
-	68,  // 109: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
-	69,  // 110: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
-	86,  // 111: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
-	89,  // 112: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
-	89,  // 113: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
-	90,  // 114: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
-	74,  // 115: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
-	73,  // 116: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
-	73,  // 117: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
-	58,  // 118: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
-	62,  // 119: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
-	75,  // 120: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
-	90,  // 121: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
-	87,  // 122: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
-	76,  // 123: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
-	88,  // 124: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
-	90,  // 125: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
-	1,   // 126: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 127: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 128: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 129: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	91,  // 130: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
-	131, // [131:131] is the sub-list for method output_type
-	131, // [131:131] is the sub-list for method input_type
-	131, // [131:131] is the sub-list for extension type_name
-	130, // [130:131] is the sub-list for extension extendee
-	0,   // [0:130] is the sub-list for field type_name
+	37,  // 69: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
+	36,  // 70: zt.v1alpha1.Credential.client_certificate:type_name -> zt.v1alpha1.ClientCertificateCredential
+	81,  // 71: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
+	42,  // 72: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
+	43,  // 73: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
+	54,  // 74: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
+	22,  // 75: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
+	45,  // 76: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
+	46,  // 77: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
+	47,  // 78: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
+	90,  // 79: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
+	90,  // 80: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
+	90,  // 81: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
+	49,  // 82: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
+	53,  // 83: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
+	82,  // 84: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
+	50,  // 85: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
+	51,  // 86: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
+	52,  // 87: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
+	52,  // 88: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
+	83,  // 89: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
+	84,  // 90: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
+	90,  // 91: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
+	59,  // 92: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
+	63,  // 93: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
+	61,  // 94: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
+	91,  // 95: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
+	57,  // 96: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
+	58,  // 97: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
+	60,  // 98: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
+	90,  // 99: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
+	60,  // 100: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
+	85,  // 101: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
+	90,  // 102: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
+	86,  // 103: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
+	62,  // 104: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
+	64,  // 105: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
+	66,  // 106: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
+	91,  // 107: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
+	68,  // 108: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
+	90,  // 109: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
+	69,  // 110: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
+	70,  // 111: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
+	87,  // 112: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
+	90,  // 113: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
+	90,  // 114: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
+	91,  // 115: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
+	75,  // 116: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
+	74,  // 117: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
+	74,  // 118: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
+	59,  // 119: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
+	63,  // 120: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
+	76,  // 121: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
+	91,  // 122: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
+	88,  // 123: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
+	77,  // 124: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
+	89,  // 125: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
+	91,  // 126: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
+	1,   // 127: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 128: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 129: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 130: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	92,  // 131: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
+	132, // [132:132] is the sub-list for method output_type
+	132, // [132:132] is the sub-list for method input_type
+	132, // [132:132] is the sub-list for extension type_name
+	131, // [131:132] is the sub-list for extension extendee
+	0,   // [0:131] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_spec_proto_init() }
@@ -7679,15 +7741,15 @@ func file_zt_v1alpha1_spec_proto_init() {
 		(*Document_EdgeRoute)(nil),
 	}
 	file_zt_v1alpha1_spec_proto_msgTypes[9].OneofWrappers = []any{}
-	file_zt_v1alpha1_spec_proto_msgTypes[43].OneofWrappers = []any{}
-	file_zt_v1alpha1_spec_proto_msgTypes[49].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[44].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[50].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_spec_proto_rawDesc), len(file_zt_v1alpha1_spec_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   89,
+			NumMessages:   90,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

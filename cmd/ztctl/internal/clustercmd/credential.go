@@ -82,10 +82,10 @@ AWS_ACCESS_KEY_ID=..., or the output of "aws configure export-credentials" or
 "aws iam create-access-key". For a loginClient Credential, provide the client
 secret, which only the servers use.
 
-For a certificate Credential, pass PEM files to --cert and --key, or provide one
-PEM bundle that contains both. Put the server's certificate before its
-intermediates. The key must be an unencrypted RSA or ECDSA key. Replacing a
-certificate closes no connection.
+For a certificate or clientCertificate Credential, pass PEM files to --cert and
+--key, or provide one PEM bundle that contains both. Put the certificate before
+its intermediates. The key must be an unencrypted RSA or ECDSA key. Replacing a
+certificate interrupts no call.
 
 The value is valid only for the current hosts, ports, TLS settings and gateways.
 A change to the spec that would send the value elsewhere erases it.
@@ -406,8 +406,8 @@ func (a runner) readCertificate(ctx context.Context, c *client.Client, ref spec.
 		bundle = append(append(bundle, part...), '\n')
 	}
 	kind, err := a.credentialType(ctx, c, ref)
-	if err == nil && kind != spec.CredentialCertificate {
-		err = cli.WithHint(fmt.Errorf("--cert requires a certificate Credential, but %s has the type %s", ref, kind), "pass the value on standard input or with --from-file")
+	if err == nil && !spec.IsKeyPairCredential(kind) {
+		err = cli.WithHint(fmt.Errorf("--cert requires a certificate or clientCertificate Credential, but %s has the type %s", ref, kind), "pass the value on standard input or with --from-file")
 	}
 	return bundle, err
 }
@@ -446,7 +446,7 @@ func (a runner) promptValue(ctx context.Context, c *client.Client, ref spec.Ref,
 		return nil, err
 	}
 	switch kind {
-	case spec.CredentialCertificate:
+	case spec.CredentialCertificate, spec.CredentialClientCertificate:
 		return nil, cli.WithHint(errors.New("a certificate cannot be typed at a prompt"), "run \"ztctl credential set %s --cert FILE --key FILE\"", ref)
 	case spec.CredentialHeader:
 		return promptHidden(ctx, terminal, "Value of "+ref.String())
