@@ -283,7 +283,7 @@ var table = map[string]row{
 		"internal/net/bearer", "internal/net/egressaddr", "internal/net/jwtscan", "internal/net/reach", "internal/net/retryafter",
 		"internal/net/webclient", "internal/preflight", "internal/util/broadcast", "internal/util/fair",
 		"internal/util/phrase", "internal/util/wait", "internal/version", "internal/wire/heaplimit", "internal/wire/leasecall",
-		"internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/trafficstats", "xds", "xds/serve",
+		"internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/trafficstats", "internal/wire/trustfiles", "xds", "xds/serve",
 	}},
 	"agent/cni":       {imports: []string{"agent/pod", "internal/disk/privatefile"}},
 	"agent/intercept": {imports: []string{"agent/internal/parent", "internal/util/wait"}},
