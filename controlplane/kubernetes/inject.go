@@ -107,7 +107,7 @@ func (in *injection) inject(st *state.State, v *view.View, account spec.ServiceA
 	if err != nil {
 		return err
 	}
-	if workload.GetWorkload().GetInstanceCa() != nil || mountsTrust(p) {
+	if !in.waits && workload.GetWorkload().GetInstanceCa() != nil || mountsTrust(p) {
 		ownVolumes = append(ownVolumes, in.shareTrust(&proxy))
 	}
 	containers := []corev1.Container{in.rules(resources), proxy}

@@ -11,7 +11,7 @@ import (
 )
 
 func TestInjectTrustBundles(t *testing.T) {
-	const manifest = `{spec: {serviceAccountName: web, initContainers: [{name: setup}],
+	const manifest = `{metadata: {}, spec: {serviceAccountName: web, initContainers: [{name: setup}],
   containers: [{name: app, env: [{name: SSL_CERT_FILE, value: /own}], envFrom: [{prefix: AWS_, secretRef: {name: aws}}]}]}}`
 	r := newRollout(t)
 	if got, _ := r.admit(manifest); strings.Contains(got, trustVolume) {
