@@ -129,7 +129,7 @@ func AWSKeyOf(fields map[string]string) (*ztv1.AWSKey, error) {
 		return nil, errAWSFormat
 	}
 	key := &ztv1.AWSKey{AccessKeyId: parts["accesskeyid"], SecretAccessKey: []byte(parts["secretaccesskey"]), SessionToken: []byte(parts["sessiontoken"])}
-	if end := awsExpiration(fields); !end.IsZero() {
+	if end := awsExpiration(fields); !end.IsZero() && len(key.SessionToken) > 0 { // a permanent key does not expire
 		key.ExpiresAt = timestamppb.New(end)
 	}
 	return key, nil

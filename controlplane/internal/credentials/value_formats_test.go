@@ -69,9 +69,9 @@ func TestParse(t *testing.T) {
 
 func TestAWSExpiration(t *testing.T) {
 	aws, end := &policy.Credential{Type: spec.CredentialAWS}, time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC)
-	const lines, object = "aws_access_key_id = ID\naws_secret_access_key = S\n", `"AccessKeyId": "ID", "SecretAccessKey": "S", "Expiration": `
+	const lines, object = "aws_access_key_id = ID\naws_secret_access_key = S\naws_session_token = T\n", `"AccessKeyId": "ID", "SecretAccessKey": "S", "SessionToken": "T", "Expiration": `
 	// Servers store this encoding, so it must not change.
-	const stored = "\x0a\x02ID\x12\x01S\x22\x06\x08\xa5\xaa\xf5\x86\x07"
+	const stored = "\x0a\x02ID\x12\x01S\x1a\x01T\x22\x06\x08\xa5\xaa\xf5\x86\x07"
 	for _, raw := range []string{
 		`{"Credentials": {` + object + `"2030-01-02T03:04:05Z"}}`,
 		`{"Version": 1, ` + object + `"2030-01-02T04:04:05+01:00"}`,
@@ -81,7 +81,7 @@ func TestAWSExpiration(t *testing.T) {
 		lines + "AWS_SESSION_EXPIRATION='2030-01-02T03:04:05+0000'\nexpiration=2031-01-01T00:00:00Z",
 		"[default]\n" + lines + "x_security_token_expires = 2030-01-02 03:04:05+00:00",
 		lines + "aws_expiration = 2030-01-02 03:04:05 +0000 UTC",
-		"Access key ID,Secret access key,Expiration\nID,S,2030-01-02T03:04:05.000Z",
+		"Access key ID,Secret access key,Session token,Expiration\nID,S,T,2030-01-02T03:04:05.000Z",
 	} {
 		if value, err := credentials.Parse(aws, []byte(raw), end.Add(-time.Second)); string(value) != stored {
 			t.Errorf("parsing %q before its expiration: got %q and %v, want %q", raw, value, err, stored)
@@ -89,6 +89,9 @@ func TestAWSExpiration(t *testing.T) {
 		if _, err := credentials.Parse(aws, []byte(raw), end); err == nil || !strings.Contains(err.Error(), "expired at 2030-01-02T03:04:05Z") {
 			t.Errorf("parsing %q at its expiration: got %v, want an error with the time", raw, err)
 		}
+	}
+	if _, err := credentials.Parse(aws, []byte("aws_access_key_id = ID\naws_secret_access_key = S\nexpiration = 2030-01-02T03:04:05Z"), end); err != nil {
+		t.Errorf("parsing a permanent key beside a past date: got %v, want no error", err)
 	}
 	if key, err := credentials.ParseAWSKey(lines + "expiration = soon"); err != nil || key.ExpiresAt != nil {
 		t.Errorf("parsing a key with an unreadable expiration: got %v and %v, want a key without an expiration", key.GetExpiresAt(), err)
