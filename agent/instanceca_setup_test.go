@@ -3,12 +3,16 @@ package agent_test
 import (
 	"bytes"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
+
+	"golang.org/x/net/websocket"
 
 	specs "github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/zttest/credmesh"
@@ -29,9 +33,17 @@ func newHTTPSBed(t *testing.T) *httpsBed {
 	t.Helper()
 	d := &httpsBed{t: t, api: credmesh.NewTLSServer(t, func(w http.ResponseWriter, r *http.Request) {
 		host, _, _ := strings.Cut(r.Host, ":")
+		if w.Header().Set("Location", "https://"+r.Host+"/next"); r.Header.Get("Upgrade") != "" {
+			websocket.Server{Handler: func(c *websocket.Conn) {
+				fmt.Fprint(c, r.Header.Get("Authorization"))
+				_, _ = io.Copy(io.Discard, c)
+			}}.ServeHTTP(w, r)
+			return
+		}
 		fmt.Fprintf(w, "%s key=%s", host, r.Header.Get("Authorization"))
 	}, "pay.example", "eu.pay.example", "mail.example", "files.example", "a.b.cdn.localhost", "secret.cdn.localhost")}
 	d.services = d.api.Service("pay", "[pay.example, eu.pay.example, misnamed.example]", "methods: [GET], paths: [/, /v1/*]", true) +
+		credmesh.Document("Grant", "live", "{from: {workloads: [web]}, to: {services: [pay], upgrades: [websocket]}}") +
 		d.api.Service("mail", "[mail.example]", "", true) + d.api.Service("files", "[files.example]", "", false) +
 		d.api.Service("cdn", `["*.cdn.localhost"]`, "", false) + credmesh.Exception("reserved-address", "secret") +
 		credmesh.Document("Service", "secret", fmt.Sprintf("{external: {hosts: [secret.cdn.localhost], port: %d}}", d.api.Port))
@@ -60,6 +72,28 @@ func (d *httpsBed) want(client *credmesh.Mesh, request, text string) {
 		}
 		return nil
 	})
+}
+
+// openWebSocket opens a WebSocket to pay.example. It checks that the handshake has the key, and that a link in an ordinary
+// response still has the scheme https.
+func (d *httpsBed) openWebSocket(client *credmesh.Mesh) io.ReadCloser {
+	d.t.Helper()
+	send := func(header http.Header) *http.Response {
+		req := must(http.NewRequestWithContext(d.t.Context(), http.MethodGet, d.api.URL("pay.example"), nil))(d.t)
+		req.Header = header
+		return must(client.Client.Transport.RoundTrip(req))(d.t)
+	}
+	plain := send(http.Header{})
+	defer plain.Body.Close()
+	if got, want := plain.Header.Get("Location"), d.api.URL("pay.example")+"next"; got != want {
+		d.t.Errorf("got the link %s, want %s", got, want)
+	}
+	resp := send(http.Header{"Connection": {"Upgrade"}, "Upgrade": {"websocket"}, "Sec-Websocket-Version": {"13"}, "Sec-Websocket-Key": {"AAAAAAAAAAAAAAAAAAAAAA=="}})
+	frame := make([]byte, 5)
+	if _, err := io.ReadFull(resp.Body, frame); err != nil || resp.StatusCode != http.StatusSwitchingProtocols || string(frame[2:]) != "pay" {
+		d.t.Fatalf("opening a WebSocket: got status %d, %q and %v, want a message with the key", resp.StatusCode, frame, err)
+	}
+	return resp.Body
 }
 
 // wantWhy waits until the diagnosis of a call contains a text.
@@ -102,7 +136,7 @@ func TestTerminateTLS(t *testing.T) {
 	d.want(h2, "GET pay.example", "Forbidden") // the first step changes no call
 	d.want(d.Trusting(bundle, false), "GET files.example", "200  files.example key=dummy")
 
-	apply(ca + ", terminateTLS: [pay, shop/cdn, files]")
+	apply(ca+", terminateTLS: [pay, shop/cdn, files]", specs.CodeHTTPSLost, specs.CodeHTTPSLost) // about the WebSockets of cdn and files
 	for _, client := range []*credmesh.Mesh{h1, h2} {
 		for _, tt := range [][2]string{
 			{"GET pay.example/v1/charges", "200  pay.example key=pay"},
@@ -158,9 +192,14 @@ func TestTerminateTLS(t *testing.T) {
 
 	// A Block applies to open connections.
 	d.want(h2, "GET pay.example", "200")
+	socket := d.openWebSocket(h1)
 	d.services += credmesh.Document("Block", "stop", "{services: [pay], reason: test}")
 	apply(ca + ", terminateTLS: [pay]")
 	d.want(h2, "GET pay.example", "403 rbac_access_denied_matched_policy[block:shop/stop]")
+	giveUp := time.AfterFunc(mesh.Patience, func() { socket.Close() })
+	if _, _ = io.Copy(io.Discard, socket); !giveUp.Stop() {
+		t.Error("the WebSocket has outlasted the Block")
+	}
 
 	apply("", specs.CodeHTTPSLost)
 	d.Until("the CA has left the trust bundle", func() bool { return !bytes.HasPrefix(d.TrustBundle(), bundle[:500]) })

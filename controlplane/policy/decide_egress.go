@@ -120,7 +120,7 @@ func needsPlainRequests(e *External) string {
 	switch {
 	case e.Plaintext:
 		return fmt.Sprintf("%s, and %s does not use TLS: make the application call http://", cause, e.Service)
-	case e.Credential != spec.Ref{}:
+	case len(e.Credentials()) > 0:
 		return fmt.Sprintf("%s, so it cannot add the credential of %s: %s", cause, e.Service, terminateHint(e.Service))
 	}
 	return fmt.Sprintf("%s, and %s does not allow passthrough: set \"tls: {passthrough: true}\" in the Service, %s", cause, e.Service, terminateHint(e.Service))

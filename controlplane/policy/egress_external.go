@@ -236,12 +236,37 @@ func (ix *Index) grantedExternal(p principal, ref spec.Ref, shadow bool) (Extern
 func (ix *Index) externalRulesFor(p principal, s *service, shadow bool) []Rule {
 	var out []Rule
 	for _, r := range ix.externalRules(s, shadow) {
-		if r.Callers.contains(p) {
+		if r.Callers.contains(p) && !ix.endsWebSockets(&r) {
 			r.Callers = Callers{Workloads: []spec.Ref{p.workload}}
 			out = append(out, r)
 		}
 	}
 	return out
+}
+
+// endsWebSockets reports whether a rule is about upgrades and belongs to a grant that has expired. Proxies check the
+// expiration only during the handshake, so they must lose the rule in order to end its open WebSockets.
+func (ix *Index) endsWebSockets(r *Rule) bool {
+	if r.Upgrades == nil {
+		return false
+	}
+	g, found := ix.grants.Get(key(r.Grant))
+	return found && g.lapsed
+}
+
+// signedWebSockets warns if a grant allows WebSockets to an external service whose requests are signed for AWS.
+func (l *linter) signedWebSockets(g *grant) {
+	for _, service := range g.services {
+		s, external := l.ix.externalService(service)
+		if use, _ := l.ix.CredentialUse(service); !external || use.Type != spec.CredentialAWS {
+			continue
+		}
+		if slices.ContainsFunc(l.ix.externalRules(s, true), func(r Rule) bool { return r.Grant == g.ref && r.Upgrades != nil }) {
+			l.add(spec.WarnSignedUpgrade, spec.KindGrant, g.ref, "spec.to.upgrades",
+				fmt.Sprintf("WebSockets to %s do not open, because the proxy cannot sign their handshake for AWS", service),
+				"Declare the WebSocket host in a Service with passthrough, and let the application sign the handshake.")
+		}
+	}
 }
 
 // externalHosts returns the hosts or address ranges through which a caller reaches an external service. A conflict

@@ -194,6 +194,7 @@ func (l *linter) grant(g *grant) bool {
 		return true // the original has the same warnings
 	}
 	l.unaccepted(g)
+	l.signedWebSockets(g)
 	l.gatewayGrant(g)
 	if g.wide() {
 		l.add(spec.WarnWideGrant, spec.KindGrant, g.ref, "spec.to", "this cross-namespace grant allows calls to "+strings.Join(l.ix.opened(g), ", "),

@@ -99,17 +99,23 @@ func newHopOracle(t *rapid.T, ix *policy.Index, now time.Time) hopOracle {
 		if !external || !called[service] {
 			return true
 		}
-		use, _ := ix.CredentialUse(ref)
 		gateway, viaGateway := partyOf(ix, e.Via, false), e.Via != spec.Ref{}
-		switch {
-		case use.Type != "" && viaGateway:
-			o[service] = []oracleHop{{to: credentialParty(use.Credential), needs: policy.NeedsGateway}}
-		case use.Type != "":
-			o[service] = []oracleHop{{to: credentialParty(use.Credential)}}
+		_, blocked := ix.BlockOf(e.Via, now)
+		var needs policy.Needs
+		if viaGateway {
+			needs = policy.NeedsGateway
 		}
-		if _, blocked := ix.BlockOf(e.Via, now); viaGateway && !blocked {
+		if viaGateway && !blocked {
 			o[gateway] = append(o[gateway], oracleHop{to: service})
-			if use.Type != "" {
+		}
+		header, _ := ix.CredentialUse(ref)
+		certificate, _ := ix.ClientCertificateUse(ref)
+		for _, use := range []policy.CredentialUse{header, certificate} {
+			if use.Type == "" {
+				continue
+			}
+			o[service] = append(o[service], oracleHop{to: credentialParty(use.Credential), needs: needs})
+			if viaGateway && !blocked {
 				o[gateway] = append(o[gateway], oracleHop{to: credentialParty(use.Credential)})
 			}
 		}

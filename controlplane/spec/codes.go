@@ -309,6 +309,7 @@ const (
 	WarnSegmentGateway = "ZT3021"
 	WarnUnreachable    = "ZT3025"
 	WarnNotTerminated  = "ZT3026"
+	WarnSignedUpgrade  = "ZT3027"
 )
 
 // Codes for conflicts with the cluster's stored state. Only the server reports them (packages apply and
@@ -602,6 +603,7 @@ var codeGroups = []codeGroup{
 		{WarnSegmentGateway, "A Grant lets a gateway into a Segment that includes or admits the gateway only through its namespace", "Add the gateway to the workloads of its Segment, or delete the Grant. Until then, the Grant stays in effect, but it and its routes cannot be changed."},
 		{WarnUnreachable, "A Grant's callers cannot reach any instance of the service, because the two are in different networks", "Give the service's network a gateway and start it, or list the callers' network in its reachableFrom. Upgrade callers whose agents are too old to use gateways."},
 		{WarnNotTerminated, "An entry of a Workload's terminateTLS has no effect", "List only external HTTP services that use TLS, and that the workload has accepted and may call."},
+		{WarnSignedUpgrade, "A Grant allows WebSockets to a service that has an aws Credential", "Declare the WebSocket host in a Service with passthrough, and let the application sign the handshake."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{
 		{CodeNameReserved, "The name belonged to a deleted workload whose certificates may still be valid", "Choose another name, or apply the workload after the old certificates expire."},
@@ -618,7 +620,7 @@ var codeGroups = []codeGroup{
 		{CodeLoginAudience, "A new or changed login client is already one of its provider's audiences", "Register a separate client for the gateway, or remove the client from the provider's audiences."},
 		{CodeSegmentGateway, "The change lets a gateway into a Segment, or alters its access, although no Segment names the gateway", "Ask an administrator to add the gateway to the workloads of its Segment."},
 		{CodeUntrustedCA, "The change terminates TLS with a CA that the running applications cannot trust yet (a warning that does not reject the change)", "Apply instanceCA alone, restart the applications, and then add terminateTLS."},
-		{CodeHTTPSLost, "The change stops terminating TLS for a service whose connections are not passed through (a warning that does not reject the change)", "Keep the service in terminateTLS, unless the application calls it with http://."},
+		{CodeHTTPSLost, "A change to terminateTLS denies https:// or wss:// calls that were allowed (a warning that does not reject the change)", "Keep the service in terminateTLS unless the application calls it with http://, and add a Grant with upgrades for WebSockets."},
 	}},
 }
 

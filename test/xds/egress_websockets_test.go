@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/ztmesh/ztmesh/internal/zttest/xdstest"
 	"github.com/ztmesh/ztmesh/xds"
@@ -82,6 +83,7 @@ func TestExternalWebSockets(t *testing.T) {
 	wantOpen := func(when string, conns ...[]net.Conn) {
 		t.Helper()
 		for i, conn := range slices.Concat(conns...) {
+			check(t, conn.SetDeadline(time.Now().Add(patience)))
 			fmt.Fprintln(conn, "ping")
 			if line, err := bufio.NewReader(conn).ReadString('\n'); line != "ping\n" {
 				t.Errorf("%s, WebSocket %d returned %q, %v, want an echo", when, i, line, err)
@@ -91,6 +93,7 @@ func TestExternalWebSockets(t *testing.T) {
 	wantEnded := func(when string, conns []net.Conn) {
 		t.Helper()
 		for i, conn := range conns {
+			check(t, conn.SetDeadline(time.Now().Add(patience)))
 			if _, err := io.ReadAll(conn); err != nil && !isClosed(err) {
 				t.Errorf("%s, reading from the silent WebSocket %d: got %v, want its end", when, i, err)
 			}
