@@ -1,8 +1,8 @@
 package api
 
 import (
-	"cmp"
 	"fmt"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -59,7 +59,7 @@ func (s *Server) addExpiration(status *ztv1.CredentialStatus, st *state.State, i
 	if status.Problem != "" {
 		w.Message += "; " + status.Problem
 	}
-	status.Problem, status.Hint = w.Message, cmp.Or(status.Hint, w.Hint)
+	status.Problem, status.Hint = w.Message, strings.Trim(w.Hint+"; "+status.Hint, "; ")
 }
 
 // valueExpirationWarnings returns a warning for each Credential that has users, and whose value expires soon or has expired.

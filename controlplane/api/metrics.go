@@ -24,8 +24,7 @@ var warningCodes = []string{
 	"quota", "virtual-range", "instance-conflict", warnCredentialMissing, warnRoutingByName, warnOldAgents, warnGatewayUnusable, warnGatewayDown,
 	warnNoConsent, warnUnreachable, warnForeignAddress, warnNoInstanceCA,
 	logins.WarnUnchecked, logins.WarnFailing, logins.WarnRefused, warnGrantExpires, warnExceptionExpires, warnSocketLoadBalancing,
-	warnSourceFailing,
-	warnTokensRevoked,
+	warnSourceFailing, warnTokensRevoked, warnCredentialExpiring, warnCredentialExpired,
 }
 
 // stateSampler returns a collector that derives metrics from this server's state. The collector has no series while

@@ -433,6 +433,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1alpha1/credentials:refresh": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["AdminService_RefreshCredential"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1alpha1/credentials:set": {
         parameters: {
             query?: never;
@@ -1472,6 +1488,7 @@ export interface components {
             version?: string;
             problem?: string;
             unconfirmed?: boolean;
+            tokensRevoked?: boolean;
         };
         v1alpha1CredentialStatus: {
             credential?: string;
@@ -1488,6 +1505,7 @@ export interface components {
             holders?: components["schemas"]["v1alpha1CredentialHolder"][];
             disconnected?: components["schemas"]["v1alpha1CredentialHolder"][];
             unrestrictedSecret?: boolean;
+            expiresAt?: string;
         };
         v1alpha1DecisionRecord: {
             ids?: string[];
@@ -1615,6 +1633,7 @@ export interface components {
             problems?: components["schemas"]["v1alpha1Diagnosis"][];
             network?: string;
             crossesNetworks?: boolean;
+            terminatesTls?: boolean;
         };
         v1alpha1ProxyReceipt: {
             instance?: string;
@@ -1997,6 +2016,7 @@ export interface components {
             path?: string[];
             kind?: string;
         };
+        v1alpha1ClientCertificateCredential: Record<string, never>;
         v1alpha1CollectDecisionsResponse: {
             records?: components["schemas"]["v1alpha1DecisionRecord"][];
             coverage?: components["schemas"]["v1alpha1DecisionCoverage"];
@@ -2020,6 +2040,7 @@ export interface components {
             rotateAfter?: string;
             certificate?: components["schemas"]["v1alpha1CertificateCredential"];
             loginClient?: components["schemas"]["v1alpha1LoginClientCredential"];
+            clientCertificate?: components["schemas"]["v1alpha1ClientCertificateCredential"];
         };
         v1alpha1CredentialSource: {
             vault?: components["schemas"]["v1alpha1VaultSecret"];
@@ -2178,6 +2199,7 @@ export interface components {
             ca?: string;
             disabled?: boolean;
             passthrough?: boolean;
+            clientCertificate?: string;
         };
         v1alpha1FederatedTrustDomain: {
             trustDomain?: string;
@@ -2332,6 +2354,9 @@ export interface components {
             loginRedirect?: string;
             subjectClaim?: string;
             loginClientSecret?: string;
+        };
+        v1alpha1InstanceCA: {
+            additionalRoots?: string;
         };
         v1alpha1InstanceRef: {
             instance?: string;
@@ -2673,6 +2698,13 @@ export interface components {
             virtualAddressPercent?: number;
             kubernetesPorts?: number;
             addresses?: number;
+        };
+        v1alpha1RefreshCredentialRequest: {
+            credential?: string;
+        };
+        v1alpha1RefreshCredentialResponse: {
+            credential?: components["schemas"]["v1alpha1CredentialStatus"];
+            changed?: boolean;
         };
         v1alpha1RemoveAdminResponse: Record<string, never>;
         v1alpha1RemoveMemberResponse: Record<string, never>;
@@ -3057,6 +3089,8 @@ export interface components {
             udpDestinations?: string[];
             addresses?: string[];
             acceptAddresses?: components["schemas"]["v1alpha1AcceptedAddresses"][];
+            instanceCA?: components["schemas"]["v1alpha1InstanceCA"];
+            terminateTLS?: string[];
         };
         v1alpha1WorkloadBudget: {
             workload?: string;
@@ -3970,6 +4004,37 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["v1alpha1ListCredentialsResponse"];
+                };
+            };
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["rpcStatus"];
+                };
+            };
+        };
+    };
+    AdminService_RefreshCredential: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["v1alpha1RefreshCredentialRequest"];
+            };
+        };
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["v1alpha1RefreshCredentialResponse"];
                 };
             };
             default: {

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -27,14 +28,15 @@ func (v *views) external(ctx context.Context, e *policy.External) *consolev1.Ext
 	if e.Via != (spec.Ref{}) {
 		out.Gateway = e.Via.String()
 	}
-	if e.Credential == (spec.Ref{}) {
+	ref := cmp.Or(e.Credential, e.ClientCertificate)
+	if ref == (spec.Ref{}) {
 		return out
 	}
 	// After an error, the status is shown as unknown.
-	list, _ := cached(ctx, v, "credential "+e.Credential.String(), credentialsAge, func(ctx context.Context) (*ztv1.ListCredentialsResponse, error) {
-		return v.api.ListCredentials(ctx, &ztv1.ListCredentialsRequest{Namespace: e.Credential.Namespace, Name: e.Credential.Name})
+	list, _ := cached(ctx, v, "credential "+ref.String(), credentialsAge, func(ctx context.Context) (*ztv1.ListCredentialsResponse, error) {
+		return v.api.ListCredentials(ctx, &ztv1.ListCredentialsRequest{Namespace: ref.Namespace, Name: ref.Name})
 	})
-	out.Credential = &ztv1.CredentialStatus{Credential: e.Credential.String()}
+	out.Credential = &ztv1.CredentialStatus{Credential: ref.String()}
 	if found := list.GetCredentials(); len(found) == 1 {
 		out.Credential = found[0]
 	}
