@@ -153,8 +153,8 @@ func TestInstancesRevokeTokens(t *testing.T) {
 	}
 	until("an agent reports the revocations", func() bool {
 		return slices.ContainsFunc(agents, func(a *running) bool {
-			c := must(agent.ReadStatus(a.cfg.DataDir, time.Now()))(t).Credentials
-			return len(c) == 1 && c[0].TokensRevoked && strings.Contains(c[0].Problem, "`via`")
+			s, err := agent.ReadStatus(a.cfg.DataDir, time.Now()) // fails until the agent has enrolled
+			return err == nil && len(s.Credentials) == 1 && s.Credentials[0].TokensRevoked && strings.Contains(s.Credentials[0].Problem, "`via`")
 		})
 	})
 	until("the list of credentials has the problem", func() bool {

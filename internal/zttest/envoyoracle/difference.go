@@ -130,7 +130,9 @@ func (h *Session) serverFirst(q Probe) bool {
 // rejected as malformed. There can be several, because the proxy rejects such a request before it applies any
 // policy, whereas the evaluator may find another reason first.
 func (h *Session) reasonsForMalformed(q Probe) []string {
-	switch {
+	switch _, external := h.Index.External(q.Service); {
+	case external && q.Upgrade != "":
+		return []string{anyReason} // the route that denies an ungranted host accepts no upgrade
 	case strings.Contains(q.Authority, "@"):
 		return []string{anyReason} // over HTTP/2, the request reaches no filter, not even the Block filter
 	case q.Plaintext:

@@ -47,7 +47,7 @@ func TestSound(t *testing.T) {
 		return len(docs), ofGrants
 	}
 	any, sound := rapid.Custom(specgen.Any), rapid.Custom(specgen.Valid)
-	for seed := range 200 {
+	for seed := range 400 {
 		all, g := count(any.Example(seed))
 		made, grants = made+all, grants+g
 		docs := sound.Example(seed)
