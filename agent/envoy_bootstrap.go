@@ -97,7 +97,7 @@ func (a *Agent) features() xds.Features {
 		InternalListeners: true, Intercepts: a.cfg.intercepts(), SPIRE: a.cfg.SPIRESocket != "", Pod: a.cfg.inPod(),
 		Transparent: true, CallerAddress: a.apps != nil, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true,
 		ServesEdge: true, SocketLoadBalancing: a.pod != nil && a.pod.SocketLoadBalancing(), OnDemand: a.cfg.OnDemand, IsolatesStreams: true,
-		LeasesResponses: true, HoldsCertificates: true,
+		LeasesResponses: true, HoldsCertificates: true, ReplacesTokens: true,
 		ChecksListening: true,
 		DualStack:       a.cfg.inPod(),
 		CrossesNetworks: true,

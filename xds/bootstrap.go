@@ -172,7 +172,7 @@ func (f *Features) byKey() map[string]*bool {
 		"transparent": &f.Transparent, "caller_address": &f.CallerAddress, "counts_traffic": &f.CountsTraffic,
 		"sorts_egress": &f.SortsEgress, "holds_credentials": &f.HoldsCredentials, "serves_edge": &f.ServesEdge,
 		"socket_load_balancing": &f.SocketLoadBalancing, "on_demand": &f.OnDemand, "isolates_streams": &f.IsolatesStreams,
-		"leases_responses": &f.LeasesResponses, "holds_certificates": &f.HoldsCertificates,
+		"leases_responses": &f.LeasesResponses, "holds_certificates": &f.HoldsCertificates, "replaces_tokens": &f.ReplacesTokens,
 		"checks_listening": &f.ChecksListening,
 		"dual_stack":       &f.DualStack,
 		"crosses_networks": &f.CrossesNetworks,

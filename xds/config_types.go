@@ -458,6 +458,9 @@ type Features struct {
 	HoldsCredentials bool `yaml:"holdsCredentials,omitempty"`
 	// HoldsCertificates is true if those values include client certificates. It requires HoldsCredentials.
 	HoldsCertificates bool `yaml:"holdsCertificates,omitempty"`
+	// ReplacesTokens is true if the agent replaces the OAuth access tokens that an external server rejects. Other proxies
+	// keep the listeners of earlier releases.
+	ReplacesTokens bool `yaml:"replacesTokens,omitempty"`
 	// ServesEdge is true if the agent serves the login pages behind PortalCluster, and holds the leases of open
 	// streams.
 	ServesEdge bool `yaml:"servesEdge,omitempty"`

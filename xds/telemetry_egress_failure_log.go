@@ -46,12 +46,16 @@ func (b *builder) logRequestFailures(hcm *hcmv3.HttpConnectionManager) {
 	if !b.agentCollectsEgress() {
 		return
 	}
+	reported, tags := anyFilter(connectFailed(), sampled(), b.celFilter(waitedForConnection)), []*tracingv3.CustomTag(nil)
+	if b.host.ReplacesTokens {
+		reported, tags = anyFilter(connectFailed(), sampled(), b.tokenRejected(), b.celFilter(waitedForConnection)), tokenTags()
+	}
 	hcm.AccessLog = append(hcm.AccessLog, b.failureLog(allFilters(
 		// Calls within the mesh have no result, so this cheap check rules them out.
 		rbacResult(RBACStatPrefix+"enforced_engine_result", "allowed"),
-		anyFilter(connectFailed(), sampled(), b.tokenRejected(), b.celFilter(waitedForConnection)),
+		reported,
 		b.celFilter(toExternal),
-	), upstreamCluster, append(tokenTags(), customTag(authorityTag, "%REQ(:AUTHORITY)%"))...))
+	), upstreamCluster, append(tags, customTag(authorityTag, "%REQ(:AUTHORITY)%"))...))
 }
 
 // waitedForConnection is a CEL expression that matches the requests that did not reuse a connection.

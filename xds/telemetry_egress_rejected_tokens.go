@@ -25,7 +25,7 @@ const (
 
 // reportRejectedTokens makes the FailureLog include the rejected requests of a cluster that adds the access token in a secret.
 func (b *builder) reportRejectedTokens(c *clusterv3.Cluster, secret string) {
-	if !b.agentCollectsEgress() {
+	if !b.agentCollectsEgress() || !b.host.ReplacesTokens {
 		return
 	}
 	if c.Metadata == nil {
