@@ -190,12 +190,20 @@ func (b *builder) egressGatewayRoutes(e *Egress, routes []*routev3.Route) []*rou
 // keepGatewayReasons stops a virtual host from removing the reason and the decision ID from a gateway's responses, and
 // returns the virtual host. The gateway has already removed any such headers that the server sent.
 func keepGatewayReasons(host *routev3.VirtualHost) *routev3.VirtualHost {
-	toGateway := func(r *routev3.Route) bool { return strings.Contains(r.GetRoute().GetCluster(), "/"+gatewayMark) }
-	if !slices.ContainsFunc(host.Routes, toGateway) {
+	return keepReasons(host, leadsToGateway)
+}
+
+func leadsToGateway(r *routev3.Route) bool {
+	return strings.Contains(r.GetRoute().GetCluster(), "/"+gatewayMark)
+}
+
+// keepReasons exempts some routes from a virtual host's changes to the response headers, and returns the virtual host.
+func keepReasons(host *routev3.VirtualHost, exempt func(*routev3.Route) bool) *routev3.VirtualHost {
+	if !slices.ContainsFunc(host.Routes, exempt) {
 		return host
 	}
 	for _, r := range host.Routes {
-		if !toGateway(r) {
+		if !exempt(r) {
 			r.ResponseHeadersToRemove = slices.Concat(r.ResponseHeadersToRemove, host.ResponseHeadersToRemove)
 			r.ResponseHeadersToAdd = slices.Concat(r.ResponseHeadersToAdd, host.ResponseHeadersToAdd)
 		}

@@ -109,7 +109,8 @@ func (b *builder) terminationRoutes() *routev3.RouteConfiguration {
 			denial = b.otherService()
 		}
 		out.Name, out.Domains, out.Routes = host, hostDomains(host), append(routes, denial)
-		rc.VirtualHosts = append(rc.VirtualHosts, keepOwnReasons(keepGatewayReasons(out)))
+		explainsItself := func(r *routev3.Route) bool { return r.Name == ReasonNoGrant || leadsToGateway(r) }
+		rc.VirtualHosts = append(rc.VirtualHosts, keepReasons(out, explainsItself))
 	}
 	rc.VirtualHosts = append(rc.VirtualHosts, b.noGrantHost())
 	return rc
@@ -122,21 +123,6 @@ func (b *builder) otherService() *routev3.Route {
 		"open a connection to that host instead\n")
 	r.ResponseHeadersToAdd[0].Header.Value = VerdictSNIMismatch
 	return r
-}
-
-// keepOwnReasons limits a virtual host's changes to the response headers to the routes that forward requests. A virtual
-// host would otherwise remove the reason from the proxy's own denials.
-func keepOwnReasons(host *routev3.VirtualHost) *routev3.VirtualHost {
-	for _, r := range host.Routes {
-		if r.Name == ReasonNoGrant {
-			r.ResponseHeadersToRemove = nil
-			continue
-		}
-		r.ResponseHeadersToRemove = slices.Concat(r.ResponseHeadersToRemove, host.ResponseHeadersToRemove)
-		r.ResponseHeadersToAdd = slices.Concat(r.ResponseHeadersToAdd, host.ResponseHeadersToAdd)
-	}
-	host.ResponseHeadersToRemove, host.ResponseHeadersToAdd = nil, nil
-	return host
 }
 
 // stateEquals returns a route condition on a filter state value.

@@ -46,8 +46,8 @@ func (w *trace) checkTermination() {
 
 // terminationFault returns a fault if an instance cannot terminate TLS, and does not pass the connection through either.
 func (w *trace) terminationFault(i *Instance) fault {
-	passes := w.Index.Decide(policy.Request{CallerID: w.config.ID, Service: w.service, TCP: true, Time: w.Now}).Allowed
-	if !i.Connected || i.TerminatesTls || passes {
+	connection := policy.Request{CallerID: w.config.ID, Service: w.service, TCP: true, Time: w.Now}
+	if !i.Connected || i.TerminatesTls || w.Index.Decide(connection).Allowed {
 		return fault{}
 	}
 	if i.Pod != "" {

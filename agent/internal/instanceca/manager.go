@@ -58,7 +58,7 @@ type Manager struct {
 // New returns a Manager, which does nothing until Run or Sync is called.
 func New(cfg Config) *Manager { return &Manager{cfg: cfg, changed: broadcast.New()} }
 
-// Run follows Envoy's configuration and the system's roots until ctx is canceled.
+// Run keeps the CA and the bundles in sync with Envoy's configuration and the system's roots until ctx is canceled.
 func (m *Manager) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		changed := m.cfg.Changed()

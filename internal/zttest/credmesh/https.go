@@ -64,7 +64,7 @@ func (m *Mesh) TrustBundle() []byte {
 	return text
 }
 
-// Trusting returns a copy of m whose client has its own connections, and trusts only the given certificates.
+// Trusting returns a copy of m with a new HTTP client that trusts only the given root certificates.
 func (m *Mesh) Trusting(roots []byte, http2 bool) *Mesh {
 	transport := &http.Transport{
 		Proxy: http.ProxyURL(&url.URL{Scheme: "http", Host: m.ProxyAddress()}), MaxIdleConnsPerHost: 16, ForceAttemptHTTP2: http2,

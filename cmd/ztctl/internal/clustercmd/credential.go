@@ -141,9 +141,9 @@ func (a runner) newCredentialRefresh() *cobra.Command {
 	var w proxywait.Options
 	cmd := &cobra.Command{
 		Use: "refresh NAMESPACE/NAME", Short: "Read the value of a Credential from Vault or Kubernetes now", Args: cobra.ExactArgs(1),
-		Long: `The servers read the source of a Credential every 30 seconds. refresh makes them
-read it now, and waits until every proxy that needs the value uses it. You can
-then revoke the previous value at its issuer.
+		Long: `The servers read the source of a Credential every 30 seconds. This command makes
+them read it now, and waits until every proxy that needs the value is using it.
+You can then revoke the previous value at its issuer.
 
 If the source cannot be read or has no usable value, refresh exits with code 1.
 If a proxy is disconnected or does not confirm the value in time, refresh exits
