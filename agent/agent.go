@@ -389,10 +389,11 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 		run(serving, a.interceptor.Run)
 		run(working, a.direct.Run)
 		run(working, a.syncFurtherAddresses)
-		run(working, func(ctx context.Context) error { return a.monitor.WatchUDP(ctx, a.interceptor.RefusedUDP) })
+		run(working, func(ctx context.Context) error { return a.monitor.WatchUnproxied(ctx, a.interceptor.Unproxied) })
 	}
 	if a.podEgress != nil {
 		run(serving, a.podEgress.Run)
+		run(working, func(ctx context.Context) error { return a.monitor.WatchUnproxied(ctx, a.podEgress.Unproxied) })
 	}
 	if a.interceptor != nil || a.podEgress != nil {
 		run(working, a.external.Run)

@@ -68,6 +68,9 @@ func (a *Agent) noteOutgoing(application netip.AddrPort, o xds.Outgoing) {
 	if a.direct != nil {
 		a.direct.NotePassed(application, o)
 	}
+	if a.podEgress != nil {
+		a.podEgress.NotePassed(o)
+	}
 }
 
 // savePassed returns the connections that Envoy has passed through, for the agent that adopts Envoy.

@@ -288,7 +288,7 @@ func (b *builder) verdictValues() []*setstatev3.FilterStateValue {
 	if b.hasInstanceCA() { // the requests of a terminated connection could not override the connection's destination
 		destination.SkipIfEmpty, destination.GetFormatString().OmitEmptyValues = true, true
 	}
-	return append(values,
+	values = append(values,
 		filterStateValue(classifiedAddressKey, "%DOWNSTREAM_LOCAL_ADDRESS%"),
 		// The proxy connects to the name that selected the service. Only an address range uses the dialed address.
 		filterStateValue(addressKey, "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%"),
@@ -298,6 +298,7 @@ func (b *builder) verdictValues() []*setstatev3.FilterStateValue {
 		forEnvoy(b.computed("envoy.tcp_proxy.per_connection_idle_timeout_ms", selected(idleField))),
 		forEnvoy(b.computed("envoy.tcp_proxy.cluster", selected(clusterField))),
 	)
+	return append(values, b.connectionSourceValues()...)
 }
 
 // countClassified makes the classifier's TCP proxy count the connections that it does not pass to another destination.
@@ -483,7 +484,7 @@ func (b *builder) classifierRequestResources() {
 	unnamed := func() []*routev3.Route {
 		nobody := forwardedRequest(classifierLoopCluster)
 		nobody.Match.FilterState = []*typematcherv3.FilterStateMatcher{stateEndsWith(originKey, originNobody)}
-		return withTunnels(slices.Concat([]*routev3.Route{nobody}, b.rangeRequests(contested), []*routev3.Route{b.otherRequest()}))
+		return withTunnels(slices.Concat([]*routev3.Route{nobody}, b.rangeRequests(contested), b.otherRequests()))
 	}
 	for _, host := range rules.hosts() {
 		var routes []*routev3.Route
@@ -509,7 +510,12 @@ func (b *builder) classifierRequestResources() {
 		&routev3.VirtualHost{Name: kindOther, Domains: []string{"*"}, Routes: unnamed()})
 	b.add(classifierRoutes, rc)
 
-	for _, c := range []*clusterv3.Cluster{newPassCluster(passRequestCluster), b.internalCluster(rangeRequestCluster, string(inspectNothing))} {
+	clusters := []*clusterv3.Cluster{passedCluster(passRequestCluster), b.internalCluster(rangeRequestCluster, string(inspectNothing))}
+	if b.keepsSources() {
+		b.addSharedListener(sourceListener, (*builder).addSourceListener)
+		clusters = append(clusters, b.internalCluster(sourceRequestCluster, sourceListener))
+	}
+	for _, c := range clusters {
 		c.ConnectionPoolPerDownstreamConnection = true // NTLM and Negotiate authenticate a connection, and shareRange describes one
 		http1 := http1Options()
 		http1.HeaderKeyFormat = b.preserveCase()
@@ -550,15 +556,12 @@ func clientProtocol(http1 *corev3.Http1ProtocolOptions) func(*upstreamhttpv3.Htt
 	}
 }
 
-// otherRequest returns the route for the requests that match no external service.
-func (b *builder) otherRequest() *routev3.Route {
+// otherRequests returns the routes for the requests that match no external service.
+func (b *builder) otherRequests() []*routev3.Route {
 	if b.refusesOthers() {
-		return b.refusedRequest(VerdictRefused, "")
+		return []*routev3.Route{b.refusedRequest(VerdictRefused, "")}
 	}
-	r := forwardedRequest(passRequestCluster)
-	r.TypedPerFilterConfig = b.routeState(filterStateValue(classifiedVerdictKey, VerdictPassed))
-	r.ResponseHeadersToAdd = append(r.ResponseHeadersToAdd, setHeader(flagsHeader, "%RESPONSE_FLAGS%"))
-	return r
+	return b.passedRequests()
 }
 
 // withTunnels precedes each route with a copy for CONNECT requests, because the dialed server may be a proxy.
@@ -615,5 +618,12 @@ func (b *builder) routeState(values ...*setstatev3.FilterStateValue) map[string]
 func stateEndsWith(key, suffix string) *typematcherv3.FilterStateMatcher {
 	return &typematcherv3.FilterStateMatcher{Key: key, Matcher: &typematcherv3.FilterStateMatcher_StringMatch{
 		StringMatch: &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Suffix{Suffix: suffix}},
+	}}
+}
+
+// stateContains returns a route condition on a part of a filter state value.
+func stateContains(key, part string) *typematcherv3.FilterStateMatcher {
+	return &typematcherv3.FilterStateMatcher{Key: key, Matcher: &typematcherv3.FilterStateMatcher_StringMatch{
+		StringMatch: &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Contains{Contains: part}},
 	}}
 }

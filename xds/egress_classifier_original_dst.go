@@ -103,6 +103,9 @@ func (b *builder) firstStageValues() []*setstatev3.FilterStateValue {
 	for _, key := range []string{originKey, selectionKey, requestsKey, dialedNameKey, rangeKey} {
 		values = append(values, shared(b.computed(key, stateText(key))))
 	}
+	if b.keepsSources() {
+		values = append(values, shared(b.computed(sourceClusterKey, stateText(sourceClusterKey))))
+	}
 	return append(values,
 		shared(filterStateValue(socketKey, socketFormat)),
 		forEnvoy(shared(filterStateValue(localAddressKey, "%DOWNSTREAM_LOCAL_ADDRESS%"))),
@@ -285,9 +288,7 @@ func (b *builder) shareRange() *listenerv3.Filter {
 // because a client's connection can outlast a grant.
 func (b *builder) rangeRequests(contested map[uint32]bool) (out []*routev3.Route) {
 	add := func(r *routev3.Route, selection string) {
-		r.Match.FilterState = []*typematcherv3.FilterStateMatcher{{Key: rangeKey, Matcher: &typematcherv3.FilterStateMatcher_StringMatch{
-			StringMatch: &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Contains{Contains: selection}},
-		}}}
+		r.Match.FilterState = []*typematcherv3.FilterStateMatcher{stateContains(rangeKey, selection)}
 		out = append(out, r)
 	}
 	for _, r := range b.c.serviceRules(false) {
@@ -339,7 +340,11 @@ func DialedNames(list []DialedName) *Resource {
 	for address, host := range hosts {
 		entries = append(entries, lookupEntry{address, host})
 	}
-	filter, err := pack(&listenerstatev3.Config{OnAccept: lookupDialed(dialedNameKey, entries)})
+	return dialedNamesResource(&listenerstatev3.Config{OnAccept: lookupDialed(dialedNameKey, entries)})
+}
+
+func dialedNamesResource(values *listenerstatev3.Config) *Resource {
+	filter, err := pack(values)
 	if err != nil {
 		panic("xds: " + err.Error()) // the message is valid for any input
 	}

@@ -140,6 +140,13 @@ func targetAddress(target string) *corev3.Address {
 // connections only from loopback, and the route to an external host may require a different source address.
 func anySourceAddress() *corev3.BindConfig { return &corev3.BindConfig{} }
 
+// lateSourcePort returns the socket option with which Linux selects a bound socket's port for each destination, so that
+// connections to different destinations do not compete for ports.
+func lateSourcePort() *corev3.SocketOption {
+	const solIP, bindAddressNoPort = 0, 24
+	return &corev3.SocketOption{Level: solIP, Name: bindAddressNoPort, Value: &corev3.SocketOption_IntValue{IntValue: 1}}
+}
+
 // sameAs returns a new cluster with the given name. The new cluster is an alias for an existing cluster.
 func (b *builder) sameAs(name, cluster string) *clusterv3.Cluster {
 	return &clusterv3.Cluster{

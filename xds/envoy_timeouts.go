@@ -76,3 +76,7 @@ func tcpKeepalive() *corev3.TcpKeepalive {
 func lostHostKeepalive() *corev3.TcpKeepalive {
 	return &corev3.TcpKeepalive{KeepaliveTime: wrapperspb.UInt32(5), KeepaliveInterval: wrapperspb.UInt32(2), KeepaliveProbes: wrapperspb.UInt32(28)}
 }
+
+// onDemandTimeout is how long a call waits for its cluster. It covers a failover of the agent to another server
+// and the cluster's first health check.
+const onDemandTimeout = 30 * time.Second

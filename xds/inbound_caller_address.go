@@ -57,9 +57,8 @@ func dialAsCaller(c *clusterv3.Cluster) {
 // loopback interface, and no other host can reply to ::1.
 func bindCallerSource() *corev3.BindConfig {
 	// These are the values on Linux, which may not be the system that builds the configuration.
-	const solSocket, bindToDevice, solIP, bindAddressNoPort = 1, 25, 0, 24
-	// With this option, the kernel selects the source port for each destination, so callers do not compete for ports.
-	latePort := &corev3.SocketOption{Level: solIP, Name: bindAddressNoPort, Value: &corev3.SocketOption_IntValue{IntValue: 1}}
+	const solSocket, bindToDevice = 1, 25
+	latePort := lateSourcePort()
 	onLoopback := &corev3.SocketOption{Level: solSocket, Name: bindToDevice, Value: &corev3.SocketOption_BufValue{BufValue: []byte("lo")}}
 	return &corev3.BindConfig{
 		SourceAddress: socketAddress(CallerSource, 0).GetSocketAddress(),

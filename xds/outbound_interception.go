@@ -78,7 +78,7 @@ func (b *builder) interceptedCalls() {
 	}
 	passes := b.c.Interception.Mode == InterceptAll && !b.c.Interception.RefuseOthers
 	if !b.host.Pod && (passes || b.hasFirstStage()) { // podResources adds the cluster for a pod
-		b.add(passCluster, newPassCluster(passCluster))
+		b.add(passCluster, passedCluster(passCluster))
 	}
 	if !passes && !b.classifiesEgress() {
 		return

@@ -36,7 +36,7 @@ func (b *builder) podResources() {
 	in.AccessLog = b.unservedLog()
 	b.addListener(in, PodInboundPort, false)
 
-	b.add(passCluster, newPassCluster(passCluster))
+	b.add(passCluster, passedCluster(passCluster))
 	b.addListener(b.podOutboundListener(k), PodOutboundPort, true)
 	if b.catalogs.kubernetes == nil { // see addCatalogClusters
 		b.addClusters(b.kubernetesClusters())

@@ -3,7 +3,6 @@ package xds
 import (
 	"bytes"
 	"cmp"
-	"time"
 
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -26,10 +25,6 @@ const (
 	// clusterHost is the format of the host name in the metadata of a request's cluster.
 	clusterHost = "%CLUSTER_METADATA(" + onDemandMetadata + ":host)%"
 )
-
-// onDemandTimeout is how long a call waits for its cluster. It covers a failover of the agent to another server
-// and the cluster's first health check.
-const onDemandTimeout = 30 * time.Second
 
 // onDemandFilters returns the filter that holds a request until the cluster of its route is loaded. The filter does
 // not depend on the destinations, so that no grant changes a listener.

@@ -69,12 +69,8 @@ func (c *ConnectChecks) working() bool {
 // CheckConnects activates Rules.Checked and Rules.NotListening for as long as the result's Run method runs. Call it
 // only once.
 func (t *Table) CheckConnects() (_ *ConnectChecks, err error) {
-	var name unix.Utsname
-	var major, minor int
-	if unix.Uname(&name) == nil {
-		if n, _ := fmt.Sscanf(unix.ByteSliceToString(name.Release[:]), "%d.%d", &major, &minor); n == 2 && major*1000+minor < 5_010 {
-			return nil, errors.New("the kernel is older than Linux 5.10")
-		}
+	if !hurriesSYNs() {
+		return nil, errors.New("the kernel is older than Linux 5.10")
 	}
 	c := &ConnectChecks{}
 	if c.alive, err = newLifeline(); err != nil {
@@ -105,6 +101,15 @@ func (t *Table) CheckConnects() (_ *ConnectChecks, err error) {
 		return nil, err
 	}
 	return c, nil
+}
+
+// hurriesSYNs reports whether the kernel retransmits a SYN at once after a response with a wrong acknowledgment number.
+func hurriesSYNs() bool {
+	var name unix.Utsname
+	var major, minor int
+	_ = unix.Uname(&name) // an unknown version counts as recent
+	n, _ := fmt.Sscanf(unix.ByteSliceToString(name.Release[:]), "%d.%d", &major, &minor)
+	return n < 2 || major*1000+minor >= 5_010
 }
 
 // openLog returns a socket that receives the packets of an NFLOG group (see linux/netfilter/nfnetlink_log.h).
@@ -337,14 +342,11 @@ func (r Rules) checkSection() section {
 		if !target.IsValid() || r.isDown(target) {
 			continue
 		}
-		missing := func(set string) part {
-			return part{dialed.text + " != @" + set, join(dialed.code, lookup(set, inverted))}
-		}
 		hold := func(source ...part) []rule {
 			checked := slices.Concat(rule{syn}, source, rule{checking, {dialed.text + " @checked" + suffix, join(dialed.code, lookup("checked"+suffix))}})
 			return []rule{
-				slices.Concat(checked, rule{missing(reachable), c.report(heldPrefix), drop}),
-				slices.Concat(checked, rule{missing(recent), editSet("update", unix.NFT_DYNSET_OP_UPDATE, recent, dialed), c.report("")}),
+				slices.Concat(checked, rule{notInSet(dialed, reachable), c.report(heldPrefix), drop}),
+				slices.Concat(checked, rule{notInSet(dialed, recent), editSet("update", unix.NFT_DYNSET_OP_UPDATE, recent, dialed), c.report("")}),
 			}
 		}
 		calls = append(calls, hold(users)...)

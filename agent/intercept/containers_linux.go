@@ -141,15 +141,18 @@ func (r Rules) containerCalls(source rule) (calls, guard []rule) {
 			outside = append(outside, inRange("ip daddr != ", 16, unix.NFT_CMP_NEQ, network))
 		}
 	}
-	if r.Other.IsValid() {
-		redirect(r.Other, append(outside, syn)...)
-		reject(ipv4, notToBridges)
-		return calls, guard
-	}
 	_, external, _ := r.External.matches()
 	for _, match := range external {
 		redirect(r.External.Target, slices.Concat(match, outside, rule{syn})...)
 		reject(append(match, notToBridges)...)
+	}
+	if r.probes() {
+		calls = append(calls, family4.probeCalls(slices.Concat(source, outside[1:], rule{notToSkippedPort})...)...) // the keys imply IPv4
+		guard = append(guard, slices.Concat(source, rule{syn, family4.probeKeys().isProbe(), accept}))
+	}
+	if r.Other.IsValid() {
+		redirect(r.Other, append(outside, syn)...)
+		reject(ipv4, notToBridges)
 	}
 	return calls, guard
 }

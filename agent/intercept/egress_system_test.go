@@ -185,7 +185,14 @@ func TestContainerEgress(t *testing.T) {
 	container.expect(t, 0, "240.77.255.9:9000", "proxy")
 	container.expect(t, 0, "["+near6+"]:9000", "refused")
 
-	rules.Other, rules.Other6, rules.Datagrams = rules.External.Target, 15003, &Datagrams{Allowed: inRanges(123, "0.0.0.0/0", "::/0")}
+	rules.Other, rules.Probes = rules.External.Target, &Probes{}
+	apply(t, table, rules)
+	container.expect(t, 0, near+":9001", "proxy")
+	container.expect(t, 0, near+":9002", "proxy") // an external service, whose server is down
+	container.expect(t, 0, near+":9003", "refused")
+	n.near.expectNoHandshakes(t)
+
+	rules.Probes, rules.Other6, rules.Datagrams = nil, 15003, &Datagrams{Allowed: inRanges(123, "0.0.0.0/0", "::/0")}
 	apply(t, table, rules)
 	container.expect(t, 0, "["+near6+"]:9001", "refused")
 	container.expectUDP(t, 0, false, near+":443", "["+near6+"]:443")

@@ -49,11 +49,7 @@ func redirectedTo(p uint16) part {
 
 // setPort rewrites the destination port of one TCP packet, without affecting the rest of its connection.
 func setPort(p uint16) part {
-	const checksumOffset = 16
 	return part{fmt.Sprint("tcp dport set ", p), join(
-		expression("immediate", number(unix.NFTA_IMMEDIATE_DREG, unix.NFT_REG_1), value(unix.NFTA_IMMEDIATE_DATA, port(p))),
-		expression("payload", number(unix.NFTA_PAYLOAD_SREG, unix.NFT_REG_1), number(unix.NFTA_PAYLOAD_BASE, unix.NFT_PAYLOAD_TRANSPORT_HEADER),
-			number(unix.NFTA_PAYLOAD_OFFSET, 2), number(unix.NFTA_PAYLOAD_LEN, 2),
-			number(unix.NFTA_PAYLOAD_CSUM_TYPE, unix.NFT_PAYLOAD_CSUM_INET), number(unix.NFTA_PAYLOAD_CSUM_OFFSET, checksumOffset)),
+		expression("immediate", number(unix.NFTA_IMMEDIATE_DREG, unix.NFT_REG_1), value(unix.NFTA_IMMEDIATE_DATA, port(p))), storeInTCP(2, 2),
 	)}
 }

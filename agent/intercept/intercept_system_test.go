@@ -50,7 +50,9 @@ func TestText(t *testing.T) {
 		}
 		return regexp.MustCompile(`\tcomment .*\n`).ReplaceAllString(string(out), "")
 	}
-	for _, rules := range []Rules{webRules(), fullRules(), fullRules().WithoutEnvoy()} {
+	passing := fullRules()
+	passing.Probes, passing.Datagrams, passing.RecordsUDP = &Probes{SkippedPorts: []uint16{443}}, nil, true
+	for _, rules := range []Rules{webRules(), fullRules(), fullRules().WithoutEnvoy(), passing} {
 		nft(t, rules.String())
 		text := list()
 		open(t, rules).Close()

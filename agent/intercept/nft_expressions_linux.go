@@ -200,6 +200,14 @@ func payloadTo(register, header, offset, length int) []byte {
 		number(unix.NFTA_PAYLOAD_OFFSET, offset), number(unix.NFTA_PAYLOAD_LEN, length))
 }
 
+// storeInTCP writes register 1 to a field of the TCP header, and corrects the checksum.
+func storeInTCP(offset, length int) []byte {
+	const checksumOffset = 16
+	return expression("payload", number(unix.NFTA_PAYLOAD_SREG, unix.NFT_REG_1), number(unix.NFTA_PAYLOAD_BASE, unix.NFT_PAYLOAD_TRANSPORT_HEADER),
+		number(unix.NFTA_PAYLOAD_OFFSET, offset), number(unix.NFTA_PAYLOAD_LEN, length),
+		number(unix.NFTA_PAYLOAD_CSUM_TYPE, unix.NFT_PAYLOAD_CSUM_INET), number(unix.NFTA_PAYLOAD_CSUM_OFFSET, checksumOffset))
+}
+
 func conntrack(key int, more ...[]byte) []byte {
 	return expression("ct", number(unix.NFTA_CT_DREG, unix.NFT_REG_1), number(unix.NFTA_CT_KEY, key), join(more...))
 }

@@ -40,8 +40,9 @@ type Table struct {
 	version  uint64            // see State
 	repaired bool              // see State
 	// The readOnlyPackets field is true if the kernel does not let rules rewrite packet headers, as in a user
-	// namespace. The table then ignores Rules.FirewallPorts.
+	// namespace. The table then ignores Rules.FirewallPorts and Rules.Probes.
 	readOnlyPackets bool
+	passedUDP       []netip.AddrPort // the destinations that replaced tables had recorded; see PassedUDP
 }
 
 // Open returns a Table with no rules. It returns an error if this process cannot load nftables rules.
@@ -135,6 +136,7 @@ func (t *Table) load(r Rules) (err error) {
 	if r.opened, err = t.closeLoopback(r.Workload, r.bridges); err != nil {
 		return err
 	}
+	t.keepPassedUDP()
 	if err := t.replace(r, false); err != nil {
 		return err
 	}
@@ -152,6 +154,9 @@ func (t *Table) replace(r Rules, dryRun bool) error {
 	for {
 		if t.readOnlyPackets {
 			r.FirewallPorts = nil
+		}
+		if t.readOnlyPackets || !hurriesSYNs() {
+			r.Probes = nil
 		}
 		next := r.table()
 		next.comment = t.owner.comment(t.seq)
@@ -185,9 +190,10 @@ func (t *Table) replace(r Rules, dryRun bool) error {
 		case errors.Is(err, unix.ERESTART): // another process changed the ruleset after it was read; retry
 		case errors.Is(err, errOwned):
 			return taken
-		case errors.Is(err, unix.EPERM) && len(r.FirewallPorts) > 0:
+		case errors.Is(err, unix.EPERM) && (len(r.FirewallPorts) > 0 || r.probes()):
 			t.readOnlyPackets = true
-			t.log.Info("this kernel does not let rules rewrite packets, so a firewall sees Envoy's internal ports; " +
+			t.log.Info("this kernel does not let rules rewrite packets, so passed connections lose their connect errors, " +
+				"and a firewall sees Envoy's internal ports; " +
 				"if inbound connections time out, add a firewall rule that accepts \"ct status dnat\"")
 		default:
 			return fmt.Errorf("load the interception rules for %s: %w", r.Workload, err)

@@ -104,6 +104,7 @@ func (r Rules) sections() []section {
 		r.resolverSection(),
 		r.dnsSection(),
 		r.externalSection(),
+		r.probeSection(),
 		r.outboundSection(),
 		r.peerSection(),
 		r.checkSection(),

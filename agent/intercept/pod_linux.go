@@ -12,7 +12,8 @@ import (
 
 const podTable = "pod"
 
-func (p Pod) table() table {
+// table returns the pod's rules. Only a kernel that lets rules rewrite packets accepts the probes.
+func (p Pod) table(probes bool) table {
 	t := table{
 		name: prefix + podTable,
 		sets: []set{owners("sidecar", uid, []uint32{p.Sidecar})},
@@ -34,11 +35,15 @@ func (p Pod) table() table {
 		t.sets, t.chains = append(t.sets, s.sets...), append(t.chains, s.chains...)
 		t.chains[0].rules = append(t.chains[0].rules, s.calls...)
 	}
+	if s := p.probeSection(); probes {
+		t.sets, t.chains = append(t.sets, s.sets...), append(t.chains, s.chains...)
+		t.chains[0].rules = append(s.calls, t.chains[0].rules...)
+	}
 	return t
 }
 
 // String returns the rules in nft syntax.
-func (p Pod) String() string { return p.table().String() }
+func (p Pod) String() string { return p.table(true).String() }
 
 // Load loads the rules into the network namespace at the given path, or into this process's namespace if the
 // path is empty. It replaces any existing pod rules in one transaction.
@@ -109,6 +114,12 @@ func (p Pod) load(namespace string) error {
 			return err
 		}
 	}
-	all := p.table().messages()
-	return t.commit(append([]message{all[0], deleteTable(podTable)}, all...)) // create the table first, because deleting a missing table fails
+	replace := func(probes bool) error {
+		all := p.table(probes).messages()
+		return t.commit(append([]message{all[0], deleteTable(podTable)}, all...)) // create the table first, because deleting a missing table fails
+	}
+	if hurriesSYNs() && replace(true) == nil {
+		return nil
+	}
+	return replace(false)
 }

@@ -50,6 +50,8 @@ const (
 	passDNS
 	confine
 	release
+	requireProbe
+	skipProbe
 )
 
 // noArgument is the destination of the commands that have no argument. Its port is that of the discard service.

@@ -26,9 +26,7 @@ var switchKey = part{"meta pkttype", meta(unix.NFT_META_PKTTYPE)}
 func newSwitch(name string) set { return set{name: name, key: packetType, dynamic: true} }
 
 // switchedOff matches every packet while a switch is off.
-func switchedOff(name string) part {
-	return part{switchKey.text + " != @" + name, join(switchKey.code, lookup(name, inverted))}
-}
+func switchedOff(name string) part { return notInSet(switchKey, name) }
 
 // egressSection implements PodEgress.
 func (p Pod) egressSection() section {
@@ -103,6 +101,11 @@ func (c command) match() part { return udpLength(udpHeader + uint16(c)) }
 // inSet matches the packets whose key is in a set.
 func inSet(key part, set string) part {
 	return part{key.text + " @" + set, join(key.code, lookup(set))}
+}
+
+// notInSet matches the packets that have a key, which is not in a set.
+func notInSet(key part, set string) part {
+	return part{key.text + " != @" + set, join(key.code, lookup(set, inverted))}
 }
 
 // acceptAnnounced returns the rules that accept the UDP packets to allowed destinations. Each possible size of a range

@@ -59,11 +59,16 @@ type Rules struct {
 	// These are the connections of containers, and those to link-local addresses.
 	PassOther6 bool `json:",omitempty"`
 
+	// Probes applies to the connections that only Other and Other6 would receive. It may be nil.
+	Probes *Probes `json:",omitempty"`
+
 	// External selects the connections to external services. It may be nil.
 	External *External `json:",omitempty"`
 
 	// Datagrams restricts the protocols other than TCP. A nil value permits all their packets.
 	Datagrams *Datagrams `json:",omitempty"`
+	// RecordsUDP makes the rules record destinations for Table.PassedUDP. It has no effect unless Datagrams is nil.
+	RecordsUDP bool `json:",omitempty"`
 
 	// Resolver and Resolver6 are the redirect targets for DNS queries over IPv4 and IPv6 respectively.
 	// Resolver6 is a port on ::1. A zero value disables the redirect.

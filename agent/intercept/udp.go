@@ -2,7 +2,7 @@ package intercept
 
 import "time"
 
-// RefusedTime is how long Table.RefusedUDP lists a destination after a rejected packet.
+// RefusedTime is how long Table.RefusedUDP, Table.PassedUDP and Table.Unanswered list a destination after a packet.
 const RefusedTime = 10 * time.Second
 
 // Datagrams restricts the packets of all protocols other than TCP, such as UDP, ICMP and SCTP. The rules reject such

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// refusedSet is the name of the sets that hold the destinations of rejected UDP packets; see endpoints.
-const refusedSet = "refused_udp"
+// These sets hold the destinations of the rejected UDP packets, and of those that leave unrestricted; see endpoints.
+const refusedSet, passedSet = "refused_udp", "passed_udp"
 
 var (
 	anyUDP  = part{"meta l4proto udp", protocol(unix.IPPROTO_UDP)}
@@ -21,41 +21,46 @@ var (
 	alwaysPermitted = []rule{{anyTCP, accept}, {toThisHost, accept}, {isReply, accept}}
 )
 
-// datagramSection implements Rules.Datagrams. Each rule that rejects a packet names the sender, because the kernel's
-// own packets, such as neighbor solicitations, have no Unix user.
+// datagramSection implements Rules.Datagrams and Rules.RecordsUDP. Each rule that rejects a packet names the sender, because
+// the kernel's own packets, such as neighbor solicitations, have no Unix user.
 func (r Rules) datagramSection() section {
-	if r.Datagrams == nil {
+	if r.Datagrams == nil && !r.RecordsUDP {
 		return section{}
 	}
-	s := section{sets: endpoints(refusedSet, nil)}
-	s.sets[0].timeout, s.sets[1].timeout = RefusedTime, RefusedTime
 	permitted := append(slices.Clone(alwaysPermitted), rule{dnsUDP, accept}) // the DNS section restricts the servers of queries
-	for _, allowed := range r.Datagrams.Allowed {
-		permitted = append(permitted, rule{toRange(allowed.Addresses), toUDPPort(allowed.Port), accept})
+	name, verb := passedSet, "Record"
+	if r.Datagrams != nil {
+		name, verb = refusedSet, "Reject"
+		for _, allowed := range r.Datagrams.Allowed {
+			permitted = append(permitted, rule{toRange(allowed.Addresses), toUDPPort(allowed.Port), accept})
+		}
 	}
+	// Separate rules record the destinations, so that a packet is rejected even if a set is full.
+	handle := func(source rule) (rules []rule) {
+		rules = []rule{
+			slices.Concat(source, rule{editSet("add", unix.NFT_DYNSET_OP_ADD, name, family4.udpDestination())}),
+			slices.Concat(source, rule{editSet("add", unix.NFT_DYNSET_OP_ADD, name+"6", family6.udpDestination())}),
+		}
+		if r.Datagrams != nil {
+			rules = append(rules, slices.Concat(source, rule{rejected}))
+		}
+		return rules
+	}
+	s := section{sets: endpoints(name, nil)}
+	s.sets[0].timeout, s.sets[1].timeout = RefusedTime, RefusedTime
 	s.chains = []chain{{
-		"Reject the workload's packets of protocols other than TCP.", "guard_datagrams", "filter", output, 0,
-		slices.Concat(permitted, refuseDatagrams(rule{byUser("users")})),
+		verb + " the workload's packets of protocols other than TCP.", "guard_datagrams", "filter", output, 0,
+		slices.Concat(permitted, handle(rule{byUser("users")})),
 	}}
 	if len(r.bridges) == 0 {
 		return s
 	}
 	guard := append(permitted, rule{toBridges, accept})
 	for _, source := range slices.Concat(r.containerSources(), r.subnetSources6()) {
-		guard = append(guard, refuseDatagrams(source)...)
+		guard = append(guard, handle(source)...)
 	}
-	s.chains = append(s.chains, chain{"Reject the containers' packets of protocols other than TCP.", "guard_datagrams_containers", "filter", forward, 0, guard})
+	s.chains = append(s.chains, chain{verb + " the containers' packets of protocols other than TCP.", "guard_datagrams_containers", "filter", forward, 0, guard})
 	return s
-}
-
-// refuseDatagrams returns the rules that reject all packets from a source. Separate rules record the destinations, so
-// that a packet is rejected even if a set is full.
-func refuseDatagrams(source rule) []rule {
-	return []rule{
-		slices.Concat(source, rule{editSet("add", unix.NFT_DYNSET_OP_ADD, refusedSet, family4.udpDestination())}),
-		slices.Concat(source, rule{editSet("add", unix.NFT_DYNSET_OP_ADD, refusedSet+"6", family6.udpDestination())}),
-		slices.Concat(source, rule{rejected}),
-	}
 }
 
 // toUDPPort matches UDP packets whose destination port is p.
@@ -74,17 +79,38 @@ func (f ipFamily) loadPort() []byte {
 }
 
 // RefusedUDP returns the destinations of the UDP packets that the rules have recently rejected.
-func (t *Table) RefusedUDP() (destinations []netip.AddrPort) {
+func (t *Table) RefusedUDP() []netip.AddrPort {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.rules.Datagrams == nil {
 		return nil
 	}
-	for _, key := range slices.Concat(t.kernel.elements(t.loaded.name, refusedSet), t.kernel.elements(t.loaded.name, refusedSet+"6")) {
+	return t.listEndpoints(refusedSet)
+}
+
+// PassedUDP returns the destinations that Rules.RecordsUDP has recently recorded. The list may have repetitions.
+func (t *Table) PassedUDP() (destinations []netip.AddrPort) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.keepPassedUDP()
+	destinations, t.passedUDP = t.passedUDP, nil
+	return destinations
+}
+
+// keepPassedUDP copies the recorded destinations, which a new table would lose. The caller must hold t.mu.
+func (t *Table) keepPassedUDP() {
+	if t.rules.RecordsUDP && t.rules.Datagrams == nil && len(t.passedUDP) < dynamicSize {
+		t.passedUDP = append(t.passedUDP, t.listEndpoints(passedSet)...)
+	}
+}
+
+// listEndpoints returns the elements that the kernel has in a pair of sets from endpoints. The caller must hold t.mu.
+func (t *Table) listEndpoints(name string) (all []netip.AddrPort) {
+	for _, key := range slices.Concat(t.kernel.elements(t.loaded.name, name), t.kernel.elements(t.loaded.name, name+"6")) {
 		size := max(0, len(key)-4) // the port is padded to four bytes
 		if address, ok := netip.AddrFromSlice(key[:size]); ok {
-			destinations = append(destinations, netip.AddrPortFrom(address, binary.BigEndian.Uint16(key[size:])))
+			all = append(all, netip.AddrPortFrom(address, binary.BigEndian.Uint16(key[size:])))
 		}
 	}
-	return destinations
+	return all
 }

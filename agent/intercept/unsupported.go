@@ -42,6 +42,10 @@ func (*Table) Reject([]Flow) error { return nil }
 
 func (*Table) RefusedUDP() []netip.AddrPort { return nil }
 
+func (*Table) PassedUDP() []netip.AddrPort { return nil }
+
+func (*Table) Unanswered() []netip.AddrPort { return nil }
+
 // ConnectChecks holds connections until their destinations have been checked. It works only on Linux.
 type ConnectChecks struct{}
 

@@ -53,7 +53,7 @@ func (l *Learner) addDestination(r traffic.Request, o outcome) {
 	// A Service and a Grant for a call that passes today add no access.
 	asked := o.reason == policy.ReasonPassed || l.options.Denied || l.options.Passed && r.Verdict != traffic.Denied
 	if !l.options.Destinations || l.options.Shadow || !asked || cmp.Or(l.options.Namespace, caller.Namespace) != caller.Namespace ||
-		l.judge.workload(caller) == nil || r.Dialed.Protocol == policy.UDP && o.reason == policy.ReasonPassed {
+		l.judge.workload(caller) == nil || r.Dialed.Protocol == policy.UDP && l.judge.allowsUDP(caller, r.Dialed) {
 		return
 	}
 	s, u := server{caller.Namespace, r.Dialed.Host, r.Dialed.Address}, use{caller, r.Dialed.Port, r.Dialed.Protocol, ""}
@@ -320,8 +320,13 @@ func (x *destinations) editWorkloads() {
 	for _, caller := range slices.Compact(callers) {
 		d := &spec.Document{Document: proto.CloneOf(x.judge.workload(caller).Document)}
 		w, accepts, udp := d.GetWorkload(), sortedSet(x.accepts[caller]), sortedSet(x.udp[caller])
+		why := ""
 		if len(w.UdpDestinations)+len(udp) > maxUDPDestinations {
-			why := fmt.Sprintf("%s sends UDP packets to more than %d destinations; list their CIDR ranges in udpDestinations", caller, maxUDPDestinations)
+			why = fmt.Sprintf("%s sends UDP packets to more than %d destinations; list their CIDR ranges in udpDestinations", caller, maxUDPDestinations)
+		} else if len(udp) > 0 && w.OtherDestinations != "refuse" { // the field is invalid until then
+			why = fmt.Sprintf(`%s sends UDP packets; when you set "otherDestinations: refuse", also set udpDestinations: ["%s"]`, caller, strings.Join(udp, `", "`))
+		}
+		if why != "" {
 			x.skipped, udp = append(x.skipped, Skipped{Destination: udp[0], Why: why}), nil
 		}
 		c := Change{Documents: []*spec.Document{d}}
@@ -415,10 +420,10 @@ func (j *Judge) workload(ref spec.Ref) *spec.Document {
 	return j.workloads[ref]
 }
 
-// allowsUDP reports whether a Workload explicitly allows UDP packets to a destination.
+// allowsUDP reports whether a Workload refuses other destinations, but allows UDP packets to the given one.
 func (j *Judge) allowsUDP(caller spec.Ref, d policy.Dial) bool {
-	doc := j.workload(caller)
-	return doc != nil && (doc.GetWorkload().GetOtherUdp() == "pass" || slices.ContainsFunc(doc.GetWorkload().GetUdpDestinations(), func(entry string) bool {
+	w, found := j.ix.Workload(caller)
+	return found && w.Intercept.RefuseOthers && (!j.ix.RefusesUDP(w) || slices.ContainsFunc(w.UDPDestinations, func(entry string) bool {
 		addresses, port, ok := names.RangeAndPort(entry)
 		return ok && uint32(port) == d.Port && addresses.Contains(d.Address)
 	}))

@@ -137,6 +137,19 @@ func TestSkippedDestinations(t *testing.T) {
 	}
 }
 
+// TestPassedUDP checks that a warning names the UDP packets that refusing other destinations would stop.
+func TestPassedUDP(t *testing.T) {
+	calls := []string{"app udp 192.0.2.9:8125", "app udp [2001:db8::1]:123"}
+	s := suggestFor(outbound(t, passing), learn.Options{}, traffic.Allowed, calls...)
+	if len(s.Changes) > 0 || len(s.Skipped) != 1 || !strings.Contains(s.Skipped[0].Why, `udpDestinations: ["192.0.2.9:8125", "[2001:db8::1]:123"]`) {
+		t.Errorf("got %+v and skipped %+v", s.Changes, s.Skipped)
+	}
+	s = suggestFor(outbound(t, "{intercept: all, otherDestinations: refuse, otherUDP: pass}"), learn.Options{Passed: true}, traffic.Allowed, calls...)
+	if len(s.Changes)+len(s.Skipped) > 0 {
+		t.Errorf("with otherUDP: pass, got %+v and skipped %+v", s.Changes, s.Skipped)
+	}
+}
+
 // TestDestinationOptions checks that a suggestion adds access only if an option asks for it.
 func TestDestinationOptions(t *testing.T) {
 	for _, tt := range []struct {

@@ -136,10 +136,10 @@ func (m *Monitor) Report(ctx context.Context, send Sender) error {
 	return g.Wait()
 }
 
-// WatchUDP adds the destinations of refused UDP packets to the reports, until ctx is canceled. The refused function
-// lists the recent destinations.
-func (m *Monitor) WatchUDP(ctx context.Context, refused func() []netip.AddrPort) error {
-	return m.egressCounts.watchUDP(ctx, refused)
+// WatchUnproxied adds the traffic that Envoy does not see to the reports, until ctx is canceled. The function lists the
+// recent UDP packets and failed connects.
+func (m *Monitor) WatchUnproxied(ctx context.Context, list func() []xds.Outgoing) error {
+	return m.egressCounts.watchUnproxied(ctx, list)
 }
 
 // LatestFailure returns Envoy's most recent failure to connect to an external service that the query selects, or nil.

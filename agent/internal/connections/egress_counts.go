@@ -2,6 +2,7 @@ package connections
 
 import (
 	"context"
+	"iter"
 	"maps"
 	"net/netip"
 	"sync"
@@ -18,8 +19,8 @@ import (
 // Each report needs a connection to a server, and many workloads call other destinations all the time.
 const routineInterval = 30 * time.Second
 
-// udpInterval is how often the agent reads the destinations of refused UDP packets from its rules.
-const udpInterval = 2 * time.Second
+// unproxiedInterval is how often the agent lists the traffic that Envoy does not see.
+const unproxiedInterval = 2 * time.Second
 
 // egressCounts counts the calls that leave the mesh or try to, and reports the counts to the servers. Denied calls and
 // new destinations are reported within about one reportInterval.
@@ -48,24 +49,45 @@ func (c *egressCounts) record(e *accesslogdatav3.TCPAccessLogEntry) bool {
 	return count > 0
 }
 
-// watchUDP counts the destinations of refused UDP packets until ctx is canceled. The rules list a destination for a
+// watchUnproxied counts the traffic that Envoy does not see, until ctx is canceled. The rules list a destination for a
 // while and do not count packets, so a destination counts at most once in each intercept.RefusedTime.
-func (c *egressCounts) watchUDP(ctx context.Context, refused func() []netip.AddrPort) error {
-	counted := map[netip.AddrPort]time.Time{}
-	for wait.Sleep(ctx, udpInterval) == nil {
-		for _, to := range refused() {
-			if at, known := counted[to]; !known || time.Since(at) > intercept.RefusedTime {
-				counted[to] = time.Now()
-				c.refusedUDP(to)
+func (c *egressCounts) watchUnproxied(ctx context.Context, list func() []xds.Outgoing) error {
+	counted := map[xds.Outgoing]time.Time{}
+	for wait.Sleep(ctx, unproxiedInterval) == nil {
+		var fresh []xds.Outgoing
+		for _, o := range list() {
+			if at, known := counted[o]; !known || time.Since(at) > intercept.RefusedTime {
+				counted[o], fresh = time.Now(), append(fresh, o)
 			}
 		}
-		maps.DeleteFunc(counted, func(_ netip.AddrPort, at time.Time) bool { return time.Since(at) > 2*intercept.RefusedTime })
+		c.addUnproxied(fresh...)
+		maps.DeleteFunc(counted, func(_ xds.Outgoing, at time.Time) bool { return time.Since(at) > 2*intercept.RefusedTime })
 	}
 	return ctx.Err()
 }
 
-func (c *egressCounts) refusedUDP(to netip.AddrPort) {
-	c.add(xds.Outgoing{Verdict: xds.VerdictRefused, Address: to.Addr().Unmap(), Port: to.Port(), Protocol: xds.DialedUDP}, 1)
+// addUnproxied counts UDP packets and failed connects. It omits a connect if Envoy has reported the same port of the server,
+// perhaps at another address, because Envoy also knows the protocol.
+func (c *egressCounts) addUnproxied(all ...xds.Outgoing) {
+	if len(all) == 0 {
+		return
+	}
+	servers := map[xds.Outgoing]bool{}
+	c.mu.Lock()
+	for _, calls := range []iter.Seq[xds.Outgoing]{maps.Keys(c.reported), maps.Keys(c.counts.All())} {
+		for o := range calls {
+			if o.Protocol == xds.DialedTLS || o.Protocol == xds.DialedHTTP {
+				servers[xds.Outgoing{Host: o.Host, Address: o.Address, Port: o.Port}] = true
+			}
+		}
+	}
+	c.mu.Unlock()
+	for _, o := range all {
+		known := servers[xds.Outgoing{Host: xds.ParseDialed(c.nameOf(o.Address)).Host, Port: o.Port}] || servers[xds.Outgoing{Address: o.Address, Port: o.Port}]
+		if o.Protocol == xds.DialedUDP || !known {
+			c.add(o, 1)
+		}
+	}
 }
 
 func (c *egressCounts) add(o xds.Outgoing, count uint32) {

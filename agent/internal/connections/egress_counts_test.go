@@ -19,7 +19,8 @@ func TestOutgoingCalls(t *testing.T) {
 	for _, o := range []xds.Outgoing{passed(one, xds.DialedTCP), passed(two, xds.DialedTCP), passed(one, xds.DialedTLS)} {
 		c.record(o.Entry(1))
 	}
-	c.refusedUDP(netip.AddrPortFrom(one, 123))
+	refusedUDP := xds.Outgoing{Verdict: xds.VerdictRefused, Address: one, Port: 123, Protocol: xds.DialedUDP}
+	c.addUnproxied(refusedUDP, passed(one, xds.DialedTCP)) // the failed connect adds nothing to the TLS call
 	got := map[xds.Outgoing]uint32{}
 	for _, e := range c.take() {
 		o, count := xds.ReadOutgoing(e.CommonProperties)
@@ -37,7 +38,7 @@ func TestOutgoingCalls(t *testing.T) {
 	if c.record(passed(two, xds.DialedTCP).Entry(1)); len(c.urgent) > 0 {
 		t.Error("a passed call to a known destination is urgent")
 	}
-	if c.refusedUDP(netip.AddrPortFrom(one, 123)); len(c.urgent) == 0 {
+	if c.addUnproxied(refusedUDP); len(c.urgent) == 0 {
 		t.Error("a denial is not urgent")
 	}
 }

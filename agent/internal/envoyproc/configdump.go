@@ -97,7 +97,8 @@ func (c *Admin) listeners(ctx context.Context) (active, warming map[string]strin
 
 // The versions method reads one resource of Envoy's configuration dump, such as "dynamic_active_clusters",
 // and returns a map from each element's name to its version. Each element stores its name in a nested JSON
-// object, and the field parameter is the key of that object, such as "cluster".
+// object, and the field parameter is the key of that object, such as "cluster". It omits the clusters that do not come from
+// the servers.
 func (c *Admin) versions(ctx context.Context, resource, field string) (map[string]string, error) {
 	var dump struct {
 		Configs []map[string]json.RawMessage `json:"configs"`
@@ -112,7 +113,9 @@ func (c *Admin) versions(ctx context.Context, resource, field string) (map[strin
 		if err := errors.Join(json.Unmarshal(config["version_info"], &version), json.Unmarshal(config[field], &element)); err != nil {
 			return nil, fmt.Errorf("%s: %w", resource, err)
 		}
-		out[element.Name] = version
+		if !xds.IsSourceCluster(element.Name) {
+			out[element.Name] = version
+		}
 	}
 	return out, nil
 }

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"sync"
 
+	clusterservicev3 "github.com/envoyproxy/go-control-plane/envoy/service/cluster/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/service/endpoint/v3"
 	extensionv3 "github.com/envoyproxy/go-control-plane/envoy/service/extension/v3"
@@ -23,8 +24,8 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// DialServer serves the resources that tell Envoy which address to dial (see xds.Dial), and which host an
-// application has dialed (see xds.DialedNames).
+// DialServer serves the resources that tell Envoy which address to dial (see xds.Dial), which host an
+// application has dialed (see xds.DialedNames), and which source address a passed call must keep (see xds.WithSources).
 type DialServer struct {
 	extensionv3.UnimplementedExtensionConfigDiscoveryServiceServer
 	endpointv3.UnimplementedEndpointDiscoveryServiceServer
@@ -41,6 +42,7 @@ func NewDialServer(apps *AppTracker, external *ExternalHosts) *DialServer {
 func (s *DialServer) Register(server *grpc.Server) {
 	extensionv3.RegisterExtensionConfigDiscoveryServiceServer(server, s)
 	endpointv3.RegisterEndpointDiscoveryServiceServer(server, s)
+	clusterservicev3.RegisterClusterDiscoveryServiceServer(server, sourceClusters{})
 }
 
 // DeltaExtensionConfigs serves xds.DialedNames.
@@ -148,7 +150,8 @@ type dialedNames struct {
 
 	mu      sync.Mutex
 	hosts   []xds.DialedName
-	latest  uint64                  // the version of hosts
+	sources []netip.Addr            // see xds.WithSources
+	latest  uint64                  // the version of hosts and sources
 	streams map[namesStream]*uint64 // the last version to which Envoy has responded on each open stream
 }
 
@@ -173,6 +176,16 @@ func (d *dialedNames) set(hosts []xds.DialedName) {
 	d.edit(func() {
 		if !slices.Equal(hosts, d.hosts) {
 			d.hosts = hosts
+			d.latest++
+		}
+	})
+}
+
+// setSources replaces the source addresses that passed calls keep.
+func (d *dialedNames) setSources(sources []netip.Addr) {
+	d.edit(func() {
+		if !slices.Equal(sources, d.sources) {
+			d.sources = sources
 			d.latest++
 		}
 	})
@@ -228,10 +241,10 @@ func (d *dialedNames) serve(stream namesStream) error {
 	for {
 		changed := d.changed.Next()
 		d.mu.Lock()
-		hosts, version := d.hosts, d.latest
+		hosts, sources, version := d.hosts, d.sources, d.latest
 		d.mu.Unlock()
 		if version != *acknowledged {
-			if err := d.send(stream, hosts, strconv.FormatUint(version, 10)); err != nil {
+			if err := d.send(stream, xds.WithSources(xds.DialedNames(hosts), sources), strconv.FormatUint(version, 10)); err != nil {
 				return err
 			}
 			d.edit(func() { *acknowledged = version })
@@ -242,8 +255,7 @@ func (d *dialedNames) serve(stream namesStream) error {
 }
 
 // send sends one version and waits for Envoy's response.
-func (d *dialedNames) send(stream namesStream, hosts []xds.DialedName, nonce string) error {
-	r := xds.DialedNames(hosts)
+func (d *dialedNames) send(stream namesStream, r *xds.Resource, nonce string) error {
 	err := stream.Send(&discoveryv3.DeltaDiscoveryResponse{
 		TypeUrl: r.Type, Nonce: nonce, Resources: []*discoveryv3.Resource{{Name: xds.DialedNamesName, Version: r.Version, Resource: r.Any()}},
 	})

@@ -62,6 +62,7 @@ type Interceptor struct {
 	dir         *datadir.Disk                     // stores the rules for the next boot
 	log         *slog.Logger
 
+	unanswered       lasting // see Unproxied
 	checker          *connectChecker
 	applications     *Applications
 	excepted, closed atomic.Pointer[[]exceptedPort] // closed has those of the excepted ports that have no listener
@@ -202,6 +203,7 @@ func (i *Interceptor) update(ctx context.Context) error {
 		i.becomeReady.Do(func() { close(i.ready) })
 		return nil
 	}
+	i.external.dialed.setSources(i.further.sources())
 	routes := i.accepted.Resource(xds.RouteType, xds.OutboundHTTP)
 	if routes != nil {
 		if err := errors.Join(i.readRoutes(routes), i.readPeers()); err != nil {
@@ -314,9 +316,6 @@ func (i *Interceptor) Failed() bool { return i.failed.Load() }
 
 // Damaged reports whether another program has changed the rules, and they have not been restored yet.
 func (i *Interceptor) Damaged() bool { return i.table.Damaged() }
-
-// RefusedUDP returns the destinations of the UDP packets that the rules have refused recently.
-func (i *Interceptor) RefusedUDP() []netip.AddrPort { return i.table.RefusedUDP() }
 
 // Redirects reports whether the loaded rules redirect inbound connections on a port to Envoy.
 func (i *Interceptor) Redirects(port uint16) bool {

@@ -22,7 +22,7 @@ func (i *Interceptor) rules(to *xds.Intercepted) intercept.Rules {
 	r.Virtual, r.Isolation, r.DNS = to.Virtual, i.isolation(to), i.resolver.rules()
 	i.setTargets(&r, to)
 	r.EnvoyLifeline = i.envoyLifeline()
-	r.Datagrams = datagrams(to)
+	r.Datagrams, r.RecordsUDP, r.Probes = datagrams(to), to.All && to.Sorts, probes(to)
 	r.Excepted, r.NotListening = i.exceptedPorts(to), i.closedPorts()
 	if to.Calls {
 		r.Checked = i.checker.destinations()
@@ -110,6 +110,20 @@ func datagrams(to *xds.Intercepted) *intercept.Datagrams {
 	out := &intercept.Datagrams{}
 	for _, d := range to.UDPDestinations {
 		out.Allowed = append(out.Allowed, intercept.Range(d))
+	}
+	return out
+}
+
+// probes returns the settings that let passed connections keep their connect errors, or nil if no connection is passed.
+func probes(to *xds.Intercepted) *intercept.Probes {
+	if !to.All || to.Refuse {
+		return nil
+	}
+	out := &intercept.Probes{}
+	for _, s := range to.External {
+		if s.Granted && s.Indirect && len(s.Hosts) > 0 { // an SNI or a Host can select the service at any address
+			out.SkippedPorts = append(out.SkippedPorts, s.Ports...)
+		}
 	}
 	return out
 }

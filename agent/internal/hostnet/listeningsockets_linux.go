@@ -76,18 +76,41 @@ func acceptQueues() map[netip.AddrPort]uint32 {
 	return out
 }
 
+// udpPeers returns the addresses on other hosts to which UDP sockets are connected, except for one Unix user's sockets.
+func udpPeers(except uint32) (peers []netip.AddrPort) {
+	const connected, uidAt = 1, 64 // TCP_ESTABLISHED, and the offset of idiag_uid
+	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
+		responses, _ := dumpSockets(socketRequest(family, unix.IPPROTO_UDP, 1<<connected)) // without sock_diag, no socket is known
+		for _, r := range responses {
+			peer := socketEnd(r, 1)
+			if binary.NativeEndian.Uint32(r[uidAt:]) != except && !peer.Addr().IsLoopback() && peer.Addr() != localAddress(r).Addr() {
+				peers = append(peers, peer)
+			}
+		}
+	}
+	return peers
+}
+
 // dumpListening returns an inet_diag_msg for each listening TCP socket of one address family (see linux/inet_diag.h).
 func dumpListening(family byte) ([][]byte, error) {
-	const listening, requestSize = 10, 56 // TCP_LISTEN, and the size of an inet_diag_req_v2
-	request := make([]byte, requestSize)
-	request[0], request[1] = family, unix.IPPROTO_TCP
-	binary.NativeEndian.PutUint32(request[4:], 1<<listening)
-	return dumpSockets(request)
+	const listening = 10 // TCP_LISTEN
+	return dumpSockets(socketRequest(family, unix.IPPROTO_TCP, 1<<listening))
+}
+
+// socketRequest returns an inet_diag_req_v2 for the sockets in a set of states.
+func socketRequest(family, protocol byte, states uint32) []byte {
+	request := make([]byte, 56)
+	request[0], request[1] = family, protocol
+	binary.NativeEndian.PutUint32(request[4:], states)
+	return request
 }
 
 // localAddress returns the local address in an inet_diag_msg.
-func localAddress(msg []byte) netip.AddrPort {
-	const portAt, addressAt = 4, 8
+func localAddress(msg []byte) netip.AddrPort { return socketEnd(msg, 0) }
+
+// socketEnd returns one end of the socket in an inet_diag_msg. The position is 0 for the local end and 1 for the peer.
+func socketEnd(msg []byte, position int) netip.AddrPort {
+	portAt, addressAt := 4+2*position, 8+16*position
 	address := netip.AddrFrom4([4]byte(msg[addressAt:]))
 	if msg[0] == unix.AF_INET6 {
 		address = netip.AddrFrom16([16]byte(msg[addressAt:])).Unmap()

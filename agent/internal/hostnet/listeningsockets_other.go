@@ -19,3 +19,5 @@ func callerDialer() *net.Dialer { return &net.Dialer{} }
 func originalDestination(*net.TCPConn) (netip.AddrPort, error) {
 	return netip.AddrPort{}, errors.ErrUnsupported
 }
+
+func udpPeers(uint32) []netip.AddrPort { return nil }

@@ -49,7 +49,8 @@ type connectionID struct {
 	timer       byte
 }
 
-// LostHosts ends Envoy's connections to instances whose hosts have stopped responding.
+// LostHosts ends Envoy's connections to instances whose hosts have stopped responding, and its idle connections to other
+// such hosts.
 type LostHosts struct {
 	Accepted Accepted
 	Timeout  time.Duration
@@ -81,9 +82,9 @@ func (l *LostHosts) run(ctx context.Context, list func(details bool) ([]tcpConne
 		all, _ = list(true) // the details triple the size of the dump
 		for _, c := range l.lost(all, to) {
 			if err := l.End(ctx, c.local, c.peer); err != nil {
-				l.Logger.Warn("cannot terminate a connection to an instance that does not respond", "instance", c.peer, "error", err)
+				l.Logger.Warn("cannot terminate a connection to a host that does not respond", "instance", c.peer, "error", err)
 			} else {
-				l.Logger.Info("terminated a connection to an instance that does not respond", "instance", c.peer,
+				l.Logger.Info("terminated a connection to a host that does not respond", "instance", c.peer,
 					"silent_for", c.silence.Round(time.Second).String(), "fix", "raise lost-host-timeout if connections must survive such outages")
 			}
 		}
@@ -138,15 +139,17 @@ type callees struct {
 	dialed    map[netip.AddrPort][]netip.AddrPort // the instances behind each address that applications are known to dial
 }
 
-// awaits reports whether a connection of Envoy is waiting for an instance's answer.
-func (to callees) awaits(c tcpConnection) bool { return c.isUnanswered() && to.instances[c.peer] }
+// awaits reports whether a connection of Envoy is waiting for an instance's answer, or for any answer to a keepalive.
+func (to callees) awaits(c tcpConnection) bool {
+	return c.isUnanswered() && (to.instances[c.peer] || c.timer == keepaliveTimer)
+}
 
 // leads reports whether an application's connection to an address may have been forwarded to an instance.
 func (to callees) leads(dialed, instance netip.AddrPort) bool {
 	if instances, ok := to.dialed[dialed]; ok {
 		return slices.Contains(instances, instance)
 	}
-	return dialed == instance || !to.instances[dialed] && dialed.Port() == instance.Port()
+	return dialed == instance || to.instances[instance] && !to.instances[dialed] && dialed.Port() == instance.Port()
 }
 
 func readCallees(accepted Accepted) callees {

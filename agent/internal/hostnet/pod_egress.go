@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
@@ -31,6 +32,8 @@ type PodEgress struct {
 	announce  func(next, previous intercept.PodEgress) error
 	onRefuse  func()      // if set, called when the Workload refuses other destinations
 	applied   atomic.Bool // set once a configuration has taken effect
+	probes    podProbes
+	udpPeers  lasting // see Unproxied
 
 	mu        sync.Mutex            // guards the following fields
 	routes    *discoveryv3.Resource // the route configuration that Envoy last accepted
@@ -44,6 +47,7 @@ func NewPodEgress(pod *Pod, source Accepted, external *ExternalHosts) *PodEgress
 	return &PodEgress{
 		accepted: source, external: external, ipv6: hasIPv6Loopback() && intercept.CheckPodEgress() == nil, log: pod.log,
 		announce: intercept.PodEgress.Announce, onRefuse: pod.passthrough.stop, resolvers: pod.resolvers, confinement: pod.confinement,
+		probes: podProbes{announce: intercept.ProbeFromPod, now: time.Now},
 	}
 }
 
@@ -57,7 +61,7 @@ func (p *PodEgress) Run(ctx context.Context) error {
 			logged = err.Error()
 			p.log.Error("DNS queries, other UDP packets or IPv6 connections may leave the pod although the Workload sets otherDestinations: refuse", "error", err)
 		}
-		if wait.SleepUnless(ctx, intercept.PodAllowanceTime/6, changed) != nil {
+		if p.probes.renew(); wait.SleepUnless(ctx, intercept.PodAllowanceTime/6, changed) != nil {
 			return nil
 		}
 	}
@@ -78,6 +82,7 @@ func (p *PodEgress) update() error {
 		}
 		p.routes, p.to = routes, to
 		p.external.configure(to, nil)
+		p.probes.reset()
 		if to != nil && to.Refuse && p.onRefuse != nil {
 			p.onRefuse()
 		}

@@ -1,0 +1,207 @@
+package intercept
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Envoy accepts a connection before it dials the destination, which would hide every connect error. The rules therefore
+// let the application's first SYN go to the real destination, as a probe:
+//
+//   - A reset, an ICMP error or a timeout reaches the application as it would without the rules.
+//   - The rules give a SYN-ACK a wrong acknowledgment number. The client's kernel responds with a reset, whose sequence
+//     number the rules correct, and retransmits the SYN after two timer ticks. The reset has ended the tracked connection, so
+//     the NAT rules see that SYN, and redirect it to Envoy.
+//
+// The handshake of a probe never completes, so the server's application does not notice it. That matters for a server that
+// accepts only one connection, as in FTP, or that blocks clients after empty connections, as MySQL does.
+
+const (
+	// probingTime exceeds the longest pause between two SYNs of a connection.
+	probingTime = 130 * time.Second
+	// answeredTime is how long the connections to a destination need no probe after it has answered one.
+	answeredTime = 250 * time.Millisecond
+
+	probingSet    = "probing"    // the connections whose SYN has left as a probe
+	answeredSet   = "answered"   // the destinations that have recently answered a probe
+	unansweredSet = "unanswered" // the destinations that have not answered their last probe
+	skippedSet    = "unprobed_ports"
+	podProbedSet  = "probed" // see ProbeFromPod
+
+	// afterNAT is the priority of a prerouting chain that sees a reply with the client's own address.
+	afterNAT = -90
+)
+
+var (
+	synAck     = exactFlags("syn|ack", 0x12)
+	resetAlone = exactFlags("rst", 0x04) // the response to an unacceptable acknowledgment number
+
+	// noFastOpen excludes the SYNs that may carry data, which would reach the server twice and without the proxy.
+	noFastOpen = part{"tcp option 34 missing", join(
+		expression("exthdr", number(unix.NFTA_EXTHDR_DREG, unix.NFT_REG_1), attribute(unix.NFTA_EXTHDR_TYPE, []byte{34}),
+			number(unix.NFTA_EXTHDR_OFFSET, 0), number(unix.NFTA_EXTHDR_LEN, 1),
+			number(unix.NFTA_EXTHDR_FLAGS, unix.NFT_EXTHDR_F_PRESENT), number(unix.NFTA_EXTHDR_OP, unix.NFT_EXTHDR_OP_TCPOPT)),
+		compare(unix.NFT_CMP_EQ, []byte{0}),
+	)}
+)
+
+// exactFlags matches the TCP packets that have the given flags, and no other flag of a handshake or a close.
+func exactFlags(names string, bits byte) part {
+	return part{fmt.Sprintf("tcp flags & (fin|syn|rst|ack) == (%s)", names), join(
+		anyTCP.code, payload(unix.NFT_PAYLOAD_TRANSPORT_HEADER, 13, 1), mask([]byte{0x17}), compare(unix.NFT_CMP_EQ, []byte{bits}),
+	)}
+}
+
+// flipNumber moves a sequence or acknowledgment number as far from its value as possible. A second flip restores it.
+func flipNumber(field string, offset int) part {
+	return part{fmt.Sprintf("tcp %[1]s set tcp %[1]s ^ 0x80000000", field), join(
+		payload(unix.NFT_PAYLOAD_TRANSPORT_HEADER, offset, 4), maskAndFlip([]byte{0xff, 0xff, 0xff, 0xff}, []byte{0x80, 0, 0, 0}), storeInTCP(offset, 4),
+	)}
+}
+
+// probeKeys holds the keys of one IP family's sets. The client's packets are "sent", and the server's are "received".
+type probeKeys struct {
+	suffix                           string
+	sent, received                   part // the client's end, followed by the server's
+	sentToServer, receivedFromServer part // only the server's end
+}
+
+func (f ipFamily) probeKeys() probeKeys {
+	type end struct {
+		letter        string
+		address, port int
+	}
+	key := func(ends ...end) part {
+		p, register := part{code: f.match().code}, unix.NFT_REG32_00
+		for i, e := range ends {
+			if i > 0 {
+				p.text += " . "
+			}
+			p.text += fmt.Sprintf("%s %saddr . tcp %[2]sport", f.name, e.letter)
+			p.code = join(p.code, payloadTo(register, unix.NFT_PAYLOAD_NETWORK_HEADER, e.address, f.address.size),
+				payloadTo(register+f.address.size/4, unix.NFT_PAYLOAD_TRANSPORT_HEADER, e.port, 2))
+			register += f.address.size/4 + 1
+		}
+		return p
+	}
+	source, destination := end{"s", f.source, 0}, end{"d", f.destination, 2}
+	keys := probeKeys{"", key(source, destination), key(destination, source), key(destination), key(source)}
+	if f == family6 {
+		keys.suffix = "6"
+	}
+	return keys
+}
+
+func (k probeKeys) update(set string, key part) part {
+	return editSet("update", unix.NFT_DYNSET_OP_UPDATE, set+k.suffix, key)
+}
+
+func (k probeKeys) delete(set string, key part) part {
+	return editSet("delete", dynsetDelete, set+k.suffix, key)
+}
+
+// isProbe matches the packets that the client of a probe sends.
+func (k probeKeys) isProbe() part { return inSet(k.sent, probingSet+k.suffix) }
+
+// probeCalls returns the NAT rules that let the first SYN of the matching connections leave. A connection is redirected
+// at once if a set is full.
+func (f ipFamily) probeCalls(matches ...part) []rule {
+	k := f.probeKeys()
+	return []rule{
+		slices.Concat(matches, rule{
+			syn, noFastOpen, notInSet(k.sent, probingSet+k.suffix), notInSet(k.sentToServer, answeredSet+k.suffix),
+			k.update(unansweredSet, k.sentToServer), k.update(probingSet, k.sent), accept,
+		}),
+		slices.Concat(matches, rule{syn, k.delete(probingSet, k.sent)}),
+	}
+}
+
+// probeResults returns the sets and chains that end the probes of probeCalls. The bystanders are the local programs whose
+// connections get no probes, and the listeners are the ports to which connections are redirected.
+func probeResults(bystanders part, listeners []uint16, containers bool) (s section) {
+	var local, sent, received []rule
+	for _, listener := range slices.Compact(listeners) { // a failed probe stays in its set, and a later connection can have its ports
+		received = append(received, rule{synAck, redirectedReply, redirectedTo(listener), accept})
+	}
+	for _, f := range []ipFamily{family4, family6} {
+		k, end := f.probeKeys(), endpoint4
+		if f == family6 {
+			end = endpoint6
+		}
+		s.sets = append(s.sets,
+			set{name: probingSet + k.suffix, key: datatype{end.name + " . " + end.name, end.id<<12 | end.id, 2 * end.size}, timeout: probingTime},
+			set{name: answeredSet + k.suffix, key: end, timeout: answeredTime}, set{name: unansweredSet + k.suffix, key: end, timeout: RefusedTime})
+		local = append(local, rule{syn, bystanders, k.delete(probingSet, k.sent)})
+		sent = append(sent, rule{syn, k.isProbe(), k.update(probingSet, k.sent)}, rule{resetAlone, k.isProbe(), flipNumber("sequence", 4)})
+		answers := inSet(k.received, probingSet+k.suffix)
+		received = append(received,
+			rule{synAck, answers, flipNumber("ackseq", 8), k.delete(unansweredSet, k.receivedFromServer), k.update(answeredSet, k.receivedFromServer)},
+			rule{anyTCP, tcpFlags("rst", 0x04), k.delete(probingSet, k.received)})
+	}
+	s.chains = []chain{
+		{"Let a client's reset end its probe at the server.", "probe_resets", "filter", output, beforeTracking, append(local, sent...)},
+		{"Make a client reject the answer to its probe, and send its SYN again.", "probe_answers", "filter", prerouting, afterNAT, received},
+	}
+	if containers {
+		s.chains = append(s.chains, chain{"Treat the containers' resets in the same way.", "probe_containers", "filter", prerouting, beforeTracking, sent})
+	}
+	return s
+}
+
+// probes reports whether the rules implement Rules.Probes.
+func (r Rules) probes() bool { return r.Probes != nil && r.Other.IsValid() && !r.isDown(r.Other) }
+
+var notToSkippedPort = part{"tcp dport != @" + skippedSet, join(anyTCP.code, destinationPort, lookup(skippedSet, inverted))}
+
+// probeSection implements Rules.Probes. It must follow the sections that redirect the connections to known destinations, and
+// precede outboundSection.
+func (r Rules) probeSection() section {
+	if !r.probes() {
+		return section{}
+	}
+	var listeners []uint16
+	for _, target := range r.outboundTargets() {
+		listeners = append(listeners, target.Port())
+	}
+	s := probeResults(notByUser("users"), listeners, len(r.bridges) > 0)
+	s.sets = append(s.sets, ports(skippedSet, r.Probes.SkippedPorts))
+	s.calls = family4.probeCalls(byUser("users"), toOutside, notToSkippedPort)
+	if r.Other6 != 0 && !r.isDown(onLoopback6(r.Other6)) {
+		s.calls = append(s.calls, family6.probeCalls(byUser("users"), notToLinkLocal6, toOutside, notToSkippedPort)...)
+	}
+	return s
+}
+
+// probeSection implements ProbeFromPod. Its calls must precede the pod's redirects.
+func (p Pod) probeSection() section {
+	s := probeResults(byUser("sidecar"), []uint16{p.Outbound}, false)
+	var commands []rule
+	for _, probed := range endpoints(podProbedSet, nil) {
+		probed.timeout = PodAllowanceTime
+		s.sets = append(s.sets, probed)
+	}
+	for _, f := range []ipFamily{family4, family6} {
+		k := f.probeKeys()
+		s.calls = append(s.calls, f.probeCalls(notByUser("sidecar"), toOutside, anyTCP, inSet(k.sentToServer, podProbedSet+k.suffix))...)
+		commands = append(commands,
+			rule{byUser("sidecar"), requireProbe.match(), k.update(podProbedSet, f.udpDestination()), drop},
+			rule{byUser("sidecar"), skipProbe.match(), k.delete(podProbedSet, f.udpDestination()), drop})
+	}
+	commands = append(commands, rule{byUser("sidecar"), requireProbe.match(), drop}) // the set is full
+	s.chains = append(s.chains, chain{"Record the destinations that the sidecar wants probed.", "probe_commands", "filter", output, beforeCalls, commands})
+	return s
+}
+
+// Unanswered returns the destinations that have recently received a probe and have not accepted it, or not yet.
+func (t *Table) Unanswered() []netip.AddrPort {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.rules.probes() {
+		return nil
+	}
+	return t.listEndpoints(unansweredSet)
+}
