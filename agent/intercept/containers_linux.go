@@ -148,7 +148,7 @@ func (r Rules) containerCalls(source rule) (calls, guard []rule) {
 	}
 	if r.probes() {
 		calls = append(calls, family4.probeCalls(slices.Concat(source, outside[1:], rule{notToSkippedPort})...)...) // the keys imply IPv4
-		guard = append(guard, slices.Concat(source, rule{syn, family4.probeKeys().isProbe(), accept}))
+		guard = append(guard, slices.Concat(source, rule{syn, probeLabel.match(), accept}))
 	}
 	if r.Other.IsValid() {
 		redirect(r.Other, append(outside, syn)...)

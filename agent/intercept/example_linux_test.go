@@ -87,6 +87,19 @@ func ExampleRules_String() {
 	// 		meta skgid @proxies fib daddr type local ip6 saddr != ::1 tcp dport 8443 tcp flags & (fin|syn|rst|ack) == syn dnat to :21443
 	// 	}
 	//
+	// 	# Drop the answer to a probe that no table has recognized.
+	// 	chain guard_probes {
+	// 		type filter hook input priority 111; policy accept;
+	// 		tcp flags & (fin|syn|rst|ack) == (syn|ack) ct label 122 accept
+	// 		tcp flags & (fin|syn|rst|ack) == (syn|ack) ct label 121 drop
+	// 	}
+	//
+	// 	# End the pending probes.
+	// 	chain end_probes {
+	// 		type filter hook output priority 0; policy accept;
+	// 		meta skuid @users tcp flags & (fin|syn|rst|ack) == syn ct label 121 reject with tcp reset
+	// 	}
+	//
 	// 	# Redirect inbound connections from other hosts to Envoy.
 	// 	chain callers {
 	// 		type nat hook prerouting priority -101; policy accept;

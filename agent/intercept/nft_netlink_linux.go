@@ -42,6 +42,7 @@ type Table struct {
 	// The readOnlyPackets field is true if the kernel does not let rules rewrite packet headers, as in a user
 	// namespace. The table then ignores Rules.FirewallPorts and Rules.Probes.
 	readOnlyPackets bool
+	lacksLabels     bool             // the kernel has no connection tracking labels, so the table ignores Rules.Probes
 	passedUDP       []netip.AddrPort // the destinations that replaced tables had recorded; see PassedUDP
 }
 
@@ -155,9 +156,7 @@ func (t *Table) replace(r Rules, dryRun bool) error {
 		if t.readOnlyPackets {
 			r.FirewallPorts = nil
 		}
-		if t.readOnlyPackets || !hurriesSYNs() {
-			r.Probes = nil
-		}
+		r.cannotProbe = t.readOnlyPackets || t.lacksLabels || !hurriesSYNs()
 		next := r.table()
 		next.comment = t.owner.comment(t.seq)
 		read, err := t.kernel.generation()
@@ -195,6 +194,9 @@ func (t *Table) replace(r Rules, dryRun bool) error {
 			t.log.Info("this kernel does not let rules rewrite packets, so passed connections lose their connect errors, " +
 				"and a firewall sees Envoy's internal ports; " +
 				"if inbound connections time out, add a firewall rule that accepts \"ct status dnat\"")
+		case errors.Is(err, unix.EOPNOTSUPP) && !r.cannotProbe && r.Other.IsValid():
+			t.lacksLabels = true
+			t.log.Info("passed connections lose their connect errors, because the kernel lacks an nftables feature", "error", err)
 		default:
 			return fmt.Errorf("load the interception rules for %s: %w", r.Workload, err)
 		}

@@ -19,22 +19,53 @@ import (
 //
 // The handshake of a probe never completes, so the server's application does not notice it. That matters for a server that
 // accepts only one connection, as in FTP, or that blocks clients after empty connections, as MySQL does.
+//
+// Replacing a table empties its sets. A connection tracking label therefore marks each probe too, and the rules drop an answer
+// that no table has recognized. The client's next SYN then starts over.
 
 const (
-	// probingTime exceeds the longest pause between two SYNs of a connection.
-	probingTime = 130 * time.Second
+	// probingTime is how long the rules wait for the answer to one SYN.
+	probingTime = 10 * time.Second
+	// acceptedTime exceeds the longest pause between two SYNs of a connection.
+	acceptedTime = 130 * time.Second
 	// answeredTime is how long the connections to a destination need no probe after it has answered one.
 	answeredTime = 250 * time.Millisecond
 
 	probingSet    = "probing"    // the connections whose SYN has left as a probe
+	acceptedSet   = "accepted"   // the connections whose probe has got a SYN-ACK
 	answeredSet   = "answered"   // the destinations that have recently answered a probe
 	unansweredSet = "unanswered" // the destinations that have not answered their last probe
 	skippedSet    = "unprobed_ports"
 	podProbedSet  = "probed" // see ProbeFromPod
 
-	// afterNAT is the priority of a prerouting chain that sees a reply with the client's own address.
-	afterNAT = -90
+	// afterNAT is the priority of the input and postrouting chains that see a reply with the addresses that the client uses.
+	afterNAT = 110
 )
+
+// A label is one of the 128 connection tracking labels. Rules can set a label, but cannot clear it.
+type label int
+
+const (
+	probeLabel   label = 121
+	handledLabel label = 122 // the answer to the probe may reach the client
+)
+
+func (l label) bits() []byte {
+	bits := make([]byte, 16)
+	bits[l/8] = 1 << (l % 8)
+	return bits
+}
+
+func (l label) match() part {
+	return part{fmt.Sprint("ct label ", int(l)), join(conntrack(unix.NFT_CT_LABELS), mask(l.bits()), compare(unix.NFT_CMP_NEQ, make([]byte, 16)))}
+}
+
+func (l label) set() part {
+	return part{fmt.Sprint("ct label set ", int(l)), join(
+		expression("immediate", number(unix.NFTA_IMMEDIATE_DREG, unix.NFT_REG_1), value(unix.NFTA_IMMEDIATE_DATA, l.bits())),
+		expression("ct", number(unix.NFTA_CT_SREG, unix.NFT_REG_1), number(unix.NFTA_CT_KEY, unix.NFT_CT_LABELS)),
+	)}
+}
 
 var (
 	synAck     = exactFlags("syn|ack", 0x12)
@@ -104,71 +135,97 @@ func (k probeKeys) delete(set string, key part) part {
 	return editSet("delete", dynsetDelete, set+k.suffix, key)
 }
 
-// isProbe matches the packets that the client of a probe sends.
-func (k probeKeys) isProbe() part { return inSet(k.sent, probingSet+k.suffix) }
-
-// probeCalls returns the NAT rules that let the first SYN of the matching connections leave. A connection is redirected
+// probeCalls returns the NAT rules that let the matching SYNs leave until one gets an answer. A connection is redirected
 // at once if a set is full.
 func (f ipFamily) probeCalls(matches ...part) []rule {
 	k := f.probeKeys()
 	return []rule{
 		slices.Concat(matches, rule{
-			syn, noFastOpen, notInSet(k.sent, probingSet+k.suffix), notInSet(k.sentToServer, answeredSet+k.suffix),
-			k.update(unansweredSet, k.sentToServer), k.update(probingSet, k.sent), accept,
+			syn, noFastOpen, notInSet(k.sent, acceptedSet+k.suffix), notInSet(k.sentToServer, answeredSet+k.suffix),
+			k.update(unansweredSet, k.sentToServer), k.update(probingSet, k.sent), probeLabel.set(), accept,
 		}),
-		slices.Concat(matches, rule{syn, k.delete(probingSet, k.sent)}),
+		slices.Concat(matches, rule{syn, k.delete(probingSet, k.sent), k.delete(acceptedSet, k.sent)}),
 	}
 }
 
-// probeResults returns the sets and chains that end the probes of probeCalls. The bystanders are the local programs whose
-// connections get no probes, and the listeners are the ports to which connections are redirected.
-func probeResults(bystanders part, listeners []uint16, containers bool) (s section) {
-	var local, sent, received []rule
+// probeResults returns the sets and chains that end the probes of probeCalls. The first two parameters divide the local
+// programs, the listeners are the ports to which connections are redirected, and containers has a match for each source.
+func probeResults(application, bystanders part, listeners []uint16, containers []rule) (s section) {
+	var resets, syns, forwardedSYNs, answers []rule
 	for _, listener := range slices.Compact(listeners) { // a failed probe stays in its set, and a later connection can have its ports
-		received = append(received, rule{synAck, redirectedReply, redirectedTo(listener), accept})
+		answers = append(answers, rule{synAck, redirectedReply, redirectedTo(listener), accept})
 	}
+	syns = []rule{{syn, bystanders, probeLabel.match(), handledLabel.set()}} // the connection has inherited a failed probe's entry
 	for _, f := range []ipFamily{family4, family6} {
 		k, end := f.probeKeys(), endpoint4
 		if f == family6 {
 			end = endpoint6
 		}
+		both := datatype{end.name + " . " + end.name, end.id<<12 | end.id, 2 * end.size}
 		s.sets = append(s.sets,
-			set{name: probingSet + k.suffix, key: datatype{end.name + " . " + end.name, end.id<<12 | end.id, 2 * end.size}, timeout: probingTime},
+			set{name: probingSet + k.suffix, key: both, timeout: probingTime}, set{name: acceptedSet + k.suffix, key: both, timeout: acceptedTime},
 			set{name: answeredSet + k.suffix, key: end, timeout: answeredTime}, set{name: unansweredSet + k.suffix, key: end, timeout: RefusedTime})
-		local = append(local, rule{syn, bystanders, k.delete(probingSet, k.sent)})
-		sent = append(sent, rule{syn, k.isProbe(), k.update(probingSet, k.sent)}, rule{resetAlone, k.isProbe(), flipNumber("sequence", 4)})
-		answers := inSet(k.received, probingSet+k.suffix)
-		received = append(received,
-			rule{synAck, answers, flipNumber("ackseq", 8), k.delete(unansweredSet, k.receivedFromServer), k.update(answeredSet, k.receivedFromServer)},
-			rule{anyTCP, tcpFlags("rst", 0x04), k.delete(probingSet, k.received)})
+		retransmitted := rule{syn, probeLabel.match(), k.update(probingSet, k.sent)}
+		syns = append(syns, append(rule{application}, retransmitted...), rule{bystanders, syn, k.delete(probingSet, k.sent)})
+		for _, source := range containers {
+			if f == family4 {
+				forwardedSYNs = append(forwardedSYNs, slices.Concat(source, retransmitted))
+			}
+		}
+		resets = append(resets, rule{resetAlone, inSet(k.sent, acceptedSet+k.suffix), flipNumber("sequence", 4)})
+		answers = append(answers, rule{
+			synAck, inSet(k.received, probingSet+k.suffix), flipNumber("ackseq", 8), handledLabel.set(),
+			k.update(acceptedSet, k.received), k.delete(unansweredSet, k.receivedFromServer), k.update(answeredSet, k.receivedFromServer),
+		})
 	}
-	s.chains = []chain{
-		{"Let a client's reset end its probe at the server.", "probe_resets", "filter", output, beforeTracking, append(local, sent...)},
-		{"Make a client reject the answer to its probe, and send its SYN again.", "probe_answers", "filter", prerouting, afterNAT, received},
+	chains := func(suffix string, sending, receiving hook, syns []rule) []chain {
+		return []chain{
+			{"Let a client's reset end its probe at the server.", "probe_resets" + suffix, "filter", sending, beforeTracking, resets},
+			{"Keep waiting for the answer to a retransmitted probe.", "probe_again" + suffix, "filter", sending, beforeNAT, syns},
+			{"Make a client reject the answer to its probe, and send its SYN again.", "probe_answers" + suffix, "filter", receiving, afterNAT, answers},
+		}
 	}
-	if containers {
-		s.chains = append(s.chains, chain{"Treat the containers' resets in the same way.", "probe_containers", "filter", prerouting, beforeTracking, sent})
+	if s.chains = chains("", output, input, syns); len(containers) > 0 {
+		s.chains = append(s.chains, chains("_containers", prerouting, postrouting, forwardedSYNs)...)
 	}
 	return s
 }
 
+// probeGuards returns the chains that keep the probes of an earlier table from becoming connections.
+func (r Rules) probeGuards() []chain {
+	const comment = "Drop the answer to a probe that no table has recognized."
+	unrecognized := []rule{{synAck, handledLabel.match(), accept}, {synAck, probeLabel.match(), drop}}
+	chains := []chain{{comment, "guard_probes", "filter", input, afterNAT + 1, unrecognized}}
+	if len(r.bridges) > 0 {
+		chains = append(chains, chain{comment, "guard_probes_containers", "filter", postrouting, afterNAT + 1, unrecognized})
+	}
+	if !r.probes() {
+		chains = append(chains, chain{"End the pending probes.", "end_probes", "filter", output, 0, []rule{{byUser("users"), syn, probeLabel.match(), reset}}})
+	}
+	return chains
+}
+
 // probes reports whether the rules implement Rules.Probes.
-func (r Rules) probes() bool { return r.Probes != nil && r.Other.IsValid() && !r.isDown(r.Other) }
+func (r Rules) probes() bool {
+	return r.Probes != nil && !r.cannotProbe && r.Other.IsValid() && !r.isDown(r.Other)
+}
 
 var notToSkippedPort = part{"tcp dport != @" + skippedSet, join(anyTCP.code, destinationPort, lookup(skippedSet, inverted))}
 
 // probeSection implements Rules.Probes. It must follow the sections that redirect the connections to known destinations, and
 // precede outboundSection.
 func (r Rules) probeSection() section {
-	if !r.probes() {
+	if r.cannotProbe || !r.Other.IsValid() {
 		return section{}
+	} else if !r.probes() {
+		return section{chains: r.probeGuards()}
 	}
 	var listeners []uint16
 	for _, target := range r.outboundTargets() {
 		listeners = append(listeners, target.Port())
 	}
-	s := probeResults(notByUser("users"), listeners, len(r.bridges) > 0)
-	s.sets = append(s.sets, ports(skippedSet, r.Probes.SkippedPorts))
+	s := probeResults(byUser("users"), notByUser("users"), listeners, r.containerSources())
+	s.sets, s.chains = append(s.sets, ports(skippedSet, r.Probes.SkippedPorts)), append(s.chains, r.probeGuards()...)
 	s.calls = family4.probeCalls(byUser("users"), toOutside, notToSkippedPort)
 	if r.Other6 != 0 && !r.isDown(onLoopback6(r.Other6)) {
 		s.calls = append(s.calls, family6.probeCalls(byUser("users"), notToLinkLocal6, toOutside, notToSkippedPort)...)
@@ -178,7 +235,7 @@ func (r Rules) probeSection() section {
 
 // probeSection implements ProbeFromPod. Its calls must precede the pod's redirects.
 func (p Pod) probeSection() section {
-	s := probeResults(byUser("sidecar"), []uint16{p.Outbound}, false)
+	s := probeResults(notByUser("sidecar"), byUser("sidecar"), []uint16{p.Outbound}, nil)
 	var commands []rule
 	for _, probed := range endpoints(podProbedSet, nil) {
 		probed.timeout = PodAllowanceTime

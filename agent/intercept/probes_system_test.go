@@ -103,6 +103,39 @@ func TestProbes(t *testing.T) {
 		return err
 	})
 
+	// Other programs' rules treat a probe like any connection.
+	nft(t, "table inet firewall { chain calls { type nat hook output priority -100; tcp dport 9105 dnat to :9100; }; "+
+		"chain out { tcp dport 9106 drop; }; }")
+	n.host.expect(t, web, near+":9105", "proxy")
+	n.host.as(web, func() {
+		if _, err := net.DialTimeout("tcp", near+":9106", 1200*time.Millisecond); !os.IsTimeout(err) { // after a retransmission
+			t.Errorf("connect to a port that the host's firewall drops: got %v, want a timeout", err)
+		}
+	})
+
+	// A pending probe becomes no direct connection if the table is replaced.
+	refusing := rules
+	refusing.Probes = nil
+	for port, next := range map[string]struct {
+		rules Rules
+		want  string
+	}{"9107": {rules, "proxy"}, "9108": {refusing, "refused"}} {
+		apply(t, table, rules)
+		n.near.serve(t, ":"+port, "near")
+		n.near.must(t, 0, func() error { return run("", "nft", "add rule inet firewall in tcp dport "+port+" drop") })
+		client, got := newHost(false), make(chan string)
+		go func() {
+			_, name := client.dial(t, web, "", near+":"+port)
+			got <- name
+		}()
+		until(t, "the probe has left", func() bool { return slices.Contains(table.Unanswered(), netip.MustParseAddrPort(near+":"+port)) })
+		apply(t, table, next.rules)
+		n.near.must(t, 0, func() error { return run("", "nft", "flush table inet firewall") })
+		if name := <-got; name != next.want {
+			t.Errorf("a probe to port %s: got %s, want %s", port, name, next.want)
+		}
+	}
+
 	apply(t, table, rules.WithoutEnvoy())
 	n.host.expect(t, web, near+":9100", "refused")
 }

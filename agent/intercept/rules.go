@@ -141,9 +141,10 @@ type Rules struct {
 	checks       *ConnectChecks
 
 	// A Table fills in the following fields from the state of the host.
-	bridges  []bridge // the interfaces that Containers selects
-	opened   []string // the bridges on which the Table enables route_localnet
-	rejected []Flow   // see Table.Reject
+	bridges     []bridge // the interfaces that Containers selects
+	opened      []string // the bridges on which the Table enables route_localnet
+	rejected    []Flow   // see Table.Reject
+	cannotProbe bool     // the kernel lacks a feature that Probes needs
 
 	lifeline *lifeline // nil unless Table.EndWithProcess was called
 }

@@ -76,14 +76,15 @@ func acceptQueues() map[netip.AddrPort]uint32 {
 	return out
 }
 
-// udpPeers returns the addresses on other hosts to which UDP sockets are connected, except for one Unix user's sockets.
+// udpPeers returns the addresses on other hosts to which UDP clients are connected, except for one Unix user's sockets.
+// A socket with a port below the ephemeral range is likely to belong to a server.
 func udpPeers(except uint32) (peers []netip.AddrPort) {
-	const connected, uidAt = 1, 64 // TCP_ESTABLISHED, and the offset of idiag_uid
+	const connected, uidAt, firstEphemeral = 1, 64, 32768 // TCP_ESTABLISHED, the offset of idiag_uid, and the default of Linux
 	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
 		responses, _ := dumpSockets(socketRequest(family, unix.IPPROTO_UDP, 1<<connected)) // without sock_diag, no socket is known
 		for _, r := range responses {
-			peer := socketEnd(r, 1)
-			if binary.NativeEndian.Uint32(r[uidAt:]) != except && !peer.Addr().IsLoopback() && peer.Addr() != localAddress(r).Addr() {
+			local, peer := socketEnd(r, 0), socketEnd(r, 1)
+			if binary.NativeEndian.Uint32(r[uidAt:]) != except && local.Port() >= firstEphemeral && !peer.Addr().IsLoopback() && peer.Addr() != local.Addr() {
 				peers = append(peers, peer)
 			}
 		}

@@ -33,7 +33,14 @@ type podProbes struct {
 
 // NotePassed receives the entries of Envoy's xds.EgressLog.
 func (p *PodEgress) NotePassed(o xds.Outgoing) {
-	if o.Verdict == xds.VerdictPassed && o.Address.IsValid() && !o.StillOpen {
+	if o.Verdict != xds.VerdictPassed || !o.Address.IsValid() || o.StillOpen {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	// A service can share an address with a passed call, and the address may be unreachable on purpose, as in hostAliases.
+	shared := func(s xds.InterceptedService) bool { return s.Granted && slices.Contains(s.Ports, o.Port) }
+	if p.to != nil && !p.to.Refuse && !slices.ContainsFunc(p.to.External, shared) {
 		p.probes.add(netip.AddrPortFrom(o.Address, o.Port))
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"os"
 	"slices"
 
-	"github.com/ztmesh/ztmesh/agent/intercept"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -21,24 +20,22 @@ func (i *Interceptor) Unproxied() []xds.Outgoing {
 
 // Unproxied is like Interceptor.Unproxied for a pod. A sidecar cannot read the pod's rules, so the result has only the
 // destinations of the application's connected UDP sockets.
-func (p *PodEgress) Unproxied() (all []xds.Outgoing) {
+func (p *PodEgress) Unproxied() []xds.Outgoing {
 	p.mu.Lock()
 	to := p.to
 	p.mu.Unlock()
 	if to == nil || !to.Sorts {
 		return nil
 	}
-	// Programs briefly connect a socket to find their own address, and send nothing.
-	for _, peer := range p.udpPeers.filter(udpPeers(uint32(os.Getuid()))) {
-		verdict := xds.VerdictPassed
-		if d := datagrams(to); d != nil && !slices.ContainsFunc(d.Allowed, func(r intercept.Range) bool { return r.Port == peer.Port() && r.Addresses.Contains(peer.Addr()) }) {
-			verdict = xds.VerdictRefused
-		}
-		if peer.Port() != 53 {
-			all = append(all, outgoing([]netip.AddrPort{peer}, verdict, xds.DialedUDP)...)
-		}
+	verdict := xds.VerdictPassed
+	if to.RefuseUDP {
+		verdict = xds.VerdictRefused
 	}
-	return all
+	// Programs briefly connect a socket to find their own address, and send nothing.
+	peers := slices.DeleteFunc(p.udpPeers.filter(udpPeers(uint32(os.Getuid()))), func(peer netip.AddrPort) bool {
+		return peer.Port() == 53 || slices.ContainsFunc(to.UDPDestinations, func(d xds.UDPDestination) bool { return d.Port == peer.Port() && d.Addresses.Contains(peer.Addr()) })
+	})
+	return outgoing(peers, verdict, xds.DialedUDP)
 }
 
 func outgoing(destinations []netip.AddrPort, verdict, protocol string) (all []xds.Outgoing) {
