@@ -92,5 +92,15 @@ func terminatesTLS(t *testing.T) {
 	expect(t, inTools+`python3 -c 'import requests; print([requests.get("`+url+`" + path).status_code for path in ("key", "other")])'`, `^\[200, 403\]$`)
 	expect(t, inTools+"printenv GIT_SSL_CAINFO AWS_CA_BUNDLE", "^/own\n/from-configmap$")
 	expect(t, inTools+`bash -c '/usr/bin/ls /var/run/ztmesh-trust /var/lib/ztagent; : >$SSL_CERT_FILE'`, "(?s)No such file.*Read-only file system")
+	passesOthers(t, inTools)
 	run(t, "kubectl -n store delete pod/tools --wait=false\n"+piped("kubectl -n store delete --wait=false -f -", documents))
+}
+
+// passesOthers checks the calls of a pod that passes other destinations. The parameter starts a command in that pod.
+func passesOthers(t *testing.T, inPod string) {
+	_, plain := podOf(t, "plain")
+	run(t, inPod+"bash -c '/usr/bin/sleep 600 </dev/udp/"+plain+"/8125 &>/dev/null &'")
+	eventually(t, inPod+"curl -sS -m 20 http://"+plain+":8081/ http://"+plain+":9/ 2>&1", `(?s)^plain.*curl: \(7\)`) // the connect fails
+	expect(t, inPod+"curl -sS -m 20 http://"+plain+":8081/", "^plain")
+	eventually(t, "ztctl denied -n store", plain+":8125")
 }
