@@ -9,6 +9,7 @@ import (
 	dfpclusterv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/clusters/dynamic_forward_proxy/v3"
 	dnscachev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/common/dynamic_forward_proxy/v3"
 	caresv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/network/dns_resolver/cares/v3"
+	upstreamhttpv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
 	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -18,10 +19,19 @@ import (
 
 // These constants bound the DNS cache of one service.
 const (
-	maxCachedHosts = 4096
-	cachedHostLife = 2 * time.Minute // since the host's last call
-	lookupRetry    = time.Second     // after the first failure; the pause grows to ten times this value
+	maxCachedHosts  = 4096
+	cachedHostLife  = 2 * time.Minute // since the host's last call
+	unknownHostLife = 5 * time.Second // of a response without a usable address; also Envoy's minimum for a TTL
+	lookupRetry     = time.Second     // after the first failure; the pause grows to ten times this value
 )
+
+// dynamicConnectionAge is how long a connection to a wildcard's host accepts new requests. Envoy keeps its connections when
+// the host's addresses change, so a busy connection would otherwise never follow DNS.
+const dynamicConnectionAge = 10 * time.Second
+
+func limitConnectionAge(o *upstreamhttpv3.HttpProtocolOptions) {
+	o.CommonHttpProtocolOptions.MaxConnectionDuration = durationpb.New(dynamicConnectionAge)
+}
 
 // resolveHosts makes a cluster resolve the host from destinationState, and connect to the port in dynamicPortKey.
 func (b *builder) resolveHosts(c *clusterv3.Cluster, e *Egress) {
@@ -44,6 +54,7 @@ func (b *builder) dnsCache(e *Egress) *dnscachev3.DnsCacheConfig {
 		DnsLookupFamily:       clusterv3.Cluster_ALL,
 		MaxHosts:              wrapperspb.UInt32(maxCachedHosts),
 		HostTtl:               durationpb.New(cachedHostLife),
+		DnsRefreshRate:        durationpb.New(unknownHostLife),
 		DnsFailureRefreshRate: &clusterv3.Cluster_RefreshRate{BaseInterval: durationpb.New(lookupRetry)},
 		TypedDnsResolverConfig: &corev3.TypedExtensionConfig{
 			Name: "envoy.network.dns_resolver.cares",

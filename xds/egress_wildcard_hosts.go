@@ -47,6 +47,7 @@ func (b *builder) dynamicCluster(e *Egress, name string, o externalServer) *clus
 	switch {
 	case b.resolvesRequests(o):
 		b.resolveHosts(c, e)
+		b.changeHTTPOptions(c, limitConnectionAge)
 	case o.protocol.IsHTTP() || o.plaintext:
 		b.throughOwnListener(c, e.reachListener(), o)
 	default:
