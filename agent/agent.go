@@ -21,6 +21,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/direct"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
+	"github.com/ztmesh/ztmesh/agent/internal/hostdns"
 	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 	"github.com/ztmesh/ztmesh/agent/internal/leases"
 	"github.com/ztmesh/ztmesh/agent/internal/memory"
@@ -70,6 +71,7 @@ type Agent struct {
 	apps     *hostnet.AppTracker
 	resolver *hostnet.Resolver // nil unless the agent intercepts connections
 	external *hostnet.ExternalHosts
+	hosts    *hostdns.Resolver // nil until serve is called
 	// applications is nil until serve is called.
 	applications *hostnet.Applications
 	health       *apphealth.Tracker
@@ -264,10 +266,12 @@ func (a *Agent) serve(ctx context.Context) error {
 	if err := a.secrets.publish(in); err != nil {
 		return err
 	}
+	a.hosts = a.newHostResolver()
 	a.relay = relay.New(relay.Config{
 		Instance: in.Instance, Path: a.dir.AcceptedFile(), Client: a.relayClient, Lifetime: a.svidLifetime, Logger: a.log, Now: a.now,
 		Local: http.HandlerFunc(a.serveStatus), Listeners: a.placeListeners, Handlers: map[string]http.Handler{reporting.ExportPath: a.receiver},
 		OnDemand: a.cfg.OnDemand, Preload: a.cfg.Preload, ListenersRemoved: a.ports.Release, UndeliveredPath: a.dir.UndeliveredFile(),
+		Hosts: a.hosts,
 	})
 	a.applications = a.newApplications()
 	a.secrets.applications, a.secrets.instanceCA = a.applications, a.newInstanceCA(in)
@@ -362,6 +366,7 @@ func (a *Agent) runTasks(ctx context.Context, sds, xds, portal, workloadAPI net.
 	run(serving, a.savedCounts.Run)
 	run(gctx, a.undoDrain)
 	run(serving, a.dir.Run)
+	run(serving, a.hosts.Run)
 	run(serving, func(ctx context.Context) error { return a.newPortal().Serve(ctx, ownListener{portal}) })
 	run(serving, a.secrets.credentials.Run)
 	run(serving, a.secrets.instanceCA.Run)

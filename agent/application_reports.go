@@ -16,7 +16,6 @@ import (
 	"github.com/ztmesh/ztmesh/agent/internal/apphealth"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
-	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/internal/wire/recentcalls"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/xds"
@@ -108,14 +107,15 @@ func (a *Agent) readCalls(ctx context.Context, q recentcalls.Query) *ztv1.Cluste
 	return out
 }
 
-// reportApplications tells a server whenever the condition of an application changes, until ctx is canceled or the stream
-// fails. The servers only show the result, so no traffic depends on the reports.
+// reportApplications tells a server whenever the condition of an application or unresolvedByServers changes, until ctx is
+// canceled or the stream fails. The servers only show the result, so no traffic depends on the reports.
 func (a *Agent) reportApplications(ctx context.Context, send func(*ztv1.ConfirmRequest) error) {
 	var reported string
 	var sent, checked time.Time
+	var hosts []*ztv1.HostLookup
 	notReady := map[string]bool{}
-	for wait.Sleep(ctx, observeInterval) == nil {
-		states, report, now := a.applications.States(ctx), &ztv1.ListeningReport{}, a.now()
+	for a.awaitReport(ctx, hosts, sent) == nil {
+		states, report, now := a.applications.States(ctx), &ztv1.ListeningReport{Hosts: a.unresolvedByServers()}, a.now()
 		queues, due := a.applications.Unaccepted(maps.Keys(states)), now.Sub(checked) >= readinessInterval
 		if due {
 			checked = now
@@ -135,8 +135,9 @@ func (a *Agent) reportApplications(ctx context.Context, send func(*ztv1.ConfirmR
 				report.Applications, conditions = append(report.Applications, r), append(conditions, condition)
 			}
 		}
-		if current := strings.Join(conditions, "\n"); current != reported || report.Applications != nil && now.Sub(sent) >= refreshInterval {
-			if reported, sent = current, now; send(&ztv1.ConfirmRequest{Listening: report}) != nil {
+		current := strings.Join(conditions, "\n")
+		if current != reported || !sameLookups(report.Hosts, hosts) || report.Applications != nil && now.Sub(sent) >= refreshInterval {
+			if reported, hosts, sent = current, report.Hosts, now; send(&ztv1.ConfirmRequest{Listening: report}) != nil {
 				return
 			}
 		}

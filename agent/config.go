@@ -2,10 +2,12 @@ package agent
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"net/netip"
 	"path/filepath"
 	"runtime"
@@ -113,6 +115,9 @@ type Config struct {
 	Logger  *slog.Logger            // default: discard logs
 	Now     func() time.Time        // default: time.Now
 	Network func() (Network, error) // default: this process's network namespace
+	// DialDNS connects to a DNS server, for the lookups of the external hosts that Envoy connects to. The default dials the
+	// given server from resolv.conf.
+	DialDNS func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
 // Envoy configures how the agent runs the Envoy process.

@@ -48,6 +48,7 @@
 //	internal/credentials  the values that Envoy adds to requests for external services
 //	internal/direct       reports and terminates the open connections that bypass Envoy
 //	internal/handover     leaves a listening socket to the next agent without losing a request
+//	internal/hostdns      resolves the external hosts that Envoy connects to
 //	internal/instanceca   the CA with which Envoy terminates the application's TLS, and the application's trust bundles
 //	internal/kubelet      keeps a new pod unready during an unsafe rollout, and guards the pod's lifecycle hooks
 //	internal/leases       ends open streams that have lost their permission
@@ -77,6 +78,8 @@
 //	connections.json  the open connections that an agent may have to terminate; likewise
 //	direct-connections.json
 //	                  the last verdicts about the connections that bypass Envoy
+//	resolved-hosts.json
+//	                  the last lookups of the external hosts that Envoy connects to
 //	rollout-check     whether a pod may become ready
 //	kubelet-address   the only address that may run a pod's lifecycle hooks
 //	bootstrap.json    Envoy's bootstrap configuration; contains no secrets

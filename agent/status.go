@@ -46,6 +46,8 @@ type Status struct {
 	Disk *DiskStatus `json:"disk,omitempty"`
 	// Credentials lists the credentials that the proxy adds to requests. It is empty if no agent is running.
 	Credentials []CredentialStatus `json:"credentials,omitempty"`
+	// ExternalHosts lists the exact hosts that the agent resolves for the proxy. It is empty if no agent is running.
+	ExternalHosts []ExternalHostStatus `json:"externalHosts,omitempty"`
 	// InstanceCA is nil unless an agent is running and the Workload sets instanceCA.
 	InstanceCA *InstanceCAStatus `json:"instanceCA,omitempty"`
 	// Parent describes the parent process, which restarts the agent. It is nil if there is no such process.
@@ -109,7 +111,7 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 		}
 		out = statusOf(in, runtime, now)
 		out.DirectConnections = live.DirectConnections
-		out.Ports = live.Ports
+		out.Ports, out.ExternalHosts = live.Ports, live.ExternalHosts
 		out.Credentials, out.InstanceCA, out.Envoy = live.Credentials, live.InstanceCA, live.Envoy
 	}
 	if out.Parent = process; process == nil && !running {
@@ -149,7 +151,7 @@ func (a *Agent) serveStatus(w http.ResponseWriter, r *http.Request) {
 	out := statusOf(a.instance.Load(), a.runtime, a.now())
 	out.Disk, out.Credentials = a.dir.Status(), a.credentialStatus()
 	out.DirectConnections = a.directConnections()
-	out.Ports = a.applicationStates(r.Context())
+	out.Ports, out.ExternalHosts = a.applicationStates(r.Context()), a.externalHostStatus()
 	out.Envoy, out.InstanceCA = a.envoyStatus(), (*InstanceCAStatus)(a.secrets.instanceCA.Status())
 	if since, err := a.relay.StoreFailure(); err != nil {
 		out.Disk = cmp.Or(out.Disk, &DiskStatus{Error: err.Error(), Since: since})

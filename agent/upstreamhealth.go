@@ -60,6 +60,11 @@ func (a *Agent) upstreamHealth(ctx context.Context, clusters []string) *ztv1.Pro
 			out.Clusters = append(out.Clusters, &ztv1.ClusterReading{Name: name, Hosts: []*ztv1.HostReading{{Address: a.cfg.TrustDir, Refused: a.instanceCAProblem()}}})
 			continue
 		}
+		if service, ok := strings.CutPrefix(name, xds.HostLookupsReading("")); ok {
+			lookups := a.hosts.Lookups(func(l *xds.HostLookup) bool { return l.Service == service })
+			out.Clusters = append(out.Clusters, &ztv1.ClusterReading{Name: name, Lookups: lookups})
+			continue
+		}
 		if q, ok := xds.ParseFailureQuery(name); ok {
 			out.Clusters = append(out.Clusters, &ztv1.ClusterReading{Name: name, Failure: a.monitor.LatestFailure(q)})
 			continue

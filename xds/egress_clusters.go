@@ -29,7 +29,7 @@ func (b *builder) externalCluster(name string, o externalServer) *clusterv3.Clus
 }
 
 // directCluster returns a cluster that connects directly to an external server. The control plane resolves the
-// server's host name, removes the forbidden addresses, and sends the others to the proxy.
+// server's host name, removes the forbidden addresses, and sends the others to the proxy. See also HostLookup.
 func (b *builder) directCluster(name string, o externalServer) *clusterv3.Cluster {
 	c := &clusterv3.Cluster{
 		Name:                      name,
@@ -120,6 +120,15 @@ func (b *builder) serviceCluster(e *Egress, name string, o externalServer) *clus
 // NewHostAssignment returns the Assignment for an external host. Calls are distributed across the host's
 // addresses. If one address does not respond, the proxy tries the others.
 func NewHostAssignment(cluster string, addresses []netip.Addr, port uint32) *Assignment {
+	cla := &endpointv3.ClusterLoadAssignment{ClusterName: cluster}
+	if len(addresses) > 0 {
+		cla.Endpoints = append(cla.Endpoints, hostEndpoints(addresses, port))
+	}
+	return UniformAssignment(mustResource(cluster, cla))
+}
+
+// hostEndpoints returns an endpoint for each address of an external host.
+func hostEndpoints(addresses []netip.Addr, port uint32) *endpointv3.LocalityLbEndpoints {
 	group := &endpointv3.LocalityLbEndpoints{}
 	for i := range addresses {
 		ep := lbEndpoint(socketAddress(addresses[i].String(), port))
@@ -134,11 +143,7 @@ func NewHostAssignment(cluster string, addresses []netip.Addr, port uint32) *Ass
 		ep.GetEndpoint().Hostname = strings.Join(tried, ",")
 		group.LbEndpoints = append(group.LbEndpoints, ep)
 	}
-	cla := &endpointv3.ClusterLoadAssignment{ClusterName: cluster}
-	if len(addresses) > 0 {
-		cla.Endpoints = append(cla.Endpoints, group)
-	}
-	return UniformAssignment(mustResource(cluster, cla))
+	return group
 }
 
 // The alternatives function returns the fallbacks for addresses[first]. The fallbacks are the subsequent

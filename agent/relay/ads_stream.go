@@ -25,6 +25,7 @@ type envoyCall struct {
 	listeners func(context.Context, []*discoveryv3.Resource) ([]*discoveryv3.Resource, error) // see Config.Listeners
 	removed   func([]string)                                                                  // see Config.ListenersRemoved
 	demand    *demand                                                                         // nil without Config.OnDemand
+	external  *externalEndpoints                                                              // nil without Config.Hosts
 }
 
 func (c *envoyCall) receive() (*discoveryv3.DeltaDiscoveryRequest, []byte, error) {
@@ -36,9 +37,22 @@ func (c *envoyCall) receive() (*discoveryv3.DeltaDiscoveryRequest, []byte, error
 		raw, err := newMessage(m)
 		return m, raw, err
 	}
-	m := &discoveryv3.DeltaDiscoveryRequest{}
-	raw, err := readMessage(c.request.Body, m)
-	return m, raw, err
+	return c.read()
+}
+
+// read is like receive, but bypasses c.demand.
+func (c *envoyCall) read() (*discoveryv3.DeltaDiscoveryRequest, []byte, error) {
+	for {
+		m := &discoveryv3.DeltaDiscoveryRequest{}
+		raw, err := readMessage(c.request.Body, m)
+		if err != nil || c.external == nil || m.TypeUrl != xds.EndpointType {
+			return m, raw, err
+		}
+		if c.external.handle(m) {
+			raw, err = newMessage(m)
+			return m, raw, err
+		}
+	}
 }
 
 // send sends a response to Envoy. The raw parameter is the encoded response, or nil if it is not available.
@@ -58,8 +72,15 @@ func (c *envoyCall) send(m *discoveryv3.DeltaDiscoveryResponse, raw []byte) (err
 	return c.write(m, raw)
 }
 
-// write is like send, but leaves the response unchanged.
-func (c *envoyCall) write(m *discoveryv3.DeltaDiscoveryResponse, raw []byte) (err error) {
+// write is like send, but changes only the endpoints of external hosts.
+func (c *envoyCall) write(m *discoveryv3.DeltaDiscoveryResponse, raw []byte) error {
+	if c.external != nil {
+		return c.external.write(m, raw)
+	}
+	return c.writeUnchanged(m, raw)
+}
+
+func (c *envoyCall) writeUnchanged(m *discoveryv3.DeltaDiscoveryResponse, raw []byte) (err error) {
 	if raw == nil {
 		if raw, err = newMessage(m); err != nil {
 			return err

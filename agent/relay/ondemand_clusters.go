@@ -61,8 +61,7 @@ func newDemand(ctx context.Context, c *envoyCall, s *store, cfg Config) *demand 
 	go func() {
 		defer close(d.incoming)
 		for {
-			m := &discoveryv3.DeltaDiscoveryRequest{}
-			_, err := readMessage(c.request.Body, m)
+			m, _, err := c.read()
 			select {
 			case d.incoming <- received{m, err}:
 			case <-ctx.Done():

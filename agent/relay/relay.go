@@ -33,8 +33,8 @@ const statusPath = "/status"
 // LocalPath is the HTTP path at which the relay serves Config.Local.
 const LocalPath = "/local"
 
-// Config configures a Relay. All fields except UndeliveredPath, Local, Handlers, Listeners, ListenersRemoved, OnDemand and
-// Preload are required.
+// Config configures a Relay. All fields except UndeliveredPath, Local, Handlers, Listeners, ListenersRemoved, OnDemand,
+// Preload and Hosts are required.
 type Config struct {
 	Instance string // ID of the instance that the proxy belongs to
 	Path     string // file that stores the accepted configuration
@@ -63,6 +63,9 @@ type Config struct {
 	// Preload is the threshold for OnDemand. While at most this many marked clusters use EDS, the relay withholds only those
 	// that xds.PreloadListName omits.
 	Preload int
+	// Hosts chooses the addresses for the endpoints that xds.ReadHostLookup recognizes. The relay stores the endpoints as the
+	// server sent them.
+	Hosts HostResolver
 }
 
 // Relay forwards one proxy's requests to the servers. Its methods are safe for concurrent use.
@@ -258,6 +261,9 @@ func (r *Relay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 func (r *Relay) serveADS(c *envoyCall) {
 	c.w.Header().Set("Content-Type", "application/grpc")
 	c.w.WriteHeader(http.StatusOK)
+	if r.cfg.Hosts != nil {
+		defer r.replaceEndpoints(c)()
+	}
 	if r.cfg.OnDemand {
 		c.demand = newDemand(c.request.Context(), c, r.store, r.cfg)
 	}

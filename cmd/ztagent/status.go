@@ -107,6 +107,9 @@ func (p *program) printStatus(s *agent.Status) error {
 	for _, port := range slices.Sorted(maps.Keys(s.Ports)) {
 		fmt.Fprintf(w, "port %s:\t%s\n", port, applicationState(s.Ports[port]))
 	}
+	for _, h := range s.ExternalHosts {
+		fmt.Fprintf(w, "host of %s:\t%s: %s\n", h.Service, h.Host, h.Summary())
+	}
 	for _, c := range s.Credentials {
 		fmt.Fprintf(w, "credential %s:\t%s\n", c.Credential, credentialState(c))
 	}

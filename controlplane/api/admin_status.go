@@ -51,9 +51,10 @@ func (q *whyQuery) status() (*ztv1.GetStatusResponse, map[string][]*why.Instance
 	for _, p := range proxies {
 		h, _ := s.cfg.Proxies.Status(p.Instance)
 		record, _ := st.Instance(p.Instance)
-		instances[p.Workload] = append(instances[p.Workload], &why.Instance{Proxy: p, Record: record, Applications: h.GetApplications()})
+		instances[p.Workload] = append(instances[p.Workload], &why.Instance{Proxy: p, Record: record, Applications: h.GetApplications(), Hosts: h.GetHosts()})
 	}
 	call := q.evidence(v.Index)
+	call.Unresolved = s.cfg.Hosts.Unresolved()
 	call.Instances = func(workload spec.Ref) []*why.Instance { return instances[workload.String()] }
 	for workload, all := range instances {
 		for _, i := range all {
@@ -66,7 +67,7 @@ func (q *whyQuery) status() (*ztv1.GetStatusResponse, map[string][]*why.Instance
 		Revision: st.Revision(), Servers: s.cfg.Cluster.Members(), Proxies: proxies, Spire: s.spireStatus(v.Index, proxies),
 		Kubernetes: s.cfg.Kubernetes.Status(st, v), Warnings: s.withoutForeignUse(q.ctx, st, s.warnings(st, v, proxies, certificates, q.sees)),
 		Certificates: certificateStatus(certificates),
-		Unresolved:   s.cfg.Hosts.Unresolved(), Bundles: s.cfg.Bundles.Status(), LeftBehind: s.changeable(q.ctx, st, apply.LeftBehind(st, v)),
+		Unresolved:   why.UnresolvedHosts(call, instances), Bundles: s.cfg.Bundles.Status(), LeftBehind: s.changeable(q.ctx, st, apply.LeftBehind(st, v)),
 	}, instances
 }
 

@@ -234,7 +234,7 @@ func (q *whyQuery) test() (*ztv1.Test, error) {
 
 func (q *whyQuery) instance(i *logv1.Instance) *why.Instance {
 	h, _ := q.s.cfg.Proxies.Status(i.Id)
-	return &why.Instance{Proxy: q.s.proxy(i), Egress: i.EgressAddress, Record: i, Applications: h.GetApplications()}
+	return &why.Instance{Proxy: q.s.proxy(i), Egress: i.EgressAddress, Record: i, Applications: h.GetApplications(), Hosts: h.GetHosts()}
 }
 
 // instancesAt returns the instances that claim an address. The status does not show the private address of an instance

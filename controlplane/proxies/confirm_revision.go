@@ -125,8 +125,8 @@ func (c *agentCall) receiveReports(changed func()) {
 			select {
 			case deliver <- m:
 			case <-due:
-				m.Listening.Applications = boundedReports(m.Listening.Applications)
-				if before := c.report.Swap(m.Listening); len(before.GetApplications())+len(m.Listening.Applications) > 0 {
+				m.Listening.Applications, m.Listening.Hosts = boundedReports(m.Listening.Applications), boundedLookups(m.Listening.Hosts)
+				if before := c.report.Swap(m.Listening); affectsStatus(before) || affectsStatus(m.Listening) {
 					changed()
 				}
 				wait.Wake(c.changed)
@@ -202,7 +202,7 @@ func (t *Tracker) endCall(instance string, c *agentCall) {
 	if newest {
 		t.cfg.Fleet.SetAgentConnected(instance, false)
 		t.cfg.Fleet.SetNotListening(instance, nil)
-		if len(c.report.Load().GetApplications()) > 0 {
+		if affectsStatus(c.report.Load()) {
 			t.applicationsChanged(instance)
 		}
 	}

@@ -145,12 +145,32 @@ func boundedReports(all []*ztv1.ApplicationReport) []*ztv1.ApplicationReport {
 	return slices.Clone(all[:min(len(all), maxApplicationReports)])
 }
 
-// applicationsOf returns the latest reports of an instance's agent, which must not be modified.
-func (t *Tracker) applicationsOf(instance string) []*ztv1.ApplicationReport {
+// maxLookupBytes limits the lookups that the servers keep for one instance. It suffices for about 1,000 hosts.
+const maxLookupBytes = 64 << 10
+
+func boundedLookups(all []*ztv1.HostLookup) (out []*ztv1.HostLookup) {
+	const overhead = 8 // keeps empty entries from being free
+	size := 0
+	for _, l := range all {
+		if size += proto.Size(l) + overhead; size > maxLookupBytes {
+			break
+		}
+		out = append(out, l)
+	}
+	return out
+}
+
+// affectsStatus reports whether a report, which may be nil, has a part that a HeldProxy includes.
+func affectsStatus(r *ztv1.ListeningReport) bool {
+	return len(r.GetApplications())+len(r.GetHosts()) > 0
+}
+
+// reportOf returns the latest report of an instance's agent, or nil. The report must not be modified.
+func (t *Tracker) reportOf(instance string) *ztv1.ListeningReport {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if c := t.agents[instance]; c != nil {
-		return c.report.Load().GetApplications()
+		return c.report.Load()
 	}
 	return nil
 }

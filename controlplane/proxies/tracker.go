@@ -184,7 +184,8 @@ func (t *Tracker) newStatus(s serve.ProxyStatus) *ztv1.HeldProxy {
 		})
 	}
 	h := &ztv1.HeldProxy{Proxy: proxy, Sent: newProgress(s.Sent), Acked: newProgress(s.Acked), Enforced: newProgress(s.Enforced), Trust: s.Trust}
-	h.HoldsLeases, h.Applications = s.Features.LeasesResponses, t.applicationsOf(s.Instance)
+	report := t.reportOf(s.Instance)
+	h.HoldsLeases, h.Applications, h.Hosts = s.Features.LeasesResponses, report.GetApplications(), report.GetHosts()
 	if s.Rest != nil {
 		h.RestAcked, h.RestEnforced = newProgress(s.Rest.Acked), newProgress(s.Rest.Enforced)
 	}

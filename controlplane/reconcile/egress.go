@@ -39,7 +39,7 @@ func (s *servedState) externalHosts() map[string]resolve.Host {
 // addHost adds the clusters for a host of an identity provider, or for every port of a host of an external service.
 func addHost(to map[string]resolve.Host, ix *policy.Index, h policy.ExternalHost) {
 	add := func(cluster string, port uint32) {
-		to[cluster] = resolve.Host{Cluster: cluster, Name: h.Host, Port: port, NamedBy: h.Subject, Allowed: h.Allowed}
+		to[cluster] = resolve.Host{Cluster: cluster, Name: h.Host, Port: port, NamedBy: h.Subject, Allowed: h.Allowed, Virtual: ix.VirtualRange()}
 	}
 	if h.Subject.Kind == spec.KindIdentityProvider {
 		add(xds.JWKSCluster(h.Subject.Name), h.Port)

@@ -97,6 +97,9 @@ func TestHosts(t *testing.T) {
 	near.Allowed = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	check := func(what string, s *servedState, want ...resolve.Host) {
 		t.Helper()
+		for i := range want {
+			want[i].Virtual = s.index.VirtualRange()
+		}
 		if diff := cmp.Diff(asHosts(want...), s.externalHosts(), cmp.Comparer(func(a, b netip.Prefix) bool { return a == b })); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", what, diff)
 		}

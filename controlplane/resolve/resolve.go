@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -34,11 +35,14 @@ type Resolver interface {
 type Resolution struct {
 	Resolver Resolver      // defaults to the system resolver
 	Interval time.Duration // time between lookups of a name; default 30 s
+	// OnAgents makes agents prefer their own lookups of a Service's hosts. It is always set with the default Resolver.
+	// Another Resolver may have a view of DNS that no machine shares, so its results are final unless OnAgents is set.
+	OnAgents bool
 }
 
 func (r Resolution) withDefaults() Resolution {
 	if r.Resolver == nil {
-		r.Resolver = &net.Resolver{}
+		r.Resolver, r.OnAgents = &net.Resolver{}, true
 	}
 	r.Interval = cmp.Or(r.Interval, 30*time.Second)
 	return r
@@ -59,10 +63,12 @@ type Host struct {
 	Allowed []netip.Prefix // reserved addresses that an Exception allows
 	// Proxied is true if calls go through the forward proxy, so that they work even if the servers cannot resolve Name.
 	Proxied bool
+	Virtual netip.Prefix // see xds.HostLookup
 }
 
 func (h Host) equal(o Host) bool {
-	return h.Cluster == o.Cluster && h.Name == o.Name && h.Port == o.Port && h.Proxied == o.Proxied && slices.Equal(h.Allowed, o.Allowed)
+	return h.Cluster == o.Cluster && h.Name == o.Name && h.Port == o.Port && h.Proxied == o.Proxied && h.Virtual == o.Virtual &&
+		slices.Equal(h.Allowed, o.Allowed)
 }
 
 // permits reports whether proxies may call the host at an address, given the addresses of the servers.
@@ -237,7 +243,25 @@ func (h *Hosts) endpoints(host Host) *xds.Assignment {
 		}
 		h.reserved[host.Cluster] = refused
 	}
-	return xds.NewHostAssignment(host.Cluster, allowed, host.Port)
+	if !known || !h.onAgents(host) {
+		return xds.NewHostAssignment(host.Cluster, allowed, host.Port)
+	}
+	l := xds.HostLookup{
+		Service: spec.Ref{Namespace: host.NamedBy.Namespace, Name: host.NamedBy.Name}.String(), Host: host.Name, Port: host.Port,
+		Allowed: host.Allowed, Virtual: host.Virtual, Addresses: allowed, Unresolved: h.problem(host) != nil,
+	}
+	for _, a := range slices.SortedFunc(maps.Keys(servers), netip.Addr.Compare) {
+		if !egressaddr.Reserved(a) { // see compile.ForbiddenAddresses
+			l.Servers = append(l.Servers, netip.PrefixFrom(a, a.BitLen()))
+		}
+	}
+	return l.Assignment(host.Cluster)
+}
+
+// onAgents reports whether agents resolve a host themselves.
+func (h *Hosts) onAgents(host Host) bool {
+	_, notAddress := netip.ParseAddr(host.Name)
+	return h.cfg.Resolution.OnAgents && host.NamedBy.Kind == spec.KindService && !host.Proxied && notAddress != nil
 }
 
 // addressesOf returns the addresses of the control plane servers, and false if any server's name has never
@@ -387,20 +411,23 @@ func (h *Hosts) lookUp(ctx context.Context, name string) {
 	if err == nil && len(addresses) == 0 {
 		err = errors.New("the lookup returned no addresses")
 	}
-	if err != nil {
+	hadFailed := l.failure != nil
+	if l.failure = err; err != nil {
 		h.lookups.WithLabelValues("failed").Inc()
-		if l.failure == nil {
+		if !hadFailed {
+			h.publishFailure(name)
 			signal(h.results)
 			if h.needsAddresses(name) {
 				h.cfg.Logger.Warn("external host not resolved; its last addresses are kept", "host", name, "error", err)
 			}
 		}
-		l.failure = err
 		return
 	}
 	h.lookups.WithLabelValues("resolved").Inc()
-	l.failure = nil
 	if slices.Equal(l.addresses, addresses) {
+		if hadFailed {
+			h.publishFailure(name)
+		}
 		return
 	}
 	l.addresses = addresses
@@ -413,6 +440,19 @@ func (h *Hosts) lookUp(ctx context.Context, name string) {
 		}
 	}
 	h.cfg.Publish(out)
+}
+
+// publishFailure tells the agents that the lookups of a name have started or stopped failing. h.mu must be held.
+func (h *Hosts) publishFailure(name string) {
+	out := map[string]*xds.Assignment{}
+	for cluster, host := range h.hosts {
+		if host.Name == name && h.onAgents(host) {
+			out[cluster] = h.endpoints(host)
+		}
+	}
+	if len(out) > 0 {
+		h.cfg.Publish(out)
+	}
 }
 
 // queryName returns a host name in the form that the resolver expects. See Resolver for when a trailing dot

@@ -15,6 +15,7 @@ import (
 
 	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/testing/protocmp"
 
@@ -79,6 +80,7 @@ type fakeFleet struct {
 	t         *testing.T
 	mu        sync.Mutex // guards the fields below
 	addresses map[string][]string
+	lookups   map[string]*xds.HostLookup
 }
 
 func (o *fakeFleet) publish(clusters map[string]*xds.Assignment) {
@@ -99,7 +101,7 @@ func (o *fakeFleet) publish(clusters map[string]*xds.Assignment) {
 				addresses = append(addresses, e.GetEndpoint().Address.GetSocketAddress().Address)
 			}
 		}
-		o.addresses[cluster] = addresses
+		o.addresses[cluster], o.lookups[cluster] = addresses, xds.ReadHostLookup(r.ForZone("").Body)
 	}
 }
 
@@ -116,7 +118,7 @@ func (o *fakeFleet) check(want map[string][]string) {
 // filtered out.
 func start(t *testing.T, z Resolver) (*Hosts, *fakeFleet, func() (refused float64)) {
 	t.Helper()
-	fleet, metrics := &fakeFleet{t: t, addresses: map[string][]string{}}, prometheus.NewRegistry()
+	fleet, metrics := &fakeFleet{t: t, addresses: map[string][]string{}, lookups: map[string]*xds.HostLookup{}}, prometheus.NewRegistry()
 	o := New(Config{
 		Resolution: Resolution{Resolver: z}, Publish: fleet.publish, Logger: slog.New(slog.DiscardHandler), Now: time.Now, Metrics: metrics,
 	})
@@ -150,6 +152,50 @@ func asHosts(list ...Host) map[string]Host {
 		out[h.Cluster] = h
 	}
 	return out
+}
+
+// TestHostLookups checks which hosts the agents are asked to resolve, and what they learn about the servers.
+func TestHostLookups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		z := &fakeResolver{}
+		z.set("a.example", "192.0.2.1")
+		o, fleet, _ := start(t, z)
+		synctest.Wait()
+		o.mu.Lock()
+		o.cfg.Resolution.OnAgents = true
+		o.mu.Unlock()
+		service := spec.Key{Kind: spec.KindService, Namespace: "shop", Name: "api"}
+		o.SetHosts(asHosts(
+			Host{Cluster: "ext/a", Name: "a.example", Port: 443, NamedBy: service},
+			Host{Cluster: "ext/proxied", Name: "a.example", NamedBy: service, Proxied: true},
+			Host{Cluster: "ext/address", Name: "192.0.2.7", NamedBy: service},
+			Host{Cluster: "jwks/a", Name: "a.example", NamedBy: spec.Key{Kind: spec.KindIdentityProvider}},
+		), []string{"127.0.0.1", "zt.example"})
+		check := func(what string, want map[string]*xds.HostLookup) {
+			t.Helper()
+			time.Sleep(34 * time.Second)
+			synctest.Wait()
+			fleet.mu.Lock()
+			defer fleet.mu.Unlock()
+			maps.DeleteFunc(fleet.lookups, func(_ string, l *xds.HostLookup) bool { return l == nil })
+			if diff := cmp.Diff(want, fleet.lookups, cmpopts.EquateComparable(netip.Addr{}, netip.Prefix{})); diff != "" {
+				t.Errorf("%s (-want +got):\n%s", what, diff)
+			}
+		}
+		check("while a server's address is unknown", map[string]*xds.HostLookup{})
+		z.set("zt.example", "10.0.0.1")
+		want := map[string]*xds.HostLookup{"ext/a": {
+			Service: "shop/api", Host: "a.example", Port: 443, Servers: []netip.Prefix{netip.MustParsePrefix("10.0.0.1/32")},
+			Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
+		}}
+		check("resolved", want)
+		z.set("a.example")
+		want["ext/a"].Unresolved = true
+		check("after a failure", want)
+		z.set("a.example", "192.0.2.1")
+		want["ext/a"].Unresolved = false
+		check("after a recovery", want)
+	})
 }
 
 // TestResolution checks that addresses are published when they are first resolved and when they change, and

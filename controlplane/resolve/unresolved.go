@@ -10,8 +10,8 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// Unresolved returns the hosts for which proxies have no addresses or only stale addresses. Each result
-// includes the reason and a suggested fix.
+// Unresolved returns the hosts for which this server has no addresses or only stale addresses. Each result
+// includes the reason and a suggested fix. Agents may still resolve the hosts themselves.
 func (h *Hosts) Unresolved() []*ztv1.UnresolvedHost {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -47,9 +47,13 @@ func (h *Hosts) problem(host Host) *ztv1.UnresolvedHost {
 		return nil // the forward proxy resolves the name
 	}
 	if l.failure != nil && !host.Proxied {
+		machines := "every server"
+		if h.onAgents(host) {
+			machines = "the machines that call it or of every server"
+		}
 		u := &ztv1.UnresolvedHost{
 			Reason: l.failure.Error(),
-			Hint: "add the host to DNS or to the hosts file of every server, or correct its name; the lookup is retried every " +
+			Hint: "add the host to DNS or to the hosts file of " + machines + ", or correct its name; the lookup is retried every " +
 				h.cfg.Resolution.Interval.String(),
 		}
 		if len(l.addresses) > 0 {

@@ -49,7 +49,7 @@ func (w *trace) readProxies() {
 	}
 	if w.external != nil {
 		query, instances := w.externalQuery()
-		add(instances, query)
+		add(instances, query, xds.HostLookupsReading(w.service.String()))
 	}
 	for _, c := range w.callees {
 		add(c.instances, xds.AppCluster(w.portName), xds.AuthorizerCluster, applicationQuery(w.portOf(c.workload, w.portName)), w.callerQuery(w.portName))

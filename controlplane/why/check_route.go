@@ -93,17 +93,3 @@ func (w *trace) egress(port uint32) string {
 	}
 	return w.callers[0].egress(port).String()
 }
-
-// checkResolved reports whether the servers have resolved the hosts of an external service to addresses. It
-// ignores the hosts that the caller's proxy does not route to the service.
-func (w *trace) checkResolved() bool {
-	document := spec.Key{Kind: spec.KindService, Namespace: w.service.Namespace, Name: w.service.Name}.String()
-	dialed := w.target.service == "" && w.external.Covers(w.target.dial())
-	for _, u := range w.Unresolved {
-		if slices.Contains(u.NamedBy, document) && slices.Contains(w.hosts(), u.Host) && (!dialed || u.Host == w.target.host) {
-			w.add("route", wrong, u.Hint, "the proxies have no address for %s: %s", u.Host, u.Reason)
-			return false
-		}
-	}
-	return true
-}

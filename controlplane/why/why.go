@@ -56,7 +56,7 @@ type Call struct {
 	// Unreachable lists the servers that are not responding. If a proxy is connected to one of these servers,
 	// its state is unknown.
 	Unreachable []string
-	// Unresolved lists the external hosts that could not be resolved to an address.
+	// Unresolved lists the external hosts that the servers could not resolve to an address.
 	Unresolved []*ztv1.UnresolvedHost
 	// Credential returns the status of a Credential, or nil if the user may not inspect it. The field may be nil.
 	Credential func(spec.Ref) *ztv1.CredentialStatus
@@ -76,6 +76,8 @@ type Instance struct {
 	Record *logv1.Instance // the stored instance; may be nil
 	// Applications holds the agent's latest reports of applications that may have a problem.
 	Applications []*ztv1.ApplicationReport
+	// Hosts holds the agent's own lookups of the external hosts that its server cannot resolve.
+	Hosts []*ztv1.HostLookup
 }
 
 // maxProxies is the maximum number of proxies that a response lists.
@@ -132,6 +134,7 @@ func (w *trace) follow() error {
 	w.checkRoute()
 	if w.allowed { // reveal the state of a service's proxies only if the caller is allowed to call the service
 		w.readProxies()
+		w.showLookups()
 	}
 	w.checkClocks()
 	w.checkRules()

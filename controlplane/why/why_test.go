@@ -96,6 +96,13 @@ func (f *fleet) respond(instance string, q recentcalls.Query, c *ztv1.RecentCall
 	f.readings[instance].Clusters = append(f.readings[instance].Clusters, &ztv1.ClusterReading{Name: q.Reading(), Calls: c})
 }
 
+// resolvePrivately makes the external host resolve only for the first instance of web.
+func (f *fleet) resolvePrivately() {
+	f.call.Unresolved = []*ztv1.UnresolvedHost{{Host: "api.stripe.example", NamedBy: []string{"Service shop/stripe"}, Reason: "no such host", Hint: "add it"}}
+	f.proxies["web"][0].Hosts = []*ztv1.HostLookup{{Service: "shop/stripe", Host: "api.stripe.example"}}
+	f.proxies["web"][0].Transparent = true
+}
+
 // fail makes the traffic history end with failed requests.
 func (f *fleet) fail() {
 	f.call.Traffic = func(_, _ spec.Ref, _ string) []*ztv1.TrafficPoint {
@@ -126,6 +133,11 @@ func TestFollow(t *testing.T) {
 		"an unknown address": {"web", "GET stripe /v1", func(f *fleet) {
 			f.call.Unresolved = []*ztv1.UnresolvedHost{{Host: "api.stripe.example", NamedBy: []string{"Service shop/stripe"}, Reason: "no such host", Hint: "add it"}}
 		}, "route", "wrong", "the proxies have no address for api.stripe.example: no such host", "add it"},
+		"a private name": {request: "GET stripe /v1", spoil: func(f *fleet) { f.resolvePrivately() }},
+		"a private name and an old agent": {"web", "GET stripe /v1", func(f *fleet) {
+			f.resolvePrivately()
+			f.proxies["web"] = append(f.proxies["web"], f.instance("web", "web2"))
+		}, "route", "partly", "instance web2 of shop/web depends on the servers' result", "add it"},
 		"a refused listener": {"web", orders, func(f *fleet) {
 			f.proxies["orders"][0].Nacks = []*ztv1.Nack{{Resource: "in/http", Message: "address in use"}}
 		}, "callee", "wrong", "rejected its configuration (in/http): address in use", "ztctl rollback"},

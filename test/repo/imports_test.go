@@ -278,7 +278,7 @@ var table = map[string]row{
 		"internal/wire/noderelay",
 		"agent/internal/apphealth", "agent/internal/direct", "agent/internal/kubelet", "agent/internal/parent", "internal/wire/recentcalls",
 		"agent/intercept", "agent/internal/connections", "agent/internal/datadir", "agent/internal/envoyproc",
-		"agent/internal/hostnet", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi",
+		"agent/internal/hostdns", "agent/internal/hostnet", "agent/names", "agent/nodeclient", "agent/pod", "agent/relay", "agent/workloadapi",
 		"identity", "internal/disk/files", "internal/disk/privatefile", "internal/disk/textfile", "internal/failpoint",
 		"internal/net/bearer", "internal/net/egressaddr", "internal/net/jwtscan", "internal/net/reach", "internal/net/retryafter",
 		"internal/net/webclient", "internal/preflight", "internal/util/broadcast", "internal/util/fair",
@@ -307,6 +307,9 @@ var table = map[string]row{
 		"agent/internal/direct", "agent/internal/parent",
 		"agent/intercept", "agent/internal/datadir", "agent/internal/envoyproc", "agent/internal/lookups", "agent/names",
 		"internal/net/hostaddr", "internal/util/broadcast", "internal/util/wait", "xds",
+	}},
+	"agent/internal/hostdns": {imports: []string{
+		"agent/internal/datadir", "internal/net/egressaddr", "internal/util/broadcast", "internal/util/wait", "xds",
 	}},
 	"agent/internal/handover": {imports: []string{"internal/util/wait"}},
 	"agent/internal/parent":   {imports: []string{"agent/internal/handover", "agent/workloadapi", "internal/util/wait"}},

@@ -62,6 +62,9 @@ func (d Dir) InterceptionFile() string { return d.file("interception.json") }
 // ExternalAddressesFile returns the path of the file with the addresses of external services' hosts.
 func (d Dir) ExternalAddressesFile() string { return d.file("external-addresses.json") }
 
+// ResolvedHostsFile returns the path of the file with the agent's last lookups of the hosts that Envoy connects to.
+func (d Dir) ResolvedHostsFile() string { return d.file("resolved-hosts.json") }
+
 // DirectConnectionsFile holds the verdicts about the open connections that bypass Envoy.
 func (d Dir) DirectConnectionsFile() string { return d.file("direct-connections.json") }
 
@@ -139,7 +142,7 @@ func (d Dir) Clear() error {
 	for _, f := range []string{
 		d.RecordFile(), d.EnrollingFile(), d.svidFile(), d.nodeFile(), d.RootsFile(), d.BootstrapFile(), d.TrustFile(), d.reserveFile(), d.UnreportedFile(),
 		d.AcceptedFile(), d.AcceptedFile() + files.UnfinishedSuffix, d.ExternalAddressesFile(), d.ConnectionsFile(), d.CountsFile(),
-		d.DirectConnectionsFile(), d.UndeliveredFile(), d.InstanceCAFile(),
+		d.DirectConnectionsFile(), d.UndeliveredFile(), d.InstanceCAFile(), d.ResolvedHostsFile(),
 	} {
 		errs = append(errs, removeIfExists(f))
 	}

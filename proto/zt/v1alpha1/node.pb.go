@@ -2408,7 +2408,9 @@ type ListeningReport struct {
 	// The names of the ports whose application is not listening. The server uses at most 20 names.
 	NotListening []string `protobuf:"bytes,1,rep,name=not_listening,json=notListening,proto3" json:"not_listening,omitempty"`
 	// The ports whose application may have another problem. The server uses at most 20 reports.
-	Applications  []*ApplicationReport `protobuf:"bytes,2,rep,name=applications,proto3" json:"applications,omitempty"`
+	Applications []*ApplicationReport `protobuf:"bytes,2,rep,name=applications,proto3" json:"applications,omitempty"`
+	// The agent's own lookups of the external hosts that its server cannot resolve, without addresses and source.
+	Hosts         []*HostLookup `protobuf:"bytes,3,rep,name=hosts,proto3" json:"hosts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2457,6 +2459,93 @@ func (x *ListeningReport) GetApplications() []*ApplicationReport {
 	return nil
 }
 
+func (x *ListeningReport) GetHosts() []*HostLookup {
+	if x != nil {
+		return x.Hosts
+	}
+	return nil
+}
+
+// HostLookup describes the addresses at which a proxy reaches an exact host of an external service.
+type HostLookup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The service, as namespace/name.
+	Service   string   `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Host      string   `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	Addresses []string `protobuf:"bytes,3,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// Where the addresses come from: "dns", "hosts-file", "servers" or "earlier-lookup". Empty if there are none.
+	Source string `protobuf:"bytes,4,opt,name=source,proto3" json:"source,omitempty"`
+	// The reason why the agent's latest lookup is unusable. Empty if the proxy uses its result.
+	Problem       string `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostLookup) Reset() {
+	*x = HostLookup{}
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostLookup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostLookup) ProtoMessage() {}
+
+func (x *HostLookup) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostLookup.ProtoReflect.Descriptor instead.
+func (*HostLookup) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *HostLookup) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *HostLookup) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *HostLookup) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
+func (x *HostLookup) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *HostLookup) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 type ConfirmResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A query for the agent. If the instance runs Envoy, a nonzero value asks the agent to read and report
@@ -2486,7 +2575,7 @@ type ConfirmResponse struct {
 
 func (x *ConfirmResponse) Reset() {
 	*x = ConfirmResponse{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2498,7 +2587,7 @@ func (x *ConfirmResponse) String() string {
 func (*ConfirmResponse) ProtoMessage() {}
 
 func (x *ConfirmResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[32]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2511,7 +2600,7 @@ func (x *ConfirmResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{32}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ConfirmResponse) GetAsk() uint64 {
@@ -2577,7 +2666,7 @@ type Lifetimes struct {
 
 func (x *Lifetimes) Reset() {
 	*x = Lifetimes{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2589,7 +2678,7 @@ func (x *Lifetimes) String() string {
 func (*Lifetimes) ProtoMessage() {}
 
 func (x *Lifetimes) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[33]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2602,7 +2691,7 @@ func (x *Lifetimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lifetimes.ProtoReflect.Descriptor instead.
 func (*Lifetimes) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{33}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Lifetimes) GetSvidNotAfter() *timestamppb.Timestamp {
@@ -2659,7 +2748,7 @@ type ProxyReading struct {
 
 func (x *ProxyReading) Reset() {
 	*x = ProxyReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2671,7 +2760,7 @@ func (x *ProxyReading) String() string {
 func (*ProxyReading) ProtoMessage() {}
 
 func (x *ProxyReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[34]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2684,7 +2773,7 @@ func (x *ProxyReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProxyReading.ProtoReflect.Descriptor instead.
 func (*ProxyReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{34}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ProxyReading) GetError() string {
@@ -2735,14 +2824,16 @@ type ClusterReading struct {
 	// The response to a query for one caller's calls to a served port, or for the calls to an external service.
 	Calls *RecentCalls `protobuf:"bytes,5,opt,name=calls,proto3" json:"calls,omitempty"`
 	// The response to a query for Envoy's configuration, as JSON without secrets, compressed with gzip.
-	Config        []byte `protobuf:"bytes,6,opt,name=config,proto3" json:"config,omitempty"`
+	Config []byte `protobuf:"bytes,6,opt,name=config,proto3" json:"config,omitempty"`
+	// The response to a query for the lookups of an external service's hosts.
+	Lookups       []*HostLookup `protobuf:"bytes,7,rep,name=lookups,proto3" json:"lookups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClusterReading) Reset() {
 	*x = ClusterReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2754,7 +2845,7 @@ func (x *ClusterReading) String() string {
 func (*ClusterReading) ProtoMessage() {}
 
 func (x *ClusterReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[35]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2767,7 +2858,7 @@ func (x *ClusterReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterReading.ProtoReflect.Descriptor instead.
 func (*ClusterReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{35}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ClusterReading) GetName() string {
@@ -2812,6 +2903,13 @@ func (x *ClusterReading) GetConfig() []byte {
 	return nil
 }
 
+func (x *ClusterReading) GetLookups() []*HostLookup {
+	if x != nil {
+		return x.Lookups
+	}
+	return nil
+}
+
 // ConnectFailure describes failed connections from a proxy to a server outside the mesh.
 type ConnectFailure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2828,7 +2926,7 @@ type ConnectFailure struct {
 
 func (x *ConnectFailure) Reset() {
 	*x = ConnectFailure{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2840,7 +2938,7 @@ func (x *ConnectFailure) String() string {
 func (*ConnectFailure) ProtoMessage() {}
 
 func (x *ConnectFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[36]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2853,7 +2951,7 @@ func (x *ConnectFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectFailure.ProtoReflect.Descriptor instead.
 func (*ConnectFailure) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{36}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ConnectFailure) GetServer() string {
@@ -2911,7 +3009,7 @@ type HostReading struct {
 
 func (x *HostReading) Reset() {
 	*x = HostReading{}
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2923,7 +3021,7 @@ func (x *HostReading) String() string {
 func (*HostReading) ProtoMessage() {}
 
 func (x *HostReading) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_node_proto_msgTypes[37]
+	mi := &file_zt_v1alpha1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2936,7 +3034,7 @@ func (x *HostReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReading.ProtoReflect.Descriptor instead.
 func (*HostReading) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{37}
+	return file_zt_v1alpha1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *HostReading) GetAddress() string {
@@ -3202,10 +3300,18 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
 	"\vLayersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"z\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa9\x01\n" +
 	"\x0fListeningReport\x12#\n" +
 	"\rnot_listening\x18\x01 \x03(\tR\fnotListening\x12B\n" +
-	"\fapplications\x18\x02 \x03(\v2\x1e.zt.v1alpha1.ApplicationReportR\fapplications\"\xab\x01\n" +
+	"\fapplications\x18\x02 \x03(\v2\x1e.zt.v1alpha1.ApplicationReportR\fapplications\x12-\n" +
+	"\x05hosts\x18\x03 \x03(\v2\x17.zt.v1alpha1.HostLookupR\x05hosts\"\x8a\x01\n" +
+	"\n" +
+	"HostLookup\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x1c\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses\x12\x16\n" +
+	"\x06source\x18\x04 \x01(\tR\x06source\x12\x18\n" +
+	"\aproblem\x18\x05 \x01(\tR\aproblem\"\xab\x01\n" +
 	"\x0fConfirmResponse\x12\x10\n" +
 	"\x03ask\x18\x01 \x01(\x04R\x03ask\x12\x1c\n" +
 	"\telsewhere\x18\x02 \x01(\tR\telsewhere\x12\x1a\n" +
@@ -3224,14 +3330,15 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\bclusters\x18\x02 \x03(\v2\x1b.zt.v1alpha1.ClusterReadingR\bclusters\x12,\n" +
 	"\x03now\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x03now\x12@\n" +
 	"\x0esvid_not_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\fsvidNotAfter\x12\x18\n" +
-	"\aversion\x18\x05 \x01(\tR\aversion\"\x95\x02\n" +
+	"\aversion\x18\x05 \x01(\tR\aversion\"\xc8\x02\n" +
 	"\x0eClusterReading\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x05hosts\x18\x02 \x03(\v2\x18.zt.v1alpha1.HostReadingR\x05hosts\x125\n" +
 	"\afailure\x18\x03 \x01(\v2\x1b.zt.v1alpha1.ConnectFailureR\afailure\x12@\n" +
 	"\vapplication\x18\x04 \x01(\v2\x1e.zt.v1alpha1.ApplicationReportR\vapplication\x12.\n" +
 	"\x05calls\x18\x05 \x01(\v2\x18.zt.v1alpha1.RecentCallsR\x05calls\x12\x16\n" +
-	"\x06config\x18\x06 \x01(\fR\x06config\"\x86\x01\n" +
+	"\x06config\x18\x06 \x01(\fR\x06config\x121\n" +
+	"\alookups\x18\a \x03(\v2\x17.zt.v1alpha1.HostLookupR\alookups\"\x86\x01\n" +
 	"\x0eConnectFailure\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12.\n" +
@@ -3276,7 +3383,7 @@ func file_zt_v1alpha1_node_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_node_proto_rawDescData
 }
 
-var file_zt_v1alpha1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_zt_v1alpha1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_zt_v1alpha1_node_proto_goTypes = []any{
 	(*EnrolRequest)(nil),                // 0: zt.v1alpha1.EnrolRequest
 	(*Evidence)(nil),                    // 1: zt.v1alpha1.Evidence
@@ -3310,27 +3417,28 @@ var file_zt_v1alpha1_node_proto_goTypes = []any{
 	(*EnrolServerResponse)(nil),         // 29: zt.v1alpha1.EnrolServerResponse
 	(*ConfirmRequest)(nil),              // 30: zt.v1alpha1.ConfirmRequest
 	(*ListeningReport)(nil),             // 31: zt.v1alpha1.ListeningReport
-	(*ConfirmResponse)(nil),             // 32: zt.v1alpha1.ConfirmResponse
-	(*Lifetimes)(nil),                   // 33: zt.v1alpha1.Lifetimes
-	(*ProxyReading)(nil),                // 34: zt.v1alpha1.ProxyReading
-	(*ClusterReading)(nil),              // 35: zt.v1alpha1.ClusterReading
-	(*ConnectFailure)(nil),              // 36: zt.v1alpha1.ConnectFailure
-	(*HostReading)(nil),                 // 37: zt.v1alpha1.HostReading
-	nil,                                 // 38: zt.v1alpha1.AuthorizeRequest.HeadersEntry
-	nil,                                 // 39: zt.v1alpha1.ConfirmRequest.DigestsEntry
-	nil,                                 // 40: zt.v1alpha1.ConfirmRequest.RoutesEntry
-	nil,                                 // 41: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
-	nil,                                 // 42: zt.v1alpha1.ConfirmRequest.LayersEntry
-	(*timestamppb.Timestamp)(nil),       // 43: google.protobuf.Timestamp
-	(*HostSockets)(nil),                 // 44: zt.v1alpha1.HostSockets
-	(*ApplicationReport)(nil),           // 45: zt.v1alpha1.ApplicationReport
-	(*RecentCalls)(nil),                 // 46: zt.v1alpha1.RecentCalls
-	(*EvaluateConnectionsRequest)(nil),  // 47: zt.v1alpha1.EvaluateConnectionsRequest
-	(*ReportTrafficRequest)(nil),        // 48: zt.v1alpha1.ReportTrafficRequest
-	(*WatchCredentialsRequest)(nil),     // 49: zt.v1alpha1.WatchCredentialsRequest
-	(*EvaluateConnectionsResponse)(nil), // 50: zt.v1alpha1.EvaluateConnectionsResponse
-	(*ReportTrafficResponse)(nil),       // 51: zt.v1alpha1.ReportTrafficResponse
-	(*WatchCredentialsResponse)(nil),    // 52: zt.v1alpha1.WatchCredentialsResponse
+	(*HostLookup)(nil),                  // 32: zt.v1alpha1.HostLookup
+	(*ConfirmResponse)(nil),             // 33: zt.v1alpha1.ConfirmResponse
+	(*Lifetimes)(nil),                   // 34: zt.v1alpha1.Lifetimes
+	(*ProxyReading)(nil),                // 35: zt.v1alpha1.ProxyReading
+	(*ClusterReading)(nil),              // 36: zt.v1alpha1.ClusterReading
+	(*ConnectFailure)(nil),              // 37: zt.v1alpha1.ConnectFailure
+	(*HostReading)(nil),                 // 38: zt.v1alpha1.HostReading
+	nil,                                 // 39: zt.v1alpha1.AuthorizeRequest.HeadersEntry
+	nil,                                 // 40: zt.v1alpha1.ConfirmRequest.DigestsEntry
+	nil,                                 // 41: zt.v1alpha1.ConfirmRequest.RoutesEntry
+	nil,                                 // 42: zt.v1alpha1.ConfirmRequest.ExtensionsEntry
+	nil,                                 // 43: zt.v1alpha1.ConfirmRequest.LayersEntry
+	(*timestamppb.Timestamp)(nil),       // 44: google.protobuf.Timestamp
+	(*HostSockets)(nil),                 // 45: zt.v1alpha1.HostSockets
+	(*ApplicationReport)(nil),           // 46: zt.v1alpha1.ApplicationReport
+	(*RecentCalls)(nil),                 // 47: zt.v1alpha1.RecentCalls
+	(*EvaluateConnectionsRequest)(nil),  // 48: zt.v1alpha1.EvaluateConnectionsRequest
+	(*ReportTrafficRequest)(nil),        // 49: zt.v1alpha1.ReportTrafficRequest
+	(*WatchCredentialsRequest)(nil),     // 50: zt.v1alpha1.WatchCredentialsRequest
+	(*EvaluateConnectionsResponse)(nil), // 51: zt.v1alpha1.EvaluateConnectionsResponse
+	(*ReportTrafficResponse)(nil),       // 52: zt.v1alpha1.ReportTrafficResponse
+	(*WatchCredentialsResponse)(nil),    // 53: zt.v1alpha1.WatchCredentialsResponse
 }
 var file_zt_v1alpha1_node_proto_depIdxs = []int32{
 	1,  // 0: zt.v1alpha1.EnrolRequest.evidence:type_name -> zt.v1alpha1.Evidence
@@ -3339,75 +3447,77 @@ var file_zt_v1alpha1_node_proto_depIdxs = []int32{
 	2,  // 3: zt.v1alpha1.Evidence.kubernetes:type_name -> zt.v1alpha1.PodToken
 	2,  // 4: zt.v1alpha1.FindWorkloadRequest.token:type_name -> zt.v1alpha1.PodToken
 	4,  // 5: zt.v1alpha1.FindWorkloadRequest.rollout:type_name -> zt.v1alpha1.RolloutCheck
-	43, // 6: zt.v1alpha1.KeyProof.signed_at:type_name -> google.protobuf.Timestamp
+	44, // 6: zt.v1alpha1.KeyProof.signed_at:type_name -> google.protobuf.Timestamp
 	8,  // 7: zt.v1alpha1.EnrolResponse.certificates:type_name -> zt.v1alpha1.Issued
-	43, // 8: zt.v1alpha1.Issued.node_not_after:type_name -> google.protobuf.Timestamp
-	43, // 9: zt.v1alpha1.Issued.svid_not_after:type_name -> google.protobuf.Timestamp
+	44, // 8: zt.v1alpha1.Issued.node_not_after:type_name -> google.protobuf.Timestamp
+	44, // 9: zt.v1alpha1.Issued.svid_not_after:type_name -> google.protobuf.Timestamp
 	2,  // 10: zt.v1alpha1.RenewRequest.pod:type_name -> zt.v1alpha1.PodToken
 	8,  // 11: zt.v1alpha1.RenewResponse.certificates:type_name -> zt.v1alpha1.Issued
 	6,  // 12: zt.v1alpha1.ReturnRequest.proof:type_name -> zt.v1alpha1.KeyProof
 	8,  // 13: zt.v1alpha1.ReturnResponse.certificates:type_name -> zt.v1alpha1.Issued
-	43, // 14: zt.v1alpha1.IssueJWTResponse.not_after:type_name -> google.protobuf.Timestamp
+	44, // 14: zt.v1alpha1.IssueJWTResponse.not_after:type_name -> google.protobuf.Timestamp
 	17, // 15: zt.v1alpha1.GetTrustResponse.domains:type_name -> zt.v1alpha1.TrustedDomain
-	38, // 16: zt.v1alpha1.AuthorizeRequest.headers:type_name -> zt.v1alpha1.AuthorizeRequest.HeadersEntry
+	39, // 16: zt.v1alpha1.AuthorizeRequest.headers:type_name -> zt.v1alpha1.AuthorizeRequest.HeadersEntry
 	21, // 17: zt.v1alpha1.PlaceRequest.further_addresses:type_name -> zt.v1alpha1.FurtherAddresses
 	22, // 18: zt.v1alpha1.FurtherAddresses.addresses:type_name -> zt.v1alpha1.FurtherAddress
-	39, // 19: zt.v1alpha1.ConfirmRequest.digests:type_name -> zt.v1alpha1.ConfirmRequest.DigestsEntry
-	40, // 20: zt.v1alpha1.ConfirmRequest.routes:type_name -> zt.v1alpha1.ConfirmRequest.RoutesEntry
-	41, // 21: zt.v1alpha1.ConfirmRequest.extensions:type_name -> zt.v1alpha1.ConfirmRequest.ExtensionsEntry
-	42, // 22: zt.v1alpha1.ConfirmRequest.layers:type_name -> zt.v1alpha1.ConfirmRequest.LayersEntry
-	34, // 23: zt.v1alpha1.ConfirmRequest.reading:type_name -> zt.v1alpha1.ProxyReading
-	33, // 24: zt.v1alpha1.ConfirmRequest.lifetimes:type_name -> zt.v1alpha1.Lifetimes
-	44, // 25: zt.v1alpha1.ConfirmRequest.sockets:type_name -> zt.v1alpha1.HostSockets
+	40, // 19: zt.v1alpha1.ConfirmRequest.digests:type_name -> zt.v1alpha1.ConfirmRequest.DigestsEntry
+	41, // 20: zt.v1alpha1.ConfirmRequest.routes:type_name -> zt.v1alpha1.ConfirmRequest.RoutesEntry
+	42, // 21: zt.v1alpha1.ConfirmRequest.extensions:type_name -> zt.v1alpha1.ConfirmRequest.ExtensionsEntry
+	43, // 22: zt.v1alpha1.ConfirmRequest.layers:type_name -> zt.v1alpha1.ConfirmRequest.LayersEntry
+	35, // 23: zt.v1alpha1.ConfirmRequest.reading:type_name -> zt.v1alpha1.ProxyReading
+	34, // 24: zt.v1alpha1.ConfirmRequest.lifetimes:type_name -> zt.v1alpha1.Lifetimes
+	45, // 25: zt.v1alpha1.ConfirmRequest.sockets:type_name -> zt.v1alpha1.HostSockets
 	31, // 26: zt.v1alpha1.ConfirmRequest.listening:type_name -> zt.v1alpha1.ListeningReport
-	45, // 27: zt.v1alpha1.ListeningReport.applications:type_name -> zt.v1alpha1.ApplicationReport
-	43, // 28: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
-	43, // 29: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
-	43, // 30: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
-	43, // 31: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
-	35, // 32: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
-	43, // 33: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
-	43, // 34: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
-	37, // 35: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
-	36, // 36: zt.v1alpha1.ClusterReading.failure:type_name -> zt.v1alpha1.ConnectFailure
-	45, // 37: zt.v1alpha1.ClusterReading.application:type_name -> zt.v1alpha1.ApplicationReport
-	46, // 38: zt.v1alpha1.ClusterReading.calls:type_name -> zt.v1alpha1.RecentCalls
-	43, // 39: zt.v1alpha1.ConnectFailure.last:type_name -> google.protobuf.Timestamp
-	0,  // 40: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
-	3,  // 41: zt.v1alpha1.NodeService.FindWorkload:input_type -> zt.v1alpha1.FindWorkloadRequest
-	28, // 42: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
-	9,  // 43: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
-	20, // 44: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
-	24, // 45: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
-	11, // 46: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
-	13, // 47: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
-	15, // 48: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
-	18, // 49: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
-	47, // 50: zt.v1alpha1.NodeService.EvaluateConnections:input_type -> zt.v1alpha1.EvaluateConnectionsRequest
-	26, // 51: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
-	30, // 52: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
-	48, // 53: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
-	49, // 54: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
-	7,  // 55: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
-	5,  // 56: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
-	29, // 57: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
-	10, // 58: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
-	23, // 59: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
-	25, // 60: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
-	12, // 61: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
-	14, // 62: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
-	16, // 63: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
-	19, // 64: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
-	50, // 65: zt.v1alpha1.NodeService.EvaluateConnections:output_type -> zt.v1alpha1.EvaluateConnectionsResponse
-	27, // 66: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
-	32, // 67: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
-	51, // 68: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
-	52, // 69: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
-	55, // [55:70] is the sub-list for method output_type
-	40, // [40:55] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	46, // 27: zt.v1alpha1.ListeningReport.applications:type_name -> zt.v1alpha1.ApplicationReport
+	32, // 28: zt.v1alpha1.ListeningReport.hosts:type_name -> zt.v1alpha1.HostLookup
+	44, // 29: zt.v1alpha1.Lifetimes.svid_not_after:type_name -> google.protobuf.Timestamp
+	44, // 30: zt.v1alpha1.Lifetimes.svid_renewal:type_name -> google.protobuf.Timestamp
+	44, // 31: zt.v1alpha1.Lifetimes.node_not_after:type_name -> google.protobuf.Timestamp
+	44, // 32: zt.v1alpha1.Lifetimes.stored_until:type_name -> google.protobuf.Timestamp
+	36, // 33: zt.v1alpha1.ProxyReading.clusters:type_name -> zt.v1alpha1.ClusterReading
+	44, // 34: zt.v1alpha1.ProxyReading.now:type_name -> google.protobuf.Timestamp
+	44, // 35: zt.v1alpha1.ProxyReading.svid_not_after:type_name -> google.protobuf.Timestamp
+	38, // 36: zt.v1alpha1.ClusterReading.hosts:type_name -> zt.v1alpha1.HostReading
+	37, // 37: zt.v1alpha1.ClusterReading.failure:type_name -> zt.v1alpha1.ConnectFailure
+	46, // 38: zt.v1alpha1.ClusterReading.application:type_name -> zt.v1alpha1.ApplicationReport
+	47, // 39: zt.v1alpha1.ClusterReading.calls:type_name -> zt.v1alpha1.RecentCalls
+	32, // 40: zt.v1alpha1.ClusterReading.lookups:type_name -> zt.v1alpha1.HostLookup
+	44, // 41: zt.v1alpha1.ConnectFailure.last:type_name -> google.protobuf.Timestamp
+	0,  // 42: zt.v1alpha1.NodeService.Enrol:input_type -> zt.v1alpha1.EnrolRequest
+	3,  // 43: zt.v1alpha1.NodeService.FindWorkload:input_type -> zt.v1alpha1.FindWorkloadRequest
+	28, // 44: zt.v1alpha1.NodeService.EnrolServer:input_type -> zt.v1alpha1.EnrolServerRequest
+	9,  // 45: zt.v1alpha1.NodeService.Renew:input_type -> zt.v1alpha1.RenewRequest
+	20, // 46: zt.v1alpha1.NodeService.Place:input_type -> zt.v1alpha1.PlaceRequest
+	24, // 47: zt.v1alpha1.NodeService.Leave:input_type -> zt.v1alpha1.LeaveRequest
+	11, // 48: zt.v1alpha1.NodeService.Return:input_type -> zt.v1alpha1.ReturnRequest
+	13, // 49: zt.v1alpha1.NodeService.IssueJWT:input_type -> zt.v1alpha1.IssueJWTRequest
+	15, // 50: zt.v1alpha1.NodeService.GetTrust:input_type -> zt.v1alpha1.GetTrustRequest
+	18, // 51: zt.v1alpha1.NodeService.Authorize:input_type -> zt.v1alpha1.AuthorizeRequest
+	48, // 52: zt.v1alpha1.NodeService.EvaluateConnections:input_type -> zt.v1alpha1.EvaluateConnectionsRequest
+	26, // 53: zt.v1alpha1.NodeService.Deregister:input_type -> zt.v1alpha1.DeregisterRequest
+	30, // 54: zt.v1alpha1.NodeService.Confirm:input_type -> zt.v1alpha1.ConfirmRequest
+	49, // 55: zt.v1alpha1.NodeService.ReportTraffic:input_type -> zt.v1alpha1.ReportTrafficRequest
+	50, // 56: zt.v1alpha1.NodeService.WatchCredentials:input_type -> zt.v1alpha1.WatchCredentialsRequest
+	7,  // 57: zt.v1alpha1.NodeService.Enrol:output_type -> zt.v1alpha1.EnrolResponse
+	5,  // 58: zt.v1alpha1.NodeService.FindWorkload:output_type -> zt.v1alpha1.FindWorkloadResponse
+	29, // 59: zt.v1alpha1.NodeService.EnrolServer:output_type -> zt.v1alpha1.EnrolServerResponse
+	10, // 60: zt.v1alpha1.NodeService.Renew:output_type -> zt.v1alpha1.RenewResponse
+	23, // 61: zt.v1alpha1.NodeService.Place:output_type -> zt.v1alpha1.PlaceResponse
+	25, // 62: zt.v1alpha1.NodeService.Leave:output_type -> zt.v1alpha1.LeaveResponse
+	12, // 63: zt.v1alpha1.NodeService.Return:output_type -> zt.v1alpha1.ReturnResponse
+	14, // 64: zt.v1alpha1.NodeService.IssueJWT:output_type -> zt.v1alpha1.IssueJWTResponse
+	16, // 65: zt.v1alpha1.NodeService.GetTrust:output_type -> zt.v1alpha1.GetTrustResponse
+	19, // 66: zt.v1alpha1.NodeService.Authorize:output_type -> zt.v1alpha1.AuthorizeResponse
+	51, // 67: zt.v1alpha1.NodeService.EvaluateConnections:output_type -> zt.v1alpha1.EvaluateConnectionsResponse
+	27, // 68: zt.v1alpha1.NodeService.Deregister:output_type -> zt.v1alpha1.DeregisterResponse
+	33, // 69: zt.v1alpha1.NodeService.Confirm:output_type -> zt.v1alpha1.ConfirmResponse
+	52, // 70: zt.v1alpha1.NodeService.ReportTraffic:output_type -> zt.v1alpha1.ReportTrafficResponse
+	53, // 71: zt.v1alpha1.NodeService.WatchCredentials:output_type -> zt.v1alpha1.WatchCredentialsResponse
+	57, // [57:72] is the sub-list for method output_type
+	42, // [42:57] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_node_proto_init() }
@@ -3434,7 +3544,7 @@ func file_zt_v1alpha1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_node_proto_rawDesc), len(file_zt_v1alpha1_node_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -845,7 +845,9 @@ type HeldProxy struct {
 	// Whether the proxy's agent holds the leases of open streams and long responses.
 	HoldsLeases bool `protobuf:"varint,8,opt,name=holds_leases,json=holdsLeases,proto3" json:"holds_leases,omitempty"`
 	// The agent's latest reports of applications that may have a problem.
-	Applications  []*ApplicationReport `protobuf:"bytes,9,rep,name=applications,proto3" json:"applications,omitempty"`
+	Applications []*ApplicationReport `protobuf:"bytes,9,rep,name=applications,proto3" json:"applications,omitempty"`
+	// The agent's latest lookups of the external hosts that its server cannot resolve.
+	Hosts         []*HostLookup `protobuf:"bytes,10,rep,name=hosts,proto3" json:"hosts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -939,6 +941,13 @@ func (x *HeldProxy) GetHoldsLeases() bool {
 func (x *HeldProxy) GetApplications() []*ApplicationReport {
 	if x != nil {
 		return x.Applications
+	}
+	return nil
+}
+
+func (x *HeldProxy) GetHosts() []*HostLookup {
+	if x != nil {
+		return x.Hosts
 	}
 	return nil
 }
@@ -3105,7 +3114,7 @@ const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"CutEpisode\x12 \n" +
 	"\vconnections\x18\x01 \x01(\rR\vconnections\x12.\n" +
 	"\x04last\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x120\n" +
-	"\x05heard\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05heard\"\xaf\x03\n" +
+	"\x05heard\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05heard\"\xde\x03\n" +
 	"\tHeldProxy\x12(\n" +
 	"\x05proxy\x18\x01 \x01(\v2\x12.zt.v1alpha1.ProxyR\x05proxy\x12)\n" +
 	"\x04sent\x18\x02 \x01(\v2\x15.zt.v1alpha1.ProgressR\x04sent\x12+\n" +
@@ -3116,7 +3125,9 @@ const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"rest_acked\x18\x06 \x01(\v2\x15.zt.v1alpha1.ProgressR\trestAcked\x12:\n" +
 	"\rrest_enforced\x18\a \x01(\v2\x15.zt.v1alpha1.ProgressR\frestEnforced\x12!\n" +
 	"\fholds_leases\x18\b \x01(\bR\vholdsLeases\x12B\n" +
-	"\fapplications\x18\t \x03(\v2\x1e.zt.v1alpha1.ApplicationReportR\fapplications\"\x8f\x01\n" +
+	"\fapplications\x18\t \x03(\v2\x1e.zt.v1alpha1.ApplicationReportR\fapplications\x12-\n" +
+	"\x05hosts\x18\n" +
+	" \x03(\v2\x17.zt.v1alpha1.HostLookupR\x05hosts\"\x8f\x01\n" +
 	"\bProgress\x12\x18\n" +
 	"\acurrent\x18\x01 \x01(\bR\acurrent\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12/\n" +
@@ -3342,24 +3353,25 @@ var file_zt_v1alpha1_peer_proto_goTypes = []any{
 	(*Proxy)(nil),                         // 53: zt.v1alpha1.Proxy
 	(*timestamppb.Timestamp)(nil),         // 54: google.protobuf.Timestamp
 	(*ApplicationReport)(nil),             // 55: zt.v1alpha1.ApplicationReport
-	(*ProxyReading)(nil),                  // 56: zt.v1alpha1.ProxyReading
-	(*ShadowDifference)(nil),              // 57: zt.v1alpha1.ShadowDifference
-	(*Denial)(nil),                        // 58: zt.v1alpha1.Denial
-	(*ListDecisionsRequest)(nil),          // 59: zt.v1alpha1.ListDecisionsRequest
-	(*DecisionRecord)(nil),                // 60: zt.v1alpha1.DecisionRecord
-	(*DecisionCoverage)(nil),              // 61: zt.v1alpha1.DecisionCoverage
-	(*DirectConnection)(nil),              // 62: zt.v1alpha1.DirectConnection
-	(*PlaintextCaller)(nil),               // 63: zt.v1alpha1.PlaintextCaller
-	(*SPIREStatus)(nil),                   // 64: zt.v1alpha1.SPIREStatus
-	(*ServerKeys)(nil),                    // 65: zt.v1alpha1.ServerKeys
-	(*Intermediate)(nil),                  // 66: zt.v1alpha1.Intermediate
-	(*CredentialHolder)(nil),              // 67: zt.v1alpha1.CredentialHolder
-	(*CredentialStatus)(nil),              // 68: zt.v1alpha1.CredentialStatus
-	(*Lifetimes)(nil),                     // 69: zt.v1alpha1.Lifetimes
-	(*ListHostSocketsRequest)(nil),        // 70: zt.v1alpha1.ListHostSocketsRequest
-	(*ReadTrafficRequest)(nil),            // 71: zt.v1alpha1.ReadTrafficRequest
-	(*ListHostSocketsResponse)(nil),       // 72: zt.v1alpha1.ListHostSocketsResponse
-	(*ReadTrafficResponse)(nil),           // 73: zt.v1alpha1.ReadTrafficResponse
+	(*HostLookup)(nil),                    // 56: zt.v1alpha1.HostLookup
+	(*ProxyReading)(nil),                  // 57: zt.v1alpha1.ProxyReading
+	(*ShadowDifference)(nil),              // 58: zt.v1alpha1.ShadowDifference
+	(*Denial)(nil),                        // 59: zt.v1alpha1.Denial
+	(*ListDecisionsRequest)(nil),          // 60: zt.v1alpha1.ListDecisionsRequest
+	(*DecisionRecord)(nil),                // 61: zt.v1alpha1.DecisionRecord
+	(*DecisionCoverage)(nil),              // 62: zt.v1alpha1.DecisionCoverage
+	(*DirectConnection)(nil),              // 63: zt.v1alpha1.DirectConnection
+	(*PlaintextCaller)(nil),               // 64: zt.v1alpha1.PlaintextCaller
+	(*SPIREStatus)(nil),                   // 65: zt.v1alpha1.SPIREStatus
+	(*ServerKeys)(nil),                    // 66: zt.v1alpha1.ServerKeys
+	(*Intermediate)(nil),                  // 67: zt.v1alpha1.Intermediate
+	(*CredentialHolder)(nil),              // 68: zt.v1alpha1.CredentialHolder
+	(*CredentialStatus)(nil),              // 69: zt.v1alpha1.CredentialStatus
+	(*Lifetimes)(nil),                     // 70: zt.v1alpha1.Lifetimes
+	(*ListHostSocketsRequest)(nil),        // 71: zt.v1alpha1.ListHostSocketsRequest
+	(*ReadTrafficRequest)(nil),            // 72: zt.v1alpha1.ReadTrafficRequest
+	(*ListHostSocketsResponse)(nil),       // 73: zt.v1alpha1.ListHostSocketsResponse
+	(*ReadTrafficResponse)(nil),           // 74: zt.v1alpha1.ReadTrafficResponse
 }
 var file_zt_v1alpha1_peer_proto_depIdxs = []int32{
 	4,  // 0: zt.v1alpha1.AnnounceRequest.server:type_name -> zt.v1alpha1.Server
@@ -3385,85 +3397,86 @@ var file_zt_v1alpha1_peer_proto_depIdxs = []int32{
 	13, // 20: zt.v1alpha1.HeldProxy.rest_acked:type_name -> zt.v1alpha1.Progress
 	13, // 21: zt.v1alpha1.HeldProxy.rest_enforced:type_name -> zt.v1alpha1.Progress
 	55, // 22: zt.v1alpha1.HeldProxy.applications:type_name -> zt.v1alpha1.ApplicationReport
-	14, // 23: zt.v1alpha1.Progress.spans:type_name -> zt.v1alpha1.ProgressSpan
-	54, // 24: zt.v1alpha1.ProgressSpan.from:type_name -> google.protobuf.Timestamp
-	56, // 25: zt.v1alpha1.GetReadingResponse.reading:type_name -> zt.v1alpha1.ProxyReading
-	52, // 26: zt.v1alpha1.ListLifetimesResponse.lifetimes:type_name -> zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
-	54, // 27: zt.v1alpha1.ListLifetimesResponse.intermediate_not_after:type_name -> google.protobuf.Timestamp
-	57, // 28: zt.v1alpha1.ListDifferencesResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
-	54, // 29: zt.v1alpha1.ListDenialsRequest.since:type_name -> google.protobuf.Timestamp
-	58, // 30: zt.v1alpha1.ListDenialsResponse.denied:type_name -> zt.v1alpha1.Denial
-	59, // 31: zt.v1alpha1.ReadDecisionsRequest.query:type_name -> zt.v1alpha1.ListDecisionsRequest
-	60, // 32: zt.v1alpha1.ReadDecisionsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
-	61, // 33: zt.v1alpha1.ReadDecisionsResponse.coverage:type_name -> zt.v1alpha1.DecisionCoverage
-	54, // 34: zt.v1alpha1.ListPlaintextCallsRequest.since:type_name -> google.protobuf.Timestamp
-	27, // 35: zt.v1alpha1.ListPlaintextCallsResponse.calls:type_name -> zt.v1alpha1.PlaintextCalls
-	54, // 36: zt.v1alpha1.ListPlaintextCallsResponse.started:type_name -> google.protobuf.Timestamp
-	62, // 37: zt.v1alpha1.ListPlaintextCallsResponse.direct:type_name -> zt.v1alpha1.DirectConnection
-	63, // 38: zt.v1alpha1.PlaintextCalls.caller:type_name -> zt.v1alpha1.PlaintextCaller
-	54, // 39: zt.v1alpha1.GetReportResponse.now:type_name -> google.protobuf.Timestamp
-	54, // 40: zt.v1alpha1.GetReportResponse.when:type_name -> google.protobuf.Timestamp
-	32, // 41: zt.v1alpha1.GetReportResponse.hashes:type_name -> zt.v1alpha1.StateHash
-	64, // 42: zt.v1alpha1.GetReportResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
-	38, // 43: zt.v1alpha1.PublishJWTKeysRequest.keys:type_name -> zt.v1alpha1.JWTKey
-	54, // 44: zt.v1alpha1.JWTKey.until:type_name -> google.protobuf.Timestamp
-	65, // 45: zt.v1alpha1.GetKeyReportResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	66, // 46: zt.v1alpha1.GetIntermediateResponse.intermediate:type_name -> zt.v1alpha1.Intermediate
-	65, // 47: zt.v1alpha1.TakeKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	65, // 48: zt.v1alpha1.ForgetKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
-	67, // 49: zt.v1alpha1.ListCredentialHoldersResponse.holders:type_name -> zt.v1alpha1.CredentialHolder
-	68, // 50: zt.v1alpha1.ListCredentialHoldersResponse.sources:type_name -> zt.v1alpha1.CredentialStatus
-	54, // 51: zt.v1alpha1.StoreCredentialRequest.changed_at:type_name -> google.protobuf.Timestamp
-	69, // 52: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry.value:type_name -> zt.v1alpha1.Lifetimes
-	0,  // 53: zt.v1alpha1.PeerService.Announce:input_type -> zt.v1alpha1.AnnounceRequest
-	2,  // 54: zt.v1alpha1.PeerService.Reseed:input_type -> zt.v1alpha1.ReseedRequest
-	5,  // 55: zt.v1alpha1.PeerService.WatchProxies:input_type -> zt.v1alpha1.WatchProxiesRequest
-	15, // 56: zt.v1alpha1.PeerService.GetReading:input_type -> zt.v1alpha1.GetReadingRequest
-	17, // 57: zt.v1alpha1.PeerService.ListLifetimes:input_type -> zt.v1alpha1.ListLifetimesRequest
-	70, // 58: zt.v1alpha1.PeerService.ListHostSockets:input_type -> zt.v1alpha1.ListHostSocketsRequest
-	19, // 59: zt.v1alpha1.PeerService.ListDifferences:input_type -> zt.v1alpha1.ListDifferencesRequest
-	21, // 60: zt.v1alpha1.PeerService.ListDenials:input_type -> zt.v1alpha1.ListDenialsRequest
-	23, // 61: zt.v1alpha1.PeerService.ReadDecisions:input_type -> zt.v1alpha1.ReadDecisionsRequest
-	71, // 62: zt.v1alpha1.PeerService.ReadTraffic:input_type -> zt.v1alpha1.ReadTrafficRequest
-	25, // 63: zt.v1alpha1.PeerService.ListPlaintextCalls:input_type -> zt.v1alpha1.ListPlaintextCallsRequest
-	28, // 64: zt.v1alpha1.PeerService.RecordAccess:input_type -> zt.v1alpha1.RecordAccessRequest
-	30, // 65: zt.v1alpha1.PeerService.GetReport:input_type -> zt.v1alpha1.GetReportRequest
-	33, // 66: zt.v1alpha1.PeerService.FetchAudit:input_type -> zt.v1alpha1.FetchAuditRequest
-	35, // 67: zt.v1alpha1.PeerService.AnchorJournal:input_type -> zt.v1alpha1.AnchorJournalRequest
-	37, // 68: zt.v1alpha1.PeerService.PublishJWTKeys:input_type -> zt.v1alpha1.PublishJWTKeysRequest
-	40, // 69: zt.v1alpha1.PeerService.GetKeyReport:input_type -> zt.v1alpha1.GetKeyReportRequest
-	42, // 70: zt.v1alpha1.PeerService.GetIntermediate:input_type -> zt.v1alpha1.GetIntermediateRequest
-	44, // 71: zt.v1alpha1.PeerService.TakeKey:input_type -> zt.v1alpha1.TakeKeyRequest
-	46, // 72: zt.v1alpha1.PeerService.ForgetKey:input_type -> zt.v1alpha1.ForgetKeyRequest
-	48, // 73: zt.v1alpha1.PeerService.ListCredentialHolders:input_type -> zt.v1alpha1.ListCredentialHoldersRequest
-	50, // 74: zt.v1alpha1.PeerService.StoreCredential:input_type -> zt.v1alpha1.StoreCredentialRequest
-	1,  // 75: zt.v1alpha1.PeerService.Announce:output_type -> zt.v1alpha1.AnnounceResponse
-	3,  // 76: zt.v1alpha1.PeerService.Reseed:output_type -> zt.v1alpha1.ReseedResponse
-	6,  // 77: zt.v1alpha1.PeerService.WatchProxies:output_type -> zt.v1alpha1.WatchProxiesResponse
-	16, // 78: zt.v1alpha1.PeerService.GetReading:output_type -> zt.v1alpha1.GetReadingResponse
-	18, // 79: zt.v1alpha1.PeerService.ListLifetimes:output_type -> zt.v1alpha1.ListLifetimesResponse
-	72, // 80: zt.v1alpha1.PeerService.ListHostSockets:output_type -> zt.v1alpha1.ListHostSocketsResponse
-	20, // 81: zt.v1alpha1.PeerService.ListDifferences:output_type -> zt.v1alpha1.ListDifferencesResponse
-	22, // 82: zt.v1alpha1.PeerService.ListDenials:output_type -> zt.v1alpha1.ListDenialsResponse
-	24, // 83: zt.v1alpha1.PeerService.ReadDecisions:output_type -> zt.v1alpha1.ReadDecisionsResponse
-	73, // 84: zt.v1alpha1.PeerService.ReadTraffic:output_type -> zt.v1alpha1.ReadTrafficResponse
-	26, // 85: zt.v1alpha1.PeerService.ListPlaintextCalls:output_type -> zt.v1alpha1.ListPlaintextCallsResponse
-	29, // 86: zt.v1alpha1.PeerService.RecordAccess:output_type -> zt.v1alpha1.RecordAccessResponse
-	31, // 87: zt.v1alpha1.PeerService.GetReport:output_type -> zt.v1alpha1.GetReportResponse
-	34, // 88: zt.v1alpha1.PeerService.FetchAudit:output_type -> zt.v1alpha1.FetchAuditResponse
-	36, // 89: zt.v1alpha1.PeerService.AnchorJournal:output_type -> zt.v1alpha1.AnchorJournalResponse
-	39, // 90: zt.v1alpha1.PeerService.PublishJWTKeys:output_type -> zt.v1alpha1.PublishJWTKeysResponse
-	41, // 91: zt.v1alpha1.PeerService.GetKeyReport:output_type -> zt.v1alpha1.GetKeyReportResponse
-	43, // 92: zt.v1alpha1.PeerService.GetIntermediate:output_type -> zt.v1alpha1.GetIntermediateResponse
-	45, // 93: zt.v1alpha1.PeerService.TakeKey:output_type -> zt.v1alpha1.TakeKeyResponse
-	47, // 94: zt.v1alpha1.PeerService.ForgetKey:output_type -> zt.v1alpha1.ForgetKeyResponse
-	49, // 95: zt.v1alpha1.PeerService.ListCredentialHolders:output_type -> zt.v1alpha1.ListCredentialHoldersResponse
-	51, // 96: zt.v1alpha1.PeerService.StoreCredential:output_type -> zt.v1alpha1.StoreCredentialResponse
-	75, // [75:97] is the sub-list for method output_type
-	53, // [53:75] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	56, // 23: zt.v1alpha1.HeldProxy.hosts:type_name -> zt.v1alpha1.HostLookup
+	14, // 24: zt.v1alpha1.Progress.spans:type_name -> zt.v1alpha1.ProgressSpan
+	54, // 25: zt.v1alpha1.ProgressSpan.from:type_name -> google.protobuf.Timestamp
+	57, // 26: zt.v1alpha1.GetReadingResponse.reading:type_name -> zt.v1alpha1.ProxyReading
+	52, // 27: zt.v1alpha1.ListLifetimesResponse.lifetimes:type_name -> zt.v1alpha1.ListLifetimesResponse.LifetimesEntry
+	54, // 28: zt.v1alpha1.ListLifetimesResponse.intermediate_not_after:type_name -> google.protobuf.Timestamp
+	58, // 29: zt.v1alpha1.ListDifferencesResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
+	54, // 30: zt.v1alpha1.ListDenialsRequest.since:type_name -> google.protobuf.Timestamp
+	59, // 31: zt.v1alpha1.ListDenialsResponse.denied:type_name -> zt.v1alpha1.Denial
+	60, // 32: zt.v1alpha1.ReadDecisionsRequest.query:type_name -> zt.v1alpha1.ListDecisionsRequest
+	61, // 33: zt.v1alpha1.ReadDecisionsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
+	62, // 34: zt.v1alpha1.ReadDecisionsResponse.coverage:type_name -> zt.v1alpha1.DecisionCoverage
+	54, // 35: zt.v1alpha1.ListPlaintextCallsRequest.since:type_name -> google.protobuf.Timestamp
+	27, // 36: zt.v1alpha1.ListPlaintextCallsResponse.calls:type_name -> zt.v1alpha1.PlaintextCalls
+	54, // 37: zt.v1alpha1.ListPlaintextCallsResponse.started:type_name -> google.protobuf.Timestamp
+	63, // 38: zt.v1alpha1.ListPlaintextCallsResponse.direct:type_name -> zt.v1alpha1.DirectConnection
+	64, // 39: zt.v1alpha1.PlaintextCalls.caller:type_name -> zt.v1alpha1.PlaintextCaller
+	54, // 40: zt.v1alpha1.GetReportResponse.now:type_name -> google.protobuf.Timestamp
+	54, // 41: zt.v1alpha1.GetReportResponse.when:type_name -> google.protobuf.Timestamp
+	32, // 42: zt.v1alpha1.GetReportResponse.hashes:type_name -> zt.v1alpha1.StateHash
+	65, // 43: zt.v1alpha1.GetReportResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
+	38, // 44: zt.v1alpha1.PublishJWTKeysRequest.keys:type_name -> zt.v1alpha1.JWTKey
+	54, // 45: zt.v1alpha1.JWTKey.until:type_name -> google.protobuf.Timestamp
+	66, // 46: zt.v1alpha1.GetKeyReportResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	67, // 47: zt.v1alpha1.GetIntermediateResponse.intermediate:type_name -> zt.v1alpha1.Intermediate
+	66, // 48: zt.v1alpha1.TakeKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	66, // 49: zt.v1alpha1.ForgetKeyResponse.keys:type_name -> zt.v1alpha1.ServerKeys
+	68, // 50: zt.v1alpha1.ListCredentialHoldersResponse.holders:type_name -> zt.v1alpha1.CredentialHolder
+	69, // 51: zt.v1alpha1.ListCredentialHoldersResponse.sources:type_name -> zt.v1alpha1.CredentialStatus
+	54, // 52: zt.v1alpha1.StoreCredentialRequest.changed_at:type_name -> google.protobuf.Timestamp
+	70, // 53: zt.v1alpha1.ListLifetimesResponse.LifetimesEntry.value:type_name -> zt.v1alpha1.Lifetimes
+	0,  // 54: zt.v1alpha1.PeerService.Announce:input_type -> zt.v1alpha1.AnnounceRequest
+	2,  // 55: zt.v1alpha1.PeerService.Reseed:input_type -> zt.v1alpha1.ReseedRequest
+	5,  // 56: zt.v1alpha1.PeerService.WatchProxies:input_type -> zt.v1alpha1.WatchProxiesRequest
+	15, // 57: zt.v1alpha1.PeerService.GetReading:input_type -> zt.v1alpha1.GetReadingRequest
+	17, // 58: zt.v1alpha1.PeerService.ListLifetimes:input_type -> zt.v1alpha1.ListLifetimesRequest
+	71, // 59: zt.v1alpha1.PeerService.ListHostSockets:input_type -> zt.v1alpha1.ListHostSocketsRequest
+	19, // 60: zt.v1alpha1.PeerService.ListDifferences:input_type -> zt.v1alpha1.ListDifferencesRequest
+	21, // 61: zt.v1alpha1.PeerService.ListDenials:input_type -> zt.v1alpha1.ListDenialsRequest
+	23, // 62: zt.v1alpha1.PeerService.ReadDecisions:input_type -> zt.v1alpha1.ReadDecisionsRequest
+	72, // 63: zt.v1alpha1.PeerService.ReadTraffic:input_type -> zt.v1alpha1.ReadTrafficRequest
+	25, // 64: zt.v1alpha1.PeerService.ListPlaintextCalls:input_type -> zt.v1alpha1.ListPlaintextCallsRequest
+	28, // 65: zt.v1alpha1.PeerService.RecordAccess:input_type -> zt.v1alpha1.RecordAccessRequest
+	30, // 66: zt.v1alpha1.PeerService.GetReport:input_type -> zt.v1alpha1.GetReportRequest
+	33, // 67: zt.v1alpha1.PeerService.FetchAudit:input_type -> zt.v1alpha1.FetchAuditRequest
+	35, // 68: zt.v1alpha1.PeerService.AnchorJournal:input_type -> zt.v1alpha1.AnchorJournalRequest
+	37, // 69: zt.v1alpha1.PeerService.PublishJWTKeys:input_type -> zt.v1alpha1.PublishJWTKeysRequest
+	40, // 70: zt.v1alpha1.PeerService.GetKeyReport:input_type -> zt.v1alpha1.GetKeyReportRequest
+	42, // 71: zt.v1alpha1.PeerService.GetIntermediate:input_type -> zt.v1alpha1.GetIntermediateRequest
+	44, // 72: zt.v1alpha1.PeerService.TakeKey:input_type -> zt.v1alpha1.TakeKeyRequest
+	46, // 73: zt.v1alpha1.PeerService.ForgetKey:input_type -> zt.v1alpha1.ForgetKeyRequest
+	48, // 74: zt.v1alpha1.PeerService.ListCredentialHolders:input_type -> zt.v1alpha1.ListCredentialHoldersRequest
+	50, // 75: zt.v1alpha1.PeerService.StoreCredential:input_type -> zt.v1alpha1.StoreCredentialRequest
+	1,  // 76: zt.v1alpha1.PeerService.Announce:output_type -> zt.v1alpha1.AnnounceResponse
+	3,  // 77: zt.v1alpha1.PeerService.Reseed:output_type -> zt.v1alpha1.ReseedResponse
+	6,  // 78: zt.v1alpha1.PeerService.WatchProxies:output_type -> zt.v1alpha1.WatchProxiesResponse
+	16, // 79: zt.v1alpha1.PeerService.GetReading:output_type -> zt.v1alpha1.GetReadingResponse
+	18, // 80: zt.v1alpha1.PeerService.ListLifetimes:output_type -> zt.v1alpha1.ListLifetimesResponse
+	73, // 81: zt.v1alpha1.PeerService.ListHostSockets:output_type -> zt.v1alpha1.ListHostSocketsResponse
+	20, // 82: zt.v1alpha1.PeerService.ListDifferences:output_type -> zt.v1alpha1.ListDifferencesResponse
+	22, // 83: zt.v1alpha1.PeerService.ListDenials:output_type -> zt.v1alpha1.ListDenialsResponse
+	24, // 84: zt.v1alpha1.PeerService.ReadDecisions:output_type -> zt.v1alpha1.ReadDecisionsResponse
+	74, // 85: zt.v1alpha1.PeerService.ReadTraffic:output_type -> zt.v1alpha1.ReadTrafficResponse
+	26, // 86: zt.v1alpha1.PeerService.ListPlaintextCalls:output_type -> zt.v1alpha1.ListPlaintextCallsResponse
+	29, // 87: zt.v1alpha1.PeerService.RecordAccess:output_type -> zt.v1alpha1.RecordAccessResponse
+	31, // 88: zt.v1alpha1.PeerService.GetReport:output_type -> zt.v1alpha1.GetReportResponse
+	34, // 89: zt.v1alpha1.PeerService.FetchAudit:output_type -> zt.v1alpha1.FetchAuditResponse
+	36, // 90: zt.v1alpha1.PeerService.AnchorJournal:output_type -> zt.v1alpha1.AnchorJournalResponse
+	39, // 91: zt.v1alpha1.PeerService.PublishJWTKeys:output_type -> zt.v1alpha1.PublishJWTKeysResponse
+	41, // 92: zt.v1alpha1.PeerService.GetKeyReport:output_type -> zt.v1alpha1.GetKeyReportResponse
+	43, // 93: zt.v1alpha1.PeerService.GetIntermediate:output_type -> zt.v1alpha1.GetIntermediateResponse
+	45, // 94: zt.v1alpha1.PeerService.TakeKey:output_type -> zt.v1alpha1.TakeKeyResponse
+	47, // 95: zt.v1alpha1.PeerService.ForgetKey:output_type -> zt.v1alpha1.ForgetKeyResponse
+	49, // 96: zt.v1alpha1.PeerService.ListCredentialHolders:output_type -> zt.v1alpha1.ListCredentialHoldersResponse
+	51, // 97: zt.v1alpha1.PeerService.StoreCredential:output_type -> zt.v1alpha1.StoreCredentialResponse
+	76, // [76:98] is the sub-list for method output_type
+	54, // [54:76] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_peer_proto_init() }

@@ -34,7 +34,7 @@ the proxy acknowledged (ACKED).
 If a proxy rejects a configuration (a NACK), it keeps its previous
 configuration, and status shows Envoy's error message. status also lists the
 public certificates of gateways with their expiration, and the external hosts
-whose names the server cannot resolve.
+whose names neither the server nor their callers can resolve.
 
 STATE describes only the proxy. If an application is down, hangs or fails, status
 shows the cause below the table. For a complete check with an exit code, run
@@ -248,8 +248,7 @@ func (a runner) printKubernetes(clusters []*ztv1.KubernetesStatus) {
 	}
 }
 
-// printUnresolved prints the external hosts that are unreachable because the server cannot resolve their
-// names.
+// printUnresolved prints the external hosts that are unreachable because their names do not resolve.
 func (a runner) printUnresolved(hosts []*ztv1.UnresolvedHost) {
 	for i, h := range hosts {
 		if i == 0 {
