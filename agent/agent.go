@@ -80,6 +80,7 @@ type Agent struct {
 	// pod and podEgress are nil unless the agent runs in a pod.
 	pod       *hostnet.Pod
 	podEgress *hostnet.PodEgress
+	podFiles  hostdns.Files // empty outside a pod
 	// workloadAPI is nil unless Config.WorkloadAPI is set.
 	workloadAPI *workloadAPI
 	// The connection field holds the gRPC connection that carries the Confirm stream, on which a server

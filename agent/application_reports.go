@@ -107,7 +107,7 @@ func (a *Agent) readCalls(ctx context.Context, q recentcalls.Query) *ztv1.Cluste
 	return out
 }
 
-// reportApplications tells a server whenever the condition of an application or unresolvedByServers changes, until ctx is
+// reportApplications tells a server whenever the condition of an application or hostReports changes, until ctx is
 // canceled or the stream fails. The servers only show the result, so no traffic depends on the reports.
 func (a *Agent) reportApplications(ctx context.Context, send func(*ztv1.ConfirmRequest) error) {
 	var reported string
@@ -115,7 +115,7 @@ func (a *Agent) reportApplications(ctx context.Context, send func(*ztv1.ConfirmR
 	var hosts []*ztv1.HostLookup
 	notReady := map[string]bool{}
 	for a.awaitReport(ctx, hosts, sent) == nil {
-		states, report, now := a.applications.States(ctx), &ztv1.ListeningReport{Hosts: a.unresolvedByServers()}, a.now()
+		states, report, now := a.applications.States(ctx), &ztv1.ListeningReport{Hosts: a.hostReports()}, a.now()
 		queues, due := a.applications.Unaccepted(maps.Keys(states)), now.Sub(checked) >= readinessInterval
 		if due {
 			checked = now

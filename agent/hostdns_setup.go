@@ -31,6 +31,9 @@ func (s ExternalHostStatus) Summary() string {
 	return xds.DescribeHostAddresses(s.Addresses, s.Source, s.Problem)
 }
 
+// etcDir holds the machine's hosts file and DNS settings.
+const etcDir = "/etc"
+
 // newHostResolver returns the resolver for the hosts that the proxy connects to.
 func (a *Agent) newHostResolver() *hostdns.Resolver {
 	dial := a.cfg.DialDNS
@@ -40,7 +43,14 @@ func (a *Agent) newHostResolver() *hostdns.Resolver {
 			return nil
 		}}).DialContext
 	}
-	return hostdns.New(hostdns.Config{Dial: dial, File: a.dir.ResolvedHostsFile(), Logger: a.log})
+	files := func() hostdns.Files {
+		if a.cfg.inPod() {
+			return a.podFiles
+		}
+		return hostdns.ReadFiles(etcDir)
+	}
+	servers := func() []string { return a.servers(a.instance.Load()) }
+	return hostdns.New(hostdns.Config{Dial: dial, Files: files, Servers: servers, File: a.dir.ResolvedHostsFile(), Logger: a.log})
 }
 
 // externalHostStatus returns the state of every host that the agent resolves.
@@ -51,9 +61,16 @@ func (a *Agent) externalHostStatus() (out []ExternalHostStatus) {
 	return out
 }
 
-// unresolvedByServers returns the value of ListeningReport.hosts. It omits the addresses, which may change every second.
-func (a *Agent) unresolvedByServers() []*ztv1.HostLookup {
+// hostReports returns the value of ListeningReport.hosts. It includes the hosts that the agent's server resolves, because
+// another server may not. They come last, since servers truncate the list. It omits the addresses, which may change every
+// second.
+func (a *Agent) hostReports() []*ztv1.HostLookup {
 	out := a.hosts.Lookups(func(l *xds.HostLookup) bool { return l.Unresolved })
+	for _, l := range a.hosts.Lookups(func(l *xds.HostLookup) bool { return !l.Unresolved }) {
+		if len(l.Addresses) > 0 {
+			out = append(out, &ztv1.HostLookup{Service: l.Service, Host: l.Host})
+		}
+	}
 	for _, l := range out {
 		l.Addresses, l.Source = nil, ""
 	}
@@ -64,14 +81,14 @@ func sameLookups(a, b []*ztv1.HostLookup) bool {
 	return slices.EqualFunc(a, b, func(x, y *ztv1.HostLookup) bool { return proto.Equal(x, y) })
 }
 
-// awaitReport waits for observeInterval, or until unresolvedByServers differs from the last report. It does not return
+// awaitReport waits for observeInterval, or until hostReports differs from the last report. It does not return
 // within a second of that report, because a server delays faster reports, and the agent's responses behind them.
 func (a *Agent) awaitReport(ctx context.Context, reported []*ztv1.HostLookup, sent time.Time) error {
 	const spacing, pause = time.Second, 50 * time.Millisecond
 	limited, cancel := context.WithTimeout(ctx, observeInterval)
 	defer cancel()
 	for delay := min(spacing, spacing-a.now().Sub(sent)); wait.Sleep(limited, delay) == nil; delay = pause {
-		if changed := a.hosts.Changed(); !sameLookups(a.unresolvedByServers(), reported) || wait.For(limited, changed) != nil {
+		if changed := a.hosts.Changed(); !sameLookups(a.hostReports(), reported) || wait.For(limited, changed) != nil {
 			break
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -250,6 +251,57 @@ func TestHostsResolveWhereCallsLeave(t *testing.T) {
 	r.Servers[0].Start()
 	r.apply("workloads: [web], services: [remote], until: 2040-01-01T00:00:00Z, reason: r")
 	r.expect("after the server has returned", added, "east")
+}
+
+// losableZone is a publicZone that the server with the data directory in lostBy lacks.
+type losableZone struct {
+	dir    string
+	lostBy *atomic.Value
+}
+
+func (z losableZone) LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error) {
+	if z.lostBy.Load() == z.dir {
+		return nil, errors.New("no such host")
+	}
+	return publicZone("192.0.2.1").LookupNetIP(ctx, network, host)
+}
+
+// TestOneServerLacksZone checks that a server does not report a host that an instance gets from another server.
+func TestOneServerLacksZone(t *testing.T) {
+	t.Parallel()
+	var lostBy atomic.Value
+	c := cluster{mesh.New(t, mesh.Config{Servers: 2, Tune: func(cfg *controlplane.Config) {
+		cfg.Resolution = controlplane.Resolution{Resolver: losableZone{cfg.DataDir, &lostBy}, Interval: 100 * time.Millisecond, OnAgents: true}
+	}})}
+	c.Submit(`{apiVersion: ztmesh.dev/v1alpha1, kind: Mesh, metadata: {namespace: mesh, name: mesh}, spec: {trustDomain: shop.example}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Workload, metadata: {namespace: shop, name: web}, spec: {}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Workload, metadata: {namespace: shop, name: stopped}, spec: {}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Service, metadata: {namespace: shop, name: api}, spec: {external: {hosts: [api.public.example], port: 443}}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Service, metadata: {namespace: shop, name: idle}, spec: {external: {hosts: [api.public.example], port: 8443}}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Grant, metadata: {namespace: shop, name: api}, spec: {from: {workloads: [web]}, to: {services: [api]}}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Grant, metadata: {namespace: shop, name: idle}, spec: {from: {workloads: [stopped]}, to: {services: [idle]}}}`)
+	web := withEnvoy(t, c.config(t, "shop/web"))
+	web.DialDNS = fakedns.New(t).Dial
+	start(t, web).waitReady(t)
+	var other *mesh.Server
+	c.Until("the proxy is connected", func() bool {
+		p := c.Status()[0]
+		other = c.Servers[slices.IndexFunc(c.Servers, func(s *mesh.Server) bool { return s.ID() != p.Server })]
+		return p.Connected
+	})
+	lostBy.Store(other.Dir)
+	poll.Wait(t, mesh.Patience, "the status lists only the service without a running caller", poll.Equal("Service shop/idle", func() (listed string) {
+		for _, u := range must(other.Admin().GetStatus(t.Context(), &ztv1.GetStatusRequest{Stale: true}))(t).Unresolved { // not forwarded to the leader
+			listed += strings.Join(u.NamedBy, ", ")
+		}
+		return listed
+	}))
 }
 
 // TestWildcardReconnects checks that Envoy replaces a busy connection to a wildcard's host, without which requests would

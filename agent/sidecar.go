@@ -15,6 +15,7 @@ import (
 	"github.com/ztmesh/ztmesh/agent/intercept"
 	"github.com/ztmesh/ztmesh/agent/internal/datadir"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
+	"github.com/ztmesh/ztmesh/agent/internal/hostdns"
 	"github.com/ztmesh/ztmesh/agent/internal/hostnet"
 	"github.com/ztmesh/ztmesh/agent/internal/instanceca"
 	"github.com/ztmesh/ztmesh/agent/internal/kubelet"
@@ -50,6 +51,7 @@ func (a *Agent) startSidecar() (stop func(), err error) {
 	if a.pod, err = hostnet.NewPod(a.cfg.Address, a.adopted, a.log); err != nil {
 		return nil, err
 	}
+	a.podFiles = hostdns.PodFiles(a.dir, etcDir, a.cfg.Address)
 	a.apps = hostnet.TrackPodApps(a.cfg.Address, a.log)
 	if a.cfg.TrustDir != "" {
 		if err := instanceca.WriteInitialBundles(a.cfg.TrustDir, a.rootFiles()); err != nil {

@@ -258,10 +258,12 @@ func (h *Hosts) endpoints(host Host) *xds.Assignment {
 	return l.Assignment(host.Cluster)
 }
 
-// onAgents reports whether agents resolve a host themselves.
+// onAgents reports whether agents resolve a host themselves. They do not resolve a server's name, because it may lead them
+// to that server at an address that is unknown here.
 func (h *Hosts) onAgents(host Host) bool {
 	_, notAddress := netip.ParseAddr(host.Name)
-	return h.cfg.Resolution.OnAgents && host.NamedBy.Kind == spec.KindService && !host.Proxied && notAddress != nil
+	isServer := slices.ContainsFunc(h.servers, func(s string) bool { return strings.EqualFold(strings.TrimSuffix(s, "."), host.Name) })
+	return h.cfg.Resolution.OnAgents && host.NamedBy.Kind == spec.KindService && !host.Proxied && notAddress != nil && !isServer
 }
 
 // addressesOf returns the addresses of the control plane servers, and false if any server's name has never

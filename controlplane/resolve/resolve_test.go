@@ -168,6 +168,7 @@ func TestHostLookups(t *testing.T) {
 		o.SetHosts(asHosts(
 			Host{Cluster: "ext/a", Name: "a.example", Port: 443, NamedBy: service},
 			Host{Cluster: "ext/proxied", Name: "a.example", NamedBy: service, Proxied: true},
+			Host{Cluster: "ext/server", Name: "zt.example", NamedBy: service},
 			Host{Cluster: "ext/address", Name: "192.0.2.7", NamedBy: service},
 			Host{Cluster: "jwks/a", Name: "a.example", NamedBy: spec.Key{Kind: spec.KindIdentityProvider}},
 		), []string{"127.0.0.1", "zt.example"})

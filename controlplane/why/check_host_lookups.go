@@ -10,8 +10,8 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// The machine from which a call leaves resolves the external host. A host that the servers cannot resolve is therefore a
-// problem only for the instances that have not reported a result of their own.
+// The machine from which a call leaves resolves the external host. A host that this server cannot resolve is therefore a
+// problem only for the instances that have not reported addresses, from their own lookup or from another server.
 
 // A serviceHost is an exact host of an external service.
 type serviceHost struct {
@@ -23,29 +23,41 @@ func (h serviceHost) document() string {
 	return spec.Key{Kind: spec.KindService, Namespace: h.service.Namespace, Name: h.service.Name}.String()
 }
 
-// lookupsOf counts the running instances that resolve a host themselves, and reports whether no other instance needs the
-// servers' addresses. Otherwise, it returns an addition to the servers' reason, which may be empty.
-func lookupsOf(h serviceHost, instances []*Instance) (resolving int, all bool, detail string) {
+// find returns the host's entry in a list, or nil.
+func (h serviceHost) find(all []*ztv1.HostLookup) *ztv1.HostLookup {
+	for _, l := range all {
+		if l.Host == h.host && l.Service == h.service.String() {
+			return l
+		}
+	}
+	return nil
+}
+
+// reported returns the host's entry in an instance's latest report, or nil.
+func (h serviceHost) reported(i *Instance) *ztv1.HostLookup { return h.find(i.Hosts) }
+
+// lookupsOf counts the running instances that have addresses for a host, and reports whether all of them do. Otherwise, it
+// returns an addition to this server's reason, which may be empty.
+func lookupsOf(instances []*Instance, lookup func(*Instance) *ztv1.HostLookup) (resolving int, all bool, detail string) {
 	var lacking []*Instance
 	for _, i := range withoutAway(instances) {
-		at := slices.IndexFunc(i.Hosts, func(l *ztv1.HostLookup) bool { return l.Host == h.host && l.Service == h.service.String() })
-		switch {
+		switch l := lookup(i); {
 		case !i.Connected || i.Proxyless:
-		case at >= 0 && i.Hosts[at].Problem == "":
+		case l != nil && l.Problem == "":
 			resolving++
 		default:
-			if lacking = append(lacking, i); at >= 0 && detail == "" {
-				detail = fmt.Sprintf("; instance %s of %s cannot resolve it either: %s", i.Instance, i.Workload, i.Hosts[at].Problem)
+			if lacking = append(lacking, i); l != nil && detail == "" {
+				detail = fmt.Sprintf("; instance %s of %s cannot resolve it either: %s", i.Instance, i.Workload, l.Problem)
 			}
 		}
 	}
 	if resolving > 0 && lacking != nil && detail == "" {
-		detail = fmt.Sprintf("; instance %s of %s depends on the servers' result, because it has no agent or an old one", lacking[0].Instance, lacking[0].Workload)
+		detail = fmt.Sprintf("; instance %s of %s has not reported a lookup of its own, so it may depend on its server's result", lacking[0].Instance, lacking[0].Workload)
 	}
 	return resolving, resolving > 0 && lacking == nil, detail
 }
 
-// UnresolvedHosts returns c.Unresolved without the hosts that every connecting instance resolves itself. The instances are
+// UnresolvedHosts returns c.Unresolved without the hosts for which every connecting instance has addresses. The instances are
 // keyed by workload.
 func UnresolvedHosts(c *Call, instances map[string][]*Instance) (out []*ztv1.UnresolvedHost) {
 	connecting := connectingInstances(c, instances)
@@ -53,7 +65,7 @@ func UnresolvedHosts(c *Call, instances map[string][]*Instance) (out []*ztv1.Unr
 		rest := &ztv1.UnresolvedHost{Host: u.Host, Reason: u.Reason, Hint: u.Hint}
 		for _, document := range u.NamedBy {
 			if of := connecting[[2]string{document, u.Host}]; of != nil {
-				_, all, detail := lookupsOf(of.serviceHost, of.instances)
+				_, all, detail := lookupsOf(of.instances, of.reported)
 				if all {
 					continue
 				}
@@ -126,6 +138,23 @@ func (w *trace) callsHost(host string) bool {
 	return slices.Contains(w.hosts(), host) && (!dialed || host == w.target.host)
 }
 
+// liveLookups returns an agent's response to the query for the external service's hosts.
+func (w *trace) liveLookups(i *Instance) []*ztv1.HostLookup {
+	return w.clusterOf(i, xds.HostLookupsReading(w.service.String())).GetLookups()
+}
+
+// currentLookup is like serviceHost.reported, but prefers the agent's response to the query.
+func (w *trace) currentLookup(h serviceHost, i *Instance) *ztv1.HostLookup {
+	switch live := h.find(w.liveLookups(i)); {
+	case live == nil:
+		return h.reported(i)
+	case live.Source == xds.SourceServers && h.reported(i).GetProblem() == "": // the instance's own server resolves the host
+		return &ztv1.HostLookup{}
+	default:
+		return live
+	}
+}
+
 // checkResolved reports whether the hosts of an external service have addresses where the call leaves.
 func (w *trace) checkResolved() bool {
 	_, instances := w.leavesFrom()
@@ -134,7 +163,7 @@ func (w *trace) checkResolved() bool {
 		if !slices.Contains(u.NamedBy, h.document()) || !w.callsHost(u.Host) {
 			continue
 		}
-		switch resolving, all, detail := lookupsOf(h, instances); {
+		switch resolving, all, detail := lookupsOf(instances, func(i *Instance) *ztv1.HostLookup { return w.currentLookup(h, i) }); {
 		case all:
 			continue
 		case resolving > 0:
@@ -158,16 +187,20 @@ func (w *trace) showLookups() {
 	ref, instances := w.leavesFrom()
 	shown := map[[3]string]bool{}
 	for _, i := range instances {
-		for _, l := range w.clusterOf(i, xds.HostLookupsReading(w.service.String())).GetLookups() {
+		for _, l := range w.liveLookups(i) {
 			key := [3]string{l.Host, l.Source, l.Problem}
-			if shown[key] || len(shown) == maxShownLookups || len(l.Addresses) == 0 || !w.callsHost(l.Host) {
+			if shown[key] || len(shown) == maxShownLookups || !w.callsHost(l.Host) {
 				continue
 			}
 			state, hint := ok, ""
 			if shown[key] = true; l.Problem != "" {
 				state, hint = note, "to use this machine's own result, check the hosts file and the DNS servers of "+i.Address
 			}
-			w.add("route", state, hint, "the proxy of %s (instance %s) reaches %s at %s", ref, i.Instance, l.Host, xds.DescribeHostAddresses(l.Addresses, l.Source, l.Problem))
+			if len(l.Addresses) > 0 {
+				w.add("route", state, hint, "the proxy of %s (instance %s) reaches %s at %s", ref, i.Instance, l.Host, xds.DescribeHostAddresses(l.Addresses, l.Source, l.Problem))
+			} else if !slices.ContainsFunc(w.Unresolved, func(u *ztv1.UnresolvedHost) bool { return u.Host == l.Host }) { // see checkResolved
+				w.add("route", partly, hint, "the proxy of %s (instance %s) has no address for %s: %s", ref, i.Instance, l.Host, l.Problem)
+			}
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 // checkRoute checks that the caller's proxy has a route for the call, and reports the address that the
 // application must use.
 func (w *trace) checkRoute() {
-	if !w.allowed || w.external != nil && !w.checkResolved() {
+	if w.external != nil && !w.checkResolved() {
 		return
 	}
 	if w.route != (finding{}) {

@@ -76,7 +76,7 @@ type Instance struct {
 	Record *logv1.Instance // the stored instance; may be nil
 	// Applications holds the agent's latest reports of applications that may have a problem.
 	Applications []*ztv1.ApplicationReport
-	// Hosts holds the agent's own lookups of the external hosts that its server cannot resolve.
+	// Hosts holds the agent's latest report of its external hosts.
 	Hosts []*ztv1.HostLookup
 }
 
@@ -131,9 +131,9 @@ func (w *trace) follow() error {
 	if err := w.checkPolicy(); err != nil {
 		return err
 	}
-	w.checkRoute()
 	if w.allowed { // reveal the state of a service's proxies only if the caller is allowed to call the service
 		w.readProxies()
+		w.checkRoute()
 		w.showLookups()
 	}
 	w.checkClocks()

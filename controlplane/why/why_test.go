@@ -103,6 +103,13 @@ func (f *fleet) resolvePrivately() {
 	f.proxies["web"][0].Transparent = true
 }
 
+// lookUpLive makes the first instance of web respond with a lookup of the external host that it has not reported.
+func (f *fleet) lookUpLive(l *ztv1.HostLookup) {
+	l.Service, l.Host = "shop/stripe", "api.stripe.example"
+	f.proxies["web"][0].Hosts, f.proxies["web"][0].Transparent = nil, true
+	f.readings["web1"].Clusters = append(f.readings["web1"].Clusters, &ztv1.ClusterReading{Name: "zt/lookups/shop/stripe", Lookups: []*ztv1.HostLookup{l}})
+}
+
 // fail makes the traffic history end with failed requests.
 func (f *fleet) fail() {
 	f.call.Traffic = func(_, _ spec.Ref, _ string) []*ztv1.TrafficPoint {
@@ -137,7 +144,14 @@ func TestFollow(t *testing.T) {
 		"a private name and an old agent": {"web", "GET stripe /v1", func(f *fleet) {
 			f.resolvePrivately()
 			f.proxies["web"] = append(f.proxies["web"], f.instance("web", "web2"))
-		}, "route", "partly", "instance web2 of shop/web depends on the servers' result", "add it"},
+		}, "route", "partly", "instance web2 of shop/web has not reported a lookup", "add it"},
+		"a name that only this server lacks": {"web", "GET stripe /v1", func(f *fleet) {
+			f.resolvePrivately()
+			f.lookUpLive(&ztv1.HostLookup{Addresses: []string{"192.0.2.1"}, Source: "servers", Problem: "no such host"})
+		}, "route", "note", "at 192.0.2.1 from the control plane", "check the hosts file"},
+		"a name that only this server has": {"web", "GET stripe /v1", func(f *fleet) {
+			f.lookUpLive(&ztv1.HostLookup{Problem: "no such host"})
+		}, "route", "partly", "(instance web1) has no address for api.stripe.example: no such host", "check the hosts file"},
 		"a refused listener": {"web", orders, func(f *fleet) {
 			f.proxies["orders"][0].Nacks = []*ztv1.Nack{{Resource: "in/http", Message: "address in use"}}
 		}, "callee", "wrong", "rejected its configuration (in/http): address in use", "ztctl rollback"},

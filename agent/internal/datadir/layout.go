@@ -86,6 +86,9 @@ func (d Dir) RolloutFile() string { return d.file("rollout-check") }
 // KubeletFile returns the path of the file that holds the address from which the kubelet calls a pod.
 func (d Dir) KubeletFile() string { return d.file("kubelet-address") }
 
+// PodDNSFile returns the path of the file that holds a pod's original hosts file and DNS settings.
+func (d Dir) PodDNSFile() string { return d.file("pod-dns.json") }
+
 func (d Dir) file(name string) string { return filepath.Join(string(d), name) }
 
 // Create creates the data directory if it does not exist. It leaves the mode of an existing

@@ -1,8 +1,10 @@
 package hostdns
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
@@ -13,8 +15,17 @@ import (
 	"github.com/miekg/dns"
 )
 
-// lookupTimeout limits a lookup. The settings in resolv.conf normally end it earlier.
-const lookupTimeout = 30 * time.Second
+// This package does not use net.Resolver, which always reads the current files in /etc, and returns neither the TTL, nor
+// the source of an address, nor the failure of one address family.
+
+const (
+	// lookupTimeout limits a lookup. The settings in resolv.conf normally end it earlier.
+	lookupTimeout = 30 * time.Second
+	// maxDatagram is the largest response that needs no fragments on any usual network.
+	maxDatagram = 1232
+	// maxAttempts limits the option in resolv.conf, as in the C libraries.
+	maxAttempts = 5
+)
 
 // A Dialer connects to a DNS server.
 type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
@@ -24,108 +35,131 @@ type result struct {
 	addresses []netip.Addr // sorted; empty after a failure
 	failure   string
 	timedOut  bool
-	queried   bool          // the hosts file does not have the name
+	queried   bool          // the lookup has used DNS
+	hostsFile bool          // the addresses are from the hosts file
 	ttl       time.Duration // the lowest of all records, including aliases
+	// These fields report that the query for one family has failed, so that its addresses are unknown.
+	failedIPv4, failedIPv6 bool
 }
 
-// lookUp resolves a host with the machine's hosts file and resolv.conf. It ignores virtual addresses, which a local cache
-// such as systemd-resolved can get from an agent for a name that DNS lacks.
-func lookUp(ctx context.Context, dial Dialer, host string, virtual netip.Prefix) result {
+// withFailedFamily returns the addresses, and those of an earlier result whose family's query has failed.
+func (r result) withFailedFamily(earlier []netip.Addr) []netip.Addr {
+	kept := slices.DeleteFunc(slices.Clone(earlier), func(a netip.Addr) bool { return a.Is4() && !r.failedIPv4 || a.Is6() && !r.failedIPv6 })
+	return usable(append(kept, r.addresses...), netip.Prefix{})
+}
+
+// absolute returns the name to look up for an external host. As on the servers, only a single label uses the search list.
+func absolute(host string) string {
+	if strings.Contains(host, ".") {
+		return dns.Fqdn(host)
+	}
+	return host
+}
+
+// lookUp resolves a name with the hosts file and DNS. It ignores virtual addresses, which a local cache such as
+// systemd-resolved can get from an agent for a name that DNS lacks.
+func (s *settings) lookUp(ctx context.Context, dial Dialer, name string, virtual netip.Prefix) (out result) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	if strings.Contains(host, ".") {
-		host += "." // as on the servers, only a single label uses the search list
+	listed := usable(s.hosts[dns.CanonicalName(name)], virtual)
+	if len(listed) == 0 || s.dnsFirst {
+		out = s.search(ctx, dial, name, virtual)
 	}
-	seen := &responses{ttl: maxRefresh}
-	found, err := (&net.Resolver{PreferGo: true, Dial: seen.observe(dial)}).LookupNetIP(ctx, "ip", host)
-	seen.mu.Lock()
-	defer seen.mu.Unlock()
-	out := result{queried: seen.queried, ttl: seen.ttl}
-	for _, a := range found {
-		if a = a.Unmap().WithZone(""); !virtual.Contains(a) {
-			out.addresses = append(out.addresses, a)
-		}
-	}
-	slices.SortFunc(out.addresses, netip.Addr.Compare)
-	out.addresses = slices.Compact(out.addresses)
-	switch dnsErr, _ := errors.AsType[*net.DNSError](err); {
-	case dnsErr != nil && dnsErr.IsTimeout:
-		out.failure, out.timedOut = "the DNS servers did not respond", true
-	case err != nil: // keep only the cause, because the rest has a port that differs for every query
-		parts := strings.Split(err.Error(), ": ")
-		out.failure = parts[len(parts)-1]
-	case len(out.addresses) == 0:
-		out.failure = "no such host"
-	case seen.queried && !seen.answeredIPv4: // the IPv6 addresses alone would cut off a machine that has only IPv4
-		out.addresses, out.failure = nil, "the query for IPv4 addresses failed"
+	if len(listed) > 0 && len(out.addresses) == 0 {
+		return result{addresses: listed, hostsFile: true, queried: out.queried, timedOut: out.timedOut, ttl: maxRetry}
 	}
 	return out
 }
 
-// responses records what net.Resolver does not return, above all the TTL. Observing its connections keeps its handling of
-// the hosts file, resolv.conf, retries and truncation, which a separate DNS client would have to repeat.
-type responses struct {
-	mu           sync.Mutex // guards the following fields
-	queried      bool
-	answeredIPv4 bool
-	ttl          time.Duration
-}
-
-// observe returns a Dialer whose connections report to r.
-func (r *responses) observe(dial Dialer) Dialer {
-	return func(ctx context.Context, network, address string) (net.Conn, error) {
-		r.mu.Lock()
-		r.queried = true
-		r.mu.Unlock()
-		conn, err := dial(ctx, network, address)
-		if err != nil {
-			return nil, err
+// usable returns the addresses outside the virtual range, in canonical form and order.
+func usable(found []netip.Addr, virtual netip.Prefix) (out []netip.Addr) {
+	for _, a := range found {
+		if a = a.Unmap().WithZone(""); a.IsValid() && !virtual.Contains(a) {
+			out = append(out, a)
 		}
-		if udp, ok := conn.(*net.UDPConn); ok {
-			return &datagramConn{udp, r}, nil
+	}
+	slices.SortFunc(out, netip.Addr.Compare)
+	return slices.Compact(out)
+}
+
+// search returns the addresses of the first name of the search list that has any.
+func (s *settings) search(ctx context.Context, dial Dialer, name string, virtual netip.Prefix) result {
+	var failure error
+	for _, candidate := range s.NameList(name) {
+		var ipv6 []dns.RR
+		var err6 error
+		var querying sync.WaitGroup
+		querying.Go(func() { ipv6, err6 = s.query(ctx, dial, candidate, dns.TypeAAAA) })
+		ipv4, err4 := s.query(ctx, dial, candidate, dns.TypeA)
+		querying.Wait()
+		out := result{queried: true, ttl: maxRefresh, failedIPv4: err4 != nil, failedIPv6: err6 != nil}
+		for _, record := range slices.Concat(ipv4, ipv6) {
+			out.ttl = min(out.ttl, time.Duration(record.Header().Ttl)*time.Second)
+			out.addresses = append(out.addresses, addressOf(record))
 		}
-		return &streamConn{Conn: conn, seen: r}, nil
+		if out.addresses = usable(out.addresses, virtual); len(out.addresses) > 0 {
+			return out
+		}
+		failure = cmp.Or(failure, err4, err6)
 	}
-}
-
-// add records a message. It ignores a message that is incomplete or reports an error.
-func (r *responses) add(raw []byte) {
-	var m dns.Msg
-	if m.Unpack(raw) != nil || m.Truncated || len(m.Question) != 1 || m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
-		return
+	if failure == nil {
+		return result{queried: true, failure: "no such host"}
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.answeredIPv4 = r.answeredIPv4 || m.Question[0].Qtype == dns.TypeA
-	for _, record := range m.Answer {
-		r.ttl = min(r.ttl, time.Duration(record.Header().Ttl)*time.Second)
+	if netErr, ok := errors.AsType[net.Error](failure); ok && netErr.Timeout() {
+		return result{queried: true, failure: "the DNS servers did not respond", timedOut: true}
 	}
+	parts := strings.Split(failure.Error(), ": ") // keep only the cause, because the rest has a port that differs for every query
+	return result{queried: true, failure: parts[len(parts)-1]}
 }
 
-// datagramConn must remain a net.PacketConn, because net.Resolver chooses the message format by that interface.
-type datagramConn struct {
-	*net.UDPConn
-	seen *responses
-}
-
-func (c *datagramConn) Read(b []byte) (int, error) {
-	n, err := c.UDPConn.Read(b)
-	c.seen.add(b[:n])
-	return n, err
-}
-
-// streamConn carries one response, which follows its length.
-type streamConn struct {
-	net.Conn
-	seen *responses
-	read []byte
-}
-
-func (c *streamConn) Read(b []byte) (int, error) {
-	const prefix = 2
-	n, err := c.Conn.Read(b)
-	if c.read = append(c.read, b[:n]...); len(c.read) > prefix && len(c.read)-prefix == int(c.read[0])<<8|int(c.read[1]) {
-		c.seen.add(c.read[prefix:])
+// addressOf returns the address in a record, or the zero value.
+func addressOf(record dns.RR) (a netip.Addr) {
+	switch r := record.(type) {
+	case *dns.A:
+		a, _ = netip.AddrFromSlice(r.A)
+	case *dns.AAAA:
+		a, _ = netip.AddrFromSlice(r.AAAA)
 	}
-	return n, err
+	return a
+}
+
+// query asks the servers in turn until one of them has an answer, which is empty if the name has no such records.
+func (s *settings) query(ctx context.Context, dial Dialer, name string, kind uint16) (records []dns.RR, err error) {
+	for _, server := range slices.Repeat(s.Servers, min(s.Attempts, maxAttempts)) {
+		q := new(dns.Msg).SetQuestion(name, kind).SetEdns0(maxDatagram, false)
+		var m *dns.Msg
+		if m, err = s.exchange(ctx, dial, s.network, server, q); m != nil && m.Truncated {
+			m, err = s.exchange(ctx, dial, "tcp", server, q)
+		}
+		switch {
+		case err != nil:
+		case m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError:
+			err = fmt.Errorf("the DNS server responded with %s", dns.RcodeToString[m.Rcode])
+		case !m.Response || len(m.Question) != 1 || m.Question[0].Qtype != kind || !strings.EqualFold(m.Question[0].Name, name):
+			err = errors.New("the DNS server's response does not match the query")
+		case m.Rcode == dns.RcodeSuccess && len(m.Answer) == 0 && !m.Authoritative && !m.RecursionAvailable:
+			err = errors.New("the DNS server does not offer recursion")
+		default:
+			return m.Answer, nil
+		}
+	}
+	return nil, err
+}
+
+// exchange sends one query to one server.
+func (s *settings) exchange(ctx context.Context, dial Dialer, network, server string, q *dns.Msg) (*dns.Msg, error) {
+	timeout := time.Duration(s.Timeout) * time.Second
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	conn, err := dial(ctx, network, net.JoinHostPort(server, s.Port))
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })() // the client ignores a cancellation
+	m, _, err := (&dns.Client{Timeout: timeout}).ExchangeWithConnContext(ctx, q, &dns.Conn{Conn: conn})
+	if err != nil {
+		err = cmp.Or(ctx.Err(), err)
+	}
+	return m, err
 }

@@ -8,6 +8,7 @@ import (
 	"context"
 	"log/slog"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -33,20 +34,29 @@ const (
 	firstWait = time.Second
 	// linger is how long a host stays resolved without a watcher, so that its result outlasts a new ADS stream.
 	linger = time.Minute
+	// maxRestoredAge is the age up to which a result of the agent's previous run counts as current.
+	maxRestoredAge = time.Minute
+	// maxFamilyAge is how long a host keeps the addresses of a family whose queries fail while the other's succeed.
+	maxFamilyAge = 5 * time.Minute
 )
 
 // Config configures a Resolver.
 type Config struct {
-	Dial   Dialer
-	File   string // stores the results for the agent's next run
-	Logger *slog.Logger
+	Dial    Dialer
+	Files   func() Files
+	Servers func() []string // returns the control plane's addresses, as host:port
+	File    string          // stores the results for the agent's next run
+	Logger  *slog.Logger
 }
 
 // A Resolver implements relay.HostResolver. Its methods are safe for concurrent use.
 type Resolver struct {
 	cfg               Config
 	changed           *broadcast.Signal
+	settings          func() *settings
 	saved             *datadir.Checkpoint
+	savedAt           time.Time // when the agent's previous run last stored its results
+	firstWatch        sync.Once
 	firsts, refreshes *rate.Limiter
 	warnings          rate.Sometimes
 	ctx               context.Context // ends when Run returns
@@ -56,6 +66,9 @@ type Resolver struct {
 	mu       sync.Mutex // guards the following fields and the hosts
 	hosts    map[string]*host
 	restored map[string]answer // from the agent's previous run, until the host is watched
+	// See watchServers.
+	servers        []netip.Prefix
+	serversPending bool
 }
 
 // host is the state of one name.
@@ -65,7 +78,9 @@ type host struct {
 	pending  bool // see firstWait
 	virtual  netip.Prefix
 	watchers map[*xds.HostLookup]bool
-	released time.Time // when the last watcher stopped
+	released time.Time               // when the last watcher stopped
+	complete time.Time               // when the queries for both families last succeeded
+	logged   map[string][]netip.Addr // the discarded addresses that the log has, by service
 }
 
 // An answer is the stored part of a host. It is unfiltered, so that a new or removed Exception needs no lookup.
@@ -81,7 +96,11 @@ func New(cfg Config) *Resolver {
 		cfg: cfg, changed: broadcast.New(), hosts: map[string]*host{}, warnings: rate.Sometimes{First: 20, Interval: maxRetry},
 		firsts: rate.NewLimiter(firstRate, refreshRate), refreshes: rate.NewLimiter(refreshRate, refreshRate),
 	}
+	r.settings = cachedSettings(cfg.Files)
 	r.ctx, r.stop = context.WithCancel(context.Background())
+	if file, err := os.Stat(cfg.File); err == nil {
+		r.savedAt = file.ModTime()
+	}
 	if r.saved = datadir.NewCheckpoint(cfg.File, r.answers); !r.saved.Load(&r.restored) {
 		r.restored = nil
 	}
@@ -107,7 +126,7 @@ func (r *Resolver) answers() any {
 	defer r.mu.Unlock()
 	out := map[string]answer{}
 	for name, h := range r.hosts {
-		if h.Addresses != nil || h.Failure != "" {
+		if h.Addresses != nil || h.Failure != unfinished {
 			out[name] = h.answer
 		}
 	}
@@ -140,7 +159,12 @@ func (r *Resolver) Watch(l *xds.HostLookup) (stop func()) {
 func (r *Resolver) add(name string) *host {
 	previous, known := r.restored[name]
 	delete(r.restored, name)
-	h := &host{answer: previous, pending: !known && !r.isDNSDown(), watchers: map[*xds.HostLookup]bool{}}
+	h := &host{answer: previous, watchers: map[*xds.HostLookup]bool{}, logged: map[string][]netip.Addr{}}
+	if known && time.Since(r.savedAt).Abs() <= maxRestoredAge {
+		h.complete = r.savedAt
+	} else {
+		h.pending, h.Failure = !r.isDNSDown(), unfinished // an old result counts only as an earlier lookup
+	}
 	r.hosts[name] = h
 	time.AfterFunc(firstWait, func() {
 		r.mu.Lock()
@@ -151,6 +175,7 @@ func (r *Resolver) add(name string) *host {
 		}
 	})
 	if r.ctx.Err() == nil {
+		r.firstWatch.Do(r.watchServers)
 		r.lookups.Go(func() { r.follow(name, h) })
 	}
 	return h
@@ -175,14 +200,14 @@ func (r *Resolver) follow(name string, h *host) {
 		if !needed {
 			return
 		}
-		found := lookUp(r.ctx, r.cfg.Dial, name, virtual)
+		found := r.settings().lookUp(r.ctx, r.cfg.Dial, absolute(name), virtual)
 		if r.ctx.Err() != nil {
 			return
 		}
-		r.record(name, h, found)
+		found = r.record(name, h, found)
 		pause := max(found.ttl, minRefresh)
 		if limit = r.refreshes; !found.queried {
-			limit, pause = nil, minRefresh // net.Resolver caches the hosts file
+			limit, pause = nil, minRefresh // the hosts file is cached
 		}
 		if found.failure == "" {
 			retry.Reset()
@@ -206,14 +231,28 @@ func (r *Resolver) keep(name string, h *host) (virtual netip.Prefix, needed bool
 	return h.virtual, needed
 }
 
-// record stores the result of a lookup.
-func (r *Resolver) record(name string, h *host, found result) {
+// completed adds the previous addresses of a family whose query has failed to a result.
+func (h *host) completed(found result) result {
+	if found.failure == "" && !found.failedIPv4 && !found.failedIPv6 {
+		h.complete = time.Now()
+	} else if !h.HostsFile && time.Since(h.complete) < maxFamilyAge {
+		found.addresses = found.withFailedFamily(h.Addresses)
+	}
+	if found.failedIPv4 && !slices.ContainsFunc(found.addresses, netip.Addr.Is4) { // IPv6 alone would cut off a machine that has only IPv4
+		found.addresses, found.failure = nil, "the query for IPv4 addresses failed"
+	}
+	return found
+}
+
+// record stores and returns the completed result of a lookup.
+func (r *Resolver) record(name string, h *host, found result) result {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	old := h.answer
+	old, failed := h.answer, h.last.failure != ""
+	found = h.completed(found)
 	if h.last, h.pending, h.Failure = found, false, found.failure; found.failure == "" {
-		h.Addresses, h.HostsFile = found.addresses, !found.queried
-	} else if old.Failure == "" {
+		h.Addresses, h.HostsFile = found.addresses, found.hostsFile
+	} else if !failed {
 		r.warnings.Do(func() {
 			r.cfg.Logger.Warn("cannot resolve an external host on this machine; its calls use the servers' addresses or the last known ones",
 				"host", name, "error", found.failure)
@@ -223,4 +262,5 @@ func (r *Resolver) record(name string, h *host, found result) {
 		r.changed.Send()
 		r.saved.Changed()
 	}
+	return found
 }

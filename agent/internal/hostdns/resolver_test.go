@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,8 +16,15 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-func run(t *testing.T, dial Dialer) *Resolver {
-	r := New(Config{Dial: dial, File: filepath.Join(t.TempDir(), "hosts.json"), Logger: slog.New(slog.DiscardHandler)})
+func run(t *testing.T, dial Dialer, changes ...func(*Config)) *Resolver {
+	cfg := Config{
+		Dial: dial, Files: func() Files { return Files{Resolv: "search example"} }, Servers: func() []string { return nil },
+		File: filepath.Join(t.TempDir(), "hosts.json"), Logger: slog.New(slog.DiscardHandler),
+	}
+	for _, change := range changes {
+		change(&cfg)
+	}
+	r := New(cfg)
 	ended := make(chan error)
 	go func() { ended <- r.Run(t.Context()) }()
 	t.Cleanup(func() { <-ended })
@@ -55,5 +64,85 @@ func TestDNSIsDown(t *testing.T) {
 	r.Watch(l)
 	if got, ready := r.Addresses(l); !ready || fmt.Sprint(got) != "[192.0.2.9]" {
 		t.Errorf("Addresses of a new host: got %v, %t, want the servers' address at once", got, ready)
+	}
+}
+
+// await waits until the addresses of a watched host are ready, and returns them.
+func await(t *testing.T, r *Resolver, l *xds.HostLookup) (text string) {
+	t.Helper()
+	poll.Wait(t, time.Minute, "the addresses are ready", poll.Equal(true, func() bool {
+		got, ready := r.Addresses(l)
+		text = fmt.Sprint(got)
+		return ready
+	}))
+	return text
+}
+
+// TestServersAreReserved checks that the addresses at which the agent reaches the servers are discarded, and logged once.
+func TestServersAreReserved(t *testing.T) {
+	t.Parallel()
+	server := fakedns.New(t)
+	server.Set("ztd.corp.example", fakedns.Name{Addresses: []string{"10.0.0.1"}})
+	server.Set("api.example", fakedns.Name{Addresses: []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"}})
+	var log strings.Builder
+	r := run(t, server.Dial, func(cfg *Config) {
+		cfg.Servers = func() []string { return []string{"ztd.corp:7443", "10.0.0.2:7443"} }
+		cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	})
+	for _, port := range []uint32{80, 443} {
+		l := &xds.HostLookup{Host: "api.example", Port: port}
+		if r.Watch(l); await(t, r, l) != "[10.0.0.3]" {
+			t.Errorf("port %d: got %s, want only 10.0.0.3", port, await(t, r, l))
+		}
+	}
+	if got := log.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "[10.0.0.1 10.0.0.2]") {
+		t.Errorf("got the log %q, want one line with the servers' addresses", got)
+	}
+}
+
+// TestRestoredAnswers checks that an old stored result serves only if the servers have no address.
+func TestRestoredAnswers(t *testing.T) {
+	t.Parallel()
+	server := fakedns.New(t)
+	server.Set("api.example", fakedns.Name{Silent: true})
+	for age, want := range map[time.Duration]string{0: "[10.0.0.1]", time.Hour: "[10.0.0.9]"} {
+		r := run(t, server.Dial, func(cfg *Config) {
+			if err := os.WriteFile(cfg.File, []byte(`{"api.example": {"addresses": ["10.0.0.1"]}}`), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			if err := os.Chtimes(cfg.File, time.Time{}, time.Now().Add(-age)); err != nil {
+				t.Fatal(err)
+			}
+		})
+		public, private := &xds.HostLookup{Host: "api.example", Addresses: addresses("10.0.0.9")}, &xds.HostLookup{Host: "api.example"}
+		r.Watch(public)
+		r.Watch(private)
+		if got, alone := await(t, r, public), await(t, r, private); got != want || alone != "[10.0.0.1]" {
+			t.Errorf("after %s: got %s, and %s without the servers' address, want %s and [10.0.0.1]", age, got, alone, want)
+		}
+	}
+}
+
+// TestOneFamilyFails checks that a host keeps the addresses of a family whose query fails, for a limited time.
+func TestOneFamilyFails(t *testing.T) {
+	server, h := fakedns.New(t), &host{}
+	r := run(t, server.Dial)
+	for _, step := range []struct {
+		name fakedns.Name
+		age  time.Duration
+		want string
+	}{
+		{fakedns.Name{Addresses: []string{"2001:db8::1"}, FailsIPv4: true}, 0, "[]the query for IPv4 addresses failed"},
+		{fakedns.Name{Addresses: []string{"10.0.0.1", "2001:db8::1"}}, 0, "[10.0.0.1 2001:db8::1]"},
+		{fakedns.Name{Addresses: []string{"10.0.0.2"}, FailsIPv6: true}, 0, "[10.0.0.2 2001:db8::1]"},
+		{fakedns.Name{Addresses: []string{"2001:db8::2"}, FailsIPv4: true}, 0, "[10.0.0.2 2001:db8::2]"},
+		{fakedns.Name{Addresses: []string{"10.0.0.3"}, FailsIPv6: true}, maxFamilyAge, "[10.0.0.3]"},
+	} {
+		server.Set("api.example", step.name)
+		h.complete = h.complete.Add(-step.age)
+		r.record("api.example", h, r.settings().lookUp(t.Context(), server.Dial, "api.example.", h.virtual))
+		if got := fmt.Sprint(h.Addresses, h.Failure); got != step.want {
+			t.Errorf("after %+v: got %s, want %s", step.name, got, step.want)
+		}
 	}
 }

@@ -14,6 +14,9 @@ import (
 // maxAddresses limits the addresses of a host, as on the servers.
 const maxAddresses = 64
 
+// unfinished is the problem of a host without a current result.
+const unfinished = "the first lookup has not finished"
+
 // placeholders is the range that the manual recommends for hosts file entries that only make a call reach the proxy.
 var placeholders = netip.MustParsePrefix("192.0.2.0/24")
 
@@ -24,19 +27,19 @@ type selection struct {
 	problem   string // why the addresses are not the result of this machine's latest lookup
 }
 
-// choose selects between this machine's addresses and those of the servers.
-func (a answer) choose(l *xds.HostLookup) selection {
-	own := slices.DeleteFunc(slices.Clone(a.Addresses), func(address netip.Addr) bool { return !permits(l, address) })
-	own = own[:min(len(own), maxAddresses)]
+// choose selects between this machine's addresses and those of the servers. The last argument lists the addresses at which
+// this machine reaches the control plane.
+func (a answer) choose(l *xds.HostLookup, servers []netip.Prefix) selection {
+	own, reserved := a.split(l, servers)
 	problem := a.Failure
 	switch {
 	case problem != "":
-	case len(a.Addresses) == 0:
-		problem = "the first lookup has not finished"
+	case len(own) == 0 && len(reserved) > 0:
+		problem = fmt.Sprintf("the host resolves only to reserved addresses, such as %s, which need an Exception", reserved[0])
+	case len(own) == 0 && len(a.Addresses) > 0:
+		problem = "the hosts file has the placeholder " + a.Addresses[0].String()
 	case len(own) == 0:
-		problem = fmt.Sprintf("the host resolves only to reserved addresses, such as %s, which need an Exception", a.Addresses[0])
-	case a.HostsFile && placeholders.Contains(own[0]) && len(l.Addresses) > 0:
-		return selection{l.Addresses, xds.SourceServers, "the hosts file has the placeholder " + own[0].String()}
+		problem = unfinished
 	case a.HostsFile:
 		return selection{own, xds.SourceHostsFile, ""}
 	default:
@@ -51,18 +54,33 @@ func (a answer) choose(l *xds.HostLookup) selection {
 	return selection{problem: problem}
 }
 
-// permits reports whether the proxy may connect to a host at an address.
-func permits(l *xds.HostLookup, a netip.Addr) bool {
-	forbidden := egressaddr.Reserved(a) || egressaddr.Contains(egressaddr.WithEmbeddings(l.Servers...), a)
-	return !l.Virtual.Contains(a) && (!forbidden || egressaddr.Contains(l.Allowed, a))
+// split returns the addresses that the proxy may connect to, and those that it may not. It omits placeholders.
+func (a answer) split(l *xds.HostLookup, servers []netip.Prefix) (permitted, reserved []netip.Addr) {
+	servers = egressaddr.WithEmbeddings(slices.Concat(l.Servers, servers)...)
+	for _, address := range a.Addresses {
+		forbidden := egressaddr.Reserved(address) || egressaddr.Contains(servers, address)
+		switch {
+		case a.HostsFile && placeholders.Contains(address):
+		case l.Virtual.Contains(address) || forbidden && !egressaddr.Contains(l.Allowed, address):
+			reserved = append(reserved, address)
+		case len(permitted) < maxAddresses:
+			permitted = append(permitted, address)
+		}
+	}
+	return permitted, reserved
 }
 
-// Addresses implements relay.HostResolver.
+// Addresses implements relay.HostResolver. It logs each change of the discarded addresses.
 func (r *Resolver) Addresses(l *xds.HostLookup) ([]netip.Addr, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	h := r.hosts[l.Host]
-	return h.choose(l).addresses, !h.pending
+	if _, reserved := h.split(l, r.servers); !slices.Equal(reserved, h.logged[l.Service]) {
+		if h.logged[l.Service] = reserved; reserved != nil {
+			r.cfg.Logger.Warn("reserved addresses of an external host left out", "service", l.Service, "host", l.Host, "addresses", reserved)
+		}
+	}
+	return h.choose(l, r.servers).addresses, !h.pending && !r.serversPending
 }
 
 // Lookups describes the watched hosts that a function selects, sorted by service and host.
@@ -74,7 +92,7 @@ func (r *Resolver) Lookups(wanted func(*xds.HostLookup) bool) (out []*ztv1.HostL
 			if h.pending || !wanted(l) {
 				continue
 			}
-			s := h.choose(l)
+			s := h.choose(l, r.servers)
 			described := &ztv1.HostLookup{Service: l.Service, Host: l.Host, Source: s.source, Problem: s.problem}
 			for _, a := range s.addresses {
 				described.Addresses = append(described.Addresses, a.String())

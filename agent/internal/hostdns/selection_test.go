@@ -32,6 +32,9 @@ func TestChoose(t *testing.T) {
 		"Exception for virtual range": {own: "198.18.0.1", allowed: "0.0.0.0/0", want: "[] "},
 		"hosts file":                  {own: "10.0.0.2", hostsFile: true, servers: "192.0.2.9", want: "[10.0.0.2] hosts-file"},
 		"placeholder":                 {own: "192.0.2.1", hostsFile: true, servers: "10.0.0.9", want: "[10.0.0.9] servers"},
+		"only a placeholder":          {own: "192.0.2.1", hostsFile: true, want: "[] "},
+		"earlier placeholder":         {own: "192.0.2.1", hostsFile: true, failure: "timeout", want: "[] "},
+		"placeholder and address":     {own: "10.0.0.2 192.0.2.1", hostsFile: true, want: "[10.0.0.2] hosts-file"},
 		"pending":                     {servers: "192.0.2.9", want: "[192.0.2.9] servers"},
 		"failure":                     {own: "192.0.2.1", failure: "timeout", servers: "192.0.2.9", want: "[192.0.2.9] servers"},
 		"failure of a private name":   {own: "192.0.2.1", failure: "timeout", want: "[192.0.2.1] earlier-lookup"},
@@ -41,7 +44,7 @@ func TestChoose(t *testing.T) {
 		got := answer{Addresses: addresses(tt.own), Failure: tt.failure, HostsFile: tt.hostsFile}.choose(&xds.HostLookup{
 			Servers: egressaddr.Parse([]string{"10.0.0.1/32"}), Virtual: netip.MustParsePrefix("198.18.0.0/16"),
 			Allowed: egressaddr.Parse(strings.Fields(tt.allowed)), Addresses: addresses(tt.servers), Unresolved: tt.stale,
-		})
+		}, nil)
 		if fmt.Sprintf("%v %s", got.addresses, got.source) != tt.want || (got.problem == "") != (got.source == xds.SourceDNS || got.source == xds.SourceHostsFile) {
 			t.Errorf("%s: got %+v, want %s, and a problem unless the source is the latest lookup", what, got, tt.want)
 		}

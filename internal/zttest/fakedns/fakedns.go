@@ -20,6 +20,7 @@ type Name struct {
 	AliasTTL  uint32 // if positive, the name is a CNAME with this TTL
 	Silent    bool   // queries get no response
 	FailsIPv4 bool   // queries for IPv4 addresses get SERVFAIL
+	FailsIPv6 bool   // queries for IPv6 addresses get SERVFAIL
 	NeedsTCP  bool   // responses over UDP are truncated
 }
 
@@ -80,7 +81,7 @@ func (s *Server) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 		return
 	case n.Addresses == nil:
 		m.Rcode = dns.RcodeNameError
-	case n.FailsIPv4 && q.Qtype == dns.TypeA:
+	case n.FailsIPv4 && q.Qtype == dns.TypeA, n.FailsIPv6 && q.Qtype == dns.TypeAAAA:
 		m.Rcode = dns.RcodeServerFailure
 	case n.NeedsTCP && w.LocalAddr().Network() == "udp":
 		m.Truncated = true

@@ -2409,7 +2409,7 @@ type ListeningReport struct {
 	NotListening []string `protobuf:"bytes,1,rep,name=not_listening,json=notListening,proto3" json:"not_listening,omitempty"`
 	// The ports whose application may have another problem. The server uses at most 20 reports.
 	Applications []*ApplicationReport `protobuf:"bytes,2,rep,name=applications,proto3" json:"applications,omitempty"`
-	// The agent's own lookups of the external hosts that its server cannot resolve, without addresses and source.
+	// The agent's external hosts, without addresses and source. A host has a problem only if its server cannot resolve it either.
 	Hosts         []*HostLookup `protobuf:"bytes,3,rep,name=hosts,proto3" json:"hosts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -846,7 +846,7 @@ type HeldProxy struct {
 	HoldsLeases bool `protobuf:"varint,8,opt,name=holds_leases,json=holdsLeases,proto3" json:"holds_leases,omitempty"`
 	// The agent's latest reports of applications that may have a problem.
 	Applications []*ApplicationReport `protobuf:"bytes,9,rep,name=applications,proto3" json:"applications,omitempty"`
-	// The agent's latest lookups of the external hosts that its server cannot resolve.
+	// The agent's latest report of its external hosts.
 	Hosts         []*HostLookup `protobuf:"bytes,10,rep,name=hosts,proto3" json:"hosts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
