@@ -145,6 +145,9 @@ func (l *lowering) allow(r *Rule) *onMatch {
 func (l *lowering) conditions(r *Rule) []*predicate {
 	if l.predicates[r] == nil {
 		l.predicates[r] = append(l.exceptPredicates(r.Except), l.b.conditions(&r.Conditions)...)
+		if r.CEL != "" { // see requestForm
+			l.predicates[r] = append(l.predicates[r], l.b.hasStoredPath())
+		}
 	}
 	return l.predicates[r]
 }

@@ -71,14 +71,19 @@ func (b *builder) shadow(in *Inbound) proto.Message {
 //	upgrade: other      → DENY form
 //	                    → rules without Upgrades, then default-deny
 func (b *builder) requestMatcher(in *Inbound, rules []Rule) *matcherv3.Matcher {
-	plain, upgrades := splitUpgrades(rules)
+	form := formFor(rules, in.EncodedSlashes)
+	form.skipsNormal, form.ambiguous = !comparePaths(rules), form.ambiguous && b.c.Authorizer == nil
+	plain, upgrades := splitUpgrades(form.prepare(rules))
 	var m *matcherv3.Matcher
-	if len(in.Upgrades) > 0 {
-		m = b.malformedChecks(comparePaths(rules), in.EncodedSlashes, b.inboundRules(in, upgrades))
-	} else {
-		m = b.sharedMalformedChecks(comparePaths(rules), in.EncodedSlashes)
+	switch {
+	case len(in.Upgrades) > 0:
+		m = b.malformedChecks(form, b.inboundRules(in, form, upgrades), b.gatewayCallers(in))
+	case len(in.Entrances) > 0:
+		m = b.malformedChecks(form, nil, b.gatewayCallers(in))
+	default:
+		m = b.sharedMalformedChecks(form)
 	}
-	m.OnNoMatch = b.inboundRules(in, plain)
+	m.OnNoMatch = b.inboundRules(in, form, plain)
 	return m
 }
 
@@ -96,13 +101,13 @@ func splitUpgrades(rules []Rule) (plain, upgrades []Rule) {
 
 // inboundRules compiles the rules of a port into a matcher. If a path contains encoded slashes, a rule must
 // match both the encoded and the decoded path, because only some applications decode those slashes.
-func (b *builder) inboundRules(in *Inbound, rules []Rule) *onMatch {
+func (b *builder) inboundRules(in *Inbound, form requestForm, rules []Rule) *onMatch {
 	return b.separateGateways(in, rules, func(rules []Rule) *onMatch {
-		next := b.lower(rules)
+		next := b.lower(rules, b.denyUnmatched(form))
 		if !in.EncodedSlashes {
 			return next
 		}
-		return b.matchEncodedAndDecoded(rules, next, func(l *lowering, r *Rule) *onMatch {
+		return b.matchEncodedAndDecoded(form, rules, next, func(l *lowering, r *Rule) *onMatch {
 			t := newCallerTree[pathTree](b)
 			t.add(r.Callers, func(p *pathTree) { p.add(r) })
 			return callerMatcher(b, t, l.paths, nil)
@@ -115,7 +120,7 @@ func (b *builder) inboundRules(in *Inbound, rules []Rule) *onMatch {
 // Requests without encoded slashes fall through to the matcher in the next parameter.
 //
 // The lowerRule parameter is a function that compiles one rule into a matcher for the undecoded path.
-func (b *builder) matchEncodedAndDecoded(rules []Rule, next *onMatch, lowerRule func(*lowering, *Rule) *onMatch) *onMatch {
+func (b *builder) matchEncodedAndDecoded(form requestForm, rules []Rule, next *onMatch, lowerRule func(*lowering, *Rule) *onMatch) *onMatch {
 	if !slices.ContainsFunc(rules, func(r Rule) bool { return r.Paths != nil }) {
 		return next
 	}
@@ -130,7 +135,7 @@ func (b *builder) matchEncodedAndDecoded(rules []Rule, next *onMatch, lowerRule 
 		asSent.actions[r.Grant] = decoded.paths(t)
 		lowered = append(lowered, &fieldMatch{Predicate: hasSlashes, OnMatch: lowerRule(asSent, r)})
 	}
-	return asOnMatch(matcherList(next, &fieldMatch{Predicate: hasSlashes, OnMatch: asOnMatch(matcherList(b.action(ActionDefault, rbacv3.RBAC_DENY), lowered...))}))
+	return asOnMatch(matcherList(next, &fieldMatch{Predicate: hasSlashes, OnMatch: asOnMatch(matcherList(b.denyUnmatched(form), lowered...))}))
 }
 
 // onlyPaths returns a copy of r that keeps only the paths and the fields needed to match them.

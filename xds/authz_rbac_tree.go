@@ -5,11 +5,9 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	matcherv3 "github.com/cncf/xds/go/xds/type/matcher/v3"
-	rbacv3 "github.com/envoyproxy/go-control-plane/envoy/config/rbac/v3"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -54,14 +52,14 @@ func newLowering(b *builder) *lowering {
 // rules independent of each other. For example, shop/b allows web to POST /orders even though web has its own
 // map entry. Each ALLOW is reached through the caller, path, method and conditions of a single rule, so
 // combining rules never allows a request that no individual rule allows.
-func (b *builder) lower(rules []Rule) *onMatch {
+func (b *builder) lower(rules []Rule, deny *onMatch) *onMatch {
 	l := newLowering(b)
 	var flat []*Rule
 	for i := range rules {
 		flat = append(flat, &rules[i])
 	}
 	groups, flat := splitGroups(flat)
-	next := l.callers(flat, b.action(ActionDefault, rbacv3.RBAC_DENY))
+	next := l.callers(flat, deny)
 	fields := make([]*fieldMatch, 0, len(groups))
 	for _, g := range groups {
 		fields = append(fields, l.group(g))
@@ -334,17 +332,16 @@ func encodedMatch(m *onMatch) *onMatch {
 	return asOnMatch(encoded(m.GetMatcher()))
 }
 
-// sharedMalformedChecks is like malformedChecks for a port that allows no upgrades. Only the OnNoMatch field of the result may be
-// inspected or modified.
-func (b *builder) sharedMalformedChecks(comparesPaths, slashes bool) *matcherv3.Matcher {
+// sharedMalformedChecks is like malformedChecks for a port without upgrades and gateways. Only the OnNoMatch field of the
+// result may be inspected or modified.
+func (b *builder) sharedMalformedChecks(f requestForm) *matcherv3.Matcher {
 	if b.cache == nil {
-		return b.malformedChecks(comparesPaths, slashes, nil)
+		return b.malformedChecks(f, nil, nil)
 	}
 	// Setting OnNoMatch has the same effect as in the original, because both oneof fields and unknown fields are
 	// encoded last.
-	name := strconv.FormatBool(comparesPaths) + " " + strconv.FormatBool(slashes)
-	return proto.CloneOf(cached(b, "form checks", name, func(b *builder) *matcherv3.Matcher {
-		return encoded(b.malformedChecks(comparesPaths, slashes, nil))
+	return proto.CloneOf(cached(b, "form checks", fmt.Sprint(f), func(b *builder) *matcherv3.Matcher {
+		return encoded(b.malformedChecks(f, nil, nil))
 	}))
 }
 

@@ -105,33 +105,38 @@ func (b *builder) egressPolicies() {
 // externalRules compiles the rules of an external service into a matcher. It ignores the rules' callers,
 // because the workload itself is the only possible caller. Upgrade requests have their own rules, as in requestMatcher.
 func (b *builder) externalRules(e *Egress, rules []Rule) *onMatch {
-	plain, upgrades := splitUpgrades(rules)
+	form := formFor(rules, e.EncodedSlashes)
+	plain, upgrades := splitUpgrades(form.prepare(rules))
 	denyMalformed := b.action(ActionForm, rbacv3.RBAC_DENY)
-	fields := []*fieldMatch{{Predicate: b.malformed(e.EncodedSlashes), OnMatch: denyMalformed}}
+	fields := []*fieldMatch{{Predicate: b.malformed(form), OnMatch: denyMalformed}}
 	for _, u := range e.upgrades() {
 		// If no rule matches, Envoy continues with the next field.
 		requested := b.matches(b.headerInput("upgrade"), ignoringCase(equals(u)))
 		if len(upgrades) > 0 {
-			fields = append(fields, &fieldMatch{Predicate: requested, OnMatch: b.externalPaths(e, upgrades)})
+			fields = append(fields, &fieldMatch{Predicate: requested, OnMatch: b.externalPaths(form, upgrades)})
 		}
-		fields = append(fields, &fieldMatch{Predicate: requested, OnMatch: b.action(ActionDefault, rbacv3.RBAC_DENY)})
+		fields = append(fields, &fieldMatch{Predicate: requested, OnMatch: b.denyUnmatched(form)})
 	}
 	fields = append(fields, &fieldMatch{Predicate: b.matches(b.headerInput("upgrade"), fullMatch(".+")), OnMatch: denyMalformed})
-	return asOnMatch(matcherList(b.externalPaths(e, plain), fields...))
+	if form.ambiguous { // the rules come first, but have no fallback
+		ambiguous := b.hasAmbiguousPath(form)
+		fields = append(fields, &fieldMatch{Predicate: ambiguous, OnMatch: b.externalPaths(form, plain)}, &fieldMatch{Predicate: ambiguous, OnMatch: denyMalformed})
+	}
+	return asOnMatch(matcherList(b.externalPaths(form, plain), fields...))
 }
 
 // externalPaths returns the matcher that applies rules of an external service to a well-formed request.
-func (b *builder) externalPaths(e *Egress, rules []Rule) *onMatch {
+func (b *builder) externalPaths(form requestForm, rules []Rule) *onMatch {
 	l, t := newLowering(b), &pathTree{}
 	for i := range rules {
 		t.add(&rules[i])
 	}
 	next := l.paths(t)
 	if next == nil {
-		next = b.action(ActionDefault, rbacv3.RBAC_DENY)
+		next = b.denyUnmatched(form)
 	}
-	if e.EncodedSlashes {
-		next = b.matchEncodedAndDecoded(rules, next, func(l *lowering, r *Rule) *onMatch {
+	if form.slashes {
+		next = b.matchEncodedAndDecoded(form, rules, next, func(l *lowering, r *Rule) *onMatch {
 			t := &pathTree{}
 			t.add(r)
 			return l.paths(t)

@@ -69,7 +69,7 @@ func (b *builder) exceptionMatcher(in *Inbound) *onMatch {
 		unlisted = append(unlisted, not(b.matches(b.headerInput("upgrade"), ignoringCase(equals(u)))))
 	}
 	fields := []*fieldMatch{
-		{Predicate: b.malformed(in.EncodedSlashes), OnMatch: denyMalformed},
+		{Predicate: b.malformed(requestForm{slashes: in.EncodedSlashes}), OnMatch: denyMalformed},
 		{Predicate: allOf(unlisted...), OnMatch: denyMalformed},
 	}
 	for _, r := range in.Refusals {

@@ -336,7 +336,7 @@ func waysOf(rule *policy.Rule, r *traffic.Request, u unknown) ways {
 		return ways{conditions}
 	}
 	var out ways
-	path := policy.CanonicalPaths(r.Path)[0]
+	path := pathForms(r)[0]
 	for _, p := range rule.Paths {
 		if own, ok := u.ownSegments(p, path, r.Subject); ok {
 			out = append(out, slices.Concat(conditions, own))

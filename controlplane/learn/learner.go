@@ -222,7 +222,7 @@ func (l *Learner) prepareMatch(r *traffic.Request, m match) (inOrder func()) {
 	if limits == nil {
 		limits = []policy.Path{everything}
 	}
-	forms := policy.CanonicalPaths(r.Path) // empty for TCP
+	forms := pathForms(r)
 	matched := matching(limits, forms)
 	if matched == nil && !r.TCP {
 		inOrder = func() { l.pinned[m.rule.Grant] = "no single path in the grant is enough to allow " + describe(*r) }
@@ -237,6 +237,15 @@ func (l *Learner) prepareMatch(r *traffic.Request, m match) (inOrder func()) {
 		}
 	}
 	return inOrder
+}
+
+// pathForms returns the canonical paths of an allowed request, or nil for a connection. An ambiguous path becomes a path
+// that only "/**" matches.
+func pathForms(r *traffic.Request) []string {
+	if forms := policy.CanonicalPaths(r.Path); forms != nil || r.Path == "" {
+		return forms
+	}
+	return []string{"//"}
 }
 
 // The matching function returns the path patterns of a grant that allow one request. The forms parameter

@@ -43,14 +43,14 @@ func randomTraffic(t *rapid.T, j *learn.Judge) []sent {
 			continue
 		}
 		if !w.TCP && random.IntN(5) == 0 {
-			w.Path += []string{"/7", "/", "/*", "/**", "%2Fb", "/;a", "//", "/a%20b", "/{x}", strings.Repeat("/a", 20)}[random.IntN(10)]
+			w.Path += []string{"/7", "/", "/*", "/**", "%2Fb", "/;a", "//", "/a%20b", "/{x}", "/./a", strings.Repeat("/a", 20)}[random.IntN(11)]
 		}
 		w.Authority = ""
 		r := traffic.Request{
 			Caller: w.CallerID, Service: w.Service, Port: w.Port, TCP: w.TCP, Method: w.Method, Upgrade: w.Upgrade,
 			Count: 1, Foreign: random.IntN(2) == 0,
 		}
-		if r.Path = w.Path; !strings.HasPrefix(w.Path, policy.HealthPath) && policy.CanonicalPaths(w.Path) != nil {
+		if r.Path = w.Path; !strings.HasPrefix(w.Path, policy.HealthPath) && (policy.CanonicalPaths(w.Path) != nil || ix.Decide(w).Allowed) {
 			r.Path, _, _ = strings.Cut(w.Path, "?")
 		}
 		if d := ix.Decide(w); !r.Foreign {

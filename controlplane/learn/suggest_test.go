@@ -113,6 +113,14 @@ func TestSuggest(t *testing.T) {
 			want: []string{start + "methods: [GET] paths: [/**]", "note: the pattern /** was kept because it matched too many different paths to list"},
 		},
 		{
+			name: "an ambiguous path keeps every path of its method", docs: []string{whole}, requests: []string{"web GET orders /./Packages", "web POST orders /a"},
+			want: []string{
+				start + "methods: [GET] paths: [/**]",
+				"g-2 from: workloads: [web] to: services: [orders] ports: [http] methods: [POST] paths: [/a]",
+				"note: a wildcard was kept because no exact path in a grant can match the request GET shop/orders /./Packages",
+			},
+		},
+		{
 			name:     "hostile paths stay within today's",
 			docs:     []string{"Grant shop/g {from: {workloads: [web]}, to: {services: [orders], paths: [/a/**, /b/7, /c/*]}}"},
 			requests: []string{"web GET orders /a/x//y", "web GET orders /b/7", "web GET orders /c/**", "web GET orders /a/../admin", "web GET orders /**"},

@@ -119,7 +119,7 @@ type evaluation struct {
 	prepared       *preparedPort // set only by a Decider
 	callerDeclared bool          // set only by a Decider
 
-	path, decoded string   // set by checkWellFormed; see readPath
+	path, decoded string   // set by checkWellFormed; see matchedPath
 	bearer        Token    // set by checkToken; the Authorization header of an HTTP request, even if the workload ignores it
 	verdict       Decision // the tentative decision from checkGrants or checkExceptions; a later check may still deny the request
 }
@@ -137,8 +137,8 @@ func (e *evaluation) first(checks ...func() *Decision) Decision {
 
 func deny(reason string, hints ...string) *Decision { return &Decision{Reason: reason, Hints: hints} }
 
-// checkWellFormed denies a request if the port does not support it, or if an application could interpret the
-// request's path as a different path.
+// checkWellFormed denies a request if the port does not support it, or if its path is ambiguous and an
+// external authorizer or a proxy outside the mesh may depend on it.
 func (e *evaluation) checkWellFormed() *Decision {
 	if e.request.TCP != (e.port.Protocol == TCP) {
 		return deny(ReasonForm, fmt.Sprintf("port %s of %s uses the %s protocol", e.port.Name, e.target.ref, e.port.Protocol))
@@ -147,8 +147,11 @@ func (e *evaluation) checkWellFormed() *Decision {
 		return nil
 	}
 	var ok bool
-	if e.path, e.decoded, ok = e.request.readPath(); !ok {
-		return deny(ReasonForm, fmt.Sprintf("the path %q is rejected because an application could interpret it as a different path", e.request.Path))
+	if e.path, e.decoded, ok = matchedPath(e.request.sentPath()); !ok || wasAmbiguous(e.path) && e.request.Plaintext {
+		return deny(ReasonForm, ambiguousHint(e.request.Path))
+	}
+	if wasAmbiguous(e.path) && e.callee != nil && e.callee.workload.Authorizer != nil {
+		return deny(ReasonForm, ambiguousHint(e.request.Path), fmt.Sprintf("the external authorizer of %s may depend on the path", e.callee.ref))
 	}
 	if e.decoded != e.path && !e.port.EncodedSlashes {
 		return deny(ReasonForm, fmt.Sprintf("the path %q contains an encoded slash; to accept it, set \"encodedSlashes: allow\" on port %s of %s", e.request.Path, e.port.Name, e.target.ref))
@@ -322,6 +325,8 @@ func (e *evaluation) checkGrants() *Decision {
 		}
 	}
 	switch {
+	case grants == nil && wasAmbiguous(e.path):
+		return deny(ReasonForm, ambiguousHint(e.request.Path), "only a grant for workloads that restricts no paths and has no CEL condition allows such a path")
 	case grants == nil && e.prepared != nil:
 		return deny(ReasonDefault)
 	case grants == nil:
@@ -342,8 +347,12 @@ func (e *evaluation) matches(rule *Rule) bool {
 }
 
 // allows reports whether the request's method and path match the rule. A path with encoded slashes must match
-// in both its encoded and decoded forms, because an application may use either form.
+// in both its encoded and decoded forms, because an application may use either form. An ambiguous path
+// matches no rule with a CEL expression, and no rule for gateways, whose routes and rate limits depend on the path.
 func (rule *Rule) allows(r *Request, path, decoded string) bool {
+	if wasAmbiguous(path) && (rule.CEL != nil || rule.Callers.Gateways != nil) {
+		return false
+	}
 	return rule.upgrade(r) && rule.method(r.Method) && !rule.excepts(r.Method, path) &&
 		rule.path(path, r.Token) && (decoded == path || rule.path(decoded, r.Token))
 }

@@ -47,11 +47,11 @@ func (ix *Index) activeUntil(grants []spec.Ref, now time.Time) (last time.Time) 
 
 func (r *Request) isOpen() bool { return !r.Started.IsZero() }
 
-// readPath is like the function of that name. For an open stream, it also accepts bytes that are not ASCII, because Envoy
-// lets them through over HTTP/2.
-func (r *Request) readPath() (path, decoded string, ok bool) {
+// sentPath returns the request's path. For an open stream, it encodes the bytes that are not ASCII, because Envoy lets
+// them through over HTTP/2.
+func (r *Request) sentPath() string {
 	if !r.isOpen() {
-		return readPath(r.Path)
+		return r.Path
 	}
 	var ascii []byte
 	for _, c := range []byte(r.Path) {
@@ -61,7 +61,7 @@ func (r *Request) readPath() (path, decoded string, ok bool) {
 			ascii = fmt.Appendf(ascii, "%%%02X", c)
 		}
 	}
-	return readPath(string(ascii))
+	return string(ascii)
 }
 
 // start returns when the request started.
@@ -90,7 +90,7 @@ func (ix *Index) Forwards(gateway spec.Ref, r Request) bool {
 	if !ok {
 		return false
 	}
-	path, _, valid := r.readPath()
+	path, _, valid := readPath(r.sentPath())
 	served := ix.routeOf(g, host)
 	if !valid || served == nil {
 		return false

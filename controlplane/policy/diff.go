@@ -365,7 +365,8 @@ func (c *Change) Contains(r Request) bool {
 	p := &probe{Request: r}
 	if !r.TCP {
 		var ok bool
-		p.path, p.decoded, ok = readPath(r.Path)
+		p.path, p.decoded, ok = matchedPath(r.Path)
+		ok = ok && !(wasAmbiguous(p.path) && (r.Plaintext || c.Gateway || c.Public != nil))
 		p.Authority = cmp.Or(r.Authority, c.Witness.Authority)
 		health := r.Path == HealthPath && r.Upgrade == "" && !c.external
 		if !ok || health || !isToken(r.Method) || isRejectedMethod(r.Method) || !isAuthority(p.Authority) || r.Upgrade != "" && !strings.EqualFold(r.Upgrade, webSocket) {

@@ -169,7 +169,7 @@ func (c Clause) pathClaims() []Claim {
 // probe is a request together with its canonical path.
 type probe struct {
 	Request
-	path, decoded string // see readPath
+	path, decoded string // see matchedPath
 }
 
 // holds reports whether a request satisfies c.
@@ -240,9 +240,9 @@ func (c Clause) matches(p *probe) bool {
 			return (i.Intercepts || c.Field == FieldInstance) && some(c, func(has func(Instance) bool) bool { return has(i) })
 		})
 	case FieldCEL:
-		return some(c, func(e *spec.Expr) bool { holds, err := e.Eval(p.variables()); return holds && err == nil })
+		return !wasAmbiguous(p.path) && some(c, func(e *spec.Expr) bool { holds, err := e.Eval(p.variables()); return holds && err == nil })
 	case FieldAuthorizer:
-		return p.Denied
+		return p.Denied || wasAmbiguous(p.path)
 	}
 	return false
 }

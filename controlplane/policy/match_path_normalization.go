@@ -18,8 +18,8 @@ const maxPath = 64 << 10
 // unchanged.
 //
 // The second result is the canonical path with its encoded slashes and backslashes decoded, as some
-// applications would read it. ok is false if the request must be denied because an application could
-// interpret the path differently than the rules do.
+// applications would read it. ok is false if the path is invalid, or if it is ambiguous because an
+// application could interpret it differently than the rules do.
 //
 // readPath mirrors authz_path_normalization.lua in package xds. Envoy itself rejects fragments and, over HTTP/1.1,
 // bytes that are not visible ASCII.
@@ -34,10 +34,8 @@ func readPath(raw string) (path, decoded string, ok bool) {
 	if isPlain(raw) {
 		return raw, raw, true
 	}
-	for i := range len(raw) {
-		if c := raw[i]; c <= ' ' || c >= 0x7f || c == '#' {
-			return "", "", false
-		}
+	if !isSendable(raw) {
+		return "", "", false
 	}
 	if raw, _, _ = strings.Cut(raw, "?"); isPlain(raw) {
 		return raw, raw, true
@@ -64,6 +62,37 @@ func readPath(raw string) (path, decoded string, ok bool) {
 		return "", "", false
 	}
 	return path, decoded, true
+}
+
+// isSendable reports whether Envoy accepts a :path.
+func isSendable(raw string) bool {
+	return strings.HasPrefix(raw, "/") && !strings.ContainsFunc(raw, func(c rune) bool { return c <= ' ' || c >= 0x7f || c == '#' })
+}
+
+// ambiguousPath stands for every ambiguous path when rules are matched. Because of its empty segment, only "/**" matches
+// it, and every rule that excepts paths excludes it. No canonical path starts with it.
+const ambiguousPath = "//./"
+
+// matchedPath is like readPath, but returns ambiguousPath for an ambiguous path. It appends an encoded slash if the path
+// has one.
+func matchedPath(raw string) (path, decoded string, ok bool) {
+	if path, decoded, ok = readPath(raw); ok || !isSendable(raw) {
+		return path, decoded, ok
+	}
+	if raw, _, _ = strings.Cut(raw, "?"); encodedSlash.MatchString(raw) {
+		return ambiguousPath + "%2F", ambiguousPath + "/", true
+	}
+	return ambiguousPath, ambiguousPath, true
+}
+
+var encodedSlash = regexp.MustCompile(`%2[Ff]|%5[Cc]|\\`)
+
+// wasAmbiguous reports whether a result of matchedPath stands for an ambiguous path.
+func wasAmbiguous(path string) bool { return strings.HasPrefix(path, ambiguousPath) }
+
+// ambiguousHint explains the denial of an invalid or ambiguous path.
+func ambiguousHint(raw string) string {
+	return fmt.Sprintf("the path %q is rejected because an application could interpret it as a different path", raw)
 }
 
 // isPlain reports whether a path is its own canonical form for the simple reason that it has only slashes and
@@ -159,7 +188,7 @@ func isPathByte(c byte) bool { return unreserved(c) || strings.IndexByte("!$&'()
 
 // CanonicalPaths returns the canonical forms of a request path, all of which must match a rule for the rule
 // to allow the request. A path with encoded slashes has two forms: one with the slashes encoded and one with
-// them decoded. Other paths have one form. The result is nil if the path is denied regardless of any rule.
+// them decoded. Other paths have one form. The result is nil if the path is invalid or ambiguous.
 func CanonicalPaths(raw string) []string {
 	switch path, decoded, ok := readPath(raw); {
 	case !ok:

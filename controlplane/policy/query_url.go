@@ -159,7 +159,7 @@ func (ix *Index) answerAtListener(g *Gateway, public PublicRequest, sent string)
 		v.Decision = *deny(ReasonListener, fmt.Sprintf("EdgeGateway %s serves %s at port %d, not %d", g.Ref, public.Host, l.PublicPort, public.Port),
 			"correct the URL, or the listener's port or publicPort")
 	case !valid:
-		v.Decision = *deny(ReasonForm, fmt.Sprintf("the path %q is rejected because an application could interpret it as a different path", sent))
+		v.Decision = *deny(ReasonForm, ambiguousHint(sent))
 	case serves && spec.IsPortalPath(path) && ix.loginProvider(g.Ref) != "":
 		v.Allowed, v.Reason = true, ReasonGateway
 	default:

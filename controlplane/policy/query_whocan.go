@@ -62,6 +62,9 @@ func WhoCan(ix *Index, namespace, request string, now time.Time, ended func() er
 	sortBlocked(resp.Blocked)
 	if resp.Callers == nil && resp.Blocked == nil {
 		resp.Hints = []string{fmt.Sprintf("no grant allows this request to %s", q.Service)}
+		if wasAmbiguous(q.path) {
+			resp.Hints = []string{ambiguousHint(q.Path)}
+		}
 	}
 	return resp, nil
 }
@@ -71,7 +74,7 @@ type query struct {
 	spec.Request
 	anyRequest    bool           // every request to the service
 	pattern       bool           // the path contains a wildcard
-	path, decoded string         // see readPath
+	path, decoded string         // see matchedPath
 	gaps          map[string]gap // cached by port and rules
 }
 
@@ -122,7 +125,7 @@ func newQuery(namespace, text string) (*query, error) {
 	if q.pattern {
 		q.Path = strings.Join(segments, "/")
 	}
-	q.path, q.decoded, _ = readPath(q.Path) // whyMalformed reports a path that has no canonical form
+	q.path, q.decoded, _ = matchedPath(q.Path) // whyMalformed reports an invalid path
 	return q, nil
 }
 
@@ -183,6 +186,9 @@ func (ix *Index) whyMalformed(q *query, d guardedPort) string {
 	}
 	e := evaluation{index: ix, target: target{ref: d.ref}, port: d.port, acceptedHosts: d.hosts, request: Request{TCP: q.TCP, Method: q.Method, Path: q.Path, Upgrade: q.Upgrade}}
 	denied := e.checkWellFormed()
+	if wasAmbiguous(q.path) && (q.pattern || d.asksAuthorizer) {
+		return ambiguousHint(q.Path)
+	}
 	if denied == nil && !q.health() {
 		denied = e.checkMethod()
 	}
@@ -312,7 +318,7 @@ func (ix *Index) addCallersAt(q *query, at guardedPort, port int, callers map[st
 			add(p.String(), &p, anyUser, a)
 		}
 	}
-	if q.Upgrade == "" || at.port.WebSocket {
+	if (q.Upgrade == "" || at.port.WebSocket) && !wasAmbiguous(q.path) {
 		for _, e := range at.plaintext {
 			add("", nil, Rule{}, at.byException(e, q.health()))
 		}

@@ -1,6 +1,7 @@
 package xds_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -42,27 +43,43 @@ func TestPaths(t *testing.T) {
 	orders.testRequests(8081, slashed)
 }
 
-// TestPathsWithoutPathRules checks that ambiguous paths are also denied if no enforced rule compares paths, whether or
-// not a shadow rule does.
-func TestPathsWithoutPathRules(t *testing.T) {
-	conf := xdstest.RulesConfig(newApp(t), xds.Rule{Grant: "shop/a", Callers: xdstest.ByWeb()})
-	conf.Inbound = append(conf.Inbound, conf.Inbound[0])
-	slashes := &conf.Inbound[1]
+// TestAmbiguousPaths checks that only the rules that do not depend on the path allow an ambiguous path, whether or not a
+// shadow rule compares paths.
+func TestAmbiguousPaths(t *testing.T) {
+	rule := func(method string, r xds.Rule) xds.Rule {
+		r.Grant, r.Callers, r.Methods = "shop/"+strings.ToLower(method), xdstest.ByWeb(), []string{method}
+		return r
+	}
+	below := []xds.Path{{Value: "/a", Kind: xds.Rest}}
+	conf := xdstest.RulesConfig(newApp(t), rule("GET", xds.Rule{}))
+	conf.Inbound = append(conf.Inbound, conf.Inbound[0], conf.Inbound[0])
+	slashes, mixed := &conf.Inbound[1], &conf.Inbound[2]
 	slashes.Name, slashes.Port, slashes.EncodedSlashes = "slashes", 8081, true
-	slashes.Shadow = &xds.Shadow{Rules: []xds.Rule{{Grant: "shop/b", Callers: xdstest.ByWeb(), Paths: []xds.Path{{Value: "/a", Kind: xds.Rest}}}}}
+	slashes.Shadow = &xds.Shadow{Rules: []xds.Rule{rule("GET", xds.Rule{Paths: below})}}
+	mixed.Name, mixed.Port, mixed.EncodedSlashes = "mixed", 8082, true
+	mixed.Rules = []xds.Rule{
+		rule("GET", xds.Rule{Paths: []xds.Path{{Value: "/", Kind: xds.Rest}}}), rule("POST", xds.Rule{Paths: below}),
+		rule("PUT", xds.Rule{Conditions: xds.Conditions{Except: []xds.Except{{Paths: []string{"/admin"}}}}}),
+		rule("PATCH", xds.Rule{Conditions: xds.Conditions{CEL: "true"}}),
+	}
 	p := newPKI(t)
 	orders := newProxy(t, p, newControl(t, p), conf)
-	var cases []requestCase
-	for want, paths := range map[string]string{
-		"200":  "/ /a /a//b /a?x=/../%00 /.a /a/... /%61 /a/%20 /a;x",
-		"form": "/. /.. /a/./b /a/../b /a/..?x /a/%2e%2E/b /a/..;/b /a/% /a/%00 /a/%252e /a/%c0%ae /a/%2F../b",
-	} {
-		for _, path := range strings.Fields(paths) {
-			cases = append(cases, requestCase{request: ask("GET", path), want: want})
+	var cases, slashed, restricted []requestCase
+	for _, path := range strings.Fields("/. /.. /a/./b /a/../b /a/..?x=%2F /a/%2e%2E/b /a/..;/b /a/%00 /a/%252e /a/%c0%ae") {
+		cases = append(cases, requestCase{request: ask("GET", path), want: "200"}, requestCase{request: ask("DELETE", path), want: "form"},
+			requestCase{request: ask("GET", path, "X-Ztmesh-Gateway: edge/public"), want: "form"})
+		for _, method := range []string{"POST", "PUT", "PATCH"} {
+			restricted = append(restricted, requestCase{request: ask(method, path), want: "form"}, requestCase{request: ask(method, "/a/b"), want: "200"})
 		}
 	}
-	orders.testRequests(8080, append(cases, requestCase{request: ask("GET", "/a%2Fb"), want: "form"}))
-	orders.testRequests(8081, append(cases, requestCase{request: ask("GET", "/a%2Fb"), want: "200"}))
+	cases = append(cases, requestCase{request: ask("DELETE", "/a"), want: xds.ActionDefault})
+	for _, path := range []string{"/a%2Fb", "/a/%2F../b", `/./a\b`, "/./a%5cb"} {
+		slashed = append(slashed, requestCase{request: ask("GET", path), want: "200"})
+		orders.testRequests(8080, []requestCase{{request: ask("GET", path), want: "form"}})
+	}
+	orders.testRequests(8080, cases)
+	orders.testRequests(8081, slices.Concat(cases, slashed))
+	orders.testRequests(8082, slices.Concat(cases, slashed, restricted))
 }
 
 // TestHeaders checks that the proxy forwards headers with any name, except for lookalikes of headers that the

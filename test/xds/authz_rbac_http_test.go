@@ -46,12 +46,12 @@ func decisions() []decision {
 		{"far/stranger", "GET", http, "/public", "d-public"},
 		{"far/stranger", "POST", http, "/orders", "default-deny"},
 		{"far/stranger", "PATCH", http, "/x", "f-patch"},
-		// Malformed requests are denied before any rule applies.
+		// A rule without paths allows ambiguous paths. Malformed requests are denied before any rule applies.
 		{"ops/probe", "GET", http, "/a%3Bb", "e-ops"},
-		{"ops/probe", "GET", http, "/%2561", "form"},
-		{"ops/probe", "GET", http, "/a/.;/b", "form"},
+		{"ops/probe", "GET", http, "/%2561", "e-ops"},
+		{"ops/probe", "GET", http, "/a/.;/b", "e-ops"},
 		{"ops/probe", "GET", http, "/a\\b", "form"},
-		{"ops/probe", "GET", http, "/%c0%ae", "form"},
+		{"ops/probe", "GET", http, "/%c0%ae", "e-ops"},
 		{"ops/probe", "TRACE", http, "/x", "form"},
 		{"ops/probe", "GET", http + ",x", "/x", "form"},
 		{"ops/probe", "GET", "u@" + http, "/x", "form"},

@@ -54,7 +54,7 @@ func TestDecisionLog(t *testing.T) {
 		{"shop/web", "POST", "/shop.Orders/Get", "Content-Type: application/grpc\r\n", 200, enforced, "default-deny", "[default-deny]"},
 		{"shop/cart", "POST", "/shop.Orders/Get", "Content-Type: application/grpc\r\n", 200, "zt_block_enforced_effective_policy_id", "block:shop/stop", "[block:shop/stop]"},
 		{"shop/web", "POST", "/shop.Orders/Get", "Authorization: Bearer x\r\nContent-Type: application/grpc\r\n", 200, "", "", "jwt_authn_access_denied"},
-		{"shop/web", "GET", "/a/../b", "", 403, enforced, "form", "[form]"},
+		{"shop/web", "GET", "/a%2Fb", "", 403, enforced, "form", "[form]"},
 		{"shop/cart", "GET", "/kept", "", 403, "zt_block_enforced_effective_policy_id", "block:shop/stop", "[block:shop/stop]"},
 		{"shop/web", "GET", "/kept", "Authorization: Bearer x\r\n", 401, "", "", "jwt_authn_access_denied"},
 		{"shop/web", "GET", "/kept", "Authorization: Bearer " + one.token(t, claims("aud", "x"), nil) + "\r\n", 403, "", "", "jwt_authn_access_denied"},

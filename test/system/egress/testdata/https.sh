@@ -93,6 +93,9 @@ import boto3, io
 s3 = boto3.client("s3", endpoint_url="https://s3.test:9000", region_name="us-east-1")
 s3.create_bucket(Bucket="reports")
 s3.upload_fileobj(io.BytesIO(bytes(9_000_000)), "reports", "a b+c/ü.txt")
+for odd in "Q3%20report.pdf", "time=10%3A00/part":
+    s3.put_object(Bucket="reports", Key=odd, Body=odd.encode())
+    assert s3.get_object(Bucket="reports", Key=odd)["Body"].read() == odd.encode()
 key = s3.list_objects_v2(Bucket="reports", Prefix="a b+")["Contents"][0]["Key"]
 print(key, len(s3.get_object(Bucket="reports", Key=key)["Body"].read()))'
 
