@@ -99,6 +99,7 @@ func (a *Agent) features() xds.Features {
 		ServesEdge: true, SocketLoadBalancing: a.pod != nil && a.pod.SocketLoadBalancing(), OnDemand: a.cfg.OnDemand, IsolatesStreams: true,
 		LeasesResponses: true, HoldsCertificates: true, ReplacesTokens: true,
 		ChecksListening: true,
+		ReportsSenders:  true,
 		DualStack:       a.cfg.inPod(),
 		CrossesNetworks: true,
 		TerminatesTLS:   a.cfg.TrustDir != "",

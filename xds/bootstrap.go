@@ -174,6 +174,7 @@ func (f *Features) byKey() map[string]*bool {
 		"socket_load_balancing": &f.SocketLoadBalancing, "on_demand": &f.OnDemand, "isolates_streams": &f.IsolatesStreams,
 		"leases_responses": &f.LeasesResponses, "holds_certificates": &f.HoldsCertificates, "replaces_tokens": &f.ReplacesTokens,
 		"checks_listening": &f.ChecksListening,
+		"reports_senders":  &f.ReportsSenders,
 		"dual_stack":       &f.DualStack,
 		"crosses_networks": &f.CrossesNetworks,
 		"terminates_tls":   &f.TerminatesTLS,

@@ -461,6 +461,9 @@ type Features struct {
 	// ReplacesTokens is true if the agent replaces the OAuth access tokens that an external server rejects. Other proxies
 	// keep the listeners of earlier releases.
 	ReplacesTokens bool `yaml:"replacesTokens,omitempty"`
+	// ReportsSenders is true if the agent reports how the calls that leave the mesh start (see Outgoing.SentFirst and
+	// FailureNoData). Other proxies keep the listeners of earlier releases.
+	ReportsSenders bool `yaml:"reportsSenders,omitempty"`
 	// ServesEdge is true if the agent serves the login pages behind PortalCluster, and holds the leases of open
 	// streams.
 	ServesEdge bool `yaml:"servesEdge,omitempty"`

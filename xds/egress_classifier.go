@@ -183,8 +183,11 @@ func (b *builder) classifierListener(i inspection) *listenerv3.Listener {
 			sorted.Filters = append([]*listenerv3.Filter{b.shareRange()}, sorted.Filters...)
 			parsers[classifiedChain] = use(sorted)
 		}
-		http := b.byExact(b.filterStateInput(requestsKey), parsers, use(b.forwardingChain(i, DialedHTTP)))
-		chains = b.byPrefix(b.typedConfig("alpn", &networkinputv3.ApplicationProtocolInput{}), map[string]*onMatch{"'h": http}, chains) // 'http/1.1' or 'h2c'
+		http := map[string]*onMatch{"'h": b.byExact(b.filterStateInput(requestsKey), parsers, use(b.forwardingChain(i, DialedHTTP)))} // 'http/1.1' or 'h2c'
+		if b.reportsSenders() {
+			http["'h2c"] = b.byExact(b.filterStateInput(requestsKey), parsers, use(b.forwardingChain(i, dialedH2C)))
+		}
+		chains = b.byPrefix(b.typedConfig("alpn", &networkinputv3.ApplicationProtocolInput{}), http, chains)
 	}
 	if i != inspectNothing {
 		chains = b.byExact(b.typedConfig("transport", &networkinputv3.TransportProtocolInput{}), map[string]*onMatch{"tls": use(b.forwardingChain(i, DialedTLS))}, chains)
@@ -206,9 +209,14 @@ func (b *builder) forwardingChain(i inspection, protocol string) *listenerv3.Fil
 	}
 	b.logOpenCalls(proxy, stateFormat(classifiedServiceKey), stateFormat(socketKey), stateIs(classifiedVerdictKey, VerdictGrant))
 	b.countClassified(proxy)
-	b.logClassifiedConnections(proxy)
+	state := &networkstatev3.Config{OnNewConnection: []*setstatev3.FilterStateValue{filterStateValue(classifiedProtocolKey, protocol)}}
+	findsSender := protocol == DialedTCP && b.reportsSenders()
+	if findsSender {
+		state.OnDownstreamData = firstDataState()
+	}
+	b.logClassifiedConnections(proxy, findsSender)
 	return &listenerv3.FilterChain{Name: string(i) + "/" + protocol, Filters: []*listenerv3.Filter{
-		b.connectionState(filterStateValue(classifiedProtocolKey, protocol)),
+		b.networkFilter("envoy.filters.network.set_filter_state", state),
 		stateByECDS(verdictName),
 		b.networkFilter("envoy.filters.network.tcp_proxy", proxy),
 	}}
@@ -505,9 +513,11 @@ func (b *builder) classifierRequestResources() {
 			rc.VirtualHosts = append(rc.VirtualHosts, &routev3.VirtualHost{Name: host, Domains: hostDomains(host), Routes: append(routes, unnamed()...)})
 		}
 	}
+	others := unnamed()
+	others = slices.Insert(others, len(others)-2, b.requestsByAddress()...) // before the two routes from otherRequest
 	rc.VirtualHosts = append(rc.VirtualHosts,
 		&routev3.VirtualHost{Name: missingHost, Domains: []string{missingHost}, Routes: b.requestsWithoutHost(unnamed())},
-		&routev3.VirtualHost{Name: kindOther, Domains: []string{"*"}, Routes: unnamed()})
+		&routev3.VirtualHost{Name: kindOther, Domains: []string{"*"}, Routes: others})
 	b.add(classifierRoutes, rc)
 
 	clusters := []*clusterv3.Cluster{passedCluster(passRequestCluster), b.internalCluster(rangeRequestCluster, string(inspectNothing))}
@@ -577,15 +587,35 @@ func withTunnels(routes []*routev3.Route) (out []*routev3.Route) {
 // requestsWithoutHost returns the routes for HTTP/1.0 requests that have no Host. The dialed name takes its place if it
 // belongs to an HTTP service, whose rules would otherwise be skipped. The given routes handle the other requests.
 func (b *builder) requestsWithoutHost(others []*routev3.Route) []*routev3.Route {
-	named := forwardedRequest(classifierLoopCluster)
-	named.Match.FilterState = []*typematcherv3.FilterStateMatcher{stateEndsWith(selectionKey, "|"+kindHTTP)}
-	named.GetRoute().HostRewriteSpecifier = &routev3.RouteAction_HostRewrite{HostRewrite: stateFormat(dialedNameKey) + ":%DOWNSTREAM_LOCAL_PORT%"}
 	for _, other := range others {
 		if action := other.GetRoute(); action != nil {
 			action.HostRewriteSpecifier = &routev3.RouteAction_HostRewrite{HostRewrite: "%DOWNSTREAM_LOCAL_ADDRESS%"}
 		}
 	}
-	return append([]*routev3.Route{named}, others...)
+	return append([]*routev3.Route{requestForDialedName()}, others...)
+}
+
+// requestForDialedName returns a route that replaces the Host with the dialed name, if that name selects an HTTP service.
+func requestForDialedName() *routev3.Route {
+	r := forwardedRequest(classifierLoopCluster)
+	r.Match.FilterState = []*typematcherv3.FilterStateMatcher{stateEndsWith(selectionKey, "|"+kindHTTP)}
+	r.GetRoute().HostRewriteSpecifier = &routev3.RouteAction_HostRewrite{HostRewrite: stateFormat(dialedNameKey) + ":%DOWNSTREAM_LOCAL_PORT%"}
+	return r
+}
+
+// requestsByAddress returns the routes for the requests that would be refused because their Host is an IP address, although
+// the dialed name selects a service without TLS. The proxy does not read passed requests on most ports, so such a request
+// is recorded under the dialed name, and must keep working with the service that is suggested for that name.
+func (b *builder) requestsByAddress() (out []*routev3.Route) {
+	for i := range b.c.Egress {
+		if e := &b.c.Egress[i]; b.refusesOthers() && e.Protocol != TCP && e.Plaintext && !e.ExplicitOnly {
+			r := requestForDialedName()
+			r.Match.FilterState = append(r.Match.FilterState, stateContains(selectionKey, "|"+e.Service+"|"))
+			r.Match.Headers = append(r.Match.Headers, headerMatches(":authority", `([0-9.]+|\[[0-9a-fA-F:.]+\])(:[0-9]*)?`))
+			out = append(out, r)
+		}
+	}
+	return out
 }
 
 // forwardedRequest returns a route that sends every request to a cluster, with the headers that the client sent.

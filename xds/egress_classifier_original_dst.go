@@ -34,6 +34,7 @@ func (b *builder) addFirstStage(l *listenerv3.Listener) *onMatch {
 
 	proxy := relayProxy(noCluster)
 	proxy.StatPrefix = "out_tcp"
+	b.logStalledConnections(proxy, stateFormat(dialedNameKey))
 	chain := &listenerv3.FilterChain{Name: l.Name + "/sort", Filters: []*listenerv3.Filter{
 		stateByECDS(firstStageName), b.networkFilter("envoy.filters.network.tcp_proxy", proxy),
 	}}
@@ -81,6 +82,10 @@ func (b *builder) firstStageValues() []*setstatev3.FilterStateValue {
 	// range.
 	compute(inspectionKey, rangeGranted()+"&&"+selected(inspectionField)+"!='"+string(inspectWeb)+"'?"+fieldOf(rangeKey, inspectionField)+":''")
 	values = append(values, b.selectRange())
+	if b.reportsSenders() {
+		compute(awaitedKey, stateText(inspectionKey)+" in ['"+string(inspectTLS)+"','"+string(inspectWeb)+"']&&"+
+			selected(kindField)+" in ['"+kindHTTP+"','"+kindTCP+"']?"+selected(clusterField)+":''")
+	}
 
 	set(requestsKey, DialedHTTP)
 	if b.refusesOthers() {

@@ -359,14 +359,23 @@ func requestEnded() *accesslogv3.AccessLogFilter {
 
 // openStream matches the first periodic entry of an allowed request, and a sample of the later ones.
 func openStream() *accesslogv3.AccessLogFilter {
-	first := &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_DurationFilter{
-		DurationFilter: &accesslogv3.DurationFilter{Comparison: &accesslogv3.ComparisonFilter{
-			Op:    accesslogv3.ComparisonFilter_LE,
-			Value: &corev3.RuntimeUInt32{DefaultValue: uint32((2 * longRequestInterval).Milliseconds()), RuntimeKey: "zt_log.stream.first"},
-		}},
-	}}
+	return longRequest(rbacResult(RBACStatPrefix+"enforced_engine_result", "allowed"))
+}
+
+// longRequest matches the first periodic entry of a request that meets a condition, and a sample of the later ones.
+func longRequest(condition *accesslogv3.AccessLogFilter) *accesslogv3.AccessLogFilter {
+	first := durationFilter(accesslogv3.ComparisonFilter_LE, 2*longRequestInterval, "zt_log.stream.first")
 	again := &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_RuntimeFilter{RuntimeFilter: &accesslogv3.RuntimeFilter{
 		RuntimeKey: "zt_log.stream.again", PercentSampled: &typev3.FractionalPercent{Numerator: streamRepeatPercent}, UseIndependentRandomness: true,
 	}}}
-	return allFilters(logType(accesslogdatav3.AccessLogType_DownstreamPeriodic), rbacResult(RBACStatPrefix+"enforced_engine_result", "allowed"), anyFilter(first, again))
+	return allFilters(logType(accesslogdatav3.AccessLogType_DownstreamPeriodic), condition, anyFilter(first, again))
+}
+
+// durationFilter compares the age of a request or connection with a duration.
+func durationFilter(op accesslogv3.ComparisonFilter_Op, d time.Duration, runtimeKey string) *accesslogv3.AccessLogFilter {
+	return &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_DurationFilter{
+		DurationFilter: &accesslogv3.DurationFilter{Comparison: &accesslogv3.ComparisonFilter{
+			Op: op, Value: &corev3.RuntimeUInt32{DefaultValue: uint32(d.Milliseconds()), RuntimeKey: runtimeKey},
+		}},
+	}}
 }

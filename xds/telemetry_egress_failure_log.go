@@ -134,6 +134,8 @@ func ReadAttempt(common *accesslogdatav3.AccessLogCommon) (a Attempt, ok bool) {
 			return Attempt{}, true // a client may open a connection that it never needs
 		}
 		a.Failure = cmp.Or(tag(handshakeTag), "closed without a request")
+	case tag(stalledTag) != "":
+		a.Failure = FailureNoData
 	case tag(detailsTag) == viaUpstream, common.GetAccessLogType() == accesslogdatav3.AccessLogType_TcpUpstreamConnected:
 	case flags.GetUpstreamConnectionFailure(), flags.GetNoHealthyUpstream(), flags.GetDnsResolutionFailure():
 		detail := cmp.Or(common.GetUpstreamTransportFailureReason(), tag(detailsTag))
@@ -147,7 +149,7 @@ func ReadAttempt(common *accesslogdatav3.AccessLogCommon) (a Attempt, ok bool) {
 	server := ParseDialed(cluster[3])
 	a.Service, a.Port, a.Started = cluster[1]+"/"+cluster[2], server.Port, common.GetStartTime().AsTime()
 	if server.Host == "" { // the cluster belongs to a wildcard or to addresses
-		server = ParseDialed(cmp.Or(tag(serverTag), tag(authorityTag)))
+		server = ParseDialed(cmp.Or(tag(serverTag), tag(authorityTag), tag(stalledTag)))
 	}
 	if a.Host = server.Host; server.Address.IsValid() {
 		a.Host = server.Address.String()

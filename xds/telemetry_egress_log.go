@@ -57,7 +57,12 @@ const (
 	DialedHTTP = "http"
 	DialedUDP  = "udp"
 	DialedTCP  = "tcp" // anything else
+
+	dialedH2C = "h2c" // DialedHTTP with Outgoing.HTTP2
 )
+
+// otherUpgrade is the Outgoing.Upgrade for every protocol but WebSocket, because applications choose the names.
+const otherUpgrade = "other"
 
 const (
 	verdictTag  = "verdict"
@@ -67,18 +72,25 @@ const (
 	dialedTag   = "dialed" // the port
 	protocolTag = "protocol"
 	sniTag      = "sni"
+	versionTag  = "version" // of HTTP
 )
 
 // logClassifiedConnections makes a TCP proxy report the connections with VerdictGrant or VerdictPassed when they start
-// and then once a minute. Call it after the proxy's other logs are set up.
-func (b *builder) logClassifiedConnections(proxy *tcpproxyv3.TcpProxy) {
+// and then once a minute. If findsSender is true, it also reports who has sent first, and the end of each passed
+// connection. Call it after the proxy's other logs are set up.
+func (b *builder) logClassifiedConnections(proxy *tcpproxyv3.TcpProxy, findsSender bool) {
 	if proxy.AccessLogOptions == nil {
 		proxy.AccessLogOptions = openConnectionOptions()
 	}
 	// Logging at the start also reports the destinations that the proxy then fails to reach.
 	proxy.AccessLogOptions.FlushAccessLogOnStart = true
 	open := anyFilter(logType(accesslogdatav3.AccessLogType_TcpConnectionStart), logType(accesslogdatav3.AccessLogType_TcpPeriodic))
-	proxy.AccessLog = append(proxy.AccessLog, b.egressLog(allFilters(open, b.hasVerdict(true))))
+	filter, tags := allFilters(open, b.hasVerdict(true)), []*tracingv3.CustomTag(nil)
+	if findsSender {
+		filter = anyFilter(filter, allFilters(connectionEnded(), b.celFilter(stateIs(classifiedVerdictKey, VerdictPassed))))
+		tags = append(tags, firstDataCustomTag())
+	}
+	proxy.AccessLog = append(proxy.AccessLog, b.egressLog(filter, tags...))
 	b.logConnectFailures(proxy)
 }
 
@@ -91,10 +103,16 @@ func (b *builder) deniedConnectionsLog() *accesslogv3.AccessLog {
 // logClassifiedRequests makes a connection manager report the requests that have a verdict. Denied requests stay in the
 // decision log, because they have a decision ID.
 func (b *builder) logClassifiedRequests(hcm *hcmv3.HttpConnectionManager) {
-	plain := b.decisionLog()
+	plain, tags := b.decisionLog(), []*tracingv3.CustomTag{customTag(authorityTag, "%REQ(:AUTHORITY)%"), customTag(methodTag, "%REQ(:METHOD)%")}
+	if b.reportsSenders() {
+		tags = append(tags, customTag(upgradeTag, "%REQ(UPGRADE)%"), customTag(versionTag, "%PROTOCOL%"))
+	}
 	hcm.AccessLog = append(slices.DeleteFunc(hcm.AccessLog, func(l *accesslogv3.AccessLog) bool { return proto.Equal(l, plain) }),
-		b.decisionLog(classifiedTags()...),
-		b.egressLog(b.hasVerdict(true), customTag(authorityTag, "%REQ(:AUTHORITY)%"), customTag(methodTag, "%REQ(:METHOD)%")))
+		b.decisionLog(classifiedTags()...), b.egressLog(b.hasVerdict(true), tags...))
+	if b.reportsSenders() {
+		offerLongRequests(hcm)
+		hcm.AccessLog = append(hcm.AccessLog, b.egressLog(longRequest(b.hasVerdict(true)), tags...))
+	}
 }
 
 // hasVerdict matches the entries with a verdict that forwards the call, or those with a verdict that denies it.
@@ -141,12 +159,22 @@ type Outgoing struct {
 	Protocol  string // DialedTLS, DialedHTTP, DialedUDP or DialedTCP
 	Method    string // set only for a request
 	StillOpen bool   // the entry is a periodic report about an open connection
+
+	SentFirst  string // SentByServer, SentByClient, SentByClientShort, or "" if unknown; only for DialedTCP
+	Upgrade    string // "websocket", "other" or ""; set only for a request
+	HTTP2      bool   // only for DialedHTTP
+	Unresolved bool   // the application has sent Host to an address that it had not resolved from that name
+	Ended      bool   // the entry only tells who has sent first on a connection that has been counted already
 }
 
 // Forwarded reports whether the proxy allowed the calls.
 func (o Outgoing) Forwarded() bool { return o.Verdict == VerdictGrant || o.Verdict == VerdictPassed }
 
-const stillOpenTag = "open" // set only by the agent
+// Only the agent sets these tags.
+const (
+	stillOpenTag  = "open"
+	unresolvedTag = "unresolved"
+)
 
 // ReadOutgoing returns the calls that an entry from Envoy or from Outgoing.Entry describes, and their number. The
 // number is 0 if the entry describes something else. Applications choose the names, so ReadOutgoing drops a name that
@@ -161,14 +189,23 @@ func ReadOutgoing(common *accesslogdatav3.AccessLogCommon) (o Outgoing, count ui
 		local := common.GetDownstreamLocalAddress().GetSocketAddress()
 		dialed = ParseDialed("[" + local.GetAddress() + "]:" + strconv.FormatUint(uint64(local.GetPortValue()), 10))
 	}
-	o = ParseDialed(cmp.Or(tag(hostTag), tag(sniTag), tag(authorityTag)))
-	if !o.Address.IsValid() {
+	authority, passed := tag(authorityTag), tag(verdictTag) == VerdictPassed
+	if passed && tag(methodTag) == "CONNECT" { // the server is a proxy, and the authority is a destination behind it
+		authority = ""
+	}
+	o = ParseDialed(cmp.Or(tag(hostTag), tag(sniTag), authority))
+	if !o.Address.IsValid() || passed && dialed.Address.IsValid() {
 		o.Address = dialed.Address
 	}
 	o.Port = cmp.Or(parsePort(tag(dialedTag)), dialed.Port, o.Port)
 	o.Verdict, o.Service, o.Method = tag(verdictTag), tag(serviceTag), tag(methodTag)
-	o.StillOpen = common.GetAccessLogType() == accesslogdatav3.AccessLogType_TcpPeriodic || tag(stillOpenTag) != ""
+	kind := common.GetAccessLogType()
+	o.StillOpen = kind == accesslogdatav3.AccessLogType_TcpPeriodic || kind == accesslogdatav3.AccessLogType_DownstreamPeriodic || tag(stillOpenTag) != ""
+	o.SentFirst, o.Ended = readSentFirst(common), kind == accesslogdatav3.AccessLogType_TcpConnectionEnd && tag(firstDataTag) != ""
+	o.Upgrade, o.HTTP2, o.Unresolved = readUpgrade(tag(upgradeTag)), tag(versionTag) == "HTTP/2", tag(unresolvedTag) != ""
 	switch protocol := tag(protocolTag); {
+	case protocol == dialedH2C:
+		o.Protocol, o.HTTP2 = DialedHTTP, true
 	case protocol == DialedTLS, protocol == DialedHTTP, protocol == DialedUDP, protocol == DialedTCP:
 		o.Protocol = protocol
 	case tag(sniTag) != "":
@@ -183,6 +220,18 @@ func ReadOutgoing(common *accesslogdatav3.AccessLogCommon) (o Outgoing, count ui
 		n = 1
 	}
 	return o, uint32(n)
+}
+
+// readUpgrade converts an Upgrade header to an Outgoing.Upgrade. It omits the upgrades that a server may ignore without
+// harm.
+func readUpgrade(header string) string {
+	switch header = strings.ToLower(header); {
+	case header == "", header == "h2c", strings.HasPrefix(header, "tls/"):
+		return ""
+	case header == "websocket":
+		return "websocket"
+	}
+	return otherUpgrade
 }
 
 // ParseDialed parses a name or an address with an optional port. It sets only Host, Address and Port, and omits the
@@ -230,6 +279,15 @@ func (o Outgoing) Entry(count uint32) *accesslogdatav3.TCPAccessLogEntry {
 	}
 	if o.StillOpen {
 		tags[stillOpenTag] = "true"
+	}
+	if o.HTTP2 {
+		tags[versionTag] = "HTTP/2"
+	}
+	if o.Unresolved {
+		tags[unresolvedTag] = "true"
+	}
+	if o.SentFirst+o.Upgrade != "" {
+		tags[sentFirstTag], tags[upgradeTag] = o.SentFirst, o.Upgrade
 	}
 	return &accesslogdatav3.TCPAccessLogEntry{CommonProperties: &accesslogdatav3.AccessLogCommon{CustomTags: tags}}
 }

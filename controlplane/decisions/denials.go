@@ -110,6 +110,7 @@ type denialCounter struct {
 	counter
 	path         string // path of the newest request
 	severalPaths bool   // whether the requests had different paths; if so, IDs in the path are shown as "*"
+	sentFirst    string // the latest known policy.Dial.SentFirst
 }
 
 func newDenials() *denials {
@@ -119,8 +120,8 @@ func newDenials() *denials {
 // add counts the occurrences of a denial that the proxy of a workload has reported.
 func (c *denials) add(workload string, d Denial, count uint32, now time.Time) {
 	d = d.bounded()
-	path := d.Path
-	d.Path = withoutIDs(path)
+	path, sentFirst := d.Path, d.Dialed.SentFirst
+	d.Path, d.Dialed.SentFirst, d.Dialed.HTTP2, d.Dialed.Unresolved = withoutIDs(path), "", false, false
 	k := denialKey{workload, d}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -139,7 +140,7 @@ func (c *denials) add(workload string, d Denial, count uint32, now time.Time) {
 	}
 	n.count = max(1, n.count+uint64(count))
 	n.severalPaths = n.severalPaths || n.path != path
-	n.last, n.path = now, path
+	n.last, n.path, n.sentFirst = now, path, cmp.Or(sentFirst, n.sentFirst)
 }
 
 // drop counts denials for which there is no room.
@@ -197,6 +198,7 @@ func (c *denials) list(since time.Time) (out []*ztv1.Denial, dropped uint64) {
 		if n.last.Before(since) {
 			continue
 		}
+		k.Dialed.SentFirst = n.sentFirst
 		d := &ztv1.Denial{
 			Service: k.Service, Port: k.Port, Host: k.Host, Caller: k.Caller, Method: k.Method, Path: n.path,
 			Reason: k.Reason, Detail: k.Detail, Count: n.count,
@@ -234,6 +236,9 @@ func compareDenials(a, b *ztv1.Denial) int {
 func MergeDenials(lists ...[]*ztv1.Denial) []*ztv1.Denial {
 	all := merge(lists, compareDenials, func(sum, d *ztv1.Denial) {
 		sum.Count += d.Count
+		if d.Dialed.GetSentFirst() != "" {
+			sum.Dialed = d.Dialed
+		}
 		if sum.Path != d.Path {
 			sum.Path = withoutIDs(d.Path)
 		}

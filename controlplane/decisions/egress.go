@@ -46,6 +46,7 @@ func (r *Receiver) recordEgress(who Reporter, common *accesslogv3.AccessLogCommo
 		p.byCaller(d.Service, d.Port)
 		p.Count, p.Allowed, p.Reason, p.StillOpen = uint64(count), o.Forwarded(), reason, o.StillOpen
 		p.Host, p.Method, p.Tcp, p.Dialed = d.Host, d.Method, dial.Protocol != policy.HTTP || o.Verdict == xds.VerdictGrant, dial.Proto()
+		p.Upgrade = o.Upgrade
 		r.cfg.Keep(bounded(p.DecisionRecord))
 	}
 }
@@ -69,7 +70,7 @@ func (r *Receiver) index() *policy.Index {
 // dialOf returns the destination of a call, or the zero Dial if the report lacks it. The result has the address
 // instead of the name if only the address can be added to the spec.
 func dialOf(o xds.Outgoing) policy.Dial {
-	d := policy.Dial{Host: o.Host, Port: uint32(o.Port), Protocol: o.Protocol}
+	d := policy.Dial{Host: o.Host, Port: uint32(o.Port), Protocol: o.Protocol, SentFirst: o.SentFirst, HTTP2: o.HTTP2, Unresolved: o.Unresolved}
 	if o.Host == "" || o.Protocol == policy.UDP || o.Address.IsValid() && spec.Reserved(o.Address) && !o.Address.IsLoopback() && o.Service == "" {
 		d.Host, d.Address = "", o.Address
 	}

@@ -46,6 +46,8 @@ type Change struct {
 	// need. The Notes then describe the first document, and Grants may be empty.
 	Documents   []*spec.Document
 	Destination string
+	// Warnings names the calls to a Destination that may still fail, and the risks of allowing them.
+	Warnings []string
 }
 
 // Removes reports whether the replaced grant must be deleted. That is the case if no new grant reuses its

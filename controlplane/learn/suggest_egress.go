@@ -41,6 +41,7 @@ type use struct {
 	caller           spec.Ref
 	port             uint32
 	protocol, method string
+	traits
 }
 
 func (s server) dial(u use) policy.Dial {
@@ -56,7 +57,7 @@ func (l *Learner) addDestination(r traffic.Request, o outcome) {
 		l.judge.workload(caller) == nil || r.Dialed.Protocol == policy.UDP && l.judge.allowsUDP(caller, r.Dialed) {
 		return
 	}
-	s, u := server{caller.Namespace, r.Dialed.Host, r.Dialed.Address}, use{caller, r.Dialed.Port, r.Dialed.Protocol, ""}
+	s, u := server{caller.Namespace, r.Dialed.Host, r.Dialed.Address}, use{caller, r.Dialed.Port, r.Dialed.Protocol, "", traitsOf(r)}
 	if u.protocol == policy.HTTP {
 		u.method = r.Method
 	}
@@ -115,7 +116,7 @@ func (x *destinations) needsService(s server, u use) bool {
 	ix, d := x.judge.ix, s.dial(u)
 	service, exists := ix.ExternalDialed(u.caller, d)
 	switch why, owner := ix.WhyNotDeclarable(u.caller, d), x.excluded[netip.AddrPortFrom(d.Address, uint16(d.Port))]; {
-	case u.method != "" && !listsMethod(u.method): // a grant without methods would let the caller choose to get all of them
+	case u.method != "" && !listsMethod(u.method) && !(u.method == "CONNECT" && u.reached): // a grant without methods would let the caller choose to get all of them
 		x.skip(d, fmt.Sprintf("a Grant cannot list the method %.32q", u.method))
 	case strings.Contains(d.Host, "*"):
 		x.skip(d, "a Service would read the name as a wildcard")
@@ -141,8 +142,8 @@ func (x *destinations) useExisting(service spec.Ref, d policy.Dial, u use) {
 	granted := slices.ContainsFunc(ix.Externals(u.caller), func(e policy.External) bool { return e.Service == service })
 	hints := strings.Join(ix.RemedyDial(u.caller, d, policy.Request{Method: u.method, Time: x.now}), "; ")
 	switch {
-	case d.Protocol != policy.HTTP && e.Protocol != policy.TCP && !e.Passthrough:
-		x.skip(d, fmt.Sprintf("%s accepts only plain HTTP requests; call it with http://, or set tls.passthrough in the Service", service))
+	case misfit(e, u) != "":
+		x.skip(d, misfit(e, u))
 	case ix.Unaccepted(u.caller, service):
 		x.accepts[u.caller] = append(x.accepts[u.caller], service.String())
 	case granted && !ix.RoutesByAddress() && ix.PassesDial(u.caller, service): // nothing is missing
@@ -157,36 +158,6 @@ func (x *destinations) skip(d policy.Dial, why string) {
 	if s := (Skipped{Destination: d.String(), Why: why}); !slices.Contains(x.skipped, s) {
 		x.skipped = append(x.skipped, s)
 	}
-}
-
-// The kinds of suggested services.
-const (
-	ownTLS    = "tls"       // the applications use TLS themselves
-	tlsAsTCP  = "tls-tcp"   // like ownTLS, but the service receives no plain requests
-	anyBytes  = "tcp"       // the protocol is unknown, and may start TLS late
-	plainHTTP = "http"      // the server may not support TLS
-	addedTLS  = "https"     // the applications send plain requests and rely on the proxy to add TLS
-	plainTCP  = "plaintext" // plain HTTP to an address, whose requests the proxy cannot route
-)
-
-// kindOf returns the kind of service that admits all calls to one port of a server.
-func kindOf(s server, uses []use) string {
-	has := func(protocol string) bool {
-		return slices.ContainsFunc(uses, func(u use) bool { return u.protocol == protocol })
-	}
-	switch tls, http := has(policy.TLS), has(policy.HTTP); {
-	case s.host != "" && uses[0].port == 443 && http && !has(policy.TCP) && tls:
-		return ownTLS // a passthrough service also adds TLS to plain requests
-	case has(policy.TCP), tls && (http || s.host == ""):
-		return anyBytes
-	case tls:
-		return ownTLS
-	case s.host == "":
-		return plainTCP
-	case uses[0].port == 443:
-		return addedTLS
-	}
-	return plainHTTP
 }
 
 // declare adds the Services for the calls to a server, which are sorted by port. A grant covers all ports of a service,
@@ -223,7 +194,8 @@ func (x *destinations) declare(s server, uses []use) {
 		}
 		ref := spec.Ref{Namespace: s.namespace, Name: x.others.free(s.namespace, name)}
 		c := x.service(ref, s, g.kind, g.ports)
-		c.Grants = x.grantsFor(ref, g.uses, g.kind == anyBytes || g.kind == plainTCP)
+		c.Grants = x.grantsFor(ref, withWebSockets(g.kind, g.uses), forwardsBytes(g.kind))
+		c.Warnings = append(c.Warnings, warningsFor(s, g.kind, g.uses)...)
 		x.changes = append(x.changes, c)
 	}
 }
@@ -255,14 +227,21 @@ func (x *destinations) service(ref spec.Ref, s server, kind string, ports []uint
 		e.Tls = &ztv1.ExternalTLS{Passthrough: true}
 	case tlsAsTCP:
 		e.Protocol, e.Tls = policy.TCP, &ztv1.ExternalTLS{Passthrough: true}
-	case anyBytes:
+	case anyBytes, noWaiting:
 		e.Protocol, e.Tls = policy.TCP, &ztv1.ExternalTLS{Passthrough: true}
-		c.Notes = []string{"The proxy forwards these connections unchanged and cannot verify that they use TLS. " +
-			"If the server sends data first on a port that is not standard for its protocol, add \"serverFirst: true\"."}
-	case plainHTTP, plainTCP:
+		c.Notes = []string{"The proxy forwards these connections unchanged and cannot verify that they use TLS."}
+		if e.ServerFirst = kind == noWaiting; e.ServerFirst {
+			c.Notes = append(c.Notes, "serverFirst keeps the proxy from waiting for an SNI, because the records do not show that the client starts with enough data.")
+		}
+	case plainHTTP, plainHTTP2, plainTCP:
 		e.Tls = &ztv1.ExternalTLS{Disabled: true}
+		if kind == plainHTTP2 {
+			e.Protocol = policy.HTTP2
+		} else if kind == plainTCP && s.host != "" {
+			e.Protocol = policy.TCP
+		}
 		c.Notes = []string{"The applications send plain HTTP, so this Service disables TLS and needs the following Exception."}
-		if kind == plainHTTP {
+		if kind != plainTCP {
 			c.Notes = append(c.Notes, "If the server supports TLS, set its TLS port, and remove the tls field and the Exception. The proxy then adds TLS.")
 		}
 		exception := newDocument(spec.KindException, spec.Ref{Namespace: ref.Namespace, Name: x.others.free(ref.Namespace, "plaintext-"+ref.Name)})
@@ -304,7 +283,13 @@ func methodsByCaller(uses []use, tcp bool) map[spec.Ref]string {
 // grantsFor returns the grants for the calls to a service. Callers that need the same methods share a grant.
 func (x *destinations) grantsFor(service spec.Ref, uses []use, tcp bool) (grants []*spec.Document) {
 	var shapes []shape
-	for caller, methods := range methodsByCaller(uses, tcp) {
+	isWebSocket := func(u use) bool { return !tcp && u.upgrade == webSocket }
+	for _, u := range uses {
+		if isWebSocket(u) {
+			shapes = append(shapes, shape{namespace: service.Namespace, callers: []string{u.caller.String()}, services: []string{service.Name}, upgrade: webSocket})
+		}
+	}
+	for caller, methods := range methodsByCaller(slices.DeleteFunc(slices.Clone(uses), isWebSocket), tcp) {
 		shapes = append(shapes, shape{namespace: service.Namespace, callers: []string{caller.String()}, services: []string{service.Name}, methods: strings.Fields(methods)})
 	}
 	for _, s := range merge(shapes, maxListed, func(s *shape) *[]string { return &s.callers }) {
@@ -366,7 +351,7 @@ func (j *Judge) located(r traffic.Request) traffic.Request {
 	}
 	r.Service, r.Port, r.Host = service, spec.ExternalPort, ""
 	if r.TCP = r.Dialed.Protocol != policy.HTTP || j.protocol(service, r.Port) == policy.TCP; r.TCP {
-		r.Method, r.Path = "", ""
+		r.Method, r.Path, r.Upgrade = "", "", ""
 	}
 	return r
 }

@@ -1,6 +1,7 @@
 package learn_test
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -198,5 +199,34 @@ func TestReplayDestinations(t *testing.T) {
 	}
 	if c := learner.Suggest(now).Changes; len(c) != 1 || len(c[0].Grants) != 1 || brief(c[0].Grants[0]) != "pays from: workloads: [app] to: services: [pay]" {
 		t.Errorf("narrowed: %+v", c)
+	}
+}
+
+// TestUncertainDestinations checks the suggestions for records that do not tell how a call starts, such as those of older
+// agents and of direct connections. TestSuggestKeepsCalls in test/system/egress covers complete records with real calls.
+func TestUncertainDestinations(t *testing.T) {
+	j := outbound(t, passing, "Service shop/sftp {external: {hosts: [sftp.example], port: 2222, protocol: tcp, tls: {passthrough: true}}}")
+	for _, tt := range []struct {
+		call, sentFirst string
+		direct          bool
+		want            string
+	}{
+		{"app tcp a.example:7000", "", false, "serverFirst: true"},
+		{"app tcp a.example:7000", policy.SentByClient, false, "if the server is a forward proxy"},
+		{"app tcp a.example:2222", policy.SentByClient, false, "serverFirst: true"},
+		{"app tcp squid.example:7000", "", true, "looks like a forward proxy"},
+		{"app tls a.example:443", "", true, "a.example:443 is presumed to use TLS"},
+		{"app tcp sftp.example:2222", policy.SentByServer, false, `set "serverFirst: true" in Service shop/sftp`},
+	} {
+		r, l := dialed(tt.call, traffic.Allowed), learn.NewLearner(j, learn.Options{Destinations: true, Passed: true})
+		r.Dialed.SentFirst, r.Direct = tt.sentFirst, tt.direct
+		l.Add(r)
+		s, got := l.SuggestDestinations(now), ""
+		for _, c := range s.Changes {
+			got += fmt.Sprint(brief(c.Documents[0]), c.Warnings)
+		}
+		if got += fmt.Sprint(s.Skipped); !strings.Contains(got, tt.want) {
+			t.Errorf("%+v: got %s", tt, got)
+		}
 	}
 }

@@ -230,12 +230,26 @@ type Dial struct {
 	Address  netip.Addr
 	Port     uint32
 	Protocol string // what the application sent: TLS, HTTP, UDP, or TCP for anything else
+
+	// These fields describe a recorded call, and do not affect decisions. See ztv1.DialedDestination.
+	SentFirst         string
+	HTTP2, Unresolved bool
 }
+
+// The values of Dial.SentFirst. It is empty if the sender is unknown.
+const (
+	SentByServer      = "server"
+	SentByClient      = "client"
+	SentByClientShort = "client-short"
+)
 
 // DialOf converts a recorded destination. The result is zero if the record has none.
 func DialOf(d *ztv1.DialedDestination) Dial {
 	address, _ := netip.ParseAddr(d.GetAddress()) // zero if the destination has a name
-	return Dial{Host: d.GetHost(), Address: address, Port: d.GetPort(), Protocol: d.GetProtocol()}
+	return Dial{
+		Host: d.GetHost(), Address: address, Port: d.GetPort(), Protocol: d.GetProtocol(),
+		SentFirst: d.GetSentFirst(), HTTP2: d.GetHttp2(), Unresolved: d.GetUnresolved(),
+	}
 }
 
 // Proto is the inverse of DialOf.
@@ -243,7 +257,7 @@ func (d Dial) Proto() *ztv1.DialedDestination {
 	if d == (Dial{}) {
 		return nil
 	}
-	out := &ztv1.DialedDestination{Host: d.Host, Port: d.Port, Protocol: d.Protocol}
+	out := &ztv1.DialedDestination{Host: d.Host, Port: d.Port, Protocol: d.Protocol, SentFirst: d.SentFirst, Http2: d.HTTP2, Unresolved: d.Unresolved}
 	if d.Address.IsValid() {
 		out.Address = d.Address.String()
 	}

@@ -48,6 +48,9 @@ func (w *trace) describeFailure(i *Instance, f *ztv1.ConnectFailure, ofTunnel bo
 	if f == nil || !w.external.Covers(d) || !slices.Contains(w.external.Ports, d.Port) { // the Service may have changed since the failure
 		return "", ""
 	}
+	if f.Detail == xds.FailureNoData && w.external.ServerFirst {
+		return "", ""
+	}
 	cause, hint := w.causeOf(i, strings.ReplaceAll(f.Detail, "_", " "), d)
 	if ofTunnel {
 		cause, hint = w.tunnelCause(f.Detail, d)
@@ -65,6 +68,13 @@ func (w *trace) causeOf(from *Instance, detail string, d policy.Dial) (cause, hi
 	addsTLS := !w.external.Plaintext && (!w.external.Passthrough || !w.isTCP(w.path))
 	firewall := fmt.Sprintf("check the port in Service %s, and that firewalls allow connections from %s", w.service, from.Address)
 	switch flags, _, _ := strings.Cut(detail, " "); {
+	case detail == xds.FailureNoData:
+		settings := `"serverFirst: true"`
+		if w.external.Protocol != policy.TCP {
+			settings = `"protocol: tcp" and ` + settings
+		}
+		return "the proxy waits for the application's first five bytes, which the application has not sent",
+			fmt.Sprintf("if the server sends data first, or if the application's first message is shorter, set %s in Service %s", settings, w.service)
 	case has("tls error"):
 		return w.handshakeCause(detail, has, d)
 	case has("connection refused"):

@@ -224,7 +224,8 @@ var table = map[string]row{
 		"internal/util/phrase", "internal/util/wait", "internal/wire/trustfiles", "store/state",
 	}},
 	"controlplane/learn": {pure: true, imports: []string{
-		"controlplane/policy", "controlplane/spec", "controlplane/traffic", "identity/names", "internal/util/phrase", "internal/util/toolmark",
+		"controlplane/policy", "controlplane/spec", "controlplane/traffic", "identity/names", "internal/net/wellknown",
+		"internal/util/phrase", "internal/util/toolmark",
 	}},
 	"controlplane/plan": {pure: true, imports: []string{
 		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "internal/util/phrase",

@@ -34,6 +34,8 @@ type Options struct {
 	Terminate   Terminator
 	// NameOf returns the name that an application resolved to an address, or "".
 	NameOf func(netip.Addr) string
+	// Lookups, which may be nil, takes the place of NameOf for the calls that Envoy has logged.
+	Lookups Lookups
 	// OnOutgoing, which may be nil, receives the calls in xds.EgressLog, each with the application's end of its connection.
 	OnOutgoing func(application netip.AddrPort, o xds.Outgoing)
 	// OnRejectedToken receives the requests whose OAuth access tokens an external server has rejected.
@@ -63,8 +65,10 @@ type Monitor struct {
 // NewMonitor returns a monitor that knows no connections.
 func NewMonitor(o Options) *Monitor {
 	exceptions := &exceptionReader{workload: o.Workload, resource: o.Resource, log: o.Logger, byPort: map[string]decodedMarks{}}
+	counts := newEgressCounts(o.NameOf)
+	counts.lookups = o.Lookups
 	return &Monitor{
-		options: o, refused: newRefusedCallers(), egressOpen: newEgressTracker(o), egressCounts: newEgressCounts(o.NameOf),
+		options: o, refused: newRefusedCallers(), egressOpen: newEgressTracker(o), egressCounts: counts,
 		inbound: newInboundTracker(&inboundTracker{
 			workload: o.Workload, readClosedGates: o.ClosedGates, terminate: o.Terminate, revoked: exceptions.revoked, log: o.Logger, now: o.Now,
 		}),
@@ -105,7 +109,7 @@ func (m *Monitor) record(e *accesslogdatav3.TCPAccessLogEntry) {
 	case m.egressOpen.record(e.GetCommonProperties()):
 	case m.options.CountBytes(e):
 	case m.egressCounts.record(e):
-		if o, _ := xds.ReadOutgoing(e.GetCommonProperties()); m.options.OnOutgoing != nil {
+		if o, _ := xds.ReadOutgoing(e.GetCommonProperties()); m.options.OnOutgoing != nil && !o.Ended {
 			application, _ := envoyproc.AddrPort(e.GetCommonProperties().GetDownstreamRemoteAddress())
 			m.options.OnOutgoing(application, o)
 		}

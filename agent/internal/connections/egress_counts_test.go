@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -40,5 +41,36 @@ func TestOutgoingCalls(t *testing.T) {
 	}
 	if c.addUnproxied(refusedUDP); len(c.urgent) == 0 {
 		t.Error("a denial is not urgent")
+	}
+}
+
+// TestWhoSentFirst checks that the reports of new connections gain the sender, and that the end of a connection is not a call.
+func TestWhoSentFirst(t *testing.T) {
+	c := newEgressCounts(func(netip.Addr) string { return "sftp.example" })
+	started := xds.Outgoing{Verdict: xds.VerdictPassed, Host: "sftp.example", Port: 2222, Protocol: xds.DialedTCP}
+	known := started
+	known.SentFirst = xds.SentByServer
+	ended, open := known, known
+	ended.Ended, open.StillOpen = true, true
+	for i, step := range []struct {
+		logged []xds.Outgoing
+		want   map[xds.Outgoing]uint32
+	}{
+		{[]xds.Outgoing{started}, map[xds.Outgoing]uint32{started: 1}},
+		{[]xds.Outgoing{ended}, map[xds.Outgoing]uint32{open: 1}},
+		{[]xds.Outgoing{started, ended, started}, map[xds.Outgoing]uint32{known: 2}},
+		{[]xds.Outgoing{open}, map[xds.Outgoing]uint32{open: 1}},
+	} {
+		for _, o := range step.logged {
+			c.add(o, 1)
+		}
+		got := map[xds.Outgoing]uint32{}
+		for _, e := range c.take() {
+			o, count := xds.ReadOutgoing(e.CommonProperties)
+			got[o] = count
+		}
+		if diff := cmp.Diff(step.want, got, cmpopts.EquateComparable(netip.Addr{})); diff != "" {
+			t.Errorf("report %d (-want +got):\n%s", i, diff)
+		}
 	}
 }

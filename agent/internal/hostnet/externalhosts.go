@@ -100,6 +100,9 @@ func (e *ExternalHosts) Hold() {
 // NameOf returns the name that an application has recently resolved to an address, or "".
 func (e *ExternalHosts) NameOf(address netip.Addr) string { return e.recent.Name(address) }
 
+// Lookups returns the applications' recent lookups.
+func (e *ExternalHosts) Lookups() *lookups.Recent { return &e.recent }
+
 // Hosts returns the hosts of external services by address, and the exact hosts whose lookup has had an answer or
 // has kept failing.
 func (e *ExternalHosts) Hosts() (byAddress map[netip.Addr][]string, resolved []string) {

@@ -5,11 +5,16 @@ package lookups
 import (
 	"container/list"
 	"net/netip"
+	"slices"
 	"sync"
+	"time"
 )
 
 // maxRecent is the number of addresses for which Recent keeps a name.
 const maxRecent = 4096
+
+// maxEarlier is the number of changes of its name that Recent keeps for an address.
+const maxEarlier = 32
 
 // Recent remembers the name that applications last resolved to each address. The names come from DNS servers that
 // the applications chose, so they may describe a connection but must never authorize it.
@@ -24,10 +29,16 @@ type Recent struct {
 type recentLookup struct {
 	address netip.Addr
 	name    string
+	history []namedSince // oldest first; the last element has the name
+}
+
+type namedSince struct {
+	name  string
+	since time.Time
 }
 
 // Add records that a name has resolved to the addresses. At the limit, it forgets the oldest addresses.
-func (r *Recent) Add(name string, addresses []netip.Addr) {
+func (r *Recent) Add(name string, addresses []netip.Addr, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.byAddress == nil {
@@ -35,10 +46,14 @@ func (r *Recent) Add(name string, addresses []netip.Addr) {
 	}
 	for _, address := range addresses {
 		address = address.Unmap()
-		if old, ok := r.byAddress[address]; ok {
-			r.order.Remove(old)
+		var old recentLookup
+		if e, ok := r.byAddress[address]; ok {
+			old = r.order.Remove(e).(recentLookup)
 		}
-		r.byAddress[address] = r.order.PushBack(recentLookup{address, name})
+		if old.name != name {
+			old.history = append(old.history[max(0, len(old.history)-maxEarlier):], namedSince{name, now})
+		}
+		r.byAddress[address] = r.order.PushBack(recentLookup{address, name, old.history})
 		if r.order.Len() > maxRecent {
 			delete(r.byAddress, r.order.Remove(r.order.Front()).(recentLookup).address)
 		}
@@ -54,6 +69,34 @@ func (r *Recent) Name(address netip.Addr) string {
 		return e.Value.(recentLookup).name
 	}
 	return ""
+}
+
+// NameAt is like Name, but ignores the lookups after the given time. Servers often share an address, and a report about a
+// connection arrives after the application's next lookup.
+func (r *Recent) NameAt(address netip.Addr, at time.Time) string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, n := range slices.Backward(r.history(address)) {
+		if !n.since.After(at) {
+			return n.name
+		}
+	}
+	return ""
+}
+
+// Lacks reports whether applications have resolved names, but have not resolved the given name to the address.
+func (r *Recent) Lacks(name string, address netip.Addr) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.byAddress) > 0 && !slices.ContainsFunc(r.history(address), func(n namedSince) bool { return n.name == name })
+}
+
+// history returns the names of an address. The caller must hold r.mu.
+func (r *Recent) history(address netip.Addr) []namedSince {
+	if e, ok := r.byAddress[address.Unmap()]; ok {
+		return e.Value.(recentLookup).history
+	}
+	return nil
 }
 
 // byName returns the addresses of each name.

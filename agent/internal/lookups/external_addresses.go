@@ -137,16 +137,16 @@ func (b *Book) Exact(onlyTCP bool) (hosts []string) {
 func (b *Book) Resolved(name string, addresses []netip.Addr, now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.resolved(name, addresses)
+	b.resolved(name, addresses, now)
 	b.learn(name, addresses, now)
 }
 
 // resolved records a lookup in b.recent. The caller must hold b.mu.
-func (b *Book) resolved(name string, addresses []netip.Addr) {
+func (b *Book) resolved(name string, addresses []netip.Addr, now time.Time) {
 	if slices.ContainsFunc(addresses, func(a netip.Addr) bool { return b.recent.Name(a) != name && b.lists(a) }) {
 		b.version++ // see choose
 	}
-	b.recent.Add(name, addresses)
+	b.recent.Add(name, addresses, now)
 }
 
 // lists reports whether any name has an address. The caller must hold b.mu.

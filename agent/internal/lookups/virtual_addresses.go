@@ -33,7 +33,7 @@ func (b *Book) StandIn(name string, searched bool, now time.Time) netip.Addr {
 	}
 	address := b.freeAddress(name)
 	if address.IsValid() {
-		b.resolved(name, []netip.Addr{address})
+		b.resolved(name, []netip.Addr{address}, now)
 		b.add(name, []netip.Addr{address}, now)
 	}
 	return address

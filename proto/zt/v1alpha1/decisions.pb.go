@@ -477,7 +477,14 @@ type DialedDestination struct {
 	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	Port    uint32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
 	// What the application sent: "tls", "http", "udp", or "tcp" for anything else.
-	Protocol      string `protobuf:"bytes,4,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	Protocol string `protobuf:"bytes,4,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// Who sent the first data on a "tcp" connection: "server", "client", or "client-short" if the client's first message
+	// was too short to tell whether it is TLS. Empty if that is unknown. With "tls" and "http", the client sends first.
+	SentFirst string `protobuf:"bytes,5,opt,name=sent_first,json=sentFirst,proto3" json:"sent_first,omitempty"`
+	// Whether an "http" call used HTTP/2 without TLS (h2c).
+	Http2 bool `protobuf:"varint,6,opt,name=http2,proto3" json:"http2,omitempty"`
+	// Whether the application sent `host` to an address that no DNS response for that name had contained.
+	Unresolved    bool `protobuf:"varint,7,opt,name=unresolved,proto3" json:"unresolved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -538,6 +545,27 @@ func (x *DialedDestination) GetProtocol() string {
 		return x.Protocol
 	}
 	return ""
+}
+
+func (x *DialedDestination) GetSentFirst() string {
+	if x != nil {
+		return x.SentFirst
+	}
+	return ""
+}
+
+func (x *DialedDestination) GetHttp2() bool {
+	if x != nil {
+		return x.Http2
+	}
+	return false
+}
+
+func (x *DialedDestination) GetUnresolved() bool {
+	if x != nil {
+		return x.Unresolved
+	}
+	return false
 }
 
 // ShadowVerdict is the decision that a proxy would have made if shadow grants were enforced.
@@ -1164,12 +1192,18 @@ const file_zt_v1alpha1_decisions_proto_rawDesc = "" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12'\n" +
 	"\x0fservice_account\x18\x03 \x01(\tR\x0eserviceAccount\x12#\n" +
 	"\rstays_outside\x18\x04 \x01(\bR\fstaysOutside\x12\x16\n" +
-	"\x06joined\x18\x05 \x01(\bR\x06joined\"q\n" +
+	"\x06joined\x18\x05 \x01(\bR\x06joined\"\xc6\x01\n" +
 	"\x11DialedDestination\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04port\x18\x03 \x01(\rR\x04port\x12\x1a\n" +
-	"\bprotocol\x18\x04 \x01(\tR\bprotocol\"A\n" +
+	"\bprotocol\x18\x04 \x01(\tR\bprotocol\x12\x1d\n" +
+	"\n" +
+	"sent_first\x18\x05 \x01(\tR\tsentFirst\x12\x14\n" +
+	"\x05http2\x18\x06 \x01(\bR\x05http2\x12\x1e\n" +
+	"\n" +
+	"unresolved\x18\a \x01(\bR\n" +
+	"unresolved\"A\n" +
 	"\rShadowVerdict\x12\x18\n" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xb9\x02\n" +

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/internal/zttest"
 	"github.com/ztmesh/ztmesh/internal/zttest/loadgen"
+	"github.com/ztmesh/ztmesh/internal/zttest/trial"
 )
 
 // build compiles a program in testdata, and returns its path.
@@ -50,6 +51,14 @@ func TestEgress(t *testing.T) {
 			t.Log(runScript(t, script, "GO_CLIENT="+client))
 		})
 	}
+}
+
+// TestSuggestKeepsCalls checks that every recorded call keeps working with the output of "ztctl suggest", or is named in a
+// warning, and that unrecorded hosts and ports are refused. The calls are generated in testdata/calls.
+func TestSuggestKeepsCalls(t *testing.T) {
+	program := build(t, "calls")
+	zttest.ClaimSlot(t)
+	t.Log(runScript(t, "suggest", "GO_CLIENT="+program, fmt.Sprint("SEED=", trial.Seed(t)), fmt.Sprint("ROUNDS=", trial.Length(t, "ZT_ROUNDS", 2, 3))))
 }
 
 // BenchmarkHTTPS measures the cost of terminating the application's TLS. See docs/development/benchmarks.md.

@@ -1567,6 +1567,9 @@ export interface components {
             address?: string;
             port?: number;
             protocol?: string;
+            sentFirst?: string;
+            http2?: boolean;
+            unresolved?: boolean;
         };
         v1alpha1Except: {
             methods?: string[];

@@ -425,7 +425,9 @@ func dialText(service string, dialed *ztv1.DialedDestination) string {
 	} else if service != "" {
 		what += " to " + policy.DialOf(dialed).String()
 	}
-	return "(" + what + ")"
+	return "(" + what + map[string]string{
+		policy.SentByServer: ", server sent first", policy.SentByClient: ", client sent first", policy.SentByClientShort: ", client sent a short message first",
+	}[dialed.SentFirst] + ")"
 }
 
 // resolveService returns a service's name as namespace/name. It returns an empty name unchanged.

@@ -213,6 +213,9 @@ func (a runner) learnFromTraffic(ctx context.Context, s *suggested, o suggestOpt
 		seen.nonMesh.Suggest(s.Suggestion, rollout, a.Now())
 		s.read.Warnings = append(s.read.Warnings, seen.enrolledCallers(s.Exceptions)...)
 	}
+	for _, c := range s.Changes {
+		s.read.Warnings = append(s.read.Warnings, c.Warnings...)
+	}
 	s.read.WarnOfSamples(s.recordedIn(seen))
 	s.read.Warnings = append(s.read.Warnings, newCallWarnings(s.NewCalls)...)
 	if err := s.proof.AddAll(requests.all(ctx)); err != nil {

@@ -51,16 +51,19 @@ func newSpool() *spool {
 	return s
 }
 
-func spooledNames(r *traffic.Request) [16]*string {
+func spooledNames(r *traffic.Request) [17]*string {
 	return [...]*string{
 		&r.Caller, &r.Service.Namespace, &r.Service.Name, &r.Port, &r.Host, &r.Method, &r.Upgrade, &r.Provider, &r.Subject,
-		&r.Grant.Namespace, &r.Grant.Name, &r.Dialed.Host, &r.Dialed.Protocol,
+		&r.Grant.Namespace, &r.Grant.Name, &r.Dialed.Host, &r.Dialed.Protocol, &r.Dialed.SentFirst,
 		&r.Pod.Account.Cluster, &r.Pod.Account.Namespace, &r.Pod.Account.Name,
 	}
 }
 
-func spooledFlags(r *traffic.Request) [10]*bool {
-	return [...]*bool{&r.Plaintext, &r.TCP, &r.Truncated, &r.NotFound, &r.Sampled, &r.Foreign, &r.Explicit, &r.Pod.Joined, &r.Pod.StaysOutside, &r.Direct}
+func spooledFlags(r *traffic.Request) [12]*bool {
+	return [...]*bool{
+		&r.Plaintext, &r.TCP, &r.Truncated, &r.NotFound, &r.Sampled, &r.Foreign, &r.Explicit, &r.Pod.Joined, &r.Pod.StaysOutside, &r.Direct,
+		&r.Dialed.HTTP2, &r.Dialed.Unresolved,
+	}
 }
 
 // add writes a record that consists of its length, numbers, addresses, names, and the path.
