@@ -555,6 +555,7 @@ var edits = map[protoreflect.FullName]edit{
 	"External.max_connections":       {"maxConnections: 5300", "maxConnections: 5400", true},
 	"External.encoded_slashes":       {"encodedSlashes: allow\n---", "encodedSlashes: refuse\n---", true},
 	"External.ports":                 {"port: 8443", "ports: [443, 8443]", false},
+	"External.port_ranges":           {"hosts: [printer.example], port: 631", "hosts: [printer.example], port: 631, portRanges: [9100-9102]", false},
 	"External.addresses":             {"hosts: [printer.example], port: 631", "addresses: [192.0.2.0/24], port: 631", false},
 	"External.server_first":          {"hosts: [printer.example], port: 631", "hosts: [printer.example], port: 631, protocol: tcp, serverFirst: true", false},
 	"ExternalTLS.client_certificate": {"tls: {ca: $CA1}", "tls: {ca: $CA1, clientCertificate: mutual}", false},

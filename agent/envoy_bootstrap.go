@@ -100,6 +100,7 @@ func (a *Agent) features() xds.Features {
 		LeasesResponses: true, HoldsCertificates: true, ReplacesTokens: true,
 		ChecksListening: true,
 		ReportsSenders:  true,
+		PortRanges:      true,
 		DualStack:       a.cfg.inPod(),
 		CrossesNetworks: true,
 		TerminatesTLS:   a.cfg.TrustDir != "",

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/ztmesh/ztmesh/identity/names"
 )
 
 // canonical returns a copy of c with every list in canonical order. It removes duplicates from the lists that
@@ -163,7 +165,7 @@ func canonicalEgress(services []Egress) []Egress {
 	for i := range out {
 		e := &out[i]
 		e.Hosts, e.ProtectedHeaders, e.Rules = sortedSet(e.Hosts), sortedSet(e.ProtectedHeaders), canonicalRules(e.Rules)
-		e.Blocks, e.Shadow = canonicalBlocks(e.Blocks), e.Shadow.canonical()
+		e.Blocks, e.Shadow, e.PortRanges = canonicalBlocks(e.Blocks), e.Shadow.canonical(), names.NewPortSet(nil, e.PortRanges...)
 		e.Ports, e.Addresses, e.AllowedAddresses = sortedSetBy(e.Ports, cmp.Compare[uint32]), sortedSet(e.Addresses), sortedSet(e.AllowedAddresses)
 	}
 	return out

@@ -32,6 +32,8 @@ type Egress struct {
 
 	// Ports lists every port, including Port. It may be empty if Port is the only one.
 	Ports []uint32 `yaml:"ports,omitempty"`
+	// PortRanges holds further ports of a TCP service. If the service has no other ports, Port is one of these.
+	PortRanges names.PortSet `yaml:"portRanges,omitempty"`
 	// Addresses lists the CIDR ranges of a service that has no Hosts. Its Protocol is TCP.
 	Addresses []string `yaml:"addresses,omitempty"`
 	// AllowedAddresses lists the CIDR ranges of the reserved addresses that an Exception allows for this service.
@@ -57,7 +59,7 @@ type Egress struct {
 	Limits `yaml:",inline"` // applied separately by each calling proxy
 }
 
-// ports returns every port of the service.
+// ports returns every port of the service, apart from PortRanges.
 func (e *Egress) ports() []uint32 {
 	if len(e.Ports) == 0 {
 		return []uint32{e.Port}
@@ -111,6 +113,7 @@ type Credential struct {
 type externalServer struct {
 	host           string // the SNI, for which the server's certificate must be valid; may be an entry of Egress.Hosts
 	port           uint32
+	dialedPort     bool   // connect to the dialed port instead (see egress_port_ranges.go)
 	ca             string // CA certificates as PEM; if empty, the host's public roots are used
 	plaintext      bool
 	certificate    *Credential // the client certificate, or nil
@@ -266,6 +269,10 @@ func (v *validation) egress(c *Config) {
 func (v *validation) egressDestinations(e *Egress, served map[hostPort]bool) {
 	for _, port := range e.ports() {
 		v.check(port > 0 && port < 65536, "port %d is out of range", port)
+	}
+	for _, r := range e.PortRanges {
+		v.check(r.First > 0 && r.First <= r.Last, "port range %s is invalid", r)
+		v.check(e.Protocol == TCP && e.ClientCertificate == nil, "only a TCP service without a client certificate supports port ranges")
 	}
 	v.check(e.hasPort(e.Port), "the ports do not include the default port %d", e.Port)
 	v.check(len(e.Hosts)+len(e.Addresses) > 0, "at least one host is required")

@@ -168,7 +168,8 @@ func ParseFailureQuery(reading string) (q FailureQuery, ok bool) {
 //	ext/shop/pay/api.pay.example:8443+raw   the connections that an HTTP service passes through
 //	ext/shop/pay/*.pay.example              a wildcard
 //	ext/shop/lab/*                          a service that has addresses instead of hosts
-const rawSuffix = "+raw"
+//	ext/shop/ftp/ftp.example:*              every port of a service that has port ranges
+const rawSuffix, anyPortSuffix = "+raw", ":*"
 
 // requestCluster returns the name of the cluster that carries the requests for an HTTP service. The host is an
 // entry of e.Hosts.
@@ -187,11 +188,21 @@ func (e *Egress) connectionCluster(host string, port uint32) string {
 	return e.clusterName(host, port, "")
 }
 
+func (e *Egress) hasPortRanges() bool { return len(e.PortRanges) > 0 }
+
+// clusterPorts returns the ports for which each host entry has a cluster.
+func (e *Egress) clusterPorts() []uint32 {
+	if e.hasPortRanges() {
+		return []uint32{e.Port}
+	}
+	return e.ports()
+}
+
 // HostClusters returns the names of the clusters that need the addresses of an exact host, and the port of each. It
-// reads only the fields Service, Port, Ports, Protocol and Passthrough.
+// reads only the fields Service, Port, Ports, PortRanges, Protocol and Passthrough.
 func (e *Egress) HostClusters(host string) map[string]uint32 {
 	out := map[string]uint32{}
-	for _, port := range e.ports() {
+	for _, port := range e.clusterPorts() {
 		if e.Protocol.IsHTTP() {
 			out[e.requestCluster(host, port)] = port
 		}
@@ -213,14 +224,18 @@ func (e *Egress) hostEntries() []string {
 	return e.Hosts
 }
 
-// hasPort reports whether the service lists a port.
-func (e *Egress) hasPort(port uint32) bool { return slices.Contains(e.ports(), port) }
+// hasPort reports whether the service lists a port or has it in a range.
+func (e *Egress) hasPort(port uint32) bool {
+	return slices.Contains(e.ports(), port) || e.PortRanges.Contains(port)
+}
 
 func (e *Egress) clusterName(host string, port uint32, suffix string) string {
 	if host == "" {
 		host = "*"
 	}
-	if len(e.ports()) > 1 {
+	if e.hasPortRanges() {
+		suffix = anyPortSuffix
+	} else if len(e.ports()) > 1 {
 		suffix = ":" + portText(port) + suffix
 	}
 	return withSuffix(ExternalCluster(e.Service, host), suffix)

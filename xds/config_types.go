@@ -481,6 +481,8 @@ type Features struct {
 	// ChecksListening is true if the agent reports whether the applications are listening (see NotListeningHeader), and
 	// ends the connections to lost hosts.
 	ChecksListening bool `yaml:"checksListening,omitempty"`
+	// PortRanges is true if the agent intercepts the calls to Egress.PortRanges. The servers only report this property.
+	PortRanges bool `yaml:"portRanges,omitempty"`
 	// DualStack is true if a pod's proxy can deliver the calls that arrive at the pod's address in the other IP family.
 	DualStack bool `yaml:"dualStack,omitempty"`
 	// CrossesNetworks is true if the bootstrap has the listener for BootstrapConfig.ChecksSocket, so that the proxy can

@@ -287,6 +287,7 @@ func (b *builder) verdictValues() []*setstatev3.FilterStateValue {
 	compute(selectionKey, sni+"==''&&"+selected(kindField)+"=='"+kindHTTP+"'&&"+selected(verdictField)+"=='"+VerdictGrant+"'?"+deny(VerdictNotInspectable)+":''")
 
 	values = append(values, b.selectTermination(sniKey)...)
+	values = append(values, b.shareDialedPort()...)
 
 	compute(classifiedVerdictKey, selected(verdictField))
 	compute(classifiedServiceKey, selected(serviceField))

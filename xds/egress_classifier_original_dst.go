@@ -124,11 +124,11 @@ func (c *Config) nobody() netip.Addr {
 	return virtualAddress(netip.MustParsePrefix(c.Interception.Virtual), 0, false)
 }
 
-// byPort returns the rules by port, in no particular order.
+// byPort returns the rules for the listed ports by port, in no particular order.
 func (h hostRules) byPort() map[uint32][]classifierRule {
 	out := map[uint32][]classifierRule{}
 	for _, rules := range h {
-		for port, r := range rules {
+		for port, r := range rules.listed {
 			out[port] = append(out[port], r)
 		}
 	}
@@ -177,8 +177,9 @@ func (b *builder) selectByName(rules hostRules, nameKey string) (values []*setst
 	const authorityKey, perExpression = "zt.sort.authority", 64
 	var exact []lookupEntry
 	for _, host := range rules.hosts() {
+		values = append(values, b.selectInRanges(rules[host].ranges, nameKey)...)
 		selections := map[uint32]string{}
-		for port, r := range rules[host] {
+		for port, r := range rules[host].listed {
 			selections[port] = r.selection(b.c).String()
 		}
 		if isWildcard(host) {
@@ -234,15 +235,20 @@ func (b *builder) matchRanges(contested map[uint32]bool) (values []*setstatev3.F
 			bits = size
 			values = append(values, filterStateValue(networkKey, "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT("+strconv.Itoa(bits)+")%"))
 		}
+		matches, ports := stateIs(originKey, originIntercepted)+"&&"+stateText(networkKey)+" in ['"+strings.Join(texts, "','")+"']", r.ports()
+		if r.hasPortRanges() {
+			values = append(values, b.computed(rangeKey, matches+"&&"+portIn("destination.port", r.PortRanges...)+"?'"+r.selection(b.c, r.Port).String()+"':''"))
+			ports = slices.Concat(ports, slices.DeleteFunc(sortedPorts(contested), func(port uint32) bool { return !r.PortRanges.Contains(port) }))
+		}
 		selections := map[uint32]string{}
-		for _, r.port = range r.ports() {
+		for _, r.port = range ports {
 			s := r.selection(b.c, r.port)
 			if _, named := contested[r.port]; named && s.verdict == VerdictGrant && !r.serverFirst() {
 				s.inspection = inspectBriefly
 			}
 			selections[r.port] = s.String()
 		}
-		values = append(values, b.computed(rangeKey, stateIs(originKey, originIntercepted)+"&&"+stateText(networkKey)+" in ['"+strings.Join(texts, "','")+"']?"+byDialedPort(selections)+":''"))
+		values = append(values, b.computed(rangeKey, matches+"?"+byDialedPort(selections)+":''"))
 	}
 	return values
 }
@@ -297,7 +303,7 @@ func (b *builder) rangeRequests(contested map[uint32]bool) (out []*routev3.Route
 		out = append(out, r)
 	}
 	for _, r := range b.c.serviceRules(false) {
-		if len(r.Addresses) == 0 || !slices.ContainsFunc(r.ports(), func(port uint32) bool { return contested[port] }) {
+		if len(r.Addresses) == 0 || !slices.ContainsFunc(sortedPorts(contested), func(port uint32) bool { return contested[port] && r.hasPort(port) }) {
 			continue
 		}
 		r.port = r.Port
@@ -327,25 +333,35 @@ const dialedNameKey = "zt.dialed_name"
 type DialedName struct {
 	Address netip.AddrPort // IPv4 or IPv6
 	Host    string         // in lowercase and without a trailing dot; never a wildcard
+	// LastPort extends the entry to the range of ports that starts at the port of Address. It is 0 for a single port.
+	LastPort uint16
 }
 
 // DialedNames returns the DialedNamesName resource. If several entries have the same address, the last one wins.
-// Entries whose host is not a valid DNS name are ignored.
+// A single port takes precedence over a range, and the ranges of one address must not overlap. Entries whose host is not a
+// valid DNS name are ignored.
 //
 // The list should cover the hosts of Config.Egress and Config.UngrantedEgress, with each port of their service.
 // The hosts of an HTTP service also need port 80.
 func DialedNames(list []DialedName) *Resource {
-	hosts := map[string]string{}
+	hosts, inRanges := map[string]string{}, map[names.PortRange]map[string]string{}
 	for _, n := range list {
-		if n.Address.IsValid() && names.Host(n.Host) {
-			hosts[netip.AddrPortFrom(n.Address.Addr().Unmap().WithZone(""), n.Address.Port()).String()] = n.Host
+		address, ports := n.Address.Addr().Unmap().WithZone(""), names.PortRange{First: n.Address.Port(), Last: n.LastPort}
+		switch {
+		case !n.Address.IsValid() || !names.Host(n.Host):
+		case n.LastPort == 0:
+			hosts[netip.AddrPortFrom(address, ports.First).String()] = n.Host
+		case inRanges[ports] == nil:
+			inRanges[ports] = map[string]string{address.String(): n.Host}
+		default:
+			inRanges[ports][address.String()] = n.Host
 		}
 	}
 	entries := make([]lookupEntry, 0, len(hosts))
 	for address, host := range hosts {
 		entries = append(entries, lookupEntry{address, host})
 	}
-	return dialedNamesResource(&listenerstatev3.Config{OnAccept: lookupDialed(dialedNameKey, entries)})
+	return dialedNamesResource(&listenerstatev3.Config{OnAccept: append(lookupDialedRanges(inRanges), lookupDialed(dialedNameKey, entries)...)})
 }
 
 func dialedNamesResource(values *listenerstatev3.Config) *Resource {

@@ -76,8 +76,9 @@ type classifierRule struct {
 }
 
 // serverFirst reports whether the server sends data first on the rule's port. A service can have ports of both kinds.
+// In a host's port ranges, either side may send first, as on the data connections of FTP.
 func (r classifierRule) serverFirst() bool {
-	return r.ServerFirst || r.Protocol == TCP && wellknown.ServerFirst(r.port)
+	return r.ServerFirst || r.Protocol == TCP && wellknown.ServerFirst(r.port) || r.host != "" && r.PortRanges.Contains(r.port)
 }
 
 // selection returns the decision about the connections that r matches.
@@ -134,8 +135,22 @@ func (c *Config) serviceRules(explicit bool) (out []classifierRule) {
 	return out
 }
 
-// hostRules holds the rules for hosts, by host entry and port.
-type hostRules map[string]map[uint32]classifierRule
+// hostRules holds the rules for hosts, by host entry.
+type hostRules map[string]portRules
+
+// portRules holds the rules of one host entry. A listed port takes precedence over the ranges.
+type portRules struct {
+	listed map[uint32]classifierRule
+	ranges []classifierRule // one rule for all PortRanges of each service, with the lowest of those ports
+}
+
+// of returns the rules of a host entry, which it adds if necessary.
+func (h hostRules) of(host string) portRules {
+	if h[host].listed == nil {
+		h[host] = portRules{listed: map[uint32]classifierRule{}}
+	}
+	return h[host]
+}
 
 // newHostRules returns the rules for the hosts of the given services. The hosts of an HTTP service also have a rule for
 // defaultHTTPPort, unless another service lists that port.
@@ -143,15 +158,19 @@ func newHostRules(services []classifierRule) hostRules {
 	out := hostRules{}
 	for _, r := range services {
 		for _, r.host = range r.Hosts {
-			if out[r.host] == nil {
-				out[r.host] = map[uint32]classifierRule{}
-			}
+			rules := out.of(r.host)
 			for _, r.port = range r.ports() {
-				out[r.host][r.port] = r
+				rules.listed[r.port] = r
 			}
-			if other, taken := out[r.host][defaultHTTPPort]; r.Protocol != TCP && (!taken || !other.hasPort(defaultHTTPPort)) {
+			if r.hasPortRanges() {
+				r.port = uint32(r.PortRanges[0].First)
+				rules.ranges = append(rules.ranges, r)
+				out[r.host] = rules
+			}
+			other, taken := rules.listed[defaultHTTPPort]
+			if r.PortRanges.Contains(defaultHTTPPort) || r.Protocol != TCP && (!taken || !other.hasPort(defaultHTTPPort)) {
 				r.port = defaultHTTPPort
-				out[r.host][r.port] = r
+				rules.listed[r.port] = r
 			}
 		}
 	}
@@ -177,13 +196,11 @@ func (c *Config) refusingRules() hostRules {
 	out := newHostRules(c.serviceRules(false))
 	all := newHostRules(c.serviceRules(true))
 	for _, host := range all.hosts() {
-		accepted := out.matching(host)
-		for port, r := range all[host] {
-			if _, ok := accepted[port]; !ok && r.ExplicitOnly {
-				if out[host] == nil {
-					out[host] = map[uint32]classifierRule{}
-				}
-				out[host][port] = r
+		accepted, ranges := out.matching(host), out.matchingRanges(host)
+		for port, r := range all[host].listed {
+			_, inRange := ruleInRange(ranges, port)
+			if _, ok := accepted[port]; !ok && !inRange && r.ExplicitOnly {
+				out.of(host).listed[port] = r
 			}
 		}
 	}
@@ -208,15 +225,20 @@ func (h hostRules) hosts() []string {
 
 // matching returns the rules that apply to a host entry, by port. They include the rules of the wildcards that cover
 // the entry, for the ports that no more specific entry has. An HTTP service that lists defaultHTTPPort precedes one
-// that does not.
+// that does not. The result has only the ports that some entry lists; see matchingRanges.
 func (h hostRules) matching(host string) map[uint32]classifierRule {
 	out := map[uint32]classifierRule{}
+	var ranges []classifierRule // of the more specific entries
 	add := func(entry string) {
-		for port, r := range h[entry] {
+		for port, r := range h[entry].listed {
+			if specific, ok := ruleInRange(ranges, port); ok {
+				r = specific
+			}
 			if other, ok := out[port]; !ok || !other.hasPort(port) && r.hasPort(port) && r.Protocol != TCP && !r.ExplicitOnly {
 				out[port] = r
 			}
 		}
+		ranges = append(ranges, h[entry].ranges...)
 	}
 	add(host)
 	for i := range host {

@@ -24,6 +24,8 @@ func (b *builder) externalCluster(name string, o externalServer) *clusterv3.Clus
 	c := b.directCluster(name, o)
 	if b.c.ForwardProxy.covers(o.host) {
 		b.throughForwardProxy(c, o)
+	} else if o.dialedPort {
+		b.throughFirstAddress(c, o)
 	}
 	return c
 }
@@ -60,8 +62,9 @@ func (b *builder) externalClusters(e *Egress) {
 		return
 	}
 	b.dynamicResources(e)
+	b.firstAddressResources(e)
 	for _, host := range e.hostEntries() {
-		for _, port := range e.ports() {
+		for _, port := range e.clusterPorts() {
 			if e.Protocol.IsHTTP() {
 				c := b.serviceCluster(e, e.requestCluster(host, port), e.requestServer(host, port))
 				b.addCredential(c, e)
@@ -101,7 +104,7 @@ func (e *Egress) requestServer(host string, port uint32) externalServer {
 // connectionServer describes the server behind e.connectionCluster.
 func (e *Egress) connectionServer(host string, port uint32) externalServer {
 	o := e.requestServer(host, port)
-	o.protocol, o.plaintext = TCP, e.Plaintext || e.Passthrough
+	o.protocol, o.plaintext, o.dialedPort = TCP, e.Plaintext || e.Passthrough, e.hasPortRanges()
 	return o
 }
 
@@ -118,17 +121,21 @@ func (b *builder) serviceCluster(e *Egress, name string, o externalServer) *clus
 }
 
 // NewHostAssignment returns the Assignment for an external host. Calls are distributed across the host's
-// addresses. If one address does not respond, the proxy tries the others.
+// addresses. If one address does not respond, the proxy tries the others. The calls to a service with port ranges
+// prefer one address instead, and keep their dialed port.
 func NewHostAssignment(cluster string, addresses []netip.Addr, port uint32) *Assignment {
 	cla := &endpointv3.ClusterLoadAssignment{ClusterName: cluster}
 	if len(addresses) > 0 {
-		cla.Endpoints = append(cla.Endpoints, hostEndpoints(addresses, port))
+		cla.Endpoints = append(cla.Endpoints, hostEndpoints(cluster, addresses, port))
 	}
 	return UniformAssignment(mustResource(cluster, cla))
 }
 
-// hostEndpoints returns an endpoint for each address of an external host.
-func hostEndpoints(addresses []netip.Addr, port uint32) *endpointv3.LocalityLbEndpoints {
+// hostEndpoints returns an endpoint for each address of an external host, unless the host's service has port ranges.
+func hostEndpoints(cluster string, addresses []netip.Addr, port uint32) *endpointv3.LocalityLbEndpoints {
+	if strings.HasSuffix(cluster, anyPortSuffix) && len(addresses) > 0 {
+		return firstAddressEndpoint(cluster, addresses)
+	}
 	group := &endpointv3.LocalityLbEndpoints{}
 	for i := range addresses {
 		ep := lbEndpoint(socketAddress(addresses[i].String(), port))

@@ -20,6 +20,7 @@ import (
 // These constants bound the DNS cache of one service.
 const (
 	maxCachedHosts  = 4096
+	maxCachedPorts  = 1 << 16         // replaces maxCachedHosts for a service with port ranges
 	cachedHostLife  = 2 * time.Minute // since the host's last call
 	unknownHostLife = 5 * time.Second // of a response without a usable address; also Envoy's minimum for a TTL
 	lookupRetry     = time.Second     // after the first failure; the pause grows to ten times this value
@@ -36,6 +37,11 @@ func limitConnectionAge(o *upstreamhttpv3.HttpProtocolOptions) {
 // resolveHosts makes a cluster resolve the host from destinationState, and connect to the port in dynamicPortKey.
 func (b *builder) resolveHosts(c *clusterv3.Cluster, e *Egress) {
 	c.EdsClusterConfig, c.LbPolicy = nil, clusterv3.Cluster_CLUSTER_PROVIDED
+	if e.hasPortRanges() { // the connections of a session must not depend on which DNS response arrives first
+		c.UpstreamConnectionOptions.HappyEyeballsConfig = &clusterv3.UpstreamConnectionOptions_HappyEyeballsConfig{
+			FirstAddressFamilyVersion: clusterv3.UpstreamConnectionOptions_V4,
+		}
+	}
 	c.ClusterDiscoveryType = &clusterv3.Cluster_ClusterType{ClusterType: &clusterv3.Cluster_CustomClusterType{
 		Name: "envoy.clusters.dynamic_forward_proxy",
 		TypedConfig: b.any(&dfpclusterv3.ClusterConfig{
@@ -49,17 +55,21 @@ func (b *builder) resolveHosts(c *clusterv3.Cluster, e *Egress) {
 // dnsCache returns the settings of a service's DNS cache. Each service has its own cache, so that it cannot fill the
 // cache of another service or use the other's Exceptions.
 func (b *builder) dnsCache(e *Egress) *dnscachev3.DnsCacheConfig {
+	// With search domains, a Kubernetes namespace could claim a public name.
+	resolver, entries := &caresv3.CaresDnsResolverConfig{DnsResolverOptions: &corev3.DnsResolverOptions{NoDefaultSearchDomain: true}}, uint32(maxCachedHosts)
+	if e.hasPortRanges() { // each port has its own entry, and the resolver's cache gives all of them the same order of addresses
+		resolver.QcacheMaxTtl, entries = wrapperspb.UInt32(uint32(time.Hour.Seconds())), maxCachedPorts
+	}
 	cache := &dnscachev3.DnsCacheConfig{
 		Name:                  e.Service,
 		DnsLookupFamily:       clusterv3.Cluster_ALL,
-		MaxHosts:              wrapperspb.UInt32(maxCachedHosts),
+		MaxHosts:              wrapperspb.UInt32(entries),
 		HostTtl:               durationpb.New(cachedHostLife),
 		DnsRefreshRate:        durationpb.New(unknownHostLife),
 		DnsFailureRefreshRate: &clusterv3.Cluster_RefreshRate{BaseInterval: durationpb.New(lookupRetry)},
 		TypedDnsResolverConfig: &corev3.TypedExtensionConfig{
-			Name: "envoy.network.dns_resolver.cares",
-			// With search domains, a Kubernetes namespace could claim a public name.
-			TypedConfig: b.any(&caresv3.CaresDnsResolverConfig{DnsResolverOptions: &corev3.DnsResolverOptions{NoDefaultSearchDomain: true}}),
+			Name:        "envoy.network.dns_resolver.cares",
+			TypedConfig: b.any(resolver),
 		},
 	}
 	if forbidden := b.forbiddenFor(e); len(forbidden) > 0 {

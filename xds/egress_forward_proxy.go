@@ -3,6 +3,7 @@ package xds
 import (
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
@@ -66,12 +67,19 @@ func (b *builder) forwardProxyResources() {
 	}
 	b.add(p.Cluster(), b.directCluster(p.Cluster(), externalServer{host: p.Host, ca: p.CA, plaintext: !p.TLS, protocol: HTTP}))
 	b.addListener(b.tunnelListener(forwardProxyListener, b.forwardProxyTunnel(tunnelAuthority)), 0, true)
+	if slices.ContainsFunc(b.c.connected(), (*Egress).hasPortRanges) {
+		b.addListener(b.tunnelListener(forwardProxyListener+rangesSuffix, b.forwardProxyTunnel(tunnelHostFormat+":"+dialedPortFormat)), 0, true)
+	}
 }
 
 // forwardProxyTunnel returns a TCP proxy that asks the forward proxy for a tunnel, given the format of the destination.
 func (b *builder) forwardProxyTunnel(authority string) *tcpproxyv3.TcpProxy {
 	proxy := relayProxy(b.c.ForwardProxy.Cluster())
-	proxy.StatPrefix, proxy.AccessLog = "forward_proxy", b.failedTunnelLog()
+	logged := tunnelAuthority
+	if strings.HasSuffix(authority, dialedPortFormat) {
+		logged = authority
+	}
+	proxy.StatPrefix, proxy.AccessLog = "forward_proxy", b.failedTunnelLog(logged)
 	proxy.TunnelingConfig = &tcpproxyv3.TcpProxy_TunnelingConfig{Hostname: authority}
 	if c := b.c.ForwardProxy.Credential; c != nil && b.cannotHold(c) == "" {
 		// Envoy omits the header while the secret is empty. The forward proxy then decides whether to admit the call.
@@ -86,21 +94,25 @@ func (b *builder) forwardProxyTunnel(authority string) *tcpproxyv3.TcpProxy {
 
 // failedTunnelLog returns an access log for the tunnels that the forward proxy did not open. The entry of the call
 // itself shows only a closed connection, so this log adds the forward proxy's response.
-func (b *builder) failedTunnelLog() []*accesslogv3.AccessLog {
+func (b *builder) failedTunnelLog(authority string) []*accesslogv3.AccessLog {
 	logs, stdout := b.accessLog("tcp"), &streamlogv3.StdoutAccessLog{}
 	if err := logs[0].GetTypedConfig().UnmarshalTo(stdout); err != nil {
 		b.errs = append(b.errs, err)
 		return nil
 	}
 	fields := stdout.GetLogFormat().GetJsonFormat().GetFields()
-	fields["authority"], fields["details"] = structpb.NewStringValue(tunnelAuthority), structpb.NewStringValue("%UPSTREAM_TRANSPORT_FAILURE_REASON%")
+	fields["authority"], fields["details"] = structpb.NewStringValue(authority), structpb.NewStringValue("%UPSTREAM_TRANSPORT_FAILURE_REASON%")
 	logs[0].ConfigType, logs[0].Filter = &accesslogv3.AccessLog_TypedConfig{TypedConfig: b.any(stdout)}, allFilters(logs[0].Filter, connectFailed())
 	return logs
 }
 
 // throughForwardProxy makes the cluster of an exact host connect through the forward proxy.
 func (b *builder) throughForwardProxy(c *clusterv3.Cluster, o externalServer) {
-	b.throughOwnListener(c, forwardProxyListener, o)
+	listener := forwardProxyListener
+	if o.dialedPort {
+		listener += rangesSuffix
+	}
+	b.throughOwnListener(c, listener, o)
 	if slices.Contains(b.c.ForwardProxy.Withheld, c.Name) {
 		c.LoadAssignment.Endpoints = nil
 	}

@@ -113,16 +113,17 @@ func (b *builder) egressGatewayClusters(e *Egress) {
 		return
 	}
 	tunnels := b.egressGatewayCluster(e, TCP, healthName)
+	var listener string
 	if usable && b.host.InternalListeners {
 		b.add(tunnels.Name, tunnels)
-		b.addToGatewayListener()
+		listener = b.addToGatewayListener(e)
 	}
 	for _, host := range e.hostEntries() {
-		for _, port := range e.ports() {
+		for _, port := range e.clusterPorts() {
 			c := staticCluster(e.connectionCluster(host, port)) // without endpoints, it closes every connection
 			c.CircuitBreakers = circuitBreakers(TCP, e.MaxConnections)
 			if usable && b.host.InternalListeners {
-				b.throughListener(c, toGatewayListener, host, port)
+				b.throughListener(c, listener, host, port)
 				fields := c.LoadAssignment.Endpoints[0].LbEndpoints[0].Metadata.FilterMetadata[tunnelMetadata].Fields
 				fields["cluster"], fields["name"] = structpb.NewStringValue(tunnels.Name), structpb.NewStringValue(gatewayServerName(tunnelName, e.Service))
 			}
@@ -137,6 +138,7 @@ func (b *builder) egressGatewayClusters(e *Egress) {
 func (b *builder) egressGatewayCluster(e *Egress, protocol Protocol, kind string) *clusterv3.Cluster {
 	c := b.destinationCluster(&Destination{
 		Service: e.Service, Port: ExternalPort, ID: e.Gateway.ID, Protocol: protocol, Host: gatewayServerName(kind, e.Service), Upgrades: e.upgrades(),
+		Affinity: Affinity{Caller: e.hasPortRanges()}, // an FTP server expects all connections of a session from one address
 	})
 	c.Name = GatewayCluster(e.Service, e.Gateway.Name, protocol == TCP)
 	c.TransportSocketMatches, c.HealthChecks[0].TransportSocketMatchCriteria = nil, nil // healthName already marks health checks
@@ -151,24 +153,30 @@ func (b *builder) egressGatewayCluster(e *Egress, protocol Protocol, kind string
 	return c
 }
 
-// addToGatewayListener adds toGatewayListener unless another service has added it.
-func (b *builder) addToGatewayListener() {
-	if slices.ContainsFunc(b.listeners, func(l *unboundListener) bool { return l.Name == toGatewayListener }) {
-		return
-	}
+// addToGatewayListener adds the variant of toGatewayListener that a service needs, unless another service has added it,
+// and returns its name.
+func (b *builder) addToGatewayListener(e *Egress) string {
 	const (
 		endpoint = "metadata.filter_metadata['" + tunnelMetadata + "']"
 		host     = "(" + endpoint + ".host!=''?" + endpoint + ".host:string(filter_state['" + dynamicHostKey + "']))"
 	)
+	name, port := toGatewayListener, endpoint+".port"
+	if e.hasPortRanges() {
+		name, port = name+rangesSuffix, stateText(dialedPortKey)
+	}
+	if slices.ContainsFunc(b.listeners, func(l *unboundListener) bool { return l.Name == name }) {
+		return name
+	}
 	proxy := relayProxy(noCluster)
 	proxy.StatPrefix, proxy.MaxConnectAttempts = "zt.gateway", wrapperspb.UInt32(2) // see outboundTCPListener
-	l := b.tunnelListener(toGatewayListener, b.countUnconnected(proxy, toDestination()))
+	l := b.tunnelListener(name, b.countUnconnected(proxy, toDestination()))
 	l.FilterChains[0].Filters = slices.Insert(l.FilterChains[0].Filters, 0, b.connectionState(
 		// An SNI cannot contain the colons of an IPv6 address.
-		forEnvoy(b.computed("envoy.network.upstream_server_name", endpoint+".name+'.'+"+endpoint+".port+'.'+"+host+".replace(':','-')")),
+		forEnvoy(b.computed("envoy.network.upstream_server_name", endpoint+".name+'.'+"+port+"+'.'+"+host+".replace(':','-')")),
 		forEnvoy(b.computed("envoy.tcp_proxy.cluster", endpoint+".cluster")),
 	))
 	b.addListener(l, 0, true)
+	return name
 }
 
 // egressGatewayRoutes redirects the request routes of a service that has a Gateway to that gateway, and returns them.
@@ -554,6 +562,9 @@ func (b *builder) egressGatewayTunnelResources() {
 		port := s.Service + tunnelPortSuffix
 		if s.Passthrough && !s.ServerFirst && len(s.Hosts) > 0 {
 			inspected = append(inspected, lookupEntry{port, forwardInspected})
+			if s.hasPortRanges() {
+				uninspected = append(uninspected, stateIs(gatewayPortKey, port)+"&&"+portIn("int("+gatewayLabel(3)+")", s.PortRanges...))
+			}
 			for _, number := range s.Ports {
 				if (classifierRule{Egress: &s.Egress, port: number}).serverFirst() {
 					uninspected = append(uninspected, stateIs(gatewayPortKey, port)+"&&"+gatewayLabel(3)+"=='"+strconv.Itoa(int(number))+"'")
@@ -581,7 +592,7 @@ func (b *builder) egressGatewayTunnelResources() {
 		b.computed(gatewayAllowedKey, granted+"?'true':''"),
 		forEnvoy(b.computed("envoy.tcp_proxy.cluster", granted+"?"+selected(clusterField)+":''")),
 	)
-	b.addExtension(tunnelVerdictName, &networkstatev3.Config{OnNewConnection: values})
+	b.addExtension(tunnelVerdictName, &networkstatev3.Config{OnNewConnection: append(values, b.shareDialedPort()...)})
 
 	inspections := &networkstatev3.Config{}
 	for _, expression := range lookupExpressions(stateText(gatewayPortKey), inspected, 64) {

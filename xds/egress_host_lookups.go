@@ -46,7 +46,7 @@ type HostLookup struct {
 // Assignment is like NewHostAssignment for l.Addresses, but includes l.
 func (l *HostLookup) Assignment(cluster string) *Assignment {
 	encoded, _ := json.Marshal(l) // the fields can always be encoded
-	group := hostEndpoints(l.Addresses, l.Port)
+	group := hostEndpoints(cluster, l.Addresses, l.Port)
 	group.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{
 		hostLookupMetadata: {Fields: map[string]*structpb.Value{"json": structpb.NewStringValue(string(encoded))}},
 	}}
@@ -64,8 +64,12 @@ func ReadHostLookup(endpoints *anypb.Any) *HostLookup {
 		return nil
 	}
 	for _, e := range group.LbEndpoints {
-		if a, err := netip.ParseAddr(e.GetEndpoint().GetAddress().GetSocketAddress().GetAddress()); err == nil {
-			l.Addresses = append(l.Addresses, a)
+		// The result of firstAddressEndpoint has no socket address.
+		list := cmp.Or(e.GetEndpoint().GetAddress().GetSocketAddress().GetAddress(), e.GetEndpoint().GetHostname())
+		for text := range strings.SplitSeq(list, ",") {
+			if a, err := netip.ParseAddr(text); err == nil {
+				l.Addresses = append(l.Addresses, a)
+			}
 		}
 	}
 	return l

@@ -27,9 +27,9 @@ import (
 // isDynamic reports whether a result of hostEntries stands for many hosts.
 func isDynamic(host string) bool { return host == "" || isWildcard(host) }
 
-// HasDynamicHosts reports whether the proxy itself connects to a service that has a wildcard or addresses.
+// HasDynamicHosts reports whether the proxy itself connects to a service that has a wildcard, addresses or port ranges.
 func (c *Config) HasDynamicHosts() bool {
-	return slices.ContainsFunc(c.connected(), func(e *Egress) bool { return slices.ContainsFunc(e.hostEntries(), isDynamic) })
+	return slices.ContainsFunc(c.connected(), func(e *Egress) bool { return e.hasPortRanges() || slices.ContainsFunc(e.hostEntries(), isDynamic) })
 }
 
 func (e *Egress) reachListener() string { return "out/reach/" + e.Service }
@@ -67,9 +67,11 @@ func (b *builder) addTLSListener(e *Egress, name string, o externalServer) strin
 	b.throughOwnListener(c, e.reachListener(), o)
 	b.add(name, c)
 	l := makeInternal(newListener(name))
-	l.FilterChains = []*listenerv3.FilterChain{{Name: name, Filters: []*listenerv3.Filter{
-		b.connectionState(serverNameState(), destinationState(dynamicHost)), b.reachProxy(name),
-	}}}
+	state := []*setstatev3.FilterStateValue{serverNameState(), destinationState(dynamicHost)}
+	if o.dialedPort {
+		state = append(state, sharePort(dialedPortFormat))
+	}
+	l.FilterChains = []*listenerv3.FilterChain{{Name: name, Filters: []*listenerv3.Filter{b.connectionState(state...), b.reachProxy(name)}}}
 	b.addListener(l, 0, true)
 	return name
 }
@@ -106,7 +108,7 @@ func (b *builder) dynamicResources(e *Egress) {
 	}
 	next := direct
 	if b.c.ForwardProxy != nil {
-		next = b.addAuthorityChains(l, l.Name+"/proxy", func(authority string) []*listenerv3.Filter {
+		next = b.addAuthorityChains(l, l.Name+"/proxy", e.portFormat(), func(authority string) []*listenerv3.Filter {
 			return []*listenerv3.Filter{b.networkFilter("envoy.filters.network.tcp_proxy", b.forwardProxyTunnel(authority))}
 		})
 		next = asOnMatch(matcherList(next, &fieldMatch{Predicate: bypasses, OnMatch: direct}))
@@ -120,25 +122,38 @@ func (b *builder) dynamicResources(e *Egress) {
 // predicates for the hosts that may be reached and for those that bypass the forward proxy, and the matcher for direct
 // connections.
 func (b *builder) reachAddresses(e *Egress, l *listenerv3.Listener, c *clusterv3.Cluster) (permitted, bypasses *predicate, direct *onMatch) {
-	c.ClusterDiscoveryType, c.EdsClusterConfig = &clusterv3.Cluster_Type{Type: clusterv3.Cluster_ORIGINAL_DST}, nil
-	c.LbPolicy = clusterv3.Cluster_CLUSTER_PROVIDED
-	direct = b.addAuthorityChains(l, l.Name, func(authority string) []*listenerv3.Filter {
-		return []*listenerv3.Filter{b.connectionState(forEnvoy(filterStateValue("envoy.network.transport_socket.original_dst_address", authority))), b.reachProxy(c.Name)}
+	useOriginalDestination(c)
+	direct = b.addAuthorityChains(l, l.Name, e.portFormat(), func(authority string) []*listenerv3.Filter {
+		return []*listenerv3.Filter{b.connectionState(forEnvoy(filterStateValue(originalDestinationKey, authority))), b.reachProxy(c.Name)}
 	})
 	return b.hostIn(egressaddr.Subtract(egressaddr.Parse(e.Addresses), b.forbiddenFor(e))), b.hostIn(egressaddr.Parse(b.noProxy())), direct
+}
+
+// originalDestinationKey is the filter state key that holds the address and port for useOriginalDestination.
+const originalDestinationKey = "envoy.network.transport_socket.original_dst_address"
+
+// useOriginalDestination makes a result of directCluster connect to the destination in originalDestinationKey.
+func useOriginalDestination(c *clusterv3.Cluster) {
+	c.ClusterDiscoveryType, c.EdsClusterConfig = &clusterv3.Cluster_Type{Type: clusterv3.Cluster_ORIGINAL_DST}, nil
+	c.LbPolicy = clusterv3.Cluster_CLUSTER_PROVIDED
+}
+
+// lookupFilter returns the filter with which a listener waits until the host from destinationState is in the service's
+// DNS cache. The filter is an ECDS resource, so that a new server's address does not drain the listener.
+func (b *builder) lookupFilter(e *Egress, listener string) *listenerv3.Filter {
+	name := listener + "/lookup"
+	lookup := &snidfpv3.FilterConfig{DnsCacheConfig: b.dnsCache(e), PortSpecifier: &snidfpv3.FilterConfig_PortValue{PortValue: 443}}
+	b.addExtension(name, lookup)
+	filter := b.networkFilterByECDS(name, denyAllTCP())
+	filter.GetConfigDiscovery().TypeUrls = append(filter.GetConfigDiscovery().TypeUrls, typeURL(lookup))
+	return filter
 }
 
 // reachWildcards is like reachAddresses for a service that has wildcards.
 func (b *builder) reachWildcards(e *Egress, l *listenerv3.Listener, c *clusterv3.Cluster) (permitted, bypasses *predicate, direct *onMatch) {
 	b.resolveHosts(c, e)
-	// The filter is an ECDS resource, so that a new server's address does not drain the listener.
-	name := l.Name + "/lookup"
-	lookup := &snidfpv3.FilterConfig{DnsCacheConfig: b.dnsCache(e), PortSpecifier: &snidfpv3.FilterConfig_PortValue{PortValue: 443}}
-	b.addExtension(name, lookup)
-	filter := b.networkFilterByECDS(name, denyAllTCP())
-	filter.GetConfigDiscovery().TypeUrls = append(filter.GetConfigDiscovery().TypeUrls, typeURL(lookup))
 	l.FilterChains = append(l.FilterChains, &listenerv3.FilterChain{Name: l.Name, Filters: []*listenerv3.Filter{
-		b.connectionState(forEnvoy(filterStateValue(dynamicPortKey, tunnelPort))), filter, b.reachProxy(c.Name),
+		b.connectionState(forEnvoy(filterStateValue(dynamicPortKey, e.portFormat()))), b.lookupFilter(e, l.Name), b.reachProxy(c.Name),
 	}})
 	var wildcards []string
 	for _, host := range e.Hosts {

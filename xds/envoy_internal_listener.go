@@ -47,10 +47,11 @@ const tunnelMetadata = "zt.tunnel"
 
 // These are the formats of the destination of a connection from a cluster that was passed to throughListener.
 const (
-	tunnelPort      = "%DYNAMIC_METADATA(" + tunnelMetadata + ":port)%"
-	tunnelHost      = "metadata.filter_metadata['" + tunnelMetadata + "'].host"
-	tunnelAuthority = "%CEL(" + tunnelHost + " != '' ? " + tunnelHost + " : filter_state['" + dynamicHostKey + "'])%:" + tunnelPort
-	dynamicHost     = "%FILTER_STATE(" + dynamicHostKey + ":PLAIN)%"
+	tunnelPort       = "%DYNAMIC_METADATA(" + tunnelMetadata + ":port)%"
+	tunnelHost       = "metadata.filter_metadata['" + tunnelMetadata + "'].host"
+	tunnelHostFormat = "%CEL(" + tunnelHost + " != '' ? " + tunnelHost + " : filter_state['" + dynamicHostKey + "'])%"
+	tunnelAuthority  = tunnelHostFormat + ":" + tunnelPort
+	dynamicHost      = "%FILTER_STATE(" + dynamicHostKey + ":PLAIN)%"
 )
 
 // destinationState returns the set_filter_state entry that selects the concrete host of a wildcard or an address
@@ -106,11 +107,12 @@ func (b *builder) tunnelListener(name string, proxy *tcpproxyv3.TcpProxy) *liste
 }
 
 // addAuthorityChains adds filter chains that need the format of the destination as host:port, and returns their
-// matcher. IPv6 addresses get a chain of their own, because a format cannot add brackets conditionally.
-func (b *builder) addAuthorityChains(l *listenerv3.Listener, name string, filters func(authority string) []*listenerv3.Filter) *onMatch {
+// matcher. IPv6 addresses get a chain of their own, because a format cannot add brackets conditionally. The port
+// parameter is a format.
+func (b *builder) addAuthorityChains(l *listenerv3.Listener, name, port string, filters func(authority string) []*listenerv3.Filter) *onMatch {
 	l.FilterChains = append(l.FilterChains,
-		&listenerv3.FilterChain{Name: name, Filters: filters(tunnelAuthority)},
-		&listenerv3.FilterChain{Name: name + "/ipv6", Filters: filters("[" + dynamicHost + "]:" + tunnelPort)},
+		&listenerv3.FilterChain{Name: name, Filters: filters(tunnelHostFormat + ":" + port)},
+		&listenerv3.FilterChain{Name: name + "/ipv6", Filters: filters("[" + dynamicHost + "]:" + port)},
 	)
 	isIPv6 := b.matches(b.filterStateInput(dynamicHostKey), fullMatch(`[0-9a-fA-F]*:[0-9a-fA-F]*:[0-9a-fA-F:.]*`))
 	return asOnMatch(matcherList(b.useChain(name), &fieldMatch{Predicate: isIPv6, OnMatch: b.useChain(name + "/ipv6")}))

@@ -108,10 +108,13 @@ func (b *builder) tunnelRoutes() *routev3.RouteConfiguration {
 	for _, host := range rules.hosts() {
 		var routes []*routev3.Route
 		byPort := rules.matching(host)
+		named := stateEndsWith(dialedNameKey, strings.TrimPrefix(host, "*")) // the key is set only if the host is a plain DNS name
 		for _, port := range sortedPorts(byPort) {
 			r := byPort[port]
-			// The key is set only if the host is a plain DNS name.
-			routes = append(routes, b.tunnelRoute(r, r.selection(b.c), stateEndsWith(dialedNameKey, strings.TrimPrefix(host, "*"))))
+			routes = append(routes, b.tunnelRoute(r, r.selection(b.c), named))
+		}
+		for _, r := range rules.matchingRanges(host) {
+			routes = append(routes, b.rangeTunnelRoute(r, r.selection(b.c), named))
 		}
 		rc.VirtualHosts = append(rc.VirtualHosts, &routev3.VirtualHost{Name: host, Domains: hostDomains(host), Routes: append(routes, b.ungrantedTunnel())})
 	}
@@ -121,10 +124,12 @@ func (b *builder) tunnelRoutes() *routev3.RouteConfiguration {
 		for _, p := range r.ranges {
 			inRange.Ranges = append(inRange.Ranges, &xcorev3.CidrRange{AddressPrefix: p.Addr().String(), PrefixLen: wrapperspb.UInt32(uint32(max(p.Bits(), 0)))})
 		}
+		addressed := &typematcherv3.FilterStateMatcher{Key: tunnelAddressKey, Matcher: &typematcherv3.FilterStateMatcher_AddressMatch{AddressMatch: inRange}}
 		for _, r.port = range r.ports() {
-			routes = append(routes, b.tunnelRoute(r.classifierRule, r.selection(b.c, r.port), &typematcherv3.FilterStateMatcher{
-				Key: tunnelAddressKey, Matcher: &typematcherv3.FilterStateMatcher_AddressMatch{AddressMatch: inRange},
-			}))
+			routes = append(routes, b.tunnelRoute(r.classifierRule, r.selection(b.c, r.port), addressed))
+		}
+		if r.hasPortRanges() {
+			routes = append(routes, b.rangeTunnelRoute(r.classifierRule, r.selection(b.c, r.port), addressed))
 		}
 	}
 	rc.VirtualHosts = append(rc.VirtualHosts, &routev3.VirtualHost{Name: ReasonNoGrant, Domains: []string{"*"}, Routes: append(routes, b.ungrantedTunnel())})
@@ -147,6 +152,16 @@ func (b *builder) tunnelRoute(r classifierRule, s selection, destination *typema
 		b.setTunnelPolicy(route, s.action, rbacv3.RBAC_DENY)
 	}
 	route.Match.Headers, route.Match.FilterState = []*routev3.HeaderMatcher{authorityPort(r.port)}, []*typematcherv3.FilterStateMatcher{destination}
+	return route
+}
+
+// rangeTunnelRoute is like tunnelRoute for all port ranges of the rule's service.
+func (b *builder) rangeTunnelRoute(r classifierRule, s selection, destination *typematcherv3.FilterStateMatcher) *routev3.Route {
+	route := b.tunnelRoute(r, s, destination)
+	route.Match.Headers = []*routev3.HeaderMatcher{authorityPortIn(r.PortRanges)}
+	if s.verdict == VerdictGrant && s.kind != kindAddress { // replaces the port that openTunnel has set
+		b.addRouteState([]*routev3.Route{route}, forEnvoy(shared(b.computed(localAddressKey, "'0.0.0.0:'+request.host.split(':')[1]"))))
+	}
 	return route
 }
 

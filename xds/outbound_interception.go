@@ -267,6 +267,7 @@ const (
 	externalHosts     = "hosts"
 	externalAddresses = "addresses"
 	externalPorts     = "ports"
+	externalRanges    = "portRanges"
 	externalTCP       = "tcp"
 	externalGranted   = "granted"
 	externalIndirect  = "indirect"
@@ -274,12 +275,13 @@ const (
 
 // InterceptedService describes an external service whose calls an agent delivers to its proxy.
 type InterceptedService struct {
-	Hosts     []string // see Egress.Hosts
-	Addresses []netip.Prefix
-	Ports     []uint16 // the ports that applications dial, which include port 80 for an HTTP service
-	TCP       bool     // the service's connections may carry no host name
-	Granted   bool     // the workload may call the service
-	Indirect  bool     // a gateway or a forward proxy may resolve the hosts on the proxy's behalf
+	Hosts      []string // see Egress.Hosts
+	Addresses  []netip.Prefix
+	Ports      []uint16      // the ports that applications dial, which include port 80 for an HTTP service
+	PortRanges names.PortSet // see Egress.PortRanges
+	TCP        bool          // the service's connections may carry no host name
+	Granted    bool          // the workload may call the service
+	Indirect   bool          // a gateway or a forward proxy may resolve the hosts on the proxy's behalf
 }
 
 // UDPDestination is a range of addresses with a port.
@@ -317,12 +319,16 @@ func (b *builder) externalMetadata(e *Egress, granted bool) *structpb.Value {
 	if e.Protocol != TCP && len(e.Hosts) > 0 && !slices.Contains(e.ports(), defaultHTTPPort) {
 		ports = append(ports, strconv.Itoa(defaultHTTPPort))
 	}
-	return structpb.NewStructValue(&structpb.Struct{Fields: map[string]*structpb.Value{
+	fields := map[string]*structpb.Value{
 		externalHosts: words(e.Hosts), externalAddresses: words(e.Addresses), externalPorts: words(ports),
 		externalTCP:      structpb.NewBoolValue(e.Protocol == TCP || e.Protocol == ""),
 		externalGranted:  structpb.NewBoolValue(granted),
 		externalIndirect: structpb.NewBoolValue(e.Gateway != nil || b.c.ForwardProxy != nil),
-	}})
+	}
+	if e.hasPortRanges() {
+		fields[externalRanges] = words(e.PortRanges.Strings())
+	}
+	return structpb.NewStructValue(&structpb.Struct{Fields: fields})
 }
 
 func words(list []string) *structpb.Value { return structpb.NewStringValue(strings.Join(list, " ")) }
@@ -349,6 +355,11 @@ func (out *Intercepted) readExternal(fields map[string]*structpb.Value) {
 		for text := range strings.FieldsSeq(f[externalPorts].GetStringValue()) {
 			if port, err := strconv.ParseUint(text, 10, 16); err == nil {
 				s.Ports = append(s.Ports, uint16(port))
+			}
+		}
+		for text := range strings.FieldsSeq(f[externalRanges].GetStringValue()) {
+			if r, ok := names.ParsePortRange(text); ok {
+				s.PortRanges = append(s.PortRanges, r)
 			}
 		}
 		out.External = append(out.External, s)

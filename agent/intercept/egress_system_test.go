@@ -28,6 +28,9 @@ func externalRules() Rules {
 	r.External = &External{
 		Target: r.Other, Target6: r.Other6, Unresolved: netip.MustParseAddr("240.77.0.1"),
 		Addresses: endpointList(near+":9000", "["+near6+"]:9000", "240.77.255.9:9000"), Ranges: inRanges(9002, "10.77.0.0/24", "fd77::/64"),
+		PortRanges: []PortRange{
+			{First: 9100, Last: 9101}, {netip.MustParsePrefix("10.77.0.0/24"), 9200, 9300}, {netip.MustParsePrefix("fd77::/64"), 9200, 9300},
+		},
 	}
 	r.Other, r.Other6 = netip.AddrPort{}, 0
 	return r
@@ -39,7 +42,7 @@ func TestExternal(t *testing.T) {
 	n.host.serve(t, "127.0.0.12:15002", "tcp")
 	n.host.serve(t, "127.0.0.12:15003", "proxy")
 	n.host.serve(t, "[::1]:15003", "proxy")
-	for _, port := range []string{":9000", ":9001", ":9002"} {
+	for _, port := range []string{":9000", ":9001", ":9002", ":9100", ":9102"} {
 		n.near.serve(t, port, "near")
 	}
 	expect := func(user int, port, want string) {
@@ -52,6 +55,9 @@ func TestExternal(t *testing.T) {
 	expect(web, ":9000", "proxy")
 	expect(web, ":9001", "near")
 	expect(web, ":9002", "proxy")
+	expect(web, ":9100", "near")
+	expect(web, ":9200", "proxy")
+	expect(web, ":9300", "proxy")
 	expect(envoys, ":9000", "near")
 	n.host.expect(t, web, "240.77.0.1:443", "tcp")
 	n.host.expect(t, web, "240.77.255.9:9000", "proxy")
@@ -59,11 +65,15 @@ func TestExternal(t *testing.T) {
 	n.host.expect(t, web, "[::1]:15003", "refused")
 
 	loaded := table.loaded.comment
-	if err := table.SetExternal(endpointList(near+":9001", "["+near6+"]:9001")); err != nil || table.loaded.comment != loaded {
+	if err := table.SetExternal(endpointList(near+":9001", "["+near6+"]:9001", near+":0", "["+near6+"]:0", "240.77.255.9:0")); err != nil || table.loaded.comment != loaded {
 		t.Fatalf("SetExternal failed or replaced the table: %v", err)
 	}
 	expect(web, ":9000", "near")
 	expect(web, ":9001", "proxy")
+	expect(web, ":9100", "proxy")
+	expect(web, ":9101", "proxy")
+	expect(web, ":9102", "near")
+	n.host.expect(t, web, "240.77.255.9:9101", "proxy")
 
 	nft(t, "flush ruleset")
 	if err := table.repair(); err != nil {

@@ -21,7 +21,7 @@ func (r Rules) externalSection() section {
 	}
 	users := byUser("users")
 	portSets, to4, to6 := e.matches()
-	s := section{sets: append(endpoints(externalSet, e.Addresses), portSets...)}
+	s := section{sets: append(e.learnedSets(e.Addresses), portSets...)}
 	r.redirectUnresolved(func(target netip.AddrPort, matches ...part) {
 		s.calls = append(s.calls, r.redirect(target, slices.Concat(rule{users}, matches)...)...)
 	})
@@ -39,6 +39,11 @@ func (r Rules) redirectUnresolved(redirect func(target netip.AddrPort, matches .
 	if e := r.External; e != nil && e.Unresolved.IsValid() && r.Virtual.IsValid() {
 		redirect(r.TCP, family4.to(e.Unresolved))
 		redirect(e.Target, to(r.Virtual), toEndpoint4(externalSet))
+		for _, p := range e.PortRanges {
+			if !p.Addresses.IsValid() {
+				redirect(e.Target, to(r.Virtual), family4.toAddressIn(rangeHostsSet), toPortRange(p))
+			}
+		}
 	}
 }
 
@@ -70,7 +75,53 @@ func (e *External) matches() (portSets []set, to4, to6 []rule) {
 			to6 = append(to6, match)
 		}
 	}
+	for _, p := range e.PortRanges {
+		switch {
+		case !p.Addresses.IsValid():
+			to4 = append(to4, rule{family4.toAddressIn(rangeHostsSet), toPortRange(p)})
+			to6 = append(to6, rule{family6.toAddressIn(rangeHostsSet + "6"), toPortRange(p)})
+		case p.Addresses.Addr().Is4():
+			to4 = append(to4, rule{toRange(p.Addresses), toPortRange(p)})
+		default:
+			to6 = append(to6, rule{toRange(p.Addresses), toPortRange(p)})
+		}
+	}
 	return portSets, to4, to6
+}
+
+// rangeHostsSet is the name of the set that holds the entries of External.Addresses with the port 0.
+const rangeHostsSet = "external_hosts"
+
+// learnedSets returns the sets that hold a value of e.Addresses.
+func (e *External) learnedSets(addresses []netip.AddrPort) []set {
+	sets := endpoints(externalSet, slices.DeleteFunc(slices.Clone(addresses), func(a netip.AddrPort) bool { return a.Port() == 0 }))
+	if len(e.PortRanges) == 0 {
+		return sets
+	}
+	v4, v6 := set{name: rangeHostsSet, key: family4.address}, set{name: rangeHostsSet + "6", key: family6.address}
+	for _, a := range slices.Compact(slices.SortedFunc(slices.Values(addresses), netip.AddrPort.Compare)) {
+		s, address := &v6, a.Addr().Unmap()
+		if address.Is4() {
+			s = &v4
+		}
+		if a.Port() == 0 {
+			s.elements = append(s.elements, element{text: address.String(), key: address.AsSlice()})
+		}
+	}
+	return append(sets, v4, v6)
+}
+
+// toAddressIn matches packets whose destination address is in the set.
+func (f ipFamily) toAddressIn(set string) part {
+	return part{f.name + " daddr @" + set, join(f.match().code, f.loadDestination(), lookup(set))}
+}
+
+// toPortRange matches TCP packets whose destination port is in a range.
+func toPortRange(p PortRange) part {
+	return part{fmt.Sprintf("tcp dport %d-%d", p.First, p.Last), join(anyTCP.code, destinationPort, expression("range",
+		number(unix.NFTA_RANGE_SREG, unix.NFT_REG_1), number(unix.NFTA_RANGE_OP, unix.NFT_RANGE_EQ),
+		value(unix.NFTA_RANGE_FROM_DATA, port(p.First)), value(unix.NFTA_RANGE_TO_DATA, port(p.Last)),
+	))}
 }
 
 // toRange matches packets whose destination is in an IPv4 or IPv6 range.
@@ -100,7 +151,7 @@ func (t *Table) SetExternal(addresses []netip.AddrPort) error {
 	}
 	var changes []message
 	sets := slices.Clone(t.loaded.sets)
-	for _, next := range endpoints(externalSet, addresses) {
+	for _, next := range t.rules.External.learnedSets(addresses) {
 		old := &sets[slices.IndexFunc(sets, func(s set) bool { return s.name == next.name })]
 		changes = slices.Concat(changes,
 			old.without(next).elementMessages(t.loaded.name, unix.NFT_MSG_DELSETELEM, 0),

@@ -24,7 +24,7 @@ func (s *Server) warnings(st *state.State, v *view.View, proxies []*ztv1.Proxy, 
 	out := slices.Concat(s.rootWarnings(st, v), s.quotaWarnings(st, v), s.instanceWarnings(st), s.credentialWarnings(st, v), certificateWarnings(certificates),
 		unusableWarnings(st, v), routingWarnings(v, proxies), socketBalancingWarnings(proxies), s.cfg.Logins.Warnings(v), s.leaseWarnings(v, proxies),
 		gatewayWarnings(v, proxies), s.consentWarnings(v), s.expiryWarnings(v), s.networkWarnings(st, v, proxies, sees), s.addressWarnings(st, v),
-		s.sourceWarnings(v, sees), s.revokedTokenWarnings(v), terminationWarnings(v, proxies), s.valueExpirationWarnings(st, v))
+		s.sourceWarnings(v, sees), s.revokedTokenWarnings(v), terminationWarnings(v, proxies), portRangeWarnings(v, proxies), s.valueExpirationWarnings(st, v))
 	slices.SortStableFunc(out, func(a, b *ztv1.Warning) int {
 		return cmp.Or(strings.Compare(a.Code, b.Code), strings.Compare(a.Subject, b.Subject))
 	})
@@ -313,6 +313,35 @@ func terminationWarnings(v *view.View, proxies []*ztv1.Proxy) (out []*ztv1.Warni
 			Message: fmt.Sprintf("Workload %s sets instanceCA, but these instances have no CA and cannot terminate TLS: %s", workload, phrase.List(instances, 3)),
 			Hint:    "recreate the pods that existed before the setting, and run other proxies with a current ztagent",
 		})
+	}
+	return out
+}
+
+const warnNoPortRanges = "port-ranges-unsupported"
+
+// portRangeWarnings returns a warning for each workload that may call an external service with port ranges, and that has
+// instances whose agents do not intercept those ports.
+func portRangeWarnings(v *view.View, proxies []*ztv1.Proxy) (out []*ztv1.Warning) {
+	old := map[string][]string{}
+	for _, p := range proxies {
+		if p.Connected && !p.PortRanges && !p.Proxyless && (p.Intercepts || p.Pod != "") {
+			old[p.Workload] = append(old[p.Workload], cmp.Or(p.Pod, p.Instance))
+		}
+	}
+	for workload, instances := range old {
+		ref, _ := spec.ParseRef(workload, "") // the API enrolls only valid workload names
+		for _, e := range v.Index.Externals(ref) {
+			if e.PortRanges == nil {
+				continue
+			}
+			out = append(out, &ztv1.Warning{
+				Code: warnNoPortRanges, Subject: workload,
+				Message: fmt.Sprintf("Workload %s may call the port ranges of %s, but the agents of these instances are too old, and may treat "+
+					"such calls like calls to an undeclared destination: %s", workload, e.Service, phrase.List(instances, 3)),
+				Hint: "upgrade the agents or recreate the pods",
+			})
+			break
+		}
 	}
 	return out
 }

@@ -303,7 +303,7 @@ func (e *connectionEvaluator) toOutside(w *policy.Workload, c *ztv1.OpenConnecti
 	}
 	r.ignored = r.decision.Reason == policy.ReasonPassed && w.Intercept.Mode != policy.InterceptAll
 	r.pending = !r.decision.Allowed && slices.ContainsFunc(e.index.Externals(w.Ref), func(x policy.External) bool {
-		return !x.ExplicitOnly && slices.Contains(x.Ports, c.Port) &&
+		return !x.ExplicitOnly && x.HasPort(c.Port) &&
 			slices.ContainsFunc(x.Hosts, func(host string) bool { return !spec.IsWildcard(host) && !slices.Contains(e.resolved, host) })
 	})
 	return r

@@ -102,7 +102,7 @@ func workloadsBehind(s *logv1.KubernetesService) iter.Seq[spec.Ref] {
 func passesThrough(c *xds.Config, address netip.Addr, port uint32) bool {
 	const defaultHTTPPort = 80 // applications call an HTTP service on this port, and the proxy adds TLS
 	return !c.Interception.RefuseOthers && !slices.ContainsFunc(c.Egress, func(e xds.Egress) bool {
-		onPort := e.Port == port || slices.Contains(e.Ports, port) || e.Protocol != xds.TCP && port == defaultHTTPPort
+		onPort := e.Port == port || slices.Contains(e.Ports, port) || e.PortRanges.Contains(port) || e.Protocol != xds.TCP && port == defaultHTTPPort
 		return !e.ExplicitOnly && onPort && (len(e.Hosts) > 0 || slices.ContainsFunc(e.Addresses, func(text string) bool {
 			addresses, _ := netip.ParsePrefix(text) // valid, because it comes from the index
 			return addresses.Contains(address)

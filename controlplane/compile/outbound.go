@@ -90,7 +90,7 @@ func supportedBy(protocol xds.Protocol, proposed []xds.Rule) []xds.Rule {
 func egressOf(e *policy.External) xds.Egress {
 	to := xds.Egress{
 		Service: e.Service.String(), Hosts: e.Hosts, Addresses: prefixes(e.Addresses), AllowedAddresses: prefixes(e.AllowedAddresses),
-		Port: e.Port, Protocol: xds.Protocol(e.Protocol), ServerFirst: e.ServerFirst, CA: e.CA, Plaintext: e.Plaintext, Passthrough: e.Passthrough,
+		Port: e.Port, PortRanges: e.PortRanges, Protocol: xds.Protocol(e.Protocol), ServerFirst: e.ServerFirst, CA: e.CA, Plaintext: e.Plaintext, Passthrough: e.Passthrough,
 		ExplicitOnly: e.ExplicitOnly, EncodedSlashes: e.EncodedSlashes, ProtectedHeaders: e.ProtectedHeaders, Limits: xds.Limits(e.Limits),
 	}
 	if len(e.Ports) > 1 {

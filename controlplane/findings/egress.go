@@ -17,7 +17,7 @@ func (a *auditor) unverifiedEncryption(d *spec.Document) {
 	if !ok || !e.Passthrough || e.Protocol != policy.TCP {
 		return
 	}
-	trusted := labelled("destination", e.Destinations())
+	trusted := slices.Concat(labelled("destination", e.Destinations()), labelled("port", e.PortRanges.Strings()))
 	for _, port := range e.Ports {
 		trusted = append(trusted, fmt.Sprint("port ", port))
 	}

@@ -94,7 +94,7 @@ func (a *auditor) addressesOf(service spec.Ref) (out []string) {
 	for _, host := range external.GetHosts() {
 		out = append(out, fmt.Sprintf("host %s:%d", strings.ToLower(host), external.Port))
 	}
-	return out
+	return append(out, labelled("port range", spec.ExternalPortRanges(external).Strings())...)
 }
 
 // patternsOf describes the methods, upgrades, paths, and exceptions that a grant lists.

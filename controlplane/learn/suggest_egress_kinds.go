@@ -169,7 +169,7 @@ func misfit(e *policy.External, u use) string {
 		return fmt.Sprintf("%s accepts only HTTP and TLS, which these calls do not fit; set \"protocol: tcp\" and \"serverFirst: true\" in the Service", e.Service)
 	case tcp && u.protocol == policy.TLS && !e.Passthrough && !e.Plaintext:
 		return fmt.Sprintf("%s adds TLS, but the application uses TLS itself; set tls.passthrough in the Service", e.Service)
-	case tcp && u.stalls() && e.Passthrough && e.Hosts != nil && !e.ServerFirst && !wellknown.ServerFirst(u.port):
+	case tcp && u.stalls() && e.Passthrough && e.Hosts != nil && !e.ServerFirst && !wellknown.ServerFirst(u.port) && !e.PortRanges.Contains(u.port):
 		return fmt.Sprintf("the proxy would wait for data that the application does not send; set \"serverFirst: true\" in Service %s", e.Service)
 	}
 	return ""

@@ -183,9 +183,13 @@ func Make(c Change, ended func() error) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.addRequests(changes, newCensus(before), newCensus(after), !c.At.IsZero())
+	countedBefore, countedAfter := newCensus(before), newCensus(after)
+	p.addRequests(changes, countedBefore, countedAfter, !c.At.IsZero())
 	was, is := version{before, byKey(c.Stored)}, version{after, byKey(result)}
 	p.addBlocks(changes, was, is, slices.ContainsFunc(changed, func(k spec.Key) bool { return k.Kind == spec.KindBlock }))
+	if err := p.addPortChanges(countedBefore, countedAfter, changed, !c.At.IsZero(), ended); err != nil {
+		return nil, err
+	}
 	touched := after.Touched(before, changed)
 	for _, ref := range touched {
 		p.Workloads = append(p.Workloads, ref.String())

@@ -57,7 +57,10 @@ func reroutes(before, after version, changed []spec.Key, touched []spec.Ref) []R
 	add(before.forwardProxy(), after.forwardProxy())
 	hasFurther := before.hasFurtherAddresses() || after.hasFurtherAddresses() // listing every caller's destinations is slow
 	for _, caller := range touched {
-		add(before.routes(caller), after.routes(caller), caller.String())
+		reached, reaches := before.Externals(caller), after.Externals(caller)
+		add(before.routes(caller, reached), after.routes(caller, reaches), caller.String())
+		from, to := movedRanges(reached, reaches)
+		add(from, to, caller.String())
 		if hasFurther {
 			was, is := furtherAddresses(before, after, caller)
 			add(was, is, caller.String())
@@ -140,7 +143,7 @@ func externalServer(e *policy.External) string {
 	for _, p := range e.Ports {
 		ports = append(ports, fmt.Sprint(p))
 	}
-	text := strings.Join(names, ", ") + " at port " + strings.Join(ports, " or ")
+	text := strings.Join(names, ", ") + " at port " + strings.Join(append(ports, e.PortRanges.Strings()...), " or ")
 	switch {
 	case e.Plaintext:
 		text += " without TLS"
@@ -192,9 +195,10 @@ func (v version) forwardProxy() map[string]string {
 }
 
 // routes maps the external hosts and the local ports that a workload calls to the services that receive the calls.
-func (v version) routes(caller spec.Ref) map[string]string {
+// The second parameter is the result of Externals.
+func (v version) routes(caller spec.Ref, externals []policy.External) map[string]string {
 	out := map[string]string{}
-	for _, e := range v.Externals(caller) {
+	for _, e := range externals {
 		for _, host := range e.Hosts {
 			for _, port := range e.Ports {
 				out[fmt.Sprint(host, ":", port)] = e.Service.String()

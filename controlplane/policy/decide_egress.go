@@ -297,7 +297,7 @@ func (ix *Index) ExternalDialed(caller spec.Ref, d Dial) (spec.Ref, bool) {
 		return slices.DeleteFunc(all, func(e External) bool { return !ix.accepts(caller, e.Service) })
 	}
 	for _, services := range [][]External{accepted(slices.Clone(known)), ix.externalsIn(caller.Namespace), accepted(ix.externalsMatching(d.Server())), known} {
-		e := mostSpecific(services, d.Server(), func(e *External) bool { return d.Port == 0 || slices.Contains(e.Ports, d.Port) })
+		e := mostSpecific(services, d.Server(), func(e *External) bool { return d.Port == 0 || e.HasPort(d.Port) })
 		if e == nil && d.Protocol == HTTP && d.Port == 80 {
 			e = serviceOfRequest(services, d.Server(), 0)
 		}

@@ -62,12 +62,13 @@ const (
 	FieldCEL           Field = "cel"             //
 	FieldAuthorizer    Field = "authorizerDenies"
 	FieldApproval      Field = "approval" // the user's request for access is approved on these terms; false for every Request
+	FieldPort          Field = "port"     // the dialed port of an external service, which only plans use; false for every Request
 )
 
 var fieldOrder = []Field{
 	FieldUpgrade, FieldMethod, FieldMethodAnyCase, FieldPath, FieldRoutePath, FieldCleanPath, FieldPathAnyCase, FieldOddPath, FieldEncodedSlash,
 	FieldHost, FieldPreflight, FieldUser, FieldBadToken, FieldIssuer, FieldClaim, FieldLoginWithin, FieldHeader, FieldHeaderIfSent, FieldOtherOrigin,
-	FieldSource, FieldWindow, FieldBefore, FieldInstance, FieldIntercepting, FieldCEL, FieldAuthorizer, FieldApproval,
+	FieldSource, FieldWindow, FieldBefore, FieldInstance, FieldIntercepting, FieldCEL, FieldAuthorizer, FieldApproval, FieldPort,
 }
 
 // newClause returns a clause with a list of values.
@@ -311,6 +312,7 @@ var phrases = map[Field][2]string{
 	FieldCEL:           {"(%[2]s) is true", "(%[2]s) is not true"},
 	FieldAuthorizer:    {"the external authorizer denies the request", "the external authorizer allows the request"},
 	FieldApproval:      {"a request for access is approved %[2]s", "no request for access is approved %[2]s"},
+	FieldPort:          {"the port is %[2]s", "the port is not %[2]s"},
 }
 
 // phrasesWithoutValues replaces phrases for the fields whose list of values can be empty.

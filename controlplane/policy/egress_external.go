@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/identity/names"
 	"github.com/ztmesh/ztmesh/internal/net/wellknown"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
@@ -18,7 +19,8 @@ type External struct {
 	Hosts             []string       // lowercase and sorted; an entry may start with "*."
 	Addresses         []netip.Prefix // an alternative to Hosts; sorted
 	Port              uint32         // the port for a request that names none of Ports
-	Ports             []uint32       // every port, sorted
+	Ports             []uint32       // every port that is listed by its number, sorted
+	PortRanges        names.PortSet  // further ports; TCP only
 	Passthrough       bool           // applications may use TLS themselves
 	ServerFirst       bool           // the server sends data first; TCP only
 	Credential        spec.Ref       // zero if requests get no credential
@@ -52,9 +54,12 @@ type External struct {
 // error is the reason why CA omits part of the document's tls.ca field.
 func newExternal(ref spec.Ref, d *ztv1.External) (e *External, caProblem error) {
 	e = &External{Service: ref, Ports: spec.ExternalPorts(d), Protocol: spec.ExternalProtocol(d), Plaintext: d.GetTls().GetDisabled(), Limits: limitsOf(d)}
-	e.Port = spec.DefaultExternalPort(e.Ports)
+	if e.Protocol == TCP && d.GetTls().GetClientCertificate() == "" {
+		e.PortRanges = spec.ExternalPortRanges(d)
+	}
+	e.Port = e.defaultPort()
 	e.EncodedSlashes = e.Protocol != TCP && d.GetEncodedSlashes() != refuseSlashes
-	e.ServerFirst = e.Protocol == TCP && (d.GetServerFirst() || !slices.ContainsFunc(e.Ports, func(p uint32) bool { return !wellknown.ServerFirst(p) }))
+	e.ServerFirst = e.Protocol == TCP && (d.GetServerFirst() || len(e.Ports) > 0 && !slices.ContainsFunc(e.Ports, func(p uint32) bool { return !wellknown.ServerFirst(p) }))
 	if name := d.GetCredential(); name != "" {
 		e.Credential = spec.Ref{Namespace: ref.Namespace, Name: name}
 	}
@@ -76,7 +81,7 @@ func newExternal(ref spec.Ref, d *ztv1.External) (e *External, caProblem error) 
 	}
 	slices.SortFunc(e.Addresses, comparePrefix)
 	e.Addresses, e.local = slices.Compact(e.Addresses), e.Protocol == TCP && e.oneServer()
-	if e.unreachable() {
+	if e.unreachable() || len(e.Ports)+len(e.PortRanges) == 0 {
 		return nil, nil
 	}
 	e.CA, caProblem = safeCAs(d.GetTls().GetCa())

@@ -71,8 +71,8 @@ func (ix *Index) ForwardProxyHost() (ExternalHost, bool) {
 	}, true
 }
 
-// HasDynamicHosts reports whether an external service has a wildcard or addresses. The proxies choose the addresses
-// of such a service themselves.
+// HasDynamicHosts reports whether an external service has a wildcard, addresses or port ranges. The proxies choose
+// the addresses of such a service themselves.
 func (ix *Index) HasDynamicHosts() (found bool) {
 	walk(ix.services, nil, func(s *service) bool {
 		found = s.external != nil && s.external.HasPatterns()

@@ -132,11 +132,13 @@ func (ix *Index) GatewayServices(gateway spec.Ref) []Forwarded {
 func (ix *Index) exclusions(e *External) (out []External) {
 	for _, s := range ix.externalsIn(e.Service.Namespace) {
 		x := External{Service: s.Service, Protocol: s.Protocol}
-		x.Ports = slices.DeleteFunc(slices.Clone(s.Ports), func(port uint32) bool { return !slices.Contains(e.Ports, port) })
+		x.Ports, x.PortRanges = s.sharedPorts(e)
 		x.Hosts = slices.DeleteFunc(slices.Clone(s.Hosts), func(host string) bool { return !e.coversHost(host) || slices.Contains(e.Hosts, host) })
 		x.Addresses = slices.DeleteFunc(slices.Clone(s.Addresses), func(p netip.Prefix) bool { return !e.coversRange(p) || slices.Contains(e.Addresses, p) })
-		if len(x.Ports) > 0 && !x.unreachable() {
-			x.Port = x.Ports[0]
+		if len(x.Ports)+len(x.PortRanges) > 0 && !x.unreachable() {
+			if x.Port = x.defaultPort(); len(x.Ports) > 0 {
+				x.Port = x.Ports[0]
+			}
 			out = append(out, x)
 		}
 	}

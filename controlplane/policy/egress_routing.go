@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/identity/names"
 )
 
 // The following rules decide which external service receives a caller's calls to a host or address.
@@ -32,10 +33,10 @@ func rangeCovers(wide, narrow netip.Prefix) bool {
 	return wide.Bits() <= narrow.Bits() && wide.Contains(narrow.Addr())
 }
 
-// HasPatterns reports whether the service has a wildcard or addresses. The proxy then determines the server's address
-// for each call, instead of receiving it from the control plane.
+// HasPatterns reports whether the service has a wildcard, addresses or port ranges. The proxy may then determine the
+// server's address for a call, instead of receiving it from the control plane.
 func (e *External) HasPatterns() bool {
-	return len(e.Addresses) > 0 || slices.ContainsFunc(e.Hosts, spec.IsWildcard)
+	return len(e.Addresses)+len(e.PortRanges) > 0 || slices.ContainsFunc(e.Hosts, spec.IsWildcard)
 }
 
 // oneServer reports whether the service has one exact host and one port, so that tcpCalls can list it.
@@ -56,12 +57,12 @@ func (e *External) coversRange(p netip.Prefix) bool {
 // competes reports whether two services could receive the same call to a host that both match. HTTP services compete
 // regardless of their ports, because a request does not have to name a port.
 func (e *External) competes(o *External) bool {
-	return e.Protocol != TCP && o.Protocol != TCP || spec.PortsOverlap(e.Ports, o.Ports)
+	return e.Protocol != TCP && o.Protocol != TCP || e.sharesPort(o)
 }
 
 // sameServer reports whether both services point to the same server with the same settings.
 func (e *External) sameServer(o *External) bool {
-	return slices.Equal(e.Ports, o.Ports) && e.Protocol == o.Protocol && e.CA == o.CA && e.Plaintext == o.Plaintext &&
+	return slices.Equal(e.Ports, o.Ports) && slices.Equal(e.PortRanges, o.PortRanges) && e.Protocol == o.Protocol && e.CA == o.CA && e.Plaintext == o.Plaintext &&
 		e.Passthrough == o.Passthrough && e.Credential == o.Credential && e.ClientCertificate == o.ClientCertificate && e.Via == o.Via
 }
 
@@ -76,7 +77,7 @@ func (e *External) yieldsTo(rival *External, same bool) bool {
 		return false
 	case e.Foreign != rival.Foreign:
 		return e.Foreign
-	case !same, e.Service.Namespace == rival.Service.Namespace && !spec.PortsOverlap(e.Ports, rival.Ports):
+	case !same, e.Service.Namespace == rival.Service.Namespace && !e.sharesPort(rival):
 		return false
 	case (e.Protocol == TCP) != (rival.Protocol == TCP):
 		return e.Protocol == TCP
@@ -216,7 +217,7 @@ func (ix *Index) ExternalAt(caller spec.Ref, host string, port uint32) (spec.Ref
 		return spec.Ref{}, false
 	}
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
-	hasPort := func(e *External) bool { return !e.ExplicitOnly && slices.Contains(e.Ports, port) }
+	hasPort := func(e *External) bool { return !e.ExplicitOnly && e.HasPort(port) }
 	e := mostSpecific(ix.knownExternals(caller), host, hasPort)
 	if e == nil {
 		e = mostSpecific(ix.externalsIn(caller.Namespace), host, hasPort)
@@ -297,7 +298,7 @@ func (ix *Index) UngrantedExternals(caller spec.Ref, reached []External) []Exter
 				sibling := e.Service.Namespace == s.Service.Namespace
 				switch {
 				case !covers(e) || !e.competes(&s) || e.ExplicitOnly && (e.Protocol == TCP || s.Protocol == TCP):
-				case has(e) && (!sibling || spec.PortsOverlap(e.Ports, s.Ports)), !own && !e.Foreign:
+				case has(e) && (!sibling || e.sharesPort(&s)), !own && !e.Foreign:
 					return false // the entry leads to e
 				case own || sibling && !e.ExplicitOnly:
 					needed = true
@@ -305,7 +306,7 @@ func (ix *Index) UngrantedExternals(caller spec.Ref, reached []External) []Exter
 			}
 			return needed
 		}
-		e := External{Service: s.Service, Port: s.Port, Ports: s.Ports, Protocol: s.Protocol, Passthrough: s.Passthrough, ServerFirst: s.ServerFirst}
+		e := External{Service: s.Service, Port: s.Port, Ports: s.Ports, PortRanges: s.PortRanges, Protocol: s.Protocol, Passthrough: s.Passthrough, ServerFirst: s.ServerFirst}
 		for _, h := range s.Hosts {
 			if denied(func(e *External) bool { return slices.Contains(e.Hosts, h) }, func(e *External) bool { return e.coversHost(h) }) &&
 				(spec.IsWildcard(h) || ix.reservation(caller, s.Service, h) == "") && !(s.Protocol != TCP && ix.isOwnMeshName(caller, h)) {
@@ -372,6 +373,7 @@ func (ix *Index) ungrantedAliases(caller spec.Ref, reached []External) []Externa
 			for i := range wild {
 				if named, _ := ix.serviceWithAlias(caller.Namespace, alias); named == ref && wild[i].coversHost(alias) && !slices.Contains(wild[i].Hosts, alias) {
 					e.Hosts, e.Ports = append(e.Hosts, alias), append(e.Ports, wild[i].Ports...)
+					e.PortRanges = append(e.PortRanges, wild[i].PortRanges...)
 					if wild[i].Protocol != TCP {
 						e.Protocol = HTTP
 					}
@@ -380,7 +382,8 @@ func (ix *Index) ungrantedAliases(caller spec.Ref, reached []External) []Externa
 		}
 		if e.Hosts != nil && ix.destinationsOf(edge{principal{workload: caller, domain: ix.trustDomain}, ref}) == nil {
 			e.Hosts, e.Ports = sortedSet(e.Hosts), slices.Compact(slices.Sorted(slices.Values(e.Ports)))
-			e.Port = spec.DefaultExternalPort(e.Ports)
+			e.PortRanges = names.NewPortSet(nil, e.PortRanges...)
+			e.Port = e.defaultPort()
 			out = append(out, e)
 		}
 	}

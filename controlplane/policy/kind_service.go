@@ -251,7 +251,7 @@ func (ix *Index) PortName(service spec.Ref, text string) string {
 	if i := slices.IndexFunc(ports, func(p Port) bool { return p.Number == uint32(number) }); i >= 0 {
 		return ports[i].Name
 	}
-	if e, ok := ix.External(service); ok && slices.Contains(e.Ports, uint32(number)) {
+	if e, ok := ix.External(service); ok && e.HasPort(uint32(number)) {
 		return spec.ExternalPort
 	}
 	return text

@@ -173,6 +173,7 @@ func (t *Tracker) newStatus(s serve.ProxyStatus) *ztv1.HeldProxy {
 		CutsSilent: s.Features.CutsSilent, Spire: s.Features.SPIRE, Transparent: s.Features.Transparent, CallerAddress: s.Features.CallerAddress,
 		SocketLoadBalancing: s.Features.SocketLoadBalancing, NotListening: s.NotListening, CrossesNetworks: s.ChecksSocket != "",
 		TerminatesTls: s.Features.TerminatesTLS,
+		PortRanges:    s.Features.PortRanges,
 		Intercepts:    s.Features.Intercepts, // the status shows the registered value instead
 	}
 	if !s.AckedAt.IsZero() {

@@ -49,7 +49,7 @@ func addHost(to map[string]resolve.Host, ix *policy.Index, h policy.ExternalHost
 	if !ok {
 		return
 	}
-	service := xds.Egress{Service: e.Service.String(), Port: e.Port, Ports: e.Ports, Protocol: xds.Protocol(e.Protocol), Passthrough: e.Passthrough}
+	service := xds.Egress{Service: e.Service.String(), Port: e.Port, Ports: e.Ports, PortRanges: e.PortRanges, Protocol: xds.Protocol(e.Protocol), Passthrough: e.Passthrough}
 	for cluster, port := range service.HostClusters(h.Host) {
 		add(cluster, port)
 	}

@@ -187,6 +187,7 @@ const (
 	codeExternalAddresses = "ZT1712"
 	codePassthrough       = "ZT1713"
 	codeCallAmbiguous     = "ZT1714"
+	codePortRange         = "ZT1715"
 )
 
 // Problems with Credential documents and their use, reported by Parse and Check (kind_credential.go).
@@ -492,13 +493,15 @@ var codeGroups = []codeGroup{
 		{codeExternalTLS, "TLS is disabled for an external service", "Enable TLS, or add an Exception with \"finding: plaintext-egress\" for the service."},
 		{codeHostAlias, "The value is not a valid alias", "Use a lowercase DNS name, such as orders or orders.corp.example. IP addresses and names that end in .mesh are not allowed."},
 		{codeMemberSessions, "Two workloads of a Service have ports with the same name but different affinity or perConnection settings", "Use the same settings for both ports, and apply both workloads together."},
-		{codeExternalOne, "An external service must set exactly one of hosts and addresses, and exactly one of port and ports", "Set one of the two fields. To use both hosts and addresses, declare two Services."},
+		{codeExternalOne, "An external service must set exactly one of hosts and addresses, and exactly one of port and ports unless it has portRanges", "Set one of the two fields. To use both hosts and addresses, declare two Services."},
 		{codeWildcard, "The wildcard is malformed or too broad", "Write \"*.\" followed by at least two labels, as in \"*.example.com\". The wildcard matches subdomains of any depth."},
 		{codeExternalAddresses, "A service with addresses can only forward TCP connections unchanged", "Set \"tls: {passthrough: true}\" if the application encrypts its calls. " +
 			"Otherwise, set \"tls: {disabled: true}\" and add an Exception with \"finding: plaintext-egress\"."},
 		{codePassthrough, "A passthrough service cannot have a credential or disable TLS", "Remove either tls.passthrough or the other setting."},
 		{codeCallAmbiguous, "A tcpCalls entry refers to an external service with several hosts or ports, a wildcard, or addresses", "Remove the tcpCalls entry and call the server by its real name, " +
 			"or declare a separate Service with one host and one port."},
+		{codePortRange, "A port range is malformed, or the service cannot have port ranges", "Write each range as in \"portRanges: [50000-50100]\". " +
+			"Only a TCP service without a client certificate can have port ranges."},
 	}},
 	{"Credential", "", []codeInfo{
 		{codeCredentialOne, "A Credential must set exactly one of header, oauth, aws, clientCertificate, certificate and loginClient", "Set one of the six fields."},

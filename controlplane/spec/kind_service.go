@@ -59,7 +59,7 @@ func (serviceKind) trustChanges(before, after *Document) []string {
 	if a == nil || b == nil {
 		return nil
 	}
-	return changedFields(a, b, "addresses", "credential", "hosts", "port", "ports", "tls", "via")
+	return changedFields(a, b, "addresses", "credential", "hosts", "port", "portRanges", "ports", "tls", "via")
 }
 
 func (r *documentChecker) checkService(s *ztv1.Service) {
@@ -130,17 +130,21 @@ func (c *setChecker) checkService(d *Document, s *ztv1.Service) {
 	}
 }
 
-// ExternalPorts returns the ports of an external service, sorted and without duplicates.
+// ExternalPorts returns the ports of an external service, sorted and without duplicates. It omits ExternalPortRanges.
 func ExternalPorts(e *ztv1.External) []uint32 {
-	if len(e.GetPorts()) == 0 {
+	if len(e.GetPorts()) == 0 && (e.GetPort() != 0 || len(e.GetPortRanges()) == 0) {
 		return []uint32{e.GetPort()}
 	}
 	return slices.Compact(slices.Sorted(slices.Values(e.GetPorts())))
 }
 
-// DefaultExternalPort returns the port that receives a request that names none of the given sorted ports.
+// DefaultExternalPort returns the port that receives a request that names none of the given sorted ports, or 0 if
+// there are no ports.
 func DefaultExternalPort(ports []uint32) uint32 {
 	const https = 443
+	if len(ports) == 0 {
+		return 0
+	}
 	if slices.Contains(ports, https) {
 		return https
 	}
@@ -154,7 +158,7 @@ func PortsOverlap(a, b []uint32) bool {
 
 // ExternalProtocol returns the protocol of an external service, with the default filled in.
 func ExternalProtocol(e *ztv1.External) string {
-	if len(e.GetAddresses()) > 0 || e.GetTls().GetPassthrough() && slices.ContainsFunc(ExternalPorts(e), wellknown.LateTLS) {
+	if len(e.GetAddresses())+len(e.GetPortRanges()) > 0 || e.GetTls().GetPassthrough() && slices.ContainsFunc(ExternalPorts(e), wellknown.LateTLS) {
 		return cmp.Or(e.GetProtocol(), "tcp")
 	}
 	return cmp.Or(e.GetProtocol(), "http")
@@ -198,7 +202,7 @@ func addressRanges(e *ztv1.External) []string {
 // isOneServer reports whether an external service has exactly one exact host and one port. Only such a service can be
 // reached through a local port, which conveys neither a host nor a port.
 func isOneServer(e *ztv1.External) bool {
-	return len(e.GetHosts()) == 1 && !IsWildcard(e.GetHosts()[0]) && len(ExternalPorts(e)) == 1
+	return len(e.GetHosts()) == 1 && !IsWildcard(e.GetHosts()[0]) && len(ExternalPorts(e)) == 1 && len(e.GetPortRanges()) == 0
 }
 
 // hostsNeedEgressFormat reports whether a server that predates wildcards would misread an external service's hosts.
@@ -212,7 +216,7 @@ func externalSummary(e *ztv1.External) string {
 		ports = append(ports, strconv.Itoa(int(p)))
 	}
 	noun := "port"
-	if len(ports) > 1 {
+	if ports = append(ports, e.GetPortRanges()...); len(ports) > 1 || len(e.GetPortRanges()) > 0 {
 		noun = "ports"
 	}
 	words := []string{shortList(slices.Concat(e.GetHosts(), e.GetAddresses())), noun, shortList(ports) + "/" + ExternalProtocol(e)}
@@ -235,6 +239,7 @@ const externalPath = "spec.external"
 
 func (r *documentChecker) checkExternal(e *ztv1.External) {
 	r.checkExternalPorts(e)
+	r.checkPortRanges(e)
 	if !r.document.hasProblemNear(externalPath+".hosts") && !r.document.hasProblemNear(externalPath+".addresses") {
 		r.requireOne(codeExternalOne, externalPath, false, field{"hosts", len(e.GetHosts()) > 0}, field{"addresses", len(e.GetAddresses()) > 0})
 	}
@@ -272,14 +277,14 @@ const maxHostPorts = 256
 func (r *documentChecker) checkExternalPorts(e *ztv1.External) {
 	const port, ports = externalPath + ".port", externalPath + ".ports"
 	switch {
-	case r.document.hasProblemNear(port), r.document.hasProblemNear(ports):
+	case r.document.hasProblemNear(port), r.document.hasProblemNear(ports), r.document.hasProblemNear(portRangesPath):
 	case e.GetPort() == 0 && r.document.hasValueAt(port):
 		r.report(codeBadValue, port, "Use a port from 1 to 65535.", "port cannot be 0")
 	case len(e.GetHosts())*len(e.GetPorts()) > maxHostPorts:
 		r.report(codeRange, ports, "Split the service, or replace several hosts with a wildcard.",
 			"the service has %d combinations of a host and a port; the limit is %d", len(e.GetHosts())*len(e.GetPorts()), maxHostPorts)
 	default:
-		r.requireOne(codeExternalOne, externalPath, false, field{"port", e.GetPort() != 0}, field{"ports", len(e.GetPorts()) > 0})
+		r.requireOne(codeExternalOne, externalPath, len(e.GetPortRanges()) > 0, field{"port", e.GetPort() != 0}, field{"ports", len(e.GetPorts()) > 0})
 	}
 }
 
@@ -435,7 +440,7 @@ func (c *setChecker) addHosts(d *Document) {
 				return false
 			}
 			change, keep := c.resolveClash(d, other)
-			c.add(change, change.newProblem(codeHostTwice, hostsOf(change)[h], "", "%s %s is already used by %s", noun, quote(h), keep.Key()))
+			c.add(change, change.newProblem(codeHostTwice, hostsOf(change)[h], overlapHint(d, other), "%s %s is already used by %s", noun, quote(h), keep.Key()))
 			rejected = change == d
 			return !rejected
 		})
@@ -449,7 +454,7 @@ func (c *setChecker) addHosts(d *Document) {
 // mayShareHost reports whether both documents are external services that have no port in common.
 func mayShareHost(a, b *Document) bool {
 	x, y := a.GetService().GetExternal(), b.GetService().GetExternal()
-	return x != nil && y != nil && !PortsOverlap(ExternalPorts(x), ExternalPorts(y))
+	return x != nil && y != nil && commonPorts(x, y) == nil
 }
 
 // hostsOf maps each of a service's external hosts, address ranges and aliases to the field path that declares it.

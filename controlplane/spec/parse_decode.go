@@ -446,7 +446,7 @@ func (d *decoder) reportType(n *yaml.Node, path, want string) {
 		d.report(n, codeWrongType, path, "See docs/reference/kinds/external-service.md#credential for the fields of a Credential.", "got a single value, expected a mapping")
 		return
 	}
-	hint := exceptFormHint(n, path)
+	hint := cmp.Or(exceptFormHint(n, path), misplacedPortHint(path, n.Value))
 	switch {
 	case hint != "":
 	case n.Tag == "!!bool" && strings.EqualFold(n.Value, "false") && (path == "spec.accessLog" || path == "spec.intercept"):

@@ -18,7 +18,7 @@ import (
 func (w *trace) failureReadings() []string {
 	q := xds.FailureQuery{Service: w.service.String(), Requests: !w.isTCP(w.path)}
 	if d := w.target.dial(); w.target.service == "" && w.external.Covers(d) {
-		if q.Host = d.Server(); slices.Contains(w.external.Ports, d.Port) {
+		if q.Host = d.Server(); w.external.HasPort(d.Port) {
 			q.Port = uint16(d.Port)
 		}
 	}
@@ -44,8 +44,8 @@ func (w *trace) connectFailure(i *Instance) fault {
 // about the forward proxy.
 func (w *trace) describeFailure(i *Instance, f *ztv1.ConnectFailure, ofTunnel bool) (problem, hint string) {
 	o := xds.ParseDialed(f.GetServer())
-	d := policy.Dial{Host: o.Host, Address: o.Address, Port: cmp.Or(uint32(o.Port), w.external.Port)}
-	if f == nil || !w.external.Covers(d) || !slices.Contains(w.external.Ports, d.Port) { // the Service may have changed since the failure
+	d := policy.Dial{Host: o.Host, Address: o.Address, Port: cmp.Or(uint32(o.Port), w.rangePort(), w.external.Port)}
+	if f == nil || !w.external.Covers(d) || !w.external.HasPort(d.Port) { // the Service may have changed since the failure
 		return "", ""
 	}
 	if f.Detail == xds.FailureNoData && w.external.ServerFirst {
@@ -153,7 +153,7 @@ func (w *trace) noTLSHint() string {
 // service.
 func (w *trace) hasOwnEndpoints() bool {
 	e := w.external
-	return len(e.Ports) == 1 && len(e.Hosts) > 0 && w.config.ForwardProxy == nil &&
+	return len(e.Ports) == 1 && e.PortRanges == nil && len(e.Hosts) > 0 && w.config.ForwardProxy == nil &&
 		!slices.ContainsFunc(e.Hosts, func(h string) bool { return strings.HasPrefix(h, "*") })
 }
 

@@ -30,6 +30,7 @@ const (
 	codeGatewayDown         = "gateway-down"
 	codeExternalUnreachable = "external-unreachable"
 	codeExternalErrors      = "external-errors"
+	codeNoPortRanges        = "port-ranges-unsupported"
 	codeCredentialUnusable  = "credential-unusable"
 	codeTrustBundles        = "trust-bundles"
 	codeNoTermination       = "tls-not-terminated"

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -85,6 +86,10 @@ func (w *trace) pathToUnlistedPort(from *Instance, d policy.Dial, byName bool) (
 	if _, hasLocalPort := w.tcpCall(service, spec.ExternalPort); !found || !byName || hasLocalPort {
 		return path{}, false
 	}
+	if e, _ := w.Index.External(service); e.PortRanges != nil {
+		return w.leavesMesh(from, fmt.Sprintf("port %d is not among the ports of the external service %s, which are %s", d.Port, service, strings.Join(e.AllPorts().Strings(), ", ")),
+			fmt.Sprintf("add the port to portRanges or ports in Service %s", service)), true
+	}
 	return w.leavesMesh(from, fmt.Sprintf("the external service %s does not list port %d", service, d.Port),
 		fmt.Sprintf("add the port to Service %s, or declare another Service for the port", service)), true
 }
@@ -112,4 +117,26 @@ func firstServer(e *policy.External) string {
 		return e.Addresses[0].String()
 	}
 	return slices.Concat(e.Hosts, []string{""})[0]
+}
+
+// rangePort returns the dialed port if it is in a port range of the external service, and 0 otherwise.
+func (w *trace) rangePort() uint32 {
+	if port := uint32(w.target.port); w.external.PortRanges.Contains(port) {
+		return port
+	}
+	return 0
+}
+
+// checkPortRanges checks that the callers' agents can intercept a call that may need a port range.
+func (w *trace) checkPortRanges() {
+	if w.external == nil || w.external.PortRanges == nil || !w.allowed || w.transport != intercepted || slices.Contains(w.external.Ports, uint32(w.target.port)) {
+		return
+	}
+	w.checkEach("caller", w.caller, w.callers, func(i *Instance) fault {
+		if !i.Connected || i.PortRanges {
+			return fault{}
+		}
+		return faultf(codeNoPortRanges, "upgrade the agent or recreate the pod",
+			"may treat the calls to the port ranges of %s like calls to an undeclared destination, because its agent is too old", w.service)
+	}, func(int) {})
 }

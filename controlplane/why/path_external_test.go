@@ -141,3 +141,15 @@ func TestGatewayAndCredential(t *testing.T) {
 	}}
 	f.wantCheck(t, "web", call, "wrong", "the proxy of shop/out (instance out1) cannot connect to pay.example:443")
 }
+
+// TestPortRanges checks the calls to ports in and outside a range, and the calls of an agent that predates ranges.
+func TestPortRanges(t *testing.T) {
+	f := newOutbound(t)
+	f.put("Workload", "web", "intercept: all, otherDestinations: refuse")
+	f.put("Service", "sql", `external: {hosts: [sql.example], port: 5432, portRanges: [50000-50100]}`)
+	f.wantCheck(t, "web", "TCP sql.example:50042", "wrong", "its agent is too old")
+	f.wantCheck(t, "web", "TCP sql.example:5432", "ok", "selects the external service shop/sql")
+	f.proxies["web"][0].PortRanges = true
+	f.wantCheck(t, "web", "TCP sql.example:50042", "ok", "selects the external service shop/sql")
+	f.wantCheck(t, "web", "TCP sql.example:50101", "wrong", "which are 5432, 50000-50100")
+}

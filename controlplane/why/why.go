@@ -139,6 +139,7 @@ func (w *trace) follow() error {
 	w.checkClocks()
 	w.checkRules()
 	w.checkTermination()
+	w.checkPortRanges()
 	w.checkCallees()
 	w.checkGateway()
 	if w.allowed {

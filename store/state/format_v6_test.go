@@ -92,6 +92,22 @@ func sampleProxyHolders(t testing.TB) *cluster {
 	}})
 }
 
+// samplePortRanges returns a cluster with an external service that has a port range.
+func samplePortRanges(t testing.TB) *cluster {
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&ztv1.Document{
+		ApiVersion: "ztmesh.dev/v1alpha1", Kind: "Service", Metadata: &ztv1.Metadata{Namespace: "shop", Name: "ftp"},
+		Spec: &ztv1.Document_Service{Service: &ztv1.Service{External: &ztv1.External{Hosts: []string{"ftp.example"}, Port: 21, PortRanges: []string{"50000-50100"}}}},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := newCluster(t)
+	e := c.put(doc("Service", "shop", "ftp", string(b)))
+	e.GetApply().DocumentsFormat = 6
+	c.must(e)
+	return c
+}
+
 // sampleClientCertificate returns a cluster with an external service that has a client certificate.
 func sampleClientCertificate(t testing.TB) *cluster {
 	c, hosts := newCluster(t), []string{"api.bank.example"}

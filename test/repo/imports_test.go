@@ -307,7 +307,7 @@ var table = map[string]row{
 	"agent/internal/hostnet": {imports: []string{
 		"agent/internal/direct", "agent/internal/parent",
 		"agent/intercept", "agent/internal/datadir", "agent/internal/envoyproc", "agent/internal/lookups", "agent/names",
-		"internal/net/hostaddr", "internal/util/broadcast", "internal/util/wait", "xds",
+		"identity/names", "internal/net/hostaddr", "internal/util/broadcast", "internal/util/wait", "xds",
 	}},
 	"agent/internal/hostdns": {imports: []string{
 		"agent/internal/datadir", "internal/net/egressaddr", "internal/util/broadcast", "internal/util/wait", "xds",
@@ -315,7 +315,7 @@ var table = map[string]row{
 	"agent/internal/handover": {imports: []string{"internal/util/wait"}},
 	"agent/internal/parent":   {imports: []string{"agent/internal/handover", "agent/workloadapi", "internal/util/wait"}},
 	"agent/internal/kubelet":  {imports: []string{"agent/pod", "internal/disk/privatefile", "internal/util/wait"}},
-	"agent/internal/lookups":  {imports: []string{"xds"}},
+	"agent/internal/lookups":  {imports: []string{"identity/names", "xds"}},
 	"agent/names":             {imports: []string{"internal/util/wait"}},
 	"agent/nodeclient": {imports: []string{
 		"identity", "internal/disk/privatefile", "internal/net/reach", "internal/util/wait", "xds",

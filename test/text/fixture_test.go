@@ -103,6 +103,7 @@ var fixture = zttest.Documents{
 	"Credential wiki/aws":    "{hosts: [aws.test], aws: {service: s3, region: eu}}",
 	"Service wiki/direct":    `{external: {hosts: [zz.direct.test, "*.zz.wild.test"], port: 443}}`,
 	"Service wiki/through":   `{external: {hosts: [zz.through.test, "*.zz.through.test"], port: 443, via: edge/out}}`,
+	"Service wiki/ranges":    `{external: {hosts: [zz.ftp.test, "*.zz.ftp.test"], port: 21, portRanges: [50000-50100], tls: {passthrough: true}}}`,
 	"Service wiki/addresses": "{external: {addresses: [10.1.0.0/16], port: 5432, protocol: tcp, tls: {passthrough: true}}}",
 
 	"Grant wiki/$LONG": `{from: {workloads: [web],
@@ -111,7 +112,7 @@ var fixture = zttest.Documents{
 		when: {headers: {x-l: [v]}, sourceCIDRs: [127.0.0.0/8], cel: "request.headers['x-m'] != 'zz'",
 			windows: [{zone: Europe/Berlin, days: [mon], start: "09:00", end: "17:00"}]}}`,
 	"Grant wiki/sockets":    "{from: {namespaces: [wiki]}, to: {services: [wiki], ports: [http], upgrades: [websocket]}}",
-	"Grant wiki/ports":      "{from: {workloads: [web]}, to: {services: [checked, addresses]}}",
+	"Grant wiki/ports":      "{from: {workloads: [web]}, to: {services: [checked, addresses, ranges]}}",
 	"Grant wiki/db":         "{from: {workloads: [web]}, to: {services: [wiki], ports: [db, $LONG]}}",
 	"Grant wiki/external":   "{from: {workloads: [web]}, to: {services: [api, aws, direct, through], methods: [POST], paths: [/e]}, when: {headers: {x-n: [w]}}}",
 	"Grant wiki/visitors":   "{from: {gateways: [edge/public], users: {provider: $LONG, subjects: [s]}}, to: {services: [wiki], ports: [http]}}",

@@ -10,6 +10,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
 	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
+	"github.com/ztmesh/ztmesh/identity/names"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -61,7 +62,7 @@ func (i *Interceptor) setTargets(r *intercept.Rules, to *xds.Intercepted) {
 	if to.Sorts {
 		r.External = &intercept.External{
 			Target: target(xds.OtherListener, i.egress, to.Other), Target6: target(xds.OtherListener, netip.IPv6Loopback(), to.Other).Port(),
-			Addresses: i.external.redirected(), Ranges: externalRanges(to), Unresolved: to.Nobody,
+			Addresses: i.external.redirected(), Ranges: externalRanges(to), PortRanges: portRanges(to), Unresolved: to.Nobody,
 		}
 	}
 	r.Served, r.FirewallPorts = map[uint16]uint16{}, map[uint16]uint16{}
@@ -90,6 +91,27 @@ func externalRanges(to *xds.Intercepted) (ranges []intercept.Range) {
 			}
 		}
 	}
+	return ranges
+}
+
+// portRanges returns the port ranges of the external services. All hosts with ranges share one set of addresses, so the
+// rules may also redirect a host's connections to the ranges of another host. The proxy passes those on.
+func portRanges(to *xds.Intercepted) (ranges []intercept.PortRange) {
+	add := func(addresses netip.Prefix, ports names.PortSet) {
+		for _, r := range ports {
+			ranges = append(ranges, intercept.PortRange{Addresses: addresses, First: r.First, Last: r.Last})
+		}
+	}
+	var ofHosts []names.PortRange
+	for _, s := range to.External {
+		if len(s.Hosts) > 0 {
+			ofHosts = append(ofHosts, s.PortRanges...)
+		}
+		for _, addresses := range s.Addresses {
+			add(addresses, s.PortRanges)
+		}
+	}
+	add(netip.Prefix{}, names.NewPortSet(nil, ofHosts...))
 	return ranges
 }
 

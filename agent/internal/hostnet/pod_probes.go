@@ -39,7 +39,9 @@ func (p *PodEgress) NotePassed(o xds.Outgoing) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	// A service can share an address with a passed call, and the address may be unreachable on purpose, as in hostAliases.
-	shared := func(s xds.InterceptedService) bool { return s.Granted && slices.Contains(s.Ports, o.Port) }
+	shared := func(s xds.InterceptedService) bool {
+		return s.Granted && (slices.Contains(s.Ports, o.Port) || s.PortRanges.Contains(uint32(o.Port)))
+	}
 	if p.to != nil && !p.to.Refuse && !slices.ContainsFunc(p.to.External, shared) {
 		p.probes.add(netip.AddrPortFrom(o.Address, o.Port))
 	}

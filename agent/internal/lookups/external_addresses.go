@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ztmesh/ztmesh/identity/names"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -94,24 +95,32 @@ func (b *Book) Configure(to *xds.Intercepted) (changed bool) {
 	return changed
 }
 
-// A match is the service that a name selects on one port.
+// A match is the service that a name selects on some ports.
 type match struct {
 	*xds.InterceptedService
 	exact bool
 }
 
-// match returns the services of a name by port. An exact host beats a wildcard, and a longer wildcard beats a shorter
-// one. The caller must hold b.mu.
-func (b *Book) match(name string) map[uint16]match {
-	var found map[uint16]match
+// match returns the services of a name by ranges of ports, which do not overlap. An exact host beats a wildcard, and a
+// longer wildcard beats a shorter one. The caller must hold b.mu.
+func (b *Book) match(name string) map[names.PortRange]match {
+	var found map[names.PortRange]match
+	var inRanges names.PortSet
 	for host, rest, more := name, name, true; more; host = "*." + rest {
 		for _, s := range b.byHost[host] {
 			if found == nil {
-				found = map[uint16]match{}
+				found = map[names.PortRange]match{}
 			}
 			for _, port := range s.Ports {
-				if _, taken := found[port]; !taken {
-					found[port] = match{s, host == name}
+				one := names.PortRange{First: port, Last: port}
+				if _, taken := found[one]; !taken && !inRanges.Contains(uint32(port)) {
+					found[one] = match{s, host == name}
+				}
+			}
+			if s.PortRanges != nil {
+				inRanges = names.NewPortSet(nil, slices.Concat(inRanges, s.PortRanges)...)
+				for _, r := range s.PortRanges.Without(names.NewPortSet(nil, slices.Collect(maps.Keys(found))...)) {
+					found[r] = match{s, host == name}
 				}
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/ztmesh/ztmesh/agent/internal/lookups"
+	"github.com/ztmesh/ztmesh/identity/names"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -181,5 +182,28 @@ func TestStandIn(t *testing.T) {
 	to.Hosts = first.String() + " db.shop.mesh\n"
 	if b.Configure(to); slices.Contains(routes(b), route) {
 		t.Errorf("the routes contain %q after a service got the address", route)
+	}
+}
+
+// TestPortRangeRoutes checks that a range has a constant number of entries, and that more specific services divide it.
+func TestPortRangeRoutes(t *testing.T) {
+	to := settings()
+	to.Refuse = true
+	to.External = append(to.External,
+		xds.InterceptedService{Hosts: []string{"ftp.test", "*.db.test"}, Ports: []uint16{21}, PortRanges: names.PortSet{{First: 1024, Last: 65535}}, TCP: true, Granted: true})
+	b := newBook(to)
+	look(b, start, "app ftp.test 192.0.2.1", "app a.test 192.0.2.1", "app x.db.test 2001:db8::1")
+	addresses, hosts := b.Routes()
+	got := []string{fmt.Sprint(addresses)}
+	for _, n := range hosts {
+		got = append(got, fmt.Sprint(n.Address, " ", n.LastPort, " ", n.Host))
+	}
+	want := []string{
+		"[192.0.2.1:0 192.0.2.1:21 192.0.2.1:5432 [2001:db8::1]:0 [2001:db8::1]:21 [2001:db8::1]:5432]",
+		"192.0.2.1:21 0 ftp.test", "192.0.2.1:1024 5431 ftp.test", "192.0.2.1:5432 0 a.test", "192.0.2.1:5433 65535 ftp.test",
+		"[2001:db8::1]:21 0 x.db.test", "[2001:db8::1]:1024 5431 x.db.test", "[2001:db8::1]:5432 0 x.db.test", "[2001:db8::1]:5433 65535 x.db.test",
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("-want +got:\n%s", diff)
 	}
 }

@@ -6,38 +6,73 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/ztmesh/ztmesh/identity/names"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// A claim states that a name has resolved to an address on whose port the name selects a service.
+// A claim states that a name has resolved to an address on whose ports the name selects a service.
 type claim struct {
 	name     string
 	replaced bool
+	ports    names.PortRange
 	match
 }
 
 // Routes returns the addresses whose connections must reach the proxy, and the host for which each connection is
-// meant. Both lists are sorted. An address has no host if the host is ambiguous, or if every connection names it.
+// meant. Both lists are sorted. An address has no host if the host is ambiguous, or if every connection names it. An
+// address has the port 0 if it belongs to a host with port ranges.
 func (b *Book) Routes() (addresses []netip.AddrPort, hosts []xds.DialedName) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	claims := map[netip.AddrPort][]claim{}
 	for name, sightings := range b.names {
-		for port, m := range b.match(name) {
+		for ports, m := range b.match(name) {
 			for _, s := range sightings {
-				at := netip.AddrPortFrom(s.Address, port)
-				claims[at] = append(claims[at], claim{name, s.Replaced, m})
+				at := netip.AddrPortFrom(s.Address, ports.First)
+				if ports.First != ports.Last {
+					at = netip.AddrPortFrom(s.Address, 0)
+				}
+				claims[at] = append(claims[at], claim{name, s.Replaced, ports, m})
 			}
 		}
 	}
 	addresses = slices.SortedFunc(maps.Keys(claims), netip.AddrPort.Compare)
-	for _, at := range addresses {
-		// The names under an HTTP service's wildcard are left out, because they are many and change often.
-		if c, ok := b.choose(at.Addr(), claims[at]); ok && (c.TCP || c.exact) {
-			hosts = append(hosts, xds.DialedName{Address: at, Host: c.name})
+	for rest := addresses; len(rest) > 0; {
+		address := rest[0].Addr()
+		var all []claim
+		for ; len(rest) > 0 && rest[0].Addr() == address; rest = rest[1:] {
+			all = append(all, claims[rest[0]]...)
 		}
+		hosts = b.appendHosts(hosts, address, all)
 	}
 	return addresses, hosts
+}
+
+// appendHosts appends the hosts for the ports of one address, given all claims to that address. It divides the ports
+// wherever a claim starts or ends, so that the same claims apply to all ports of each part. The caller must hold b.mu.
+func (b *Book) appendHosts(hosts []xds.DialedName, address netip.Addr, claims []claim) []xds.DialedName {
+	var bounds []uint32
+	for _, c := range claims {
+		bounds = append(bounds, uint32(c.ports.First), uint32(c.ports.Last)+1)
+	}
+	slices.Sort(bounds)
+	bounds = slices.Compact(bounds)
+	var rivals []claim
+	for i, first := range bounds[:len(bounds)-1] {
+		rivals = slices.DeleteFunc(append(rivals[:0], claims...), func(c claim) bool { return !c.ports.Contains(first) })
+		if len(rivals) == 0 {
+			continue
+		}
+		// The names under an HTTP service's wildcard are left out, because they are many and change often.
+		if c, ok := b.choose(address, rivals); ok && (c.TCP || c.exact) {
+			n := xds.DialedName{Address: netip.AddrPortFrom(address, uint16(first)), Host: c.name}
+			if last := bounds[i+1] - 1; last > first {
+				n.LastPort = uint16(last)
+			}
+			hosts = append(hosts, n)
+		}
+	}
+	return hosts
 }
 
 // choose returns the claim of the host that an application means when it dials an address. The caller must hold b.mu.

@@ -69,9 +69,9 @@ func Offered(namespace string, docs iter.Seq[*spec.Document]) (n int64) {
 }
 
 // externalSize returns how many pairs of a port and a host or address range an external service has. An HTTP service
-// with passthrough needs separate clusters for its connections, so its pairs count twice.
+// with passthrough needs separate clusters for its connections, so its pairs count twice. A port range counts as one port.
 func externalSize(e *ztv1.External) int64 {
-	n := int64((len(e.GetHosts()) + len(e.GetAddresses())) * len(spec.ExternalPorts(e)))
+	n := int64((len(e.GetHosts()) + len(e.GetAddresses())) * (len(spec.ExternalPorts(e)) + len(e.GetPortRanges())))
 	if e.GetTls().GetPassthrough() && spec.ExternalProtocol(e) != "tcp" {
 		return 2 * n
 	}

@@ -3952,6 +3952,13 @@ spec:
                       maximum: 65535
                       nullable: true
                       type: integer
+                    portRanges:
+                      description: The ranges of ports on which a TCP destination listens, such as "50000-50100" for passive FTP. They add to `port` or `ports`, which are then optional. On these ports, the proxy does not wait for the client to send first.
+                      items:
+                        type: string
+                      maxItems: 16
+                      nullable: true
+                      type: array
                     ports:
                       description: The ports on which the destination listens, if there are several. A grant covers all of them.
                       items:
@@ -3962,7 +3969,7 @@ spec:
                       nullable: true
                       type: array
                     protocol:
-                      description: 'The destination''s protocol. Default: http. The default is tcp for a service that has `addresses`, and for a passthrough service on the standard port of a protocol that starts TLS late, such as PostgreSQL or MySQL.'
+                      description: 'The destination''s protocol. Default: http. The default is tcp for a service that has `addresses` or `portRanges`, and for a passthrough service on the standard port of a protocol that starts TLS late, such as PostgreSQL or MySQL.'
                       enum:
                         - ""
                         - http

@@ -9,7 +9,7 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// patternService is the name of the external service that has wildcards, several ports, address ranges or passthrough.
+// patternService is the name of the external service that has wildcards, several ports, port ranges, addresses or passthrough.
 const patternService = "wide"
 
 // These entries overlap each other, the hosts of the other external services, and aliases.
@@ -36,6 +36,11 @@ func (m *maker) addPatternExternal(ns string) {
 	}
 	protocol := spec.ExternalProtocol(e)
 	e.ServerFirst = protocol == "tcp" && m.oneIn(2)
+	if e.ServerFirst && e.Tls != nil {
+		if e.PortRanges = []string{"5000-5999"}; slices.Contains(e.Ports, 8443) {
+			e.PortRanges = []string{"1024-65535"}
+		}
+	}
 	m.serve(ref, externalPorts(spec.DefaultExternalPort(e.Ports), protocol))
 	m.external[ref] = true
 	m.via(ns, e)

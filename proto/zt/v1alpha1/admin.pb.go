@@ -2874,6 +2874,8 @@ type Proxy struct {
 	// Whether the instance can terminate the application's TLS. It cannot if its agent is too old, if it has no agent,
 	// or if its pod was created before the Workload set `instanceCA`.
 	TerminatesTls bool `protobuf:"varint,44,opt,name=terminates_tls,json=terminatesTls,proto3" json:"terminates_tls,omitempty"`
+	// Whether the instance's agent is new enough to intercept calls to the port ranges of external services.
+	PortRanges    bool `protobuf:"varint,45,opt,name=port_ranges,json=portRanges,proto3" json:"port_ranges,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3128,6 +3130,13 @@ func (x *Proxy) GetCrossesNetworks() bool {
 func (x *Proxy) GetTerminatesTls() bool {
 	if x != nil {
 		return x.TerminatesTls
+	}
+	return false
+}
+
+func (x *Proxy) GetPortRanges() bool {
+	if x != nil {
+		return x.PortRanges
 	}
 	return false
 }
@@ -9885,7 +9894,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnamed_by\x18\x02 \x03(\tR\anamedBy\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hint\"\x80\t\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xa1\t\n" +
 	"\x05Proxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -9922,7 +9931,9 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\bproblems\x18) \x03(\v2\x16.zt.v1alpha1.DiagnosisR\bproblems\x12\x18\n" +
 	"\anetwork\x18* \x01(\tR\anetwork\x12)\n" +
 	"\x10crosses_networks\x18+ \x01(\bR\x0fcrossesNetworks\x12%\n" +
-	"\x0eterminates_tls\x18, \x01(\bR\rterminatesTls\"\xa1\x01\n" +
+	"\x0eterminates_tls\x18, \x01(\bR\rterminatesTls\x12\x1f\n" +
+	"\vport_ranges\x18- \x01(\bR\n" +
+	"portRanges\"\xa1\x01\n" +
 	"\x04Nack\x12\x19\n" +
 	"\btype_url\x18\x01 \x01(\tR\atypeUrl\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x18\n" +

@@ -3043,8 +3043,9 @@ type External struct {
 	Hosts []string `protobuf:"bytes,1,rep,name=hosts,proto3" json:"hosts,omitempty"`
 	// The port on which the destination listens.
 	Port uint32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
-	// The destination's protocol. Default: http. The default is tcp for a service that has `addresses`, and for a
-	// passthrough service on the standard port of a protocol that starts TLS late, such as PostgreSQL or MySQL.
+	// The destination's protocol. Default: http. The default is tcp for a service that has `addresses` or
+	// `portRanges`, and for a passthrough service on the standard port of a protocol that starts TLS late, such as
+	// PostgreSQL or MySQL.
 	Protocol string `protobuf:"bytes,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// How the destination's certificate is verified. By default, it is verified with the public roots on the
 	// proxy's host.
@@ -3075,7 +3076,10 @@ type External struct {
 	Via string `protobuf:"bytes,12,opt,name=via,proto3" json:"via,omitempty"`
 	// Set to true for a TCP protocol in which the server sends data first, so that the proxy does not wait for
 	// the client. It is implied on the standard ports of such protocols, such as MySQL, SMTP and SSH.
-	ServerFirst   bool `protobuf:"varint,13,opt,name=server_first,json=serverFirst,proto3" json:"server_first,omitempty"`
+	ServerFirst bool `protobuf:"varint,13,opt,name=server_first,json=serverFirst,proto3" json:"server_first,omitempty"`
+	// The ranges of ports on which a TCP destination listens, such as "50000-50100" for passive FTP. They add to
+	// `port` or `ports`, which are then optional. On these ports, the proxy does not wait for the client to send first.
+	PortRanges    []string `protobuf:"bytes,14,rep,name=port_ranges,json=portRanges,proto3" json:"port_ranges,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3199,6 +3203,13 @@ func (x *External) GetServerFirst() bool {
 		return x.ServerFirst
 	}
 	return false
+}
+
+func (x *External) GetPortRanges() []string {
+	if x != nil {
+		return x.PortRanges
+	}
+	return nil
 }
 
 // ExternalTLS configures TLS for connections to an external destination. The destination's host name is used
@@ -7129,7 +7140,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\aService\x12&\n" +
 	"\tworkloads\x18\x01 \x03(\tB\b\xbaH\x05\x92\x01\x02\x10@R\tworkloads\x121\n" +
 	"\bexternal\x18\x02 \x01(\v2\x15.zt.v1alpha1.ExternalR\bexternal\x12&\n" +
-	"\aaliases\x18\x03 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x04R\aaliases\"\xa0\x05\n" +
+	"\aaliases\x18\x03 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x04R\aaliases\"\xcf\x05\n" +
 	"\bExternal\x12\x1e\n" +
 	"\x05hosts\x18\x01 \x03(\tB\b\xbaH\x05\x92\x01\x02\x10@R\x05hosts\x12\x1d\n" +
 	"\x04port\x18\x02 \x01(\rB\t\xbaH\x06*\x04\x18\xff\xff\x03R\x04port\x12;\n" +
@@ -7147,7 +7158,9 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"credential\x18\v \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x05R\n" +
 	"credential\x12\x1d\n" +
 	"\x03via\x18\f \x01(\tB\v\xbaH\x04r\x02\x18\x7f\xa8\xa0&\x05R\x03via\x12'\n" +
-	"\fserver_first\x18\r \x01(\bB\x04\xa8\xa0&\x05R\vserverFirst\"\xa8\x01\n" +
+	"\fserver_first\x18\r \x01(\bB\x04\xa8\xa0&\x05R\vserverFirst\x12-\n" +
+	"\vport_ranges\x18\x0e \x03(\tB\f\xbaH\x05\x92\x01\x02\x10\x10\xa8\xa0&\x06R\n" +
+	"portRanges\"\xa8\x01\n" +
 	"\vExternalTLS\x12\x19\n" +
 	"\x02ca\x18\x01 \x01(\tB\t\xbaH\x06r\x04\x18\x80\x80\x04R\x02ca\x12\x1a\n" +
 	"\bdisabled\x18\x02 \x01(\bR\bdisabled\x12&\n" +

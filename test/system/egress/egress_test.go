@@ -45,7 +45,7 @@ func runScript(t testing.TB, script string, env ...string) string {
 
 func TestEgress(t *testing.T) {
 	client := build(t, "get")
-	for _, script := range []string{"clients", "credentials", "https", "passed"} {
+	for _, script := range []string{"clients", "credentials", "ftp", "https", "passed"} {
 		t.Run(script, func(t *testing.T) {
 			zttest.ClaimSlot(t)
 			t.Log(runScript(t, script, "GO_CLIENT="+client))

@@ -1198,6 +1198,7 @@ export interface components {
             tls?: string;
             gateway?: string;
             credential?: components["schemas"]["v1alpha1CredentialStatus"];
+            portRanges?: string[];
         };
         v1FailedField: {
             field?: string;
@@ -1637,6 +1638,7 @@ export interface components {
             network?: string;
             crossesNetworks?: boolean;
             terminatesTls?: boolean;
+            portRanges?: boolean;
         };
         v1alpha1ProxyReceipt: {
             instance?: string;
@@ -2191,6 +2193,7 @@ export interface components {
             credential?: string;
             via?: string;
             serverFirst?: boolean;
+            portRanges?: string[];
         };
         v1alpha1ExternalAuthorizer: {
             target?: string;

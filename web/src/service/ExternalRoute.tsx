@@ -31,11 +31,11 @@ function Credential({ status }: { status: Api["CredentialStatus"] }) {
 
 /** Shows how calls reach an external service. */
 export function ExternalRoute({ route }: { route: Api["ExternalRoute"] }) {
-  const { destinations = [], ports = [], tls = "", gateway, credential } = route;
+  const { destinations = [], ports = [], portRanges = [], tls = "", gateway, credential } = route;
   return (
     <Card title="Destination">
       <p>
-        <Text value={`${destinations.join(", ")} at port ${ports.join(" or ")}`} mono />
+        <Text value={`${destinations.join(", ")} at port ${[...ports, ...portRanges].join(" or ")}`} mono />
       </p>
       <p>{encryption.get(tls)}</p>
       {gateway && (

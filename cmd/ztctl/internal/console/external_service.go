@@ -16,7 +16,7 @@ const credentialsAge = 5 * time.Second
 
 // external describes how calls reach an external service.
 func (v *views) external(ctx context.Context, e *policy.External) *consolev1.ExternalRoute {
-	out := &consolev1.ExternalRoute{Destinations: e.Destinations(), Ports: e.Ports, Tls: "proxy"}
+	out := &consolev1.ExternalRoute{Destinations: e.Destinations(), Ports: e.Ports, PortRanges: e.PortRanges.Strings(), Tls: "proxy"}
 	switch {
 	case e.Plaintext:
 		out.Tls = "disabled"

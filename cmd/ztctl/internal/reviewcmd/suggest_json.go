@@ -46,7 +46,9 @@ func (a runner) printSuggestionJSON(s suggested, o suggestOptions) error {
 		Exceptions []exception        `json:"exceptions,omitempty"`
 		NewCalls   []learn.NewCall    `json:"newCalls,omitempty"`
 		Idle       []learn.IdleCaller `json:"idle,omitempty"`
-	}{[]json.RawMessage{}, []change{}, []skipped{}, s.proof, s.read, nil, s.NewCalls[:min(len(s.NewCalls), trafficlog.MaxListed)], s.idle}
+
+		RangeProposals []learn.RangeProposal `json:"rangeProposals,omitempty"`
+	}{[]json.RawMessage{}, []change{}, []skipped{}, s.proof, s.read, nil, s.NewCalls[:min(len(s.NewCalls), trafficlog.MaxListed)], s.idle, s.RangeProposals()}
 	for _, c := range s.Exceptions {
 		item := exception{Port: c.Subject, Replaces: strings.Split(refList(c.Replaces), ", "), Callers: c.Callers, Joined: c.Joined, Kept: documentNames(c.Idle), Notes: c.Notes}
 		if c.Exception != nil {

@@ -48,6 +48,9 @@ func (a runner) printSuggestionNotes(s suggested, o suggestOptions) {
 		a.Note("these temporary grants stay only for the callers that have not called yet: %s", firstFew(narrowed))
 	}
 	a.printDestinationNotes(s.Changes)
+	for _, p := range s.RangeProposals() {
+		a.Note("warning: %s", app.Printable(p.String()))
+	}
 	a.printExceptionNotes(s.Exceptions)
 	for _, skipped := range s.Skipped {
 		what := skipped.Grant.String()

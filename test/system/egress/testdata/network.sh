@@ -55,6 +55,7 @@ openssl req -x509 "${key[@]}" -subj /CN=server -keyout server.key -out server.pe
     -addext "subjectAltName=DNS:api.pay.test,DNS:files.test,DNS:other.test,DNS:login.test,DNS:db.test,DNS:s3.test,DNS:registry.test,DNS:*.cdn.test" 2>/dev/null
 outside dnsmasq --keep-in-foreground --conf-file=/dev/null --pid-file= --user=root --no-resolv --no-hosts --local=/#/ \
     --address=/pay.test/10.0.0.60 --address=/files.test/other.test/login.test/10.0.0.61 --address=/cdn.test/10.0.0.62 \
+    --host-record={ftp.test\,10.0.0.{64,63},half.test\,{10.0.0.53,fd00::53}} \
     --address=/db.test/10.0.0.63 --address=/s3.test/registry.test/10.0.0.64 --address=/local.cdn.test/127.0.0.1 \
     --synth-domain={one,two,three}.test,10.1.0.0/16 >dns.log 2>&1 &
 outside python3 api.py >api.log 2>&1 &

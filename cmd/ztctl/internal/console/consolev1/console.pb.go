@@ -1909,7 +1909,9 @@ type ExternalRoute struct {
 	// The EdgeGateway through which calls leave, as namespace/name.
 	Gateway string `protobuf:"bytes,4,opt,name=gateway,proto3" json:"gateway,omitempty"`
 	// The Credential that requests get. Only its name is set if the admin may not see its status.
-	Credential    *v1alpha1.CredentialStatus `protobuf:"bytes,5,opt,name=credential,proto3" json:"credential,omitempty"`
+	Credential *v1alpha1.CredentialStatus `protobuf:"bytes,5,opt,name=credential,proto3" json:"credential,omitempty"`
+	// The port ranges, such as "50000-50100".
+	PortRanges    []string `protobuf:"bytes,6,rep,name=port_ranges,json=portRanges,proto3" json:"port_ranges,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1975,6 +1977,13 @@ func (x *ExternalRoute) GetGateway() string {
 func (x *ExternalRoute) GetCredential() *v1alpha1.CredentialStatus {
 	if x != nil {
 		return x.Credential
+	}
+	return nil
+}
+
+func (x *ExternalRoute) GetPortRanges() []string {
+	if x != nil {
+		return x.PortRanges
 	}
 	return nil
 }
@@ -4419,7 +4428,7 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	"\bcoverage\x18\n" +
 	" \x01(\v2\x17.zt.console.v1.CoverageR\bcoverage\x124\n" +
 	"\tstaleness\x18\v \x01(\v2\x16.zt.v1alpha1.StalenessR\tstaleness\x128\n" +
-	"\bexternal\x18\f \x01(\v2\x1c.zt.console.v1.ExternalRouteR\bexternal\"\xb4\x01\n" +
+	"\bexternal\x18\f \x01(\v2\x1c.zt.console.v1.ExternalRouteR\bexternal\"\xd5\x01\n" +
 	"\rExternalRoute\x12\"\n" +
 	"\fdestinations\x18\x01 \x03(\tR\fdestinations\x12\x14\n" +
 	"\x05ports\x18\x02 \x03(\rR\x05ports\x12\x10\n" +
@@ -4427,7 +4436,9 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	"\agateway\x18\x04 \x01(\tR\agateway\x12=\n" +
 	"\n" +
 	"credential\x18\x05 \x01(\v2\x1d.zt.v1alpha1.CredentialStatusR\n" +
-	"credential\"g\n" +
+	"credential\x12\x1f\n" +
+	"\vport_ranges\x18\x06 \x03(\tR\n" +
+	"portRanges\"g\n" +
 	"\vServicePort\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x1a\n" +
