@@ -210,7 +210,7 @@ func (u unknown) relaxWhen(g *ztv1.Grant) {
 	}
 	if when.Cel != "" {
 		if e, err := spec.ParseCEL(when.Cel); err == nil && u.hides(e) {
-			when.Cel = ""
+			when.Cel = "true" // a grant with any expression allows no ambiguous path
 		}
 	}
 }

@@ -239,7 +239,7 @@ func (l *Learner) prepareMatch(r *traffic.Request, m match) (inOrder func()) {
 	return inOrder
 }
 
-// pathForms returns the canonical paths of an allowed request, or nil for a connection. An ambiguous path becomes a path
+// pathForms returns the canonical paths of a request, or nil if it has no path. An ambiguous path becomes a path
 // that only "/**" matches.
 func pathForms(r *traffic.Request) []string {
 	if forms := policy.CanonicalPaths(r.Path); forms != nil || r.Path == "" {
@@ -437,14 +437,17 @@ func (l *Learner) coveredButForConditions(r traffic.Request) bool {
 // addUngranted records a request that needs a new grant. A narrowed grant can never allow more than the grant
 // that it replaces, but a new grant has no such limit. To keep the new grant narrow, a wildcard may replace
 // only a single path segment that holds a value, and never the first segment. A request that would need any other
-// wildcard is skipped.
+// wildcard is skipped, and Proof reports it.
 func (l *Learner) addUngranted(r traffic.Request) {
 	at := l.route(r, cmp.Or(l.usedName(r), r.Service), l.judge.ix.Resolve(r.Service)[0])
 	if r.TCP {
 		l.callsOf(spec.Ref{}, at).active.add(r)
 		return
 	}
-	paths := policy.CanonicalPaths(r.Path)
+	paths := pathForms(&r)
+	if paths == nil { // a request without a path, such as CONNECT
+		return
+	}
 	from, pattern, forced := generalize(r, at.protocol, everything, paths[0])
 	if forced {
 		return

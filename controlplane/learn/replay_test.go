@@ -58,6 +58,16 @@ func TestReplayOfPreflights(t *testing.T) {
 	}
 }
 
+// TestReplayOfAmbiguousPath checks that a new expression is certain to deny an ambiguous path, whatever it reads.
+func TestReplayOfAmbiguousPath(t *testing.T) {
+	const grant = "Grant shop/g {from: {workloads: [web]}, to: {services: [orders]}"
+	replay := learn.NewReplay(shop(t, grant+"}"), shop(t, grant+`, when: {cel: '"x-a" in request.headers'}}`))
+	replay.Add(request("web GET orders /./Packages"))
+	if got := replay.Report().Differences; len(got) != 1 || fmt.Sprint(got[0].Effect, " ", got[0].DependsOn) != "denied []" {
+		t.Errorf("the differences are %+v", got)
+	}
+}
+
 // TestSkippingKeepsTheReport compares a Replay with a Replay that evaluates every request, for random changes.
 func TestSkippingKeepsTheReport(t *testing.T) {
 	var skipped, changed uint64

@@ -237,6 +237,25 @@ func TestSuggest(t *testing.T) {
 	}
 }
 
+// TestUngrantedAmbiguousPath checks that a working request is named if only a new grant for every path could allow it.
+func TestUngrantedAmbiguousPath(t *testing.T) {
+	j := shop(t)
+	oldPort, noPath := request("web GET orders /./old"), request("web CONNECT orders")
+	oldPort.Port, noPath.Port = "removed", "removed" // denied before the path is checked
+	requests := []traffic.Request{request("web GET orders /./Packages"), request("web GET orders /a"), oldPort, noPath}
+	learner := learn.NewLearner(j, learn.Options{Passed: true})
+	for _, r := range requests {
+		learner.Add(r)
+	}
+	proof := learn.NewProof(j, learner.Suggest(now))
+	if err := proof.AddAll(slices.Values(requests)); err != nil {
+		t.Fatal(err)
+	}
+	if proof.Added != 1 || proof.StillPassed != 3 || !slices.Contains(proof.PassedExamples, "shop/web: GET shop/orders /./Packages (form)") {
+		t.Errorf("got %+v, want a grant for /a and the other requests as examples", proof)
+	}
+}
+
 func TestProofFindsLostRequests(t *testing.T) {
 	j := shop(t, "Grant shop/g {from: {workloads: [web]}, to: {services: [orders]}}")
 	learner := learn.NewLearner(j, learn.Options{})
