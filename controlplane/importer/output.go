@@ -91,7 +91,7 @@ func (im *importer) rejectedGrants(problems spec.Problems, grants map[spec.Key]*
 // noteHTTP adds a note that describes which HTTP requests ztmesh denies even if an imported grant matches.
 func (im *importer) noteHTTP(drafts []*draft) {
 	if slices.ContainsFunc(drafts, func(d *draft) bool { return d.callee.servesHTTP() }) {
-		im.note(im.policies[0].root.place(), Differs, "WebSockets, CONNECT, TRACE, and ambiguous paths are denied on all HTTP ports",
+		im.note(im.policies[0].root.place(), Differs, "WebSockets, CONNECT, and TRACE are denied on all HTTP ports, and ambiguous paths are denied unless a grant allows every path",
 			"ztmesh does not allow such requests by default", "to allow WebSockets, add `upgrades` to the port and to a grant; docs/reference/import-rules.md describes the denied paths")
 	}
 }

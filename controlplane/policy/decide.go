@@ -325,8 +325,11 @@ func (e *evaluation) checkGrants() *Decision {
 		}
 	}
 	switch {
+	case grants == nil && wasAmbiguous(e.path) && e.caller.gateway:
+		return deny(ReasonForm, ambiguousHint(e.request.Path), "no grant allows such a path through a gateway: change the client")
 	case grants == nil && wasAmbiguous(e.path):
-		return deny(ReasonForm, ambiguousHint(e.request.Path), "only a grant for workloads that restricts no paths and has no CEL condition allows such a path")
+		return deny(ReasonForm, ambiguousHint(e.request.Path),
+			"change the client if you can; only a grant that opens every path to the caller and has no CEL condition allows such a path")
 	case grants == nil && e.prepared != nil:
 		return deny(ReasonDefault)
 	case grants == nil:

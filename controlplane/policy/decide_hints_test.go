@@ -1,12 +1,14 @@
 package policy_test
 
 import (
+	"os"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/zttest/script"
 )
 
 func TestHints(t *testing.T) {
@@ -32,6 +34,25 @@ func TestHints(t *testing.T) {
 		d, err := policy.Can(ix, "shop", newTest(c.caller, c.request), noon)
 		if err != nil || d.Allowed || len(d.Hints) == 0 || d.Hints[0] != c.want {
 			t.Errorf("%s %s: got %+v, %v\nwant %s", c.caller, c.request, d, err, c.want)
+		}
+	}
+}
+
+// TestHintsOfAmbiguousPaths checks that a grant is mentioned only if one can help, and together with its effect.
+func TestHintsOfAmbiguousPaths(t *testing.T) {
+	archive, err := os.ReadFile("testdata/decisions/ambiguous-paths.txtar")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := script.Parse("ambiguous-paths.txtar", archive)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ix := policy.New(s.TrustDomain, s.Docs)
+	for call, opens := range map[string]bool{"web -> files POST": true, "web -> vault GET": false, "edge/public -> files GET": false, "- -> files GET": false} {
+		i := slices.IndexFunc(s.Lines, func(l script.Line) bool { return strings.HasPrefix(l.Text, "deny "+call+" /a/./b") })
+		if hints := ix.Decide(s.Lines[i].Request).Hints; strings.Contains(strings.Join(hints, "\n"), "a grant that opens every path") != opens {
+			t.Errorf("%s: got the hints %q", call, hints)
 		}
 	}
 }

@@ -366,7 +366,11 @@ func (c *callerWays) access(q *query, ports []guardedPort) (*ztv1.CallerAccess, 
 // because thousands of callers have the same rules in a large mesh.
 func (q *query) gap(at evaluatedPort, rules []Rule, named string) (g gap, err error) {
 	if !q.anyRequest && !q.pattern {
-		return gap{example{at: at, method: q.Method, path: q.path, upgrade: q.Upgrade != ""}, true}, nil
+		path := q.path
+		if wasAmbiguous(path) {
+			path = q.Path
+		}
+		return gap{example{at: at, method: q.Method, path: path, upgrade: q.Upgrade != ""}, true}, nil
 	}
 	g, known := q.gaps[named]
 	if !known {

@@ -289,6 +289,21 @@ func TestWhoCan(t *testing.T) {
 	}
 }
 
+// TestWhoCanWithAmbiguousPath checks that the example of a denied request has the path of the query.
+func TestWhoCanWithAmbiguousPath(t *testing.T) {
+	ix := policy.New(specgen.TrustDomain, parse(t, accessSpec+`---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Workload, metadata: {namespace: shop, name: files}, spec: {serves: [{name: http, port: 8080, protocol: http}]}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Service, metadata: {namespace: shop, name: both}, spec: {workloads: [files, orders]}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Grant, metadata: {namespace: shop, name: files}, spec: {from: {workloads: [web]}, to: {services: [files]}}}
+`))
+	resp, err := policy.WhoCan(ix, "shop", "GET both /./Packages", reqgen.Start, notCanceled)
+	if want := "GET shop/orders:http /./Packages"; err != nil || callerNamed(resp, "shop/web").GetExcept() != want {
+		t.Errorf("got %v, %v; want the example %s", resp, err, want)
+	}
+}
+
 // TestRemedy checks the suggestions that Remedy returns for denied requests.
 func TestRemedy(t *testing.T) {
 	docs, problems := spec.Parse([]spec.File{{Name: "shop.yaml", Content: []byte(accessSpec)}})

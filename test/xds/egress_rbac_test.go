@@ -71,6 +71,28 @@ func TestExternalOfAnotherNamespace(t *testing.T) {
 	}
 }
 
+// TestExternalPathsAreUnchanged checks that a server receives the bytes of a path that a rule without paths allows.
+func TestExternalPathsAreUnchanged(t *testing.T) {
+	t.Parallel()
+	server := newExternalServer(t, "registry.example", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, r.ProtoMajor, " ", r.RequestURI)
+	}))
+	for major, protocol := range map[int]xds.Protocol{1: xds.HTTP, 2: xds.HTTP2} {
+		p := newPKI(t)
+		c := newControl(t, p)
+		c.set("i-shop-web", server.endpoints(xds.ExternalCluster("shop/npm", "registry.example")))
+		web := newProxy(t, p, c, xdstest.EgressConfig(xds.Egress{
+			Service: "shop/npm", Hosts: []string{"registry.example"}, Port: 443, Protocol: protocol, CA: server.ca, EncodedSlashes: true,
+		}))
+		web.until(func() bool { return web.call("registry.example", "GET", "/", false).status == 200 })
+		for _, path := range []string{"/@scope%2fname", "/@scope%2Fname/-/a%5cb?c=%2f", "/./a%2fb", "/a%252Fb", "//a/%2e%2E/b"} {
+			if got := web.call("registry.example", "GET", path, false); got.status != 200 || got.body != fmt.Sprint(major, " ", path) {
+				t.Errorf("%s over HTTP/%d: %+v", path, major, got)
+			}
+		}
+	}
+}
+
 // egressConfig returns a workload that may call external services, and a service of the mesh.
 func egressConfig(stripe, partner externalServer) *xds.Config {
 	c := xdstest.WebConfig()
