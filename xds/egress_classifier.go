@@ -143,11 +143,9 @@ const (
 	originTunnel      = "tunnel"
 )
 
-// The names of the filter chains that parse plain HTTP. The other chains are named after the protocols that they forward.
-const (
-	classifiedChain = "requests" // passes or refuses the requests that match no external service
-	loopChain       = "loop"     // treats all requests like those on EgressPort
-)
+// loopChain names the filter chain that treats all requests like those on EgressPort. Only that chain and classifiedChain
+// parse plain HTTP. The other chains are named after the protocols that they forward.
+const loopChain = "loop"
 
 // internalCluster returns a cluster that connects to an internal listener and passes on the shared filter state.
 func (b *builder) internalCluster(name, listener string) *clusterv3.Cluster {
@@ -429,9 +427,8 @@ const (
 	classifierLoopCluster = "out/sort/loop"     // connects to loopListener
 	passRequestCluster    = "out/sort/pass"     // passCluster for requests
 
-	// These headers keep the client's values while Envoy works with its own.
-	clientUpgradeHeader = "x-ztmesh-upgrade"
-	clientSchemeHeader  = "x-ztmesh-scheme"
+	// clientSchemeHeader keeps the client's X-Forwarded-Proto while Envoy works with its own.
+	clientSchemeHeader = "x-ztmesh-scheme"
 
 	dialedAddressKey = "zt.sort.dialed"
 	bareHostKey      = "zt.sort.host" // the Host without its port

@@ -226,6 +226,9 @@ func ReadLogged(e *accesslogdatav3.HTTPAccessLogEntry) Logged {
 		Outbound: common.GetDownstreamLocalAddress().GetSocketAddress().GetPortValue() == EgressPort,
 		Always:   status == "401" || grpcStatus == "16" || common.GetResponseFlags().GetUpstreamOverflow(),
 	}
+	if original := tag(clientUpgradeTag); original != "" && out.Upgrade != "" {
+		out.Upgrade = readUpgrade(original)
+	}
 	if chain := tag(chainTag); chain != "" { // connections that were opened before the listener logged this tag do not have the tag
 		out.Outbound = !strings.HasPrefix(chain, InboundListener(""))
 		out.Tunnel = !out.Outbound && strings.HasSuffix(strings.TrimPrefix(chain, InboundListener("")), tunnelChainSuffix)

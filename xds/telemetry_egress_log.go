@@ -38,6 +38,13 @@ const (
 	classifiedProtocolKey = "zt.egress.protocol" // DialedTLS, DialedHTTP or DialedTCP; default: derived from the entry
 )
 
+const (
+	// classifiedChain names the filter chain that passes or refuses the intercepted requests that match no external service.
+	classifiedChain = "requests"
+	// clientUpgradeHeader keeps the client's Upgrade header while that chain works with its own.
+	clientUpgradeHeader = "x-ztmesh-upgrade"
+)
+
 // The verdicts about calls that leave the mesh. They do not name a Grant or Block, so that listeners do not depend on
 // those names. The servers look the names up.
 const (
@@ -73,6 +80,8 @@ const (
 	protocolTag = "protocol"
 	sniTag      = "sni"
 	versionTag  = "version" // of HTTP
+
+	clientUpgradeTag = "client-upgrade" // the Upgrade header before the classifier has replaced it
 )
 
 // logClassifiedConnections makes a TCP proxy report the connections with VerdictGrant or VerdictPassed when they start
@@ -104,11 +113,14 @@ func (b *builder) deniedConnectionsLog() *accesslogv3.AccessLog {
 // decision log, because they have a decision ID.
 func (b *builder) logClassifiedRequests(hcm *hcmv3.HttpConnectionManager) {
 	plain, tags := b.decisionLog(), []*tracingv3.CustomTag{customTag(authorityTag, "%REQ(:AUTHORITY)%"), customTag(methodTag, "%REQ(:METHOD)%")}
+	denied := classifiedTags()
 	if b.reportsSenders() {
-		tags = append(tags, customTag(upgradeTag, "%REQ(UPGRADE)%"), customTag(versionTag, "%PROTOCOL%"))
+		version := customTag(versionTag, "%PROTOCOL%")
+		tags = append(tags, customTag(upgradeTag, "%REQ(UPGRADE)%"), version)
+		denied = append(denied, customTag(clientUpgradeTag, "%REQ("+clientUpgradeHeader+")%"), version)
 	}
 	hcm.AccessLog = append(slices.DeleteFunc(hcm.AccessLog, func(l *accesslogv3.AccessLog) bool { return proto.Equal(l, plain) }),
-		b.decisionLog(classifiedTags()...), b.egressLog(b.hasVerdict(true), tags...))
+		b.decisionLog(denied...), b.egressLog(b.hasVerdict(true), tags...))
 	if b.reportsSenders() {
 		offerLongRequests(hcm)
 		hcm.AccessLog = append(hcm.AccessLog, b.egressLog(longRequest(b.hasVerdict(true)), tags...))
@@ -165,6 +177,9 @@ type Outgoing struct {
 	HTTP2      bool   // only for DialedHTTP
 	Unresolved bool   // the application has sent Host to an address that it had not resolved from that name
 	Ended      bool   // the entry only tells who has sent first on a connection that has been counted already
+
+	OtherHost    bool // the request has named another server than the dialed one, which the other fields describe
+	ChosenSource bool // the application has chosen another source address than the host's routes select
 }
 
 // Forwarded reports whether the proxy allowed the calls.
@@ -172,8 +187,10 @@ func (o Outgoing) Forwarded() bool { return o.Verdict == VerdictGrant || o.Verdi
 
 // Only the agent sets these tags.
 const (
-	stillOpenTag  = "open"
-	unresolvedTag = "unresolved"
+	stillOpenTag    = "open"
+	unresolvedTag   = "unresolved"
+	otherHostTag    = "other-host"
+	chosenSourceTag = "chosen-source"
 )
 
 // ReadOutgoing returns the calls that an entry from Envoy or from Outgoing.Entry describes, and their number. The
@@ -190,10 +207,13 @@ func ReadOutgoing(common *accesslogdatav3.AccessLogCommon) (o Outgoing, count ui
 		dialed = ParseDialed("[" + local.GetAddress() + "]:" + strconv.FormatUint(uint64(local.GetPortValue()), 10))
 	}
 	authority, passed := tag(authorityTag), tag(verdictTag) == VerdictPassed
-	if passed && tag(methodTag) == "CONNECT" { // the server is a proxy, and the authority is a destination behind it
+	unmatched := passed || tag(verdictTag) == VerdictRefused && strings.HasSuffix(tag(chainTag), "/"+classifiedChain)
+	otherHost := unmatched && authority != "" && namesOtherServer(tag(methodTag), ParseDialed(authority), dialed)
+	if otherHost { // the dialed server is probably a proxy, and the authority is a destination behind it
 		authority = ""
 	}
 	o = ParseDialed(cmp.Or(tag(hostTag), tag(sniTag), authority))
+	o.OtherHost, o.ChosenSource = otherHost || tag(otherHostTag) != "", tag(chosenSourceTag) != ""
 	if !o.Address.IsValid() || passed && dialed.Address.IsValid() {
 		o.Address = dialed.Address
 	}
@@ -220,6 +240,13 @@ func ReadOutgoing(common *accesslogdatav3.AccessLogCommon) (o Outgoing, count ui
 		n = 1
 	}
 	return o, uint32(n)
+}
+
+// namesOtherServer reports whether a request is evidently not meant for the dialed server itself. Envoy turns an absolute
+// URL into an authority and a path, so only the agent can tell more, from the application's lookups.
+func namesOtherServer(method string, named, dialed Outgoing) bool {
+	return method == "CONNECT" || dialed.Address.IsValid() &&
+		(named.Port != 0 && named.Port != dialed.Port || named.Address.IsValid() && named.Address != dialed.Address)
 }
 
 // readUpgrade converts an Upgrade header to an Outgoing.Upgrade. It omits the upgrades that a server may ignore without
@@ -285,6 +312,12 @@ func (o Outgoing) Entry(count uint32) *accesslogdatav3.TCPAccessLogEntry {
 	}
 	if o.Unresolved {
 		tags[unresolvedTag] = "true"
+	}
+	if o.OtherHost {
+		tags[otherHostTag] = "true"
+	}
+	if o.ChosenSource {
+		tags[chosenSourceTag] = "true"
 	}
 	if o.SentFirst+o.Upgrade != "" {
 		tags[sentFirstTag], tags[upgradeTag] = o.SentFirst, o.Upgrade

@@ -121,7 +121,7 @@ func newDenials() *denials {
 func (c *denials) add(workload string, d Denial, count uint32, now time.Time) {
 	d = d.bounded()
 	path, sentFirst := d.Path, d.Dialed.SentFirst
-	d.Path, d.Dialed.SentFirst, d.Dialed.HTTP2, d.Dialed.Unresolved = withoutIDs(path), "", false, false
+	d.Path, d.Dialed = withoutIDs(path), d.Dialed.Bare()
 	k := denialKey{workload, d}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -138,7 +138,7 @@ func (c *denials) add(workload string, d Denial, count uint32, now time.Time) {
 		c.perWorkload[workload]++
 		c.usage.add(workload, 1)
 	}
-	n.count = max(1, n.count+uint64(count))
+	n.count += uint64(count)
 	n.severalPaths = n.severalPaths || n.path != path
 	n.last, n.path, n.sentFirst = now, path, cmp.Or(sentFirst, n.sentFirst)
 }
@@ -201,7 +201,7 @@ func (c *denials) list(since time.Time) (out []*ztv1.Denial, dropped uint64) {
 		k.Dialed.SentFirst = n.sentFirst
 		d := &ztv1.Denial{
 			Service: k.Service, Port: k.Port, Host: k.Host, Caller: k.Caller, Method: k.Method, Path: n.path,
-			Reason: k.Reason, Detail: k.Detail, Count: n.count,
+			Reason: k.Reason, Detail: k.Detail, Count: max(1, n.count), // a report about an open connection adds nothing
 			First: timestamppb.New(n.first), Last: timestamppb.New(n.last), LastPath: n.path,
 			Dialed: k.Dialed.Proto(), Passed: k.Reason == policy.ReasonPassed,
 		}

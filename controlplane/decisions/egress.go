@@ -70,7 +70,10 @@ func (r *Receiver) index() *policy.Index {
 // dialOf returns the destination of a call, or the zero Dial if the report lacks it. The result has the address
 // instead of the name if only the address can be added to the spec.
 func dialOf(o xds.Outgoing) policy.Dial {
-	d := policy.Dial{Host: o.Host, Port: uint32(o.Port), Protocol: o.Protocol, SentFirst: o.SentFirst, HTTP2: o.HTTP2, Unresolved: o.Unresolved}
+	d := policy.Dial{
+		Host: o.Host, Port: uint32(o.Port), Protocol: o.Protocol,
+		SentFirst: o.SentFirst, HTTP2: o.HTTP2, Unresolved: o.Unresolved, ChosenSource: o.ChosenSource, OtherHost: o.OtherHost,
+	}
 	if o.Host == "" || o.Protocol == policy.UDP || o.Address.IsValid() && spec.Reserved(o.Address) && !o.Address.IsLoopback() && o.Service == "" {
 		d.Host, d.Address = "", o.Address
 	}
@@ -117,10 +120,22 @@ func egressReason(ix *policy.Index, caller, service spec.Ref, verdict string, no
 	return verdict, policy.ConnectionHint(verdict) != ""
 }
 
+// refusedBeside reports whether the proxy has refused a request although its Host belongs to the given external service.
+// The request then went to another port, and is not a call to that service.
+func (r *Receiver) refusedBeside(service, reason string) bool {
+	ix := r.index()
+	if ix == nil || reason != xds.VerdictRefused {
+		return false
+	}
+	ref, _ := spec.ParseRef(service, "") // an invalid name matches no service
+	_, external := ix.External(ref)
+	return external
+}
+
 // dialOfRequest returns the destination of a denied outbound request, or the zero Dial if the request was meant for the
 // mesh.
 func (r *Receiver) dialOfRequest(who Reporter, e *accesslogv3.HTTPAccessLogEntry) policy.Dial {
-	if o, count := xds.ReadOutgoing(e.GetCommonProperties()); count > 0 && xds.LoggedMethod(e) != "CONNECT" {
+	if o, count := xds.ReadOutgoing(e.GetCommonProperties()); count > 0 && (o.OtherHost || xds.LoggedMethod(e) != "CONNECT") {
 		return dialOf(o)
 	}
 	ix, o := r.index(), xds.ParseDialed(e.GetRequest().GetAuthority())

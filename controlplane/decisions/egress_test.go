@@ -108,6 +108,33 @@ func TestOutgoing(t *testing.T) {
 	}
 }
 
+// TestOpenConnectionCountsOnce checks a report about an open connection that arrives before the report about its start.
+func TestOpenConnectionCountsOnce(t *testing.T) {
+	started := xds.Outgoing{Verdict: xds.VerdictPassed, Host: "a.example", Port: 22, Protocol: xds.DialedTCP}
+	greeted := started
+	greeted.StillOpen, greeted.SentFirst = true, xds.SentByServer
+	for _, entries := range [][]*accesslogv3.TCPAccessLogEntry{{greeted.Entry(1)}, {greeted.Entry(1), started.Entry(1)}} {
+		r, _ := reportEgress(t, entries...)
+		if passed := r.Passed(when); len(passed) != 1 || passed[0].Count != 1 {
+			t.Errorf("after %d reports: got %v, want one call", len(entries), passed)
+		}
+	}
+}
+
+// TestRefusedAtOtherPort checks that a refused request is not attributed to the service for another port of its host.
+func TestRefusedAtOtherPort(t *testing.T) {
+	e := deniedAtProxyPort("GET", "pay.example:8443")
+	for tag, value := range map[string]string{
+		"verdict": xds.VerdictRefused, "address": "192.0.2.1:8443", "chain": "out/sort/brief/requests", "status": "403 -", "details": "direct_response",
+	} {
+		e.CommonProperties.CustomTags[tag] = value
+	}
+	_, records := reportEgress(t, e)
+	if len(records) != 1 || records[0].Service != "" || policy.DialOf(records[0].Dialed).String() != "pay.example:8443" {
+		t.Errorf("got %v, want a call to pay.example:8443 without a service", records)
+	}
+}
+
 // TestOutgoingScan checks that a scan fills neither the records nor the list of denials.
 func TestOutgoingScan(t *testing.T) {
 	entries := []*accesslogv3.TCPAccessLogEntry{deniedAtProxyPort("GET", "orders.shop.mesh"), tlsTo(xds.VerdictRefused, "", "before.example")}

@@ -201,7 +201,7 @@ func (r *Receiver) recordDenial(who Reporter, e *accesslogv3.HTTPAccessLogEntry,
 	}
 	var ok bool
 	d.Service, d.Port, ok = r.cfg.ServiceFor(who.Workload, called.port, called.authority)
-	if reason == xds.ActionNotAccepted {
+	if reason == xds.ActionNotAccepted || r.refusedBeside(d.Service, reason) {
 		d.Service, d.Port = "", "" // see outboundService
 	}
 	if called.port == xds.EgressPort && d.Service != who.Workload {

@@ -94,6 +94,9 @@ func (r *Receiver) keepForwarded(who Reporter, e *accesslogv3.HTTPAccessLogEntry
 		p.Service, p.Port = forwarded, xds.ExternalPort
 	case logged.Outbound:
 		service, port, external := r.outboundService(p, e)
+		if r.refusedBeside(service, p.Reason) {
+			service, port = "", ""
+		}
 		ok = external || !p.Allowed
 		if p.byCaller(service, port); !p.Allowed {
 			p.Dialed = r.dialOfRequest(who, e).Proto()

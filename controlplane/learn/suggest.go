@@ -46,7 +46,8 @@ type Change struct {
 	// need. The Notes then describe the first document, and Grants may be empty.
 	Documents   []*spec.Document
 	Destination string
-	// Warnings names the calls to a Destination that may still fail, and the risks of allowing them.
+	// Warnings names the calls to a Destination that may still fail, and the risks of allowing them. Several changes
+	// may share a warning.
 	Warnings []string
 }
 

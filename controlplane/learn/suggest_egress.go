@@ -80,6 +80,10 @@ type destinations struct {
 	existing map[spec.Ref][]use // the calls that need a grant for an existing service
 	accepts  map[spec.Ref][]string
 	udp      map[spec.Ref][]string
+
+	reused   map[spec.Ref][]use    // the calls to the current server that an existing service will admit, by service
+	warnings map[spec.Ref][]string // the warnings about such calls, by service
+	unread   []string              // the destinations of HTTP services whose requests the proxy has not read
 }
 
 // destinationChanges returns the changes for the calls that addDestination has recorded, and the destinations that get
@@ -91,6 +95,7 @@ func (l *Learner) destinationChanges(grants namer, now time.Time) ([]Change, []S
 	x := &destinations{
 		Learner: l, now: now, grants: grants, others: namer{},
 		existing: map[spec.Ref][]use{}, accepts: map[spec.Ref][]string{}, udp: map[spec.Ref][]string{},
+		reused: map[spec.Ref][]use{}, warnings: map[spec.Ref][]string{},
 	}
 	for _, d := range l.judge.docs {
 		x.others[d.Ref()] = x.others[d.Ref()] || d.GetGrant() == nil
@@ -98,12 +103,21 @@ func (l *Learner) destinationChanges(grants namer, now time.Time) ([]Change, []S
 	for _, s := range slices.SortedFunc(maps.Keys(l.servers), func(a, b server) int {
 		return cmp.Or(cmp.Compare(a.namespace, b.namespace), cmp.Compare(a.host, b.host), a.address.Compare(b.address))
 	}) {
-		x.declare(s, slices.DeleteFunc(slices.SortedFunc(maps.Keys(l.servers[s]), compareUses), func(u use) bool { return !x.needsService(s, u) }))
+		all := slices.SortedFunc(maps.Keys(l.servers[s]), compareUses)
+		x.declare(s, slices.DeleteFunc(slices.Clone(all), func(u use) bool { return !x.needsService(s, u, all) }))
+		for service, uses := range x.reused {
+			e, _ := l.judge.ix.External(service)
+			x.warnings[service] = append(x.warnings[service], x.warningsFor(s, kindOfExisting(e), uses)...)
+		}
+		clear(x.reused)
 	}
 	for _, service := range slices.SortedFunc(maps.Keys(x.existing), spec.Ref.Compare) {
-		x.changes = append(x.changes, Change{Grants: x.grantsFor(service, x.existing[service], l.judge.protocol(service, "") == policy.TCP)})
+		e, _ := l.judge.ix.External(service)
+		kind := kindOfExisting(e)
+		x.changes = append(x.changes, Change{Grants: x.grantsFor(service, withWebSockets(kind, x.existing[service]), forwardsBytes(kind)), Warnings: x.warnings[service]})
 	}
 	x.editWorkloads()
+	x.warnOfUnread()
 	return x.changes, x.skipped
 }
 
@@ -111,8 +125,9 @@ func compareUses(a, b use) int {
 	return cmp.Or(cmp.Compare(a.port, b.port), a.caller.Compare(b.caller), cmp.Compare(a.protocol, b.protocol), cmp.Compare(a.method, b.method))
 }
 
-// needsService reports whether calls need a new Service. If they do not, it records what they need instead.
-func (x *destinations) needsService(s server, u use) bool {
+// needsService reports whether calls need a new Service. If they do not, it records what they need instead. The last
+// parameter holds all calls to the server.
+func (x *destinations) needsService(s server, u use, all []use) bool {
 	ix, d := x.judge.ix, s.dial(u)
 	service, exists := ix.ExternalDialed(u.caller, d)
 	switch why, owner := ix.WhyNotDeclarable(u.caller, d), x.excluded[netip.AddrPortFrom(d.Address, uint16(d.Port))]; {
@@ -120,6 +135,9 @@ func (x *destinations) needsService(s server, u use) bool {
 		x.skip(d, fmt.Sprintf("a Grant cannot list the method %.32q", u.method))
 	case strings.Contains(d.Host, "*"):
 		x.skip(d, "a Service would read the name as a wildcard")
+	case u.method != "" && why == "" && neverResolved(u, all):
+		x.skip(d, fmt.Sprintf("%s sent requests for this host to an address that it had not resolved from the name, and that may belong to a forward proxy, "+
+			"whose Grant would open every host; if the application does call this host, write the Service and the Grant yourself", u.caller))
 	case exists:
 		x.useExisting(service, d, u)
 	case why != "":
@@ -140,17 +158,18 @@ func (x *destinations) useExisting(service spec.Ref, d policy.Dial, u use) {
 	ix := x.judge.ix
 	e, _ := ix.External(service)
 	granted := slices.ContainsFunc(ix.Externals(u.caller), func(e policy.External) bool { return e.Service == service })
-	hints := strings.Join(ix.RemedyDial(u.caller, d, policy.Request{Method: u.method, Time: x.now}), "; ")
+	hints := strings.Join(ix.RemedyDial(u.caller, d, policy.Request{Method: u.method, Upgrade: u.upgrade, Time: x.now}), "; ")
 	switch {
 	case misfit(e, u) != "":
 		x.skip(d, misfit(e, u))
 	case ix.Unaccepted(u.caller, service):
 		x.accepts[u.caller] = append(x.accepts[u.caller], service.String())
+		x.reused[service] = append(x.reused[service], u)
 	case granted && !ix.RoutesByAddress() && ix.PassesDial(u.caller, service): // nothing is missing
 	case granted, cmp.Or(x.options.Namespace, service.Namespace) != service.Namespace:
 		x.skip(d, hints)
 	default:
-		x.existing[service] = append(x.existing[service], u)
+		x.existing[service], x.reused[service] = append(x.existing[service], u), append(x.reused[service], u)
 	}
 }
 
@@ -195,7 +214,7 @@ func (x *destinations) declare(s server, uses []use) {
 		ref := spec.Ref{Namespace: s.namespace, Name: x.others.free(s.namespace, name)}
 		c := x.service(ref, s, g.kind, g.ports)
 		c.Grants = x.grantsFor(ref, withWebSockets(g.kind, g.uses), forwardsBytes(g.kind))
-		c.Warnings = append(c.Warnings, warningsFor(s, g.kind, g.uses)...)
+		c.Warnings = append(c.Warnings, x.warningsFor(s, g.kind, g.uses)...)
 		x.changes = append(x.changes, c)
 	}
 }
@@ -317,6 +336,10 @@ func (x *destinations) editWorkloads() {
 		c := Change{Documents: []*spec.Document{d}}
 		if w.AcceptExternal = append(w.AcceptExternal, accepts...); len(accepts) > 0 {
 			c.Destination = accepts[0]
+			for _, name := range accepts {
+				service, _ := spec.ParseRef(name, "") // the name comes from a Ref
+				c.Warnings = append(c.Warnings, x.warnings[service]...)
+			}
 			c.Notes = append(c.Notes, "acceptExternal gains "+strings.Join(accepts, ", ")+
 				". Accept a service only if you trust its namespace, which then decides where these calls go.")
 		}
@@ -363,7 +386,9 @@ type dialKey struct {
 
 // evaluateDial returns the outcome for a call to a destination outside the mesh.
 func (j *Judge) evaluateDial(r traffic.Request) outcome {
-	r = j.located(r)
+	if r = j.located(r); r.Dialed.OtherHost && !r.TCP { // only the Host selects an HTTP service
+		r.Service = spec.Ref{}
+	}
 	caller, _ := j.ix.WorkloadOf(r.Caller)
 	switch {
 	case !r.Explicit && j.ix.PassesDial(caller, r.Service), r.Dialed.Protocol == policy.UDP && j.allowsUDP(caller, r.Dialed):
@@ -381,7 +406,9 @@ func (j *Judge) evaluateDial(r traffic.Request) outcome {
 	r.Path, r.Method = "/", cmp.Or(r.Method, "GET")
 	o := j.evaluateAt(r.Service, &r)
 	granted := slices.ContainsFunc(j.ix.Externals(caller), func(e policy.External) bool {
-		return e.Service == r.Service && slices.ContainsFunc(e.Rules, func(rule policy.Rule) bool { return rule.Methods == nil || slices.Contains(rule.Methods, r.Method) })
+		return e.Service == r.Service && slices.ContainsFunc(e.Rules, func(rule policy.Rule) bool {
+			return (rule.Methods == nil || slices.Contains(rule.Methods, r.Method)) && (rule.Upgrades == nil && r.Upgrade == "" || slices.Contains(rule.Upgrades, r.Upgrade))
+		})
 	})
 	if granted && !strings.HasPrefix(o.reason, "block:") && !slices.ContainsFunc(o.matches, func(m match) bool { return m.rule.Paths == nil }) {
 		o.ways, o.matches = ways{{{about: "its path"}}}, nil

@@ -2,10 +2,12 @@ package learn
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/traffic"
 	"github.com/ztmesh/ztmesh/internal/net/wellknown"
 )
@@ -30,6 +32,8 @@ const webSocket = "websocket"
 type traits struct {
 	sentFirst, upgrade string
 	http2, unresolved  bool // see policy.Dial
+	chosenSource       bool
+	otherHost          bool
 	reached            bool // the call has reached the server unchanged
 	direct             bool // no proxy has seen the call, so its protocol is a guess
 }
@@ -37,7 +41,8 @@ type traits struct {
 func traitsOf(r traffic.Request) traits {
 	t := traits{
 		sentFirst: r.Dialed.SentFirst, http2: r.Dialed.HTTP2, unresolved: r.Dialed.Unresolved,
-		reached: r.Verdict != traffic.Denied && !r.Explicit, direct: r.Direct,
+		chosenSource: r.Dialed.ChosenSource, otherHost: r.Dialed.OtherHost,
+		reached: r.Verdict != traffic.Denied && !r.Explicit && (r.Direct || r.Grant == spec.Ref{}), direct: r.Direct,
 	}
 	if r.Dialed.Protocol == policy.HTTP {
 		t.upgrade = r.Upgrade
@@ -47,6 +52,11 @@ func traitsOf(r traffic.Request) traits {
 
 // unparsed reports whether the calls are plain HTTP whose requests the proxy has not read.
 func (u use) unparsed() bool { return u.protocol == policy.HTTP && u.method == "" }
+
+// onlyAsBytes reports whether the calls are requests that an HTTP service does not forward.
+func (u use) onlyAsBytes() bool {
+	return u.method == "CONNECT" || u.otherHost || u.upgrade != "" && u.upgrade != webSocket
+}
 
 // stalls reports whether the calls would hang while the proxy waits for the client's first bytes.
 func (u use) stalls() bool {
@@ -72,7 +82,7 @@ func kindOf(s server, uses []use) string {
 	case tls:
 		return ownTLS
 	case s.host == "", has(func(u use) bool {
-		return u.method == "CONNECT" || u.upgrade != "" && (u.upgrade != webSocket || http2) || u.http2 != http2 ||
+		return u.onlyAsBytes() || u.upgrade != "" && http2 || u.http2 != http2 ||
 			u.unparsed() && (likelyProxy(s, port) || port == alternateHTTPPort)
 	}):
 		return plainTCP
@@ -112,7 +122,21 @@ const alternateHTTPPort = 8080
 func likelyProxy(s server, port uint32) bool {
 	label, _, _ := strings.Cut(s.host, ".")
 	return slices.Contains([]uint32{1080, 3128, 3129, 8118}, port) || strings.Contains(label, "squid") ||
-		strings.Contains(label, "proxy") && port != 80 && port != 443 // package registries are called proxies too
+		strings.Contains(label, "proxy") && port != 443 && (port != 80 || !packageRegistry.MatchString(s.host))
+}
+
+// packageRegistry matches the names of package registries, which are often called proxies too.
+var packageRegistry = regexp.MustCompile(`golang|goproxy|npm|pypi|maven|nuget|registry`)
+
+// kindOfExisting returns a kind that treats the same calls as an existing service does.
+func kindOfExisting(e *policy.External) string {
+	switch e.Protocol {
+	case policy.TCP:
+		return anyBytes
+	case policy.HTTP:
+		return plainHTTP
+	}
+	return plainHTTP2
 }
 
 // withWebSockets adds a WebSocket to each call of an HTTP service whose requests were not read, because any of those
@@ -127,46 +151,18 @@ func withWebSockets(kind string, uses []use) []use {
 	return out
 }
 
-// warningsFor returns the warnings about the calls to a new service, which are sorted by port.
-func warningsFor(s server, kind string, uses []use) (out []string) {
-	const alternative = "remove the proxy setting from the application and record its real destinations; " +
-		"if the calls must leave through that proxy, set forwardProxy in the Mesh"
-	for _, first := range slices.CompactFunc(slices.Clone(uses), func(a, b use) bool { return a.port == b.port }) {
-		all := func(f func(use) bool) bool {
-			return !slices.ContainsFunc(uses, func(u use) bool { return u.port == first.port && !f(u) })
-		}
-		warn := func(format string, args ...any) {
-			out = append(out, s.dial(first).String()+" "+fmt.Sprintf(format, args...))
-		}
-		switch {
-		case !all(func(u use) bool { return u.method != "CONNECT" }):
-			warn("is a forward proxy, so its Grant opens every host that the proxy can reach; %s", alternative)
-		case likelyProxy(s, first.port):
-			warn("looks like a forward proxy, so its Grant opens every host that the proxy can reach; %s", alternative)
-		case forwardsBytes(kind) && !wellknown.LateTLS(first.port) && !all(func(u use) bool {
-			return u.sentFirst == policy.SentByServer || u.protocol == policy.TLS || u.method != "" || u.http2
-		}):
-			warn("gets a TCP Service, whose contents are not checked; if the server is a forward proxy, the Grant opens every host that it can reach")
-		}
-		switch {
-		case s.host == "":
-		case !forwardsBytes(kind) && all(func(u use) bool { return u.direct }):
-			warn("is presumed to use %s, because its connections bypass the proxy; if it does not, reopen them and run suggest again", strings.ToUpper(first.protocol))
-		case all(func(u use) bool { return u.unresolved }):
-			warn("was called at an address that no DNS response had returned for that name; the proxy connects to the name, " +
-				"so the calls fail unless the name resolves to the same server")
-		}
-	}
-	return out
-}
-
 // misfit explains why an existing service would break recorded calls even with a grant, or returns "".
 func misfit(e *policy.External, u use) string {
 	switch tcp := e.Protocol == policy.TCP; {
 	case u.protocol != policy.HTTP && !tcp && !e.Passthrough:
 		return fmt.Sprintf("%s accepts only plain HTTP requests; call it with http://, or set tls.passthrough in the Service", e.Service)
-	case !tcp && (u.sentFirst != "" && u.sentFirst != policy.SentByClient || u.method == "CONNECT" || u.upgrade != "" && u.upgrade != webSocket):
+	case !tcp && (u.sentFirst != "" && u.sentFirst != policy.SentByClient || u.onlyAsBytes()):
 		return fmt.Sprintf("%s accepts only HTTP and TLS, which these calls do not fit; set \"protocol: tcp\" and \"serverFirst: true\" in the Service", e.Service)
+	case u.http2 && e.Protocol == policy.HTTP:
+		return fmt.Sprintf("%s uses HTTP/1.1, but the application uses HTTP/2; set \"protocol: http2\" in the Service", e.Service)
+	case u.reached && u.protocol != policy.TLS && !e.Plaintext && (tcp && !e.Passthrough || !tcp && u.port != 80):
+		return fmt.Sprintf("%s adds TLS, but these calls went to the same port without it; unless the server accepts both, "+
+			"set \"protocol: tcp\" and tls.passthrough in the Service", e.Service)
 	case tcp && u.protocol == policy.TLS && !e.Passthrough && !e.Plaintext:
 		return fmt.Sprintf("%s adds TLS, but the application uses TLS itself; set tls.passthrough in the Service", e.Service)
 	case tcp && u.stalls() && e.Passthrough && e.Hosts != nil && !e.ServerFirst && !wellknown.ServerFirst(u.port) && !e.PortRanges.Contains(u.port):

@@ -230,3 +230,59 @@ func TestUncertainDestinations(t *testing.T) {
 		}
 	}
 }
+
+// TestRecordedDetails checks the suggestions that depend on the details of passed calls, for new and existing Services.
+func TestRecordedDetails(t *testing.T) {
+	const until = "until: 2099-01-01T00:00:00Z, owner: shop, reason: test, finding: plaintext-egress"
+	j := outbound(t, passing,
+		"Service shop/squid {external: {hosts: [squid.example], port: 3128, protocol: tcp, tls: {passthrough: true}}}",
+		"Service shop/ledger {external: {hosts: [db.example], port: 7000, protocol: tcp}}",
+		"Service shop/old {external: {hosts: [old.example], port: 80, tls: {disabled: true}}}", "Exception shop/old {subject: old, "+until+"}",
+		"Service shop/chat {external: {hosts: [chat.example], port: 80, tls: {disabled: true}}}", "Exception shop/chat {subject: chat, "+until+"}",
+		"Grant shop/plain {from: {workloads: [app]}, to: {services: [chat]}}",
+		"Grant shop/sockets {from: {workloads: [cron]}, to: {services: [chat], upgrades: [websocket]}}")
+	type edit = func(*traffic.Request)
+	unresolved := func(r *traffic.Request) { r.Dialed.Unresolved = strings.HasSuffix(r.Caller, "/app") }
+	otherHost := func(r *traffic.Request) { r.Dialed.OtherHost = true }
+	for _, tt := range []struct {
+		calls        string
+		edit         edit
+		want, absent string
+	}{
+		{"app http a.example:80,app http b.example:8443", nil, "did not read the requests to a.example:80, b.example:8443;", ""},
+		{"app http a.example:80 GET", nil, "a-example", "did not read"},
+		{"app http proxy.corp.example:80", nil, "looks like a forward proxy", "did not read"},
+		{"app http proxy.golang.org:80", nil, "did not read", "looks like"},
+		{"app http gw.example:80 GET", otherHost, "protocol: tcp", ""},
+		{"app http chat.example:80 GET", otherHost, "which these calls do not fit", ""},
+		{"app http far.example:80 GET", unresolved, "may belong to a forward proxy", "hosts:"},
+		{"app tls a.example:443,cron tls a.example:443", unresolved, "called by shop/app at an address", ""},
+		{"app tls a.example:443", func(r *traffic.Request) { r.Dialed.ChosenSource = true }, "a.example:443 was called by shop/app from a source address", ""},
+		{"app tcp squid.example:3128", nil, "squid.example:3128 looks like a forward proxy", ""},
+		{"app http old.example:80", nil, "upgrades: [websocket]", ""},
+		{"app http old.example:80 GET", func(r *traffic.Request) { r.Dialed.HTTP2 = true }, `set "protocol: http2"`, "workloads:"},
+		{"app tcp db.example:7000", nil, "shop/ledger adds TLS", "workloads:"},
+		{"app http chat.example:80 GET", func(r *traffic.Request) { r.Upgrade = "websocket" }, "chat.example:80", "current spec allows"},
+		{"cron http chat.example:80 GET", nil, "chat.example:80", "current spec allows"},
+	} {
+		l := learn.NewLearner(j, learn.Options{Destinations: true, Passed: true})
+		for call := range strings.SplitSeq(tt.calls, ",") {
+			r := dialed(call, traffic.Allowed)
+			if tt.edit != nil {
+				tt.edit(&r)
+			}
+			l.Add(r)
+		}
+		s := l.SuggestDestinations(now)
+		got := fmt.Sprint(s.Skipped)
+		for _, c := range s.Changes {
+			for _, d := range slices.Concat(c.Documents, c.Grants) {
+				got += " " + brief(d)
+			}
+			got += fmt.Sprint(c.Warnings)
+		}
+		if !strings.Contains(got, tt.want) || tt.absent != "" && strings.Contains(got, tt.absent) {
+			t.Errorf("%s: got %s, want %q without %q", tt.calls, got, tt.want, tt.absent)
+		}
+	}
+}

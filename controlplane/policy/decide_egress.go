@@ -232,8 +232,8 @@ type Dial struct {
 	Protocol string // what the application sent: TLS, HTTP, UDP, or TCP for anything else
 
 	// These fields describe a recorded call, and do not affect decisions. See ztv1.DialedDestination.
-	SentFirst         string
-	HTTP2, Unresolved bool
+	SentFirst                                  string
+	HTTP2, Unresolved, ChosenSource, OtherHost bool
 }
 
 // The values of Dial.SentFirst. It is empty if the sender is unknown.
@@ -248,7 +248,7 @@ func DialOf(d *ztv1.DialedDestination) Dial {
 	address, _ := netip.ParseAddr(d.GetAddress()) // zero if the destination has a name
 	return Dial{
 		Host: d.GetHost(), Address: address, Port: d.GetPort(), Protocol: d.GetProtocol(),
-		SentFirst: d.GetSentFirst(), HTTP2: d.GetHttp2(), Unresolved: d.GetUnresolved(),
+		SentFirst: d.GetSentFirst(), HTTP2: d.GetHttp2(), Unresolved: d.GetUnresolved(), ChosenSource: d.GetChosenSource(), OtherHost: d.GetOtherHost(),
 	}
 }
 
@@ -257,11 +257,19 @@ func (d Dial) Proto() *ztv1.DialedDestination {
 	if d == (Dial{}) {
 		return nil
 	}
-	out := &ztv1.DialedDestination{Host: d.Host, Port: d.Port, Protocol: d.Protocol, SentFirst: d.SentFirst, Http2: d.HTTP2, Unresolved: d.Unresolved}
+	out := &ztv1.DialedDestination{
+		Host: d.Host, Port: d.Port, Protocol: d.Protocol,
+		SentFirst: d.SentFirst, Http2: d.HTTP2, Unresolved: d.Unresolved, ChosenSource: d.ChosenSource, OtherHost: d.OtherHost,
+	}
 	if d.Address.IsValid() {
 		out.Address = d.Address.String()
 	}
 	return out
+}
+
+// Bare returns the destination without the fields that describe a recorded call.
+func (d Dial) Bare() Dial {
+	return Dial{Host: d.Host, Address: d.Address, Port: d.Port, Protocol: d.Protocol}
 }
 
 // Server returns the destination's name, or its address if it has no name.
@@ -325,7 +333,7 @@ func (ix *Index) PassesDial(caller, service spec.Ref) bool {
 }
 
 // DecideDial evaluates an intercepted TCP call to a destination outside the mesh, and returns the service that the call
-// selects. The request supplies the time, and the method and path of a plain HTTP call.
+// selects. The request supplies the time, and the method, path and upgrade of a plain HTTP call.
 func (ix *Index) DecideDial(caller spec.Ref, d Dial, r Request) (spec.Ref, Decision) {
 	service, _ := ix.ExternalDialed(caller, d)
 	if ix.PassesDial(caller, service) {
@@ -345,7 +353,7 @@ func (ix *Index) decideSelected(caller, service spec.Ref, d Dial, r Request) Dec
 	}
 	call := Request{CallerID: ID(ix.trustDomain, caller), Service: service, Port: spec.ExternalPort, Time: r.Time, TCP: true}
 	if d.Protocol == HTTP && e.Protocol != TCP || d.Protocol == TLS && ix.TerminatesTLS(caller, service) {
-		call.TCP, call.Method, call.Path = false, cmp.Or(r.Method, "GET"), cmp.Or(r.Path, "/")
+		call.TCP, call.Method, call.Path, call.Upgrade = false, cmp.Or(r.Method, "GET"), cmp.Or(r.Path, "/"), r.Upgrade
 	}
 	return ix.Decide(call)
 }

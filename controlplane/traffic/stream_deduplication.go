@@ -23,7 +23,7 @@ func (s *Streams) Count(e Entry) uint64 {
 	}
 	key := maphash.Comparable(s.seed, Request{
 		Caller: e.Caller, Source: e.Source, Service: e.Service, Port: e.Port, Host: e.Host,
-		Method: e.Method, Path: e.Path, Upgrade: e.Upgrade, Subject: e.Subject, Dialed: e.Dialed,
+		Method: e.Method, Path: e.Path, Upgrade: e.Upgrade, Subject: e.Subject, Dialed: e.Dialed.Bare(),
 	})
 	onlyOpen, known := s.counted[key]
 	if known && e.StillOpen {

@@ -12,6 +12,8 @@ func TestStreamsCountOnce(t *testing.T) {
 	open := &ztv1.DecisionRecord{Allowed: true, Method: "GET", Path: "/events", Count: 90, StillOpen: true}
 	ended := &ztv1.DecisionRecord{Allowed: true, Method: "GET", Path: "/events", Count: 2}
 	other := &ztv1.DecisionRecord{Allowed: true, Method: "GET", Path: "/", Count: 5}
+	started := &ztv1.DecisionRecord{Allowed: true, Dialed: &ztv1.DialedDestination{Host: "a.example", Port: 22, Protocol: "tcp"}}
+	greeted := &ztv1.DecisionRecord{Allowed: true, StillOpen: true, Dialed: &ztv1.DialedDestination{Host: "a.example", Port: 22, Protocol: "tcp", SentFirst: "server"}}
 	for name, c := range map[string]struct {
 		records []*ztv1.DecisionRecord
 		want    uint64
@@ -19,6 +21,7 @@ func TestStreamsCountOnce(t *testing.T) {
 		"open for hours":  {[]*ztv1.DecisionRecord{open, open, open}, 1},
 		"open, then ends": {[]*ztv1.DecisionRecord{open, open, ended, ended}, 4},
 		"in reverse":      {[]*ztv1.DecisionRecord{ended, open}, 2},
+		"gains a sender":  {[]*ztv1.DecisionRecord{started, greeted}, 1},
 		"another path":    {[]*ztv1.DecisionRecord{open, other}, 6},
 	} {
 		var streams traffic.Streams

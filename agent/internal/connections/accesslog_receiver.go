@@ -36,6 +36,8 @@ type Options struct {
 	NameOf func(netip.Addr) string
 	// Lookups, which may be nil, takes the place of NameOf for the calls that Envoy has logged.
 	Lookups Lookups
+	// ChoseSource, which may be nil, reports whether the host's routes select another source address for a destination.
+	ChoseSource func(source netip.Addr, destination netip.AddrPort) bool
 	// OnOutgoing, which may be nil, receives the calls in xds.EgressLog, each with the application's end of its connection.
 	OnOutgoing func(application netip.AddrPort, o xds.Outgoing)
 	// OnRejectedToken receives the requests whose OAuth access tokens an external server has rejected.
@@ -66,7 +68,7 @@ type Monitor struct {
 func NewMonitor(o Options) *Monitor {
 	exceptions := &exceptionReader{workload: o.Workload, resource: o.Resource, log: o.Logger, byPort: map[string]decodedMarks{}}
 	counts := newEgressCounts(o.NameOf)
-	counts.lookups = o.Lookups
+	counts.lookups, counts.choseSource = o.Lookups, o.ChoseSource
 	return &Monitor{
 		options: o, refused: newRefusedCallers(), egressOpen: newEgressTracker(o), egressCounts: counts,
 		inbound: newInboundTracker(&inboundTracker{

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/agent/intercept"
+	"github.com/ztmesh/ztmesh/agent/internal/envoyproc"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -38,7 +39,8 @@ type egressCounts struct {
 	nameOf func(netip.Addr) string // returns the name that an application resolved to the address, or ""
 	urgent chan struct{}           // signaled when a denied call or a new destination is counted
 
-	lookups Lookups // may be nil
+	lookups     Lookups                               // may be nil
+	choseSource func(netip.Addr, netip.AddrPort) bool // see Options.ChoseSource
 
 	mu       sync.Mutex // guards the following fields
 	counts   xds.OutgoingCounts
@@ -58,6 +60,10 @@ func newEgressCounts(nameOf func(netip.Addr) string) *egressCounts {
 // record counts an entry of Envoy's access log, and reports whether the entry belongs to xds.EgressLog.
 func (c *egressCounts) record(e *accesslogdatav3.TCPAccessLogEntry) bool {
 	o, count := xds.ReadOutgoing(e.GetCommonProperties())
+	if o.Verdict == xds.VerdictPassed && c.choseSource != nil {
+		source, _ := envoyproc.AddrPort(e.GetCommonProperties().GetDownstreamRemoteAddress()) // missing if a report is counted again
+		o.ChosenSource = o.ChosenSource || c.choseSource(source.Addr(), netip.AddrPortFrom(o.Address, o.Port))
+	}
 	if count > 0 {
 		c.add(c.named(o, e.GetCommonProperties().GetStartTime()), count)
 	}
@@ -111,7 +117,12 @@ func (c *egressCounts) named(o xds.Outgoing, start *timestamppb.Timestamp) xds.O
 	case o.Service != "":
 	case o.Host != "":
 		o.Unresolved = o.Unresolved || logged && o.Verdict == xds.VerdictPassed && c.lookups.Lacks(o.Host, o.Address)
-	case o.Protocol == xds.DialedTLS, o.Method != "" && o.Method != "CONNECT": // a client that sends no name has dialed the address itself
+		if logged && o.Unresolved && o.Method != "" { // the application may have dialed another name, such as its forward proxy
+			if dialed := xds.ParseDialed(c.lookups.NameAt(o.Address, start.AsTime())).Host; dialed != "" {
+				o.Host, o.Unresolved, o.OtherHost = dialed, false, true
+			}
+		}
+	case o.Protocol == xds.DialedTLS, o.Method != "" && !o.OtherHost: // a client that sends no name has dialed the address itself
 	case logged:
 		o.Host = xds.ParseDialed(c.lookups.NameAt(o.Address, start.AsTime())).Host
 	default:

@@ -4,6 +4,9 @@ package lookups
 
 import (
 	"container/list"
+	"context"
+	"errors"
+	"net"
 	"net/netip"
 	"slices"
 	"sync"
@@ -51,7 +54,11 @@ func (r *Recent) Add(name string, addresses []netip.Addr, now time.Time) {
 			old = r.order.Remove(e).(recentLookup)
 		}
 		if old.name != name {
-			old.history = append(old.history[max(0, len(old.history)-maxEarlier):], namedSince{name, now})
+			if len(old.history) > maxEarlier { // the oldest remaining name stands in for the forgotten one
+				old.history[1].since = old.history[0].since
+				old.history = old.history[1:]
+			}
+			old.history = append(old.history, namedSince{name, now})
 		}
 		r.byAddress[address] = r.order.PushBack(recentLookup{address, name, old.history})
 		if r.order.Len() > maxRecent {
@@ -84,11 +91,21 @@ func (r *Recent) NameAt(address netip.Addr, at time.Time) string {
 	return ""
 }
 
-// Lacks reports whether applications have resolved names, but have not resolved the given name to the address.
+// Lacks reports whether applications have resolved names, but neither those lookups nor /etc/hosts map the given name to
+// the address.
 func (r *Recent) Lacks(name string, address netip.Addr) bool {
 	r.mu.Lock()
-	defer r.mu.Unlock()
-	return len(r.byAddress) > 0 && !slices.ContainsFunc(r.history(address), func(n namedSince) bool { return n.name == name })
+	lacks := len(r.byAddress) > 0 && !slices.ContainsFunc(r.history(address), func(n namedSince) bool { return n.name == name })
+	r.mu.Unlock()
+	return lacks && !inHostsFile(name, address)
+}
+
+// hostsFile is a resolver that sends no queries.
+var hostsFile = net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) { return nil, errors.ErrUnsupported }}
+
+func inHostsFile(name string, address netip.Addr) bool {
+	listed, _ := hostsFile.LookupNetIP(context.Background(), "ip", name) // fails if the file lacks the name
+	return slices.ContainsFunc(listed, func(a netip.Addr) bool { return a.Unmap() == address.Unmap() })
 }
 
 // history returns the names of an address. The caller must hold r.mu.

@@ -484,7 +484,11 @@ type DialedDestination struct {
 	// Whether an "http" call used HTTP/2 without TLS (h2c).
 	Http2 bool `protobuf:"varint,6,opt,name=http2,proto3" json:"http2,omitempty"`
 	// Whether the application sent `host` to an address that no DNS response for that name had contained.
-	Unresolved    bool `protobuf:"varint,7,opt,name=unresolved,proto3" json:"unresolved,omitempty"`
+	Unresolved bool `protobuf:"varint,7,opt,name=unresolved,proto3" json:"unresolved,omitempty"`
+	// Whether the application chose another source address than the one that the routes of its host select.
+	ChosenSource bool `protobuf:"varint,8,opt,name=chosen_source,json=chosenSource,proto3" json:"chosen_source,omitempty"`
+	// Whether an "http" request named another server than the dialed one, as the requests to a forward proxy do.
+	OtherHost     bool `protobuf:"varint,9,opt,name=other_host,json=otherHost,proto3" json:"other_host,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -564,6 +568,20 @@ func (x *DialedDestination) GetHttp2() bool {
 func (x *DialedDestination) GetUnresolved() bool {
 	if x != nil {
 		return x.Unresolved
+	}
+	return false
+}
+
+func (x *DialedDestination) GetChosenSource() bool {
+	if x != nil {
+		return x.ChosenSource
+	}
+	return false
+}
+
+func (x *DialedDestination) GetOtherHost() bool {
+	if x != nil {
+		return x.OtherHost
 	}
 	return false
 }
@@ -1192,7 +1210,7 @@ const file_zt_v1alpha1_decisions_proto_rawDesc = "" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12'\n" +
 	"\x0fservice_account\x18\x03 \x01(\tR\x0eserviceAccount\x12#\n" +
 	"\rstays_outside\x18\x04 \x01(\bR\fstaysOutside\x12\x16\n" +
-	"\x06joined\x18\x05 \x01(\bR\x06joined\"\xc6\x01\n" +
+	"\x06joined\x18\x05 \x01(\bR\x06joined\"\x8a\x02\n" +
 	"\x11DialedDestination\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -1203,7 +1221,10 @@ const file_zt_v1alpha1_decisions_proto_rawDesc = "" +
 	"\x05http2\x18\x06 \x01(\bR\x05http2\x12\x1e\n" +
 	"\n" +
 	"unresolved\x18\a \x01(\bR\n" +
-	"unresolved\"A\n" +
+	"unresolved\x12#\n" +
+	"\rchosen_source\x18\b \x01(\bR\fchosenSource\x12\x1d\n" +
+	"\n" +
+	"other_host\x18\t \x01(\bR\totherHost\"A\n" +
 	"\rShadowVerdict\x12\x18\n" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xb9\x02\n" +

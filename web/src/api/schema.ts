@@ -1571,6 +1571,8 @@ export interface components {
             sentFirst?: string;
             http2?: boolean;
             unresolved?: boolean;
+            chosenSource?: boolean;
+            otherHost?: boolean;
         };
         v1alpha1Except: {
             methods?: string[];

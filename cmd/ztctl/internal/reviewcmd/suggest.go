@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -214,7 +215,11 @@ func (a runner) learnFromTraffic(ctx context.Context, s *suggested, o suggestOpt
 		s.read.Warnings = append(s.read.Warnings, seen.enrolledCallers(s.Exceptions)...)
 	}
 	for _, c := range s.Changes {
-		s.read.Warnings = append(s.read.Warnings, c.Warnings...)
+		for _, w := range c.Warnings {
+			if !slices.Contains(s.read.Warnings, w) {
+				s.read.Warnings = append(s.read.Warnings, w)
+			}
+		}
 	}
 	s.read.WarnOfSamples(s.recordedIn(seen))
 	s.read.Warnings = append(s.read.Warnings, newCallWarnings(s.NewCalls)...)

@@ -59,10 +59,10 @@ func spooledNames(r *traffic.Request) [17]*string {
 	}
 }
 
-func spooledFlags(r *traffic.Request) [12]*bool {
+func spooledFlags(r *traffic.Request) [14]*bool {
 	return [...]*bool{
 		&r.Plaintext, &r.TCP, &r.Truncated, &r.NotFound, &r.Sampled, &r.Foreign, &r.Explicit, &r.Pod.Joined, &r.Pod.StaysOutside, &r.Direct,
-		&r.Dialed.HTTP2, &r.Dialed.Unresolved,
+		&r.Dialed.HTTP2, &r.Dialed.Unresolved, &r.Dialed.ChosenSource, &r.Dialed.OtherHost,
 	}
 }
 

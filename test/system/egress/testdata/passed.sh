@@ -65,6 +65,13 @@ prints "^ECONNREFUSED$" client call db.test 5433
 for destination in other.test:443 a.cdn.test:6003 db.test:5433 10.0.0.63:8125; do await prints $destination ztctl denied; done
 prints 'udpDestinations: ."10.0.0.63:8125"' ztctl suggest -n shop
 
+step suggest warns of the calls that would lose their source address
+for destination in other.test:443 other.test:80; do
+    await prints "warning: $destination was called by shop/web from a source address[^;]*;[^;]*ip route add [A-Za-z ]* src " ztctl suggest -n shop
+done
+ztctl suggest -n shop 2>suggest.log >/dev/null
+prints '^0$' grep -c 'a.cdn.test:6003 was called by' suggest.log
+
 step keepalives
 wait $idle
 prints "second 10.0.0.1" cat idle.log
@@ -72,7 +79,7 @@ await grep -E 'does not respond.*10.0.0.62:6002' web.log
 
 step nothing passes or is probed under refuse
 apply "intercept: all, otherDestinations: refuse"
-outside nft add rule inet firewall in tcp dport 6003 counter
+outside nft add rule inet firewall in ct state new tcp dport 6003 counter # an earlier connection still sends keepalives
 prints "^(ECONNRESET)?$" client call 10.0.0.62 6003 10.0.0.2
 prints "6003 counter packets 0 " outside nft list ruleset
 

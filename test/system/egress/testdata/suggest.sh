@@ -23,9 +23,21 @@ ip -n servers route add default via 10.2.0.1
 ip route add 10.1.0.0/16 via 10.2.0.2
 ztd --dev --data-dir ztd >ztd.log 2>&1 &
 await ztctl status
-workload pass
+workload refuse
 start_agent shop/web web 10.0.0.1 --intercept 65534
 await prints " current " ztctl status
+
+step refused requests keep their HTTP version, their upgrade and their dialed server
+await prints " 403" get -i --http2-prior-knowledge http://10-1-200-1.one.test/
+prints " 403" get -i -H 'Connection: Upgrade' -H 'Upgrade: SPDY/3.1' http://10-1-200-2.one.test/
+prints " 403" get -i --proxy 10.1.200.3:80 http://far.test:9000/
+prints " 403" get --proxy 10.1.200.4:80 https://far.test/
+await prints '10.1.200.4:80 is a forward proxy' ztctl suggest -n shop --denied
+ztctl suggest -n shop --denied 2>suggest.log | tr -s ' \n' ' ' >suggested.yaml
+for text in '200-1.one.test. port: 80 protocol: http2' '200-2.one.test. port: 80 protocol: tcp' 'addresses: .10.1.200.3.'; do
+    prints "$text" cat suggested.yaml
+done
+prints '^0$' grep -c far.test suggested.yaml
 
 for ((round = 0; round < ROUNDS; round++)); do
     step round $round: record
@@ -41,6 +53,7 @@ for ((round = 0; round < ROUNDS; round++)); do
     await suggests record-$round.log
     calls mark 1 >mark.log # its record follows those of all other calls
     await suggests mark.log
+    prints '^0$' grep -c far.test suggested.yaml
     for text in "server sent first" "client sent first" "client sent a short message first"; do
         prints "$text" ztctl denied
         prints "$text" ztctl decisions --limit 0

@@ -12,6 +12,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -110,9 +111,10 @@ func generate(seed uint64, round int) (lists [][]call) {
 	add("websocket", []int{80}, open)
 	add("h2c", []int{80, 8443, 0}, alone)
 	add("connect", []int{3128, 8080, 0}, func(c call) []call { return []call{c, c.as("absolute", c.port)} })
-	if round > 0 { // the proxy reads the requests on port 80 once the workload has an HTTP service
-		add("connect", []int{80}, alone)
-		add("upgrade", []int{80}, alone)
+	// The proxy reads the requests on these ports only after round 0, which gives the workload HTTP services.
+	add("connect", []int{80, 8443}, alone)
+	for _, protocol := range []string{"absolute", "absolute-port", "other-host", "upgrade"} {
+		add(protocol, []int{80}, alone)
 	}
 	return lists
 }
@@ -163,13 +165,14 @@ func each(lists [][]call, f func(call) error) {
 
 func check(lists [][]call, round int, warnings string) {
 	each(lists, func(c call) error {
-		_, warning, named := strings.Cut(warnings, "warning: "+c.server()+" ")
-		warning, _, _ = strings.Cut(warning, "\n")
-		if c.protocol == "connect" && !strings.Contains(warning, "forward proxy") {
-			return fmt.Errorf("the warning is %q, want one about a forward proxy", warning)
+		naming := strings.Join(regexp.MustCompile(`.* `+regexp.QuoteMeta(c.server())+`[ ,;].*`).FindAllString(warnings, -1), "\n")
+		proxied := c.protocol == "connect" || strings.HasPrefix(c.protocol, "absolute")
+		if proxied && !strings.Contains(naming, "forward proxy") {
+			return fmt.Errorf("the warnings are %q, want one about a forward proxy", naming)
 		}
-		// A warning excuses only the calls that no Service can allow.
-		if c.open = false; !c.unlisted || !named {
+		// A warning excuses only the calls that no Service can allow, and those that the records cannot tell from ordinary ones.
+		unread := round == 0 && strings.Contains(naming, "did not read") && (proxied || c.protocol == "other-host" || c.protocol == "upgrade")
+		if c.open = false; !unread && (!c.unlisted || naming == "") {
 			return c.run()
 		}
 		return nil

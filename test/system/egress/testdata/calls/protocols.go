@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"net/textproto"
+	"os"
 	"strconv"
 	"strings"
 	"sync"
@@ -41,8 +42,10 @@ var clients = map[string]func(c call, conn net.Conn) (got, want string){
 	"connect": func(c call, conn net.Conn) (string, string) {
 		return request(conn, "CONNECT", "far.test:443", "far.test:443", ""), c.address
 	},
-	"absolute": func(c call, conn net.Conn) (string, string) {
-		return request(conn, "GET", "http://far.test/", "far.test", ""), c.address + " http://far.test/"
+	"absolute":      absolute("far.test"),
+	"absolute-port": absolute("far.test:9000"),
+	"other-host": func(c call, conn net.Conn) (string, string) {
+		return request(conn, "GET", "/", "far.test", ""), c.address + " /"
 	},
 	"h2c": func(c call, conn net.Conn) (string, string) {
 		t := &http.Transport{Protocols: onlyH2C(), DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
@@ -52,6 +55,18 @@ var clients = map[string]func(c call, conn net.Conn) (got, want string){
 		}
 		return line(response.Body), c.address
 	},
+}
+
+// absolute returns a client that asks a forward proxy for a URL.
+func absolute(host string) func(call, net.Conn) (string, string) {
+	return func(c call, conn net.Conn) (string, string) {
+		url := "http://" + host + "/"
+		got := request(conn, "GET", url, host, "")
+		if c.port == 80 && os.Args[3] == "record" { // Envoy shortens the URL of a request that it reads
+			got = strings.Replace(got, " /", " "+url, 1)
+		}
+		return got, c.address + " " + url
+	}
 }
 
 func (c call) run() error {
