@@ -168,9 +168,42 @@ func (x *destinations) useExisting(service spec.Ref, d policy.Dial, u use) {
 	case granted && !ix.RoutesByAddress() && ix.PassesDial(u.caller, service): // nothing is missing
 	case granted, cmp.Or(x.options.Namespace, service.Namespace) != service.Namespace:
 		x.skip(d, hints)
+	case !x.callsAllOf(e, u.caller):
+		x.skip(d, fmt.Sprintf("%s also covers hosts or ports that %s has not called; if it may call all of them, "+
+			"add a Grant with \"from: {workloads: [%[2]s]}, to: {services: [%s]}\"", service, u.caller, service.Name))
 	default:
 		x.existing[service], x.reused[service] = append(x.existing[service], u), append(x.reused[service], u)
 	}
+}
+
+// callsAllOf reports whether a caller's recorded calls include every host and port that a grant for a service allows.
+func (x *destinations) callsAllOf(e *policy.External, caller spec.Ref) bool {
+	var servers []server
+	for _, host := range e.Hosts {
+		if strings.Contains(host, "*") {
+			return false
+		}
+		servers = append(servers, server{namespace: caller.Namespace, host: host})
+	}
+	for _, addresses := range e.Addresses {
+		if !addresses.IsSingleIP() {
+			return false
+		}
+		servers = append(servers, server{namespace: caller.Namespace, address: addresses.Addr()})
+	}
+	return e.PortRanges == nil && !slices.ContainsFunc(servers, func(s server) bool {
+		called := map[uint32]bool{}
+		for u := range x.servers[s] {
+			if u.caller != caller || u.protocol == policy.UDP {
+				continue
+			}
+			if u.protocol == policy.HTTP && u.port == 80 && !slices.Contains(e.Ports, u.port) {
+				u.port = e.Port
+			}
+			called[u.port] = true
+		}
+		return slices.ContainsFunc(e.Ports, func(port uint32) bool { return !called[port] })
+	})
 }
 
 func (x *destinations) skip(d policy.Dial, why string) {

@@ -138,6 +138,25 @@ func TestSkippedDestinations(t *testing.T) {
 	}
 }
 
+// TestWiderService checks that a caller gets no Grant for an existing Service that covers more than its calls.
+func TestWiderService(t *testing.T) {
+	calls := []string{"app tls a.pay.example:443", "app tls b.pay.example:443", "cron tls a.pay.example:8443"}
+	for external, wider := range map[string]bool{
+		"hosts: [a.pay.example, b.pay.example], port: 443":         false,
+		"hosts: [a.pay.example, c.pay.example], port: 443":         true,
+		"hosts: ['*.pay.example'], port: 443":                      true,
+		"hosts: [a.pay.example], ports: [443, 8443]":               true,
+		"hosts: [a.pay.example], port: 443, portRanges: [900-999]": true,
+	} {
+		j := outbound(t, refusing, "Service shop/pay {external: {"+external+", tls: {passthrough: true}}}")
+		s := suggestFor(j, learn.Options{Denied: true}, traffic.Denied, calls...)
+		warned := slices.ContainsFunc(s.Skipped, func(k learn.Skipped) bool { return strings.Contains(k.Why, "shop/app has not called") })
+		if allowed := decideDial(s.After, calls[0]).Allowed; warned != wider || allowed == wider {
+			t.Errorf("%s: allowed is %t, and the warnings are %+v", external, allowed, s.Skipped)
+		}
+	}
+}
+
 // TestPassedUDP checks that a warning names the UDP packets that refusing other destinations would stop.
 func TestPassedUDP(t *testing.T) {
 	calls := []string{"app udp 192.0.2.9:8125", "app udp [2001:db8::1]:123"}
