@@ -67,18 +67,25 @@ func (p *Plan) addPortChanges(before, after *census, changed []spec.Key, fixedTi
 }
 
 // movedRanges describes the ports of external hosts that belong to another service after the change, if either service
-// has port ranges.
+// has port ranges. It ignores the services with ExplicitOnly, which can share a host and port with another service.
 func movedRanges(before, after []policy.External) (was, is map[string]string) {
 	was, is = map[string]string{}, map[string]string{}
-	for i := range before {
-		for j := range after {
-			e, o := &before[i], &after[j]
-			if e.PortRanges == nil && o.PortRanges == nil || e.Service == o.Service {
-				continue
+	byHost := map[string][]*policy.External{}
+	for i := range after {
+		if o := &after[i]; !o.ExplicitOnly {
+			for _, host := range o.Hosts {
+				byHost[host] = append(byHost[host], o)
 			}
-			moved := e.AllPorts().Intersect(o.AllPorts())
-			for _, host := range e.Hosts {
-				if moved != nil && slices.Contains(o.Hosts, host) {
+		}
+	}
+	for i := range before {
+		e := &before[i]
+		for _, host := range e.Hosts {
+			for _, o := range byHost[host] {
+				if e.ExplicitOnly || e.PortRanges == nil && o.PortRanges == nil || e.Service == o.Service {
+					continue
+				}
+				if moved := e.AllPorts().Intersect(o.AllPorts()); moved != nil {
 					called := host + ":" + strings.Join(moved.Strings(), ",")
 					was[called], is[called] = e.Service.String(), o.Service.String()
 				}

@@ -39,3 +39,18 @@ func TestPortRanges(t *testing.T) {
 		t.Errorf("-want +got:\n%s\nuncalled: %v", diff, p.Uncalled)
 	}
 }
+
+// TestPortRangeBesideUnacceptedService checks that no call moves between a range and an unaccepted service with a port in it.
+func TestPortRangeBesideUnacceptedService(t *testing.T) {
+	documents := func(services string) []string {
+		return []string{
+			"Service shop/ftp {external: {hosts: [ftp.example], portRanges: [1024-65535], tls: {passthrough: true}}}",
+			"Service other/api {external: {hosts: [ftp.example], port: 8443}}",
+			"Grant other/g {from: {workloads: [shop/web]}, to: {services: [api]}}",
+			"Grant shop/g {from: {workloads: [web]}, to: {services: [" + services + "]}}",
+		}
+	}
+	if p := makePlan(t, documents("ftp"), documents("ftp, pay")); len(p.Rerouted) > 0 {
+		t.Errorf("got the reroutes %v, want none", p.Rerouted)
+	}
+}
