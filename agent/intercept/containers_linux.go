@@ -147,7 +147,7 @@ func (r Rules) containerCalls(source rule) (calls, guard []rule) {
 		reject(append(match, notToBridges)...)
 	}
 	if r.probes() {
-		calls = append(calls, family4.probeCalls(slices.Concat(source, outside[1:], rule{notToSkippedPort})...)...) // the keys imply IPv4
+		calls = append(calls, r.Probes.calls(family4, slices.Concat(source, outside[1:])...)...) // the keys imply IPv4
 		guard = append(guard, slices.Concat(source, rule{syn, probeLabel.match(), accept}))
 	}
 	if r.Other.IsValid() {

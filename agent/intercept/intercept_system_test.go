@@ -18,6 +18,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
+
+	"github.com/ztmesh/ztmesh/identity/names"
 )
 
 // webRules returns the rules for a workload that both makes calls and serves them.
@@ -52,6 +54,7 @@ func TestText(t *testing.T) {
 	}
 	passing := fullRules()
 	passing.Probes, passing.Datagrams, passing.RecordsUDP = &Probes{SkippedPorts: []uint16{443}}, nil, true
+	passing.Probes.SkippedRanges = names.PortSet{{First: 1024, Last: 4999}, {First: 5001, Last: 65535}}
 	for _, rules := range []Rules{webRules(), fullRules(), fullRules().WithoutEnvoy(), passing} {
 		nft(t, rules.String())
 		text := list()

@@ -1,6 +1,10 @@
 package intercept
 
-import "net/netip"
+import (
+	"net/netip"
+
+	"github.com/ztmesh/ztmesh/identity/names"
+)
 
 // Probes makes a connection to a destination outside the mesh succeed only if that destination has answered the
 // application's SYN. The application otherwise gets the error that it would get without the rules.
@@ -8,6 +12,8 @@ type Probes struct {
 	// SkippedPorts lists the ports whose connections are redirected at once, because the proxy may reach their
 	// destinations by a route that the application lacks.
 	SkippedPorts []uint16 `json:",omitempty"`
+	// SkippedRanges is like SkippedPorts for ranges of ports.
+	SkippedRanges names.PortSet `json:",omitempty"`
 }
 
 // ProbeFromPod makes a pod's rules treat the connections to the given destinations as in Probes, for PodAllowanceTime. If

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/ztmesh/ztmesh/identity/names"
 )
 
 // Envoy accepts a connection before it dials the destination, which would hide every connect error. The rules therefore
@@ -81,8 +83,8 @@ var (
 )
 
 // exactFlags matches the TCP packets that have the given flags, and no other flag of a handshake or a close.
-func exactFlags(names string, bits byte) part {
-	return part{fmt.Sprintf("tcp flags & (fin|syn|rst|ack) == (%s)", names), join(
+func exactFlags(flags string, bits byte) part {
+	return part{fmt.Sprintf("tcp flags & (fin|syn|rst|ack) == (%s)", flags), join(
 		anyTCP.code, payload(unix.NFT_PAYLOAD_TRANSPORT_HEADER, 13, 1), mask([]byte{0x17}), compare(unix.NFT_CMP_EQ, []byte{bits}),
 	)}
 }
@@ -212,6 +214,23 @@ func (r Rules) probes() bool {
 
 var notToSkippedPort = part{"tcp dport != @" + skippedSet, join(anyTCP.code, destinationPort, lookup(skippedSet, inverted))}
 
+// calls is like ipFamily.probeCalls, but omits the skipped ports. It repeats the rules for each gap between the skipped
+// ranges, because the kernel limits the number of matches in a rule.
+func (p *Probes) calls(f ipFamily, matches ...part) (calls []rule) {
+	matches = slices.Concat(matches, rule{notToSkippedPort})
+	if len(p.SkippedRanges) == 0 {
+		return f.probeCalls(matches...)
+	}
+	for _, gap := range (names.PortSet{{First: 1, Last: 65535}}).Without(p.SkippedRanges) {
+		probed := toPortRange(PortRange{First: gap.First, Last: gap.Last})
+		if gap.First == gap.Last { // nft rejects a range of one port
+			probed = toOnePort(gap.First)
+		}
+		calls = append(calls, f.probeCalls(slices.Concat(matches, rule{probed})...)...)
+	}
+	return calls
+}
+
 // probeSection implements Rules.Probes. It must follow the sections that redirect the connections to known destinations, and
 // precede outboundSection.
 func (r Rules) probeSection() section {
@@ -226,9 +245,9 @@ func (r Rules) probeSection() section {
 	}
 	s := probeResults(byUser("users"), notByUser("users"), listeners, r.containerSources())
 	s.sets, s.chains = append(s.sets, ports(skippedSet, r.Probes.SkippedPorts)), append(s.chains, r.probeGuards()...)
-	s.calls = family4.probeCalls(byUser("users"), toOutside, notToSkippedPort)
+	s.calls = r.Probes.calls(family4, byUser("users"), toOutside)
 	if r.Other6 != 0 && !r.isDown(onLoopback6(r.Other6)) {
-		s.calls = append(s.calls, family6.probeCalls(byUser("users"), notToLinkLocal6, toOutside, notToSkippedPort)...)
+		s.calls = append(s.calls, r.Probes.calls(family6, byUser("users"), notToLinkLocal6, toOutside)...)
 	}
 	return s
 }

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/ztmesh/ztmesh/identity/names"
 )
 
 // countAccepts starts a server, and returns the number of connections that it has accepted.
@@ -58,6 +60,7 @@ func TestProbes(t *testing.T) {
 	})
 	rules := externalRules()
 	rules.Other, rules.Other6, rules.Probes = rules.External.Target, 15003, &Probes{SkippedPorts: []uint16{9104}}
+	rules.Probes.SkippedRanges = names.PortSet{{First: 9090, Last: 9099}, {First: 9110, Last: 9120}}
 	table := open(t, rules)
 	neighbors := Rules{Workload: "shop/api", Users: []uint32{api}, Other: netip.MustParseAddrPort("127.0.0.13:15003"), Probes: &Probes{}}
 	open(t, neighbors)
@@ -77,7 +80,7 @@ func TestProbes(t *testing.T) {
 				t.Errorf("connect to %s%s: got %v, want %v", server, port, err, want)
 			}
 		}
-		for _, unprobed := range []string{":9000", ":9002", ":9104"} { // nothing listens on these ports
+		for _, unprobed := range []string{":9000", ":9002", ":9099", ":9104", ":9110"} { // nothing listens on these ports
 			n.host.expect(t, web, server+unprobed, "proxy")
 		}
 		until(t, "the rules list the dead destination", func() bool {

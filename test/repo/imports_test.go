@@ -287,7 +287,7 @@ var table = map[string]row{
 		"internal/wire/logintoken", "internal/wire/nodeheader", "internal/wire/trafficstats", "internal/wire/trustfiles", "xds", "xds/serve",
 	}},
 	"agent/cni":       {imports: []string{"agent/pod", "internal/disk/privatefile"}},
-	"agent/intercept": {imports: []string{"agent/internal/parent", "internal/util/wait"}},
+	"agent/intercept": {imports: []string{"agent/internal/parent", "identity/names", "internal/util/wait"}},
 	"agent/internal/apphealth": {imports: []string{
 		"internal/net/protoprobe", "internal/wire/recentcalls", "internal/wire/trafficstats",
 	}},

@@ -145,6 +145,7 @@ func probes(to *xds.Intercepted) *intercept.Probes {
 	for _, s := range to.External {
 		if s.Granted && s.Indirect && len(s.Hosts) > 0 { // an SNI or a Host can select the service at any address
 			out.SkippedPorts = append(out.SkippedPorts, s.Ports...)
+			out.SkippedRanges = names.NewPortSet(nil, slices.Concat(out.SkippedRanges, s.PortRanges)...)
 		}
 	}
 	return out
