@@ -68,6 +68,9 @@ func (b *builder) firstStageValues() []*setstatev3.FilterStateValue {
 
 	byDefault, inspections, requests := b.portDefaults(rules)
 	set(inspectionKey, string(byDefault))
+	if ports := rules.clientFirstRanges(func(r classifierRule) bool { return r.Passthrough }); ports != nil && byDefault == inspectNothing {
+		compute(inspectionKey, portIn("destination.port", ports...)+"?'"+string(inspectBriefly)+"':''")
+	}
 	if len(inspections) > 0 {
 		compute(inspectionKey, byDialedPort(inspections))
 	}
@@ -81,6 +84,9 @@ func (b *builder) firstStageValues() []*setstatev3.FilterStateValue {
 	// If the dialed name belongs to an HTTP service, the classifier waits for the SNI or Host of a slow client even in a
 	// range.
 	compute(inspectionKey, rangeGranted()+"&&"+selected(inspectionField)+"!='"+string(inspectWeb)+"'?"+fieldOf(rangeKey, inspectionField)+":''")
+	if condition := b.contestedInRanges(rules); condition != "" {
+		compute(inspectionKey, condition+"?'"+string(inspectBriefly)+"':''")
+	}
 	values = append(values, b.selectRange())
 	if b.reportsSenders() {
 		compute(awaitedKey, stateText(inspectionKey)+" in ['"+string(inspectTLS)+"','"+string(inspectWeb)+"']&&"+
@@ -267,8 +273,8 @@ func rangeGranted() string {
 	return "(" + hasState(rangeKey) + "&&" + stateText(rangeKey) + ".startsWith('" + VerdictGrant + "|'))"
 }
 
-// contestedPorts returns the ports on which a name can take a call from an address range. The value is true if a Host
-// can, and false if only an SNI can.
+// contestedPorts returns the listed ports on which a name can take a call from an address range. The value is true if a
+// Host can, and false if only an SNI can. See also contestedInRanges.
 func (h hostRules) contestedPorts() map[uint32]bool {
 	out := map[uint32]bool{}
 	for port, rules := range h.byPort() {

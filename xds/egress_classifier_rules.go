@@ -76,7 +76,7 @@ type classifierRule struct {
 }
 
 // serverFirst reports whether the server sends data first on the rule's port. A service can have ports of both kinds.
-// In a host's port ranges, either side may send first, as on the data connections of FTP.
+// In a host's port ranges, either side may send first, as on the data connections of FTP. See also clientFirstRanges.
 func (r classifierRule) serverFirst() bool {
 	return r.ServerFirst || r.Protocol == TCP && wellknown.ServerFirst(r.port) || r.host != "" && r.PortRanges.Contains(r.port)
 }

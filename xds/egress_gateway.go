@@ -565,7 +565,7 @@ func (b *builder) egressGatewayTunnelResources() {
 			if s.hasPortRanges() {
 				uninspected = append(uninspected, stateIs(gatewayPortKey, port)+"&&"+portIn("int("+gatewayLabel(3)+")", s.PortRanges...))
 			}
-			for _, number := range s.Ports {
+			for _, number := range s.ports() {
 				if (classifierRule{Egress: &s.Egress, port: number}).serverFirst() {
 					uninspected = append(uninspected, stateIs(gatewayPortKey, port)+"&&"+gatewayLabel(3)+"=='"+strconv.Itoa(int(number))+"'")
 				}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/ztmesh/ztmesh/identity/names"
+	"github.com/ztmesh/ztmesh/internal/net/wellknown"
 )
 
 // A service with port ranges has one cluster for each host entry, which carries the connections to all of its ports. An
@@ -162,6 +163,37 @@ func (h hostRules) matchingRanges(host string) []classifierRule {
 		}
 	}
 	return out
+}
+
+// clientFirstRanges returns the ports in the ranges of the eligible rules on which a client may start with an SNI.
+func (h hostRules) clientFirstRanges(eligible func(classifierRule) bool) names.PortSet {
+	var ranges []names.PortRange
+	for _, rules := range h {
+		for _, r := range rules.ranges {
+			if !r.ServerFirst && eligible(r) {
+				ranges = append(ranges, r.PortRanges...)
+			}
+		}
+	}
+	return names.NewPortSet(nil, ranges...).Without(names.NewPortSet(wellknown.ServerFirstPorts()))
+}
+
+// contestedInRanges returns the CEL condition under which an SNI can take a call from an address range because a host has
+// the dialed port in a port range, or "" if that cannot happen. The condition is false if the dialed name allows the call,
+// so that a data connection to a known host is not delayed.
+func (b *builder) contestedInRanges(rules hostRules) string {
+	ports := rules.clientFirstRanges(func(classifierRule) bool { return true })
+	var services []string
+	for i := range b.c.Egress {
+		if e := &b.c.Egress[i]; len(e.Addresses) > 0 && !e.ServerFirst && ports.Intersect(names.NewPortSet(e.ports(), e.PortRanges...)) != nil {
+			services = append(services, e.Service)
+		}
+	}
+	if services == nil {
+		return ""
+	}
+	return rangeGranted() + "&&" + portIn("destination.port", ports...) + "&&" + selected(inspectionField) + "==''&&" +
+		fieldOf(rangeKey, serviceField) + " in ['" + strings.Join(services, "','") + "']"
 }
 
 // selectInRanges returns the filter state values that set the selection if the name in the given key matches a host entry

@@ -59,7 +59,7 @@ func newExternal(ref spec.Ref, d *ztv1.External) (e *External, caProblem error) 
 	}
 	e.Port = e.defaultPort()
 	e.EncodedSlashes = e.Protocol != TCP && d.GetEncodedSlashes() != refuseSlashes
-	e.ServerFirst = e.Protocol == TCP && (d.GetServerFirst() || len(e.Ports) > 0 && !slices.ContainsFunc(e.Ports, func(p uint32) bool { return !wellknown.ServerFirst(p) }))
+	e.ServerFirst = e.Protocol == TCP && (d.GetServerFirst() || e.PortRanges == nil && !slices.ContainsFunc(e.Ports, func(p uint32) bool { return !wellknown.ServerFirst(p) }))
 	if name := d.GetCredential(); name != "" {
 		e.Credential = spec.Ref{Namespace: ref.Namespace, Name: name}
 	}

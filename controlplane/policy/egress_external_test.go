@@ -327,3 +327,18 @@ func newCA(t *testing.T) []byte {
 	}
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 }
+
+// TestImpliedServerFirst checks that the standard port of a server-first protocol does not affect a service's other ports.
+func TestImpliedServerFirst(t *testing.T) {
+	for fields, want := range map[string]bool{
+		"port: 22":                          true,
+		"ports: [22, 8443]":                 false,
+		"port: 22, portRanges: [8000-9000]": false,
+		"port: 22, portRanges: [8000-9000], serverFirst: true": true,
+	} {
+		_, ix := validSpec(t, externalService("shop/lab", "addresses: [10.0.0.0/8], "+fields+passthrough))
+		if e, _ := ix.External(spec.Ref{Namespace: "shop", Name: "lab"}); e.ServerFirst != want {
+			t.Errorf("%s: ServerFirst = %t, want %t", fields, e.ServerFirst, want)
+		}
+	}
+}

@@ -123,3 +123,69 @@ func testPortRanges(t *testing.T, pod bool) {
 		}
 	}
 }
+
+// TestSNIInPortRanges checks that an SNI selects a service with port ranges at an address whose name the proxy does not know.
+func TestSNIInPortRanges(t *testing.T) {
+	for name, refuse := range map[string]bool{"pass": false, "refuse": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			testSNIInPortRanges(t, refuse)
+		})
+	}
+}
+
+func testSNIInPortRanges(t *testing.T, refuse bool) {
+	port := newNamedServer(t, "service", "127.0.0.1:0", true).Port()
+	serve := func(name string) netip.AddrPort {
+		return newNamedServer(t, name, net.JoinHostPort(loopback(t), fmt.Sprint(port)), true)
+	}
+	unknown, listed, ranged, greeting := serve("unknown"), serve("listed"), serve("ranged"), serve("greeting")
+	ports, allowed := names.PortSet{{First: port - 1, Last: port}}, []string{"127.0.0.0/8"}
+	hosts := func(name, host string) xds.Egress {
+		return xds.Egress{Service: "shop/" + name, Hosts: []string{host}, Port: 21, PortRanges: ports, Protocol: xds.TCP, Passthrough: true, AllowedAddresses: allowed}
+	}
+	address := func(name string, at netip.AddrPort) xds.Egress {
+		e := hosts(name, "")
+		e.Hosts, e.Addresses = nil, []string{at.Addr().String() + "/32"}
+		return e
+	}
+	conf := xdstest.EgressConfig(hosts("wild", "*.wild.localhost"), hosts("blocked", "db.example"), address("listed", listed), address("ranged", ranged), address("greeting", greeting))
+	conf.ByAddress, conf.Interception = true, xds.Interception{Mode: xds.InterceptAll, RefuseOthers: refuse, Virtual: "240.77.0.0/16"}
+	conf.Egress[1].Blocks = []xds.Block{{Name: "shop/stop"}}
+	conf.Egress[2].Port, conf.Egress[2].PortRanges = uint32(port), nil
+	conf.Egress[4].ServerFirst = true
+	conf.UngrantedEgress = []xds.Egress{hosts("closed", "closed.example")}
+	s := newClassifier(t, conf, true, nil)
+
+	other := map[bool]string{false: "unknown", true: "closed"}[refuse]
+	for _, c := range []struct {
+		dialed    netip.AddrPort
+		sni, want string
+	}{
+		{unknown, "a.wild.localhost", "service"},
+		{unknown, "db.example", "closed"},
+		{unknown, "closed.example", "closed"},
+		{unknown, "other.example", other},
+		{listed, "a.wild.localhost", "service"},
+		{listed, "db.example", "closed"},
+		{listed, "other.example", "listed"},
+		{ranged, "db.example", "closed"},
+		{ranged, "other.example", "ranged"},
+		{greeting, "db.example", "greeting"},
+	} {
+		hello := clientHello(t, c.sni)
+		s.eventually(fmt.Sprint("TLS for ", c.sni, " to ", c.dialed), c.want, func() string { return reached(s.intercepted(c.dialed.String()), hello) })
+	}
+	for dialed, want := range map[netip.AddrPort]string{unknown: other, ranged: "ranged"} {
+		if got := reached(s.intercepted(dialed.String())); got != want {
+			t.Errorf("a silent client of %s reached %s, want %s", dialed, got, want)
+		}
+	}
+
+	// The proxy does not wait for the client of a known host, so an SNI has no effect.
+	s.resolve(unknown.String(), "a.wild.localhost", ranged.String(), "a.wild.localhost")
+	hello := clientHello(t, "db.example")
+	for dialed, want := range map[netip.AddrPort]string{unknown: "service", ranged: "ranged"} {
+		s.eventually(fmt.Sprint("a known host at ", dialed), want, func() string { return reached(s.intercepted(dialed.String()), hello) })
+	}
+}
