@@ -209,11 +209,11 @@ func TestHostsResolveWhereCallsLeave(t *testing.T) {
 
 	r.allowed = []string{"central", "east"}
 	r.apply("")
-	r.expect("without the Exception", api, "central")
+	r.await("without the Exception", api, "central") // a receipt does not cover endpoints
 	r.allowed = []string{"central", "east", "west"}
 	r.services["added"] = "hosts: [" + added + "]"
 	r.apply("")
-	r.expect("with the Exception", api, "west")
+	r.await("with the Exception", api, "west")
 	r.await("a new grant", added, "east")
 
 	r.webDNS.Set(api, fakedns.Name{})
@@ -223,7 +223,7 @@ func TestHostsResolveWhereCallsLeave(t *testing.T) {
 	r.services["silent"] = "hosts: [silent.public.example]"
 	r.apply("workloads: [web], services: [added], until: 2040-01-01T00:00:00Z, reason: r")
 	r.expect("a Block while DNS is silent", added, "403")
-	r.expect("a new host while DNS is silent", "silent.public.example", "central")
+	r.await("a new host while DNS is silent", "silent.public.example", "central")
 
 	web.detach(t)
 	r.web.Envoy.Concurrency++

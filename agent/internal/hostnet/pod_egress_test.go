@@ -73,7 +73,7 @@ func TestPodEgress(t *testing.T) {
 	if !p.Sync(t.Context()) {
 		t.Error("older rules keep the pod from becoming ready")
 	}
-	if got, want := fmt.Sprint(external.dialed.hosts), "[{192.0.2.7:5432 db.example}]"; got != want {
+	if got, want := fmt.Sprint(external.dialed.hosts), "[{192.0.2.7:5432 db.example 0}]"; got != want {
 		t.Errorf("Envoy receives the names %s, want %s", got, want)
 	}
 
