@@ -97,7 +97,8 @@ func (t *Table) PassedUDP() (destinations []netip.AddrPort) {
 	return destinations
 }
 
-// keepPassedUDP copies the recorded destinations, which a new table would lose. The caller must hold t.mu.
+// keepPassedUDP saves the destinations from the kernel's sets, because replacing the table empties them. The caller must
+// hold t.mu.
 func (t *Table) keepPassedUDP() {
 	if t.rules.RecordsUDP && t.rules.Datagrams == nil && len(t.passedUDP) < dynamicSize {
 		t.passedUDP = append(t.passedUDP, t.listEndpoints(passedSet)...)

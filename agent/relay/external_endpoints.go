@@ -32,7 +32,7 @@ type HostResolver interface {
 const (
 	// lookupNonce starts the nonce of every response that carries only new results of the HostResolver.
 	lookupNonce = "lookup/"
-	// lookupVersion separates the server's version of endpoints from the hash of the addresses that replace them.
+	// If the agent replaces the addresses, the version is the server's version, lookupVersion, and a hash of the new addresses.
 	lookupVersion = "+lookup-"
 	// lookupPause is the shortest time between two such responses.
 	lookupPause = 50 * time.Millisecond

@@ -160,7 +160,7 @@ func boundedLookups(all []*ztv1.HostLookup) (out []*ztv1.HostLookup) {
 	return out
 }
 
-// affectsStatus reports whether a report, which may be nil, has a part that a HeldProxy includes.
+// affectsStatus reports whether a report lists any applications or hosts, which appear in a HeldProxy. The report may be nil.
 func affectsStatus(r *ztv1.ListeningReport) bool {
 	return len(r.GetApplications())+len(r.GetHosts()) > 0
 }
