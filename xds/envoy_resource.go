@@ -55,6 +55,10 @@ func (r *Resource) Compact() *anypb.Any {
 	return &anypb.Any{TypeUrl: r.Body.GetTypeUrl(), Value: slices.Concat(r.Body.GetValue(), r.tail)}
 }
 
+// Tail returns the bytes that follow the value of r.Body in the result of Compact. Many resources may return the same slice, which
+// the caller must not modify.
+func (r *Resource) Tail() []byte { return r.tail }
+
 // Size returns the size of the complete resource in bytes. For a compact gate, the result is an estimate.
 func (r *Resource) Size() int { return len(r.Body.GetValue()) + len(r.tail) + r.omitted }
 

@@ -99,6 +99,8 @@ type stream struct {
 	processes *processes
 	logger    *slog.Logger
 	headers   map[string]string // added to the request
+	encodings []string          // the values of xdswire.Header
+	decoder   xdswire.Decoder
 
 	mu         sync.Mutex                                     // guards the following fields
 	unanswered map[string]*discoveryv3.DeltaDiscoveryResponse // responses awaiting an ACK or NACK, keyed by nonce
@@ -126,7 +128,7 @@ func (s *stream) forward(c *envoyCall, to *server, first *discoveryv3.DeltaDisco
 	for name, value := range s.headers {
 		out.Header.Set(name, value)
 	}
-	out.Header.Set(xdswire.Header, xdswire.Version)
+	out.Header[http.CanonicalHeaderKey(xdswire.Header)] = s.encodings
 	resp, err := to.conn.RoundTrip(out)
 	if err != nil {
 		return nil, err
@@ -144,19 +146,35 @@ func (s *stream) forward(c *envoyCall, to *server, first *discoveryv3.DeltaDisco
 		if err != nil {
 			return nil, err
 		}
-		if restored, err := xdswire.Restore(m); err != nil {
-			s.logger.Error("cannot read a response from the server, so Envoy keeps its configuration", "server", to.address, "error", err)
-			return nil, err
-		} else if restored {
-			raw = nil
-		}
-		s.mu.Lock()
-		s.unanswered[m.Nonce] = m
-		s.mu.Unlock()
-		if err := c.send(m, raw); err != nil {
+		if err := s.forwardResponse(c, m, raw); err != nil {
 			return nil, err
 		}
 	}
+}
+
+// errUndecodable means that the relay cannot restore a response from the server.
+var errUndecodable = errors.New("cannot restore the response")
+
+// forwardResponse restores a response from the server, and sends the result to Envoy.
+func (s *stream) forwardResponse(c *envoyCall, m *discoveryv3.DeltaDiscoveryResponse, raw []byte) error {
+	responses, restored, err := s.decoder.Decode(m)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errUndecodable, err)
+	}
+	if restored {
+		raw = nil
+	}
+	s.mu.Lock()
+	for _, m := range responses {
+		s.unanswered[m.Nonce] = m
+	}
+	s.mu.Unlock()
+	for _, m := range responses {
+		if err := c.send(m, raw); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // forwardRequests forwards Envoy's requests to the server. It forwards an ACK only after the accepted
@@ -164,10 +182,11 @@ func (s *stream) forward(c *envoyCall, to *server, first *discoveryv3.DeltaDisco
 func (s *stream) forwardRequests(c *envoyCall, to io.Writer, m *discoveryv3.DeltaDiscoveryRequest, raw []byte) error {
 	for {
 		changed, err := s.handleRequest(m)
-		if err == nil && changed {
+		send, combined := s.decoder.Request(m)
+		if err == nil && (changed || combined) {
 			raw, err = newMessage(m)
 		}
-		if err == nil {
+		if err == nil && send {
 			_, err = to.Write(raw)
 		}
 		if err == nil {
@@ -199,6 +218,11 @@ func (s *stream) handleRequest(m *discoveryv3.DeltaDiscoveryRequest) (changed bo
 	default:
 		if changed, err = s.store.resume(s.id, m.TypeUrl, m.InitialResourceVersions); err != nil {
 			return changed, err
+		}
+		for name, version := range m.InitialResourceVersions {
+			if r := s.store.get(m.TypeUrl, name); r.GetVersion() == version {
+				s.decoder.Resume(m.TypeUrl, r)
+			}
 		}
 	}
 	if len(m.ResourceNamesUnsubscribe) > 0 {

@@ -22,6 +22,7 @@ import (
 	"github.com/ztmesh/ztmesh/internal/disk/files"
 	"github.com/ztmesh/ztmesh/internal/util/broadcast"
 	"github.com/ztmesh/ztmesh/internal/util/wait"
+	"github.com/ztmesh/ztmesh/internal/wire/xdswire"
 )
 
 // retryInterval is how often the relay retries a failed write to its store.
@@ -77,7 +78,8 @@ type Relay struct {
 	others   *httputil.ReverseProxy // for requests other than ADS and access logs
 	demand   atomic.Pointer[demand] // of the newest ADS stream; nil without Config.OnDemand
 
-	processes processes
+	processes   processes
+	undecodable atomic.Bool // the last ADS stream ended with errUndecodable
 
 	mu       sync.Mutex // guards the following fields
 	calls    uint64     // number of ADS streams so far
@@ -309,11 +311,19 @@ func (r *Relay) relayADS(c *envoyCall) (status, message string) {
 		return unavailable, "the agent cannot authenticate to the servers"
 	}
 	s := &stream{
-		id: id, store: r.store, processes: &r.processes, logger: r.cfg.Logger, headers: client.Headers,
+		id: id, store: r.store, processes: &r.processes, logger: r.cfg.Logger, headers: client.Headers, encodings: xdswire.Offer(),
 		unanswered: map[string]*discoveryv3.DeltaDiscoveryResponse{}, complete: map[string]bool{},
+	}
+	if r.undecodable.Swap(false) {
+		s.encodings = []string{xdswire.Version}
 	}
 	r.setSource(id, Status{Source: FromServer, Server: to.address}, s)
 	answer, err := s.forward(c, to, first, raw)
+	if errors.Is(err, errUndecodable) {
+		r.undecodable.Store(true)
+		r.cfg.Logger.Error("cannot read a response from the server, so Envoy keeps its configuration while the agent reconnects and asks for whole resources",
+			"server", to.address, "error", err)
+	}
 	status = cmp.Or(answer.Get("Grpc-Status"), unavailable)
 	r.cfg.Logger.Debug("ADS stream ended", "server", to.address, "status", status, "error", err)
 	if err == nil && status == unavailable {

@@ -10,16 +10,13 @@ import (
 	"testing"
 	"time"
 
-	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/ztmesh/ztmesh/controlplane/cluster"
 	"github.com/ztmesh/ztmesh/controlplane/proxies"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
-	"github.com/ztmesh/ztmesh/internal/wire/xdswire"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 	"github.com/ztmesh/ztmesh/xds"
@@ -191,7 +188,7 @@ func BenchmarkOpenFleet(b *testing.B) {
 			for b.Loop() {
 				m := newOpenFleet(b, workloads, name == "pod")
 				first := m.connect(connected) // builds what all proxies share
-				b.ReportMetric(sentKiB(first), "KiB-sent/proxy")
+				b.ReportMetric(float64(newAgentStream().send(b, first))/1024, "KiB-sent/proxy")
 				heap, start := liveHeap(), processTime(b)
 				for n := range connected {
 					m.connect(n)
@@ -211,24 +208,6 @@ func BenchmarkOpenFleet(b *testing.B) {
 			}
 		})
 	}
-}
-
-// sentKiB returns the size of the responses in which an agent receives the resources.
-func sentKiB(resources *xds.Resources) (size float64) {
-	responses := map[string][]*discoveryv3.Resource{}
-	for _, r := range resources.All() {
-		key := r.Type
-		if r.Type == xds.ExtensionType { // each has its own response
-			key = r.Name
-		}
-		responses[key] = append(responses[key], &discoveryv3.Resource{Name: r.Name, Version: r.Version, Resource: r.Compact()})
-	}
-	for _, list := range responses {
-		m := &discoveryv3.DeltaDiscoveryResponse{Resources: list}
-		xdswire.Compress(m)
-		size += float64(proto.Size(m)) / 1024
-	}
-	return size
 }
 
 func liveHeap() float64 {

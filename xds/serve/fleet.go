@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/ztmesh/ztmesh/internal/wire/xdswire"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -32,6 +33,7 @@ type Fleet struct {
 	callers   *callers
 	admission *admission
 	senders   *senders
+	patches   xdswire.Cache
 
 	// revision is the newest revision passed to SetResources. It is stored only after every proxy's resources
 	// have been updated.

@@ -9,6 +9,7 @@ import (
 // resource name.
 type metrics struct {
 	connected prometheus.Gauge
+	streams   *prometheus.GaugeVec
 	pushes    *prometheus.CounterVec
 	nacks     *prometheus.CounterVec
 	retries   *prometheus.CounterVec
@@ -25,6 +26,10 @@ func newMetrics(r prometheus.Registerer) *metrics {
 			Name: "zt_serve_connected_proxies",
 			Help: "Instances with at least one xDS stream on this server.",
 		}),
+		streams: with.NewGaugeVec(prometheus.GaugeOpts{
+			Name: "zt_serve_streams",
+			Help: "Open xDS streams, by the encoding of their responses.",
+		}, []string{"encoding"}),
 		pushes: with.NewCounterVec(prometheus.CounterOpts{
 			Name: "zt_serve_pushes_total",
 			Help: "xDS responses sent, by type.",

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -46,12 +45,15 @@ func (f *Fleet) serve(t transport, onlyType string) error {
 		fleet:              f,
 		instance:           instance,
 		secretsOnly:        onlyType != "",
-		shortens:           slices.Contains(metadata.ValueFromIncomingContext(ctx, xdswire.Header), xdswire.Version),
+		encoder:            xdswire.NewEncoder(metadata.ValueFromIncomingContext(ctx, xdswire.Header), &f.patches),
 		ctx:                ctx,
 		end:                cancel,
 		requestLimit:       rate.NewLimiter(rate.Limit(f.admission.Requests), requestBurst),
 		firstResponseAcked: func() {},
 	}
+	streams := f.metrics.streams.WithLabelValues(s.encoder.Name())
+	streams.Inc()
+	defer streams.Dec()
 	silence := time.AfterFunc(f.cfg.FirstRequest, func() {
 		f.reject(rejectedSilent, "instance", instance)
 		s.end(status.Error(codes.DeadlineExceeded, "timed out waiting for the first xDS request"))
@@ -75,7 +77,6 @@ type stream struct {
 	fleet       *Fleet
 	instance    string
 	secretsOnly bool // SDS instead of ADS
-	shortens    bool // the client is an agent that calls xdswire.Restore
 	ctx         context.Context
 	end         context.CancelCauseFunc // terminates the stream with the first cause as its status; safe for concurrent use
 
@@ -97,6 +98,7 @@ type stream struct {
 	// mu guards the stream's protocol state: the contents of each watch, and the fields below. The mutex is
 	// never held during callbacks or while sending. Acquire it before proxy.mu.
 	mu           sync.Mutex
+	encoder      xdswire.Encoder
 	nonce        uint64    // nonce of the last response
 	gotNack      bool      // the client has sent a NACK
 	retryAt      time.Time // when retryTimer fires; zero if the timer is not running
@@ -283,9 +285,7 @@ func (s *stream) respond() *discoveryv3.DeltaDiscoveryResponse {
 		next := w.nextResponse(c)
 		var m *discoveryv3.DeltaDiscoveryResponse
 		if next != nil {
-			s.nonce++
-			m = w.message(next, strconv.FormatUint(s.nonce, 10))
-			w.recordSent(m.GetNonce(), next)
+			m = w.send(next)
 			s.fleet.metrics.pushes.WithLabelValues(typeLabel(w.typeURL)).Inc()
 		}
 		if m != nil || last { // otherwise the status is reported after the next pending watch

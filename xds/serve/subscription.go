@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
+	statuspb "google.golang.org/genproto/googleapis/rpc/status"
 
-	"github.com/ztmesh/ztmesh/internal/wire/xdswire"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -76,13 +76,14 @@ func newWatch(s *stream, r *discoveryv3.DeltaDiscoveryRequest) *watch {
 
 // The intern method returns strings that equal the given resource name and version. Where possible, it
 // returns the copies that the proxy's configuration already holds, so that each stream does not keep its own
-// copies in memory.
+// copies in memory. If the version is current, it also becomes the base for the resource's next change.
 func (w *watch) intern(name, version string) (string, string) {
 	desired := w.stream.desired(w.typeURL, w.stream.proxy.currentConfig())
 	if r := desired.resources[name]; r != nil {
 		name = r.Name
 		if r = desired.get(name); r != nil && r.Version == version {
 			version = r.Version
+			w.stream.encoder.Resume(r)
 		}
 	}
 	return name, version
@@ -125,6 +126,7 @@ func (w *watch) updateSubscription(r *discoveryv3.DeltaDiscoveryRequest) {
 	w.updateNames(r)
 	for _, name := range r.GetResourceNamesUnsubscribe() {
 		w.entries.remove(name)
+		w.stream.encoder.Unsubscribe(w.typeURL, name)
 	}
 	for _, name := range r.GetResourceNamesSubscribe() {
 		if w.entries.has(name) {
@@ -151,29 +153,6 @@ func (w *watch) wakeLocked() {
 		s.queued = true
 		s.fleet.senders.enqueue(s)
 	}
-}
-
-// message returns the protobuf message for a response.
-func (w *watch) message(r *response, nonce string) *discoveryv3.DeltaDiscoveryResponse {
-	m := &discoveryv3.DeltaDiscoveryResponse{
-		TypeUrl:           w.typeURL,
-		Nonce:             nonce,
-		SystemVersionInfo: w.systemVersion(r),
-		ControlPlane:      w.stream.fleet.identity,
-		RemovedResources:  r.removed,
-		Resources:         make([]*discoveryv3.Resource, len(r.resources)),
-	}
-	body := (*xds.Resource).Any
-	if w.stream.shortens {
-		body = (*xds.Resource).Compact
-	}
-	for i, res := range r.resources {
-		m.Resources[i] = &discoveryv3.Resource{Name: res.Name, Version: res.Version, Resource: body(res)}
-	}
-	if w.stream.shortens {
-		xdswire.Compress(m)
-	}
-	return m
 }
 
 // systemVersion returns the system_version_info for a response. For extensions and runtime layers, Envoy's
@@ -279,7 +258,8 @@ func (w *watch) relevantNames(d desired, c *proxyConfig) iter.Seq[string] {
 // limitResponse removes from response r the resources that must be sent in a separate, later response. Envoy
 // ACKs or NACKs a response as a whole, so separate responses reveal which resource it rejects. There are three
 // cases:
-//   - Each extension needs its own response. The deferred extensions are sent immediately after r.
+//   - Each extension needs its own response, unless the client splits it. The deferred extensions are sent
+//     immediately after r.
 //   - A resource of another type needs its own response if it was part of a rejected response. The deferred
 //     resource is sent after r is ACKed.
 //   - A resource that has a fallback needs its own response. Envoy would ACK a rejected secret that is resent
@@ -291,7 +271,7 @@ func (w *watch) limitResponse(r *response) {
 		if len(r.removed) > 0 {
 			r.resources = nil // send removals first, because they deny access
 		} else if len(r.resources) > 1 {
-			r.resources = r.resources[:1]
+			r.resources = r.resources[:w.batchSize(r.resources)]
 		}
 		return
 	}
@@ -341,9 +321,9 @@ func (w *watch) recordSent(nonce string, r *response) {
 	}
 }
 
-// handleAck applies a request's ACK or NACK, if it contains one. Unknown nonces are ignored.
-func (w *watch) handleAck(r *discoveryv3.DeltaDiscoveryRequest) {
-	i := slices.IndexFunc(w.outstanding, func(o *response) bool { return o.nonce == r.GetResponseNonce() })
+// handleAnswer applies the ACK of a response, or its NACK if there is an error. Unknown nonces are ignored.
+func (w *watch) handleAnswer(nonce string, detail *statuspb.Status) {
+	i := slices.IndexFunc(w.outstanding, func(o *response) bool { return o.nonce == nonce })
 	if i < 0 {
 		return
 	}
@@ -353,7 +333,7 @@ func (w *watch) handleAck(r *discoveryv3.DeltaDiscoveryRequest) {
 	}
 	w.countInFlight(answered, -1)
 	w.cached = syncState{}
-	if detail := r.GetErrorDetail(); detail != nil {
+	if detail != nil {
 		message := sanitize(detail.GetMessage())
 		if hint := xds.BindHint(message); hint != "" {
 			message = strings.TrimSpace(message) + "; " + hint

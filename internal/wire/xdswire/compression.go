@@ -1,8 +1,3 @@
-// Package xdswire shortens the xDS responses that servers send to agents.
-//
-// An agent sets Header on its ADS stream. The server then sends resources in their compact form (see xds.Resource.Compact) and
-// compresses large responses. The agent restores each response before it stores or forwards it, so Envoy receives the same
-// resources either way. Support is a property of the stream and not of Envoy's bootstrap, because Envoy can outlive its agent.
 package xdswire
 
 import (
@@ -14,12 +9,6 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/ztmesh/ztmesh/xds"
-)
-
-// Header is the request header whose values are the versions of this encoding that the agent can restore.
-const (
-	Header  = "ztmesh-xds-encoding"
-	Version = "1"
 )
 
 const (
@@ -48,7 +37,7 @@ func Compress(m *discoveryv3.DeltaDiscoveryResponse) {
 	m.Resources = []*discoveryv3.Resource{{Resource: &anypb.Any{TypeUrl: compressedType, Value: s2.Encode(nil, encoded)}}}
 }
 
-// Restore decompresses a response and expands its resources in place. It reports whether it has changed the response.
+// Restore decompresses a response of version 1 and expands its resources in place. It reports whether it has changed the response.
 func Restore(m *discoveryv3.DeltaDiscoveryResponse) (changed bool, err error) {
 	if changed = len(m.Resources) == 1 && m.Resources[0].GetResource().GetTypeUrl() == compressedType; changed {
 		if m.Resources, err = decompress(m.Resources[0].Resource.Value); err != nil {
