@@ -33,13 +33,24 @@ const (
 type nodeCodec struct{ encoding.CodecV2 }
 
 func (c nodeCodec) Unmarshal(data mem.BufferSlice, v any) error {
+	if raw, streamed := v.(*emptypb.Empty); streamed { // the interceptor decodes the message
+		raw.ProtoReflect().SetUnknown(data.Materialize())
+		return nil
+	}
 	if m, is := v.(proto.Message); is && data.Len() > maxCallBytes {
-		if _, streamed := v.(*emptypb.Empty); !streamed {
-			m.ProtoReflect().SetUnknown(tooLarge)
-			return nil
-		}
+		m.ProtoReflect().SetUnknown(tooLarge)
+		return nil
 	}
 	return c.CodecV2.Unmarshal(data, v)
+}
+
+// Marshal bypasses gRPC's buffer pool for large messages. The pool would clear and hold 1 MiB for each message above 32 KiB.
+func (c nodeCodec) Marshal(v any) (mem.BufferSlice, error) {
+	if m, is := v.(proto.Message); is && proto.Size(m) > 32<<10 {
+		encoded, err := proto.Marshal(m)
+		return mem.BufferSlice{mem.SliceBuffer(encoded)}, err
+	}
+	return c.CodecV2.Marshal(v)
 }
 
 // tooLarge marks a request that exceeds the size limit. The marker is a protobuf field that no real message
