@@ -432,6 +432,20 @@ func (d *Destination) PeerTarget() string {
 	return d.target(d.peerCluster())
 }
 
+// SamePeerTargets reports whether the destinations in two lists have the same PeerTarget and port number, one by one.
+func SamePeerTargets(a, b []Destination) bool {
+	if len(a) != len(b) || len(a) == 0 || &a[0] == &b[0] {
+		return len(a) == len(b)
+	}
+	for i := range a {
+		if x, y := &a[i], &b[i]; x.Service != y.Service || x.Port != y.Port || x.PortNumber != y.PortNumber ||
+			(x.ID == "") != (y.ID == "") || x.forwardsConnections() != y.forwardsConnections() {
+			return false
+		}
+	}
+	return true
+}
+
 // peerCluster returns the name of the cluster for calls to the addresses of d's instances.
 func (d *Destination) peerCluster() string { return "peer/" + d.Service + "/" + d.Port }
 

@@ -115,7 +115,8 @@ type Peer struct {
 // PeerList returns the PeersName resource for a list of peers with distinct addresses. The order of the list is
 // not significant.
 func PeerList(peers []Peer) *Resource {
-	var targets, detours []lookupEntry
+	var detours []lookupEntry
+	targets := make([]lookupEntry, 0, len(peers))
 	for _, p := range peers {
 		targets = append(targets, lookupEntry{p.Address.String(), p.Target})
 		if p.Via.IsValid() {

@@ -3,6 +3,7 @@ package reconcile
 import (
 	"cmp"
 	"crypto/sha256"
+	"encoding/binary"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -20,31 +21,38 @@ import (
 type peerLists struct {
 	directory view.Directory // nil until a proxy needs a list
 	shared    map[peerKey]*peerList
-	recent    map[string]recentList // by namespace
+
+	// Under a wide grant, the lists are long and much alike. These fields name the lists from which a new one may take its parts.
+	recent  map[string]*peerList // the last result of listFor in each namespace
+	last    *peerList            // the last result of listFor
+	encoded [4]*peerList         // the lists that were encoded last
 }
 
-// recentList is a result of listFor. It saves computing the peerKey for the next workload that has the same slice of
-// destinations, as the workloads under a wide grant do.
-type recentList struct {
-	*peerList
-	destinations []xds.Destination
-	virtual      string
-	network      string
-}
-
-// peerKey is a hash of everything in a workload's spec that its list depends on. Workloads with the same key share
+// peerKey holds everything that a list depends on, apart from the instances. Workloads with the same key share
 // a list, as all workloads of a namespace do if they have only wide grants.
-type peerKey [sha256.Size]byte
+type peerKey struct {
+	ports                       [sha256.Size]byte // see grantedPorts
+	virtual, network            string
+	namespace, cluster, consent string
+}
 
 // peerList holds the instance addresses that one or more workloads may call.
 type peerList struct {
+	*grantedPorts
+	key      peerKey
 	caller   view.Caller
-	callees  []string                // the workloads that have a granted port; sorted
-	targets  map[workloadPort]string // the xds.Peer.Target of each granted port
-	peers    map[netip.Addr][]xds.Peer
+	peers    map[netip.Addr][]xds.Peer   // the slices are immutable
 	claims   map[netip.Addr][]view.Claim // the further addresses of the callees
 	claimed  map[spec.Ref][]netip.Addr   // the keys of claims, by callee
 	resource *xds.Resource               // the encoded peers; nil if they have changed
+}
+
+// grantedPorts holds the ports that a workload may call by address. It is immutable.
+type grantedPorts struct {
+	destinations []xds.Destination       // the source of the other fields
+	callees      []string                // the workloads that have a granted port; sorted
+	targets      map[workloadPort]string // the xds.Peer.Target of each granted port
+	hash         [sha256.Size]byte       // of the targets
 }
 
 type workloadPort struct {
@@ -52,58 +60,124 @@ type workloadPort struct {
 	port     uint32
 }
 
-// listFor returns the list for a workload's configuration and the network of one of its instances. The directory must be up to
-// date with s.
-func (ls *peerLists) listFor(s *servedState, ref spec.Ref, c *xds.Config, from *logv1.Instance) *peerList {
-	r, network := ls.recent[ref.Namespace], s.networks().NameOf(from)
-	if len(c.Destinations) > 0 && r.network == network && len(r.destinations) == len(c.Destinations) && &r.destinations[0] == &c.Destinations[0] &&
-		r.virtual == c.Interception.Virtual && r.caller.Cluster == s.clusterOf(ref) && r.caller.Consent == nil && s.index.ConsentOf(ref) == nil {
-		return r.peerList
-	}
-	l := ls.findOrBuild(s, ref, c, from)
-	ls.recent[ref.Namespace] = recentList{l, c.Destinations, c.Interception.Virtual, network}
-	return l
-}
-
-// findOrBuild is like listFor, but always computes the peerKey.
-func (ls *peerLists) findOrBuild(s *servedState, ref spec.Ref, c *xds.Config, from *logv1.Instance) *peerList {
-	l := &peerList{targets: map[workloadPort]string{}, peers: map[netip.Addr][]xds.Peer{}}
-	l.claims, l.claimed = map[netip.Addr][]view.Claim{}, map[spec.Ref][]netip.Addr{}
-	l.caller = view.Caller{Namespace: ref.Namespace, Cluster: s.clusterOf(ref), Consent: s.index.ConsentOf(ref), Granted: func(workload string, port uint32) bool {
-		return l.targets[workloadPort{workload, port}] != ""
-	}}.At(s.index, from)
-	hash := sha256.New()
-	fmt.Fprintln(hash, l.caller.Namespace, l.caller.Cluster, c.Interception.Virtual, l.caller.Consent, s.networks().NameOf(from))
-	var callees []string
-	for i := range c.Destinations {
-		d := &c.Destinations[i]
-		if target := d.PeerTarget(); target != "" {
-			l.targets[workloadPort{d.Service, d.PortNumber}], callees = target, append(callees, d.Service)
-			fmt.Fprintln(hash, d.PortNumber, target)
+// portsOf returns the granted ports among some destinations. It reuses those of a similar list if they are the same.
+func portsOf(destinations []xds.Destination, similar []*peerList) *grantedPorts {
+	for _, l := range similar {
+		if xds.SamePeerTargets(l.destinations, destinations) {
+			return l.grantedPorts
 		}
 	}
-	key := peerKey(hash.Sum(nil))
-	if same := ls.shared[key]; same != nil {
-		return same
+	g := &grantedPorts{destinations: destinations, targets: make(map[workloadPort]string, len(destinations))}
+	var text []byte
+	for i := range destinations {
+		d := &destinations[i]
+		if target := d.PeerTarget(); target != "" {
+			g.targets[workloadPort{d.Service, d.PortNumber}], g.callees = target, append(g.callees, d.Service)
+			text = append(append(binary.BigEndian.AppendUint32(text, d.PortNumber), target...), '\n')
+		}
 	}
-	if ls.directory == nil {
-		ls.directory, ls.shared, ls.recent = view.NewDirectory(s.state), map[peerKey]*peerList{}, map[string]recentList{}
+	slices.Sort(g.callees)
+	g.callees, g.hash = slices.Compact(g.callees), sha256.Sum256(text)
+	return g
+}
+
+// differingCallees returns the workloads whose targets are not the same in g and other.
+func (g *grantedPorts) differingCallees(other *grantedPorts) map[string]bool {
+	out := map[string]bool{}
+	if g.hash == other.hash {
+		return out
 	}
-	slices.Sort(callees)
-	l.callees = slices.Compact(callees)
-	for _, callee := range l.callees {
-		owner, _ := spec.ParseRef(callee, "") // valid, because it comes from the index
-		l.setClaims(s, ls.directory, owner, view.Claims(s.state, s.index, owner))
-		for i := range s.state.InstancesOf(callee) {
-			for _, a := range view.CallableAddresses(i) {
-				if l.peers[a] == nil {
-					l.evaluate(s, ls.directory, a)
-				}
+	for _, pair := range [][2]*grantedPorts{{g, other}, {other, g}} {
+		for port, target := range pair[0].targets {
+			if pair[1].targets[port] != target {
+				out[port.workload] = true
 			}
 		}
 	}
-	ls.shared[key] = l
+	return out
+}
+
+// listFor returns the list for a workload's configuration and the network of one of its instances. The directory must be up to
+// date with s. The workload's previous list may be nil.
+func (ls *peerLists) listFor(s *servedState, ref spec.Ref, c *xds.Config, from *logv1.Instance, previous *peerList) *peerList {
+	if ls.directory == nil {
+		ls.directory, ls.shared, ls.recent = view.NewDirectory(s.state), map[peerKey]*peerList{}, map[string]*peerList{}
+	}
+	similar := slices.DeleteFunc([]*peerList{previous, ls.recent[ref.Namespace], ls.last}, func(l *peerList) bool {
+		return l == nil || ls.shared[l.key] != l // only the shared lists are up to date
+	})
+	ports, consent := portsOf(c.Destinations, similar), s.index.ConsentOf(ref)
+	key := peerKey{ports.hash, c.Interception.Virtual, s.networks().NameOf(from), ref.Namespace, s.clusterOf(ref), fmt.Sprint(consent)}
+	l := ls.shared[key]
+	if l == nil {
+		l = &peerList{grantedPorts: ports, key: key}
+		l.caller = view.Caller{Namespace: key.namespace, Cluster: key.cluster, Consent: consent, Granted: func(workload string, port uint32) bool {
+			return ports.targets[workloadPort{workload, port}] != ""
+		}}.At(s.index, from)
+		l.deriveFrom(s, ls.directory, ls.modelFor(l, similar))
+		ls.shared[key] = l
+	}
+	ls.recent[ref.Namespace], ls.last = l, l
 	return l
+}
+
+// sameCaller reports whether two lists select the same instance wherever several compete for a port.
+func (k peerKey) sameCaller(other peerKey) bool {
+	return k.namespace == other.namespace && k.cluster == other.cluster && k.consent == other.consent
+}
+
+// modelFor returns the first of the similar lists that is likely to save work for a new list, or else an empty list.
+func (ls *peerLists) modelFor(l *peerList, similar []*peerList) *peerList {
+	const addressesPerCallee = 64 // checking this many addresses of the directory costs about as much as evaluating a callee
+	for _, model := range similar {
+		if model.key.virtual == l.key.virtual && model.key.network == l.key.network &&
+			len(model.callees) <= 2*len(l.callees) && len(l.callees) <= 2*len(model.callees) &&
+			(model.key.sameCaller(l.key) || len(ls.directory) <= addressesPerCallee*len(l.callees)) {
+			return model
+		}
+	}
+	return &peerList{grantedPorts: new(grantedPorts), key: l.key, peers: map[netip.Addr][]xds.Peer{}}
+}
+
+// deriveFrom fills a new list. It copies a model that has the same network and virtual range, and then evaluates only the
+// addresses at which the two can differ.
+func (l *peerList) deriveFrom(s *servedState, d view.Directory, model *peerList) {
+	l.peers, l.resource = maps.Clone(model.peers), model.resource
+	l.claims, l.claimed = cloneLists(model.claims), cloneLists(model.claimed)
+	addresses := map[netip.Addr]bool{}
+	for callee := range l.differingCallees(model.grantedPorts) {
+		owner, _ := spec.ParseRef(callee, "") // valid, because it comes from the index
+		var claims []view.Claim
+		if _, calls := slices.BinarySearch(l.callees, callee); calls {
+			claims = view.Claims(s.state, s.index, owner)
+		}
+		l.setClaims(s, d, owner, claims)
+		for i := range s.state.InstancesOf(callee) {
+			for _, a := range view.CallableAddresses(i) {
+				addresses[a] = true
+			}
+		}
+	}
+	if !model.key.sameCaller(l.key) {
+		for a := range d.Contested() {
+			addresses[a] = true
+		}
+		for a := range l.claims {
+			addresses[a] = true
+		}
+	}
+	for a := range addresses {
+		l.evaluate(s, d, a)
+	}
+}
+
+// cloneLists copies a map and its slices. The result is not nil.
+func cloneLists[K comparable, V any](lists map[K][]V) map[K][]V {
+	out := make(map[K][]V, len(lists))
+	for key, list := range lists {
+		out[key] = slices.Clone(list)
+	}
+	return out
 }
 
 // evaluate updates the peers at one address, and reports whether they changed.
@@ -138,11 +212,29 @@ func (l *peerList) neighbors(s *servedState, d view.Directory, i *logv1.Instance
 
 // encode returns the resource with the list's peers and the given additional peers.
 func (l *peerList) encode(pool *pool, more []xds.Peer) *xds.Resource {
-	all := slices.Clone(more)
+	all := append(make([]xds.Peer, 0, len(more)+len(l.peers)), more...)
 	for _, peers := range l.peers {
 		all = append(all, peers...)
 	}
 	return pool.intern(xds.PeerList(all))
+}
+
+// resourceOf returns the resource with the peers of a list.
+func (ls *peerLists) resourceOf(l *peerList, pool *pool) *xds.Resource {
+	if l.resource != nil {
+		return l.resource
+	}
+	n := slices.IndexFunc(ls.encoded[:], func(other *peerList) bool {
+		return other != nil && other.resource != nil && maps.EqualFunc(l.peers, other.peers, slices.Equal)
+	})
+	if n >= 0 {
+		l.resource = ls.encoded[n].resource
+	} else {
+		l.resource, n = l.encode(pool, nil), len(ls.encoded)-1
+	}
+	copy(ls.encoded[1:], ls.encoded[:n])
+	ls.encoded[0] = l
+	return l.resource
 }
 
 // withPeers adds the list of peers to the resources of a proxy that needs one.
@@ -152,16 +244,17 @@ func (r *Reconciler) withPeers(s *servedState, i *logv1.Instance, p *proxy, c *c
 	}
 	network := s.networks().NameOf(i)
 	if c.peers[network] == nil {
-		c.peers[network] = r.peers.listFor(s, p.workload, c.Config, i)
+		var previous *peerList
+		if old := r.configs[p.workload]; old != nil {
+			previous = old.peers[network]
+		}
+		c.peers[network] = r.peers.listFor(s, p.workload, c.Config, i, previous)
 	}
 	l := c.peers[network]
 	if p.neighbors = l.neighbors(s, r.peers.directory, i); len(p.neighbors) > 0 {
 		return resources.WithPeers(l.encode(r.pool, p.neighbors))
 	}
-	if l.resource == nil {
-		l.resource = l.encode(r.pool, nil)
-	}
-	return resources.WithPeers(l.resource)
+	return resources.WithPeers(r.peers.resourceOf(l, r.pool))
 }
 
 // updatePeers brings the lists up to date, and adds them to the resources in an update. It also adds the resources
@@ -267,7 +360,14 @@ func (ls *peerLists) reevaluate(u *update, addresses []netip.Addr) (changed map[
 		}
 	}
 	for _, l := range ls.shared {
-		for _, callee := range l.callees {
+		callees := l.callees
+		if len(byWorkload) < len(callees)/16 { // searching is faster than visiting every callee
+			callees = slices.DeleteFunc(slices.Collect(maps.Keys(byWorkload)), func(workload string) bool {
+				_, calls := slices.BinarySearch(l.callees, workload)
+				return !calls
+			})
+		}
+		for _, callee := range callees {
 			for a := range byWorkload[callee] {
 				if l.evaluate(u.next, ls.directory, a) {
 					changed[l] = true
@@ -303,5 +403,5 @@ func (r *Reconciler) dropUnusedLists() {
 		}
 	}
 	maps.DeleteFunc(r.peers.shared, func(_ peerKey, l *peerList) bool { return !used[l] })
-	maps.DeleteFunc(r.peers.recent, func(_ string, l recentList) bool { return !used[l.peerList] })
+	maps.DeleteFunc(r.peers.recent, func(_ string, l *peerList) bool { return !used[l] })
 }

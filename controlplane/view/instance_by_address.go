@@ -3,6 +3,7 @@ package view
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"net/netip"
 	"slices"
 	"strings"
@@ -101,6 +102,17 @@ func (d Directory) Replace(old, next *logv1.Instance) (addresses []netip.Addr) {
 // not ready or are leaving, because the members of a cluster must reach each other in those states too.
 func (d Directory) Peers(ix *policy.Index, c Caller, address netip.Addr) []Peer {
 	return slices.DeleteFunc(d.owners(ix, c, address), func(p Peer) bool { return !c.Granted(p.Instance.Workload, p.Port.Number) })
+}
+
+// Contested yields the addresses at which the result of Peers may depend on the caller's namespace or cluster.
+func (d Directory) Contested() iter.Seq[netip.Addr] {
+	return func(yield func(netip.Addr) bool) {
+		for a, instances := range d {
+			if (len(instances) > 1 || instances[0].Joining) && !yield(a) {
+				return
+			}
+		}
+	}
 }
 
 // owners returns the instance that owns each port at an address, from the caller's point of view.
