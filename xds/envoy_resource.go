@@ -55,12 +55,12 @@ func (r *Resource) Compact() *anypb.Any {
 	return &anypb.Any{TypeUrl: r.Body.GetTypeUrl(), Value: slices.Concat(r.Body.GetValue(), r.tail)}
 }
 
-// Tail returns the bytes that follow the value of r.Body in the result of Compact. Many resources may return the same slice, which
-// the caller must not modify.
-func (r *Resource) Tail() []byte { return r.tail }
-
 // Size returns the size of the complete resource in bytes. For a compact gate, the result is an estimate.
 func (r *Resource) Size() int { return len(r.Body.GetValue()) + len(r.tail) + r.omitted }
+
+// Parts returns the value of Compact's result without copying it: the pieces of the head, followed by the tail. Many resources may
+// return the same tail. The caller must not modify the bytes.
+func (r *Resource) Parts() (head [][]byte, tail []byte) { return [][]byte{r.Body.GetValue()}, r.tail }
 
 // Resources holds one proxy's listeners, clusters, routes and extensions, keyed by type URL and name. It does
 // not include endpoints, secrets or gates. The map is immutable once built.

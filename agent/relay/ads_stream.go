@@ -182,8 +182,8 @@ func (s *stream) forwardResponse(c *envoyCall, m *discoveryv3.DeltaDiscoveryResp
 func (s *stream) forwardRequests(c *envoyCall, to io.Writer, m *discoveryv3.DeltaDiscoveryRequest, raw []byte) error {
 	for {
 		changed, err := s.handleRequest(m)
-		send, combined := s.decoder.Request(m)
-		if err == nil && (changed || combined) {
+		send, shortened := s.decoder.Request(m)
+		if err == nil && (changed || shortened) {
 			raw, err = newMessage(m)
 		}
 		if err == nil && send {

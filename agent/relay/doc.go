@@ -7,7 +7,7 @@
 //
 // Invariants:
 //   - Messages are forwarded unchanged, with four exceptions. The relay restores the responses that a server has
-//     shortened, and combines their ACKs (see package xdswire). If Envoy reconnects and lists resources that are
+//     shortened, and shortens some requests (see package xdswire). If Envoy reconnects and lists resources that are
 //     not stored, the relay changes their versions so that the server resends them. With Config.OnDemand, the
 //     relay stores marked clusters and their endpoints, but withholds them until Envoy asks for them. With Config.Hosts,
 //     Envoy gets the agent's own addresses for external hosts.

@@ -11,6 +11,7 @@ type metrics struct {
 	connected prometheus.Gauge
 	streams   *prometheus.GaugeVec
 	pushes    *prometheus.CounterVec
+	sent      *prometheus.CounterVec
 	nacks     *prometheus.CounterVec
 	retries   *prometheus.CounterVec
 	rejected  *prometheus.CounterVec
@@ -33,6 +34,10 @@ func newMetrics(r prometheus.Registerer) *metrics {
 		pushes: with.NewCounterVec(prometheus.CounterOpts{
 			Name: "zt_serve_pushes_total",
 			Help: "xDS responses sent, by type.",
+		}, []string{"type"}),
+		sent: with.NewCounterVec(prometheus.CounterOpts{
+			Name: "zt_serve_sent_bytes_total",
+			Help: "Size of the xDS responses sent, after encoding, by type.",
 		}, []string{"type"}),
 		nacks: with.NewCounterVec(prometheus.CounterOpts{
 			Name: "zt_serve_nacks_total",

@@ -166,14 +166,19 @@ func (d *Decoder) split(m *discoveryv3.DeltaDiscoveryResponse) ([]*discoveryv3.D
 	return out, nil
 }
 
-// Request prepares a request for the server. It holds back the ACK of an extension until the others from the same response have
-// been answered, and then adds it to the last answer. It reports whether to send the request, and whether it has modified it.
+// Request prepares a request for the server. It reports whether to send the request, and whether it has modified it.
+//
+// It holds back the ACK of an extension until the others from the same response have been answered, and then adds it to the last
+// answer. It also removes Envoy's list of its hundreds of built-in extensions, which no server reads.
 func (d *Decoder) Request(r *discoveryv3.DeltaDiscoveryRequest) (send, changed bool) {
+	if changed = len(r.GetNode().GetExtensions()) > 0; changed {
+		r.Node.Extensions = nil
+	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	b := d.batches[r.ResponseNonce]
 	if b == nil || r.TypeUrl != xds.ExtensionType {
-		return true, false
+		return true, changed
 	}
 	delete(d.batches, r.ResponseNonce)
 	b.held = append(b.held, r.ResponseNonce)

@@ -30,7 +30,7 @@ var (
 func newDictionary(data []byte) *dictionary {
 	d := &dictionary{data: data}
 	d.windows.addWindows(data, 0, len(data))
-	d.words.reset(data, len(data)/4)
+	d.words.reset(data, len(data)/8)
 	for i := len(data) - word; i >= 0; i-- {
 		d.words.add(hashWord(data[i:]), i)
 	}

@@ -46,7 +46,7 @@ const (
 
 	dropBase = 1 << 0 // the record is not a resource, and has only a type URL after its name
 	ownType  = 1 << 1 // the resource is in its compact form
-	withTail = 1 << 2 // see xds.Resource.Tail
+	withTail = 1 << 2 // see xds.Resource.Parts
 )
 
 // nonceSeparator joins the nonces of a response with several extensions, which has one for each of them. It also joins the nonces

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"weak"
 
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	"google.golang.org/protobuf/types/known/anypb"
@@ -79,7 +78,17 @@ func (e *Encoder) Unsubscribe(typeURL, name string) {
 	}
 }
 
-func compactSize(r *xds.Resource) int { return len(r.Body.GetValue()) + len(r.Tail()) }
+func compactSize(r *xds.Resource) int {
+	head, tail := r.Parts()
+	return sizeOf(head) + len(tail)
+}
+
+func sizeOf(pieces [][]byte) (size int) {
+	for _, piece := range pieces {
+		size += len(piece)
+	}
+	return size
+}
 
 // Encode adds resources to a response whose other fields are complete.
 func (e *Encoder) Encode(m *discoveryv3.DeltaDiscoveryResponse, resources []*xds.Resource) {
@@ -128,9 +137,10 @@ func (e *Encoder) records(m *discoveryv3.DeltaDiscoveryResponse, resources []*xd
 		if base == nil {
 			base = noBase
 		}
-		pieces = append(pieces, e.cache.records.get(recordKey{r.Name, r.Version, base.Version, e.dictionary}, func() []byte { return e.record(r, base) }))
-		if hasLongTail(r) {
-			pieces = append(pieces, binary.AppendUvarint(nil, uint64(len(base.Body.GetValue()))), e.tailField(r.Tail(), base.Tail()))
+		pieces = append(pieces, e.record(r, base))
+		if _, tail := r.Parts(); len(tail) > 0 {
+			_, baseTail := base.Parts()
+			pieces = append(pieces, e.tailField(tail, baseTail))
 		}
 	}
 	return slices.Concat(pieces...)
@@ -138,103 +148,55 @@ func (e *Encoder) records(m *discoveryv3.DeltaDiscoveryResponse, resources []*xd
 
 var noBase = new(xds.Resource)
 
-// hasLongTail reports whether the tail of a resource is worth its own patch, which all resources with that tail share.
-func hasLongTail(r *xds.Resource) bool { return len(r.Tail()) >= 256 }
-
-// record returns the record of a resource up to the patch for the head.
+// record returns the record of a resource, without the patch for the tail.
 func (e *Encoder) record(r, base *xds.Resource) []byte {
-	out := appendField(appendField(append(make([]byte, 0, 256), 0), r.Name), r.Version)
-	if r.Body.GetTypeUrl() != r.Type {
-		out[0] |= ownType
-		out = appendField(out, r.Body.GetTypeUrl())
+	compute := func() []byte {
+		head, tail := r.Parts()
+		baseHead, _ := base.Parts()
+		buffers := joinBuffers.Get().(*[2][]byte)
+		defer joinBuffers.Put(buffers)
+		patch := newPatch(join(&buffers[0], head), join(&buffers[1], baseHead), e.dictionary)
+		out := appendField(appendField(make([]byte, 1, len(r.Name)+len(r.Version)+len(patch)+8), r.Name), r.Version)
+		if r.Body.GetTypeUrl() != r.Type {
+			out[0] |= ownType
+			out = appendField(out, r.Body.GetTypeUrl())
+		}
+		out = appendField(out, patch)
+		if len(tail) > 0 {
+			out[0] |= withTail
+			out = binary.AppendUvarint(out, uint64(sizeOf(baseHead)))
+		}
+		return out
 	}
-	head := r.Body.GetValue()
-	if hasLongTail(r) {
-		out[0] |= withTail
-	} else {
-		head = r.Compact().GetValue()
+	if e.cache.isNew(r.Version) { // most resources belong to a single proxy, and would only displace the shared ones
+		return compute()
 	}
-	return slices.Clone(appendField(out, newPatch(head, base.Body.GetValue(), e.dictionary)))
+	return e.cache.records.get(recordKey{r.Name, r.Version, base.Version, e.dictionary}, compute)
+}
+
+var joinBuffers = sync.Pool{New: func() any { return new([2][]byte) }}
+
+// join returns the bytes of all pieces, and copies them to the buffer if there are several.
+func join(buffer *[]byte, pieces [][]byte) []byte {
+	if len(pieces) == 1 {
+		return pieces[0]
+	}
+	*buffer = (*buffer)[:0]
+	for _, piece := range pieces {
+		*buffer = append(*buffer, piece...)
+	}
+	return *buffer
 }
 
 // tailField returns the field with the patch for a tail.
 func (e *Encoder) tailField(tail, base []byte) []byte {
-	return e.cache.tails.get(tailKey{identify(tail), identify(base), e.dictionary}, func() []byte {
-		return appendField(nil, newPatch(tail, base, e.dictionary))
-	})
+	compute := func() []byte { return appendField(nil, newPatch(tail, base, e.dictionary)) }
+	if len(tail) < 256 { // for example, the address of a listener
+		return compute()
+	}
+	return e.cache.tails.get(tailKey{identify(tail), identify(base), e.dictionary}, compute)
 }
 
 func appendField[T string | []byte](out []byte, value T) []byte {
 	return append(binary.AppendUvarint(out, uint64(len(value))), value...)
-}
-
-// A Cache holds the patches that a server has computed recently. It does not keep any resource in memory. The zero value is ready
-// for concurrent use.
-type Cache struct {
-	records recent[recordKey]
-	tails   recent[tailKey]
-}
-
-type recordKey struct {
-	name, version, baseVersion string
-	dictionary                 *dictionary
-}
-
-type tailKey struct {
-	tail, base sliceID
-	dictionary *dictionary
-}
-
-// sliceID identifies an immutable slice by its address, which saves reading it.
-type sliceID struct {
-	first  weak.Pointer[byte]
-	length int
-}
-
-func identify(b []byte) sliceID {
-	if len(b) == 0 {
-		return sliceID{}
-	}
-	return sliceID{weak.Make(&b[0]), len(b)}
-}
-
-// These constants limit the memory of a cache, in bytes.
-const (
-	generationSize = 8 << 20
-	entryOverhead  = 200
-)
-
-// recent caches values in two generations. When the young generation is full, it replaces the old one.
-type recent[K comparable] struct {
-	mu         sync.Mutex // guards the fields below
-	young, old map[K]*cached
-	size       int // of the young generation
-}
-
-type cached struct {
-	once  sync.Once
-	value []byte
-}
-
-// get returns the value for a key. Concurrent calls compute a missing value only once.
-func (c *recent[K]) get(key K, compute func() []byte) []byte {
-	c.mu.Lock()
-	entry, counted := c.young[key]
-	if !counted {
-		if entry = c.old[key]; entry == nil {
-			entry = new(cached)
-		}
-		if c.young == nil || c.size >= generationSize {
-			c.young, c.old, c.size = map[K]*cached{}, c.young, 0
-		}
-		c.young[key] = entry
-	}
-	c.mu.Unlock()
-	entry.once.Do(func() { entry.value = compute() })
-	if !counted {
-		c.mu.Lock()
-		c.size += entryOverhead + len(entry.value)
-		c.mu.Unlock()
-	}
-	return entry.value
 }

@@ -150,7 +150,7 @@ func (x *index) find(hash uint64) int {
 
 // addWindows replaces the index with that of the windows in data[start:end]. The first of several equal windows wins.
 func (x *index) addWindows(data []byte, start, end int) {
-	x.reset(data, 2*(end-start)/stride)
+	x.reset(data, 3*(end-start)/(2*stride))
 	for i := end - window; i >= start; i -= stride {
 		x.add(hashWindow(data[i:]), i)
 	}
