@@ -1,7 +1,6 @@
 package serve
 
 import (
-	"maps"
 	"strings"
 
 	"github.com/ztmesh/ztmesh/xds"
@@ -57,11 +56,8 @@ func (w *watch) syncState(c *proxyConfig) syncState {
 			}
 		}
 	default:
-		names := maps.Keys(d.resources)
-		if sameMap(w.entries.shared, d.resources) {
-			names = maps.Keys(w.entries.overrides)
-		}
-		for name := range names {
+		w.stream.followClusters(c)
+		for name := range w.entries.mayLack(d.resources) {
 			if r := d.resources[name]; r != nil {
 				check(name, r)
 			}
@@ -83,7 +79,7 @@ func (w *watch) syncState(c *proxyConfig) syncState {
 	}
 	w.cached = syncState{generation, sent && exact, sent, answered, acked && exact && len(w.outstanding) == 0}
 	if w.typeURL == xds.EndpointType && w.cached.sent && w.cached.synced && w.sentGeneration == generation {
-		w.settled = generation
+		w.settled, w.touched = generation, nil
 	}
 	return w.cached
 }

@@ -26,7 +26,8 @@
 // The package implements the delta protocol itself instead of using the go-control-plane server. With
 // thousands of proxies, that server spent much of its time creating a watch for every request and checking
 // all of a proxy's resources after every ACK. This package caches the state of each type on each stream until
-// the type changes, so the cost of an update or an ACK depends only on its size.
+// the type changes, so the cost of an update or an ACK depends only on its size. The exception is a single pass over a
+// proxy's clusters when any of them has changed.
 //
 // An index lists the proxies that have each cluster, so changed endpoints wake the cluster's callers without
 // visiting the whole fleet.

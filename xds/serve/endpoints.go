@@ -3,6 +3,7 @@ package serve
 import (
 	"fmt"
 	"iter"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -132,20 +133,86 @@ func (e *endpoints) get(cluster, zone string, filter xds.EndpointFilter, arrange
 const maxEndpointChanges = 32
 
 // endpointChanges lists the clusters whose endpoints changed in each of the latest generations of that type, ending with the
-// current generation. Nothing else changed the proxy's endpoints in these generations. The lists are immutable.
+// current generation. Nothing else changed the proxy's endpoints in these generations, apart from changes of its clusters, which
+// each stream finds by itself (see followClusters). The lists are immutable.
 type endpointChanges [][]string
 
 func (e endpointChanges) with(clusters []string) endpointChanges {
 	return slices.Concat(e[max(0, len(e)+1-maxEndpointChanges):], endpointChanges{clusters})
 }
 
+// endpointChangesAfter returns the endpointChanges for the next configuration, in which the given types have changed.
+func (c *proxyConfig) endpointChangesAfter(next *proxyConfig, types []string) endpointChanges {
+	if c.resources == nil || next.resources == nil || !slices.Contains(types, xds.ClusterType) {
+		return nil
+	}
+	return c.endpointChanges.with(nil)
+}
+
+// followClusters compares the clusters of a configuration with those that the stream saw last, and notes the differences in the
+// watches for clusters and endpoints. The watches can then skip all other names, so a new cluster among thousands costs a single
+// pass instead of one for every response and ACK. mu must be held.
+func (s *stream) followClusters(c *proxyConfig) {
+	if c.resources == nil || sameMap(s.clusters, (*c.resources)[xds.ClusterType]) {
+		return
+	}
+	old := s.clusters
+	s.clusters = (*c.resources)[xds.ClusterType]
+	clusters, endpoints := s.watches[typeIndex(xds.ClusterType)], s.watches[typeIndex(xds.EndpointType)]
+	rebases, unsettles := clusters != nil && old != nil && sameMap(clusters.entries.shared, old), endpoints != nil && endpoints.settled != 0
+	if !rebases && !unsettles {
+		return
+	}
+	differing := differingNames(old, s.clusters)
+	if rebases {
+		clusters.entries.rebase(s.clusters, differing)
+	}
+	for n := 0; unsettles && n < len(differing); n++ {
+		endpoints.unsettle(differing[n])
+	}
+}
+
+// differingNames returns the names of the resources that have been added, changed or removed.
+func differingNames(old, next map[string]*xds.Resource) (names []string) {
+	kept := 0
+	for name, r := range next {
+		o := old[name]
+		if o != nil {
+			kept++
+		}
+		if o != r && (o == nil || o.Version != r.Version) {
+			names = append(names, name)
+		}
+	}
+	if kept < len(old) {
+		for name := range old {
+			if next[name] == nil {
+				names = append(names, name)
+			}
+		}
+	}
+	return names
+}
+
+// unsettle records that the subscription, the cluster or the entry of a name has changed since the generation w.settled.
+func (w *watch) unsettle(name string) {
+	if w.settled == 0 || !w.subscribed.has(name) {
+		return
+	}
+	if w.touched == nil {
+		w.touched = map[string]struct{}{}
+	}
+	w.touched[name] = struct{}{}
+}
+
 // unsettled yields the subscribed names, but may omit endpoints that have not changed since the generation w.settled.
 func (w *watch) unsettled(c *proxyConfig) iter.Seq[string] {
+	w.stream.followClusters(c)
 	current, recorded := c.generations[typeIndex(xds.EndpointType)], uint64(len(c.endpointChanges))
 	if w.settled == 0 || w.settled > current || current-w.settled > recorded {
 		return w.subscribed.all()
 	}
-	names := slices.Concat(c.endpointChanges[recorded-(current-w.settled):]...)
+	names := slices.AppendSeq(slices.Concat(c.endpointChanges[recorded-(current-w.settled):]...), maps.Keys(w.touched))
 	slices.Sort(names)
 	return slices.Values(slices.DeleteFunc(slices.Compact(names), func(name string) bool { return !w.subscribed.has(name) }))
 }

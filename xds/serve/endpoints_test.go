@@ -2,6 +2,7 @@ package serve
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 	"time"
@@ -99,6 +100,15 @@ func (w *wideWatch) move(cluster string, port uint32) {
 	w.stream.fleet.SetEndpoints(map[string]*xds.Assignment{cluster: xds.NewAssignment(cluster, endpoints)})
 }
 
+// setCluster sets a version of a cluster, or removes the cluster if the version is 0.
+func (w *wideWatch) setCluster(name string, version uint32) {
+	clusters := maps.Clone((*w.config().resources)[xds.ClusterType])
+	if clusters[name] = res(xds.ClusterType, name, fmt.Sprint(version)); version == 0 {
+		delete(clusters, name)
+	}
+	w.stream.fleet.SetResources(1, map[string]*xds.Resources{"a": {xds.ClusterType: clusters}})
+}
+
 // send sends the next response, and returns its content.
 func (w *wideWatch) send() (content []string) {
 	r := w.nextResponse(w.config())
@@ -128,13 +138,13 @@ func (w *wideWatch) exchange() []string {
 // TestEndpointChanges checks that a watch that skips settled endpoints behaves like one that compares all of them.
 func TestEndpointChanges(t *testing.T) {
 	rapidtest.Check(t, func(t *rapid.T) {
-		skipping, thorough := newWideWatch(maxIndexedClusters+1), newWideWatch(maxIndexedClusters+1)
+		skipping, thorough := newWideWatch(maxIndexedClusters+2), newWideWatch(maxIndexedClusters+2)
 		if names := slices.Collect(skipping.unsettled(skipping.config())); len(names) > 0 {
 			t.Fatalf("an ACKed watch compares %v", names)
 		}
 		for range 60 {
 			name := rapid.SampledFrom([]string{"c0", "c1", "c2", "foreign"}).Draw(t, "name")
-			port, action := rapid.Uint32Range(1, 3).Draw(t, "port"), rapid.IntRange(0, 13).Draw(t, "action")
+			port, action := rapid.Uint32Range(1, 3).Draw(t, "port"), rapid.IntRange(0, 16).Draw(t, "action")
 			thorough.settled = 0
 			if got, want := skipping.act(action, name, port), thorough.act(action, name, port); got != want {
 				t.Fatalf("got %s, want %s", got, want)
@@ -167,10 +177,39 @@ func (w *wideWatch) act(action int, name string, port uint32) string {
 		for i := range maxEndpointChanges - 2 + port {
 			w.move(name, 10+i)
 		}
+	case 11, 12:
+		w.setCluster(name, port-1)
 	default:
 		sent = w.exchange()
 	}
 	return fmt.Sprintf("%v %+v", sent, w.syncState(w.config()))
+}
+
+// TestClusterChanges checks that the watches of a proxy with many clusters compare only the names of the clusters that have changed.
+func TestClusterChanges(t *testing.T) {
+	endpoints := newWideWatch(2 * maxIndexedClusters)
+	s := endpoints.stream
+	clusters := &wideWatch{watch: newWatch(s, &discoveryv3.DeltaDiscoveryRequest{TypeUrl: xds.ClusterType})}
+	s.watches[typeIndex(xds.ClusterType)] = clusters.watch
+	clusters.exchange()
+	endpoints.exchange()
+	check := func(w *wideWatch, sent int, want ...string) {
+		t.Helper()
+		if got := slices.Sorted(w.relevantNames(s.desired(w.typeURL, w.config()), w.config())); !slices.Equal(got, want) {
+			t.Errorf("the %s watch compares %v, want %v", typeLabel(w.typeURL), got, want)
+		}
+		if got := w.exchange(); len(got) != sent || !w.syncState(w.config()).synced {
+			t.Errorf("the %s watch sent %v and has the state %+v, want %d names and no more work", typeLabel(w.typeURL), got, w.syncState(w.config()), sent)
+		}
+	}
+	clusters.setCluster("new", 1)
+	clusters.setCluster("c1", 2)
+	clusters.setCluster("c2", 0)
+	check(clusters, 3, "c1", "c2", "new")
+	endpoints.updateSubscription(&discoveryv3.DeltaDiscoveryRequest{ResourceNamesSubscribe: []string{"new"}, ResourceNamesUnsubscribe: []string{"c2"}})
+	check(endpoints, 2, "c1", "new")
+	check(clusters, 0)
+	check(endpoints, 0)
 }
 
 // BenchmarkEndpointChange measures the work of one stream with 2,000 clusters for one changed endpoint.

@@ -32,7 +32,7 @@ type proxyConfig struct {
 	// for a type stays valid until the type's counter changes.
 	generations [len(servedTypes)]uint64
 
-	endpointChanges endpointChanges // empty for a proxy with few clusters
+	endpointChanges endpointChanges // may be empty
 }
 
 // proxy is one instance with its configuration and streams.
@@ -152,7 +152,7 @@ func (p *proxy) replaceConfig(c *proxyConfig, revision uint64, types ...string) 
 	for _, typeURL := range types {
 		c.generations[typeIndex(typeURL)]++
 		if typeURL == xds.EndpointType {
-			c.endpointChanges = nil
+			c.endpointChanges = p.config.endpointChangesAfter(c, types)
 		}
 	}
 	p.config = c

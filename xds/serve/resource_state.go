@@ -2,6 +2,7 @@ package serve
 
 import (
 	"iter"
+	"maps"
 	"reflect"
 	"sync"
 
@@ -119,6 +120,32 @@ func (h *entries) allExcept(acked map[string]*xds.Resource) iter.Seq2[string, en
 	}
 }
 
+// mayLack yields at least the names of the given resources that the client has not ACKed. It may also yield other names.
+func (h *entries) mayLack(resources map[string]*xds.Resource) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		if sameMap(h.shared, resources) {
+			maps.Keys(h.overrides)(yield)
+		} else {
+			maps.Keys(resources)(yield)
+		}
+	}
+}
+
+// rebase replaces h.shared with a map that differs from it only in the given names. It does not change any entry.
+func (h *entries) rebase(shared map[string]*xds.Resource, differing []string) {
+	for _, name := range differing {
+		if h.has(name) {
+			h.edit(name)
+		}
+	}
+	h.shared = shared
+	for _, name := range differing {
+		if h.overrides[name] == nil {
+			h.remove(name)
+		}
+	}
+}
+
 // The compact method saves memory by replacing h.shared with the given map and dropping the overrides that
 // become redundant. It acts only if the client has ACKed every resource in the given map. Compaction does not
 // affect the result of any other method.
@@ -126,13 +153,13 @@ func (h *entries) compact(acked map[string]*xds.Resource) {
 	if len(acked) == 0 || sameMap(h.shared, acked) && len(h.overrides) == 0 {
 		return
 	}
-	for name, r := range acked {
-		if e, ok := h.get(name); !ok || !e.isAcked(r) {
+	for name := range h.mayLack(acked) {
+		if e, ok := h.get(name); acked[name] != nil && (!ok || !e.isAcked(acked[name])) {
 			return
 		}
 	}
-	for name := range h.shared {
-		if _, overrides := h.overrides[name]; !overrides && acked[name] == nil {
+	for name := range h.allExcept(acked) {
+		if acked[name] == nil && h.overrides[name] == nil {
 			return
 		}
 	}

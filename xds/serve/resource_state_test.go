@@ -35,7 +35,7 @@ func TestSharedMaps(t *testing.T) {
 		wantEntries, wantNames := map[string]entry{}, map[string]struct{}{}
 		for range 60 {
 			name := string(rune('a' + random.IntN(4)))
-			switch at := shared[random.IntN(len(shared))]; random.IntN(7) {
+			switch at := shared[random.IntN(len(shared))]; random.IntN(8) {
 			case 0:
 				e := entry{sent: fmt.Sprint(random.IntN(2)), acked: fmt.Sprint(random.IntN(2)), delivered: true, isolate: random.IntN(8) == 0}
 				*entries.edit(name), wantEntries[name] = e, e
@@ -63,6 +63,8 @@ func TestSharedMaps(t *testing.T) {
 			case 4:
 				asked.remove(name)
 				delete(wantNames, name)
+			case 5:
+				entries.rebase(at, differingNames(entries.shared, at))
 			default:
 				entries.compact(at)
 				asked.compact(at)

@@ -106,6 +106,8 @@ type stream struct {
 	lateTimer    *time.Timer   // calls reportMissing; nil if no call is scheduled
 	foreignNames []foreignName // not reported yet
 
+	clusters map[string]*xds.Resource // guarded by mu; see followClusters
+
 	// The watches field holds a watch for each resource type that the client has requested, indexed by
 	// typeIndex. Writers hold both mu and proxy.mu, so a reader may hold either lock.
 	watches [len(servedTypes)]*watch

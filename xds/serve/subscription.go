@@ -31,7 +31,8 @@ type watch struct {
 	// A generation is fully sent when none of its resources is being held back. The value is 0 until the
 	// first generation is fully sent.
 	sentGeneration uint64
-	cached         syncState // cached; see syncState
+	cached         syncState           // cached; see syncState
+	touched        map[string]struct{} // see unsettle
 	// The settled field is a generation at which the client had ACKed all endpoints that it subscribes to. It is 0 if there is no
 	// such generation, or if the watch is for another resource type.
 	settled uint64
@@ -127,14 +128,16 @@ func (w *watch) updateSubscription(r *discoveryv3.DeltaDiscoveryRequest) {
 	for _, name := range r.GetResourceNamesUnsubscribe() {
 		w.entries.remove(name)
 		w.stream.encoder.Unsubscribe(w.typeURL, name)
+		delete(w.touched, name)
 	}
 	for _, name := range r.GetResourceNamesSubscribe() {
 		if w.entries.has(name) {
 			e := w.entries.edit(name)
 			e.sent, e.absent = "", false
 		}
+		w.unsettle(name)
 	}
-	w.sentGeneration, w.settled, w.cached = 0, 0, syncState{}
+	w.sentGeneration, w.cached = 0, syncState{}
 }
 
 func (w *watch) subscribes(name string) bool {
@@ -231,18 +234,19 @@ func (w *watch) countInFlight(r *response, by int) {
 	}
 }
 
-// relevantNames yields the names that the client has or subscribes to, except for settled endpoints.
+// relevantNames yields the names that the client has or subscribes to. It may omit those that the client has ACKed.
 func (w *watch) relevantNames(d desired, c *proxyConfig) iter.Seq[string] {
 	if !w.wildcard {
 		return w.unsettled(c)
 	}
+	w.stream.followClusters(c)
 	return func(yield func(string) bool) {
-		for name := range d.resources {
-			if !yield(name) {
+		for name := range w.entries.mayLack(d.resources) {
+			if d.resources[name] != nil && !yield(name) {
 				return
 			}
 		}
-		for name := range w.entries.all() {
+		for name := range w.entries.allExcept(d.resources) {
 			if d.resources[name] == nil && !yield(name) {
 				return
 			}

@@ -190,7 +190,8 @@ func (s *stream) resendEndpoints(clusters *response) {
 	for _, r := range clusters.resources {
 		if w.entries.has(r.Name) {
 			w.entries.edit(r.Name).sent = ""
-			w.sentGeneration, w.settled, w.cached = 0, 0, syncState{}
+			w.sentGeneration, w.cached = 0, syncState{}
+			w.unsettle(r.Name)
 		}
 	}
 	s.wakeHeldBack(xds.EndpointType)
