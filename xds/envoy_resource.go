@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -167,14 +168,29 @@ func (r *Resource) IsFallback() bool { return strings.HasPrefix(r.Version, fallb
 // The hash omits the versions of the listeners that Envoy updates in place, such as public listeners, because it keeps reporting
 // the old version. Such an update is active as soon as Envoy has ACKed it and the listener is not warming.
 func Digest(versions map[string]string) string {
-	h := sha256.New()
-	for _, name := range slices.Sorted(maps.Keys(versions)) {
-		version := versions[name]
+	return DigestSorted(func(yield func(name, version string) bool) {
+		for _, name := range slices.Sorted(maps.Keys(versions)) {
+			if !yield(name, versions[name]) {
+				return
+			}
+		}
+	})
+}
+
+// DigestSorted is like Digest for a sequence of names and versions that is sorted by name.
+func DigestSorted(versions iter.Seq2[string, string]) string {
+	const chunk = 1 << 10
+	h, text := sha256.New(), make([]byte, 0, 2*chunk)
+	for name, version := range versions {
 		if updatesInPlace(name) {
 			version = ""
 		}
-		h.Write([]byte(name + "\x00" + version + "\n"))
+		if text = append(append(append(append(text, name...), 0), version...), '\n'); len(text) >= chunk {
+			h.Write(text)
+			text = text[:0]
+		}
 	}
+	h.Write(text)
 	return hex.EncodeToString(h.Sum(nil)[:16])
 }
 

@@ -47,6 +47,8 @@ type Fleet struct {
 
 	secrets, gates mapCache // let proxies share identical maps
 
+	clusterOrder nameOrder
+
 	changesMu        sync.Mutex // guards changedInstances; acquire after all other locks
 	changedInstances map[string]struct{}
 }

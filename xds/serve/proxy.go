@@ -42,6 +42,8 @@ type proxy struct {
 	callers     *callers
 	leaving     chan struct{} // guarded by Fleet.mu; set while OnDisconnect runs, and closed when it returns
 
+	clusterDigest digest // guarded by mu; see ackedDigest
+
 	mu          sync.Mutex // guards the fields below, and the pending watches of the streams
 	config      *proxyConfig
 	indexed     map[string]*xds.Resource // the clusters under which callers lists the proxy
