@@ -61,7 +61,7 @@ func (d *Decoder) Decode(m *discoveryv3.DeltaDiscoveryResponse) (out []*discover
 	if m.Resources, err = d.readRecords(m.TypeUrl, m.Resources[0].Resource.Value, maxSize); err != nil {
 		return nil, false, err
 	}
-	if m.TypeUrl != xds.ExtensionType || len(m.Resources) == 0 {
+	if m.TypeUrl != xds.ExtensionType {
 		return []*discoveryv3.DeltaDiscoveryResponse{m}, true, nil
 	}
 	out, err = d.split(m)
@@ -143,16 +143,19 @@ func (d *Decoder) restore(id resourceID, r *discoveryv3.Resource, body *anypb.An
 // split returns a response for each extension. Envoy rejects a response as a whole, and its admin interface shows only the
 // response's version for an extension.
 func (d *Decoder) split(m *discoveryv3.DeltaDiscoveryResponse) ([]*discoveryv3.DeltaDiscoveryResponse, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	nonces := strings.Split(m.Nonce, nonceSeparator)
-	if len(nonces) == 1 && len(m.Resources) == 1 {
-		m.SystemVersionInfo = m.Resources[0].Version
+	if len(nonces) == 1 && len(m.Resources) <= 1 {
+		delete(d.batches, m.Nonce) // an earlier stream may have ended without an answer to this nonce
+		for _, r := range m.Resources {
+			m.SystemVersionInfo = r.Version
+		}
 		return []*discoveryv3.DeltaDiscoveryResponse{m}, nil
 	}
 	if len(nonces) != len(m.Resources) || len(m.RemovedResources) > 0 {
 		return nil, fmt.Errorf("a response with %d extensions has %d nonces and %d removals", len(m.Resources), len(nonces), len(m.RemovedResources))
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
 	if d.batches == nil {
 		d.batches = map[string]*batch{}
 	}
