@@ -53,14 +53,16 @@ func (b *builder) gateOpen(key string) *predicate {
 // gateMembers holds the IDs that a GateSet stands for.
 type gateMembers struct {
 	ids  []string // sorted
-	text sharedTail
+	text *sharedTail
 }
 
 // addGate adds the gate of a port.
 func (b *builder) addGate(in *Inbound) {
 	name := GateName(b.c.Workload, in.Name)
 	if len(in.GateSet) < minCompactGate {
-		b.addExtension(name, b.gate(in))
+		addSharedFor(b, "gate", in, func(_ *Config, h *holes) *Inbound { return in.gateStandIn(h) }, func(b *builder, in *Inbound) {
+			b.addExtension(GateName(b.c.Workload, in.Name), b.gate(in))
+		})
 		return
 	}
 	members := fromCatalog(b, b.catalogs.callers[in.Name], "members", &Config{TrustDomain: b.c.TrustDomain, Aliases: b.c.Aliases}, func(b *builder) (m gateMembers) {
@@ -82,9 +84,19 @@ func (b *builder) addGate(in *Inbound) {
 	model := *in
 	model.GateSet, model.Gate = nil, append(slices.Clip(in.Gate), GateEntry{ID: members.ids[0], Key: GateKey(b.c.Workload, in.Name, members.ids[0])})
 	head := protowire.AppendBytes(nil, b.encode(&corev3.TypedExtensionConfig{Name: name, TypedConfig: b.any(b.gate(&model))}))
-	b.addWithTail(ExtensionType, name, head, members.text)
-	r := b.out[ExtensionType][name]
+	r := tailedResource(ExtensionType, name, head, members.text)
 	r.Body.TypeUrl, r.omitted = compactGateType, len(members.ids)*gateEntrySize
+	b.addCached(r)
+}
+
+// gateStandIn returns a stand-in that all ports share whose gates have the same number of workloads.
+func (in *Inbound) gateStandIn(h *holes) *Inbound {
+	h.unfit = len(in.GateSet)+len(in.Entrances) > 0 // the keys of a set are hashes, and the gates of gateways are rare
+	out := &Inbound{Name: h.of(in.Name), Gate: sortedBy(in.Gate, func(a, b GateEntry) int { return strings.Compare(a.ID, b.ID) })}
+	for i, g := range out.Gate {
+		out.Gate[i] = GateEntry{ID: h.of(g.ID), Key: h.of(g.Key)}
+	}
+	return out
 }
 
 // withGateEntries returns a copy of a port whose Gate includes the members of its GateSet. It also validates the set.

@@ -301,27 +301,22 @@ func (l *lowering) pathsOf(rules []*Rule) *onMatch {
 	return m
 }
 
-// maxCachedMatcher is the size in bytes of the largest matcher in a Cache, which otherwise limits only the number of
-// its entries.
-const maxCachedMatcher = 4 << 10
-
 // encodedPathsOf is like pathsOf, but returns an encoded matcher. The matcher is cached, because a wide grant has the
 // same rules at every port, and a change to a policy leaves the rules of most callers unchanged.
 func (l *lowering) encodedPathsOf(rules []*Rule) *onMatch {
 	if slices.ContainsFunc(rules, func(r *Rule) bool { return !r.unconditional() }) { // conditions can depend on the Config
 		return encodedMatch(l.pathsOf(rules))
 	}
-	input, grants := make([]Rule, len(rules)), make([]string, len(rules))
+	input := make([]Rule, len(rules))
 	for i, r := range rules {
-		input[i], grants[i] = *r, r.Grant
+		input[i] = *r
 		input[i].Callers = Callers{}
 	}
-	key := cacheKey{"rules", strings.Join(grants, " "), l.b.host}
-	m, ok := loadFor[*onMatch](l.b.cache, key, input)
+	key := cacheKey{"rules", fingerprint(input).name(), l.b.host}
+	m, ok := l.b.cache.load(key).(*onMatch)
 	if !ok {
-		m = encodedMatch(l.pathsOf(rules))
-		if len(l.b.errs) == 0 && len(key.name)+proto.Size(m) <= maxCachedMatcher {
-			l.b.cache.store(key, cacheEntry[*onMatch]{input, m})
+		if m = encodedMatch(l.pathsOf(rules)); len(l.b.errs) == 0 {
+			l.b.cache.store(key, m, proto.Size(m))
 		}
 	}
 	return m

@@ -2,11 +2,11 @@ package xds
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"reflect"
 	"slices"
-	"strconv"
 )
 
 // Build returns one proxy's listeners, clusters, routes and extensions. It omits endpoints, secrets and
@@ -39,10 +39,11 @@ type Prepared struct {
 	host             HostFeatures
 	cache            *Cache // may be nil
 	catalogs         catalogs
-	clusters         [2]*clusterCatalog   // keeps the catalogs alive
-	interned         []string             // the types whose map in the shared field has been interned, possibly by an earlier Prepared value
-	parts            map[string]builtPart // by part name
-	shared           Resources            // clusters, routes and extensions
+	parts            []*builtPart
+	built            []*builtPart  // the parts that no earlier Prepared value has
+	borrowed         []string      // the types whose map in the shared field belongs to other Prepared values too
+	clusters         *clusterTable // keeps the table of all clusters alive; may be nil
+	shared           Resources     // clusters, routes and extensions
 	listeners        []*unboundListener
 	listenersVersion string // hash of all listeners, without their addresses
 }
@@ -58,95 +59,201 @@ func Prepare(c *Config, host HostFeatures) (*Prepared, error) { return prepare(c
 func (p *Prepared) Rebuild(c *Config) (*Prepared, error) { return prepare(c, p.host, p, p.cache) }
 
 func prepare(c *Config, host HostFeatures, previous *Prepared, cache *Cache) (*Prepared, error) {
-	catalogs := cache.catalogsOf(c)
-	canonical, err := catalogs.canonical(c)
-	if err != nil {
+	p := &Prepared{host: host, cache: cache, catalogs: cache.catalogsOf(c)}
+	var before *Config
+	if previous != nil {
+		before = previous.config
+	}
+	var err error
+	if p.config, err = p.catalogs.canonical(cache, c, before); err != nil {
 		return nil, fmt.Errorf("%s: %w", c.Workload, err)
 	}
-	p := &Prepared{config: canonical, host: host, cache: cache, catalogs: catalogs}
-	all := &builder{c: canonical, host: host, cache: cache, catalogs: catalogs, out: Resources{}}
-	own, ports := parts(p.config), portParts(p.config)
-	p.parts = previous.unchanged(p.config, own, ports)
-	for _, part := range own {
-		p.addPart(all, part.name, func(b *builder) {
-			b.c = part.config
-			part.build(b)
-		})
-	}
-	for i := range ports {
-		p.addPart(all, ports[i].name, func(b *builder) {
-			b.c = new(p.config.common())
-			b.c.Inbound = []Inbound{ports[i].port}
-			ports[i].build(b, &b.c.Inbound[0])
-		})
-	}
-	p.clusters = all.addCatalogClusters()
-	all.addPreloadList()
-	p.listenersVersion = listenersVersion(p.listeners)
-	shared, err := all.result()
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", c.Workload, err)
-	}
-	if p.shared = *shared; previous != nil {
-		for typeURL, byName := range p.shared {
-			if maps.EqualFunc(byName, previous.shared[typeURL], sameVersion) {
-				p.shared[typeURL] = previous.shared[typeURL]
-				if slices.Contains(previous.interned, typeURL) {
-					p.interned = append(p.interned, typeURL)
-				}
+	all := &builder{host: host, cache: cache, standIn: new(standInBuffer)}
+	p.parts = make([]*builtPart, 0, 8+5*len(c.Inbound))
+	if before != nil && equalApartFromPorts(before, p.config) {
+		for _, part := range previous.parts {
+			if part.name.port == "" {
+				p.parts = append(p.parts, part)
 			}
 		}
+	} else {
+		if p.addParts(all, previous); before != nil && !reflect.DeepEqual(before.common(), p.config.common()) {
+			before = nil
+		}
+	}
+	p.addPortParts(all, previous, before)
+	if p.assemble(all, previous); len(all.errs) > 0 {
+		return nil, fmt.Errorf("%s: %w", c.Workload, errors.Join(all.errs...))
 	}
 	return p, nil
 }
 
-// unchanged returns those of p's parts that are the same in configuration c, whose parts are given. The receiver may
-// be nil.
-func (p *Prepared) unchanged(c *Config, own []part, ports []portPart) map[string]builtPart {
-	out := make(map[string]builtPart, len(own)+len(ports))
-	if p == nil {
-		return out
+// position returns the position of a part in p.parts, or -1. The receiver may be nil.
+func (p *Prepared) position(name partName, likely int) int {
+	switch {
+	case p == nil:
+		return -1
+	case likely < len(p.parts) && p.parts[likely].name == name:
+		return likely
 	}
-	oldConfigs := map[string]*Config{}
-	for _, part := range parts(p.config) {
-		oldConfigs[part.name] = part.config
+	return slices.IndexFunc(p.parts, func(part *builtPart) bool { return part.name == name })
+}
+
+// addParts adds the results of the parts function. It takes the unchanged ones from the previous Prepared value, which may be nil.
+func (p *Prepared) addParts(all *builder, previous *Prepared) {
+	var old []part
+	if previous != nil {
+		old = parts(previous.config)
 	}
-	equal := map[[2]*Config]bool{} // several parts have the same Config
-	for _, part := range own {
-		pair := [2]*Config{oldConfigs[part.name], part.config}
-		if equal[pair] || reflect.DeepEqual(pair[0], pair[1]) {
-			out[part.name], equal[pair] = p.parts[part.name], true
+	var equal [2]*Config // consecutive parts often have the same Config
+	for i, part := range parts(p.config) {
+		name := partName{kind: part.name}
+		if at := previous.position(name, i); at >= 0 {
+			if pair := [2]*Config{old[at].config, part.config}; pair == equal || equalConfigs(pair[0], pair[1]) {
+				p.parts, equal = append(p.parts, previous.parts[at]), pair
+				continue
+			}
+		}
+		p.buildPart(all, name, part.config, part.build)
+	}
+}
+
+// addPortParts is like addParts for the served ports. The last parameter is the previous configuration if it has the same
+// result of Config.common, and nil otherwise.
+func (p *Prepared) addPortParts(all *builder, previous *Prepared, before *Config) {
+	config, ports := new(Config), make([]Inbound, 2) // all parts use the same memory, because no result refers to it
+	for i := range p.config.Inbound {
+		port, old := &p.config.Inbound[i], -1
+		if before != nil {
+			old = slices.IndexFunc(before.Inbound, func(in Inbound) bool { return in.Name == port.Name })
+		}
+		for _, part := range portParts(port) {
+			name, in := partName{part.kind, port.Name}, &ports[0]
+			*in = part.input(port)
+			if at := previous.position(name, len(p.parts)); at >= 0 && old >= 0 {
+				if ports[1] = part.input(&before.Inbound[old]); reflect.DeepEqual(in, &ports[1]) {
+					p.parts = append(p.parts, previous.parts[at])
+					continue
+				}
+			}
+			*config = p.config.common()
+			config.Inbound = ports[:1]
+			p.buildPart(all, name, config, func(b *builder) { part.build(b, in) })
 		}
 	}
-	if !reflect.DeepEqual(p.config.common(), c.common()) {
-		return out
+}
+
+// buildPart builds and adds a part. It adds the errors to the given builder.
+func (p *Prepared) buildPart(all *builder, name partName, c *Config, build func(*builder)) {
+	b := all.with(c)
+	b.catalogs = p.catalogs
+	build(b)
+	all.errs = append(all.errs, b.errs...)
+	part := &builtPart{name, b.out, b.listeners, b.clusters, b.kept}
+	p.parts, p.built = append(p.parts, part), append(p.built, part)
+}
+
+// assemble collects the listeners and the resources of p's parts. It takes the results from the previous Prepared value, which
+// may be nil, for the types of which no resource has changed.
+func (p *Prepared) assemble(b *builder, previous *Prepared) {
+	changed := p.changedTypes(previous)
+	if slices.Contains(changed, ListenerType) {
+		for _, part := range p.parts {
+			p.listeners = append(p.listeners, part.listeners...)
+		}
+		p.listenersVersion = listenersVersion(p.listeners)
+	} else {
+		p.listeners, p.listenersVersion = previous.listeners, previous.listenersVersion
 	}
-	old, oldPorts := portParts(p.config), map[string]*Inbound{}
-	for i := range old {
-		oldPorts[old[i].name] = &old[i].port
+	p.shared = Resources{}
+	for _, typeURL := range sharedTypes {
+		var byName, before map[string]*Resource
+		if previous != nil {
+			before = previous.shared[typeURL]
+		}
+		borrowed := true
+		switch {
+		case !slices.Contains(changed, typeURL):
+			if byName = before; typeURL == ClusterType {
+				p.clusters = previous.clusters
+			}
+		case typeURL == ClusterType && p.joinClusters(b):
+			byName = p.clusters.byName
+		default:
+			resources := p.resourcesOf(typeURL)
+			byName = make(map[string]*Resource, len(resources))
+			for _, r := range resources {
+				b.index(byName, r)
+			}
+			if borrowed = maps.EqualFunc(byName, before, sameVersion); borrowed {
+				byName = before
+			}
+		}
+		if len(byName) > 0 {
+			p.shared[typeURL] = byName
+		}
+		if borrowed {
+			p.borrowed = append(p.borrowed, typeURL)
+		}
 	}
-	for i := range ports {
-		if name := ports[i].name; reflect.DeepEqual(oldPorts[name], &ports[i].port) {
-			out[name] = p.parts[name]
+}
+
+// sharedTypes lists the types of the resources that parts build, other than listeners.
+var sharedTypes = []string{ClusterType, RouteType, ExtensionType}
+
+// changedTypes returns the types of the resources in the parts that only one of two Prepared values has.
+func (p *Prepared) changedTypes(previous *Prepared) (out []string) {
+	if previous == nil || !slices.EqualFunc(p.parts, previous.parts, func(a, b *builtPart) bool { return a.name == b.name }) {
+		return append(slices.Clip(sharedTypes), ListenerType)
+	}
+	add := func(typeURL string, has bool) {
+		if has && !slices.Contains(out, typeURL) {
+			out = append(out, typeURL)
+		}
+	}
+	for i := range p.parts {
+		if p.parts[i] == previous.parts[i] {
+			continue
+		}
+		for _, part := range []*builtPart{p.parts[i], previous.parts[i]} {
+			add(ListenerType, len(part.listeners) > 0)
+			add(ClusterType, part.clusters != nil)
+			for _, r := range part.resources {
+				add(r.Type, true)
+			}
 		}
 	}
 	return out
 }
 
-// addPart builds the named part unless p already has it, and adds the part's resources and errors to the given builder.
-func (p *Prepared) addPart(all *builder, name string, build func(*builder)) {
-	built, ok := p.parts[name]
-	if !ok {
-		b := &builder{host: p.host, cache: p.cache, catalogs: p.catalogs, out: Resources{}}
-		build(b)
-		all.errs = append(all.errs, b.errs...)
-		built = builtPart{b.out.All(), b.listeners, b.stored}
-		p.parts[name] = built
+// resourcesOf returns the resources of p's parts that have a type, except for those in tables.
+func (p *Prepared) resourcesOf(typeURL string) []*Resource {
+	out := make([]*Resource, 0, 32)
+	for _, part := range p.parts {
+		for _, r := range part.resources {
+			if r.Type == typeURL {
+				out = append(out, r.Resource)
+			}
+		}
 	}
-	p.listeners = append(p.listeners, built.listeners...)
-	for _, r := range built.resources {
-		all.addResource(r)
+	return out
+}
+
+// joinClusters sets p.clusters to a table of all clusters, and reports whether it did. It does so only if a part has a table.
+func (p *Prepared) joinClusters(b *builder) bool {
+	for _, part := range p.parts {
+		if more := part.clusters; p.clusters == nil {
+			p.clusters = more
+		} else if more != nil {
+			p.clusters = b.extendClusters(p.clusters, more.id, func() []*Resource { return slices.Collect(maps.Values(more.byName)) })
+		}
 	}
+	if p.clusters == nil {
+		return false
+	}
+	own := p.resourcesOf(ClusterType)
+	p.clusters = b.extendClusters(p.clusters, versionsOf(own), func() []*Resource { return own })
+	return true
 }
 
 // Config returns the configuration in canonical order.
@@ -156,26 +263,24 @@ func sameVersion(a, b *Resource) bool { return a == b || a.Version == b.Version 
 
 // Intern deduplicates resources in memory. It replaces each resource with the result of calling the given
 // function on that resource. Call Intern before any other use of p. Intern skips resources that are already
-// deduplicated: those in maps that Rebuild reused, and the clusters that workloads share through the Cache.
+// deduplicated: those that Rebuild reused, and those that workloads share through the Cache.
 func (p *Prepared) Intern(intern func(*Resource) *Resource) {
-	for _, part := range p.parts {
+	for _, part := range p.built {
 		for n, r := range part.resources {
 			interned := p.shared[r.Type][r.Name]
-			if !slices.Contains(p.interned, r.Type) { // other goroutines may be reading a reused map
+			if !r.cached && !slices.Contains(p.borrowed, r.Type) { // other goroutines may be reading a borrowed map
 				interned = intern(interned)
 				p.shared[r.Type][r.Name] = interned
 			}
-			if interned != r {
-				part.resources[n] = interned
-			}
+			part.resources[n].Resource = interned
 		}
 		for _, u := range part.listeners {
-			if interned := intern(u.Resource); interned != u.Resource {
-				u.Resource = interned
+			if !u.cached {
+				u.Resource = intern(u.Resource)
 			}
 		}
 	}
-	p.interned = slices.Collect(maps.Keys(p.shared))
+	p.built = nil
 }
 
 // ListenersVersion returns a hash of all listeners. The listeners' addresses are not part of the hash. Two
@@ -193,7 +298,7 @@ func (p *Prepared) ForInstance(in Instance) (*Resources, error) {
 		return nil, fmt.Errorf("%s: instance %s has host features %+v, but the resources were prepared for %+v",
 			p.config.Workload, in.ID, in.HostFeatures(), p.host)
 	}
-	b := &builder{out: Resources{}}
+	b := new(builder)
 	for i := range p.listeners {
 		l, address := p.listeners[i], in.Address
 		if l.outbound {
@@ -209,11 +314,14 @@ func (p *Prepared) ForInstance(in Instance) (*Resources, error) {
 		b.addResource(r)
 	}
 	b.addSecondListeners(p.listeners, in.SecondAddress)
-	own, err := b.result()
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", p.config.Workload, err)
+	listeners := make(map[string]*Resource, len(b.out))
+	for _, r := range b.out {
+		b.index(listeners, r.Resource)
 	}
-	return p.WithListeners((*own)[ListenerType]), nil
+	if len(b.errs) > 0 {
+		return nil, fmt.Errorf("%s: %w", p.config.Workload, errors.Join(b.errs...))
+	}
+	return p.WithListeners(listeners), nil
 }
 
 // WithListeners returns all resources of a proxy, reusing the listeners from an earlier call to ForInstance.
@@ -257,10 +365,10 @@ func (c *Cache) Prepare(config *Config, host HostFeatures) (*Prepared, error) {
 	return prepare(config, host, nil, c)
 }
 
-// A portPart is like a part, but its build function reads one served port and the result of Config.common.
+// A portPart is like a part, but its build function reads some settings of one served port and the result of Config.common.
 type portPart struct {
-	name  string
-	port  Inbound
+	kind  string
+	input func(*Inbound) Inbound // returns a copy of the port that has only those settings
 	build func(*builder, *Inbound)
 }
 
@@ -280,55 +388,76 @@ func parts(c *Config) []part {
 		proxied.Gateway = &Gateway{Egress: c.Gateway.Egress, Ingress: &GatewayIngress{Targets: withoutPolicies(targets)}}
 	}
 	all := []part{
-		{"clusters", &common, (*builder).policyClusters},
-		{"tracing", &common, (*builder).tracingClusters},
+		{"clusters", &common, sharedPart("clusters", (*builder).policyClusters)},
+		{"tracing", &common, sharedPart("tracing", (*builder).tracingClusters)},
 		{"outbound", &outbound, (*builder).outboundResources},
 		{"forward proxy", &proxied, (*builder).forwardProxyResources},
-		{"plain", &common, (*builder).plainResources},
-		{"networks", &common, (*builder).networkResources},
+		{"plain", &common, sharedPart("plain", (*builder).plainResources)},
+		{"networks", &common, sharedPart("networks", (*builder).networkResources)},
 		{"pod", &pod, (*builder).podResources},
 	}
-	for i := range c.Inbound {
-		if port := &c.Inbound[i]; !port.Protocol.IsHTTP() {
-			all = append(all, tunnelsPart(port, common))
-		}
+	if c.hasTemporaryDestination() {
+		calls := *c
+		calls.Inbound = nil
+		all = append(all, part{"preload list", &calls, (*builder).addPreloadList})
 	}
 	return slices.Concat(all, egressGatewayParts(c.Gateway, common), edgeParts(c, common), targetParts(c, common), relayParts(c.Relay(), common))
 }
 
-// portParts splits the served ports into sections that change independently. For example, changing a grant affects a
-// port's gate and policy, but not the port's listener.
-func portParts(c *Config) []portPart {
-	all := make([]portPart, 0, 5*len(c.Inbound))
-	for i := range c.Inbound {
-		port := &c.Inbound[i]
-		add := func(name string, in Inbound, build func(*builder, *Inbound)) {
-			all = append(all, portPart{name + " " + port.Name, in, build})
-		}
-		bare, excepted := port.with(false, false, false), port.with(false, len(port.Plaintext) > 0 && !port.Protocol.IsHTTP(), true)
-		if port.deniesRequests() {
-			bare.Rules = []Rule{{}} // stands for all such rules, so that editing them does not rebuild the part
-			if len(port.Plaintext) > 0 {
-				excepted.Rules = bare.Rules
-			}
-		}
-		add("port", bare, (*builder).port)
-		add("gate", port.with(true, false, false), (*builder).addGate)
-		add("exceptions", excepted, (*builder).exceptionResources)
-		if !port.Protocol.IsHTTP() {
-			add("policy", port.with(false, true, true), func(b *builder, in *Inbound) {
-				b.addExtension(TCPPolicyName(b.c.Workload, in.Name), b.tcpPolicy(in))
-			})
-			continue
-		}
-		add("policy", port.with(false, true, false), func(b *builder, in *Inbound) {
-			b.addExtension(PolicyName(b.c.Workload, in.Name), b.policy(in))
-		})
-		blocks := port.with(false, false, true)
-		blocks.Shadow = port.Shadow
-		add("blocks", blocks, func(b *builder, in *Inbound) { b.addRequestFilters(in, b.authorizerChain()) })
+// sharedPart returns a build function for a part that has the result of Config.common, whose resources workloads share.
+func sharedPart(kind string, build func(*builder)) func(*builder) {
+	return func(b *builder) {
+		b.addShared(kind, func(c *Config) { c.Providers, c.StripHeaders, c.Permits = b.c.Providers, b.c.StripHeaders, b.c.Permits }, build)
 	}
-	return all
+}
+
+// portParts splits a served port into sections that change independently. For example, changing a grant affects a
+// port's gate and policy, but not the port's listener.
+func portParts(port *Inbound) []portPart {
+	if port.Protocol.IsHTTP() {
+		return httpPortParts
+	}
+	return tcpPortParts
+}
+
+var (
+	commonPortParts = []portPart{
+		{"port", func(in *Inbound) Inbound { return in.with(false, false, false).withDenialsOf(in) }, (*builder).port},
+		{"gate", func(in *Inbound) Inbound { return in.with(true, false, false) }, (*builder).addGate},
+		{"exceptions", func(in *Inbound) Inbound {
+			if len(in.Plaintext) == 0 {
+				return in.with(false, false, true)
+			}
+			return in.with(false, !in.Protocol.IsHTTP(), true).withDenialsOf(in)
+		}, (*builder).addExceptions},
+	}
+	httpPortParts = slices.Concat(commonPortParts, []portPart{
+		{"policy", func(in *Inbound) Inbound { return in.with(false, true, false) }, (*builder).addPolicy},
+		{"blocks", func(in *Inbound) Inbound {
+			out := in.with(false, false, true)
+			out.Shadow = in.Shadow
+			return out
+		}, (*builder).addBlocks},
+	})
+	tcpPortParts = slices.Concat(commonPortParts, []portPart{
+		{"policy", func(in *Inbound) Inbound { return in.with(false, true, true) }, (*builder).addPolicy},
+		{"tunnels", func(in *Inbound) Inbound {
+			out := in.forTunnels()
+			out.TunnelProviders = in.TunnelProviders
+			return out
+		}, (*builder).addTunnelPolicies},
+	})
+)
+
+// anyRule stands for all rules that deny some requests, so that editing them does not rebuild a part.
+var anyRule = []Rule{{}}
+
+// withDenialsOf returns a copy of in that has anyRule if the given port may deny requests.
+func (in Inbound) withDenialsOf(port *Inbound) Inbound {
+	if port.deniesRequests() {
+		in.Rules = anyRule
+	}
+	return in
 }
 
 // The with method returns a copy of the port with only some of its authorization settings. The boolean
@@ -348,30 +477,6 @@ func (in Inbound) with(gate, rules, blocks bool) Inbound {
 	}
 	in.Shadow, in.TunnelRules, in.TunnelProviders, in.TunnelBlocks = nil, nil, nil, nil
 	return in
-}
-
-// The port method builds the listener, the routes and the application cluster of a served port. The port has a rule
-// only if it may deny requests.
-func (b *builder) port(in *Inbound) {
-	refusable := b.refusable(in)
-	in.Rules = nil
-	listener := b.inboundListener(in)
-	b.logClosedHTTPConnections(listener, in)
-	if b.host.Pod {
-		withoutSocket(listener)
-	}
-	if l := b.addListener(listener, in.Port, false); b.host.Intercepts {
-		l.port, l.everywhere = ListenPort(in.Port, b.c.Interception.Served), true
-	}
-	if in.Protocol.IsHTTP() {
-		b.addForPort("routes "+strconv.FormatBool(refusable), in, !b.acceptsAnyHost(in), func(b *builder, in *Inbound) {
-			b.add(InboundListener(in.Name), b.addListeningRoute(in.separateClients(b.inboundRoutes(in)), in, refusable))
-		})
-	}
-	b.addForPort("application", in, in.HealthPath != "", func(b *builder, in *Inbound) { // health checks send the port's host name
-		b.addAppClusters(in)
-		b.addSessionClusters(in)
-	})
 }
 
 // policyClusters builds the clusters that authorization depends on: the providers' key sets and the external

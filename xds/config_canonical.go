@@ -3,7 +3,9 @@ package xds
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -197,13 +199,58 @@ func sortedBy[T any](list []T, compare func(a, b T) int) []T {
 
 // canonicalDestinations returns a copy of a list that is sorted by cluster.
 func canonicalDestinations(list []Destination) []Destination {
-	out := sortedBy(list, func(a, b Destination) int { return strings.Compare(a.Cluster(), b.Cluster()) })
+	out := sortedBy(list, func(a, b Destination) int { return compareClusters(&a, &b) })
 	for i := range out {
 		d := &out[i]
 		d.Aliases, d.IDs, d.Upgrades = sortedSet(d.Aliases), sortedSet(d.IDs), sortedSet(d.Upgrades)
 		d.ServiceNames = sortedSet(d.ServiceNames)
 	}
 	return out
+}
+
+// compareClusters compares the cluster names of two destinations, usually without building them.
+func compareClusters(a, b *Destination) int {
+	if a.Service == b.Service {
+		return strings.Compare(a.Port, b.Port)
+	}
+	n := min(len(a.Service), len(b.Service))
+	if order := strings.Compare(a.Service[:n], b.Service[:n]); order != 0 {
+		return order
+	}
+	return strings.Compare(a.Service[n:]+"/"+a.Port, b.Service[n:]+"/"+b.Port)
+}
+
+// isCanonical reports whether a list has no duplicates and equals the result of canonicalDestinations.
+func isCanonical(list []Destination) bool {
+	isSet := func(names []string) bool {
+		for i := 1; i < len(names); i++ {
+			if names[i-1] >= names[i] {
+				return false
+			}
+		}
+		return true
+	}
+	for i := range list {
+		d := &list[i]
+		if i > 0 && compareClusters(&list[i-1], d) >= 0 || !isSet(d.Aliases) || !isSet(d.IDs) || !isSet(d.Upgrades) || !isSet(d.ServiceNames) {
+			return false
+		}
+	}
+	return true
+}
+
+// byService yields the ports of each service in a list that is sorted by cluster.
+func byService(list []Destination) iter.Seq[[]Destination] {
+	return func(yield func([]Destination) bool) {
+		for first, next := 0, 0; first < len(list); first = next {
+			for next = first + 1; next < len(list) && list[next].Service == list[first].Service; {
+				next++
+			}
+			if !yield(list[first:next]) {
+				return
+			}
+		}
+	}
 }
 
 // canonicalGatewayAccess returns a deep copy of the Entrances with every list in canonical order.
@@ -283,11 +330,27 @@ func (r SiteRule) canonical() SiteRule {
 // These functions compare long lists much faster than reflect.DeepEqual. TestCatalogsCompareEveryField checks that
 // they omit no field.
 
+func equalConfigs(a, b *Config) bool {
+	return reflect.DeepEqual(a.Inbound, b.Inbound) && equalApartFromPorts(a, b)
+}
+
+func equalApartFromPorts(a, b *Config) bool {
+	rest := func(c Config) *Config {
+		c.Inbound, c.Destinations, c.Kubernetes = nil, nil, Kubernetes{}
+		return &c
+	}
+	return equalDestinations(a.Destinations, b.Destinations) && equalKubernetes(a.Kubernetes, b.Kubernetes) && reflect.DeepEqual(rest(*a), rest(*b))
+}
+
+func equalStrings(a, b []string) bool { return sameSlice(a, b) || slices.Equal(a, b) }
+
+func sameSlice[T any](a, b []T) bool { return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0]) }
+
 func equalDestinations(a, b []Destination) bool { return equalEach(a, b, (*Destination).equal) }
 
 func equalKubernetes(a, b Kubernetes) bool {
 	return equalEach(a.Calls, b.Calls, (*KubernetesCall).equal) &&
-		slices.Equal(a.HTTP, b.HTTP) && slices.Equal(a.TCP, b.TCP) && slices.Equal(a.Excluded, b.Excluded) &&
+		equalStrings(a.HTTP, b.HTTP) && equalStrings(a.TCP, b.TCP) && slices.Equal(a.Excluded, b.Excluded) &&
 		equalEach(a.Exposed, b.Exposed, (*ExposedPort).equal) && slices.Equal(a.Nodes, b.Nodes) && slices.Equal(a.NodeDetours, b.NodeDetours)
 }
 
@@ -298,11 +361,11 @@ func (p *ExposedPort) equal(o *ExposedPort) bool {
 }
 
 func equalEach[T any](a, b []T, equal func(a, b *T) bool) bool {
-	if len(a) != len(b) {
-		return false
+	if len(a) != len(b) || sameSlice(a, b) {
+		return len(a) == len(b)
 	}
 	for i := range a {
-		if &a[i] != &b[i] && !equal(&a[i], &b[i]) {
+		if !equal(&a[i], &b[i]) {
 			return false
 		}
 	}

@@ -262,32 +262,39 @@ type virtualHost struct {
 }
 
 // virtualHosts returns the services that the workload may call, in the order of c.Destinations.
-func (c *Config) virtualHosts() []virtualHost {
+func (c *Config) virtualHosts() []virtualHost { return c.virtualHostsOf(c.Destinations) }
+
+// virtualHostsOf is like virtualHosts for some of the services.
+func (c *Config) virtualHostsOf(list []Destination) []virtualHost {
 	virtual, err := netip.ParsePrefix(c.Interception.Virtual)
 	if err != nil {
 		return nil // the range is validated only if interception is enabled
 	}
 	var out []virtualHost
-	for i := 0; i < len(c.Destinations); {
-		var h virtualHost
-		first := &c.Destinations[i]
-		for ; i < len(c.Destinations) && c.Destinations[i].Service == first.Service; i++ {
-			d := &c.Destinations[i]
-			h.ports, h.tcp = append(h.ports, d), h.tcp || d.BesideTCP || !d.Protocol.IsHTTP()
-			for _, name := range d.names() {
-				if !slices.Contains(h.names, name) {
-					h.names = append(h.names, name)
-				}
-			}
-		}
-		if first.Number > 0 {
-			h.address = virtualAddress(virtual, first.Number, h.tcp)
+	for ports := range byService(list) {
+		h := newVirtualHost(ports)
+		if ports[0].Number > 0 {
+			h.address = virtualAddress(virtual, ports[0].Number, h.tcp)
 		}
 		if h.address.IsValid() {
 			out = append(out, h)
 		}
 	}
 	return out
+}
+
+// newVirtualHost returns the virtualHost for the ports of one service, without its address.
+func newVirtualHost(ports []Destination) (h virtualHost) {
+	for i := range ports {
+		d := &ports[i]
+		h.ports, h.tcp = append(h.ports, d), h.tcp || d.BesideTCP || !d.Protocol.IsHTTP()
+		for _, name := range d.names() {
+			if !slices.Contains(h.names, name) {
+				h.names = append(h.names, name)
+			}
+		}
+	}
+	return h
 }
 
 // Routed describes what a proxy does with an intercepted connection to a virtual address. The zero value means that
@@ -315,7 +322,9 @@ func (c *Config) Resolve(name string) (netip.Addr, bool) {
 }
 
 // HasName reports whether a lowercase host name is one of the destination's names.
-func (d *Destination) HasName(name string) bool { return slices.Contains(d.names(), name) }
+func (d *Destination) HasName(name string) bool {
+	return d.Host == name || slices.Contains(d.Aliases, name)
+}
 
 // RouteVirtual returns the route of a call to a virtual address. The host parameter is the request's Host header in
 // lowercase and without a port. The transparent parameter is the proxy's Features.Transparent.

@@ -220,6 +220,50 @@ func (v *validation) destinations(ds []Destination) {
 	v.location = location{}
 }
 
+// distinctHosts reports whether the HTTP ports in a list have no name in common, as validation.destinations requires.
+func distinctHosts(list []Destination) bool {
+	used, count := make(map[string]struct{}, 3*len(list)), 0
+	for i := range list {
+		if d := &list[i]; d.Protocol.IsHTTP() {
+			for _, names := range [...][]string{{d.Host}, d.Aliases, d.ServiceNames} {
+				for _, name := range names {
+					used[name], count = struct{}{}, count+1
+				}
+			}
+		}
+	}
+	return len(used) == count
+}
+
+// referencedDestinations returns the destinations that a TCPCall names, or that share a name with an external service.
+// Validating the rest of c needs no others.
+func (c *Config) referencedDestinations() (out []Destination) {
+	if len(c.TCPCalls)+len(c.Egress)+len(c.UngrantedEgress) == 0 {
+		return nil
+	}
+	external := map[string]bool{}
+	for _, services := range [][]Egress{c.Egress, c.UngrantedEgress} {
+		for i := range services {
+			for _, host := range services[i].Hosts {
+				external[host] = true
+			}
+		}
+	}
+	isExternal := func(host string) bool { return external[host] }
+	for i := range c.Destinations {
+		d := &c.Destinations[i]
+		if c.hasTCPCall(d) || external[d.Host] || slices.ContainsFunc(d.Aliases, isExternal) || slices.ContainsFunc(d.ServiceNames, isExternal) {
+			out = append(out, *d)
+		}
+	}
+	return out
+}
+
+// hasTCPCall reports whether Config.TCPCalls lists a destination.
+func (c *Config) hasTCPCall(d *Destination) bool {
+	return slices.ContainsFunc(c.TCPCalls, func(t TCPCall) bool { return t.Service == d.Service && t.Port == d.Port })
+}
+
 // sessions checks a destination's affinity and per-connection mode.
 func (v *validation) sessions(d *Destination) {
 	a := d.Affinity

@@ -17,7 +17,7 @@
 //     clusters or routes, so no connection is drained.
 //   - Missing configuration fails closed. Every filter that loads its policy through ECDS denies all traffic
 //     by default, and every matcher ends with a named deny action.
-//   - Every message is validated before it is marshaled.
+//   - Every message is validated before it is marshaled. A Cache may then replace names in the result.
 //
 // All functions are safe for concurrent use, and their results are immutable.
 //
@@ -42,7 +42,8 @@
 //
 // A Lua script is named after the file that embeds it. Its text determines resource versions, so even a changed
 // comment updates every proxy. Some of these comments therefore use earlier file names: form.lua is
-// authz_path_normalization.lua, hosttable.go is outbound_routes.go, and retry.go is envoy_retry_reconnect.go.
+// authz_path_normalization.lua, hosttable.go is outbound_routes_hosttable.go, and retry.go is
+// envoy_retry_reconnect.go.
 //
 // The tests in this directory need no Envoy. The tests that run the resources in Envoy are in test/xds.
 package xds

@@ -520,7 +520,6 @@ func (b *builder) classifierRequestResources() {
 
 	clusters := []*clusterv3.Cluster{passedCluster(passRequestCluster), b.internalCluster(rangeRequestCluster, string(inspectNothing))}
 	if b.keepsSources() {
-		b.addSharedListener(sourceListener, (*builder).addSourceListener)
 		clusters = append(clusters, b.internalCluster(sourceRequestCluster, sourceListener))
 	}
 	for _, c := range clusters {

@@ -156,13 +156,35 @@ func (e *Egress) blockedBy(c *Config) (name string, ok bool) {
 	return "", false
 }
 
-// addSharedEgressPolicies is like egressPolicies, but workloads without external services share the result.
-func (b *builder) addSharedEgressPolicies() {
-	if len(b.c.Egress) > 0 {
-		b.egressPolicies()
-		return
+// keepEgress completes a stand-in with the workload's external services. It omits the callers of their rules and Blocks,
+// which name the workload.
+func (b *builder) keepEgress(standIn *Config) {
+	standIn.Egress, standIn.UngrantedEgress, standIn.InstanceCA = slices.Clone(b.c.Egress), b.c.UngrantedEgress, b.c.InstanceCA
+	withoutCallers := func(rules []Rule) []Rule {
+		rules = slices.Clone(rules)
+		for i := range rules {
+			rules[i].Callers = Callers{}
+		}
+		return rules
 	}
-	b.addShared("egress policies", "", b.c.withoutOwnFields(false), (*builder).egressPolicies)
+	for i := range standIn.Egress {
+		e := &standIn.Egress[i]
+		name, blocked := e.blockedBy(b.c)
+		if e.Rules, e.Blocks = withoutCallers(e.Rules), nil; blocked {
+			e.Blocks = []Block{{Name: name}}
+		}
+		if e.Shadow != nil {
+			e.Shadow = &Shadow{withoutCallers(e.Shadow.Rules)}
+		}
+	}
+}
+
+// keepExternalHosts is like keepEgress for a build function that calls externalHosts.
+func (b *builder) keepExternalHosts(standIn *Config) {
+	if b.keepEgress(standIn); len(b.c.UngrantedEgress) > 0 { // see namesDestination
+		hosts := Config{Destinations: b.c.Destinations, UngrantedEgress: b.c.UngrantedEgress}
+		standIn.Destinations = hosts.referencedDestinations()
+	}
 }
 
 // ifAccepted restricts a matcher for an external service with ExplicitOnly to the calls that the application

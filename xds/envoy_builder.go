@@ -3,8 +3,8 @@ package xds
 import (
 	"crypto/sha256"
 	"encoding"
-	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -23,9 +23,23 @@ type builder struct {
 	cache     *Cache // may be nil
 	catalogs  catalogs
 	listeners []*unboundListener // in the order in which they were added
-	out       Resources          // everything except listeners
+	out       []addedResource    // everything except listeners and the clusters of a long list
+	clusters  *clusterTable      // the clusters of a long list; may be nil
+	kept      []any              // keeps catalogs alive
 	errs      []error
-	stored    any // keeps the clusterStore of the added clusters alive
+
+	standIn          *standInBuffer // may be nil
+	withoutTemplates bool           // set while a template is being built or checked
+}
+
+type addedResource struct {
+	*Resource
+	cached bool // the Cache has shared all that can be shared, so Prepared.Intern skips the resource
+}
+
+// The with method returns a builder for another Config that has collected nothing yet.
+func (b *builder) with(c *Config) *builder {
+	return &builder{c: c, host: b.host, cache: b.cache, standIn: b.standIn, withoutTemplates: b.withoutTemplates}
 }
 
 // addListener validates and adds a listener that has no address yet. It returns the added unboundListener,
@@ -45,9 +59,20 @@ func (b *builder) addListener(l *listenerv3.Listener, port uint32, outbound bool
 			"version": structpb.NewStringValue(version(unversioned)),
 		}}}}
 	}
-	u := &unboundListener{port: port, outbound: outbound}
+	u := &unboundListener{binding: binding{port: port, outbound: outbound}}
 	b.addUnbound(u, l)
 	return u
+}
+
+const listenerMetadataField = 6
+
+// versionField returns the encoding of the metadata that addListener sets.
+func versionField(version string) []byte {
+	const entries, key, value, stringValue = 1, 1, 2, 3 // of Metadata and Struct, of a map entry, and of Value
+	withEntry := func(name string, encoded []byte) []byte {
+		return openField(nil, entries, openField(stringField(key, name), value, encoded, 0), 0)
+	}
+	return openField(nil, listenerMetadataField, withEntry("ztmesh", withEntry("version", stringField(stringValue, version))), 0)
 }
 
 // addUnbound validates and encodes l as the resource of u, and adds u.
@@ -56,21 +81,35 @@ func (b *builder) addUnbound(u *unboundListener, l *listenerv3.Listener) {
 	if err != nil {
 		b.errs = append(b.errs, fmt.Errorf("%s: %w", l.GetName(), err))
 	}
+	b.addEncodedListener(u, l.GetName(), pieces{body.GetValue()})
+}
+
+// addEncodedListener makes an encoded listener the resource of u, and adds u.
+func (b *builder) addEncodedListener(u *unboundListener, name string, body pieces) {
 	sum := sha256.New()
-	sum.Write(body.GetValue())
+	for _, piece := range body {
+		sum.Write(piece)
+	}
+	var err error
 	if u.hashState, err = sum.(encoding.BinaryMarshaler).MarshalBinary(); err != nil { // some FIPS builds lack hash.Cloner
 		b.errs = append(b.errs, err)
 	}
-	u.Resource = &Resource{Type: ListenerType, Name: l.GetName(), Version: versionOf(sum), Body: body}
+	u.Resource = b.withPieces(&Resource{Type: ListenerType, Name: name, Version: versionOf(sum)}, body)
 	b.listeners = append(b.listeners, u)
 }
 
 // unboundListener is a listener without an address.
 type unboundListener struct {
 	*Resource
+	binding
 	hashState []byte // the state of the hash after the body, from which bind continues
-	port      uint32
-	outbound  bool // whether to bind to the egress address
+	cached    bool   // see addedResource; the unboundListener itself may be shared too, and must not be modified
+}
+
+// A binding determines the address of a listener.
+type binding struct {
+	port     uint32
+	outbound bool // whether to bind to the egress address
 	// If the everywhere field is true, the listener binds to all addresses, because peers may call the
 	// application on any address.
 	everywhere bool
@@ -100,7 +139,7 @@ func (u *unboundListener) bind(address string) (*Resource, error) {
 		return nil, fmt.Errorf("%s: %w", u.Name, err)
 	}
 	sum.Write(tail)
-	return &Resource{Type: ListenerType, Name: u.Name, Version: versionOf(sum), Body: u.Body, tail: tail}, nil
+	return &Resource{Type: ListenerType, Name: u.Name, Version: versionOf(sum), Body: u.Body, pieces: u.pieces, tail: tail}, nil
 }
 
 // anyAddress returns the unspecified address (0.0.0.0 or ::) in the same IP family as address.
@@ -113,11 +152,12 @@ func anyAddress(address string) string {
 
 // listenersVersion returns a hash over all listeners, their ports and directions.
 func listenersVersion(listeners []*unboundListener) string {
-	sum := sha256.New()
+	text := make([]byte, 0, 1024)
 	for _, u := range listeners {
-		fmt.Fprintf(sum, "%d %t %t %s\n", u.port, u.outbound, u.everywhere, u.Version)
+		text = strconv.AppendBool(strconv.AppendBool(strconv.AppendUint(text, uint64(u.port), 10), u.outbound), u.everywhere)
+		text = append(text, u.Version...)
 	}
-	return versionOf(sum)
+	return version(text)
 }
 
 // The any method packs a nested message into a protobuf Any and records a packing error in b.
@@ -146,24 +186,21 @@ func (b *builder) add(name string, m proto.Message) {
 	b.addResource(r)
 }
 
-func (b *builder) addResource(r *Resource) {
-	byName := b.out[r.Type]
-	if byName == nil {
-		byName = map[string]*Resource{}
-		b.out[r.Type] = byName
+func (b *builder) addResource(r *Resource) { b.out = append(b.out, addedResource{r, false}) }
+
+// addCached adds resources that come from the Cache, if there is one.
+func (b *builder) addCached(resources ...*Resource) {
+	for _, r := range resources {
+		b.out = append(b.out, addedResource{r, b.cache != nil})
 	}
-	if byName[r.Name] != nil {
-		b.errs = append(b.errs, fmt.Errorf("%s: resource was built twice", r.Name))
-		return
-	}
-	byName[r.Name] = r
 }
 
-func (b *builder) result() (*Resources, error) {
-	if err := errors.Join(b.errs...); err != nil {
-		return nil, err
+// The index method adds a resource to a map by its name, which must be new.
+func (b *builder) index(byName map[string]*Resource, r *Resource) {
+	before := len(byName)
+	if byName[r.Name] = r; len(byName) == before {
+		b.errs = append(b.errs, fmt.Errorf("%s: resource was built twice", r.Name))
 	}
-	return &b.out, nil
 }
 
 // A part is a section of a configuration that can be built independently. The part's build function reads
@@ -174,11 +211,16 @@ type part struct {
 	build  func(*builder)
 }
 
+// A partName identifies a part of a configuration. The port is empty unless the part belongs to a served port.
+type partName struct{ kind, port string }
+
 // builtPart is the result of building one part of a configuration.
 type builtPart struct {
-	resources []*Resource
+	name      partName
+	resources []addedResource
 	listeners []*unboundListener
-	stored    any // see builder.stored
+	clusters  *clusterTable
+	kept      []any
 }
 
 // marksPeers reports whether the proxy's listeners select their plaintext chain by a mark.

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -58,7 +59,7 @@ func TestCacheWithSimilarPorts(t *testing.T) {
 		for _, features := range []xds.Features{allFeatures(), {}} {
 			in := xdstest.Instance
 			in.Features = features
-			for i, workload := range []string{"a", "b", "c", "d"} {
+			for i, workload := range []string{"a", "b", "c", "d", "e"} {
 				c := configWithPort(workload)
 				if i >= 2 {
 					edit(c, &c.Inbound[0])
@@ -74,7 +75,8 @@ func TestCacheWithSimilarPorts(t *testing.T) {
 	}
 }
 
-// TestEqualPortsShareResources checks that the second workload with the same port builds none of the shared resources.
+// TestEqualPortsShareResources checks that workloads with the same port build none of the shared resources, once the cache
+// has seen the port twice.
 func TestEqualPortsShareResources(t *testing.T) {
 	cache := xds.NewCache(new(sync.Mutex))
 	build := func(workload string) *xds.Resources {
@@ -84,6 +86,7 @@ func TestEqualPortsShareResources(t *testing.T) {
 		}
 		return p.WithListeners(nil)
 	}
+	build("first")
 	a, b := build("a"), build("b")
 	for typeURL, name := range map[string]string{
 		xds.ClusterType: xds.AppCluster("http"), xds.RouteType: xds.InboundListener("http"), xds.ExtensionType: xds.EgressPolicy,
@@ -129,12 +132,14 @@ func sameAsFresh(p *xds.Prepared, err error, c *xds.Config, in xds.Instance) err
 }
 
 // TestCache checks that one cache that is used concurrently changes the resources of no golden configuration, with
-// the instance's own host features, with all of them, and with none.
+// the instance's own host features, with all of them, and with none. Each configuration is built twice so that the cache
+// has its templates, and then with other names, whose lengths change the size of the encoded lengths.
 func TestCache(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txtar")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no golden files: %v", err)
 	}
+	rename := strings.NewReplacer("shop/", strings.Repeat("n-", 30)+"s/", ".shop.", "."+strings.Repeat("n-", 30)+"s.", "orders", "o-1", "name: http", "name: h-2")
 	cache := xds.NewCache(new(sync.Mutex))
 	var all sync.WaitGroup
 	defer all.Wait()
@@ -143,23 +148,26 @@ func TestCache(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if input(ar, "config.yaml") == nil {
+		text := input(ar, "config.yaml")
+		if text == nil {
 			continue
 		}
-		var c xds.Config
+		var c, renamed xds.Config
 		var in xds.Instance
-		decode(t, input(ar, "config.yaml"), &c)
+		decode(t, text, &c)
+		decode(t, []byte(rename.Replace(string(text))), &renamed)
 		decode(t, input(ar, "instance.yaml"), &in)
-		for _, features := range []xds.Features{in.Features, allFeatures(), {}} {
+		for _, features := range []xds.Features{in.Features, allFeatures(), wideInstances()[0].Features, {}} {
 			in := in
 			in.Features = features
-			for range 2 {
-				all.Go(func() {
-					if err := sameWithCache(cache, &c, in); err != nil {
-						t.Errorf("%s, %+v: %v", file, features, err)
+			all.Go(func() {
+				_, _ = cache.Prepare(&c, in.HostFeatures())
+				for _, c := range []*xds.Config{&c, &renamed} {
+					if err := sameWithCache(cache, c, in); err != nil {
+						t.Errorf("%s, %s, %+v: %.2000v", file, c.Workload, features, err)
 					}
-				})
-			}
+				}
+			})
 		}
 	}
 }

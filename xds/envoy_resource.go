@@ -33,6 +33,8 @@ type Resource struct {
 	// Workloads share the tail of a resource that has a long list (see sharedTail).
 	tail    []byte
 	omitted int // the approximate number of bytes that Expand adds
+	// If the pieces field is set, it takes the place of the Body's value, and workloads share most of the pieces (see head).
+	pieces pieces
 
 	fallback    *Resource // see WithFallback
 	arrangement string    // set for a cluster with affinity; see Arrangement
@@ -50,18 +52,20 @@ func (r *Resource) Any() *anypb.Any {
 
 // Compact is like Any, but may return a shorter form, which the receiver must pass to Expand.
 func (r *Resource) Compact() *anypb.Any {
-	if len(r.tail) == 0 {
+	if len(r.tail) == 0 && r.pieces == nil {
 		return r.Body
 	}
-	return &anypb.Any{TypeUrl: r.Body.GetTypeUrl(), Value: slices.Concat(r.Body.GetValue(), r.tail)}
+	return &anypb.Any{TypeUrl: r.Body.GetTypeUrl(), Value: slices.Concat(append(slices.Clip(r.head()), r.tail)...)}
 }
 
 // Size returns the size of the complete resource in bytes. For a compact gate, the result is an estimate.
-func (r *Resource) Size() int { return len(r.Body.GetValue()) + len(r.tail) + r.omitted }
+func (r *Resource) Size() int {
+	return len(r.Body.GetValue()) + r.pieces.size() + len(r.tail) + r.omitted
+}
 
 // Parts returns the value of Compact's result without copying it: the pieces of the head, followed by the tail. Many resources may
 // return the same tail. The caller must not modify the bytes.
-func (r *Resource) Parts() (head [][]byte, tail []byte) { return [][]byte{r.Body.GetValue()}, r.tail }
+func (r *Resource) Parts() (head [][]byte, tail []byte) { return r.head(), r.tail }
 
 // Resources holds one proxy's listeners, clusters, routes and extensions, keyed by type URL and name. It does
 // not include endpoints, secrets or gates. The map is immutable once built.

@@ -108,7 +108,7 @@ func (b *builder) addPublicListener(l *listenerv3.Listener, p PublicPort) {
 			ConfigType: &listenerv3.ListenerFilter_TypedConfig{TypedConfig: b.any(&proxyprotocolv3.ProxyProtocol{})},
 		})
 	}
-	u := &unboundListener{port: p.Port}
+	u := &unboundListener{binding: binding{port: p.Port}}
 	switch {
 	case b.host.Pod:
 		withoutSocket(l)

@@ -77,7 +77,7 @@ func (b *builder) appHealthCluster(in *Inbound) *clusterv3.Cluster {
 	c.HealthChecks = appHealthChecks(in)
 	if b.showsCallers(in) {
 		c.ClusterDiscoveryType, c.LoadAssignment, c.UpstreamBindConfig = &clusterv3.Cluster_Type{Type: clusterv3.Cluster_EDS}, nil, bindCallerSource()
-		c.EdsClusterConfig = &clusterv3.Cluster_EdsClusterConfig{ServiceName: in.dial(DialHealth).String(), EdsConfig: dialSource()}
+		c.EdsClusterConfig = &clusterv3.Cluster_EdsClusterConfig{ServiceName: in.dialName(DialHealth), EdsConfig: dialSource()}
 		c.IgnoreHealthOnHostRemoval = true
 	}
 	return c
@@ -89,7 +89,7 @@ func (b *builder) dialFilters(in *Inbound) []*listenerv3.Filter {
 		return nil
 	}
 	source := &corev3.ExtensionConfigSource{ConfigSource: dialSource(), TypeUrls: []string{typeURL(&networkstatev3.Config{})}}
-	return []*listenerv3.Filter{{Name: in.dial(DialTCP).String(), ConfigType: &listenerv3.Filter_ConfigDiscovery{ConfigDiscovery: source}}}
+	return []*listenerv3.Filter{{Name: in.dialName(DialTCP), ConfigType: &listenerv3.Filter_ConfigDiscovery{ConfigDiscovery: source}}}
 }
 
 // dialHTTPFilters returns the HTTP filters that select the destination of appCluster for a request.
@@ -98,7 +98,7 @@ func (b *builder) dialHTTPFilters(in *Inbound) []*hcmv3.HttpFilter {
 		return nil
 	}
 	source := &corev3.ExtensionConfigSource{ConfigSource: dialSource(), TypeUrls: []string{typeURL(&httpstatev3.Config{})}}
-	return []*hcmv3.HttpFilter{{Name: in.dial(DialHTTP).String(), ConfigType: &hcmv3.HttpFilter_ConfigDiscovery{ConfigDiscovery: source}}}
+	return []*hcmv3.HttpFilter{{Name: in.dialName(DialHTTP), ConfigType: &hcmv3.HttpFilter_ConfigDiscovery{ConfigDiscovery: source}}}
 }
 
 // dialSource returns the config source of the resources that a Dial names. Envoy opens one state-of-the-world
@@ -130,10 +130,13 @@ const (
 
 const dialPrefix = "dial/"
 
-func (in *Inbound) dial(kind DialKind) Dial { return Dial{kind, uint16(in.Port)} }
+// dialName returns the name of the port's Dial.
+func (in *Inbound) dialName(kind DialKind) string { return kind.name(portOrHole(in.Port)) }
+
+func (k DialKind) name(port string) string { return dialPrefix + string(k) + "/" + port }
 
 // String returns the resource's name.
-func (d Dial) String() string { return fmt.Sprintf("%s%s/%d", dialPrefix, d.Kind, d.Port) }
+func (d Dial) String() string { return d.Kind.name(strconv.Itoa(int(d.Port))) }
 
 // ParseDial returns the Dial with the given resource name, and reports whether the name is valid.
 func ParseDial(name string) (Dial, bool) {

@@ -104,14 +104,6 @@ func (b *builder) addRequestFilters(in *Inbound, allowed proto.Message) {
 // The given access logs are added to the standard access logs.
 func (b *builder) inboundConnectionManager(in *Inbound, gated bool, filters []*hcmv3.HttpFilter, logs ...*accesslogv3.AccessLog) *listenerv3.Filter {
 	filters = append(filters, b.httpFilterByECDS(AuthorizerName(b.c.Workload, in.Name), b.denyAllChain()))
-	hcm := b.sharedInboundManager(in, gated, filters, logs)
-	b.setDefaultHost(hcm, in)
-	return b.networkFilter("envoy.filters.network.http_connection_manager", hcm)
-}
-
-// inboundManager returns the message for inboundConnectionManager, without the default host. Add settings that name
-// the workload to inboundConnectionManager instead, because workloads share the result (see sharedInboundManager).
-func (b *builder) inboundManager(in *Inbound, gated bool, filters []*hcmv3.HttpFilter, logs []*accesslogv3.AccessLog) *hcmv3.HttpConnectionManager {
 	hcm := b.loggedConnectionManager("in_"+in.Name, append(filters, b.dialHTTPFilters(in)...)...)
 	hcm.AccessLog = append(hcm.AccessLog, logs...)
 	if in.Protocol == HTTP {
@@ -140,7 +132,8 @@ func (b *builder) inboundManager(in *Inbound, gated bool, filters []*hcmv3.HttpF
 	if !gated && b.logsOpenStreams() {
 		hcm.AccessLog = append(hcm.AccessLog, b.plaintextLog(openStream()))
 	}
-	return hcm
+	b.setDefaultHost(hcm, in)
+	return b.networkFilter("envoy.filters.network.http_connection_manager", hcm)
 }
 
 // inboundTCPFilters returns the filters that connect a TCP client to the application. The gated parameter is
@@ -196,26 +189,6 @@ func (b *builder) closeUnused() *listenerv3.Filter {
 			Condition:   none,
 		}}},
 	})
-}
-
-// sharedInboundManager is like inboundManager, but workloads with the same port share the work for the access logs and
-// local replies. Those two fields of the result must not be inspected or modified.
-func (b *builder) sharedInboundManager(in *Inbound, gated bool, filters []*hcmv3.HttpFilter, logs []*accesslogv3.AccessLog) *hcmv3.HttpConnectionManager {
-	// Spans name the workload, and the per-connection mode has a filter that precedes the given filters.
-	if b.cache == nil || !gated || len(logs) > 0 || b.c.Tracing != nil || in.PerConnection {
-		return b.inboundManager(in, gated, filters, logs)
-	}
-	name, needed := b.c.anonymousPort(*in)
-	hcm := proto.CloneOf(cachedFor(b, "inbound manager", name, needed, func(b *builder) *hcmv3.HttpConnectionManager {
-		hcm := b.inboundManager(&b.c.Inbound[0], true, nil, nil)
-		hcm.LocalReplyConfig = encoded(hcm.LocalReplyConfig)
-		for i, l := range hcm.AccessLog {
-			hcm.AccessLog[i] = encoded(l)
-		}
-		return hcm
-	}))
-	hcm.HttpFilters = slices.Concat(filters, hcm.HttpFilters)
-	return hcm
 }
 
 // servePerConnection adapts the complete connection manager of a port with PerConnection. The callee takes over the

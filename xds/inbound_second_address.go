@@ -39,7 +39,7 @@ func (b *builder) addSecondListeners(listeners []*unboundListener, address strin
 		if l.port != 0 && (l.Name == podInbound || strings.HasPrefix(l.Name, InboundListener(""))) {
 			name := l.Name + secondSuffix
 			tail := b.encode(&listenerv3.Listener{Name: name, Address: socketAddress(address, l.port)}) // replaces the name in the body
-			b.addResource(&Resource{Type: ListenerType, Name: name, Version: version(fmt.Append(nil, l.Version, tail)), Body: l.Body, tail: tail})
+			b.addResource(&Resource{Type: ListenerType, Name: name, Version: version(fmt.Append(nil, l.Version, tail)), Body: l.Body, pieces: l.pieces, tail: tail})
 		}
 	}
 }

@@ -2,7 +2,6 @@ package xds
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -20,10 +19,10 @@ type plannedCluster struct {
 	byAddress bool   // connects to the dialed address instead of endpoints
 }
 
-// destinationClusters returns the clusters for Config.Destinations.
-func (b *builder) destinationClusters() (out []plannedCluster) {
-	for i := range b.c.Destinations {
-		d := &b.c.Destinations[i]
+// destinationClusters returns the clusters for some of Config.Destinations.
+func (b *builder) destinationClusters(list []Destination) (out []plannedCluster) {
+	for i := range list {
+		d := &list[i]
 		out = append(out, plannedCluster{d.Cluster(), d, d.Host, false})
 		if b.routesDialed() && d.ID != "" { // see PeerTarget
 			out = append(out, plannedCluster{d.peerCluster(), d, d.Host, true})
@@ -43,12 +42,15 @@ func (b *builder) kubernetesClusters() (out []plannedCluster) {
 	return append(out, b.exposedClusters()...)
 }
 
+// kubernetesPrefix starts the names of the clusters for Kubernetes Services. The other calls by address go to pods.
+const kubernetesPrefix = "kubernetes/"
+
 func (b *builder) plannedCluster(p plannedCluster) (c *clusterv3.Cluster) {
 	if p.byAddress {
 		if c = b.originalCluster(p.name, p.to); p.name == p.to.peerCluster() {
 			c.CleanupInterval = durationpb.New(peerIdleTimeout)
 			b.callFurtherAddresses(c, p.to)
-		} else if strings.HasPrefix(p.name, "kubernetes/") { // other calls by address go to pods
+		} else if strings.HasPrefix(p.name, kubernetesPrefix) {
 			b.connectViaNode(c, p.to)
 		}
 	} else {
@@ -61,11 +63,28 @@ func (b *builder) plannedCluster(p plannedCluster) (c *clusterv3.Cluster) {
 	return c
 }
 
+// standIn returns a copy of p that has holes for its names.
+func (p plannedCluster) standIn(h *holes) plannedCluster {
+	out := plannedCluster{to: new(p.to.standIn(h)), host: h.of(p.host), byAddress: p.byAddress}
+	switch rest, ofService := strings.CutPrefix(p.name, kubernetesPrefix); {
+	case p.name == p.to.peerCluster():
+		out.name = out.to.peerCluster()
+	case ofService:
+		out.name = kubernetesPrefix + h.of(rest)
+	default:
+		out.name = h.of(p.name)
+	}
+	return out
+}
+
 // clusterSettings returns the settings that every planned cluster depends on.
 func (b *builder) clusterSettings() *Config {
-	out := &Config{TrustDomain: b.c.TrustDomain, ByAddress: b.c.ByAddress, Networks: b.c.Networks, Drained: b.c.Drained}
+	out := &Config{TrustDomain: b.c.TrustDomain, ByAddress: b.c.ByAddress}
 	if b.c.SPIRE && b.host.SPIRE { // the name of a SPIRE certificate is the workload's identity
 		out.SPIRE, out.ID = true, b.c.ID
+	}
+	if len(b.c.Networks) > 0 { // see crossesNetworks
+		out.Networks = make([]Network, 1)
 	}
 	if b.c.Gateway != nil { // see loadsOnDemand
 		out.Gateway = new(Gateway)
@@ -73,114 +92,141 @@ func (b *builder) clusterSettings() *Config {
 	return out
 }
 
-// A clusterCatalog holds the clusters of another catalog, which its list field identifies, for one variant of the settings. It is
-// a separate catalog so that the clusters of an obsolete variant are released.
-type clusterCatalog = catalog[*memo]
-
-// clusterList is the only value in a clusterCatalog.
-type clusterList struct {
-	byName map[string]*Resource
-	stored any // see builder.stored
-}
-
-// A clusterStore holds the clusters with the same clusterSettings and host features. It lets all lists of destinations,
-// short or long, share the clusters that they have in common. The lock of the store's own catalog guards the fields.
-type clusterStore struct {
-	byKey   map[clusterKey]*storedCluster
-	longest int // the length of the longest list
-}
-
-type clusterKey struct {
-	name              string
-	called, permitted bool // see hasTCPCall and hasPermit
-}
-
-// maxStoredClusters limits a clusterStore, which does not notice when a service is deleted.
-const maxStoredClusters = 1 << 15
-
-type storedCluster struct {
-	plannedCluster
-	resource *Resource
-}
-
-// addCatalogClusters adds the clusters of the lists that have a catalog. The parts add the clusters of the other lists. The
-// caller must keep the results for as long as it wants to share the clusters.
-func (b *builder) addCatalogClusters() (used [2]*clusterCatalog) {
-	if k := b.catalogs.kubernetes; k != nil {
-		used[0] = b.addClusterList(&k.memo, nil, (*builder).kubernetesClusters)
+// addCallerSettings adds the settings to c that affect only the clusters of the given destination. They are taken from
+// another Config, in which the destination may have other names.
+func (c *Config) addCallerSettings(d *Destination, from *Config, named *Destination) {
+	if from.hasTCPCall(named) {
+		c.TCPCalls = []TCPCall{{Service: d.Service, Port: d.Port}}
 	}
+	if from.hasPermit(named) {
+		c.Permits = []Permit{{ID: d.identities()[0], Port: d.Port}}
+	}
+	if d.Affinity != (Affinity{}) {
+		c.Drained = from.Drained
+	}
+}
+
+// hasCallerSettings reports whether addCallerSettings adds anything for one of the destinations.
+func (c *Config) hasCallerSettings(list []Destination) bool {
+	for i := range list {
+		if d := &list[i]; c.hasTCPCall(d) || c.hasPermit(d) || c.Drained != "" && d.Affinity != (Affinity{}) {
+			return true
+		}
+	}
+	return false
+}
+
+// buildClusters returns the planned clusters. With a Cache, it builds only those that no other workload has.
+//
+// Such a cluster is built from only the settings that identify it, so TestCache fails if a cluster reads another one.
+func (b *builder) buildClusters(planned []plannedCluster) []*Resource {
+	out := make([]*Resource, 0, len(planned))
+	for _, p := range planned {
+		own, name := b.with(b.c), ""
+		if b.cache != nil {
+			own.c, p.to = b.clusterSettings(), new(p.to.withoutSelectors())
+			own.c.addCallerSettings(p.to, b.c, p.to)
+			name = fingerprint(own.c, p, &b.host).name()
+		}
+		r := findShared(b.cache, "cluster", name, nil, func() *Resource {
+			addSharedFor(own, "cluster", p, func(c *Config, h *holes) plannedCluster {
+				standIn := p.standIn(h)
+				c.addCallerSettings(standIn.to, own.c, p.to)
+				return standIn
+			}, func(b *builder, p plannedCluster) { b.add(p.name, b.plannedCluster(p)) })
+			if b.errs = append(b.errs, own.errs...); len(own.errs) > 0 {
+				return nil
+			}
+			return own.out[0].Resource
+		})
+		if r != nil {
+			out = append(out, r)
+		}
+	}
+	return out
+}
+
+// serviceClusters holds the clusters of one service.
+type serviceClusters struct {
+	all []*Resource
+	id  digest
+}
+
+// clustersOf returns the clusters of each service. A service's catalog holds the clusters that most callers have.
+func (b *builder) clustersOf(services []*serviceCatalog) []*serviceClusters {
+	build := func(b *builder, ports []Destination) *serviceClusters {
+		all := b.buildClusters(b.destinationClusters(ports))
+		return &serviceClusters{all, versionsOf(all)}
+	}
+	var own []*serviceClusters
+	settings := b.clusterSettings()
+	settings.Interception.Mode = b.c.Interception.Mode
+	if settings.SPIRE || len(b.c.TCPCalls)+len(b.c.Permits)+len(b.c.Drained) > 0 {
+		services = slices.DeleteFunc(slices.Clone(services), func(s *serviceCatalog) bool {
+			differs := settings.SPIRE || b.c.hasCallerSettings(s.ports)
+			if differs {
+				own = append(own, build(b, s.ports))
+			}
+			return differs
+		})
+	}
+	return append(fromServices(b, services, "clusters", settings, build), own...)
+}
+
+// addDestinationClusters adds the clusters for Config.Destinations.
+func (b *builder) addDestinationClusters(services []*serviceCatalog) {
 	if k := b.catalogs.destinations; k != nil {
-		used[1] = b.addClusterList(&k.memo, b.c.TCPCalls, (*builder).destinationClusters)
+		b.addClusterList(&k.memo, func() []*serviceClusters { return b.clustersOf(services) })
+		return
 	}
-	return used
+	for _, s := range b.clustersOf(services) {
+		b.addCached(s.all...)
+	}
 }
 
-// addClusterList adds the planned clusters of the catalog that has the given memo.
-func (b *builder) addClusterList(source *memo, calls []TCPCall, plan func(*builder) []plannedCluster) *clusterCatalog {
+// addKubernetesClusters adds the clusters for Config.Kubernetes.
+func (b *builder) addKubernetesClusters() {
+	k := b.catalogs.kubernetes
+	if k == nil {
+		b.addCached(b.buildClusters(b.kubernetesClusters())...)
+		return
+	}
+	b.addClusterList(&k.memo, func() []*serviceClusters {
+		all := b.buildClusters(b.kubernetesClusters())
+		return []*serviceClusters{{all, versionsOf(all)}}
+	})
+}
+
+// A clusterList holds the clusters of the catalog that has the given memo, for one variant of the settings. It is not a
+// value in that memo, so that the clusters of an obsolete variant are released.
+type clusterList struct {
+	source *memo
+	table  *clusterTable
+}
+
+// addClusterList adds the clusters of the catalog that has the given memo, as one table.
+func (b *builder) addClusterList(source *memo, build func() []*serviceClusters) {
 	c := b.clusterSettings()
-	c.Interception.Mode, c.TCPCalls = b.c.Interception.Mode, calls
+	c.Interception.Mode, c.TCPCalls, c.Drained = b.c.Interception.Mode, b.c.TCPCalls, b.c.Drained
 	for _, p := range b.c.Permits {
 		c.Permits = append(c.Permits, Permit{ID: p.ID, Port: p.Port})
 	}
-	group := fmt.Sprint(b.c.namespace(), " ", settingsKey(c), b.host)
-	k := findCatalog(b.cache, "clusters", group, source, func(x, y *memo) bool { return x == y })
-	list := remember(&k.memo, cacheKey{}, func() (clusterList, bool) {
-		c.Destinations, c.Kubernetes = b.c.Destinations, b.c.Kubernetes
-		own := &builder{c: c, host: b.host, cache: b.cache}
-		planned := plan(own)
-		own.out = Resources{ClusterType: make(map[string]*Resource, len(planned))}
-		own.addClusters(planned)
-		b.errs = append(b.errs, own.errs...)
-		return clusterList{own.out[ClusterType], own.stored}, len(own.errs) == 0
-	})
-	others := b.out[ClusterType]
-	b.out[ClusterType] = maps.Clone(list.byName) // faster than adding each cluster
-	for _, r := range others {
-		b.addResource(r)
-	}
-	return k
-}
-
-// addClusters adds the planned clusters. With a Cache, it builds only the clusters that the clusterStore lacks.
-//
-// A stored cluster is built from only the settings that identify it, so TestCache fails if a cluster reads another one.
-func (b *builder) addClusters(planned []plannedCluster) {
-	if b.cache == nil || len(planned) == 0 {
-		for _, p := range planned {
-			b.add(p.name, b.plannedCluster(p))
+	name := fingerprint(fmt.Sprintf("%p", source), c, &b.host).name()
+	list := findShared(b.cache, "cluster list", name, func(l *clusterList) bool { return l.source == source }, func() *clusterList {
+		entries := build()
+		table := b.extendClusters(nil, joinDigests(entries, func(s *serviceClusters) *digest { return &s.id }), func() (all []*Resource) {
+			for _, s := range entries {
+				all = append(all, s.all...)
+			}
+			return all
+		})
+		if len(b.errs) > 0 {
+			return nil
 		}
-		return
-	}
-	c := b.clusterSettings()
-	store := findCatalog(b.cache, "cluster store", fmt.Sprint(settingsKey(c), b.host), new(clusterStore), func(_, _ *clusterStore) bool { return true })
-	c.TCPCalls, c.Permits = b.c.TCPCalls, b.c.Permits
-	own := &builder{c: c, host: b.host, cache: b.cache, out: b.out}
-	for _, p := range planned {
-		own.addStoredCluster(store, p, len(planned))
-	}
-	b.errs, b.stored = append(b.errs, own.errs...), store
-}
-
-// addStoredCluster adds one cluster of a list with the given length. It locks the store for only this cluster, so that a
-// long list does not delay the builds of other workloads.
-func (b *builder) addStoredCluster(k *catalog[*clusterStore], p plannedCluster, length int) {
-	to := *p.to
-	to.Aliases, to.ServiceNames, to.Temporary = nil, nil, false // they differ between callers, and no cluster depends on them
-	key := clusterKey{p.name, b.c.hasTCPCall(&to), !p.byAddress && !b.alwaysAllowsPlainPods() && b.c.hasPermit(&to)}
-	k.lock.Lock()
-	defer k.lock.Unlock()
-	store := k.list
-	if s := store.byKey[key]; s != nil && s.host == p.host && s.byAddress == p.byAddress && s.to.equal(&to) {
-		b.addResource(s.resource)
-		return
-	}
-	store.longest = max(store.longest, length)
-	if store.byKey == nil || len(store.byKey) > max(maxStoredClusters, 4*store.longest) {
-		store.byKey = map[clusterKey]*storedCluster{}
-	}
-	p.to = new(to)
-	if b.add(p.name, b.plannedCluster(p)); len(b.errs) == 0 {
-		store.byKey[key] = &storedCluster{p, b.out[ClusterType][p.name]}
+		return &clusterList{source, table}
+	})
+	if list != nil {
+		b.clusters, b.kept = list.table, append(b.kept, list)
 	}
 }
 
@@ -188,9 +234,4 @@ func (b *builder) addStoredCluster(k *catalog[*clusterStore], p plannedCluster, 
 func (c *Config) hasPermit(d *Destination) bool {
 	ids := d.identities()
 	return slices.ContainsFunc(c.Permits, func(p Permit) bool { return p.Port == d.Port && slices.Contains(ids, p.ID) })
-}
-
-// hasTCPCall reports whether Config.TCPCalls lists a destination.
-func (c *Config) hasTCPCall(d *Destination) bool {
-	return slices.ContainsFunc(c.TCPCalls, func(t TCPCall) bool { return t.Service == d.Service && t.Port == d.Port })
 }

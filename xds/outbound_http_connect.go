@@ -50,12 +50,6 @@ func (b *builder) forwardTunnels(hosts []*routev3.VirtualHost) []*routev3.Virtua
 	return hosts
 }
 
-// tunnelResources builds the tunnel listener, its routes and the cluster that connects to it.
-func (b *builder) tunnelResources() {
-	b.addSharedListener(tunnelsName, (*builder).addTunnelListener)
-	b.add(tunnelsName, b.tunnelRoutes())
-}
-
 // addTunnelListener adds the listener for CONNECT requests, and the cluster that leads to it.
 func (b *builder) addTunnelListener() {
 	const host = "request.host.lowerAscii().split(':')[0]"

@@ -22,10 +22,10 @@ import (
 // This file builds the listeners for intercepted calls on a host, and the metadata that passes interception settings to
 // the agent.
 
-// hostsText returns the names of all services with their virtual addresses, in the format of /etc/hosts.
-func (c *Config) hostsText() string {
+// hostsText returns the names of some services with their virtual addresses, in the format of /etc/hosts.
+func (c *Config) hostsText(list []Destination) string {
 	var out strings.Builder
-	for _, h := range c.virtualHosts() {
+	for _, h := range c.virtualHostsOf(list) {
 		out.WriteString(h.address.String())
 		for _, name := range h.names {
 			out.WriteByte(' ')
@@ -55,7 +55,30 @@ func (b *builder) loop() {
 // Features.Transparent have these clusters.
 const virtualClusterPrefix = "vip/"
 
-// interceptedCalls builds the listeners and clusters for intercepted calls on a host.
+// addVirtualAddresses builds the resources with which the listener of interceptedCalls selects a service.
+func (b *builder) addVirtualAddresses(services []*serviceCatalog) {
+	if b.host.Transparent && !b.host.Pod {
+		b.addVirtualTargets(services)
+		return
+	}
+	for _, aliases := range fromServices(b, services, "aliases", b.c.routeSettings(), (*builder).virtualClusters) {
+		b.addCached(aliases...)
+	}
+}
+
+// virtualClusters returns the clusters with virtualClusterPrefix for the ports of one service.
+func (b *builder) virtualClusters(ports []Destination) (out []*Resource) {
+	for _, h := range b.c.virtualHostsOf(ports) {
+		targets := h.targets(false)
+		for _, port := range sortedPorts(targets) {
+			name := virtualClusterPrefix + netip.AddrPortFrom(h.address, uint16(port)).String()
+			out = append(out, b.piecedResource(ClusterType, name, pieces{b.encode(b.sameAs(name, targets[port]))}))
+		}
+	}
+	return out
+}
+
+// interceptedCalls builds the listeners for intercepted calls on a host, and the cluster for the calls that pass.
 func (b *builder) interceptedCalls() {
 	proxy := &tcpproxyv3.TcpProxy{
 		MaxConnectAttempts: wrapperspb.UInt32(2), // see outboundTCPListener
@@ -64,17 +87,10 @@ func (b *builder) interceptedCalls() {
 		IdleTimeout: durationpb.New(0),
 	}
 	if b.host.Transparent && !b.host.Pod {
-		b.addVirtualTargets()
 		b.addListener(b.dialedListener(virtualListener, proxy), b.freePort(virtualPort), true)
 	} else {
 		byCluster := b.networkFilter("envoy.filters.network.set_filter_state", chooseCluster(virtualClusterPrefix+"%DOWNSTREAM_LOCAL_ADDRESS%"))
 		b.addListener(b.originalListener(virtualListener, proxy, byCluster), b.freePort(virtualPort), true)
-		for _, h := range b.c.virtualHosts() {
-			for port, cluster := range h.targets(false) {
-				name := virtualClusterPrefix + netip.AddrPortFrom(h.address, uint16(port)).String()
-				b.add(name, b.sameAs(name, cluster))
-			}
-		}
 	}
 	passes := b.c.Interception.Mode == InterceptAll && !b.c.Interception.RefuseOthers
 	if !b.host.Pod && (passes || b.hasFirstStage()) { // podResources adds the cluster for a pod
@@ -132,12 +148,12 @@ func (b *builder) informsAgent() bool {
 	return (b.host.Intercepts || b.host.Pod && b.host.SortsEgress) && b.c.Interception.Virtual != ""
 }
 
-// interceptedHosts returns the value of interceptHosts.
-func (b *builder) interceptedHosts() string {
+// interceptedHosts returns the lines of some services in the value of interceptHosts.
+func (b *builder) interceptedHosts(list []Destination) string {
 	if !b.informsAgent() || !b.interceptsCalls() {
 		return ""
 	}
-	return b.c.hostsText()
+	return b.c.hostsText(list)
 }
 
 // interceptionMetadata returns the settings for the agent, or nil if the agent needs none.

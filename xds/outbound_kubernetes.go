@@ -10,7 +10,9 @@ import (
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	setstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/common/set_filter_state/v3"
+	listenerstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/listener/set_filter_state/v3"
 	networkstatev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/set_filter_state/v3"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
@@ -31,50 +33,71 @@ func (b *builder) podResources() {
 		return
 	}
 	k := b.intercepted()
-	in := b.handOverListener(podInbound)
-	in.TrafficDirection = corev3.TrafficDirection_INBOUND
-	in.AccessLog = b.unservedLog()
-	b.addListener(in, PodInboundPort, false)
-
-	b.add(passCluster, passedCluster(passCluster))
-	b.addListener(b.podOutboundListener(k), PodOutboundPort, true)
-	if b.catalogs.kubernetes == nil { // see addCatalogClusters
-		b.addClusters(b.kubernetesClusters())
+	if b.routesDialed() {
+		b.addShared("pod listeners", nil, func(b *builder) { b.podListeners(b.dialedPodListener()) })
+		b.addPodTargets()
+	} else {
+		b.podListeners(b.handOverListener(podOutbound, b.otherCalls(k)))
 	}
+	b.addKubernetesClusters()
 	listed := 0
 	for i := range k.Calls {
 		switch c := &k.Calls[i]; {
 		case c.ClusterIP && b.listsClusterIPs():
 			listed++
-		case c.ClusterIP || b.c.Tracing != nil: // ClusterIPs could flood the cache, and spans name the workload
+		case c.ClusterIP: // ClusterIPs could flood the cache
 			b.kubernetesListeners(c)
 		default:
-			needed := b.c.withoutOwnFields(false)
-			needed.Kubernetes = Kubernetes{Calls: []KubernetesCall{*c}}
-			b.addShared("kubernetes listeners", c.Name, needed, func(b *builder) { b.kubernetesListeners(c) })
+			addSharedFor(b, "kubernetes listeners", c, func(*Config, *holes) *KubernetesCall { return c }, (*builder).kubernetesListeners)
 		}
 	}
 	if b.listsClusterIPs() {
-		b.clusterIPResources(listed)
+		b.clusterIPResources(b.sharesHosts(listed))
 	}
 }
 
-// podOutboundListener returns the listener that receives all outbound connections of a pod.
-func (b *builder) podOutboundListener(k Kubernetes) *listenerv3.Listener {
-	if !b.routesDialed() {
-		return b.handOverListener(podOutbound, b.otherCalls(k))
-	}
-	denied := loopCluster // the Host selects the service
-	if b.c.ByAddress {
-		denied = noGrantTarget
-	}
-	addTargets(b, b.catalogs.kubernetes, len(k.Calls), targetsName, nil, func(b *builder) stateValues {
-		return b.otherTargets(b.intercepted(), denied, func(format string) *setstatev3.FilterStateValue { return filterStateValue(targetKey, format) })
-	})
+// podListeners adds the catch-all listeners, given the one that receives all outbound connections of a pod.
+func (b *builder) podListeners(outbound *listenerv3.Listener) {
+	in := b.handOverListener(podInbound)
+	in.TrafficDirection = corev3.TrafficDirection_INBOUND
+	in.AccessLog = b.unservedLog()
+	b.addListener(in, PodInboundPort, false)
+	b.addListener(outbound, PodOutboundPort, true)
+	b.add(passCluster, passedCluster(passCluster))
+}
+
+// dialedPodListener returns the outbound listener of a pod that routes by the dialed address.
+func (b *builder) dialedPodListener() *listenerv3.Listener {
 	l := b.dialedListener(podOutbound, closingProxy())
 	// The listener keeps its own original_dst filter, because Envoy adds the implied one after all other filters.
 	l.UseOriginalDst = wrapperspb.Bool(true)
 	return l
+}
+
+// addPodTargets adds the targetsName resource of dialedPodListener.
+func (b *builder) addPodTargets() {
+	values := func(b *builder) stateValues {
+		denied := loopCluster // the Host selects the service
+		if b.c.ByAddress {
+			denied = noGrantTarget
+		}
+		return b.otherTargets(b.intercepted(), denied, func(format string) *setstatev3.FilterStateValue { return filterStateValue(targetKey, format) })
+	}
+	if b.sharesHosts(len(b.intercepted().Calls)) {
+		b.addKubernetesTargets(targetsName, values)
+		return
+	}
+	b.addShared("pod targets", func(c *Config) {
+		c.Kubernetes = b.c.Kubernetes
+		c.Kubernetes.Calls, c.Kubernetes.Excluded = nil, nil
+	}, func(b *builder) { b.addExtension(targetsName, &listenerstatev3.Config{OnAccept: values(b)}) })
+}
+
+// addKubernetesTargets adds the configuration of a targetFilter for a long list of calls.
+func (b *builder) addKubernetesTargets(name string, values func(*builder) stateValues) {
+	b.addTargetsWithTail(name, nil, fromCatalog(b, b.catalogs.kubernetes, "targets "+name, b.c.routeSettings(), func(b *builder) *sharedTail {
+		return newSharedTail(b.encodeState(values(b)))
+	}))
 }
 
 // handOverListener returns a listener that hands each connection over to the listener for the connection's
@@ -178,7 +201,7 @@ func (b *builder) kubernetesRoutes(c *KubernetesCall, cluster string) *routev3.R
 	if c.Via == ViaAddress {
 		to.Affinity = Affinity{} // a cookie must not divert a call that is addressed to one instance
 	}
-	rc.VirtualHosts = separateHosts(b.hostsTo(&to, cluster, c.Host, hostDomains(sortedSet(c.Hosts)...), []string{"*"}, "", func(*routev3.VirtualHost) {}))
+	rc.VirtualHosts = b.separateHosts(b.hostsTo(&to, cluster, c.Host, hostDomains(sortedSet(c.Hosts)...), []string{"*"}, "", func(*builder, *routev3.VirtualHost) {}))
 	return rc
 }
 
@@ -202,22 +225,41 @@ func (b *builder) addClusterIPChain(l *listenerv3.Listener) *onMatch {
 	return b.addTargetChain(l, clusterIPsChain, hcm)
 }
 
-// clusterIPResources builds the clusterIPsName resources for the given number of calls to ClusterIPs.
-func (b *builder) clusterIPResources(count int) {
-	addTargets(b, b.catalogs.kubernetes, count, clusterIPsName, nil, (*builder).clusterIPTargets)
-	rc := newTargetRoutes(clusterIPsName)
-	// An open connection keeps its target. If the Service has left the mesh, only a new connection can reach it.
-	rc.VirtualHosts = []*routev3.VirtualHost{b.noGrantHost()}
-	b.setReconnect(rc.VirtualHosts[0], true)
-	addRoutes(b, b.catalogs.kubernetes, count, rc, func(b *builder) []plannedHost {
-		hosts := make([]plannedHost, 0, count)
+// clusterIPResources builds the clusterIPsName resources. The parameter is the result of sharesHosts for the calls to ClusterIPs.
+func (b *builder) clusterIPResources(shares bool) {
+	own := b.encodeShared("cluster IP routes", func(*Config) {}, func(b *builder) proto.Message {
+		rc := newTargetRoutes("")
+		// An open connection keeps its target. If the Service has left the mesh, only a new connection can reach it.
+		rc.VirtualHosts = []*routev3.VirtualHost{b.noGrantHost()}
+		b.setReconnect(rc.VirtualHosts[0], true)
+		return rc
+	})
+	if !shares {
+		b.addTargets(clusterIPsName, b.encodeState(b.clusterIPTargets()), nil)
+		var hosts pieces
 		for c := range b.clusterIPCalls {
-			if !c.To.forwardsConnections() {
-				hosts = append(hosts, b.clusterIPHosts(c, count)...)
+			hosts = append(hosts, encodeSharedFor(b, "cluster IP hosts", c, c.standIn, func(b *builder, c *KubernetesCall) proto.Message {
+				return &routev3.RouteConfiguration{VirtualHosts: b.separateHosts(b.clusterIPHosts(c, false))}
+			})...)
+		}
+		b.addRoutes(clusterIPsName, hosts, own)
+		return
+	}
+	b.addKubernetesTargets(clusterIPsName, (*builder).clusterIPTargets)
+	b.addRoutesWithTail(clusterIPsName, own, fromCatalog(b, b.catalogs.kubernetes, "routes "+clusterIPsName, b.c.routeSettings(), func(b *builder) *sharedTail {
+		var hosts []*tableHost
+		for c := range b.clusterIPCalls {
+			for _, h := range b.clusterIPHosts(c, true) {
+				hosts = append(hosts, b.newTableHost(h))
 			}
 		}
-		return hosts
-	})
+		return b.joinHosts(nil, targetHeader, hosts)
+	}))
+}
+
+// standIn returns a copy of c for clusterIPHosts that has holes for its names.
+func (c *KubernetesCall) standIn(_ *Config, h *holes) *KubernetesCall {
+	return &KubernetesCall{Name: h.of(c.Name), To: c.To.standIn(h), Via: c.Via, Host: h.of(c.Host), Hosts: h.ofEach(sortedSet(c.Hosts))}
 }
 
 // clusterIPCalls yields the intercepted calls to ClusterIPs.
@@ -249,13 +291,16 @@ func (b *builder) clusterIPTargets() stateValues {
 	return append(lookupDialed(targetKey, targets), lookupSetting("envoy.tcp_proxy.per_connection_idle_timeout_ms", timeouts)...)
 }
 
-// clusterIPHosts returns the virtual hosts for one of the given number of calls.
-func (b *builder) clusterIPHosts(c *KubernetesCall, count int) []plannedHost {
+// clusterIPHosts returns the virtual hosts for one call. The last parameter is the result of sharesHosts.
+func (b *builder) clusterIPHosts(c *KubernetesCall, shares bool) []plannedHost {
+	if c.To.forwardsConnections() {
+		return nil
+	}
 	target, kind := clusterIPTarget+c.Name, ""
 	if c.Via == ViaDestination { // the metadata of the destination's cluster has another host
 		kind = c.Name
 	}
-	return b.hostsTo(&c.To, c.cluster(), c.Host, b.namesIfNeeded(count, target, sortedSet(c.Hosts)), []string{anyHost(target)}, kind, func(host *routev3.VirtualHost) {
+	return b.hostsTo(&c.To, c.cluster(), c.Host, b.namesIfNeeded(shares, target, sortedSet(c.Hosts)), []string{anyHost(target)}, kind, func(b *builder, host *routev3.VirtualHost) {
 		host.Name = c.Name + "/" + host.Name
 		b.setReconnect(host, false)
 	})

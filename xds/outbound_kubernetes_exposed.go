@@ -79,7 +79,7 @@ func (b *builder) exposedHosts() []*routev3.VirtualHost {
 			to.Affinity = Affinity{} // a cookie must not divert the call to another node
 		}
 		named, others := namedHosts(target, sortedSet(p.Call.Hosts)...), []string{anyHost(target)}
-		hosts = append(hosts, b.hostsTo(&to, p.cluster(onNode), p.Call.Host, named, others, "", func(host *routev3.VirtualHost) {
+		hosts = append(hosts, b.hostsTo(&to, p.cluster(onNode), p.Call.Host, named, others, "", func(b *builder, host *routev3.VirtualHost) {
 			host.Name, host.TypedPerFilterConfig = strings.TrimPrefix(target, httpTarget)+"/"+host.Name, b.skipEgressFilters()
 			b.setReconnect(host, false)
 		})...)
@@ -95,7 +95,7 @@ func (b *builder) exposedHosts() []*routev3.VirtualHost {
 			add(&p, true)
 		}
 	}
-	return separateHosts(hosts)
+	return b.separateHosts(hosts)
 }
 
 // externalAddressTargets returns the filter state values that map external IPs and load balancer addresses to targets.

@@ -92,43 +92,79 @@ func (b *builder) outboundTCPListener(name, cluster string, limits Limits) *list
 
 // outboundResources builds all resources for the workload's outbound calls.
 func (b *builder) outboundResources() {
-	b.addSharedListener(OutboundHTTP, (*builder).addOutboundHTTPListener)
-	b.addOutboundRoutes()
-	b.addSharedEgressPolicies()
+	services := b.catalogs.services
+	if b.catalogs.destinations == nil {
+		services = b.cache.servicesOf(b.c.Destinations)
+		b.kept = append(b.kept, services)
+	}
+	b.addShared("outbound listeners", b.keepDisplacingCalls, (*builder).outboundListeners)
+	if b.hasClassifier() {
+		b.addShared("classifier listeners", nil, (*builder).classifierListeners)
+		if b.hasInstanceCA() {
+			b.addShared("termination listener", nil, (*builder).addTerminationListener)
+		}
+	}
+	b.addShared("egress", b.keepEgress, (*builder).egressResources)
+	b.addOutboundRoutes(services)
 	if b.host.InternalListeners {
-		b.addSharedListener(loopListener, (*builder).loop)
-		b.addNumberedLoop()
+		b.addNumberedLoop(services)
+	}
+	if b.interceptsCalls() {
+		b.addVirtualAddresses(services)
+	}
+	if b.routesDialed() {
+		b.addRoutesByTarget(services)
+	}
+	b.addDestinationClusters(services)
+	for _, t := range b.c.TCPCalls {
+		b.addTCPCall(t)
+	}
+}
+
+// outboundListeners builds the listeners for outbound calls that do not depend on the workload's grants, and the resources
+// that belong to them.
+func (b *builder) outboundListeners() {
+	b.addOutboundHTTPListener()
+	if b.host.InternalListeners {
+		b.loop()
 	}
 	if b.interceptsCalls() {
 		b.interceptedCalls()
 	}
 	if b.routesDialed() {
-		b.dialedResources()
+		b.addResource(PeerList(nil))
 	}
-	b.classifierResources()
-	if b.catalogs.destinations == nil { // see addCatalogClusters
-		b.addClusters(b.destinationClusters())
-	}
-	type target struct {
-		cluster string
-		limits  Limits
-	}
-	tcpTargets := map[string]target{} // by service and port
-	for i := range b.c.Destinations {
-		if d := &b.c.Destinations[i]; b.c.hasTCPCall(d) {
-			tcpTargets[d.Service+" "+d.Port] = target{d.Cluster(), d.Limits}
-		}
-	}
+}
+
+// addTCPCall adds the listener of a TCPCall, if the workload may call its service.
+func (b *builder) addTCPCall(t TCPCall) {
+	name := TCPListener(t.LocalPort)
 	for i := range b.c.Egress {
 		e := &b.c.Egress[i]
-		b.externalClusters(e)
-		if _, blocked := e.blockedBy(b.c); e.Protocol == TCP && !blocked && len(e.Hosts) > 0 && !isWildcard(e.Hosts[0]) {
-			tcpTargets[e.Service+" "+ExternalPort] = target{e.connectionCluster(e.Hosts[0], e.Port), e.Limits}
+		_, blocked := e.blockedBy(b.c)
+		if e.Service == t.Service && t.Port == ExternalPort && e.Protocol == TCP && !blocked && len(e.Hosts) > 0 && !isWildcard(e.Hosts[0]) {
+			b.addShared("external call "+name+" "+e.Service, b.keepEgress, func(b *builder) {
+				e := &b.c.Egress[i]
+				b.addListener(b.outboundTCPListener(name, e.connectionCluster(e.Hosts[0], e.Port), e.Limits), t.LocalPort, true)
+			})
+			return
 		}
 	}
+	for i := range b.c.Destinations {
+		if d := &b.c.Destinations[i]; d.Service == t.Service && d.Port == t.Port {
+			addSharedFor(b, name, *d, func(_ *Config, h *holes) Destination { return d.standIn(h) }, func(b *builder, d Destination) {
+				b.addListener(b.outboundTCPListener(name, d.Cluster(), d.Limits), t.LocalPort, true)
+			})
+			return
+		}
+	}
+}
+
+// keepDisplacingCalls completes a stand-in with the TCP calls that freePort may have to avoid.
+func (b *builder) keepDisplacingCalls(standIn *Config) {
 	for _, t := range b.c.TCPCalls {
-		if to, ok := tcpTargets[t.Service+" "+t.Port]; ok {
-			b.addListener(b.outboundTCPListener(TCPListener(t.LocalPort), to.cluster, to.limits), t.LocalPort, true)
+		if t.LocalPort >= virtualPort && t.LocalPort <= otherPort+2*uint32(len(b.c.TCPCalls)) {
+			standIn.TCPCalls = append(standIn.TCPCalls, TCPCall{LocalPort: t.LocalPort})
 		}
 	}
 }
@@ -142,25 +178,40 @@ func (b *builder) freePort(first uint32) uint32 {
 	return first
 }
 
-// classifierResources builds the classifier, apart from the filter chains that deliver intercepted connections to it.
-func (b *builder) classifierResources() {
+// egressResources builds the resources that depend on the workload's external services, except for the virtual hosts and
+// targets that share their resources with mesh destinations.
+func (b *builder) egressResources() {
+	b.egressPolicies()
+	for i := range b.c.Egress {
+		b.externalClusters(&b.c.Egress[i])
+	}
 	if !b.hasClassifier() {
 		return
 	}
-	inspections := []inspection{inspectNothing, inspectTLS, inspectWeb}
 	if b.hasFirstStage() {
-		inspections = append(inspections, inspectBriefly)
 		b.addExtension(firstStageName, &networkstatev3.Config{OnNewConnection: b.firstStageValues()})
 		b.classifierRequestResources()
 	}
+	b.addExtension(verdictName, &networkstatev3.Config{OnNewConnection: b.verdictValues()})
+	b.add(tunnelsName, b.tunnelRoutes())
+	if b.hasInstanceCA() {
+		b.add(terminationName, b.terminationRoutes())
+	}
+}
+
+// classifierListeners builds the classifier's internal listeners and the clusters that connect to them.
+func (b *builder) classifierListeners() {
+	inspections := []inspection{inspectNothing, inspectTLS, inspectWeb}
+	if b.hasFirstStage() {
+		inspections = append(inspections, inspectBriefly)
+	}
 	for _, i := range inspections {
-		b.addSharedListener(string(i), func(b *builder) {
-			b.addListener(b.classifierListener(i), 0, true)
-			b.add(string(i), b.internalCluster(string(i), string(i)))
-		})
+		b.addListener(b.classifierListener(i), 0, true)
+		b.add(string(i), b.internalCluster(string(i), string(i)))
+	}
+	if b.keepsSources() {
+		b.addSourceListener()
 	}
 	b.add(classifierLoopCluster, b.classifierLoop())
-	b.addExtension(verdictName, &networkstatev3.Config{OnNewConnection: b.verdictValues()})
-	b.tunnelResources()
-	b.terminationResources()
+	b.addTunnelListener()
 }

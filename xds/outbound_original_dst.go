@@ -18,6 +18,7 @@ import (
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
 	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
@@ -44,12 +45,6 @@ const (
 // peerIdleTimeout is how long a proxy keeps its connection pool for an instance that is no longer called by
 // address. Envoy's default of 5 s would cost a periodic caller, such as Prometheus, a TLS handshake for each call.
 const peerIdleTimeout = 2 * time.Minute
-
-// dialedResources builds the routes behind dialedListener, and an empty list of peers.
-func (b *builder) dialedResources() {
-	b.addResource(PeerList(nil))
-	b.addRoutesByTarget()
-}
 
 // originalCluster returns a cluster that connects to the dialed address and accepts only d's identity there. The
 // cluster has no health checks, because members of a cluster must reach each other in order to become ready.
@@ -216,8 +211,31 @@ func newTargetRoutes(name string) *routev3.RouteConfiguration {
 }
 
 // addRoutesByTarget adds the routes of dialedListener.
-func (b *builder) addRoutesByTarget() {
-	rc := newTargetRoutes(dialedRoutes)
+func (b *builder) addRoutesByTarget(services []*serviceCatalog) {
+	own := b.encodeShared("dialed routes", func(c *Config) {
+		b.keepExternalHosts(c)
+		c.Kubernetes.Exposed = b.c.Kubernetes.Exposed
+	}, (*builder).ownRoutesByTarget)
+	kinds := []hostKind{byPeer, byVirtual}
+	if b.host.Pod { // pods use ClusterIPs instead of virtual addresses
+		kinds = kinds[:1]
+	}
+	if !b.sharesHosts(len(b.c.Destinations)) {
+		var hosts pieces
+		for _, kind := range kinds {
+			hosts = append(hosts, b.separateHostsOf(services, kind)...)
+		}
+		b.addRoutes(dialedRoutes, hosts, own)
+		return
+	}
+	b.addRoutesWithTail(dialedRoutes, own, fromCatalog(b, b.catalogs.destinations, dialedRoutes, b.c.routeSettings(), func(b *builder) *sharedTail {
+		return b.dialedTable(services, kinds)
+	}))
+}
+
+// ownRoutesByTarget returns the routes of dialedListener without their name and the virtual hosts of the destinations.
+func (b *builder) ownRoutesByTarget() proto.Message {
+	rc := newTargetRoutes("")
 	if !b.host.Pod {
 		rc.VirtualHosts = b.externalHostsAtNobody()
 	}
@@ -226,50 +244,91 @@ func (b *builder) addRoutesByTarget() {
 		denied.ResponseHeadersToAdd = append(denied.ResponseHeadersToAdd, setHeader(flagsHeader, "UF")) // see reconnectFilter
 	}
 	rc.VirtualHosts = append(append(rc.VirtualHosts, b.exposedHosts()...), denied)
-	addRoutes(b, b.catalogs.destinations, len(b.c.Destinations), rc, (*builder).hostsByTarget)
+	return rc
+}
+
+// dialedEntry holds the virtual hosts of one service in the routes of dialedListener, by kind.
+type dialedEntry struct {
+	hosts [][]*tableHost
+	id    digest
+}
+
+// dialedTable returns the end of the routes of dialedListener for a long list. If the mesh routes by address, the table has
+// almost no names, so all namespaces share it.
+func (b *builder) dialedTable(services []*serviceCatalog, kinds []hostKind) *sharedTail {
+	settings := b.c.routeSettings()
+	entries := fromServices(b, services, "dialed hosts", settings, func(b *builder, ports []Destination) *dialedEntry {
+		e := &dialedEntry{hosts: make([][]*tableHost, len(kinds))}
+		var domains [][]string
+		for i, kind := range kinds {
+			for _, h := range b.planHosts(b.servicePorts(ports, kind), kind, true) {
+				e.hosts[i], domains = append(e.hosts[i], b.newTableHost(h)), append(domains, h.domains)
+			}
+		}
+		unnamed := slices.Clone(ports)
+		for i := range unnamed {
+			d := &unnamed[i]
+			d.Aliases, d.ServiceNames, d.Further, d.Floating = nil, nil, false, false // they differ between namespaces
+		}
+		e.id = fingerprint(unnamed, domains)
+		return e
+	})
+	id := joinDigests(entries, func(e *dialedEntry) *digest { return &e.id })
+	return sharedTable(b, dialedRoutes, fingerprint(id.name(), settings, &b.host), func() *sharedTail {
+		var hosts []*tableHost
+		for i := range kinds {
+			for _, e := range entries {
+				hosts = append(hosts, e.hosts[i]...)
+			}
+		}
+		return b.joinHosts(nil, targetHeader, hosts)
+	})
 }
 
 // namesIfNeeded is like namedHosts for a target that also has the domain from anyHost. If the mesh routes by address, that
-// domain leads to the same virtual host, so a long list omits the names.
-func (b *builder) namesIfNeeded(length int, target string, hosts []string) []string {
-	if b.c.ByAddress && b.sharesHosts(length) {
+// domain leads to the same virtual host, so a long list omits the names. The first parameter is the result of sharesHosts.
+func (b *builder) namesIfNeeded(shares bool, target string, hosts []string) []string {
+	if b.c.ByAddress && shares {
 		return nil
 	}
 	return namedHosts(target, hosts...)
 }
 
-// hostsByTarget returns the virtual hosts for the instances and virtual addresses of all destinations.
-//
-// The routes to virtual addresses exist in both routing modes, because an open connection keeps its target when
-// the mode changes.
-func (b *builder) hostsByTarget() []plannedHost {
-	count := len(b.c.Destinations)
-	hosts := make([]plannedHost, 0, 2*count)
-	add := func(d *Destination, cluster string, named, others []string) {
-		named, others = append(named, b.namesIfNeeded(count, httpTarget+cluster, d.names())...), append(others, anyHost(httpTarget+cluster))
-		toPeer := cluster == d.peerCluster()
-		hosts = append(hosts, b.hostsTo(d, cluster, d.Host, named, others, strconv.FormatBool(toPeer), func(host *routev3.VirtualHost) {
-			host.Name, host.TypedPerFilterConfig = cluster+"/"+host.Name, b.skipEgressFilters()
-			b.setReconnect(host, toPeer)
-		})...)
-	}
-	for i := range b.c.Destinations {
-		if d := &b.c.Destinations[i]; d.Protocol.IsHTTP() && d.PeerTarget() != "" {
-			add(d, d.peerCluster(), nil, nil)
-		}
-	}
-	if !b.host.Pod { // pods use ClusterIPs instead of virtual addresses
-		for _, h := range b.c.virtualHosts() {
-			for _, d := range h.ports {
-				if target := addressTarget(h.address); d == h.defaultPort() {
-					add(d, d.Cluster(), b.namesIfNeeded(count, target, d.names()), []string{anyHost(target)})
-				} else if d.Protocol.IsHTTP() {
-					add(d, d.Cluster(), namedHosts(target, d.names()...), nil)
-				}
-			}
+// hostsByPeer returns the virtual hosts for the instances of one service.
+func (b *builder) hostsByPeer(ports []Destination, shares bool) (hosts []plannedHost) {
+	for i := range ports {
+		if d := &ports[i]; d.Protocol.IsHTTP() && d.PeerTarget() != "" {
+			hosts = append(hosts, b.hostsByTarget(d, d.peerCluster(), nil, nil, shares)...)
 		}
 	}
 	return hosts
+}
+
+// hostsByVirtual returns the virtual hosts for the virtual address of one service. They exist in both routing modes, because
+// an open connection keeps its target when the mode changes.
+func (b *builder) hostsByVirtual(s servicePorts, shares bool) (hosts []plannedHost) {
+	if s.Target == "" {
+		return nil
+	}
+	h := newVirtualHost(s.Ports)
+	for _, d := range h.ports {
+		if d == h.defaultPort() {
+			hosts = append(hosts, b.hostsByTarget(d, d.Cluster(), b.namesIfNeeded(shares, s.Target, d.names()), []string{anyHost(s.Target)}, shares)...)
+		} else if d.Protocol.IsHTTP() {
+			hosts = append(hosts, b.hostsByTarget(d, d.Cluster(), namedHosts(s.Target, d.names()...), nil, shares)...)
+		}
+	}
+	return hosts
+}
+
+// hostsByTarget returns the virtual hosts for the target of a cluster, and for the given further domains (see hostsTo).
+func (b *builder) hostsByTarget(d *Destination, cluster string, named, others []string, shares bool) []plannedHost {
+	named, others = append(named, b.namesIfNeeded(shares, httpTarget+cluster, d.names())...), append(others, anyHost(httpTarget+cluster))
+	toPeer := cluster == d.peerCluster()
+	return b.hostsTo(d, cluster, d.Host, named, others, strconv.FormatBool(toPeer), func(b *builder, host *routev3.VirtualHost) {
+		host.Name, host.TypedPerFilterConfig = cluster+"/"+host.Name, b.skipEgressFilters()
+		b.setReconnect(host, toPeer)
+	})
 }
 
 // externalHostsAtNobody returns the virtual hosts for intercepted calls to external services. These services have
@@ -290,21 +349,21 @@ func (b *builder) externalHostsAtNobody() (out []*routev3.VirtualHost) {
 // routes by name, the callee would reject the remaining requests, so their Host is replaced with the given host.
 //
 // The finish function completes each virtual host. Calls with the same kind must complete them in the same way.
-func (b *builder) hostsTo(d *Destination, cluster, host string, named, others []string, kind string, finish func(*routev3.VirtualHost)) []plannedHost {
-	plan := func(name string, domains []string, routes func() []*routev3.Route) plannedHost {
-		return plannedHost{d.hostShape(name + " " + kind), domains, []string{cluster}, func() *routev3.VirtualHost {
-			out := &routev3.VirtualHost{Name: name, Routes: routes()}
-			finish(out)
+func (b *builder) hostsTo(d *Destination, cluster, host string, named, others []string, kind string, finish func(*builder, *routev3.VirtualHost)) []plannedHost {
+	plan := func(name string, domains []string, routes func(*builder) []*routev3.Route) plannedHost {
+		return plannedHost{d.hostShape(name + " " + kind), domains, []string{cluster}, func(b *builder) *routev3.VirtualHost {
+			out := &routev3.VirtualHost{Name: name, Routes: routes(b)}
+			finish(b, out)
 			return out
 		}}
 	}
-	unchanged := func() []*routev3.Route { return b.destinationRoutes(d, d.routeAction(cluster)) }
+	unchanged := func(b *builder) []*routev3.Route { return b.destinationRoutes(d, d.routeAction(cluster)) }
 	if b.c.ByAddress {
-		return []plannedHost{plan("any", slices.Concat(named, others), func() []*routev3.Route {
-			return append(b.missingHostRoutes(d, cluster, host), unchanged()...)
+		return []plannedHost{plan("any", slices.Concat(named, others), func(b *builder) []*routev3.Route {
+			return append(b.missingHostRoutes(d, cluster, host), unchanged(b)...)
 		})}
 	}
-	return []plannedHost{plan("known", named, unchanged), plan("other", others, func() []*routev3.Route {
+	return []plannedHost{plan("known", named, unchanged), plan("other", others, func(b *builder) []*routev3.Route {
 		rewritten := d.actionWithHost(cluster, host)
 		rewritten.AppendXForwardedHost = true
 		return append(b.missingHostRoutes(d, cluster, host), b.destinationRoutes(d, rewritten)...)
@@ -335,7 +394,52 @@ func (b *builder) missingHostRoutes(d *Destination, cluster, host string) []*rou
 //  1. A connection is closed by default.
 //  2. The lower half of the range has only HTTP services, so a connection to any port is handled as HTTP.
 //  3. A service's own ports have their own targets, and so do the ports of external services at Nobody.
-func (b *builder) addVirtualTargets() {
+func (b *builder) addVirtualTargets(services []*serviceCatalog) {
+	own := b.encodeShared("default targets", b.keepEgress, (*builder).defaultTargets).join()
+	entriesOf := func(b *builder) []*targetEntry {
+		return fromServices(b, services, "targets", b.c.routeSettings(), (*builder).virtualTargets)
+	}
+	encode := func(b *builder, services []*targetEntry) []byte {
+		var entries []lookupEntry
+		for _, s := range services {
+			entries = append(entries, s.ports...)
+		}
+		return b.encodeState(lookupDialed(targetKey, entries))
+	}
+	if !b.sharesHosts(len(b.c.Destinations)) {
+		b.addTargets(targetsName, own, fromCatalog(b, b.catalogs.destinations, "unshared targets", b.c.routeSettings(), func(b *builder) pieces {
+			return pieces{encode(b, entriesOf(b))}
+		}))
+		return
+	}
+	b.addTargetsWithTail(targetsName, own, fromCatalog(b, b.catalogs.destinations, targetsName, b.c.routeSettings(), func(b *builder) *sharedTail {
+		entries := entriesOf(b)
+		return sharedTable(b, targetsName, joinDigests(entries, func(e *targetEntry) *digest { return &e.id }), func() *sharedTail {
+			return newSharedTail(encode(b, entries))
+		})
+	}))
+}
+
+// targetEntry holds the targets for the ports of one virtual address.
+type targetEntry struct {
+	ports []lookupEntry
+	id    digest
+}
+
+func (b *builder) virtualTargets(ports []Destination) *targetEntry {
+	e := &targetEntry{}
+	for _, h := range b.c.virtualHostsOf(ports) {
+		targets := h.targets(b.c.ByAddress)
+		for _, port := range sortedPorts(targets) {
+			e.ports = append(e.ports, lookupEntry{netip.AddrPortFrom(h.address, uint16(port)).String(), targets[port]})
+		}
+	}
+	e.id = fingerprint(e.ports)
+	return e
+}
+
+// defaultTargets returns the filter that sets the targets for all but the ports of services.
+func (b *builder) defaultTargets() proto.Message {
 	const networkKey, addressKey = "zt.dialed_network", "zt.address_target"
 	virtual := netip.MustParsePrefix(b.c.Interception.Virtual)
 	lower := netip.PrefixFrom(virtual.Addr(), virtual.Bits()+1).Masked()
@@ -343,35 +447,38 @@ func (b *builder) addVirtualTargets() {
 	if b.c.ByAddress {
 		byAddress = httpTarget + "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%"
 	}
-	own := append(stateValues{
+	return &listenerstatev3.Config{OnAccept: append(stateValues{
 		filterStateValue(targetKey, noCluster),
 		filterStateValue(addressKey, byAddress),
 		filterStateValue(networkKey, "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT("+strconv.Itoa(lower.Bits())+")%"),
 		celState(targetKey, "filter_state['"+networkKey+"']==b'"+lower.String()+"'?filter_state['"+addressKey+"']:b''"),
-	}, lookupDialed(targetKey, b.nobodyTargets())...)
-	addTargets(b, b.catalogs.destinations, len(b.c.Destinations), targetsName, own, func(b *builder) stateValues {
-		var entries []lookupEntry
-		for _, h := range b.c.virtualHosts() {
-			for port, target := range h.targets(b.c.ByAddress) {
-				entries = append(entries, lookupEntry{netip.AddrPortFrom(h.address, uint16(port)).String(), target})
-			}
-		}
-		return lookupDialed(targetKey, entries)
-	})
+	}, lookupDialed(targetKey, b.nobodyTargets())...)}
 }
 
-// addTargets adds the configuration of a targetFilter, which sets the workload's own values and then those for a list with the
-// given length.
-func addTargets[L any](b *builder, k *catalog[L], length int, name string, own stateValues, listed func(*builder) stateValues) {
-	if !b.sharesHosts(length) {
-		b.addExtension(name, &listenerstatev3.Config{OnAccept: append(own, listed(b)...)})
-		return
-	}
-	tail := fromCatalog(b, k, "targets "+name, b.c.routeSettings(), func(b *builder) sharedTail {
-		return newSharedTail(b.encode(&listenerstatev3.Config{OnAccept: listed(b)}))
-	})
+// stateValues lists the values that a listener filter sets.
+type stateValues = []*setstatev3.FilterStateValue
+
+// encodeState returns the values as the encoded fields of a listener filter.
+func (b *builder) encodeState(values stateValues) []byte {
+	return b.encode(&listenerstatev3.Config{OnAccept: values})
+}
+
+// addTargets adds the configuration of a targetFilter from the encoded values of the workload itself and of a list.
+func (b *builder) addTargets(name string, own []byte, listed pieces) {
+	b.addCached(b.piecedResource(ExtensionType, name, append(pieces{openTargets(name, own, listed.size())}, listed...)))
+}
+
+// addTargetsWithTail is like addTargets for a long list.
+func (b *builder) addTargetsWithTail(name string, own []byte, listed *sharedTail) {
+	b.addCached(tailedResource(ExtensionType, name, openTargets(name, own, len(listed.bytes)), listed))
+}
+
+// openTargets returns the start of the configuration of a targetFilter. More values with the given size must follow.
+func openTargets(name string, values []byte, following int) []byte {
 	const first, second = 1, 2 // the type URL and value of an Any, and the name and configuration of a TypedExtensionConfig
-	filter := b.any(&listenerstatev3.Config{OnAccept: own})
-	packed := openField(stringField(first, filter.TypeUrl), second, filter.Value, len(tail.bytes))
-	b.addWithTail(ExtensionType, name, openField(stringField(first, name), second, packed, len(tail.bytes)), tail)
+	packed := stringField(first, typeURL((*listenerstatev3.Config)(nil)))
+	if len(values)+following > 0 {
+		packed = openField(packed, second, values, following)
+	}
+	return openField(stringField(first, name), second, packed, following)
 }

@@ -1,8 +1,6 @@
 package xds
 
 import (
-	"slices"
-
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	"google.golang.org/protobuf/types/known/anypb"
@@ -24,9 +22,18 @@ const preloadMetadata = "ztmesh.preload"
 // them on demand anyway.
 const maxPreloaded = 50
 
-// addPreloadList adds the PreloadListName cluster if the proxy needs it.
+func (c *Config) hasTemporaryDestination() bool {
+	for i := range c.Destinations {
+		if c.Destinations[i].Temporary {
+			return true
+		}
+	}
+	return false
+}
+
+// addPreloadList adds the PreloadListName cluster for a workload that has a Temporary destination, if the proxy needs it.
 func (b *builder) addPreloadList() {
-	if !b.loadsOnDemand() || !slices.ContainsFunc(b.c.Destinations, func(d Destination) bool { return d.Temporary }) {
+	if !b.loadsOnDemand() {
 		return
 	}
 	names := map[string]*structpb.Value{}

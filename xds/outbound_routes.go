@@ -1,49 +1,87 @@
 package xds
 
 import (
-	"cmp"
-	_ "embed" // outbound_routes_hosttable.lua
 	"fmt"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
+	"unique"
 
-	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
-	luaspecifierv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/router/cluster_specifiers/lua/v3"
 	typematcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
+	"google.golang.org/protobuf/proto"
 )
 
 // addOutboundRoutes adds the outbound route configuration: virtual hosts with the exact host names of the
 // destinations, and a catch-all virtual host. The catch-all never forwards a call. It responds with a 403 that
 // explains the missing grant, instead of Envoy's bare 404.
-func (b *builder) addOutboundRoutes() {
-	rc := newOutboundRoutes(OutboundHTTP)
-	rc.VirtualHosts = b.forwardTunnels(append(b.externalHosts(), b.noGrantHost()))
+func (b *builder) addOutboundRoutes(services []*serviceCatalog) {
+	own := b.encodeShared("outbound routes", b.keepExternalHosts, func(b *builder) proto.Message {
+		rc := newOutboundRoutes("")
+		rc.VirtualHosts = b.forwardTunnels(append(b.externalHosts(), b.noGrantHost()))
+		return rc
+	})
 	if !b.sharesHosts(len(b.c.Destinations)) {
-		rc.VirtualHosts, rc.Metadata = append(separateHosts(b.hostsByName()), rc.VirtualHosts...), b.interceptionMetadata(b.interceptedHosts())
-		b.listOpenServices(rc)
-		b.describeInstanceCA(rc)
-		b.add(OutboundHTTP, rc)
+		names := strings.Join(fromServices(b, services, "names", b.c.routeSettings(), (*builder).interceptedHosts), "")
+		metadata := encodeSharedFor(b, "agent metadata", names, func(c *Config, h *holes) string {
+			b.keepEgress(c)
+			b.keepDisplacingCalls(c)
+			c.Interception.Served = b.c.Interception.Served
+			return h.ofText(names)
+		}, func(b *builder, names string) proto.Message { return b.agentMetadata(names) })
+		b.addRoutes(OutboundHTTP, b.separateHostsOf(services, byName), own, metadata)
 		return
 	}
-	type listed struct {
-		tail  sharedTail
-		names int // the length of the value of interceptHosts, with which the tail starts
+	list := fromCatalog(b, b.catalogs.destinations, OutboundHTTP, b.c.routeSettings(), func(b *builder) namedTable { return b.namedTable(services) })
+	rc := b.agentMetadata("")
+	var metadata []byte
+	if list.names > 0 {
+		metadata = b.openHostsMetadata(rc.Metadata, list.names)
+	} else {
+		metadata = b.encode(rc)
 	}
-	l := fromCatalog(b, b.catalogs.destinations, OutboundHTTP, b.c.routeSettings(), func(b *builder) listed {
-		names := []byte(b.interceptedHosts())
-		return listed{newSharedTail(slices.Concat(names, b.encodeHosts("", (*builder).hostsByName))), len(names)}
-	})
-	rc.Metadata = b.interceptionMetadata("")
+	b.addRoutesWithTail(OutboundHTTP, append(slices.Clip(own), metadata), list.tail)
+}
+
+// agentMetadata returns a route configuration that has only the metadata of the OutboundHTTP routes.
+func (b *builder) agentMetadata(hosts string) *routev3.RouteConfiguration {
+	rc := &routev3.RouteConfiguration{Metadata: b.interceptionMetadata(hosts)}
 	b.listOpenServices(rc)
 	b.describeInstanceCA(rc)
-	var metadata []byte
-	if l.names > 0 {
-		metadata, rc.Metadata = b.openHostsMetadata(rc.Metadata, l.names), nil
+	return rc
+}
+
+// namedTable is the end of the OutboundHTTP routes for a long list.
+type namedTable struct {
+	tail  *sharedTail
+	names int // the length of the value of interceptHosts, with which the tail starts
+}
+
+// namedEntry holds the part of a namedTable that belongs to one service.
+type namedEntry struct {
+	names string
+	hosts []*tableHost
+}
+
+func (b *builder) namedTable(services []*serviceCatalog) namedTable {
+	entries := fromServices(b, services, "named hosts", b.c.routeSettings(), func(b *builder, ports []Destination) *namedEntry {
+		e := &namedEntry{names: b.interceptedHosts(ports)}
+		for _, h := range b.serviceHosts(ports) {
+			host := b.newTableHost(h.plan())
+			if numbers := h.numbers(); numbers != nil {
+				host.numbered = &numberedHost{h, unique.Make(h.shape()), fmt.Sprint(numbers), len(fmt.Sprint(h.names, numbers))}
+			}
+			e.hosts = append(e.hosts, host)
+		}
+		return e
+	})
+	names, hosts := make([]string, len(entries)), make([]*tableHost, 0, 2*len(entries))
+	size := 0
+	for i, e := range entries {
+		names[i], hosts, size = e.names, append(hosts, e.hosts...), size+len(e.names)
 	}
-	b.addWithTail(RouteType, OutboundHTTP, slices.Concat(b.encode(rc), metadata), l.tail)
+	batchHosts(hosts)
+	return namedTable{b.joinHosts(names, "", hosts), size}
 }
 
 // noGrantHost returns the virtual host that denies the requests that no other virtual host matches.
@@ -90,22 +128,10 @@ type namedHost struct {
 	batch []*namedHost
 }
 
-// hostsByName returns the virtual hosts for the names of all destinations.
-func (b *builder) hostsByName() []plannedHost {
-	var hosts []*namedHost
-	for rest := b.c.Destinations; len(rest) > 0; {
-		n := 1
-		for n < len(rest) && rest[n].Service == rest[0].Service {
-			n++
-		}
-		hosts, rest = append(hosts, b.serviceHosts(rest[:n])...), rest[n:]
-	}
-	if b.sharesHosts(len(b.c.Destinations)) {
-		batchHosts(hosts)
-	}
-	planned := make([]plannedHost, len(hosts))
-	for i, h := range hosts {
-		planned[i] = b.planHost(h)
+// hostsByName returns the virtual hosts for the names of one service.
+func (b *builder) hostsByName(ports []Destination) (planned []plannedHost) {
+	for _, h := range b.serviceHosts(ports) {
+		planned = append(planned, h.plan())
 	}
 	return planned
 }
@@ -167,20 +193,28 @@ func (h *namedHost) shape() hostShape {
 	return h.byDefault.hostShape(kind)
 }
 
+// numberedHost holds what batchHosts needs to know about a host whose routes compare port numbers.
+type numberedHost struct {
+	*namedHost
+	family  unique.Handle[hostShape] // the result of shape
+	numbers string
+	size    int // counts against maxBatchText
+}
+
 // batchHosts limits the number of virtual hosts in a mesh where most services have port numbers of their own. The routes of
 // a batch compare the name together with the number, which takes a small part of the memory of separate virtual hosts.
-func batchHosts(hosts []*namedHost) {
-	groups := map[hostShape][]*namedHost{}
-	for _, h := range hosts {
-		if h.numbers() != nil {
-			shape := h.shape()
-			groups[shape] = append(groups[shape], h)
+// The function replaces the members of batches with copies.
+func batchHosts(hosts []*tableHost) {
+	groups := map[unique.Handle[hostShape]][]**tableHost{}
+	for i, h := range hosts {
+		if h.numbered != nil {
+			groups[h.numbered.family] = append(groups[h.numbered.family], &hosts[i])
 		}
 	}
 	for _, group := range groups {
 		distinct := map[string]bool{}
-		for _, h := range group {
-			distinct[fmt.Sprint(h.numbers())] = true
+		for i := 0; i < len(group) && len(distinct) <= maxUnshared; i++ {
+			distinct[(*group[i]).numbered.numbers] = true
 		}
 		for len(distinct) > maxUnshared && len(group) > 0 {
 			group = startBatch(group)
@@ -189,17 +223,27 @@ func batchHosts(hosts []*namedHost) {
 }
 
 // startBatch puts as many of the first hosts into a batch as fit, and returns the others. It skips a host that is too large.
-func startBatch(hosts []*namedHost) (rest []*namedHost) {
-	n := 0
-	for size := 0; n < len(hosts); n++ {
-		if size += len(fmt.Sprint(hosts[n].names, hosts[n].numbers())); size > maxBatchText {
+func startBatch(hosts []**tableHost) (rest []**tableHost) {
+	var members []*namedHost
+	for size := 0; len(members) < len(hosts); {
+		h := (*hosts[len(members)]).numbered
+		if size += h.size; size > maxBatchText {
 			break
 		}
+		members = append(members, h.namedHost)
 	}
-	for _, h := range hosts[:n] {
-		h.batch = hosts[:n]
+	if members == nil {
+		return hosts[1:]
 	}
-	return hosts[max(n, 1):]
+	first := *members[0]
+	first.batch = members
+	planned := first.plan()
+	shape := unique.Make(planned.shape)
+	for _, h := range hosts[:len(members)] {
+		*h = new(**h)
+		(*h).shape, (*h).build = shape, planned.build // only the first member is built
+	}
+	return hosts[len(members):]
 }
 
 // hasNumber returns the matcher for the requests whose Host has a number from the given element of h.numbers.
@@ -225,7 +269,7 @@ func anyExpr[T any](values []T, expression func(T) string) string {
 	return "(?:" + strings.Join(parts, "|") + ")"
 }
 
-func (b *builder) planHost(h *namedHost) plannedHost {
+func (h *namedHost) plan() plannedHost {
 	var clusters []string
 	for _, d := range slices.Concat([]*Destination{h.byDefault}, h.tcp, h.http) {
 		if d != nil {
@@ -238,7 +282,7 @@ func (b *builder) planHost(h *namedHost) plannedHost {
 	} else {
 		shape.kind += fmt.Sprint(h.numbers())
 	}
-	return plannedHost{shape, hostDomains(h.names...), clusters, func() *routev3.VirtualHost {
+	return plannedHost{shape, hostDomains(h.names...), clusters, func(b *builder) *routev3.VirtualHost {
 		return &routev3.VirtualHost{Name: clusters[0], Routes: append(b.connectRoutes(h), b.requestRoutes(h)...), TypedPerFilterConfig: b.skipEgressFilters()}
 	}}
 }
@@ -319,159 +363,8 @@ func (b *builder) connectRoutes(h *namedHost) (routes []*routev3.Route) {
 }
 
 // addNumberedLoop adds numberedLoop if a route may need it, which is the case if an HTTP port is not a default port.
-func (b *builder) addNumberedLoop() {
-	if slices.ContainsFunc(b.c.Destinations, func(d Destination) bool { return d.Protocol.IsHTTP() && !d.HasName(TunnelHost(d.Service)) }) {
-		b.add(numberedLoop, b.internalCluster(numberedLoop, loopListener))
+func (b *builder) addNumberedLoop(services []*serviceCatalog) {
+	if slices.ContainsFunc(services, func(s *serviceCatalog) bool { return s.numbered }) {
+		b.addShared(numberedLoop, nil, func(b *builder) { b.add(numberedLoop, b.internalCluster(numberedLoop, loopListener)) })
 	}
-}
-
-// Under a wide grant, most destinations have the same routes apart from their cluster. If such a proxy loads ports on
-// demand, these destinations share one virtual host, and a script finds the cluster in a table with one line for each.
-// Envoy still matches the domains itself, so a call without a grant never reaches the script.
-//
-// Loading virtual hosts on demand (VHDS) is not an alternative. Envoy chooses a request's filters and upgrades before it
-// asks for the virtual host, and it asks by Host, which does not identify the destination of an intercepted request.
-
-//go:embed outbound_routes_hosttable.lua
-var hostTableScript string
-
-// sharedRoute is the name of the routes in a shared virtual host. The egress policy recognizes mesh routes by this prefix.
-const sharedRoute = "svc/"
-
-// hostShape holds everything that a virtual host depends on, except for its domains, its clusters and the Host that it sets.
-type hostShape struct {
-	kind          string // distinguishes the virtual hosts that one destination can have
-	protocol      Protocol
-	upgrades      string
-	limits        Limits
-	perConnection bool
-	cookie        string
-}
-
-func (d *Destination) hostShape(kind string) hostShape {
-	s := hostShape{kind: kind, protocol: d.Protocol, upgrades: strings.Join(d.Upgrades, " "), limits: d.Limits, perConnection: d.PerConnection}
-	if d.Affinity.Cookie != "" && !d.Affinity.Opaque {
-		s.cookie = d.sessionCookie()
-	}
-	return s
-}
-
-// plannedHost describes a virtual host that leads to mesh destinations.
-type plannedHost struct {
-	shape    hostShape
-	domains  []string // results of hostDomains, namedHosts and anyHost
-	clusters []string // the destinations' clusters; hosts with the same shape list them in corresponding order
-	// The build function returns the virtual host without its domains. If a route sets the Host, the route's cluster
-	// must have that name in its metadata (see markOnDemand), or no other host may have the same shape.
-	build func() *routev3.VirtualHost
-}
-
-func (h *plannedHost) virtualHost() *routev3.VirtualHost {
-	out := h.build()
-	out.Domains = h.domains
-	return out
-}
-
-// separateHosts returns one virtual host for each planned host.
-func separateHosts(hosts []plannedHost) (out []*routev3.VirtualHost) {
-	for i := range hosts {
-		out = append(out, hosts[i].virtualHost())
-	}
-	return out
-}
-
-// addSharedHosts adds one virtual host for each shape. The header parameter is the VhostHeader of the route configuration.
-func (b *builder) addSharedHosts(rc *routev3.RouteConfiguration, header string, hosts []plannedHost) {
-	groups := map[hostShape][]*plannedHost{}
-	for i := range hosts {
-		groups[hosts[i].shape] = append(groups[hosts[i].shape], &hosts[i])
-	}
-	var tables clusterTables
-	for i := range hosts {
-		switch h, group := &hosts[i], groups[hosts[i].shape]; {
-		case len(group) < 2:
-			rc.VirtualHosts = append(rc.VirtualHosts, h.virtualHost())
-		case h == group[0]:
-			rc.VirtualHosts = append(rc.VirtualHosts, tables.share(group))
-		}
-	}
-	for i, entries := range tables {
-		script := fmt.Sprintf("header = %q\nentries = %q", cmp.Or(header, ":authority"), entries) + hostTableScript
-		rc.ClusterSpecifierPlugins = append(rc.ClusterSpecifierPlugins, &routev3.ClusterSpecifierPlugin{
-			Extension: b.filterConfig(tableName(i), &luaspecifierv3.LuaConfig{
-				SourceCode:     &corev3.DataSource{Specifier: &corev3.DataSource_InlineString{InlineString: script}},
-				DefaultCluster: noCluster,
-			}),
-		})
-	}
-}
-
-// clusterTables has one table for each position in plannedHost.clusters. Each line has a cluster and its domains.
-type clusterTables [][]byte
-
-func tableName(position int) string { return "table/" + strconv.Itoa(position) }
-
-// share returns one virtual host for a group with the same shape, and adds the group's clusters to the tables.
-func (t *clusterTables) share(group []*plannedHost) *routev3.VirtualHost {
-	out := group[0].build()
-	out.Name = "like/" + out.Name
-	for _, r := range out.Routes {
-		action := r.GetRoute()
-		position := slices.Index(group[0].clusters, action.GetCluster())
-		if position < 0 {
-			continue
-		}
-		r.Name, action.ClusterSpecifier = sharedRoute, &routev3.RouteAction_ClusterSpecifierPlugin{ClusterSpecifierPlugin: tableName(position)}
-		if action.HostRewriteSpecifier != nil {
-			action.HostRewriteSpecifier = &routev3.RouteAction_HostRewrite{HostRewrite: clusterHost}
-		}
-	}
-	for len(*t) < len(group[0].clusters) {
-		*t = append(*t, nil)
-	}
-	for _, h := range group {
-		out.Domains = append(out.Domains, h.domains...)
-		for i, cluster := range h.clusters {
-			(*t)[i] = appendTableLine((*t)[i], cluster, h.domains)
-		}
-	}
-	return out
-}
-
-// appendTableLine appends the line of a cluster. The script needs no entry for a domain with a trailing dot, or for a
-// target that names the cluster.
-func appendTableLine(table []byte, cluster string, domains []string) []byte {
-	line := append(table, cluster...)
-	for _, domain := range domains {
-		target, _, _ := strings.Cut(domain, "|")
-		if _, named, _ := strings.Cut(target, "/"); named != cluster && !strings.HasSuffix(domain, ".") {
-			line = append(append(line, ' '), strings.ToLower(domain)...)
-		}
-	}
-	if len(line) == len(table)+len(cluster) {
-		return table
-	}
-	return append(line, '\n')
-}
-
-// encodeHosts returns the encoded virtual hosts and tables for a route configuration that matches the given header.
-func (b *builder) encodeHosts(header string, plan func(*builder) []plannedHost) []byte {
-	anonymous := &builder{c: new(*b.c), host: b.host, cache: b.cache}
-	anonymous.c.Workload = "this workload" // appears in denials
-	rc := &routev3.RouteConfiguration{}
-	anonymous.addSharedHosts(rc, header, plan(anonymous))
-	b.errs = append(b.errs, anonymous.errs...)
-	return b.encode(rc)
-}
-
-// addRoutes adds a route configuration, together with the planned virtual hosts for a list with the given length.
-func addRoutes[L any](b *builder, k *catalog[L], length int, rc *routev3.RouteConfiguration, plan func(*builder) []plannedHost) {
-	if !b.sharesHosts(length) {
-		rc.VirtualHosts = append(separateHosts(plan(b)), rc.VirtualHosts...)
-		b.add(rc.Name, rc)
-		return
-	}
-	b.addWithTail(RouteType, rc.Name, b.encode(rc), fromCatalog(b, k, "routes "+rc.Name, b.c.routeSettings(), func(b *builder) sharedTail {
-		return newSharedTail(b.encodeHosts(rc.VhostHeader, plan))
-	}))
 }

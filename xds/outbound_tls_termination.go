@@ -24,14 +24,7 @@ import (
 // Envoy requests a certificate for each SNI from the agent during the handshake. One certificate for all hosts would not
 // do, because a wildcard of the spec matches subdomains of any depth, and a wildcard in a certificate does not.
 
-// terminationResources builds the listener that terminates TLS, its routes and the cluster that connects to it.
-func (b *builder) terminationResources() {
-	if b.hasInstanceCA() {
-		b.addSharedListener(terminationName, (*builder).addTerminationListener)
-		b.add(terminationName, b.terminationRoutes())
-	}
-}
-
+// addTerminationListener adds the listener that terminates TLS, and the cluster that connects to it.
 func (b *builder) addTerminationListener() {
 	hcm := b.callsManager(terminationName, b.egressFilters()...)
 	// Clients then open WebSockets with HTTP/1.1. Envoy would not add the Sec-WebSocket-Key that servers require.

@@ -37,7 +37,7 @@ func mutatedFiles() map[string][]mutatedFile {
 		"controlplane/compile": {{name: "compile.go"}, {name: "outbound.go"}, {name: "rules.go"}},
 		"xds": {
 			{name: "authz_block.go"},
-			{name: "authz_connection_gate.go", except: []string{"builder.addGate", "builder.withGateEntries"}},
+			{name: "authz_connection_gate.go", except: []string{"Inbound.gateStandIn", "builder.addGate", "builder.withGateEntries"}},
 			{name: "authz_denial_response.go", only: []string{"explainDenial"}},
 			{name: "authz_jwt.go", except: []string{
 				"LoggedClaim", "Provider.subjectFormat", "builder.issuerInput", "builder.subjectFilters",
@@ -56,11 +56,12 @@ func mutatedFiles() map[string][]mutatedFile {
 			}},
 			{name: "config_canonical.go", except: []string{
 				"Destination.equal", "Gateway.canonical", "GatewayIngress.canonical", "KubernetesCall.equal",
-				"SiteRule.canonical", "canonicalGatewayAccess", "equalDestinations", "equalEach", "equalKubernetes",
+				"SiteRule.canonical", "byService", "canonicalGatewayAccess", "compareClusters", "equalApartFromPorts", "equalConfigs",
+				"equalDestinations", "equalEach", "equalKubernetes", "equalStrings", "isCanonical", "sameSlice",
 			}},
 			{name: "config_names.go", only: []string{"GateKey", "GateKeys", "domainPrefix", "namespacesPrefix", "payloadKey"}},
 			{name: "config_validate_rules.go", only: []string{"metadataExpr", "parseCEL", "useNormalized", "wholeNumber"}},
-			{name: "egress_rbac.go", except: []string{"builder.addSharedEgressPolicies", "builder.ifAccepted"}},
+			{name: "egress_rbac.go", except: []string{"builder.ifAccepted", "builder.keepEgress", "builder.keepExternalHosts"}},
 			{name: "envoy_filters.go", only: []string{
 				"builder.addExtension", "builder.extensionByECDS", "builder.filterConfig", "builder.httpFilterByECDS",
 				"builder.networkFilterByECDS", "denyAllNetwork", "filterChain",
@@ -73,7 +74,6 @@ func mutatedFiles() map[string][]mutatedFile {
 			{name: "envoy_routes.go", only: []string{"everyPath"}},
 			{name: "inbound_listener.go", except: []string{
 				"builder.closeUnused", "builder.inboundTCPFilters", "builder.servePerConnection",
-				"builder.sharedInboundManager",
 			}},
 			{name: "inbound_nonmesh.go", only: []string{"builder.addTLSInspector", "builder.plaintextChain"}},
 			{name: "inbound_nonmesh_exceptions.go", only: []string{
