@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -67,11 +68,54 @@ func TestBatchEqualsWorkload(t *testing.T) {
 					in.Gate, in.GateSet = got.GateEntries(in), nil
 				}
 			}
-			if !reflect.DeepEqual(got, want) {
+			if got.Destinations, want.Destinations = sorted(got.Destinations), sorted(want.Destinations); !reflect.DeepEqual(got, want) {
 				t.Fatalf("%s: got\n%s\nwant\n%s", ref, xdscheck.YAML(got), xdscheck.YAML(want))
 			}
 		}
 	})
+}
+
+// sorted returns a copy of a list in the order of xds.Prepared.Config.
+func sorted(list []xds.Destination) []xds.Destination {
+	list = slices.SortedFunc(slices.Values(list), func(a, b xds.Destination) int { return strings.Compare(a.Cluster(), b.Cluster()) })
+	for i := range list {
+		for _, names := range []*[]string{&list[i].Aliases, &list[i].ServiceNames, &list[i].IDs} {
+			*names = slices.Sorted(slices.Values(*names))
+		}
+	}
+	return list
+}
+
+// TestBatchListIsCanonical checks that package xds needs no copy of a shared list, even if one service's name starts with another's.
+func TestBatchListIsCanonical(t *testing.T) {
+	docs := openMesh(60, 30)
+	docs[2].Metadata.Name = "w0-a"
+	c, err := compile.NewBatch(policy.New("shop.example", docs), nil, nil, parallel.NewMemo()).Workload(docs[0].Ref())
+	if err != nil {
+		t.Fatal(err)
+	}
+	p, err := xds.NewCache(new(sync.Mutex)).Prepare(c, xds.HostFeatures{Secrets: xds.FromAgent})
+	if err != nil || &p.Config().Destinations[0] != &c.Destinations[0] {
+		t.Errorf("Prepare has copied the list, or failed: %v", err)
+	}
+}
+
+// TestBatchDiffers checks Differs for long lists, which it compares only once.
+func TestBatchDiffers(t *testing.T) {
+	batchOf := func(docs []*spec.Document) *compile.Batch {
+		return compile.NewBatch(policy.New("shop.example", docs), nil, nil, parallel.NewMemo())
+	}
+	moved := openMesh(60, 30)
+	moved[5].GetWorkload().Serves[0].Port++
+	for name, docs := range map[string][]*spec.Document{"same": openMesh(60, 30), "longer": openMesh(62, 31), "other port": moved} {
+		old, next := batchOf(openMesh(60, 30)), batchOf(docs)
+		for _, d := range docs[:3] {
+			c, err := next.Workload(d.Ref())
+			if got := old.Differs(d.Ref(), c); err != nil || got != (name != "same") {
+				t.Errorf("%s list, %s: got %t, %v", name, d.Ref(), got, err)
+			}
+		}
+	}
 }
 
 // openMesh returns n workloads, each of which may call all the others.

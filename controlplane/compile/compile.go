@@ -57,7 +57,7 @@ func (c *compiler) workload(ref spec.Ref) (*xds.Config, error) {
 	c.w, c.trust = w, ix.Trust()
 	enforced := ix.Inbound(ref)
 	externals := ix.Externals(ref)
-	callable, shared := c.callable(externals)
+	callable, unchecked := c.callable(externals)
 	out := &xds.Config{
 		TrustDomain:      ix.TrustDomain(),
 		Workload:         ref.String(),
@@ -94,7 +94,9 @@ func (c *compiler) workload(ref spec.Ref) (*xds.Config, error) {
 		c.inbound(out, enforced)
 	}
 	c.addEgressSettings(out)
-	if err := shared.validate(out); err != nil {
+	checked := *out
+	checked.Destinations = unchecked
+	if err := checked.Validate(); err != nil {
 		return nil, fmt.Errorf("workload %s: %w", ref, err)
 	}
 	return out, nil

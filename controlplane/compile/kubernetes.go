@@ -21,18 +21,26 @@ import (
 // A Service that the workload may not call adds only its ClusterIP and at most maxTCPPorts ports. Call AddPermits
 // first, so that the workload can reach pods that have no sidecar.
 func AddKubernetes(c *xds.Config, cluster string, services iter.Seq[*logv1.KubernetesService]) {
-	all := slices.Values(slices.Collect(services)) // the sequence may support only one pass
-	addServedHosts(c, all)
-	addServiceCalls(c, cluster, all)
+	all := slices.Collect(services)
+	addServedHosts(c, servedBy(all))
+	addServiceCalls(c, newClusterServices(cluster, all))
 }
 
-// serviceCallsKey holds the inputs of addServiceCalls that can differ between the workloads of a Batch.
-type serviceCallsKey struct {
-	first                       *xds.Destination // identifies a shared list, together with its length
-	length                      int
-	namespace, cluster, permits string
-	byAddress, refuseOthers     bool
-}
+// These types are the keys of the Kubernetes Services in a Batch's Memo.
+type (
+	servicesKey struct{}
+	servedKey   struct{}
+	exposedKey  struct{}
+	clusterKey  string
+
+	// serviceCallsKey holds the inputs of addServiceCalls that can differ between the workloads of a Batch.
+	serviceCallsKey struct {
+		first                       *xds.Destination // identifies a shared list, together with its length
+		length                      int
+		namespace, cluster, permits string
+		byAddress, refuseOthers     bool
+	}
+)
 
 // minSharedCalls is the minimum number of destinations for which a Batch caches the result of addServiceCalls.
 const minSharedCalls = 32
@@ -40,41 +48,67 @@ const minSharedCalls = 32
 // AddKubernetes is like the function AddKubernetes, but workloads that share their destinations also share Config.Kubernetes.
 // All calls must pass the same Services, in a sequence that supports several passes.
 func (b *Batch) AddKubernetes(c *xds.Config, cluster string, services iter.Seq[*logv1.KubernetesService]) {
-	addServedHosts(c, services)
-	if len(c.Destinations) < minSharedCalls {
-		addServiceCalls(c, cluster, services)
+	all := cached(b.memo, servicesKey{}, func() []*logv1.KubernetesService { return slices.Collect(services) })
+	if len(all) == 0 {
 		return
 	}
-	namespace, _, _ := strings.Cut(c.Workload, "/")
-	key := serviceCallsKey{&c.Destinations[0], len(c.Destinations), namespace, cluster, fmt.Sprint(c.Permits), c.ByAddress, c.Interception.RefuseOthers}
+	addServedHosts(c, cached(b.memo, servedKey{}, func() map[string][]*logv1.KubernetesService { return servedBy(all) }))
+	index := cached(b.memo, clusterKey(cluster), func() *clusterServices { return newClusterServices(cluster, all) })
+	if len(c.Destinations) < minSharedCalls {
+		addServiceCalls(c, index)
+		return
+	}
+	key := serviceCallsKey{&c.Destinations[0], len(c.Destinations), "", cluster, fmt.Sprint(c.Permits), c.ByAddress, c.Interception.RefuseOthers}
+	if index.ownFirst != nil {
+		key.namespace, _, _ = strings.Cut(c.Workload, "/")
+	}
+	if omitsShortNames(c) {
+		key.first = cached(b.memo, originKey{key.first}, func() *xds.Destination { return key.first })
+	}
 	c.Kubernetes = cached(b.memo, key, func() xds.Kubernetes {
-		addServiceCalls(c, cluster, services)
+		addServiceCalls(c, index)
 		c.Kubernetes.Excluded = slices.Clip(c.Kubernetes.Excluded) // AddCollector appends to the list
 		return c.Kubernetes
 	})
 }
 
-// addServedHosts lets the workload's ports accept the host names of the Services that route to the workload.
-func addServedHosts(c *xds.Config, services iter.Seq[*logv1.KubernetesService]) {
-	for s := range services {
-		if slices.ContainsFunc(s.Backends, func(b *logv1.KubernetesBackend) bool { return b.Workload == c.Workload }) {
-			for i := range c.Inbound {
-				c.Inbound[i].KubernetesHosts = append(c.Inbound[i].KubernetesHosts, hostsOf(s)...)
+// omitsShortNames reports whether the calls of a workload lack the names and settings of their destinations that depend on
+// its namespace, so that all namespaces can share them. A mesh that routes by address accepts every host at a Service's address.
+func omitsShortNames(c *xds.Config) bool { return c.ByAddress && len(c.Destinations) > maxShortList }
+
+// servedBy returns the Services that route to each workload.
+func servedBy(services []*logv1.KubernetesService) map[string][]*logv1.KubernetesService {
+	out := map[string][]*logv1.KubernetesService{}
+	for _, s := range services {
+		for _, b := range s.Backends {
+			if list := out[b.Workload]; len(list) == 0 || list[len(list)-1] != s {
+				out[b.Workload] = append(list, s)
 			}
+		}
+	}
+	return out
+}
+
+// addServedHosts lets the workload's ports accept the host names of the Services that route to the workload.
+func addServedHosts(c *xds.Config, served map[string][]*logv1.KubernetesService) {
+	for _, s := range served[c.Workload] {
+		for i := range c.Inbound {
+			c.Inbound[i].KubernetesHosts = append(c.Inbound[i].KubernetesHosts, hostsOf(s)...)
 		}
 	}
 }
 
 // addServiceCalls fills in Config.Kubernetes.
-func addServiceCalls(c *xds.Config, cluster string, services iter.Seq[*logv1.KubernetesService]) {
+func addServiceCalls(c *xds.Config, index *clusterServices) {
 	k := &kubernetes{Config: c, dualStack: map[*logv1.KubernetesService]bool{}}
+	if index.denied != nil {
+		c.Kubernetes.HTTP, c.Kubernetes.TCP = index.http, index.tcp
+	}
 	var own, others []*logv1.KubernetesService
-	for s := range services {
-		switch {
-		case s.Cluster != cluster:
-		case k.isOwn(s):
+	for _, s := range index.relevantTo(c) {
+		if index.ownFirst[s] && k.isOwn(s) {
 			own = append(own, s)
-		default:
+		} else {
 			others = append(others, s)
 		}
 	}
@@ -84,6 +118,8 @@ func addServiceCalls(c *xds.Config, cluster string, services iter.Seq[*logv1.Kub
 		for _, s := range group {
 			switch {
 			case s.Address == "" || !k.claimClusterIPs(s):
+			case index.denied[s]:
+				k.addClusterIP(s)
 			case len(s.Backends) > 0:
 				k.denyByDefault(s)
 				k.addClusterIP(s)
@@ -93,7 +129,7 @@ func addServiceCalls(c *xds.Config, cluster string, services iter.Seq[*logv1.Kub
 		}
 		for _, s := range group {
 			if s.Address == "" {
-				k.addHeadless(s)
+				k.addHeadless(s, index.ownFirst[s] && k.isOwn(s))
 			}
 		}
 	}
@@ -143,6 +179,9 @@ func (k *kubernetes) ports(service string) []xds.Destination {
 	if k.byService == nil {
 		k.byService = map[string][]xds.Destination{}
 		for _, d := range k.Destinations {
+			if omitsShortNames(k.Config) {
+				d.Aliases, d.ServiceNames, d.Further, d.Floating = nil, nil, false, false
+			}
 			k.byService[d.Service] = append(k.byService[d.Service], d)
 		}
 	}
@@ -257,12 +296,13 @@ func (k *kubernetes) addPort(s *logv1.KubernetesService, p *logv1.KubernetesPort
 
 // addHeadless adds outbound routes to the pod addresses of a headless Kubernetes Service. It creates one
 // xds.KubernetesCall for each workload and port. If another Service has already added pods of the same
-// workload, the new addresses are appended to the existing entry.
-func (k *kubernetes) addHeadless(s *logv1.KubernetesService) {
+// workload, the new addresses are appended to the existing entry. A Service of the workload's own namespace claims its
+// addresses even without a grant.
+func (k *kubernetes) addHeadless(s *logv1.KubernetesService, own bool) {
 	out := &k.Kubernetes
 	for _, b := range s.Backends {
 		ports := k.ports(b.Workload)
-		if len(ports) == 0 && !k.isOwn(s) { // the own namespace claims its addresses even without a grant
+		if len(ports) == 0 && !own {
 			continue
 		}
 		addresses := slices.DeleteFunc(slices.Clone(b.Addresses), func(a string) bool { return !k.claim(a) })

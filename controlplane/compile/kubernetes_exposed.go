@@ -37,6 +37,21 @@ func AddExposedPorts(c *xds.Config, ix *policy.Index, cluster string, nodes *log
 	}
 }
 
+// AddExposedPorts is like the function AddExposedPorts. All calls must pass the same Services.
+func (b *Batch) AddExposedPorts(c *xds.Config, cluster string, nodes *logv1.KubernetesNodes, services iter.Seq[*logv1.KubernetesService]) {
+	exposed := cached(b.memo, exposedKey{}, func() []*logv1.KubernetesService {
+		return slices.DeleteFunc(slices.Collect(services), func(s *logv1.KubernetesService) bool {
+			return !slices.ContainsFunc(s.Ports, func(p *logv1.KubernetesPort) bool { return isExposed(s, p) })
+		})
+	})
+	AddExposedPorts(c, b.ix, cluster, nodes, slices.Values(exposed))
+}
+
+// isExposed reports whether a port has a node port or external addresses.
+func isExposed(s *logv1.KubernetesService, p *logv1.KubernetesPort) bool {
+	return p.NodePort != 0 || len(s.ExternalAddresses) > 0
+}
+
 // AnyNodeEndpointsName is like EndpointsName, for the set that has a node-local Service's pods on all nodes.
 func AnyNodeEndpointsName(s *logv1.KubernetesService, p *logv1.KubernetesPort) string {
 	return EndpointsName(s, p) + "/any-node"
@@ -56,7 +71,7 @@ func (k *kubernetes) exposedPorts(cluster string, services iter.Seq[*logv1.Kuber
 	for s := range services {
 		denied := 0
 		for _, p := range s.Ports {
-			if s.Cluster != cluster || p.NodePort == 0 && len(s.ExternalAddresses) == 0 {
+			if s.Cluster != cluster || !isExposed(s, p) {
 				continue
 			}
 			if calls == nil {

@@ -16,9 +16,19 @@ func AddPermits(c *xds.Config, ix *policy.Index, now time.Time) {
 	if !c.ByAddress || c.Gateway != nil {
 		return
 	}
+	var excepted map[string]bool // nil for a short list, which is cheaper to look up than to list the Exceptions
+	if len(c.Destinations) > maxShortList {
+		excepted = map[string]bool{}
+		for _, p := range ix.PlaintextPorts(now) {
+			excepted[p.Workload.String()] = true
+		}
+		if len(excepted) == 0 {
+			return
+		}
+	}
 	for i := range c.Destinations {
 		d := &c.Destinations[i]
-		if d.ID == "" {
+		if d.ID == "" || excepted != nil && !excepted[d.Service] {
 			continue // each member of a Service is a destination too
 		}
 		callee, _ := spec.ParseRef(d.Service, "") // valid, because it comes from the index

@@ -26,9 +26,10 @@ func tracing(t *policy.Tracing, destinations []xds.Destination, receivesSpans bo
 	if !t.InMesh() {
 		out.Cluster = ExternalCollector(t)
 	}
-	for _, d := range destinations {
-		if t.InMesh() && d.Service == t.Service.String() && t.Selects(d.Port, d.PortNumber) {
-			out.Cluster, out.To = xds.CollectorCluster(d.Cluster()), collectorPort(d)
+	collector := t.Service.String()
+	for i := range destinations {
+		if d := &destinations[i]; d.Service == collector && t.InMesh() && t.Selects(d.Port, d.PortNumber) {
+			out.Cluster, out.To = xds.CollectorCluster(d.Cluster()), collectorPort(*d)
 		}
 	}
 	return out
@@ -99,7 +100,7 @@ func AddCollector(c *xds.Config, cluster string, services []*logv1.KubernetesSer
 	s, pod := services[i], *c
 	pod.Kubernetes = xds.Kubernetes{}
 	if k := (&kubernetes{Config: &pod}); s.Address == "" {
-		k.addHeadless(s)
+		k.addHeadless(s, k.isOwn(s))
 	} else {
 		k.addClusterIP(s)
 	}

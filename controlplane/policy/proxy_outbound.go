@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -338,24 +339,38 @@ func (w *Wide) HasOwn(caller spec.Ref) (found bool) {
 	return found
 }
 
+// Extends reports whether a caller's other grants add a port to the destinations or make one permanent. If they do not, Own
+// returns the same names and settings as Local and Destinations. Unlike Own, Extends does not examine the whole namespace.
+func (w *Wide) Extends(caller spec.Ref) bool {
+	p := w.ix.principalOf(caller)
+	own := w.ix.namesGrantedBy(p, func(g *grant) bool { return !g.wide() })
+	return slices.ContainsFunc(w.ix.destinationsAmong(p, w.completed(own, nil)), func(d Destination) bool {
+		i, found := slices.BinarySearchFunc(w.Destinations, d, func(a, b Destination) int {
+			return cmp.Or(a.Service.Compare(b.Service), strings.Compare(a.Port.Name, b.Port.Name))
+		})
+		return !found || w.Destinations[i].Temporary != d.Temporary
+	})
+}
+
 // replacing returns the destinations for the given names, the contested services and the caller's namespace.
 func (w *Wide) replacing(caller spec.Ref, reached []grantedName) []Destination {
-	from := func(first spec.Ref) []grantedName {
-		i, _ := slices.BinarySearchFunc(w.reached, first, func(r grantedName, ref spec.Ref) int { return r.name.Compare(ref) })
-		return w.reached[i:]
-	}
 	services := slices.Clone(w.contested)
-	for _, r := range reached {
-		services = append(services, r.name)
-	}
-	for _, r := range from(spec.Ref{Namespace: caller.Namespace}) {
+	for _, r := range w.from(spec.Ref{Namespace: caller.Namespace}) {
 		if r.name.Namespace != caller.Namespace {
 			break
 		}
 		services = append(services, r.name)
 	}
+	return w.ix.destinationsAmong(w.ix.principalOf(caller), w.completed(reached, services))
+}
+
+// completed adds the wide grants for the reached names and for further services, and sorts the result.
+func (w *Wide) completed(reached []grantedName, services []spec.Ref) []grantedName {
+	for _, r := range reached {
+		services = append(services, r.name)
+	}
 	for _, service := range sortedRefs(services) {
-		for _, r := range from(service) {
+		for _, r := range w.from(service) {
 			if r.name != service {
 				break
 			}
@@ -363,5 +378,11 @@ func (w *Wide) replacing(caller spec.Ref, reached []grantedName) []Destination {
 		}
 	}
 	slices.SortFunc(reached, func(a, b grantedName) int { return a.name.Compare(b.name) })
-	return w.ix.destinationsAmong(w.ix.principalOf(caller), reached)
+	return reached
+}
+
+// The from method returns the names of the wide grants, starting at the given one.
+func (w *Wide) from(first spec.Ref) []grantedName {
+	i, _ := slices.BinarySearchFunc(w.reached, first, func(r grantedName, ref spec.Ref) int { return r.name.Compare(ref) })
+	return w.reached[i:]
 }

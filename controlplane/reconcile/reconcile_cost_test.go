@@ -1,11 +1,14 @@
 package reconcile
 
 import (
+	"context"
 	"crypto/sha256"
 	"fmt"
 	"reflect"
 	"runtime"
+	"runtime/pprof"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -98,29 +101,46 @@ func TestOneChangeCostsWhatItChanges(t *testing.T) {
 	}
 }
 
-// openFleet is a mesh in which every workload may call every service. Each namespace has ten workloads.
+// openFleet is a mesh in which every workload may call every service.
 type openFleet struct {
 	*peerLoop
-	features xds.Features
+	features     xds.Features
+	perNamespace int
 }
 
+// newOpenFleet returns an openFleet that has ten workloads in each namespace.
 func newOpenFleet(t testing.TB, workloads int, pods bool) *openFleet {
+	m := newFleet(t, workloads, 10, pods)
+	m.open()
+	return m
+}
+
+// newFleet returns a fleet that has no Grants yet.
+func newFleet(t testing.TB, workloads, perNamespace int, pods bool) *openFleet {
 	m := &openFleet{newPeerLoop(t), xds.Features{
 		Pod: pods, Intercepts: !pods, OnDemand: true, Transparent: true, InternalListeners: true, CountsTraffic: true, SortsEgress: true,
-	}}
+		CallerAddress: true, ChecksListening: true,
+	}, perNamespace}
 	m.declare("Mesh", "mesh/mesh", "trustDomain: shop.example, routing: address")
 	for n := range workloads {
 		m.add(n)
 		m.changed = state.Changes{} // the first state needs no list of changes
 	}
-	m.declare("Grant", "mesh/open", "from: {anyWorkload: true}, to: {allServices: true, ports: [http]}")
-	m.step()
 	return m
 }
 
-// add adds a workload with one instance. The port differs from those of the other workloads in the namespace.
+func (m *openFleet) open() {
+	m.declare("Grant", "mesh/open", "from: {anyWorkload: true}, to: {allServices: true, ports: [http]}")
+	m.step()
+}
+
+func (m *openFleet) ref(n int) spec.Ref {
+	return spec.Ref{Namespace: fmt.Sprint("team", n/m.perNamespace), Name: fmt.Sprint("w", n)}
+}
+
+// add adds a workload with one instance. The port differs from those of the nine previous workloads.
 func (m *openFleet) add(n int) {
-	namespace, name, port := fmt.Sprint("team", n/10), fmt.Sprint("w", n), uint32(8000+n%10)
+	namespace, name, port := m.ref(n).Namespace, m.ref(n).Name, uint32(8000+n%10)
 	ref := namespace + "/" + name
 	m.declare("Workload", ref, fmt.Sprintf("serves: [{name: http, port: %d, protocol: http}], attest: {kubernetes: {cluster: main}}", port))
 	m.apply(&logv1.Entry{Op: &logv1.Entry_Apply{Apply: &logv1.Apply{
@@ -138,8 +158,7 @@ func (m *openFleet) add(n int) {
 // connect is like OnConnect for a proxy with the fleet's features, which the xDS server could learn only from a stream.
 func (m *openFleet) connect(n int) *xds.Resources {
 	i, _ := m.st.Instance(fmt.Sprint("w", n))
-	p := &proxy{hasAgent: true, features: m.features}
-	p.workload.Namespace, p.workload.Name = fmt.Sprint("team", n/10), i.Id
+	p := &proxy{workload: m.ref(n), hasAgent: true, features: m.features}
 	c, err := m.loop.firstConfiguration(p.workload, nil)
 	if err != nil {
 		m.t.Fatal(err)
@@ -179,32 +198,132 @@ func TestOpenFleetSharing(t *testing.T) {
 	}
 }
 
+// TestOpenFleetCost checks that the cost of one more proxy in an update does not grow with the number of services, if the
+// proxy's namespace has others with the same port. The test counts bytes as well, because a copy of a list takes only one allocation.
+func TestOpenFleetCost(t *testing.T) {
+	cost := func(workloads, connected int, pods bool) (costs []float64) {
+		m := newFleet(t, workloads, workloads+1, pods)
+		m.open()
+		for n := range connected {
+			m.connect(10 * n)
+		}
+		for _, change := range []func(){
+			func() { m.add(workloads) },
+			func() { m.declare("Block", "team0/stolen", "workloads: [w0], reason: stolen") },
+		} {
+			change()
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			m.updateAll(connected - 1)
+			runtime.ReadMemStats(&after)
+			costs = append(costs, float64(after.Mallocs-before.Mallocs), float64(after.TotalAlloc-before.TotalAlloc))
+		}
+		return costs
+	}
+	for _, pods := range []bool{false, true} {
+		perProxy := func(workloads int) []float64 {
+			few, all := cost(workloads, 2, pods), cost(workloads, 6, pods)
+			for i := range all {
+				all[i] = (all[i] - few[i]) / 4
+			}
+			return all
+		}
+		small, large := perProxy(60), perProxy(240)
+		for i, name := range []string{"allocations for a new workload", "bytes for a new workload", "allocations for a Block", "bytes for a Block"} {
+			if t.Logf("pods %t: %.0f and %.0f %s", pods, small[i], large[i], name); large[i] > 1.7*small[i] {
+				t.Errorf("pods %t: a proxy costs %.0f %s among 240 services, and %.0f among 60", pods, large[i], name, small[i])
+			}
+		}
+	}
+}
+
 // BenchmarkOpenFleet measures what a server spends on each proxy in an open mesh of 2,000 workloads: to configure the
-// proxy, and to update it after a workload or a Block is added. The proxies of 100 workloads are connected, and nothing is sent.
+// proxy, and to update it after a workload is added or removed, or a Block is added. The mesh has one, ten or all workloads in
+// each namespace. The proxies of 400 workloads are connected, and nothing is sent.
 func BenchmarkOpenFleet(b *testing.B) {
-	const workloads, connected = 2000, 100
-	for _, name := range []string{"vm", "pod"} {
-		b.Run(name, func(b *testing.B) {
+	const workloads, connected = 2000, 400
+	for _, kind := range []string{"vm", "pod"} {
+		for _, perNamespace := range []int{1, 10, workloads + 1} {
+			b.Run(fmt.Sprint(kind, "/", min(perNamespace, workloads)), func(b *testing.B) {
+				for b.Loop() {
+					m := newFleet(b, workloads, perNamespace, kind == "pod")
+					m.open()
+					first := m.connect(connected) // builds what all proxies share
+					b.ReportMetric(float64(newAgentStream().send(b, first))/1024, "KiB-sent/proxy")
+					heap := liveHeap()
+					perProxy(b, "connect", connected, func() {
+						for n := range connected {
+							m.connect(n)
+						}
+					})
+					b.ReportMetric((liveHeap()-heap)/1024/connected, "KiB/proxy")
+					m.add(workloads)
+					perProxy(b, "update", connected, func() { m.updateAll(connected) })
+					m.declare("Block", "team0/stolen", "workloads: [w0], reason: stolen")
+					perProxy(b, "block", connected, func() { m.step() })
+					m.remove("Workload", m.ref(workloads))
+					perProxy(b, "remove", connected, func() { m.updateAll(connected) })
+				}
+			})
+		}
+	}
+}
+
+// updateAll serves the changes, which must update at least the given number of proxies.
+func (m *openFleet) updateAll(proxies int) {
+	if updated := m.step(); len(updated) < proxies {
+		m.t.Fatalf("got updates for %d proxies, want at least %d", len(updated), proxies)
+	}
+}
+
+// remove deletes a document.
+func (m *openFleet) remove(kind string, ref spec.Ref) {
+	m.apply(&logv1.Entry{Op: &logv1.Entry_Apply{Apply: &logv1.Apply{
+		ValidatedAt: m.st.Revision(), Deletes: []*logv1.Key{{Kind: kind, Namespace: ref.Namespace, Name: ref.Name}},
+	}}})
+}
+
+// perProxy reports the CPU time of a step for each proxy. CPU profiles have the step's name as a label.
+func perProxy(b *testing.B, step string, proxies int, do func()) {
+	start := processTime(b)
+	pprof.Do(b.Context(), pprof.Labels("step", step), func(context.Context) { do() })
+	b.ReportMetric((processTime(b)-start).Seconds()*1000/float64(proxies), "ms-"+step+"/proxy")
+}
+
+// newRing returns a fleet in which each workload may call five others.
+func newRing(t testing.TB, workloads int, pods bool) *openFleet {
+	m := newFleet(t, workloads, 10, pods)
+	for n := range workloads {
+		var callers []string
+		for i := range 5 {
+			callers = append(callers, m.ref((n+1+i)%workloads).String())
+		}
+		m.declare("Grant", m.ref(n).String(), fmt.Sprintf("from: {workloads: [%s]}, to: {services: [w%d], methods: [GET], paths: [/api/**, /status]}", strings.Join(callers, ", "), n))
+	}
+	m.step()
+	return m
+}
+
+// BenchmarkRing is like BenchmarkOpenFleet for 1,000 workloads that call five services each. The update is a Grant for all services.
+func BenchmarkRing(b *testing.B) {
+	const workloads, rounds = 1000, 5
+	for _, kind := range []string{"vm", "pod"} {
+		b.Run(kind, func(b *testing.B) {
 			for b.Loop() {
-				m := newOpenFleet(b, workloads, name == "pod")
-				first := m.connect(connected) // builds what all proxies share
-				b.ReportMetric(float64(newAgentStream().send(b, first))/1024, "KiB-sent/proxy")
-				heap, start := liveHeap(), processTime(b)
-				for n := range connected {
-					m.connect(n)
-				}
-				b.ReportMetric((processTime(b)-start).Seconds()*1000/connected, "ms-connect/proxy")
-				b.ReportMetric((liveHeap()-heap)/1024/connected, "KiB/proxy")
-				m.add(workloads)
-				start = processTime(b)
-				if updated := m.step(); len(updated) <= connected {
-					b.Fatalf("only %d proxies were updated", len(updated))
-				}
-				b.ReportMetric((processTime(b)-start).Seconds()*1000/connected, "ms-update/proxy")
-				m.declare("Block", "team0/stolen", "workloads: [w1], reason: stolen")
-				start = processTime(b)
-				m.step()
-				b.ReportMetric((processTime(b)-start).Seconds()*1000/connected, "ms-block/proxy")
+				m := newRing(b, workloads, kind == "pod")
+				heap := liveHeap()
+				perProxy(b, "connect", workloads, func() {
+					for n := range workloads {
+						m.connect(n)
+					}
+				})
+				b.ReportMetric((liveHeap()-heap)/1024/workloads, "KiB/proxy")
+				perProxy(b, "update", rounds*workloads, func() {
+					for round := range rounds {
+						m.declare("Grant", "mesh/all", fmt.Sprintf("from: {workloads: [team0/w0]}, to: {allServices: true, ports: [http], paths: [/round/%d]}", round))
+						m.updateAll(workloads)
+					}
+				})
 			}
 		})
 	}

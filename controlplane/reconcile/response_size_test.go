@@ -74,7 +74,7 @@ func agentFeatures(pod bool) xds.Features {
 
 // newSmallFleet returns a mesh in which the first workload and five others may call each other.
 func newSmallFleet(t testing.TB, pods bool, routing string) *openFleet {
-	m := &openFleet{newPeerLoop(t), agentFeatures(pods)}
+	m := &openFleet{newPeerLoop(t), agentFeatures(pods), 10}
 	m.declare("Mesh", "mesh/mesh", "trustDomain: shop.example, routing: "+routing)
 	for n := range 6 {
 		m.add(n)

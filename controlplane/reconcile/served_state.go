@@ -16,6 +16,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/util/parallel"
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -33,6 +34,11 @@ type servedState struct {
 	seenFrom  compile.Memo                            // caches the results of instancesSeenBy
 
 	gateways map[string]networks.Gateway // by network
+
+	collectors struct { // caches the result of collectorServices
+		once     sync.Once
+		services []*logv1.KubernetesService
+	}
 
 	// These functions cache externalHosts and index.HasDynamicHosts, which every connecting proxy needs.
 	hosts           func() map[string]resolve.Host
@@ -148,9 +154,10 @@ func (s *servedState) compile(ref spec.Ref) (*xds.Config, error) {
 	}
 	s.addLoginKeys(c)
 	compile.AddPermits(c, s.index, s.at)
-	s.batch.AddKubernetes(c, s.clusterOf(ref), s.state.KubernetesServices())
-	compile.AddExposedPorts(c, s.index, s.clusterOf(ref), s.state.KubernetesNodes(s.clusterOf(ref)), s.state.KubernetesServices())
-	compile.AddCollector(c, s.clusterOf(ref), s.collectorServices())
+	cluster := s.clusterOf(ref)
+	s.batch.AddKubernetes(c, cluster, s.state.KubernetesServices())
+	s.batch.AddExposedPorts(c, cluster, s.state.KubernetesNodes(cluster), s.state.KubernetesServices())
+	compile.AddCollector(c, cluster, s.collectorServices())
 	return c, nil
 }
 

@@ -13,7 +13,10 @@ import (
 
 // collectorServices returns the Kubernetes Services through which spans reach a meshed collector.
 func (s *servedState) collectorServices() []*logv1.KubernetesService {
-	return compile.CollectorServices(s.index.Tracing(), s.state.KubernetesServices())
+	s.collectors.once.Do(func() {
+		s.collectors.services = compile.CollectorServices(s.index.Tracing(), s.state.KubernetesServices())
+	})
+	return s.collectors.services
 }
 
 // affectedByCollector returns all workloads with a configuration if the collector's Kubernetes Service has changed.
