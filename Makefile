@@ -256,24 +256,32 @@ bench-console: build $(NODE_MODULES) ## Benchmark the web console with 1,000 wor
 bench-pods: ## Benchmark an idle sidecar and a Service with 5,000 pods; requires root
 	ZT_PODS=5000 $(MAKE) test-kubernetes TIER=full TESTFLAGS='-v -count=1' | grep -o 'figure.*'
 
+# BEFORE is the commit that bench-fleet compares this checkout with. If it is empty, there is no comparison.
+BEFORE ?= 624cc9fd
 # Each word of FLEET describes one run, as SERVICESxPROXIES followed by comma-separated ztbench flags.
-FLEET ?= 100x10:--plaintext,--rounds=20 100x10:--against=none,--rounds=20 \
-  250x20:--plaintext,--rounds=10,--against=floor,--only=cold,--only=grant,--only=wide \
-  1000x1:--plaintext,--rounds=10,--against=floor,--only=cold,--only=grant,--only=wide
+CHANGES := --plaintext,--rounds=3,--only=grant,--only=endpoint,--only=wide
+FLEET ?= 1000x1:--proxies=agents,$(CHANGES),--before,--repeat=3 \
+  1000x1:--proxies=sidecars,--namespace-size=10,$(CHANGES),--before \
+  1000x1:--proxies=agents,--confirm,--against=none,--only=idle,--only=renew,--only=reconnect \
+  100x10:--proxies=mixed,$(CHANGES),--only=idle \
+  100x10:--proxies=bare,$(CHANGES) envoys
 FLEET_REPORT ?= .bin/fleet.md
 .PHONY: bench-fleet bench-fleet-large
-bench-fleet-large: FLEET = 1000x10:--against=none,--rounds=3,--timeout=10m \
-  10000x1:--servers=3,--churn=100,--only=churn,--against=none,--rounds=10,--timeout=10m
+# The agents of the first run do not confirm, because one server would need more than 20,000 open files.
+bench-fleet-large: FLEET = 1000x10:--proxies=mixed,--against=none,--rounds=3,--timeout=10m \
+  10000x1:--proxies=agents,--confirm,--servers=3,--churn=100,--only=churn,--against=none,--rounds=10,--timeout=10m
 bench-fleet-large: FLEET_REPORT = .bin/fleet-large.md
 bench-fleet-large: ## Benchmark 10,000 proxies that reconnect at once, and 10,000 workloads with churn
-bench-fleet: ## Benchmark simulated fleets and 30 real Envoys; writes .bin/fleet.md
-bench-fleet bench-fleet-large: envoy
-	@mkdir -p .bin; $(GO) build -o .bin/ztbench ./cmd/ztbench
-	@tools/bench-fleet.sh $(FLEET_REPORT) $(FLEET)
+bench-fleet: ## Benchmark simulated agents and sidecars against the commit BEFORE, and 30 real Envoys; writes .bin/fleet.md
+bench-fleet bench-fleet-large: envoy ztbench
+	@BEFORE='$(BEFORE)' tools/bench-fleet.sh $(FLEET_REPORT) run $(FLEET)
+
+.PHONY: ztbench
+ztbench:
+	@mkdir -p .bin; $(GO) build -ldflags=-w -o .bin/ztbench ./cmd/ztbench
 
 .PHONY: bench-identity
-bench-identity: ## Benchmark certificate issuance per core and renewals by 10,000 agents (three minutes)
-	@mkdir -p .bin; $(GO) build -o .bin/ztbench ./cmd/ztbench
+bench-identity: ztbench ## Benchmark certificate issuance per core and renewals by 10,000 agents (three minutes)
 	$(GO) test -run '^$$' -bench '^BenchmarkIssue$$' -benchtime 20x $(TESTFLAGS) ./identity | grep figure | tail -1
 	.bin/ztbench run --workload 1000x10 --only renew --against none --timeout 10m
 

@@ -12,7 +12,7 @@ func TestSnapshotsFollow(t *testing.T) {
 	w := workload{services: 10, proxies: 1}
 	file := fleetFile{TrustDomain: trustDomain}
 	for i := range w.services {
-		file.Instances = append(file.Instances, instance{ID: w.name(i), Workload: w.ref(i), Address: loopback(i)})
+		file.Instances = append(file.Instances, instance{ID: w.name(i), Workload: w.ref(i), Address: bare.address(i)})
 	}
 	path := filepath.Join(t.TempDir(), "fleet.json")
 	b, err := json.Marshal(file)

@@ -28,7 +28,7 @@ const (
 	// maxChurning limits the instances that come and go at the same time. If the servers are too slow for the
 	// requested rate, the limit lowers the achieved rate.
 	maxChurning = 64
-	// firstChurnAddress is the number of the first churning instance's address (see loopback).
+	// firstChurnAddress is the number of the first churning instance's address (see proxyKind.address).
 	firstChurnAddress = 1 << 22
 )
 
@@ -44,6 +44,8 @@ func (b *bench) validateChurn() error {
 		return fmt.Errorf("--churn must be between 0 and %d", maxChurn)
 	case b.churnRate == 0 && slices.Contains(b.only, churn):
 		return errors.New("the churn experiment needs a rate; set --churn")
+	case b.churnRate > 0 && (b.before != "" || b.repeat > 1):
+		return errors.New("the churn experiment runs only once; omit --before and --repeat")
 	case b.churnRate > 0 && b.churnFor <= 0:
 		return errors.New("--churn-for must be positive")
 	case b.churnRate > 0 && from >= to:
@@ -79,7 +81,7 @@ func (b *bench) measureChurn(ctx context.Context, s *meshSubject, f *fleet, r *r
 	}
 	m := measure{
 		Latencies: c.configured, Reached: len(c.configured), CPU: after.cpu - before.cpu, Over: time.Since(began),
-		RSSPerProxy: after.rss / int64(b.load.total()),
+		RSSPerProxy: after.rss / int64(b.load.total()), PeakRSS: after.peak,
 	}
 	r.add(kindMesh, churn, m)
 	r.Churn.Achieved, r.Churn.Refused = float64(m.Reached)/m.Over.Seconds(), c.refused
@@ -149,7 +151,7 @@ func (c *churner) comeAndGo(ctx context.Context, n int) error {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	from, to := c.churningServices()
-	i, err := c.mesh.enrollOne(ctx, c.load.ref(from+n%(to-from)), loopback(firstChurnAddress+n%firstChurnAddress))
+	i, err := c.mesh.enrollOne(ctx, c.load.instance(from+n%(to-from), firstChurnAddress+n%firstChurnAddress))
 	if overloaded(err) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -195,7 +197,7 @@ func (c *churner) configure(ctx context.Context, i instance, server string) (at 
 	}
 	ctx, disconnect := context.WithCancel(ctx)
 	defer disconnect()
-	p := c.proxies.newProxy(i.ID, false)
+	p := c.proxies.newProxy(i)
 	p.onComplete = func() {
 		at = time.Now()
 		disconnect()

@@ -14,7 +14,7 @@ import (
 // TestChurn checks that instances come and go on three servers while changes reach exactly the expected proxies.
 func TestChurn(t *testing.T) {
 	b := &bench{
-		load: workload{services: 30, proxies: 1}, rounds: 1, servers: 3, timeout: defaultTimeout, profiles: t.TempDir(),
+		load: workload{services: 30, proxies: 1}, rounds: 1, repeat: 1, servers: 3, timeout: defaultTimeout, profiles: t.TempDir(),
 		churnRate: 2, churnFor: time.Second, only: []string{churn}, progress: t.Logf,
 	}
 	if err := b.validate(); err != nil {
@@ -52,7 +52,7 @@ func TestInvalidChurn(t *testing.T) {
 		"--churn-for must":     func(b *bench) { b.churnFor = 0 },
 		"at least 28 services": func(b *bench) { b.load.services = 27 },
 	} {
-		b := &bench{load: workload{services: 28, proxies: 1}, rounds: 1, servers: 3, churnRate: 1, churnFor: time.Second}
+		b := &bench{load: workload{services: 28, proxies: 1}, rounds: 1, repeat: 1, servers: 3, churnRate: 1, churnFor: time.Second}
 		if err := b.validate(); err != nil {
 			t.Fatal(err)
 		}
@@ -80,7 +80,7 @@ func TestFailedConnections(t *testing.T) {
 		}
 	}()
 	f := newProxyGroup()
-	f.keepConnected(ctx, f.newProxy("a", false), l.Addr().String(), nil)
+	f.keepConnected(ctx, f.newProxy(instance{ID: "a"}), l.Addr().String(), nil)
 	for _, busy := range []bool{true, false} {
 		if _, err := f.await(t.Context(), nil, busy); (err == nil) != busy {
 			t.Errorf("busy %t: got error %v", busy, err)

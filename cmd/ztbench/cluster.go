@@ -28,6 +28,7 @@ import (
 // with admin permissions.
 type mesh struct {
 	*child
+	program   string   // the ztbench that runs the servers; empty for this program
 	dir       string   // the run's temporary directory
 	addresses response // the server's listen addresses
 	conn      *grpc.ClientConn
@@ -38,8 +39,8 @@ type mesh struct {
 }
 
 // startMesh creates and starts a single-server cluster in dir.
-func startMesh(ctx context.Context, dir string) (*mesh, error) {
-	m := &mesh{dir: dir}
+func startMesh(ctx context.Context, program, dir string) (*mesh, error) {
+	m := &mesh{program: program, dir: dir}
 	if err := m.start(ctx); err != nil {
 		return nil, err
 	}
@@ -72,9 +73,11 @@ func startMesh(ctx context.Context, dir string) (*mesh, error) {
 const maxMessage = 64 << 20
 
 func (m *mesh) start(ctx context.Context) (err error) {
-	m.child, m.addresses, err = startChild(ctx, "server", "--kind", kindMesh, "--dir", filepath.Join(m.dir, "server"))
+	m.child, m.addresses, err = startProgram(ctx, m.program, "server", "--kind", kindMesh, "--dir", m.dataDir())
 	return err
 }
+
+func (m *mesh) dataDir() string { return filepath.Join(m.dir, "server") }
 
 func (m *mesh) clientTLS(pair *identity.KeyPair) (*tls.Config, error) {
 	return identity.ClientConfig(identity.Trust{
@@ -92,16 +95,16 @@ func (m *mesh) apply(ctx context.Context, spec string) (*ztv1.ApplyResponse, err
 	return resp, nil
 }
 
-// The enroll method enrolls k instances of each workload, as agents would, and adds the instances to the
+// The enroll method enrolls k instances of each of the services in a range, as agents would, and adds the instances to the
 // fleet.
-func (m *mesh) enroll(ctx context.Context, workloads []string, k int) ([]instance, error) {
-	out := make([]instance, len(workloads)*k)
+func (m *mesh) enroll(ctx context.Context, w workload, from, to, k int) ([]instance, error) {
+	out := make([]instance, (to-from)*k)
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(32)
 	base := len(m.fleet.Instances)
 	for i := range out {
 		g.Go(func() (err error) {
-			out[i], err = m.enrollOne(ctx, workloads[i/k], loopback(base+i))
+			out[i], err = m.enrollOne(ctx, w.instance(from+i/k, base+i))
 			return err
 		})
 	}
@@ -112,13 +115,9 @@ func (m *mesh) enroll(ctx context.Context, workloads []string, k int) ([]instanc
 	return out, nil
 }
 
-// loopback returns the address of instance i.
-func loopback(i int) string {
-	return fmt.Sprintf("127.%d.%d.%d", 100+i>>16, i>>8&0xff, i&0xff)
-}
-
-func (m *mesh) enrollOne(ctx context.Context, workload, address string) (instance, error) {
-	made, err := m.admin.CreateToken(ctx, &ztv1.CreateTokenRequest{Workload: workload})
+// enrollOne enrolls an instance with a join token, and returns it with its ID and its key.
+func (m *mesh) enrollOne(ctx context.Context, i instance) (instance, error) {
+	made, err := m.admin.CreateToken(ctx, &ztv1.CreateTokenRequest{Workload: i.Workload})
 	if err != nil {
 		return instance{}, err
 	}
@@ -130,7 +129,7 @@ func (m *mesh) enrollOne(ctx context.Context, workload, address string) (instanc
 	if err != nil {
 		return instance{}, err
 	}
-	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(address)}}
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(i.Address)}}
 	conn, err := grpc.NewClient("passthrough:///"+m.addresses.Node, grpc.WithTransportCredentials(credentials.NewTLS(creds)),
 		grpc.WithContextDialer(func(ctx context.Context, to string) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", to) }))
 	if err != nil {
@@ -151,9 +150,9 @@ func (m *mesh) enrollOne(ctx context.Context, workload, address string) (instanc
 			return instance{}, ctx.Err()
 		}
 	}
-	id, asked := identity.NewID(), time.Now()
+	i.ID, i.enrollStart = identity.NewID(), time.Now()
 	resp, err := ztv1.NewNodeServiceClient(conn).Enrol(ctx, &ztv1.EnrolRequest{
-		Token: token.Reveal(), Workload: workload, Address: address, Instance: id, NodeCsr: csr, SvidCsr: svid,
+		Token: token.Reveal(), Workload: i.Workload, Address: i.Address, Instance: i.ID, NodeCsr: csr, SvidCsr: svid, Intercepts: i.Kind == agents,
 	})
 	if err != nil {
 		return instance{}, err
@@ -166,7 +165,8 @@ func (m *mesh) enrollOne(ctx context.Context, workload, address string) (instanc
 	if err != nil {
 		return instance{}, err
 	}
-	return instance{ID: id, Workload: workload, Address: address, Pair: string(pem.Reveal()) + string(identity.EncodePEM(chain)), enrollStart: asked}, nil
+	i.Pair = string(pem.Reveal()) + string(identity.EncodePEM(chain))
+	return i, nil
 }
 
 func newCSR() (identity.PrivateKey, []byte, error) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"time"
@@ -30,6 +31,9 @@ var experiments = []string{cold, idle, renew, grant, endpoint, wide, churn, reco
 type bench struct {
 	load      workload
 	rounds    int
+	repeat    int    // the number of times that each server is measured, each time with a new cluster
+	before    string // the ztbench of another version; empty if there is none
+	confirm   bool   // whether the agents open their Confirm streams
 	servers   int
 	churnRate int // instances per second; 0 skips the churn experiment
 	churnFor  time.Duration
@@ -42,12 +46,7 @@ type bench struct {
 }
 
 func (b *bench) validate() error {
-	var errs []error
-	for _, e := range b.only {
-		if !slices.Contains(experiments, e) {
-			errs = append(errs, fmt.Errorf("unknown experiment %q; valid experiments are %s", e, strings.Join(experiments, ", ")))
-		}
-	}
+	errs := b.validateCommon(experiments)
 	if slices.Equal(b.baselines, []string{"none"}) {
 		b.baselines = nil
 	}
@@ -56,26 +55,53 @@ func (b *bench) validate() error {
 			errs = append(errs, fmt.Errorf("unknown baseline %q; use %s, %s or none", k, kindFloor, kindSnapshot))
 		}
 	}
-	if b.rounds < 1 {
-		errs = append(errs, errors.New("--rounds must be at least 1"))
+	if b.load.kind != bare && slices.Contains(b.baselines, kindSnapshot) {
+		errs = append(errs, errors.New("the snapshot baseline serves only bare proxies; use --against floor"))
+	}
+	if b.confirm && (b.plain || b.load.kind == bare) {
+		errs = append(errs, errors.New("only agents confirm, and only with TLS; use --proxies agents, sidecars or mixed, and omit --plaintext"))
 	}
 	switch {
 	case b.servers < 1:
 		errs = append(errs, errors.New("--servers must be at least 1"))
 	case b.servers > 1 && len(b.baselines) > 0:
 		errs = append(errs, errors.New("the baselines have only one server; use --against none"))
+	case b.servers > 1 && b.before != "":
+		errs = append(errs, errors.New("another version can be measured only with one server; omit --servers"))
 	case b.servers > 1 && slices.Contains(b.only, reconnect):
 		errs = append(errs, errors.New("the reconnect experiment needs one server; omit --servers"))
 	}
 	return errors.Join(append(errs, b.validateChurn())...)
 }
 
+// validateCommon checks the options that all commands have.
+func (b *bench) validateCommon(experiments []string) (errs []error) {
+	for _, e := range b.only {
+		if !slices.Contains(experiments, e) {
+			errs = append(errs, fmt.Errorf("unknown experiment %q; valid experiments are %s", e, strings.Join(experiments, ", ")))
+		}
+	}
+	if b.rounds < 1 {
+		errs = append(errs, errors.New("--rounds must be at least 1"))
+	}
+	if b.repeat < 1 {
+		errs = append(errs, errors.New("--repeat must be at least 1"))
+	}
+	if b.load.namespaceSize < 0 {
+		errs = append(errs, errors.New("--namespace-size must not be negative"))
+	}
+	if _, err := exec.LookPath(b.before); b.before != "" && err != nil {
+		errs = append(errs, fmt.Errorf("--before must name the ztbench program of another version: %w", err))
+	}
+	return errs
+}
+
 func (b *bench) wants(experiment string) bool {
 	return len(b.only) == 0 || slices.Contains(b.only, experiment)
 }
 
-// perProcess is the maximum number of proxies that one process simulates. Each proxy needs a connection, and
-// a process is limited to 20,000 open files.
+// perProcess is the maximum number of proxies that one process simulates. Each proxy needs up to two connections,
+// and a process is limited to 20,000 open files.
 const perProcess = 9000
 
 // A fleet is the set of processes that simulate the proxies of one server.
@@ -86,18 +112,19 @@ type fleet struct {
 	servers []string // the proxies are spread evenly over these addresses
 	plain   bool
 	floor   bool
+	confirm bool
 }
 
-func startFleet(ctx context.Context, path string, total int, servers []string, plain, floor bool) (*fleet, error) {
-	f := &fleet{path: path, total: total, servers: servers, plain: plain, floor: floor}
-	for range (total + perProcess - 1) / perProcess {
+// start starts the processes.
+func (f *fleet) start(ctx context.Context) error {
+	for range (f.total + perProcess - 1) / perProcess {
 		c, _, err := startChild(ctx, "proxies")
 		if err != nil {
-			return nil, errors.Join(err, f.stop())
+			return errors.Join(err, f.stop())
 		}
 		f.groups = append(f.groups, c)
 	}
-	return f, nil
+	return nil
 }
 
 func (f *fleet) stop() error {
@@ -133,39 +160,64 @@ func (f *fleet) callAll(o request) (response, error) {
 }
 
 func (f *fleet) connect(timeout time.Duration) (response, error) {
-	return f.callAll(request{Op: "connect", Fleet: f.path, Servers: f.servers, Plain: f.plain, Floor: f.floor, Timeout: timeout})
+	return f.callAll(request{Op: "connect", Fleet: f.path, Servers: f.servers, Plain: f.plain, Floor: f.floor, Confirm: f.confirm, Timeout: timeout})
 }
 
-// The run method runs all experiments on the control plane and then on the baseline servers. The baselines
-// run last because the "floor" baseline must send the same number of bytes that the control plane sent.
-func (b *bench) run(ctx context.Context) (_ *report, err error) {
-	dir, err := os.MkdirTemp("", "ztbench")
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	r := &report{Workload: b.load.String(), Proxies: b.load.total(), Plaintext: b.plain, Servers: b.servers}
-	path, err := b.measureMesh(ctx, dir, r)
-	if err != nil {
-		return nil, err
-	}
-	for _, kind := range b.baselines {
-		b.progress("measuring %s", kind)
-		if err := b.measureBaseline(ctx, kind, path, r); err != nil {
-			return nil, fmt.Errorf("%s: %w", kind, err)
+// The run method runs the experiments of "ztbench run".
+func (b *bench) run(ctx context.Context) (*report, error) {
+	return b.alternate(ctx, func(ctx context.Context, m *meshSubject, f *fleet, r *report) error {
+		return b.runExperiments(ctx, m, f, r)
+	})
+}
+
+// A meshExperiments function measures a control plane whose proxies are enrolled, but not connected yet.
+type meshExperiments func(context.Context, *meshSubject, *fleet, *report) error
+
+// alternate measures all servers in turn, b.repeat times.
+func (b *bench) alternate(ctx context.Context, run meshExperiments) (*report, error) {
+	r := &report{Workload: b.load.String(), Proxies: b.load.total(), Plaintext: b.plain, Servers: b.servers, ProxyKind: b.load.kind.String(), Confirm: b.confirm}
+	for range b.repeat {
+		if b.before != "" {
+			if err := b.measureServers(ctx, kindBefore, b.before, nil, run, r); err != nil {
+				return nil, fmt.Errorf("%s: %w", b.before, err)
+			}
+		}
+		if err := b.measureServers(ctx, kindMesh, "", b.baselines, run, r); err != nil {
+			return nil, err
 		}
 	}
+	r.compare()
 	return r, nil
 }
 
-// measureMesh measures the control plane. It returns the path of the fleet file.
-func (b *bench) measureMesh(ctx context.Context, dir string, r *report) (_ string, err error) {
-	b.progress("starting a cluster")
-	m, err := startMesh(ctx, dir)
+// measureServers measures a control plane and then the baseline servers. The baselines
+// run last because the "floor" baseline must send the same number of bytes that the control plane sent.
+func (b *bench) measureServers(ctx context.Context, kind, program string, baselines []string, run meshExperiments, r *report) (err error) {
+	dir, err := os.MkdirTemp("", "ztbench")
 	if err != nil {
-		return "", err
+		return err
 	}
-	defer func() { err = errors.Join(err, m.stop()) }()
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	b.progress("%s: starting a cluster", kind)
+	m, err := startMesh(ctx, program, dir)
+	if err != nil {
+		return err
+	}
+	path, err := b.measureMesh(ctx, &meshSubject{mesh: m, name: kind, load: b.load}, run, r)
+	if err := errors.Join(err, m.conn.Close(), m.stop()); err != nil {
+		return err
+	}
+	for _, kind := range baselines {
+		b.progress("measuring %s", kind)
+		if err := b.measureBaseline(ctx, kind, path, r); err != nil {
+			return fmt.Errorf("%s: %w", kind, err)
+		}
+	}
+	return nil
+}
+
+// measureMesh measures the control plane. It returns the path of the fleet file.
+func (b *bench) measureMesh(ctx context.Context, m *meshSubject, run meshExperiments, r *report) (_ string, err error) {
 	b.progress("applying %s", b.load)
 	if b.load.services > defaultQuotaServices {
 		if _, err := m.apply(ctx, b.load.quotas()); err != nil {
@@ -175,12 +227,8 @@ func (b *bench) measureMesh(ctx context.Context, dir string, r *report) (_ strin
 	if _, err := m.apply(ctx, b.load.spec()); err != nil {
 		return "", err
 	}
-	workloads := make([]string, b.load.services)
-	for i := range workloads {
-		workloads[i] = b.load.ref(i)
-	}
 	b.progress("enrolling %d proxies", b.load.total())
-	if _, err := m.enroll(ctx, workloads, b.load.proxies); err != nil {
+	if _, err := m.enroll(ctx, b.load, 0, b.load.services, b.load.proxies); err != nil {
 		return "", err
 	}
 	path, err := m.save()
@@ -190,7 +238,13 @@ func (b *bench) measureMesh(ctx context.Context, dir string, r *report) (_ strin
 	// Restart the server to free the memory that enrollment used, so that this memory does not count as a
 	// cost of serving proxies. Then wait until the server has reloaded all enrolled proxies. The reload is
 	// complete when the server responds to a call that requires a leader.
-	if _, err := m.restart(ctx); err != nil {
+	if err := m.stop(); err != nil {
+		return "", err
+	}
+	if err := m.recordPods(ctx, b.load); err != nil {
+		return "", fmt.Errorf("record the pods: %w", err)
+	}
+	if err := m.start(ctx); err != nil {
 		return "", err
 	}
 	if err := m.awaitSettled(ctx, 0); err != nil {
@@ -200,12 +254,18 @@ func (b *bench) measureMesh(ctx context.Context, dir string, r *report) (_ strin
 	if err := m.grow(ctx, b.servers, b.timeout); err != nil {
 		return "", err
 	}
-	f, err := startFleet(ctx, path, b.load.total(), m.proxyAddresses(b.plain), b.plain, false)
-	if err != nil {
+	f := &fleet{path: path, total: b.load.total(), servers: m.proxyAddresses(b.plain), plain: b.plain, confirm: b.confirm}
+	if err := f.start(ctx); err != nil {
 		return "", err
 	}
-	defer func() { err = errors.Join(err, f.stop()) }()
-	return path, b.runExperiments(ctx, &meshSubject{mesh: m, load: b.load}, f, r)
+	return path, errors.Join(run(ctx, m, f, r), f.stop())
+}
+
+// The stop method stops the first server, if it is running.
+func (m *mesh) stop() error {
+	c := m.child
+	m.child = nil
+	return c.stop()
 }
 
 func (m *mesh) restart(ctx context.Context) (began time.Time, err error) {
@@ -230,16 +290,12 @@ type subject interface {
 	restart(ctx context.Context) (began time.Time, can bool, err error)
 }
 
-// runExperiments runs the experiments in order and adds the results to the report.
-func (b *bench) runExperiments(ctx context.Context, s subject, f *fleet, r *report) error {
-	before, err := s.usage()
-	if err != nil {
-		return err
-	}
+// measureCold connects the proxies. The "before" parameter is the server's usage without them.
+func (b *bench) measureCold(ctx context.Context, s subject, f *fleet, before usage, r *report) error {
 	b.progress("%s: %s", s.kind(), cold)
 	var began time.Time
 	var connected response
-	err = b.profiled(s, cold, func() (err error) {
+	err := b.profiled(s, cold, func() (err error) {
 		began = time.Now()
 		connected, err = f.connect(b.timeout)
 		return err
@@ -267,15 +323,26 @@ func (b *bench) runExperiments(ctx context.Context, s subject, f *fleet, r *repo
 	if err != nil {
 		return err
 	}
-	m.RSSPerProxy = (at.rss - before.rss) / int64(b.load.total())
+	m.RSSPerProxy, m.PeakRSS = (at.rss-before.rss)/int64(b.load.total()), at.peak
 	r.add(s.kind(), cold, m)
+	return nil
+}
 
+// runExperiments runs the experiments in order and adds the results to the report.
+func (b *bench) runExperiments(ctx context.Context, s subject, f *fleet, r *report) error {
+	empty, err := s.usage()
+	if err != nil {
+		return err
+	}
+	if err := b.measureCold(ctx, s, f, empty, r); err != nil {
+		return err
+	}
 	if b.wants(idle) {
-		if err := b.measureIdle(ctx, s, r); err != nil {
+		if err := b.measureIdle(ctx, s, empty, r); err != nil {
 			return err
 		}
 	}
-	if b.wants(renew) && s.kind() == kindMesh && !b.plain {
+	if _, isMesh := s.(*meshSubject); isMesh && b.wants(renew) && !b.plain {
 		if err := b.measureRenewals(s, f, r); err != nil {
 			return fmt.Errorf("%s: %w", renew, err)
 		}
@@ -304,7 +371,7 @@ func (b *bench) runExperiments(ctx context.Context, s subject, f *fleet, r *repo
 // idleFor is the duration of the idle experiment.
 const idleFor = 10 * time.Second
 
-func (b *bench) measureIdle(ctx context.Context, s subject, r *report) error {
+func (b *bench) measureIdle(ctx context.Context, s subject, empty usage, r *report) error {
 	b.progress("%s: %s", s.kind(), idle)
 	before, err := s.usage()
 	if err != nil {
@@ -317,7 +384,7 @@ func (b *bench) measureIdle(ctx context.Context, s subject, r *report) error {
 	if err != nil {
 		return err
 	}
-	r.add(s.kind(), idle, measure{CPU: after.cpu - before.cpu, Over: idleFor})
+	r.add(s.kind(), idle, measure{CPU: after.cpu - before.cpu, Over: idleFor, RSSPerProxy: (after.rss - empty.rss) / int64(b.load.total())})
 	return nil
 }
 
@@ -414,7 +481,7 @@ func (b *bench) measureReconnect(ctx context.Context, s subject, f *fleet, r *re
 	if err != nil && !strings.Contains(err.Error(), "Unavailable") && !strings.Contains(err.Error(), "PermissionDenied") {
 		return err
 	}
-	m := measure{Latencies: []time.Duration{took}, CPU: u.cpu, RSSPerProxy: u.rss / int64(b.load.total()), Reached: b.load.total()}
+	m := measure{Latencies: []time.Duration{took}, CPU: u.cpu, RSSPerProxy: u.rss / int64(b.load.total()), PeakRSS: u.peak, Reached: b.load.total()}
 	m.addReceived(received.Received, []string{})
 	r.add(s.kind(), reconnect, m)
 	return nil
@@ -437,8 +504,8 @@ func (b *bench) measureBaseline(ctx context.Context, kind, path string, r *repor
 	if _, err := c.call(o); err != nil {
 		return err
 	}
-	f, err := startFleet(ctx, path, b.load.total(), []string{at.Plain}, true, kind == kindFloor)
-	if err != nil {
+	f := &fleet{path: path, total: b.load.total(), servers: []string{at.Plain}, plain: true, floor: kind == kindFloor}
+	if err := f.start(ctx); err != nil {
 		return err
 	}
 	return errors.Join(b.runExperiments(ctx, s, f, r), f.stop())

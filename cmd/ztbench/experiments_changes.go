@@ -11,10 +11,11 @@ import (
 // meshSubject runs the experiments on the control plane.
 type meshSubject struct {
 	*mesh
+	name string // kindMesh or kindBefore
 	load workload
 }
 
-func (m *meshSubject) kind() string { return kindMesh }
+func (m *meshSubject) kind() string { return m.name }
 
 func (m *meshSubject) change(ctx context.Context, experiment string, round int) (time.Time, []string, error) {
 	if experiment == endpoint {
@@ -57,7 +58,8 @@ func (m *meshSubject) connected() map[string]bool {
 // receive. The measurement starts when the instance sends its enrollment request. It excludes the time to
 // obtain a join token and open a connection.
 func (m *meshSubject) addInstance(ctx context.Context, round int) (time.Time, []string, error) {
-	enrolled, err := m.enroll(ctx, []string{m.load.grownService(round)}, 1)
+	service := m.load.grownService(round)
+	enrolled, err := m.enroll(ctx, m.load, service, service+1, 1)
 	if err != nil {
 		return time.Time{}, nil, err
 	}
@@ -91,9 +93,9 @@ func (o *baselineSubject) change(_ context.Context, experiment string, round int
 		return a.Started, reaches, err
 	}
 	if experiment == endpoint {
-		ids := []string{o.load.grownService(round)}
+		ids := []string{o.load.ref(o.load.grownService(round))}
 		for j := range callersPerService {
-			ids = append(ids, o.load.ref(o.load.services/2+round+1+j))
+			ids = append(ids, o.load.ref(o.load.grownService(round)+1+j))
 		}
 		a, err := o.call(request{Op: "endpoint", IDs: ids})
 		return a.Started, reaches, err
@@ -122,14 +124,14 @@ func (w workload) affected(file fleetFile, experiment string, round int) []strin
 	case wide:
 		return w.instancesOf(file, nil)
 	case endpoint:
-		return w.callers(file, w.services/2+round)
+		return w.callers(file, w.grownService(round))
 	}
 	return w.instancesOf(file, map[string]bool{w.ref(round): true, w.ref(round + callersPerService + 1): true})
 }
 
 // grownService returns the service that gains an instance in the given round. The rounds use consecutive
 // services, so a service repeats only if there are more rounds than services.
-func (w workload) grownService(round int) string { return w.ref(w.services/2 + round) }
+func (w workload) grownService(round int) int { return w.services/2 + round }
 
 // callers returns the instances that call service i.
 func (w workload) callers(file fleetFile, i int) []string {

@@ -35,7 +35,7 @@ func TestRun(t *testing.T) {
 		t.Run(fmt.Sprintf("plaintext=%t", plain), func(t *testing.T) {
 			t.Parallel()
 			b := &bench{
-				load: workload{services: 12, proxies: 2}, rounds: 2, plain: plain, timeout: defaultTimeout,
+				load: workload{services: 12, proxies: 2}, rounds: 2, repeat: 1, plain: plain, timeout: defaultTimeout,
 				only:      []string{cold, renew, grant, endpoint, wide, reconnect},
 				baselines: []string{kindFloor, kindSnapshot},
 				progress:  func(text string, args ...any) { t.Logf(text, args...) },
@@ -80,7 +80,7 @@ func TestRun(t *testing.T) {
 // a failed restart reports the cause.
 func TestRestartWithTakenPort(t *testing.T) {
 	t.Parallel()
-	m, err := startMesh(t.Context(), t.TempDir())
+	m, err := startMesh(t.Context(), "", t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -109,7 +109,7 @@ func TestRestartWithTakenPort(t *testing.T) {
 
 // TestParseWorkload checks that invalid workloads are rejected.
 func TestParseWorkload(t *testing.T) {
-	for text, want := range map[string]workload{"100x10": {100, 10}, "10x1": {10, 1}} {
+	for text, want := range map[string]workload{"100x10": {services: 100, proxies: 10}, "10x1": {services: 10, proxies: 1}} {
 		if got, err := parseWorkload(text); err != nil || got != want {
 			t.Errorf("%s is %v, %v", text, got, err)
 		}

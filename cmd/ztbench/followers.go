@@ -32,7 +32,7 @@ func (m *mesh) grow(ctx context.Context, n int, timeout time.Duration) error {
 		if err != nil {
 			return err
 		}
-		c, at, err := startChild(ctx, "server", "--kind", kindMesh, "--dir", dir)
+		c, at, err := startProgram(ctx, m.program, "server", "--kind", kindMesh, "--dir", dir)
 		if err != nil {
 			return err
 		}
@@ -87,7 +87,7 @@ func (m *mesh) usage() (total usage, err error) {
 		if err != nil {
 			return usage{}, err
 		}
-		total = usage{cpu: total.cpu + u.cpu, rss: total.rss + u.rss}
+		total = usage{cpu: total.cpu + u.cpu, rss: total.rss + u.rss, peak: total.peak + u.peak}
 	}
 	return total, nil
 }

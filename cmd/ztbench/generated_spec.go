@@ -13,12 +13,16 @@ const callersPerService = 5
 // servedPort is the only port of every service.
 const servedPort = 8080
 
-// namespace is the namespace of all services.
+// namespace is the namespace of all services, or the start of the names of their namespaces.
 const namespace = "bench"
 
 // The workload type describes a fleet by its number of services and the number of proxies per service. The
 // services form a ring, in which each service is called by the next five.
-type workload struct{ services, proxies int }
+type workload struct {
+	services, proxies int
+	kind              proxyKind
+	namespaceSize     int // the number of services in each namespace; 0 puts all of them in one
+}
 
 func parseWorkload(text string) (workload, error) {
 	s, k, ok := strings.Cut(text, "x")
@@ -27,7 +31,7 @@ func parseWorkload(text string) (workload, error) {
 	if !ok || err1 != nil || err2 != nil || proxies < 1 || services < 2*callersPerService {
 		return workload{}, fmt.Errorf("invalid workload %q; use SERVICESxPROXIES with at least %d services and 1 proxy, such as 100x10", text, 2*callersPerService)
 	}
-	return workload{services, proxies}, nil
+	return workload{services: services, proxies: proxies}, nil
 }
 
 func (w workload) String() string { return fmt.Sprintf("W(%d,%d)", w.services, w.proxies) }
@@ -36,18 +40,36 @@ func (w workload) total() int { return w.services * w.proxies }
 
 func (w workload) name(i int) string { return fmt.Sprintf("s%05d", i%w.services) }
 
-func (w workload) ref(i int) string { return namespace + "/" + w.name(i) }
+func (w workload) namespace(i int) string {
+	if w.namespaceSize == 0 {
+		return namespace
+	}
+	return fmt.Sprint(namespace, i%w.services/w.namespaceSize)
+}
+
+func (w workload) ref(i int) string { return w.namespace(i) + "/" + w.name(i) }
+
+func (w workload) port(int) uint32 { return servedPort }
+
+// The instance method returns instance n of the fleet, which belongs to service i. It is not enrolled yet.
+func (w workload) instance(i, n int) instance {
+	return instance{Workload: w.ref(i), Kind: w.kind.of(i % w.services), Address: w.kind.address(n)}
+}
 
 // spec returns all documents of the workload.
 func (w workload) spec() string {
 	var b strings.Builder
 	for i := range w.services {
+		attest := ""
+		if w.kind.of(i) == sidecars {
+			attest = ", attest: {kubernetes: {cluster: " + kubernetesCluster + "}}"
+		}
 		fmt.Fprintf(&b, `apiVersion: ztmesh.dev/v1alpha1
 kind: Workload
 metadata: {namespace: %s, name: %s}
-spec: {serves: [{name: http, port: %d, protocol: http}]}
+spec: {serves: [{name: http, port: %d, protocol: http}]%s}
 ---
-`, namespace, w.name(i), servedPort)
+`, w.namespace(i), w.name(i), w.port(i), attest)
 		b.WriteString(w.grant(i, callersPerService))
 	}
 	return b.String()
@@ -63,15 +85,15 @@ kind: Mesh
 metadata: {namespace: mesh, name: mesh}
 spec:
   trustDomain: %s
-  quotas: [{namespaces: [%s], documents: %d, services: %d, pairs: %d, virtualAddressPercent: 100}]
-`, trustDomain, namespace, 3*w.services, w.services, 2*callersPerService*w.services)
+  quotas: [{namespaces: ["*"], documents: %d, services: %d, pairs: %d, virtualAddressPercent: 100}]
+`, trustDomain, 3*w.services, w.services, 2*callersPerService*w.services)
 }
 
 // grant returns a Grant that lets the next n services call service i.
 func (w workload) grant(i, n int) string {
 	callers := make([]string, n)
 	for j := range callers {
-		callers[j] = w.name(i + 1 + j)
+		callers[j] = strings.TrimPrefix(w.ref(i+1+j), w.namespace(i)+"/")
 	}
 	return fmt.Sprintf(`apiVersion: ztmesh.dev/v1alpha1
 kind: Grant
@@ -80,7 +102,7 @@ spec:
   from: {workloads: [%s]}
   to: {services: [%s], methods: [GET, POST], paths: [/api/**, /status]}
 ---
-`, namespace, w.name(i), strings.Join(callers, ", "), w.name(i))
+`, w.namespace(i), w.name(i), strings.Join(callers, ", "), w.name(i))
 }
 
 // wideGrant returns a Grant that covers every service and therefore changes the policy of every proxy.

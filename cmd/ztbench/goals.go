@@ -12,25 +12,39 @@ type goal struct {
 	experiment string
 	unit       string
 	limit      float64
-	// The value function computes the figure from the result rows of the control plane and the floor
-	// baseline. The baseline's row may be nil. The function returns false if the figure cannot be computed.
-	value func(mesh, floor *row) (float64, bool)
+	value      figure
 }
+
+// A figure computes a value from the control plane's row of an experiment, and from the other rows of the report. It returns
+// false if the report lacks a row that it needs.
+type figure func(mesh *row, r *report) (float64, bool)
 
 func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
-// ofMesh returns a value function that needs only the control plane's row.
-func ofMesh(read func(*row) float64) func(mesh, floor *row) (float64, bool) {
-	return func(mesh, _ *row) (float64, bool) { return read(mesh), true }
+// ofMesh returns a figure that needs only the control plane's row.
+func ofMesh(read func(*row) float64) figure {
+	return func(mesh *row, _ *report) (float64, bool) { return read(mesh), true }
 }
 
-// versusFloor returns a value function that compares the control plane with the floor baseline.
-func versusFloor(read func(mesh, floor *row) float64) func(mesh, floor *row) (float64, bool) {
-	return func(mesh, floor *row) (float64, bool) {
+// versusFloor returns a figure that compares the control plane with the floor baseline.
+func versusFloor(read func(mesh, floor *row) float64) figure {
+	return func(mesh *row, r *report) (float64, bool) {
+		floor := r.find(kindFloor, mesh.Experiment)
 		if floor == nil || floor.Last == 0 && floor.Over == 0 {
 			return 0, false
 		}
 		return read(mesh, floor), true
+	}
+}
+
+// overBefore returns a figure that divides the median of a quantity by that of the version that --before names.
+func overBefore(q quantity) figure {
+	return func(mesh *row, r *report) (float64, bool) {
+		before := r.find(kindBefore, mesh.Experiment)
+		if before == nil {
+			return 0, false
+		}
+		return float64(mesh.median(q)) / float64(before.median(q)), true
 	}
 }
 
@@ -62,6 +76,13 @@ func goals(load workload, plain bool) []goal {
 	}
 	if load.total() <= 1000 {
 		all = append(all, goal{"cold", cold, "s", coldLimit, ofMesh(func(m *row) float64 { return m.Last.Seconds() })})
+	}
+	if load.kind != bare && load.proxies == 1 { // the ratios are goals relative to commit 624cc9fd
+		all = append(all,
+			goal{"cold-cpu-over-before", cold, "x", 0.25, overBefore(serverCPU)},
+			goal{"cold-peak-over-before", cold, "x", 0.667, overBefore(peakMemory)},
+			goal{"cold-bytes-per-proxy", cold, "kB", 24, ofMesh(func(m *row) float64 { return float64(m.Bytes) / float64(m.Reached) / 1000 })},
+		)
 	}
 	if plain {
 		all = append(all,
@@ -107,12 +128,15 @@ func (r *report) figures(load workload, out io.Writer) error {
 	if r.Plaintext {
 		with = "plain"
 	}
+	if load.kind != bare {
+		with = load.kind.String() + "-" + with
+	}
 	for _, g := range append(goals(load, r.Plaintext), r.Churn.goals()...) {
 		m := r.find(kindMesh, g.experiment)
 		if m == nil {
 			continue
 		}
-		v, ok := g.value(m, r.find(kindFloor, g.experiment))
+		v, ok := g.value(m, r)
 		if !ok {
 			continue
 		}

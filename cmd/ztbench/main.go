@@ -6,11 +6,15 @@
 // Others simulate the proxies, at most 9,000 each because of the limit on open files. The process that the
 // user starts controls the rest by exchanging lines of JSON over their standard streams; see subprocess.go.
 //
+// Simulated agents and sidecars need addresses other than loopback, so the command then runs again in a network
+// namespace of its own; see namespace_linux.go.
+//
 // Absolute times mean little on a shared machine, so each run also measures the same workload on two baseline
 // servers. The "floor" is a bare gRPC server that only sends the same number of bytes on the same streams.
 // The "snapshot" baseline uses the SnapshotCache from go-control-plane. Proxies are simulated rather than
 // replayed from a recording, because a recording could not adapt its subscriptions when the server's
-// responses change.
+// responses change. A run can also alternate with the control plane of another version, whose ztbench runs that
+// server. The requests and responses of "ztbench server" must therefore stay compatible.
 package main
 
 import (
@@ -25,6 +29,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/version"
@@ -36,10 +41,15 @@ func main() {
 	err := root(os.Stdin, os.Stdout, os.Stderr).ExecuteContext(ctx)
 	stop()
 	if err != nil {
-		fmt.Fprintf(os.Stderr, "ztbench: %v\n", err)
+		if !errors.Is(err, errReported) {
+			fmt.Fprintf(os.Stderr, "ztbench: %v\n", err)
+		}
 		os.Exit(1)
 	}
 }
+
+// errReported means that a copy of this program has failed and has printed the reason.
+var errReported = errors.New("the benchmark failed")
 
 func root(in io.Reader, out, errs io.Writer) *cobra.Command {
 	cmd := &cobra.Command{
@@ -47,8 +57,10 @@ func root(in io.Reader, out, errs io.Writer) *cobra.Command {
 		Short: "Measure the load that a fleet of Envoy proxies puts on the control plane",
 		Long: `ztbench simulates a fleet of Envoy proxies on this machine and changes the spec. It reports how
 long the change takes to reach the last proxy, and how much CPU time and memory the server uses.
-All traffic stays on the loopback interface.`,
+All traffic stays on the loopback interface. Simulated agents and sidecars run in a network
+namespace that has no route out, which requires root or unprivileged user namespaces.`,
 		Example: `  ztbench run --workload 100x10
+  ztbench run --workload 1000x1 --proxies agents
   ztbench run --workload 250x20 --plaintext --rounds 5
   ztbench run --workload 1000x1 --only cold,reconnect -o json`,
 		SilenceErrors: true,
@@ -64,7 +76,7 @@ All traffic stays on the loopback interface.`,
 
 func runCommand(out, errs io.Writer) *cobra.Command {
 	b := &bench{}
-	var load, format string
+	var common commonFlags
 	cmd := &cobra.Command{
 		Use:   "run",
 		Short: "Run a benchmark and print the results",
@@ -76,36 +88,31 @@ The report includes the same measurements for two baselines: "floor", a bare gRP
 sends the same number of bytes, and "snapshot", the SnapshotCache from go-control-plane. It ends
 by comparing the results with their performance goals.
 
+By default, the proxies are bare: they declare no features and have loopback addresses, so they
+receive a fraction of a real configuration. Use --proxies to simulate the intercepting agents of
+VMs, the sidecars of pods behind ClusterIPs, or both. The snapshot baseline is then omitted.
+
+With --before, the run alternates between another version's server and this one, and reports the
+medians of both and their ratios.
+
 The exit code is 0 on success and 1 on any error. Missing a goal is not an error.`,
 		Example: `  ztbench run --workload 100x10
   ztbench run --workload 1000x1 --only cold,reconnect --against none -o json
+  ztbench run --workload 1000x1 --proxies agents --plaintext --before old/ztbench --repeat 3
   ztbench run --workload 1000x1 --servers 3 --churn 100 --only churn --against none`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var err error
-			if b.load, err = parseWorkload(load); err != nil {
-				return err
+			if b.load.kind != bare && !cmd.Flags().Changed("against") {
+				b.baselines = []string{kindFloor}
 			}
-			if format != "table" && format != "json" {
-				return fmt.Errorf("unknown output format %q; use table or json", format)
-			}
-			if err := b.validate(); err != nil {
-				return err
-			}
-			b.progress = func(text string, args ...any) { fmt.Fprintf(errs, "ztbench: "+text+"\n", args...) }
-			r, err := b.run(cmd.Context())
-			if err != nil {
-				return errors.Join(err, cmd.Context().Err())
-			}
-			if format == "json" {
-				return r.json(out)
-			}
-			return errors.Join(r.table(out), r.figures(b.load, out))
+			return common.execute(cmd.Context(), b, b.validate, b.run, out, errs)
 		},
 	}
 	f := cmd.Flags()
-	f.StringVarP(&load, "workload", "w", "100x10", "fleet size as SERVICESxPROXIES, where PROXIES is the number per service; "+
+	f.StringVarP(&common.load, "workload", "w", "100x10", "fleet size as SERVICESxPROXIES, where PROXIES is the number per service; "+
 		"each service has five callers and calls five other services")
+	f.Var(&b.load.kind, "proxies", "kind of proxies to simulate: agents, sidecars, mixed or bare")
+	f.BoolVar(&b.confirm, "confirm", false, "give each agent its second connection, on which it confirms Envoy's configuration; requires TLS")
 	f.IntVar(&b.rounds, "rounds", 10, "number of times to repeat each change")
 	f.IntVar(&b.servers, "servers", 1, "number of servers, over which the proxies are spread evenly")
 	f.IntVar(&b.churnRate, "churn", 0, "number of instances per second that enroll, fetch their configuration and leave in the churn experiment")
@@ -114,7 +121,47 @@ The exit code is 0 on success and 1 on any error. Missing a goal is not an error
 	f.StringSliceVar(&b.only, "only", nil, "run only these experiments: "+strings.Join(experiments, ", "))
 	f.StringSliceVar(&b.baselines, "against", []string{kindFloor, kindSnapshot}, "baseline servers to measure for comparison: floor, snapshot or none")
 	f.StringVar(&b.profiles, "profile", "", "directory for CPU profiles of the first server during the cold, grant, endpoint, wide and churn experiments")
-	f.DurationVar(&b.timeout, "timeout", defaultTimeout, "timeout for each step")
-	f.StringVarP(&format, "output", "o", "table", "output format: table or json")
+	common.register(f, b, defaultTimeout)
 	return cmd
+}
+
+// commonFlags holds the flags of all commands that are not fields of a bench.
+type commonFlags struct{ load, format string }
+
+// register adds the flags that have the same meaning in all commands.
+func (c *commonFlags) register(f *pflag.FlagSet, b *bench, timeout time.Duration) {
+	f.IntVar(&b.load.namespaceSize, "namespace-size", b.load.namespaceSize, "number of services in each namespace; 0 puts all services in one namespace")
+	f.StringVar(&b.before, "before", "", "ztbench program of another version, whose server is measured alternately with this one")
+	f.IntVar(&b.repeat, "repeat", 1, "number of times to measure each server, each time with a new cluster")
+	f.DurationVar(&b.timeout, "timeout", timeout, "timeout for each step")
+	f.StringVarP(&c.format, "output", "o", "table", "output format: table or json")
+}
+
+// execute checks the flags, runs a benchmark, and prints its report.
+func (c *commonFlags) execute(ctx context.Context, b *bench, validate func() error, run func(context.Context) (*report, error), out, errs io.Writer) error {
+	size, err := parseWorkload(c.load)
+	if err != nil {
+		return err
+	}
+	b.load.services, b.load.proxies = size.services, size.proxies
+	if c.format != "table" && c.format != "json" {
+		return fmt.Errorf("unknown output format %q; use table or json", c.format)
+	}
+	if err := validate(); err != nil {
+		return err
+	}
+	if b.load.kind != bare {
+		if ran, err := isolate(ctx, out, errs); ran || err != nil {
+			return err
+		}
+	}
+	b.progress = func(text string, args ...any) { fmt.Fprintf(errs, "ztbench: "+text+"\n", args...) }
+	r, err := run(ctx)
+	if err != nil {
+		return errors.Join(err, ctx.Err())
+	}
+	if c.format == "json" {
+		return r.json(out)
+	}
+	return errors.Join(r.table(out), r.figures(b.load, out))
 }

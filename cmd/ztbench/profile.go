@@ -47,6 +47,9 @@ func (b *bench) profiled(s subject, experiment string, run func() error) error {
 	if err := os.MkdirAll(b.profiles, 0o750); err != nil {
 		return err
 	}
+	if m.name == kindBefore {
+		experiment += "-" + kindBefore
+	}
 	if _, err := m.call(request{Op: "profile", Profile: filepath.Join(b.profiles, experiment+".pprof")}); err != nil {
 		return err
 	}

@@ -34,20 +34,26 @@ type fleetFile struct {
 
 // instance is an enrolled instance of a workload.
 type instance struct {
-	ID       string `json:"id"`
-	Workload string `json:"workload"`
-	Address  string `json:"address"`
-	Pair     string `json:"pair,omitempty"` // the private key and certificate chain in PEM format
+	ID       string    `json:"id"`
+	Workload string    `json:"workload"`
+	Address  string    `json:"address"`
+	Kind     proxyKind `json:"kind,omitempty"`
+	Pair     string    `json:"pair,omitempty"` // the private key and certificate chain in PEM format
 
 	enrollStart time.Time // when the instance sent its enrollment request
 }
 
 func readFleet(path string) (file fleetFile, err error) {
+	err = readJSON(path, &file)
+	return file, err
+}
+
+func readJSON(path string, into any) error {
 	b, err := os.ReadFile(path)
 	if err != nil {
-		return file, err
+		return err
 	}
-	return file, json.Unmarshal(b, &file)
+	return json.Unmarshal(b, into)
 }
 
 func proxiesCommand(in io.Reader, out io.Writer) *cobra.Command {
@@ -66,7 +72,7 @@ func proxiesCommand(in io.Reader, out io.Writer) *cobra.Command {
 
 // proxyGroup is the set of proxies that one process simulates.
 type proxyGroup struct {
-	needs      *referenceCache
+	catalog    *catalog
 	proxies    []*proxy
 	handshakes chan struct{} // limits how many proxies start a handshake at the same time
 
@@ -78,11 +84,11 @@ type proxyGroup struct {
 }
 
 func newProxyGroup() *proxyGroup {
-	return &proxyGroup{needs: &referenceCache{known: map[string]references{}}, handshakes: make(chan struct{}, 2*runtime.GOMAXPROCS(0))}
+	return &proxyGroup{catalog: newCatalog(), handshakes: make(chan struct{}, 2*runtime.GOMAXPROCS(0))}
 }
 
-func (f *proxyGroup) newProxy(id string, floor bool) *proxy {
-	return &proxy{id: id, floor: floor, needs: f.needs, held: map[string]map[string]string{}, references: map[string]map[string]references{}}
+func (f *proxyGroup) newProxy(i instance) *proxy {
+	return &proxy{instance: i, catalog: f.catalog, resources: map[nameID]holding{}}
 }
 
 func (f *proxyGroup) handle(ctx context.Context, o request) (response, error) {
@@ -117,7 +123,9 @@ func (f *proxyGroup) connect(ctx context.Context, o request) (response, error) {
 	members := file.Instances[o.From:o.To]
 	if f.proxies == nil {
 		for _, m := range members {
-			f.proxies = append(f.proxies, f.newProxy(m.ID, o.Floor))
+			p := f.newProxy(m)
+			p.floor, p.confirms = o.Floor, o.Confirm
+			f.proxies = append(f.proxies, p)
 		}
 	}
 	configs := make([]*tls.Config, len(members))
@@ -132,23 +140,27 @@ func (f *proxyGroup) connect(ctx context.Context, o request) (response, error) {
 	var wg sync.WaitGroup
 	f.stop = func() { cancel(); wg.Wait() }
 	for i, p := range f.proxies {
-		p.mu.Lock()
 		p.onComplete = func() {
 			mu.Lock()
 			defer mu.Unlock()
-			at[p.id] = time.Now()
+			at[p.ID] = time.Now()
 			left <- struct{}{}
 		}
-		p.mu.Unlock()
 		wg.Go(func() { f.keepConnected(lives, p, o.Servers[i%len(o.Servers)], configs[i]) })
 	}
 	for range f.proxies {
 		select {
 		case <-left:
 		case <-ctx.Done():
+			var lacks error
+			for _, p := range f.proxies {
+				if lacks = p.lacks(); lacks != nil {
+					break
+				}
+			}
 			mu.Lock()
 			defer mu.Unlock()
-			return response{}, errors.Join(fmt.Errorf("only %d of %d proxies received all their resources", len(at), len(f.proxies)), f.takeError())
+			return response{}, errors.Join(fmt.Errorf("only %d of %d proxies received all their resources", len(at), len(f.proxies)), lacks, f.takeError())
 		}
 	}
 	mu.Lock()
@@ -197,6 +209,11 @@ func renewAll(ctx context.Context, o request) (response, error) {
 
 // keepConnected connects a proxy and reconnects it the way Envoy does, until ctx is done.
 func (f *proxyGroup) keepConnected(ctx context.Context, p *proxy, server string, creds *tls.Config) {
+	if p.confirms { // waiting for a response subjects the second connection to the limit on handshakes
+		var confirming sync.WaitGroup
+		defer confirming.Wait()
+		p.onResponse = sync.OnceFunc(func() { confirming.Go(func() { p.keepConfirming(ctx, server, creds) }) })
+	}
 	backoff := wait.Backoff{First: xds.RetryBase, Max: xds.RetryMax, Jitter: 1}
 	for ctx.Err() == nil {
 		spoke, err := p.run(ctx, f.handshakes, server, creds)
@@ -206,7 +223,7 @@ func (f *proxyGroup) keepConnected(ctx context.Context, p *proxy, server string,
 		f.failures.Add(1)
 		f.mu.Lock()
 		if f.err == nil {
-			f.err = fmt.Errorf("%s: %w", p.id, err)
+			f.err = fmt.Errorf("%s: %w", p.ID, err)
 		}
 		f.mu.Unlock()
 		if spoke {
@@ -249,14 +266,14 @@ func (f *proxyGroup) await(ctx context.Context, ids []string, busy bool) (respon
 	for {
 		waiting, last := 0, time.Time{} // proxies still without a response, and the time of the latest response to any proxy
 		for _, p := range f.proxies {
-			if busy && !awaited[p.id] {
+			if busy && !awaited[p.ID] {
 				continue
 			}
 			c := p.counters()
 			if c.Last.After(last) {
 				last = c.Last
 			}
-			if c.Responses == 0 && awaited[p.id] {
+			if c.Responses == 0 && awaited[p.ID] {
 				waiting++
 			}
 		}
@@ -280,7 +297,7 @@ func (f *proxyGroup) received() map[string]counters {
 	out := map[string]counters{}
 	for _, p := range f.proxies {
 		if c := p.counters(); c.Responses > 0 {
-			out[p.id] = c
+			out[p.ID] = c
 		}
 	}
 	return out

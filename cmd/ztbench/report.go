@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -17,11 +18,13 @@ type measure struct {
 	Latencies   []time.Duration `json:"-"` // one for each proxy that the change had to reach
 	Reached     int             `json:"reached"`
 	Responses   int             `json:"responses"`
-	Wasted      int             `json:"wasted"` // responses to proxies that the change does not affect
-	Bytes       int             `json:"bytes"`
-	CPU         time.Duration   `json:"cpu"` // the server's CPU time
+	Wasted      int             `json:"wasted"`      // responses to proxies that the change does not affect
+	Bytes       int             `json:"bytes"`       // of the responses, as the server sent them
+	SocketBytes int             `json:"socketBytes"` // also counts HTTP/2 and TLS
+	CPU         time.Duration   `json:"cpu"`         // the server's CPU time
 	Over        time.Duration   `json:"over,omitempty"`
 	RSSPerProxy int64           `json:"rssPerProxy,omitempty"`
+	PeakRSS     int64           `json:"peakRSS,omitempty"` // since the server started
 }
 
 // addReceived adds the proxies' counters to the measurement. The "reaches" parameter lists the proxies that
@@ -35,6 +38,7 @@ func (m *measure) addReceived(received map[string]counters, reaches []string) {
 	for id, c := range received {
 		m.Responses += c.Responses
 		m.Bytes += c.Bytes
+		m.SocketBytes += c.SocketBytes
 		if reaches != nil && !meant[id] {
 			m.Wasted += c.Responses
 		}
@@ -52,6 +56,10 @@ type report struct {
 	Rows      []*row       `json:"rows"`
 	Servers   int          `json:"servers"`
 	Churn     *churnReport `json:"churn,omitempty"`
+
+	ProxyKind   string       `json:"proxyKind"`
+	Confirm     bool         `json:"confirm"`
+	Comparisons []comparison `json:"comparisons,omitempty"`
 }
 
 // churnReport holds the results of the churn experiment that do not fit into a row.
@@ -75,6 +83,7 @@ type row struct {
 	Last       time.Duration `json:"last"` // median, across rounds, of the slowest proxy's latency
 	measure                  // the mean across rounds, except for Wasted, which is the sum
 
+	rounds     []measure
 	all, lasts []time.Duration
 	sum        measure
 }
@@ -99,6 +108,7 @@ func (r *report) add(kind, experiment string, m measure) {
 
 func (w *row) add(m measure) {
 	w.Rounds++
+	w.rounds = append(w.rounds, m)
 	w.all = append(w.all, m.Latencies...)
 	if len(m.Latencies) > 0 {
 		w.lasts = append(w.lasts, slices.Max(m.Latencies))
@@ -106,9 +116,11 @@ func (w *row) add(m measure) {
 	s, n := &w.sum, w.Rounds
 	s.Reached, s.Responses, s.Wasted, s.Bytes = s.Reached+m.Reached, s.Responses+m.Responses, s.Wasted+m.Wasted, s.Bytes+m.Bytes
 	s.CPU, s.Over, s.RSSPerProxy = s.CPU+m.CPU, s.Over+m.Over, s.RSSPerProxy+m.RSSPerProxy
+	s.SocketBytes, s.PeakRSS = s.SocketBytes+m.SocketBytes, s.PeakRSS+m.PeakRSS
 	w.measure = measure{
 		Reached: s.Reached / n, Responses: s.Responses / n, Wasted: s.Wasted, Bytes: s.Bytes / n,
 		CPU: s.CPU / time.Duration(n), Over: s.Over / time.Duration(n), RSSPerProxy: s.RSSPerProxy / int64(n),
+		SocketBytes: s.SocketBytes / n, PeakRSS: s.PeakRSS / int64(n),
 	}
 	w.P50, w.P99, w.Last = stats.Quantile(w.all, 0.5), stats.Quantile(w.all, 0.99), stats.Quantile(w.lasts, 0.5)
 }
@@ -129,6 +141,36 @@ func (r *report) json(out io.Writer) error {
 	return e.Encode(r)
 }
 
+// sorted returns the rows in the order of the experiments.
+func (r *report) sorted() (out []*row) {
+	for _, e := range experiments {
+		for _, row := range r.Rows {
+			if row.Experiment == e || strings.HasPrefix(row.Experiment, e+"-") {
+				out = append(out, row)
+			}
+		}
+	}
+	return out
+}
+
+// costTable prints what each proxy costs the control plane in the experiments that involve all proxies.
+func (r *report) costTable(out io.Writer) error {
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
+	fmt.Fprintln(w, "\nper proxy\tserver\tserver CPU\tRSS\tresponse bytes\tsocket bytes\t")
+	for _, row := range r.sorted() {
+		if row.Kind != kindMesh && row.Kind != kindBefore || row.Reached != r.Proxies && row.Experiment != idle || row.CPU == 0 {
+			continue
+		}
+		spent := row.CPU / time.Duration(r.Proxies)
+		text := spent.Round(time.Microsecond).String()
+		if row.Over > 0 {
+			text = time.Duration(float64(spent)/row.Over.Seconds()).Round(100*time.Nanosecond).String() + "/s"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t\n", row.Experiment, row.Kind, text, size(row.RSSPerProxy), row.Bytes/r.Proxies, row.SocketBytes/r.Proxies)
+	}
+	return w.Flush()
+}
+
 func (r *report) table(out io.Writer) error {
 	with := "mTLS"
 	if r.Plaintext {
@@ -137,19 +179,20 @@ func (r *report) table(out io.Writer) error {
 	if r.Servers > 1 {
 		with += fmt.Sprintf(", %d servers (CPU and RSS are totals)", r.Servers)
 	}
+	if r.ProxyKind != "bare" {
+		with += ", " + r.ProxyKind
+	}
+	if r.Confirm {
+		with += " that confirm"
+	}
 	fmt.Fprintf(out, "%s, %d proxies, %s\n", r.Workload, r.Proxies, with)
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(w, "experiment\tserver\trounds\treached\tp50\tp99\tlast\tresponses\twasted\tbytes\tserver CPU\tRSS/proxy\t")
-	for _, e := range experiments {
-		for _, row := range r.Rows {
-			if row.Experiment != e && !strings.HasPrefix(row.Experiment, e+"-") {
-				continue
-			}
-			fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%s\t%s\t%s\t%d\t%d\t%s\t%s\t%s\t\n", row.Experiment, row.Kind, row.Rounds, row.Reached,
-				brief(row.P50), brief(row.P99), brief(row.Last), row.Responses, row.Wasted, size(int64(row.Bytes)), cpu(row.measure), size(row.RSSPerProxy))
-		}
+	fmt.Fprintln(w, "experiment\tserver\trounds\treached\tp50\tp99\tlast\tresponses\twasted\tbytes\tserver CPU\tRSS/proxy\tpeak RSS\t")
+	for _, row := range r.sorted() {
+		fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%s\t%s\t%s\t%d\t%d\t%s\t%s\t%s\t%s\t\n", row.Experiment, row.Kind, row.Rounds, row.Reached, brief(row.P50), brief(row.P99),
+			brief(row.Last), row.Responses, row.Wasted, size(int64(row.Bytes)), cpu(row.measure), size(row.RSSPerProxy), size(row.PeakRSS))
 	}
-	if err := w.Flush(); err != nil || r.Churn == nil {
+	if err := errors.Join(w.Flush(), r.costTable(out), r.comparisonTable(out)); err != nil || r.Churn == nil {
 		return err
 	}
 	_, err := fmt.Fprintf(out, "churn: %.1f of %d instances per second, %d refused, %s of memory per server\n",

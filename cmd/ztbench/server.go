@@ -21,6 +21,7 @@ import (
 // The kinds of servers that are measured.
 const (
 	kindMesh     = "ztmesh"   // the control plane
+	kindBefore   = "before"   // the control plane of another version, whose ztbench runs it as kindMesh
 	kindFloor    = "floor"    // only sends bytes and waits for ACKs
 	kindSnapshot = "snapshot" // go-control-plane's SnapshotCache
 )

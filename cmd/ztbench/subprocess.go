@@ -28,6 +28,8 @@ type request struct {
 	Servers []string `json:"servers,omitempty"`
 	Plain   bool     `json:"plain,omitempty"`
 	Floor   bool     `json:"floor,omitempty"`
+	// Confirm makes the agents open their Confirm streams. Used by "connect" requests.
+	Confirm bool `json:"confirm,omitempty"`
 	// For "await" and "push" requests, IDs lists instance IDs. For "endpoint" requests, IDs lists a workload
 	// followed by that workload's callers.
 	IDs []string `json:"ids,omitempty"`
@@ -107,11 +109,17 @@ type child struct {
 
 // startChild runs this program with the given arguments and reads its first response.
 func startChild(ctx context.Context, args ...string) (*child, response, error) {
-	self, err := os.Executable()
-	if err != nil {
-		return nil, response{}, err
+	return startProgram(ctx, "", args...)
+}
+
+// startProgram is like startChild, but runs another ztbench if program is not empty.
+func startProgram(ctx context.Context, program string, args ...string) (_ *child, _ response, err error) {
+	if program == "" {
+		if program, err = os.Executable(); err != nil {
+			return nil, response{}, err
+		}
 	}
-	c := &child{name: strings.Join(args[:1], " "), command: exec.CommandContext(ctx, self, args...)}
+	c := &child{name: args[0], command: exec.CommandContext(ctx, program, args...)}
 	c.command.Stderr = &c.errs
 	c.command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // only the parent receives Ctrl-C, so it can stop the children in order
 	if c.in, err = c.command.StdinPipe(); err != nil {
@@ -167,7 +175,7 @@ func (c *child) call(o request) (response, error) {
 // The stop method closes the child's standard input, which tells the child to exit. It then waits for the
 // child.
 func (c *child) stop() error {
-	if c == nil { // a restart has failed
+	if c == nil { // the child is not running
 		return nil
 	}
 	_ = c.in.Close() // the child may have exited already
@@ -183,19 +191,23 @@ func (c *child) stop() error {
 
 // The usage type holds the CPU time and memory consumption of a process.
 type usage struct {
-	cpu time.Duration
-	rss int64 // current resident set size in bytes
+	cpu  time.Duration
+	rss  int64 // current resident set size in bytes
+	peak int64 // the largest resident set size since the process started
 }
 
-func (c *child) usage() (usage, error) {
+func (c *child) usage() (u usage, err error) {
 	id := c.command.Process.Pid
-	statm, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", id))
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", id))
 	if err != nil {
 		return usage{}, err
 	}
-	var size, resident int64 // in pages
-	if _, err := fmt.Sscan(string(statm), &size, &resident); err != nil {
-		return usage{}, fmt.Errorf("/proc/%d/statm: %w", id, err)
+	for field, to := range map[string]*int64{"VmRSS:": &u.rss, "VmHWM:": &u.peak} {
+		_, kibibytes, _ := strings.Cut(string(status), field)
+		if _, err := fmt.Sscan(kibibytes, to); err != nil {
+			return usage{}, fmt.Errorf("/proc/%d/status: %s %w", id, field, err)
+		}
+		*to <<= 10
 	}
 	// Read the process's CPU clock (see clock_getcpuclockid(3)). It counts nanoseconds, whereas
 	// /proc/PID/stat counts hundredths of a second.
@@ -204,5 +216,6 @@ func (c *child) usage() (usage, error) {
 	if err := unix.ClockGettime(int32(^id<<3|cpuClock), &cpu); err != nil {
 		return usage{}, fmt.Errorf("read the CPU clock of process %d: %w", id, err)
 	}
-	return usage{cpu: time.Duration(cpu.Nano()), rss: resident * int64(os.Getpagesize())}, nil
+	u.cpu = time.Duration(cpu.Nano())
+	return u, nil
 }

@@ -1,115 +1,107 @@
 package main
 
 import (
-	"slices"
+	"bytes"
+	"cmp"
+	"iter"
 	"strings"
-	"sync"
 
-	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
-	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
-	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
-	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
-	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/known/anypb"
-
-	"github.com/ztmesh/ztmesh/xds"
 )
 
-// The references type lists the resource names that Envoy subscribes to after it receives a resource. The
-// names are keyed by type URL.
-type references map[string][]string
-
-// referenceCache finds the other xDS resources that a resource refers to. It caches the results by resource
-// version. Many simulated proxies receive the same resources, and parsing each copy would use too much CPU
-// time.
-type referenceCache struct {
-	mu    sync.Mutex // guards known
-	known map[string]references
+// A referrer is a kind of message that makes Envoy subscribe to a resource if the message's config source is ADS.
+type referrer struct {
+	to     resourceType
+	source protoreflect.Name // the field with the config source
+	name   protoreflect.Name // the field with the resource's name; the default is the name of the enclosing message
 }
 
-func (n *referenceCache) get(version string, body *anypb.Any) (references, error) {
-	key := body.GetTypeUrl() + " " + version
-	n.mu.Lock()
-	found, ok := n.known[key]
-	n.mu.Unlock()
-	if ok {
-		return found, nil
-	}
-	found = references{}
-	if err := found.walk(body.ProtoReflect()); err != nil {
-		return nil, err
-	}
-	for _, names := range found {
-		slices.Sort(names)
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.known[key] = found
-	return found, nil
+// referrers omits the sources for clusters that load on demand, because the agent answers those requests itself. The
+// agent subscribes to the endpoints of all such clusters, so the server sees an Envoy that has loaded everything.
+var referrers = map[protoreflect.FullName]referrer{
+	"envoy.config.cluster.v3.Cluster.EdsClusterConfig":                {endpointType, "eds_config", "service_name"},
+	"envoy.config.core.v3.ExtensionConfigSource":                      {extensionType, "config_source", ""},
+	"envoy.extensions.filters.network.http_connection_manager.v3.Rds": {routeType, "config_source", "route_config_name"},
+	"envoy.extensions.transport_sockets.tls.v3.SdsSecretConfig":       {secretType, "sds_config", "name"},
 }
 
-// mayRefer reports whether a message of the given type can refer to another resource. The access logs and protocol
-// options in a benchmark do not, and they are a large share of its listeners and clusters.
-func mayRefer(typeURL string) bool {
-	return !strings.Contains(typeURL, ".access_loggers.") && !strings.HasSuffix(typeURL, ".HttpProtocolOptions")
+// adsField is the encoded field "ads" of a config source. A message without these bytes refers to nothing.
+var adsField = []byte{3<<3 | byte(protowire.BytesType), 0}
+
+// findReferences calls found for each resource that Envoy subscribes to after it has received the given one. It reads
+// the encoded resource, because decoding would take much CPU time from the server.
+func findReferences(t resourceType, body *anypb.Any, found func(to resourceType, name string)) error {
+	if t != clusterType && t != listenerType && t != extensionType {
+		return nil
+	}
+	return searchAny(body.GetTypeUrl(), body.GetValue(), found)
 }
 
-// walk visits m and all messages nested in it, including the contents of Any fields.
-func (n references) walk(m protoreflect.Message) error {
-	if a, ok := m.Interface().(*anypb.Any); ok {
-		if !mayRefer(a.GetTypeUrl()) {
-			return nil
+func searchAny(typeURL string, encoded []byte, found func(resourceType, string)) error {
+	if strings.Contains(typeURL, ".rbac.") || !bytes.Contains(encoded, adsField) { // policies are large, and refer to nothing
+		return nil
+	}
+	t, err := protoregistry.GlobalTypes.FindMessageByURL(typeURL)
+	if err != nil {
+		return err
+	}
+	return search(encodedMessage{t.Descriptor(), encoded}, encodedMessage{}, found)
+}
+
+func search(m, parent encodedMessage, found func(resourceType, string)) error {
+	if m.FullName() == "google.protobuf.Any" {
+		return searchAny(string(m.field("type_url").bytes), m.field("value").bytes, found)
+	}
+	if r, ok := referrers[m.FullName()]; ok {
+		if m.field(r.source).field("ads").MessageDescriptor != nil {
+			found(r.to, cmp.Or(string(m.field(r.name).bytes), string(parent.field("name").bytes)))
 		}
-		inner, err := a.UnmarshalNew()
-		if err != nil {
-			return err
-		}
-		return n.walk(inner.ProtoReflect())
+		return nil
 	}
-	n.visit(m.Interface())
-	var failed error
-	m.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-		switch {
-		case fd.Message() == nil, fd.IsMap():
-		case fd.IsList():
-			for i := range v.List().Len() {
-				if failed = n.walk(v.List().Get(i).Message()); failed != nil {
-					break
+	for _, inner := range m.fields() {
+		if inner.MessageDescriptor != nil && bytes.Contains(inner.bytes, adsField) {
+			if err := search(inner, m, found); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// An encodedMessage is a message, or a string if it has no descriptor.
+type encodedMessage struct {
+	protoreflect.MessageDescriptor
+	bytes []byte
+}
+
+// fields yields the message's strings and messages, with the names of their fields.
+func (m encodedMessage) fields() iter.Seq2[protoreflect.Name, encodedMessage] {
+	return func(yield func(protoreflect.Name, encodedMessage) bool) {
+		for rest := m.bytes; len(rest) > 0; {
+			number, kind, size := protowire.ConsumeField(rest)
+			if size < 0 {
+				return
+			}
+			if f := m.Fields().ByNumber(number); f != nil && kind == protowire.BytesType {
+				value, _ := protowire.ConsumeBytes(rest[protowire.SizeTag(number):size])
+				if !yield(f.Name(), encodedMessage{f.Message(), value}) {
+					return
 				}
 			}
-		default:
-			failed = n.walk(v.Message())
+			rest = rest[size:]
 		}
-		return failed == nil
-	})
-	return failed
+	}
 }
 
-func (n references) visit(m proto.Message) {
-	add := func(typeURL, name string) {
-		if !slices.Contains(n[typeURL], name) {
-			n[typeURL] = append(n[typeURL], name)
+// field returns the value of a field, or the zero value if the field is not set.
+func (m encodedMessage) field(name protoreflect.Name) (last encodedMessage) {
+	for n, value := range m.fields() {
+		if n == name {
+			last = value
 		}
 	}
-	switch m := m.(type) {
-	case *clusterv3.Cluster:
-		if m.GetType() == clusterv3.Cluster_EDS {
-			add(xds.EndpointType, m.GetName())
-		}
-	case *hcmv3.Rds:
-		add(xds.RouteType, m.GetRouteConfigName())
-	case *hcmv3.HttpFilter:
-		if m.GetConfigDiscovery() != nil {
-			add(xds.ExtensionType, m.GetName())
-		}
-	case *listenerv3.Filter:
-		if m.GetConfigDiscovery() != nil {
-			add(xds.ExtensionType, m.GetName())
-		}
-	case *tlsv3.SdsSecretConfig:
-		if m.GetSdsConfig().GetAds() != nil {
-			add(xds.SecretType, m.GetName())
-		}
-	}
+	return last
 }
