@@ -256,7 +256,7 @@ bench-console: build $(NODE_MODULES) ## Benchmark the web console with 1,000 wor
 bench-pods: ## Benchmark an idle sidecar and a Service with 5,000 pods; requires root
 	ZT_PODS=5000 $(MAKE) test-kubernetes TIER=full TESTFLAGS='-v -count=1' | grep -o 'figure.*'
 
-# BEFORE is the commit that bench-fleet compares this checkout with. If it is empty, there is no comparison.
+# BEFORE is the commit that bench-fleet and bench-open compare this checkout with. If it is empty, there is no comparison.
 BEFORE ?= 624cc9fd
 # Each word of FLEET describes one run, as SERVICESxPROXIES followed by comma-separated ztbench flags.
 CHANGES := --plaintext,--rounds=3,--only=grant,--only=endpoint,--only=wide
@@ -275,6 +275,16 @@ bench-fleet-large: ## Benchmark 10,000 proxies that reconnect at once, and 10,00
 bench-fleet: ## Benchmark simulated agents and sidecars against the commit BEFORE, and 30 real Envoys; writes .bin/fleet.md
 bench-fleet bench-fleet-large: envoy ztbench
 	@BEFORE='$(BEFORE)' tools/bench-fleet.sh $(FLEET_REPORT) run $(FLEET)
+
+# These variables are the numbers of workloads for a new instance and for the other experiments, and further ztbench flags,
+# for example: make bench-open OPEN_SMALL=50 OPEN_LARGE=200 OPEN_FLAGS=--proxies=sidecars,--namespace-size=0.
+OPEN_SMALL ?= 500
+OPEN_LARGE ?= 2000
+OPEN_FLAGS ?=
+.PHONY: bench-open
+bench-open: envoy ztbench ## Benchmark changes, Blocks, and logouts in an open mesh against the commit BEFORE; writes .bin/open.md
+	@BEFORE='$(BEFORE)' tools/bench-fleet.sh .bin/open.md open $(OPEN_SMALL)x1:--only=instance,--rounds=3,--before,$(OPEN_FLAGS) \
+	  $(OPEN_LARGE)x1:--only=workload,--only=block,--only=lateblock,--envoy=.tools/envoy/bin/envoy,--before,$(OPEN_FLAGS)
 
 .PHONY: ztbench
 ztbench:

@@ -38,6 +38,7 @@ type bench struct {
 	churnRate int // instances per second; 0 skips the churn experiment
 	churnFor  time.Duration
 	plain     bool
+	envoy     string // the program for the real proxies of an open mesh; empty if there are none
 	only      []string
 	baselines []string
 	profiles  string // the directory for CPU profiles; empty if none are wanted
@@ -219,7 +220,7 @@ func (b *bench) measureServers(ctx context.Context, kind, program string, baseli
 // measureMesh measures the control plane. It returns the path of the fleet file.
 func (b *bench) measureMesh(ctx context.Context, m *meshSubject, run meshExperiments, r *report) (_ string, err error) {
 	b.progress("applying %s", b.load)
-	if b.load.services > defaultQuotaServices {
+	if b.load.services > defaultQuotaServices || b.load.open {
 		if _, err := m.apply(ctx, b.load.quotas()); err != nil {
 			return "", err
 		}

@@ -2,26 +2,30 @@ package main
 
 import (
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
+
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 )
 
 // callersPerService is the number of services that call each service. It is also the number of services that
 // each service calls.
 const callersPerService = 5
 
-// servedPort is the only port of every service.
+// servedPort is the usual port of a service.
 const servedPort = 8080
 
 // namespace is the namespace of all services, or the start of the names of their namespaces.
 const namespace = "bench"
 
 // The workload type describes a fleet by its number of services and the number of proxies per service. The
-// services form a ring, in which each service is called by the next five.
+// services form a ring, in which each service is called by the next five, unless the mesh is open.
 type workload struct {
 	services, proxies int
 	kind              proxyKind
-	namespaceSize     int // the number of services in each namespace; 0 puts all of them in one
+	namespaceSize     int  // the number of services in each namespace; 0 puts all of them in one
+	open              bool // one Grant lets every workload call every service
 }
 
 func parseWorkload(text string) (workload, error) {
@@ -49,7 +53,13 @@ func (w workload) namespace(i int) string {
 
 func (w workload) ref(i int) string { return w.namespace(i) + "/" + w.name(i) }
 
-func (w workload) port(int) uint32 { return servedPort }
+// port returns the only port of service i. In an open mesh, neighboring services have different ports.
+func (w workload) port(i int) uint32 {
+	if w.open {
+		return uint32(servedPort + i%10)
+	}
+	return servedPort
+}
 
 // The instance method returns instance n of the fleet, which belongs to service i. It is not enrolled yet.
 func (w workload) instance(i, n int) instance {
@@ -64,15 +74,25 @@ func (w workload) spec() string {
 		if w.kind.of(i) == sidecars {
 			attest = ", attest: {kubernetes: {cluster: " + kubernetesCluster + "}}"
 		}
-		fmt.Fprintf(&b, `apiVersion: ztmesh.dev/v1alpha1
-kind: Workload
-metadata: {namespace: %s, name: %s}
-spec: {serves: [{name: http, port: %d, protocol: http}]%s}
----
-`, w.namespace(i), w.name(i), w.port(i), attest)
-		b.WriteString(w.grant(i, callersPerService))
+		serves := fmt.Sprintf("{serves: [{name: http, port: %d, protocol: http}]%s}", w.port(i), attest)
+		b.WriteString(workloadDocument(spec.Ref{Namespace: w.namespace(i), Name: w.name(i)}, serves))
+		if !w.open {
+			b.WriteString(w.grant(i, callersPerService))
+		}
+	}
+	if w.open {
+		b.WriteString(document("Grant", spec.Ref{Namespace: "mesh", Name: "open"}, "{from: {anyWorkload: true}, to: {allServices: true, ports: [http]}}"))
 	}
 	return b.String()
+}
+
+// document returns a document whose spec is in YAML's flow style, followed by a separator.
+func document(kind string, name spec.Ref, fields string) string {
+	return fmt.Sprintf("apiVersion: ztmesh.dev/v1alpha1\nkind: %s\nmetadata: {namespace: %s, name: %s}\nspec: %s\n---\n", kind, name.Namespace, name.Name, fields)
+}
+
+func workloadDocument(name spec.Ref, fields string) string {
+	return document(spec.KindWorkload, name, fields)
 }
 
 // defaultQuotaServices is the number of services that a namespace may have by default.
@@ -80,13 +100,18 @@ const defaultQuotaServices = 8000
 
 // quotas returns a Mesh whose quotas leave room for the workload and its changes.
 func (w workload) quotas() string {
+	services := 2*w.services + defaultQuotaServices
+	pairs := 2 * callersPerService * services
+	if w.open {
+		pairs = min(services*services, math.MaxInt32)
+	}
 	return fmt.Sprintf(`apiVersion: ztmesh.dev/v1alpha1
 kind: Mesh
 metadata: {namespace: mesh, name: mesh}
 spec:
   trustDomain: %s
   quotas: [{namespaces: ["*"], documents: %d, services: %d, pairs: %d, virtualAddressPercent: 100}]
-`, trustDomain, 3*w.services, w.services, 2*callersPerService*w.services)
+`, trustDomain, 3*services, services, pairs)
 }
 
 // grant returns a Grant that lets the next n services call service i.

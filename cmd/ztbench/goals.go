@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"io"
+	"slices"
 	"time"
 )
 
@@ -114,6 +115,23 @@ func (c *churnReport) goals() []goal {
 	}
 }
 
+// openGoals returns the performance targets for an open mesh. They are meant for up to 2,000 workloads.
+func openGoals(load workload) []goal {
+	all := []goal{
+		{"instance-bytes", newInstance, "MB", 0.4 * float64(load.total()) / 500, ofMesh(func(m *row) float64 { return float64(m.median(sentBytes)) / 1e6 })},
+		{"workload-cpu", newWorkload, "s", 5, ofMesh(func(m *row) float64 { return time.Duration(m.median(serverCPU)).Seconds() })},
+	}
+	for _, block := range []string{earlyBlock, lateBlock} {
+		slowest := func(m *row, r *report) (float64, bool) { // says nothing if the Block had no update to overtake
+			overtakes := !slices.ContainsFunc(r.find(kindMesh, block).rounds, func(m measure) bool { return m.Pending == 0 })
+			return slices.Max(m.lasts).Seconds(), overtakes
+		}
+		all = append(all, goal{block + "-acked", block, "s", 2, slowest},
+			goal{block + blockCut, block + blockCut, "s", 2, slowest}, goal{block + blockLogout, block + blockLogout, "s", 2, slowest})
+	}
+	return all
+}
+
 // renewalShare returns the CPU cost of certificate renewals for 10,000 agents, as a fraction of two CPUs. The
 // calculation assumes that certificates are valid for 2 hours and that agents renew them after 45% of that
 // lifetime, which is the average of identity.RenewAt.
@@ -131,7 +149,11 @@ func (r *report) figures(load workload, out io.Writer) error {
 	if load.kind != bare {
 		with = load.kind.String() + "-" + with
 	}
-	for _, g := range append(goals(load, r.Plaintext), r.Churn.goals()...) {
+	mesh, all := "fleet", append(goals(load, r.Plaintext), r.Churn.goals()...)
+	if load.open {
+		mesh, all = "open", openGoals(load)
+	}
+	for _, g := range all {
 		m := r.find(kindMesh, g.experiment)
 		if m == nil {
 			continue
@@ -144,7 +166,7 @@ func (r *report) figures(load workload, out io.Writer) error {
 		if v > g.limit {
 			verdict = "short"
 		}
-		name := fmt.Sprintf("fleet-%dx%d-%s-%s", load.services, load.proxies, with, g.name)
+		name := fmt.Sprintf("%s-%dx%d-%s-%s", mesh, load.services, load.proxies, with, g.name)
 		if _, err := fmt.Fprintf(out, "figure %s %.3g %s goal <= %g %s\n", name, v, g.unit, g.limit, verdict); err != nil {
 			return err
 		}

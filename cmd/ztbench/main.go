@@ -62,7 +62,8 @@ namespace that has no route out, which requires root or unprivileged user namesp
 		Example: `  ztbench run --workload 100x10
   ztbench run --workload 1000x1 --proxies agents
   ztbench run --workload 250x20 --plaintext --rounds 5
-  ztbench run --workload 1000x1 --only cold,reconnect -o json`,
+  ztbench run --workload 1000x1 --only cold,reconnect -o json
+  ztbench open --workload 500x1 --only instance`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		Version:       version.Of(controlplane.Version),
@@ -70,7 +71,7 @@ namespace that has no route out, which requires root or unprivileged user namesp
 	cmd.SetVersionTemplate("{{.Version}}\n")
 	cmd.SetOut(out)
 	cmd.SetErr(errs)
-	cmd.AddCommand(runCommand(out, errs), serverCommand(in, out), proxiesCommand(in, out))
+	cmd.AddCommand(runCommand(out, errs), openCommand(out, errs), serverCommand(in, out), proxiesCommand(in, out))
 	return cmd
 }
 
@@ -125,6 +126,48 @@ The exit code is 0 on success and 1 on any error. Missing a goal is not an error
 	return cmd
 }
 
+func openCommand(out, errs io.Writer) *cobra.Command {
+	b := &bench{load: workload{kind: agents, namespaceSize: 10, open: true}, servers: 1, confirm: true}
+	var common commonFlags
+	cmd := &cobra.Command{
+		Use:   "open",
+		Short: "Measure changes and Blocks in a mesh in which every workload may call every service",
+		Long: `Start a cluster with one Grant from anyWorkload to allServices, connect the simulated agents with
+TLS, and run these experiments:
+
+  instance   Add an instance of a service.
+  workload   Add a workload and its first instance.
+  block      Add a workload, and block a caller as soon as the workload is committed.
+  lateblock  Add a workload, and block a caller as soon as the first proxy receives that update.
+
+The times of a Block start with its request. They end when a proxy ACKs the caller's closed gate or
+the Block's filter. The rows "-commit" and "-receipt" end with the response and with the complete
+receipt. The report says how many proxies were still waiting for the new workload. If none were,
+it omits the Block's goals.
+
+With --envoy, five real agents and proxies join the mesh. The row "-cut" ends when they cut an open
+stream of the blocked caller, and the row "-logout" when two gateways deny a person who logs out at
+the same moment. The run fails if a bystander's stream ends.
+
+The exit code is 0 on success and 1 on any error. Missing a goal is not an error.`,
+		Example: `  ztbench open --workload 500x1 --only instance
+  ztbench open --workload 2000x1 --envoy envoy --before old/ztbench`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return common.execute(cmd.Context(), b, b.validateOpen, b.runOpen, out, errs)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVarP(&common.load, "workload", "w", "500x1", "fleet size as SERVICESxPROXIES, where PROXIES is the number per service")
+	f.Var(&b.load.kind, "proxies", "kind of proxies to simulate: agents, sidecars or mixed")
+	f.IntVar(&b.rounds, "rounds", 1, "number of times to repeat each experiment")
+	f.StringSliceVar(&b.only, "only", nil, "run only these experiments: "+strings.Join(openExperiments, ", "))
+	f.StringVar(&b.envoy, "envoy", "", "Envoy program for the real proxies; without it, all proxies are simulated")
+	f.StringVar(&b.profiles, "profile", "", "directory for CPU profiles of the server during each experiment")
+	common.register(f, b, 10*time.Minute)
+	return cmd
+}
+
 // commonFlags holds the flags of all commands that are not fields of a bench.
 type commonFlags struct{ load, format string }
 
@@ -151,7 +194,7 @@ func (c *commonFlags) execute(ctx context.Context, b *bench, validate func() err
 		return err
 	}
 	if b.load.kind != bare {
-		if ran, err := isolate(ctx, out, errs); ran || err != nil {
+		if ran, err := isolate(ctx, os.Args[1:], out, errs); ran || err != nil {
 			return err
 		}
 	}

@@ -19,9 +19,9 @@ import (
 const namespaceVariable = "ZTBENCH_IN_NAMESPACE"
 
 // isolate makes sure that a benchmark runs in a network namespace that has no route out, and in which the
-// addresses of the simulated instances are local. If this process is not in such a namespace, isolate runs the same
-// command again in a new one, and returns true when that command has ended.
-func isolate(ctx context.Context, out, errs io.Writer) (ran bool, err error) {
+// addresses of the simulated instances are local. If this process is not in such a namespace, isolate runs this
+// program with the given arguments in a new one, and returns true when it has ended.
+func isolate(ctx context.Context, args []string, out, errs io.Writer) (ran bool, err error) {
 	if os.Getenv(namespaceVariable) != "" {
 		return false, configureNamespace()
 	}
@@ -39,7 +39,7 @@ func isolate(ctx context.Context, out, errs io.Writer) (ran bool, err error) {
 		},
 	} {
 		attributes.Setpgid, attributes.Pdeathsig = true, syscall.SIGTERM // the copy must get only one signal for Ctrl-C
-		cmd := exec.CommandContext(ctx, self, os.Args[1:]...)
+		cmd := exec.CommandContext(ctx, self, args...)
 		cmd.Env, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = append(os.Environ(), namespaceVariable+"=1"), out, errs, attributes
 		cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 		if err := cmd.Start(); err != nil {

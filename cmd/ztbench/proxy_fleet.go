@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -99,11 +100,13 @@ func (f *proxyGroup) handle(ctx context.Context, o request) (response, error) {
 		return renewAll(ctx, o)
 	case "mark":
 		for _, p := range f.proxies {
-			p.resetCounters()
+			p.resetCounters(o.Block)
 		}
 		return response{}, nil
 	case "await":
 		return f.await(ctx, o.IDs, o.Busy)
+	case "await-update":
+		return response{}, f.awaitUpdate(ctx)
 	case "failures":
 		_ = f.takeError() // the count includes this error
 		return response{Failures: int(f.failures.Swap(0))}, nil
@@ -253,6 +256,9 @@ func (f *proxyGroup) disconnect() {
 // received a response for this long.
 var quietTime = 200 * time.Millisecond
 
+// pollInterval is the pause between two readings of the counters. It does not affect the times that they record.
+const pollInterval = 20 * time.Millisecond
+
 // The await method waits until each given instance has received a response since the counters were last
 // reset. It then waits until all proxies have been idle for quietTime. If busy is true, only the given
 // instances must be idle, and a failed connection is not an error.
@@ -261,7 +267,7 @@ func (f *proxyGroup) await(ctx context.Context, ids []string, busy bool) (respon
 	for _, id := range ids {
 		awaited[id] = true
 	}
-	tick := time.NewTicker(5 * time.Millisecond)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
 		waiting, last := 0, time.Time{} // proxies still without a response, and the time of the latest response to any proxy
@@ -289,6 +295,16 @@ func (f *proxyGroup) await(ctx context.Context, ids []string, busy bool) (respon
 			return response{}, errors.Join(fmt.Errorf("%d of %d proxies received no response", waiting, len(ids)), f.takeError())
 		}
 	}
+}
+
+// awaitUpdate waits until any proxy has received a resource that has nothing to do with Blocks.
+func (f *proxyGroup) awaitUpdate(ctx context.Context) error {
+	for !slices.ContainsFunc(f.proxies, func(p *proxy) bool { return !p.counters().Updated.IsZero() }) {
+		if err := wait.Sleep(ctx, pollInterval); err != nil {
+			return fmt.Errorf("no proxy received the update: %w", err)
+		}
+	}
+	return nil
 }
 
 // The received method returns the traffic that each proxy has received since a "mark" request last reset the

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -25,6 +26,8 @@ type measure struct {
 	Over        time.Duration   `json:"over,omitempty"`
 	RSSPerProxy int64           `json:"rssPerProxy,omitempty"`
 	PeakRSS     int64           `json:"peakRSS,omitempty"` // since the server started
+	// Pending is the number of proxies that were still waiting for another update when a Block was requested.
+	Pending int `json:"pending,omitempty"`
 }
 
 // addReceived adds the proxies' counters to the measurement. The "reaches" parameter lists the proxies that
@@ -60,6 +63,11 @@ type report struct {
 	ProxyKind   string       `json:"proxyKind"`
 	Confirm     bool         `json:"confirm"`
 	Comparisons []comparison `json:"comparisons,omitempty"`
+	Notes       []string     `json:"notes,omitempty"`
+}
+
+func (r *report) notef(format string, args ...any) {
+	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
 }
 
 // churnReport holds the results of the churn experiment that do not fit into a row.
@@ -116,11 +124,11 @@ func (w *row) add(m measure) {
 	s, n := &w.sum, w.Rounds
 	s.Reached, s.Responses, s.Wasted, s.Bytes = s.Reached+m.Reached, s.Responses+m.Responses, s.Wasted+m.Wasted, s.Bytes+m.Bytes
 	s.CPU, s.Over, s.RSSPerProxy = s.CPU+m.CPU, s.Over+m.Over, s.RSSPerProxy+m.RSSPerProxy
-	s.SocketBytes, s.PeakRSS = s.SocketBytes+m.SocketBytes, s.PeakRSS+m.PeakRSS
+	s.SocketBytes, s.PeakRSS, s.Pending = s.SocketBytes+m.SocketBytes, s.PeakRSS+m.PeakRSS, s.Pending+m.Pending
 	w.measure = measure{
 		Reached: s.Reached / n, Responses: s.Responses / n, Wasted: s.Wasted, Bytes: s.Bytes / n,
 		CPU: s.CPU / time.Duration(n), Over: s.Over / time.Duration(n), RSSPerProxy: s.RSSPerProxy / int64(n),
-		SocketBytes: s.SocketBytes / n, PeakRSS: s.PeakRSS / int64(n),
+		SocketBytes: s.SocketBytes / n, PeakRSS: s.PeakRSS / int64(n), Pending: s.Pending / n,
 	}
 	w.P50, w.P99, w.Last = stats.Quantile(w.all, 0.5), stats.Quantile(w.all, 0.99), stats.Quantile(w.lasts, 0.5)
 }
@@ -142,15 +150,15 @@ func (r *report) json(out io.Writer) error {
 }
 
 // sorted returns the rows in the order of the experiments.
-func (r *report) sorted() (out []*row) {
-	for _, e := range experiments {
-		for _, row := range r.Rows {
-			if row.Experiment == e || strings.HasPrefix(row.Experiment, e+"-") {
-				out = append(out, row)
-			}
-		}
+func (r *report) sorted() []*row {
+	order := slices.Concat(experiments, openExperiments)
+	rank := func(w *row) int {
+		experiment, _, _ := strings.Cut(w.Experiment, "-")
+		return slices.Index(order, experiment)
 	}
-	return out
+	return slices.SortedStableFunc(slices.Values(r.Rows), func(a, b *row) int {
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), strings.Compare(a.Experiment, b.Experiment))
+	})
 }
 
 // costTable prints what each proxy costs the control plane in the experiments that involve all proxies.
@@ -192,8 +200,14 @@ func (r *report) table(out io.Writer) error {
 		fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%s\t%s\t%s\t%d\t%d\t%s\t%s\t%s\t%s\t\n", row.Experiment, row.Kind, row.Rounds, row.Reached, brief(row.P50), brief(row.P99),
 			brief(row.Last), row.Responses, row.Wasted, size(int64(row.Bytes)), cpu(row.measure), size(row.RSSPerProxy), size(row.PeakRSS))
 	}
-	if err := errors.Join(w.Flush(), r.costTable(out), r.comparisonTable(out)); err != nil || r.Churn == nil {
+	if err := errors.Join(w.Flush(), r.costTable(out), r.comparisonTable(out)); err != nil {
 		return err
+	}
+	for _, note := range r.Notes {
+		fmt.Fprintln(out, note)
+	}
+	if r.Churn == nil {
+		return nil
 	}
 	_, err := fmt.Fprintf(out, "churn: %.1f of %d instances per second, %d refused, %s of memory per server\n",
 		r.Churn.Achieved, r.Churn.Requested, r.Churn.Refused, size(r.Churn.RSSPerServer))

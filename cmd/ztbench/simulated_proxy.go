@@ -46,8 +46,9 @@ type proxy struct {
 
 	socketBytes atomic.Int64 // reset by each "mark" request
 
-	mu       sync.Mutex // guards received
-	received counters   // reset by each "mark" request
+	mu       sync.Mutex // guards the fields below, which each "mark" request replaces
+	received counters
+	block    *awaitedBlock // may be nil
 }
 
 // A holding is the state of one resource in a proxy.
@@ -64,12 +65,16 @@ type counters struct {
 	Bytes       int       `json:"bytes"`     // of these responses, as the server sent them
 	SocketBytes int       `json:"socketBytes"`
 	Last        time.Time `json:"last"`
+	// With an awaitedBlock, Enforced is the time of the first ACK for a resource that enforces the Block. Updated is the time of
+	// the latest resource that has nothing to do with Blocks.
+	Enforced time.Time `json:"enforced,omitzero"`
+	Updated  time.Time `json:"updated,omitzero"`
 }
 
-func (p *proxy) resetCounters() {
+func (p *proxy) resetCounters(block *awaitedBlock) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.received = counters{}
+	p.received, p.block = counters{}, block
 	p.socketBytes.Store(0)
 }
 
@@ -197,6 +202,7 @@ func (p *proxy) handle(m *discoveryv3.DeltaDiscoveryResponse, size int) error {
 	if err := p.acknowledge(t, m.Nonce); err != nil {
 		return err
 	}
+	p.noteBlock(t, m.Resources)
 	p.noteComplete()
 	return nil
 }

@@ -35,6 +35,8 @@ type request struct {
 	IDs []string `json:"ids,omitempty"`
 	// Busy makes an "await" request ignore the responses to instances that IDs does not list.
 	Busy bool `json:"busy,omitempty"`
+	// The Block that the proxies look for from now on. Used by "mark" requests.
+	Block *awaitedBlock `json:"block,omitempty"`
 	// For push: the size of the message.
 	Bytes int `json:"bytes,omitempty"`
 	// The documents that a baseline server adds to its spec. Used by "change" requests.
