@@ -89,7 +89,9 @@ func newProxyGroup() *proxyGroup {
 }
 
 func (f *proxyGroup) newProxy(i instance) *proxy {
-	return &proxy{instance: i, catalog: f.catalog, resources: map[nameID]holding{}}
+	p := &proxy{instance: i, catalog: f.catalog, resources: map[nameID]holding{}}
+	p.decoder.Known = f.catalog.known
+	return p
 }
 
 func (f *proxyGroup) handle(ctx context.Context, o request) (response, error) {

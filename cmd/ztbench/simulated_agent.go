@@ -39,16 +39,18 @@ const (
 type relayStream struct {
 	requests *io.PipeWriter
 	response func() (*http.Response, error) // waits for the headers
+	decoder  *xdswire.Decoder
+	decoded  []*discoveryv3.DeltaDiscoveryResponse // the rest of the server's last response
 }
 
-func openRelayStream(ctx context.Context, server string, dial dialer, headers map[string]string) (adsStream, error) {
+func openRelayStream(ctx context.Context, server string, dial dialer, headers map[string]string, decoder *xdswire.Decoder) (adsStream, error) {
 	body, requests := io.Pipe()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+server+discoveryv3.AggregatedDiscoveryService_DeltaAggregatedResources_FullMethodName, body)
 	if err != nil {
 		return nil, err
 	}
 	req.Header = http.Header{"Content-Type": {"application/grpc"}, "Te": {"trailers"}}
-	req.Header.Set(xdswire.Header, xdswire.Version)
+	req.Header[http.CanonicalHeaderKey(xdswire.Header)] = xdswire.Offer()
 	for name, value := range headers {
 		req.Header.Set(name, value)
 	}
@@ -58,12 +60,16 @@ func openRelayStream(ctx context.Context, server string, dial dialer, headers ma
 		HTTP2:       &http.HTTP2Config{SendPingTimeout: relayPingAfter, PingTimeout: defaultTimeout}, // the simulator can be slow to read
 	}
 	transport.Protocols.SetUnencryptedHTTP2(true)
-	s := &relayStream{requests, sync.OnceValues(func() (*http.Response, error) { return transport.RoundTrip(req) })} //nolint:bodyclose // ctx closes the connection
-	go s.response()                                                                                                  //nolint:errcheck,bodyclose // receive gets the result
+	s := &relayStream{requests: requests, decoder: decoder}
+	s.response = sync.OnceValues(func() (*http.Response, error) { return transport.RoundTrip(req) }) //nolint:bodyclose // ctx closes the connection
+	go s.response()                                                                                  //nolint:errcheck,bodyclose // receive gets the result
 	return s, nil
 }
 
 func (s *relayStream) send(r *discoveryv3.DeltaDiscoveryRequest) error {
+	if send, _ := s.decoder.Request(r); !send {
+		return nil
+	}
 	message, err := proto.MarshalOptions{}.MarshalAppend(make([]byte, prefixSize, 128), r)
 	if err != nil {
 		return err
@@ -73,7 +79,22 @@ func (s *relayStream) send(r *discoveryv3.DeltaDiscoveryRequest) error {
 	return nil
 }
 
-func (s *relayStream) receive() (*discoveryv3.DeltaDiscoveryResponse, int, error) {
+func (s *relayStream) receive() (m *discoveryv3.DeltaDiscoveryResponse, size int, err error) {
+	if len(s.decoded) == 0 {
+		if m, size, err = s.read(); err != nil {
+			return nil, 0, err
+		}
+		if s.decoded, _, err = s.decoder.Decode(m); err != nil {
+			return nil, 0, fmt.Errorf("restore a response: %w", err)
+		}
+	}
+	m, s.decoded[0] = s.decoded[0], nil
+	s.decoded = s.decoded[1:]
+	return m, size, nil
+}
+
+// read returns the next response as the server sent it, and its size.
+func (s *relayStream) read() (*discoveryv3.DeltaDiscoveryResponse, int, error) {
 	resp, err := s.response() //nolint:bodyclose // see openRelayStream
 	if err != nil {
 		return nil, 0, status.Error(codes.Unavailable, err.Error())
@@ -87,13 +108,7 @@ func (s *relayStream) receive() (*discoveryv3.DeltaDiscoveryResponse, int, error
 		return nil, 0, statusOf(resp, err)
 	}
 	m := &discoveryv3.DeltaDiscoveryResponse{}
-	if err := proto.Unmarshal(message, m); err != nil {
-		return nil, 0, err
-	}
-	if _, err := xdswire.Restore(m); err != nil {
-		return nil, 0, fmt.Errorf("restore a response: %w", err)
-	}
-	return m, len(message), nil
+	return m, len(message), proto.Unmarshal(message, m)
 }
 
 // statusOf returns the gRPC status of a response whose body has ended with err.

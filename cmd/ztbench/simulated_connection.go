@@ -23,7 +23,8 @@ import (
 // An adsStream is a delta ADS stream that has its own connection.
 type adsStream interface {
 	send(*discoveryv3.DeltaDiscoveryRequest) error
-	// receive returns the next response as Envoy would get it, and the size in which the server sent it.
+	// receive returns the next response as Envoy would get it, and the size in which the server sent it. If the agent
+	// splits a response, only the first part has a size.
 	receive() (m *discoveryv3.DeltaDiscoveryResponse, size int, err error)
 	close()
 }
@@ -51,7 +52,7 @@ func (p *proxy) openStream(ctx context.Context, begin chan struct{}, server stri
 	if p.Kind == bare {
 		return openEnvoyStream(ctx, server, dial, headers)
 	}
-	return openRelayStream(ctx, server, dial, headers)
+	return openRelayStream(ctx, server, dial, headers, &p.decoder)
 }
 
 // The connect method opens a TCP connection and completes the TLS handshake under a single timeout, as

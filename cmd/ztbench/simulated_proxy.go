@@ -12,6 +12,7 @@ import (
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 
+	"github.com/ztmesh/ztmesh/internal/wire/xdswire"
 	"github.com/ztmesh/ztmesh/xds"
 )
 
@@ -28,6 +29,7 @@ type proxy struct {
 	floor    bool // whether the server is the floor baseline, which sends a single resource
 	confirms bool // whether the agent has a Confirm stream
 	catalog  *catalog
+	decoder  xdswire.Decoder // kept across streams
 
 	// The state mutex guards the fields below. It is held while a response is handled.
 	state      sync.Mutex
@@ -172,7 +174,7 @@ func (p *proxy) versions(t resourceType) map[string]string {
 func (p *proxy) handle(m *discoveryv3.DeltaDiscoveryResponse, size int) error {
 	if len(m.Resources)+len(m.RemovedResources) > 0 {
 		p.mu.Lock()
-		p.received.Responses++
+		p.received.Responses += min(size, 1)
 		p.received.Bytes += size
 		p.received.Last = time.Now()
 		p.mu.Unlock()

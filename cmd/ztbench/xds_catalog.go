@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
+	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -65,6 +66,7 @@ type resourceVersion struct {
 	name       nameID
 	text       string
 	references []nameID
+	body       *anypb.Any // nil unless isRead is true; the decoders of all proxies share it
 }
 
 func newCatalog() *catalog {
@@ -95,17 +97,39 @@ func (c *catalog) version(index uint32) *resourceVersion {
 	return c.versions[index]
 }
 
+// isRead reports whether the proxies look into a resource. Only listeners and clusters refer to other resources.
+func isRead(t resourceType, name string) bool { return t.isWildcard() || carriesBlocks(t, name) }
+
+func (c *catalog) find(key versionKey) *resourceVersion {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.versionIDs[key]
+}
+
+// known implements xdswire.Decoder.Known. Real agents restore each resource on a machine of their own. Here, that work would
+// take the server's cores, so a version is restored only once, and only if the proxies read it.
+func (c *catalog) known(typeURL, name, version string) (*anypb.Any, bool) {
+	t, err := typeOf(typeURL)
+	if err != nil || !isRead(t, name) {
+		return nil, true
+	}
+	if v := c.find(versionKey{t, name, version}); v != nil {
+		return v.body, true
+	}
+	return nil, false
+}
+
 // add returns the version of a resource, and parses the resource if the version is new.
 func (c *catalog) add(t resourceType, r *discoveryv3.Resource) (*resourceVersion, error) {
 	key := versionKey{t, r.Name, r.Version}
-	c.mu.RLock()
-	v := c.versionIDs[key]
-	c.mu.RUnlock()
-	if v != nil {
+	if v := c.find(key); v != nil {
 		return v, nil
 	}
-	v = &resourceVersion{name: c.nameID(t, r.Name), text: r.Version}
-	err := findReferences(t, r.Resource, func(to resourceType, name string) { v.references = append(v.references, c.nameID(to, name)) })
+	v := &resourceVersion{name: c.nameID(t, r.Name), text: r.Version}
+	if isRead(t, r.Name) {
+		v.body = r.Resource
+	}
+	err := findReferences(v.body, func(to resourceType, name string) { v.references = append(v.references, c.nameID(to, name)) })
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", r.Name, err)
 	}

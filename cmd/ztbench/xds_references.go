@@ -33,10 +33,7 @@ var adsField = []byte{3<<3 | byte(protowire.BytesType), 0}
 
 // findReferences calls found for each resource that Envoy subscribes to after it has received the given one. It reads
 // the encoded resource, because decoding would take much CPU time from the server.
-func findReferences(t resourceType, body *anypb.Any, found func(to resourceType, name string)) error {
-	if t != clusterType && t != listenerType && t != extensionType {
-		return nil
-	}
+func findReferences(body *anypb.Any, found func(to resourceType, name string)) error {
 	return searchAny(body.GetTypeUrl(), body.GetValue(), found)
 }
 
