@@ -63,10 +63,11 @@ type realProxies struct {
 	end      context.CancelFunc
 
 	blocked, spared *openStream
+	cuts            chan time.Time // receives the time at which the application sees a request fail
 }
 
 func newRealProxies(m *mesh, envoy string) (_ *realProxies, err error) {
-	r := &realProxies{mesh: m}
+	r := &realProxies{mesh: m, cuts: make(chan time.Time, 1)}
 	if r.envoy, err = exec.LookPath(envoy); err == nil {
 		r.envoy, err = filepath.Abs(r.envoy)
 	}
@@ -76,16 +77,22 @@ func newRealProxies(m *mesh, envoy string) (_ *realProxies, err error) {
 	if r.gateway, err = newGateway(); err != nil {
 		return nil, err
 	}
-	r.app = httptest.NewServer(http.HandlerFunc(serveApplication))
+	r.app = httptest.NewServer(http.HandlerFunc(r.serveApplication))
 	r.lifetime, r.end = context.WithCancel(context.Background())
 	r.agents, r.lifetime = errgroup.WithContext(r.lifetime)
 	return r, nil
 }
 
 // serveApplication responds at once, and ends the response when the request ends.
-func serveApplication(w http.ResponseWriter, req *http.Request) {
-	if c := http.NewResponseController(w); c.EnableFullDuplex() == nil && c.Flush() == nil {
-		_, _ = io.Copy(io.Discard, req.Body) // a cut is an error
+func (r *realProxies) serveApplication(w http.ResponseWriter, req *http.Request) {
+	if c := http.NewResponseController(w); c.EnableFullDuplex() != nil || c.Flush() != nil {
+		return
+	}
+	if _, err := io.Copy(io.Discard, req.Body); err != nil {
+		select {
+		case r.cuts <- time.Now():
+		default:
+		}
 	}
 }
 
@@ -169,18 +176,24 @@ func (r *realProxies) open(ctx context.Context) error {
 	})
 }
 
-// awaitCut returns the time at which the blocked caller's stream ends.
-func (r *realProxies) awaitCut(ctx context.Context, blocked time.Time) (time.Time, error) {
+// awaitCut waits until the blocked caller's stream has ended, and returns the time at which the application lost it. The
+// caller notices a second later, because its Envoy delays closing a connection on which the client is still sending.
+func (r *realProxies) awaitCut(ctx context.Context, blocked time.Time) (at time.Time, err error) {
+	select {
+	case at = <-r.cuts:
+	case <-ctx.Done():
+		return at, fmt.Errorf("the application still has the blocked caller's stream: %w", ctx.Err())
+	}
+	if at.Before(blocked) {
+		return at, errors.New("a stream ended before the Block")
+	}
 	select {
 	case <-r.blocked.ended:
+		r.blocked = nil
+		return at, nil
 	case <-ctx.Done():
-		return time.Time{}, fmt.Errorf("the blocked caller's stream is still open: %w", ctx.Err())
+		return at, fmt.Errorf("the blocked caller's stream is still open: %w", ctx.Err())
 	}
-	s := r.blocked
-	if r.blocked = nil; s.at.Before(blocked) {
-		return s.at, fmt.Errorf("the caller's stream ended before the Block: %w", s.err)
-	}
-	return s.at, nil
 }
 
 // check verifies that a Block denies its caller, and has not affected the bystander.
@@ -218,8 +231,7 @@ func (i realInstance) call(ctx context.Context, body io.Reader) (*http.Response,
 
 // An openStream is a call to the callee that never ends by itself.
 type openStream struct {
-	ended chan struct{} // closed after the fields below are set
-	at    time.Time
+	ended chan struct{} // closed after err is set
 	err   error
 }
 
@@ -235,7 +247,6 @@ func (i realInstance) openStream(ctx context.Context) (*openStream, error) {
 		if _, s.err = io.Copy(io.Discard, resp.Body); s.err == nil {
 			s.err = io.EOF
 		}
-		s.at = time.Now()
 	}()
 	return s, nil
 }
