@@ -125,8 +125,7 @@ func (s *relayStream) close() { s.requests.Close() }
 // keepConfirming holds the agent's second connection, on which the server asks for Envoy's active configuration,
 // until ctx is done.
 func (p *proxy) keepConfirming(ctx context.Context, server string, creds *tls.Config) {
-	agent := &nodeclient.Client{From: p.Address, TLS: creds.Clone()}
-	agent.TLS.ServerName = ""
+	agent := &nodeclient.Client{From: p.Address, TLS: creds}
 	backoff := wait.Backoff{First: 250 * time.Millisecond, Max: 5 * time.Second, Jitter: 0.5}
 	for {
 		_ = agent.Connect(ctx, server, p.confirm) // a lasting failure leaves the proxy or a receipt incomplete
