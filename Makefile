@@ -281,10 +281,12 @@ bench-fleet bench-fleet-large: envoy ztbench
 OPEN_SMALL ?= 500
 OPEN_LARGE ?= 2000
 OPEN_FLAGS ?=
+# OPEN_ONLY lists the experiments with OPEN_LARGE workloads.
+OPEN_ONLY ?= workload block lateblock
 .PHONY: bench-open
 bench-open: envoy ztbench ## Benchmark changes, Blocks, and logouts in an open mesh against the commit BEFORE; writes .bin/open.md
 	@BEFORE='$(BEFORE)' tools/bench-fleet.sh .bin/open.md open $(OPEN_SMALL)x1:--only=instance,--rounds=3,--before,$(OPEN_FLAGS) \
-	  $(OPEN_LARGE)x1:--only=workload,--only=block,--only=lateblock,--envoy=.tools/envoy/bin/envoy,--before,$(OPEN_FLAGS)
+	  $(OPEN_LARGE)x1:$(shell printf -- '--only=%s,' $(OPEN_ONLY))--envoy=.tools/envoy/bin/envoy,--before,$(OPEN_FLAGS)
 
 .PHONY: ztbench
 ztbench:
