@@ -100,6 +100,7 @@ func (a *Agent) features() xds.Features {
 		LeasesResponses: true, HoldsCertificates: true, ReplacesTokens: true,
 		ChecksListening: true,
 		RecordsPeople:   true,
+		OptimizesEdge:   true,
 		ReachesTargets:  true,
 		ReportsSenders:  true,
 		PortRanges:      true,

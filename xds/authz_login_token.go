@@ -43,7 +43,7 @@ func (b *builder) loginProviders(in *Inbound) []*Provider {
 // a token. The filter then ignores the Authorization header. This also applies to a shadow-only provider, because the
 // application receives the user of a login token in any case.
 func (b *builder) verifyLogins(filter *jwtauthnv3.JwtAuthentication, in *Inbound) {
-	// Envoy keeps a cached token when its key leaves a fetched key set. Inline keys change only with the whole filter.
+	// Inline keys change only with the whole filter, which drops the cache. For fetched keys, see cacheBearerTokens.
 	for _, p := range filter.Providers {
 		if p.GetLocalJwks() != nil && p.Issuer != noProvider {
 			p.JwtCacheConfig = &jwtauthnv3.JwtCacheConfig{JwtCacheSize: loginCacheSize}
@@ -181,6 +181,11 @@ func (b *builder) isForHost(host string) *predicate {
 			b.matches(b.headerInput(":authority"), ignoringCase(beginsWith(domain+":"))))
 	}
 	return anyOf(spellings...)
+}
+
+// hasLoginHeader matches a request that has the header for a login token, even if the header is empty.
+func (b *builder) hasLoginHeader() *predicate {
+	return b.matches(b.headerInput(logintoken.Header), fullMatch(`\C*`))
 }
 
 // headerPresent matches a request that has the header, or one that lacks it.

@@ -8,7 +8,6 @@ import (
 	jwtauthnv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/jwt_authn/v3"
 
 	"github.com/ztmesh/ztmesh/internal/wire/leasecall"
-	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
 // On the paths that a port opens to a gateway's anonymous clients, the application may check bearer tokens of its own. A
@@ -53,8 +52,12 @@ func (b *builder) keepsTokens() bool {
 // application's own.
 func (b *builder) verifyUnlessOwnToken(in *Inbound, jwt *jwtauthnv3.JwtAuthentication) []*corev3.TypedExtensionConfig {
 	callers := b.ownTokenCallers(in)
+	var recent []*corev3.TypedExtensionConfig
+	if len(in.Entrances) > 0 {
+		recent = b.cacheBearerTokens(jwt, loginCacheSize, b.hasLoginHeader())
+	}
 	if callers == nil {
-		return []*corev3.TypedExtensionConfig{b.filterConfig("jwt", jwt)}
+		return append(recent, b.filterConfig("jwt", jwt))
 	}
 	providers := map[string]*jwtauthnv3.JwtProvider{}
 	var accepted []*predicate
@@ -71,15 +74,15 @@ func (b *builder) verifyUnlessOwnToken(in *Inbound, jwt *jwtauthnv3.JwtAuthentic
 	trial.Rules = []*jwtauthnv3.RequirementRule{requirementRule(addOptionalProviders(trial, providers, loginCacheSize), isBearerToken())}
 	tried := allOf(
 		b.matches(b.headerInput("authorization"), ignoringCase(containing("bearer"))),
-		not(b.matches(b.headerInput(logintoken.Header), fullMatch(`\C*`))),
+		not(b.hasLoginHeader()),
 		b.matches(b.headerInput(protocolHeader), beginsWith("HTTP/")), // Envoy cannot evaluate the caller of a plaintext request
 		anyOf(callers...),
 	)
-	return []*corev3.TypedExtensionConfig{
+	return append(recent,
 		b.filterConfig("trial", b.skipIf(not(tried), "trial", trial)),
 		b.filterConfig("own", b.skipIf(anyOf(not(tried), anyOf(accepted...)), "own", setFilterState(ownTokenStateKey, "true"))),
 		b.filterConfig("jwt", b.skipIf(b.hasOwnToken(), "jwt", jwt)),
-	}
+	)
 }
 
 // hasOwnToken matches a request whose bearer token has failed the trial.

@@ -174,6 +174,7 @@ func (f *Features) byKey() map[string]*bool {
 		"socket_load_balancing": &f.SocketLoadBalancing, "on_demand": &f.OnDemand, "isolates_streams": &f.IsolatesStreams,
 		"leases_responses": &f.LeasesResponses, "holds_certificates": &f.HoldsCertificates, "replaces_tokens": &f.ReplacesTokens,
 		"checks_listening": &f.ChecksListening,
+		"optimizes_edge":   &f.OptimizesEdge,
 		"records_people":   &f.RecordsPeople,
 		"reaches_targets":  &f.ReachesTargets,
 		"reports_senders":  &f.ReportsSenders,

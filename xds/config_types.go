@@ -511,6 +511,9 @@ type Features struct {
 	// TerminatesTLS is true if the agent can be the instance's CA (see InstanceCA), and has a directory for the trust
 	// bundles. It requires InternalListeners and SortsEgress.
 	TerminatesTLS bool `yaml:"terminatesTLS,omitempty"`
+	// OptimizesEdge is true if the proxy gets the cheaper configuration for the requests that pass an edge gateway. Other
+	// proxies keep the listeners of earlier releases. It requires RecordsPeople and ServesEdge.
+	OptimizesEdge bool `yaml:"optimizesEdge,omitempty"`
 }
 
 // SecretSource specifies where a proxy gets its certificate and key.

@@ -84,8 +84,10 @@ func (b *builder) identifyUser() (filters []*corev3.TypedExtensionConfig) {
 		}
 		bearers[b.c.Providers[i].Name] = p
 	}
+	jwt := edgeJWTFilter(isBearerToken(), bearers)
+	filters = append(filters, b.cacheBearerTokens(jwt, tokenCacheSize, b.hasOwnUser())...)
 	return slices.Concat(filters, []*corev3.TypedExtensionConfig{
-		b.filterConfig("jwt", b.skipIf(b.hasOwnUser(), "jwt", edgeJWTFilter(isBearerToken(), bearers))),
+		b.filterConfig("jwt", b.skipIf(b.hasOwnUser(), "jwt", jwt)),
 		b.filterConfig("replaced", b.skipIf(anyOf(keepsToken...), "replaced", removeHeaders(logintoken.Header))),
 	}, b.subjectFilters())
 }
@@ -99,7 +101,7 @@ func (b *builder) lacksLoginToken() *predicate {
 
 // edgeJWTFilter returns a filter that tries the providers for the requests that have a header. The claims of a valid token
 // replace those of an earlier one.
-func edgeJWTFilter(header *routev3.HeaderMatcher, providers map[string]*jwtauthnv3.JwtProvider) proto.Message {
+func edgeJWTFilter(header *routev3.HeaderMatcher, providers map[string]*jwtauthnv3.JwtProvider) *jwtauthnv3.JwtAuthentication {
 	for _, p := range providers {
 		p.PayloadInMetadata, p.FailedStatusInMetadata = IngressUserKey, ""
 	}

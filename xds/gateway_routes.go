@@ -38,7 +38,7 @@ func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 			setHeader("x-forwarded-for", clientAddress), setHeader(logintoken.RealIPHeader, clientAddress), setHeader("x-forwarded-host", "%REQ(:AUTHORITY)%"),
 			b.gatewayMarker(),
 		},
-		RequestHeadersToRemove:  []string{certificateHeader, externalAddress},
+		RequestHeadersToRemove:  b.hideRecentHeader(certificateHeader, externalAddress),
 		ResponseHeadersToRemove: append(proxyResponseHeaders(), HintHeader),
 	})
 	if !b.leasesResponses() { // otherwise, leasesFilter reads the header and then removes it

@@ -23,7 +23,7 @@ import (
 func (b *builder) inboundRoutes(in *Inbound) *routev3.RouteConfiguration {
 	removed := append(overrideHeaders(), externalAddress, protocolHeader, logintoken.Header, gatewayAccessHeader)
 	if len(in.Entrances) > 0 {
-		removed = append(removed, logintoken.CrossSiteHeader)
+		removed = append(removed, b.hideRecentHeader(logintoken.CrossSiteHeader)...)
 	}
 	return ignorePort(&routev3.RouteConfiguration{
 		Name:                    InboundListener(in.Name),

@@ -231,7 +231,7 @@ var hostKinds = []xds.Features{
 	{CutsSilent: true, InternalListeners: true, Intercepts: true, Transparent: true, CallerAddress: true, CountsTraffic: true},
 	{InternalListeners: true, Pod: true, Transparent: true, CallerAddress: true, CountsTraffic: true},
 	{CutsSilent: true, InternalListeners: true, Intercepts: true, Transparent: true, CallerAddress: true, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true, ServesEdge: true},
-	{InternalListeners: true, Pod: true, Transparent: true, CallerAddress: true, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true, HoldsCertificates: true, ReplacesTokens: true, ReportsSenders: true, ServesEdge: true, LeasesResponses: true, RecordsPeople: true, ReachesTargets: true, CrossesNetworks: true, TerminatesTLS: true},
+	{InternalListeners: true, Pod: true, Transparent: true, CallerAddress: true, CountsTraffic: true, SortsEgress: true, HoldsCredentials: true, HoldsCertificates: true, ReplacesTokens: true, ReportsSenders: true, ServesEdge: true, LeasesResponses: true, RecordsPeople: true, OptimizesEdge: true, ReachesTargets: true, CrossesNetworks: true, TerminatesTLS: true},
 }
 
 // unchangedResources returns the resources of a workload that are the same before and after the revision, on

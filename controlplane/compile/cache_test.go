@@ -27,6 +27,7 @@ func TestCacheAcrossEdits(t *testing.T) {
 		in := xds.Instance{Secrets: xds.FromAgent, Features: xds.Features{
 			InternalListeners: true, CountsTraffic: true, ServesEdge: true, LeasesResponses: true, RecordsPeople: rapid.Bool().Draw(t, "records people"),
 		}}
+		in.OptimizesEdge = in.RecordsPeople && rapid.Bool().Draw(t, "optimizes edge")
 		docs, running := specgen.Valid(t), map[spec.Ref]*xds.Prepared{}
 		for range 3 {
 			ix := policy.New(specgen.TrustDomain, docs)

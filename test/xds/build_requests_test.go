@@ -131,6 +131,7 @@ func anyInstance(t *rapid.T, kind string) xds.Instance {
 	oldestFirst := []*bool{
 		&f.CutsSilent, &f.Transparent, &f.CountsTraffic, &f.SortsEgress, &f.HoldsCredentials, &f.ServesEdge, &f.OnDemand, &f.IsolatesStreams,
 		&f.LeasesResponses, &f.ChecksListening, &f.DualStack, &f.TerminatesTLS, &f.ReplacesTokens, &f.ReportsSenders, &f.RecordsPeople, &f.ReachesTargets,
+		&f.OptimizesEdge,
 	}
 	if kind == "agentless" {
 		in.Secrets, oldestFirst = xds.FromADS, []*bool{&f.InternalListeners, &f.Transparent, &f.CountsTraffic, &f.IsolatesStreams}

@@ -87,6 +87,8 @@ type control struct {
 	unbound     bool   // proxies do not bind their source address
 	transparent bool   // proxies have Features.Transparent and Features.CountsTraffic, like those of a current agent
 	people      bool   // proxies have an agent and Features.RecordsPeople
+	optimizes   bool   // proxies have Features.OptimizesEdge
+	jwtStats    bool   // proxies keep the statistics of their JWT filters instead of those of their gates
 	pod         bool   // proxies have Features.Pod
 	portal      string // if set, proxies have Features.ServesEdge and this portal socket
 	stop        func() // stops the server
@@ -106,6 +108,8 @@ type control struct {
 	plaintext []*accesslogv3.TCPAccessLogEntry
 	refused   []xds.Refused
 	egress    []*accesslogv3.TCPAccessLogEntry // the entries about calls that leave the mesh
+
+	sockets []*grpc.Server // the servers that stand in for agents
 
 	received []byte // all log messages, as the proxies sent them
 }
@@ -273,6 +277,17 @@ func (c *control) serveSocket(t *testing.T, socket string) {
 		_ = srv.Serve(l)
 	}()
 	t.Cleanup(func() { srv.Stop(); <-done })
+	c.update(func() { c.sockets = append(c.sockets, srv) })
+}
+
+// stopSockets stops the servers of serveSocket, as if the agents had been killed.
+func (c *control) stopSockets() {
+	c.mu.Lock()
+	sockets := c.sockets
+	c.mu.Unlock()
+	for _, srv := range sockets {
+		srv.Stop()
+	}
 }
 
 // set adds or replaces resources of a node.

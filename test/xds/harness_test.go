@@ -76,6 +76,7 @@ func startProxy(t *testing.T, p *pki, c *control, conf *xds.Config, secrets xds.
 	if in.ServesEdge = c.portal != ""; c.people {
 		secrets, in.Secrets, in.RecordsPeople = xds.FromAgent, xds.FromAgent, true
 	}
+	in.OptimizesEdge = c.optimizes
 	dir, err := os.MkdirTemp("", "zt") // keep the path short, because Unix socket paths are limited to 108 bytes
 	check(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
@@ -115,6 +116,9 @@ func startProxy(t *testing.T, p *pki, c *control, conf *xds.Config, secrets xds.
 	check(t, os.WriteFile(boot.PublicRoots, append(identity.EncodePEM(p.roots), c.publicRoots...), 0o600))
 	bootstrap, err := xds.Bootstrap(boot)
 	check(t, err)
+	if c.jwtStats {
+		bootstrap = []byte(strings.Replace(string(bootstrap), `"zt_gate_"`, `"jwt_authn."`, 1))
+	}
 	r.Process, err = envoy.Start(envoy.Config{Bootstrap: bootstrap, Dir: dir, Admin: boot.AdminSocket, Args: args})
 	check(t, err)
 	t.Cleanup(func() {
