@@ -68,7 +68,7 @@ func (s *secretServer) publish(in *datadir.Instance) error {
 // serve serves certificates on l until ctx is canceled. On the same socket, it receives Envoy's access log,
 // holds leases and serves the resources of a hostnet.DialServer and of the supervisor, which may be nil.
 func (s *secretServer) serve(ctx context.Context, l net.Listener, monitor *connections.Monitor, dials *hostnet.DialServer, supervisor *envoyproc.Supervisor) error {
-	server := grpc.NewServer(grpc.Creds(peerCredentials()), grpc.ConnectionTimeout(10*time.Second),
+	server := grpc.NewServer(grpc.Creds(peerCredentials()), grpc.ConnectionTimeout(10*time.Second), monitor.WatchConnections(),
 		grpc.MaxRecvMsgSize(64<<20), // while the agent stalls, Envoy collects the entries of an access log in one message
 		grpc.ChainStreamInterceptor(s.instanceCA.Intercept, s.credentials.Intercept))
 	s.fleet.RegisterSecrets(server)

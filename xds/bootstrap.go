@@ -74,7 +74,11 @@ func (b *builder) bootstrap(c *BootstrapConfig) *bootstrapv3.Bootstrap {
 		}
 		static = append(static, b.socketCluster(XDSCluster, c.RelaySocket), agent)
 		if c.Instance.ServesEdge {
-			static = append(static, b.leaseCluster(c.AgentSocket))
+			leases := b.leaseCluster(c.AgentSocket)
+			if c.Instance.OptimizesEdge { // the agent takes a closed connection for a loss of the records of people
+				b.changeHTTPOptions(leases, closeIdleAfter(0))
+			}
+			static = append(static, leases)
 		}
 		if c.Instance.LeasesResponses {
 			static, listeners = append(static, b.delayedLeaseCluster(c.AgentSocket)), append(listeners, b.silentListener())

@@ -54,7 +54,13 @@ func (b *builder) logPeople(hcm *hcmv3.HttpConnectionManager) {
 			l.Filter = allFilters(ended, l.Filter)
 		}
 	}
-	hcm.AccessLog = append(hcm.AccessLog, b.grpcLog(hasVerifiedUser(), &grpclogv3.CommonGrpcAccessLogConfig{
+	filter := hasVerifiedUser()
+	if b.host.OptimizesEdge && b.holdsLeases() {
+		var short *accesslogv3.AccessLog
+		short, filter = b.splitPeopleLog()
+		hcm.AccessLog = append(hcm.AccessLog, short)
+	}
+	hcm.AccessLog = append(hcm.AccessLog, b.grpcLog(filter, &grpclogv3.CommonGrpcAccessLogConfig{
 		LogName:             peopleLog,
 		GrpcService:         grpcService(AgentCluster),
 		BufferFlushInterval: durationpb.New(connectionFlush),
@@ -142,12 +148,17 @@ func ReadPersonRequest(common *accesslogdatav3.AccessLogCommon) (PersonRequest, 
 	if r.Login = strings.HasPrefix(r.Issuer, logintoken.Issuer("")); r.Login {
 		r.Email, r.Username = claims[logintoken.EmailClaim].GetStringValue(), claims[logintoken.UsernameClaim].GetStringValue()
 	}
-	if r.Login && tag(crossSiteTag) == "true" && r.DecisionID == "" {
-		return PersonRequest{}, true
+	return r.withVerdict(tag(crossSiteTag), tag(statusTag), metadata[denialMetadata].GetFields()["reason"].GetStringValue()), true
+}
+
+// withVerdict completes a request from the logged values of its cross-site header, its statuses and its ReasonHeader.
+func (r PersonRequest) withVerdict(crossSite, statuses, reason string) PersonRequest {
+	if r.Login && crossSite == "true" && r.DecisionID == "" {
+		return PersonRequest{}
 	}
 	// A callee states its reason only with the status 403 (see explainDenial and identifyDenial).
-	status, grpcStatus, _ := strings.Cut(tag(statusTag), " ")
-	switch reason := metadata[denialMetadata].GetFields()["reason"].GetStringValue(); {
+	status, grpcStatus, _ := strings.Cut(statuses, " ")
+	switch {
 	case r.DecisionID == "" || !r.Answered:
 	case reason != "":
 		r.Details = reason
@@ -156,5 +167,5 @@ func ReadPersonRequest(common *accesslogdatav3.AccessLogCommon) (PersonRequest, 
 	default:
 		r.Details = "ext_authz_denied"
 	}
-	return r, true
+	return r
 }

@@ -286,9 +286,14 @@ func parsePort(text string) uint16 {
 	return uint16(port)
 }
 
-// loggedTag returns a custom tag of an entry. Envoy logs "-" for a missing value.
+// loggedTag returns a custom tag of an entry.
 func loggedTag(common *accesslogdatav3.AccessLogCommon, name string) string {
-	if value := common.GetCustomTags()[name]; value != "-" {
+	return loggedValue(common.GetCustomTags()[name])
+}
+
+// loggedValue returns "" instead of the "-" that Envoy logs for a missing value.
+func loggedValue(value string) string {
+	if value != "-" {
 		return value
 	}
 	return ""

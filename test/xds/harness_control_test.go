@@ -109,7 +109,8 @@ type control struct {
 	refused   []xds.Refused
 	egress    []*accesslogv3.TCPAccessLogEntry // the entries about calls that leave the mesh
 
-	sockets []*grpc.Server // the servers that stand in for agents
+	short   []xds.PersonRequest // the short requests of people
+	sockets []*grpc.Server      // the servers that stand in for agents
 
 	received []byte // all log messages, as the proxies sent them
 }

@@ -102,10 +102,13 @@ func (r *Recorder) NoteListeners(listeners []*discoveryv3.Resource) {
 func (r *Recorder) Record(e *accesslogdatav3.TCPAccessLogEntry) bool {
 	common := e.GetCommonProperties()
 	request, ok := xds.ReadPersonRequest(common)
-	if ok && request.Service != "" && request.Subject != "" {
-		r.add(request, common)
-	}
+	r.add(request, common)
 	return ok
+}
+
+// RecordShort counts a result of xds.ReadShortRequest.
+func (r *Recorder) RecordShort(request xds.PersonRequest, began time.Time) {
+	r.add(request, &accesslogdatav3.AccessLogCommon{StartTime: timestamppb.New(began)})
 }
 
 // Lost notes that Envoy's entries since a time may not have arrived, nor those of the requests that were running.
@@ -120,13 +123,16 @@ func (r *Recorder) Lost(since time.Time) {
 }
 
 func (r *Recorder) add(request xds.PersonRequest, common *accesslogdatav3.AccessLogCommon) {
+	if request.Service == "" || request.Subject == "" {
+		return
+	}
 	r.start()
 	now, record := r.cfg.Now(), newRecord(request, common.GetStartTime())
 	who := person{record.Provider, record.Subject}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	used := r.allowanceOf(who, request.Login, now)
-	if !r.describeStream(record, request, common, used, now) {
+	if mayBeReportedOpen(request, common) && !r.describeStream(record, request, common, used, now) {
 		return
 	}
 	if len(used.addresses) < maxAddresses || used.addresses[request.Client] {
@@ -188,7 +194,7 @@ func (r *Recorder) describeStream(record *ztv1.DecisionRecord, request xds.Perso
 	switch {
 	case known && !request.Ended && now.Sub(reported) < heartbeat:
 		return false
-	case known, began.Before(r.started) && mayBeReportedOpen(request, common): // to the previous agent
+	case known, began.Before(r.started): // Envoy may have reported the stream to the previous agent
 	case request.Ended && !record.Tcp:
 		return true
 	case used.streams >= maxStreams:
@@ -212,7 +218,7 @@ func (r *Recorder) describeStream(record *ztv1.DecisionRecord, request xds.Perso
 
 // mayBeReportedOpen reports whether Envoy may log a request before it ends.
 func mayBeReportedOpen(request xds.PersonRequest, common *accesslogdatav3.AccessLogCommon) bool {
-	return !request.Ended || request.Tunnel || request.Upgrade != "" || common.GetDuration().AsDuration() > xds.PeopleLogInterval-time.Second
+	return !request.Ended || request.Tunnel || request.Upgrade != "" || common.GetDuration().AsDuration() > xds.ShortRequest
 }
 
 // allowanceOf returns a person's allowance for the current minute. The caller must hold r.mu.

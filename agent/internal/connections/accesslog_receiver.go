@@ -63,6 +63,8 @@ type Options struct {
 type People interface {
 	// Record reports whether an entry describes such a request.
 	Record(*accesslogdatav3.TCPAccessLogEntry) bool
+	// RecordShort receives a result of xds.ReadShortRequest.
+	RecordShort(request xds.PersonRequest, began time.Time)
 	// Lost is called if such entries may have been lost since a time.
 	Lost(since time.Time)
 }
@@ -92,9 +94,12 @@ func NewMonitor(o Options) *Monitor {
 	}
 }
 
-// Register adds the access log service to the gRPC server on the agent's private Unix socket.
+// Register adds the access log services to the gRPC server on the agent's private Unix socket.
 func (m *Monitor) Register(server *grpc.Server) {
 	accesslogv3.RegisterAccessLogServiceServer(server, m)
+	if m.options.People != nil {
+		shortRequests{m.options.People, m.options.Now}.register(server)
+	}
 }
 
 // StreamAccessLogs implements Envoy's access log service.
