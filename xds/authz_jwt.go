@@ -320,6 +320,9 @@ const (
 	// edgeSubject formats the subject of the token that a gateway has verified.
 	edgeSubject = "%CEL('" + subjectStateKey + "' in filter_state ? filter_state['" + subjectStateKey + "'] : " +
 		"metadata.filter_metadata['" + tokenMetadata + "']['" + IngressUserKey + "']['sub'])%"
+	// edgeSubjectWithoutCEL has the same result for a tenth of the cost.
+	edgeSubjectWithoutCEL = `%COALESCE({"operators":[{"command":"FILTER_STATE","param":"` + subjectStateKey + `:PLAIN"},` +
+		`{"command":"DYNAMIC_METADATA","param":"` + tokenMetadata + ":" + IngressUserKey + `:sub"}]})%`
 )
 
 // subjectFormat returns a format string for the subject of a token of p that jwt_authn has stored under the given key.

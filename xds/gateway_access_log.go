@@ -22,10 +22,14 @@ const subjectTag = "subject"
 
 // edgeAccessLog returns the access log of a public port. Like every access log, it has no queries, cookies or tokens.
 func (b *builder) edgeAccessLog() []*accesslogv3.AccessLog {
+	user := edgeSubject
+	if b.host.OptimizesEdge {
+		user = edgeSubjectWithoutCEL
+	}
 	return b.accessLogWith("http", map[string]string{
 		"client": clientAddress,
 		"route":  "%ROUTE_NAME%",
-		"user":   edgeSubject,
+		"user":   user,
 	})
 }
 

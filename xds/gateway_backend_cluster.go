@@ -45,6 +45,9 @@ func (b *builder) gatewayAccessCluster(d *Destination) *clusterv3.Cluster {
 	b.changeHTTPOptions(c, func(o *upstreamhttpv3.HttpProtocolOptions) {
 		if h := o.GetExplicitHttpConfig().GetHttp2ProtocolOptions(); h != nil { // a port with PerConnection may use HTTP/1.1
 			setWindows(h, gatewayStreamWindow, trafficConnectionWindow)
+			if b.host.OptimizesEdge { // most of the bytes are tokens, which shrink little and take both proxies long to code
+				h.EnableHuffmanEncoding = wrapperspb.Bool(false)
+			}
 		}
 	})
 	tls := &tlsv3.UpstreamTlsContext{}

@@ -25,9 +25,16 @@ const receivedSubject = ">" + logintoken.SubjectHeader
 // TestIngress sends requests through a real gateway to a real callee.
 func TestIngress(t *testing.T) {
 	t.Parallel()
+	t.Run("released proxy", func(t *testing.T) { testIngress(t, false) })
+	t.Run("current proxy", func(t *testing.T) { testIngress(t, true) })
+}
+
+func testIngress(t *testing.T, optimizes bool) {
+	t.Parallel()
 	p, conf, idp := newPKI(t), xdstest.PublicConfig(), newSigner(t, "one")
 	conf.Providers = []xds.Provider{xdstest.Provider("one", idp.jwks())}
 	c := newControl(t, p)
+	c.optimizes = optimizes
 	c.countTraffic().interval = 250 * time.Millisecond
 	m := newPublicMesh(t, p, c, conf)
 
