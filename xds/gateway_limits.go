@@ -114,7 +114,10 @@ func (b *builder) misdirected(p PublicPort, s *Site, certificates map[string]str
 	var own []string
 	for _, h := range s.Hosts {
 		if h.Port == p.Port {
-			own = append(own, certificateOf(certificates, h.Host))
+			c := PublicCertificate{Name: certificateOf(certificates, h.Host), Port: p.Port}
+			if own = append(own, c.Name); b.host.OptimizesEdge { // during an upgrade, the old Envoy gets these routes too
+				own = append(own, c.chain())
+			}
 		}
 	}
 	r := respond("misdirected", everyPath(), 421, "use a connection for this host\n")

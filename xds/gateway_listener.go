@@ -128,6 +128,7 @@ func (b *builder) httpsListener(p PublicPort) *listenerv3.Listener {
 	sni := b.typedConfig("sni", &networkinputv3.ServerNameInput{})
 	exact := map[string]*onMatch{}
 	var wildcards []*fieldMatch
+	newChain := b.certificateChains(p)
 	for _, cert := range b.c.Ingress().Certificates {
 		if cert.Port != p.Port {
 			continue
@@ -140,7 +141,7 @@ func (b *builder) httpsListener(p PublicPort) *listenerv3.Listener {
 			}
 		}
 		if cert.Ready {
-			chain := b.httpChain(cert.chain(), b.httpsManager(p, cert.Name))
+			chain := newChain(cert.chain(), cert.Name)
 			chain.TransportSocket, chain.TransportSocketConnectTimeout = b.publicTLS(cert.Name), durationpb.New(handshakeTimeout)
 			l.FilterChains = append(l.FilterChains, chain)
 		}
@@ -148,7 +149,7 @@ func (b *builder) httpsListener(p PublicPort) *listenerv3.Listener {
 	others := b.useChain(l.Name + "/none")
 	if len(l.FilterChains) == 0 {
 		// A listener needs a chain, and only a chain makes Envoy request the routes and filters. Nothing selects this one.
-		l.FilterChains = []*listenerv3.FilterChain{b.httpChain(l.Name+"/unused", b.httpsManager(p, "unused"))}
+		l.FilterChains = []*listenerv3.FilterChain{newChain(l.Name+"/unused", "unused")}
 	} else if p.TrustedHops > 0 { // many HTTP load balancers send no SNI, or their own name for the gateway
 		others = b.useChain(l.FilterChains[0].Name)
 	}
@@ -156,13 +157,14 @@ func (b *builder) httpsListener(p PublicPort) *listenerv3.Listener {
 	return l
 }
 
-// httpsManager returns the connection manager for the connections that use a certificate.
+// httpsManager returns the connection manager for the connections that use a certificate. The last parameter is the format
+// of certificateHeader.
 func (b *builder) httpsManager(p PublicPort, certificate string) *hcmv3.HttpConnectionManager {
 	hcm := b.publicManager(p, PublicRoutes(p.Port), b.edgeFilters()...)
 	hcm.SchemeHeaderTransformation = &corev3.SchemeHeaderTransformation{ // also sets X-Forwarded-Proto
 		Transformation: &corev3.SchemeHeaderTransformation_SchemeToOverwrite{SchemeToOverwrite: "https"},
 	}
-	b.addEarlyHeader(hcm, setHeader(certificateHeader, literal(certificate)))
+	b.addEarlyHeader(hcm, setHeader(certificateHeader, certificate))
 	allowWebSockets(hcm)
 	// Only the routes of tunnels match CONNECT.
 	hcm.UpgradeConfigs = append(hcm.UpgradeConfigs, &hcmv3.HttpConnectionManager_UpgradeConfig{UpgradeType: "CONNECT"})

@@ -7,8 +7,8 @@ import (
 	tlsv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/transport_sockets/tls/v3"
 )
 
-// certificateHeader tells the routes which certificate a connection uses. Clients cannot set it, and applications do
-// not receive it.
+// certificateHeader tells the routes which certificate a connection uses, by the name of the certificate or of its filter
+// chain. Clients cannot set it, and applications do not receive it.
 const certificateHeader = "x-ztmesh-certificate"
 
 // PublicSecretPrefix starts the results of PublicSecretName.

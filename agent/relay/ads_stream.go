@@ -57,6 +57,7 @@ func (c *envoyCall) read() (*discoveryv3.DeltaDiscoveryRequest, []byte, error) {
 
 // send sends a response to Envoy. The raw parameter is the encoded response, or nil if it is not available.
 func (c *envoyCall) send(m *discoveryv3.DeltaDiscoveryResponse, raw []byte) (err error) {
+	m, raw = keepSharedManagers(m, raw)
 	if m.TypeUrl == xds.ListenerType && c.listeners != nil {
 		m, raw = proto.CloneOf(m), nil
 		if m.Resources, err = c.listeners(c.request.Context(), m.Resources); err != nil {

@@ -47,7 +47,7 @@ func Alternate(t testing.TB, rounds int, variants []*Variant) []*Measured {
 			for _, i := range random.Perm(len(variants)) {
 				v := variants[i]
 				for k, p := range v.Proxies {
-					used[i][k] -= cpu(t, p)
+					used[i][k] -= CPU(t, p)
 				}
 				start := time.Now()
 				n, err := v.Load.Ask(slice)
@@ -56,7 +56,7 @@ func Alternate(t testing.TB, rounds int, variants []*Variant) []*Measured {
 				}
 				asked[i], took[i] = asked[i]+n, took[i]+time.Since(start)
 				for k, p := range v.Proxies {
-					used[i][k] += cpu(t, p)
+					used[i][k] += CPU(t, p)
 				}
 			}
 		}
@@ -120,8 +120,8 @@ func Goal(w io.Writer, name string, value float64, unit, sense string, goal floa
 	fmt.Fprintf(w, "figure %s %.3f %s goal %s %g %s\n", name, value, unit, sense, goal, verdict)
 }
 
-// cpu returns the CPU time of a process. Unlike the clock ticks in /proc, it is precise enough for one time slice.
-func cpu(t testing.TB, pid int) time.Duration {
+// CPU returns the CPU time of a process. Unlike the clock ticks in /proc, it is precise enough for one time slice.
+func CPU(t testing.TB, pid int) time.Duration {
 	t.Helper()
 	const sched = 2 // CPUCLOCK_SCHED, one of Linux's per-process CPU clocks
 	var ts unix.Timespec

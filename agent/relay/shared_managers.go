@@ -1,0 +1,21 @@
+package relay
+
+import (
+	"slices"
+
+	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+// keepSharedManagers returns a response without the removals that xds.IsSharedManager forbids. The raw parameter is the
+// encoded response, which is returned if it is still valid.
+func keepSharedManagers(m *discoveryv3.DeltaDiscoveryResponse, raw []byte) (*discoveryv3.DeltaDiscoveryResponse, []byte) {
+	if m.TypeUrl != xds.ExtensionType || !slices.ContainsFunc(m.RemovedResources, xds.IsSharedManager) {
+		return m, raw
+	}
+	m = proto.CloneOf(m)
+	m.RemovedResources = slices.DeleteFunc(m.RemovedResources, xds.IsSharedManager)
+	return m, nil
+}
