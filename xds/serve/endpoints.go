@@ -146,7 +146,10 @@ func (c *proxyConfig) endpointChangesAfter(next *proxyConfig, types []string) en
 	if c.resources == nil || next.resources == nil || !slices.Contains(types, xds.ClusterType) {
 		return nil
 	}
-	return c.endpointChanges.with(nil)
+	// A cluster may leave and return between two turns of a stream, and nothing records the endpoints of an absent cluster. A
+	// stream that has missed two changes of the clusters must therefore compare everything.
+	previous := slices.IndexFunc(c.endpointChanges, func(clusters []string) bool { return clusters == nil })
+	return c.endpointChanges[previous+1:].with(nil)
 }
 
 // followClusters compares the clusters of a configuration with those that the stream saw last, and notes the differences in the

@@ -185,6 +185,17 @@ func (w *wideWatch) act(action int, name string, port uint32) string {
 	return fmt.Sprintf("%v %+v", sent, w.syncState(w.config()))
 }
 
+// TestReturningCluster checks that a stream which missed the absence of a cluster gets the endpoints that changed meanwhile.
+func TestReturningCluster(t *testing.T) {
+	w := newWideWatch(2 * maxIndexedClusters)
+	w.setCluster("c1", 0)
+	w.move("c1", 2)
+	w.setCluster("c1", 1)
+	if sent := w.exchange(); len(sent) != 1 {
+		t.Errorf("sent %v, want the new endpoints of c1", sent)
+	}
+}
+
 // TestClusterChanges checks that the watches of a proxy with many clusters compare only the names of the clusters that have changed.
 func TestClusterChanges(t *testing.T) {
 	endpoints := newWideWatch(2 * maxIndexedClusters)
@@ -202,9 +213,10 @@ func TestClusterChanges(t *testing.T) {
 			t.Errorf("the %s watch sent %v and has the state %+v, want %d names and no more work", typeLabel(w.typeURL), got, w.syncState(w.config()), sent)
 		}
 	}
-	clusters.setCluster("new", 1)
-	clusters.setCluster("c1", 2)
-	clusters.setCluster("c2", 0)
+	changed := maps.Clone((*clusters.config().resources)[xds.ClusterType])
+	changed["new"], changed["c1"] = res(xds.ClusterType, "new", "1"), res(xds.ClusterType, "c1", "2")
+	delete(changed, "c2")
+	s.fleet.SetResources(1, map[string]*xds.Resources{"a": {xds.ClusterType: changed}})
 	check(clusters, 3, "c1", "c2", "new")
 	endpoints.updateSubscription(&discoveryv3.DeltaDiscoveryRequest{ResourceNamesSubscribe: []string{"new"}, ResourceNamesUnsubscribe: []string{"c2"}})
 	check(endpoints, 2, "c1", "new")
