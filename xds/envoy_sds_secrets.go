@@ -33,25 +33,29 @@ func Bundle(domains map[string][]byte) *Resource {
 // only the identities that the port's gate allows, minus any identity whose calls are all denied by a Block.
 // It contains the same roots as the result of Bundle.
 func Peers(c *Config, port string, domains map[string][]byte) *Resource {
-	name := PeersSecret(port)
-	s := validatorSecret(name, domains)
 	var admitted []string
 	for i := range c.Inbound {
 		if in := &c.Inbound[i]; in.Name == port {
 			admitted = in.admitted(c)
 		}
 	}
+	return peersSecret(validatorSecret(PeersSecret(port), domains), admitted)
+}
+
+// peersSecret returns the resource for a validator that accepts only the given identities. It modifies the validator.
+func peersSecret(s *tlsv3.Secret, admitted []string) *Resource {
 	if admitted == nil {
 		admitted = []string{"nobody"} // matches no SPIFFE ID; an empty list would match every client
 	}
 	sans := s.GetValidationContext()
+	sans.MatchTypedSubjectAltNames = nil
 	for _, id := range admitted {
 		sans.MatchTypedSubjectAltNames = append(sans.MatchTypedSubjectAltNames, &tlsv3.SubjectAltNameMatcher{
 			SanType: tlsv3.SubjectAltNameMatcher_URI,
 			Matcher: &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Exact{Exact: id}},
 		})
 	}
-	return mustResource(name, s)
+	return mustResource(s.Name, s)
 }
 
 // The admitted method returns the identities that the port's connection gate allows, minus gateways and blocked
@@ -61,13 +65,16 @@ func (in *Inbound) admitted(c *Config) []string {
 	all := Inbound{Gate: c.GateEntries(in), Entrances: in.Entrances}
 	workloads, _ := all.splitGate()
 	for _, g := range workloads {
-		if !slices.ContainsFunc(in.Blocks, func(b Block) bool {
-			return b.Users == nil && (b.Callers == nil || b.Callers.includes(c, g.ID))
-		}) {
+		if !c.blocksCaller(in.Blocks, g.ID) {
 			ids = append(ids, g.ID)
 		}
 	}
 	return sortedSet(ids)
+}
+
+// blocksCaller reports whether one of the Blocks denies all calls from an identity.
+func (c *Config) blocksCaller(blocks []Block, id string) bool {
+	return slices.ContainsFunc(blocks, func(b Block) bool { return b.Users == nil && (b.Callers == nil || b.Callers.includes(c, id)) })
 }
 
 // Node returns the secret that contains the instance's node certificate. The proxy uses that certificate to

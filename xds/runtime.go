@@ -2,6 +2,7 @@ package xds
 
 import (
 	"math"
+	"strings"
 
 	runtimev3 "github.com/envoyproxy/go-control-plane/envoy/service/runtime/v3"
 	"google.golang.org/protobuf/types/known/structpb"
@@ -37,6 +38,40 @@ func Runtime(closed []string, samplePercent uint32) *Resource {
 	return mustResource(GatesName, &runtimev3.Runtime{Name: GatesName, Layer: &structpb.Struct{Fields: fields}})
 }
 
+// ClosedGates returns the keys of the gates that a runtime layer closes, in no particular order.
+func ClosedGates(layer *Resource) (keys []string) {
+	for key := range decodeLayer(layer).Layer.Fields {
+		if strings.HasPrefix(key, "zt.") { // see GateKeys
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
+
+// WithClosedGates returns a runtime layer that also closes the gates with the given keys.
+func WithClosedGates(layer *Resource, keys []string) *Resource {
+	if len(keys) == 0 {
+		return layer
+	}
+	m, closed := decodeLayer(layer), structpb.NewNumberValue(0)
+	before := len(m.Layer.Fields)
+	for _, key := range keys {
+		m.Layer.Fields[key] = closed
+	}
+	if len(m.Layer.Fields) == before {
+		return layer
+	}
+	return mustResource(layer.Name, m)
+}
+
+func decodeLayer(layer *Resource) *runtimev3.Runtime {
+	m := &runtimev3.Runtime{}
+	if err := layer.Body.UnmarshalTo(m); err != nil {
+		panic("xds: " + err.Error())
+	}
+	return m
+}
+
 // internalResets is the runtime key of the Envoy feature that passes resets through internal listeners. In Envoy 1.40,
 // the feature also turns an orderly close into a reset, which discards the end of a response with "Connection: close".
 const internalResets = "envoy.reloadable_features.enable_send_rst_on_user_space_socket"
@@ -47,10 +82,7 @@ func (c *Config) WithSettings(layer *Resource) *Resource {
 	if c.AccessLog == "" && c.Tracing == nil {
 		return layer
 	}
-	m := &runtimev3.Runtime{}
-	if err := layer.Body.UnmarshalTo(m); err != nil {
-		panic("xds: " + err.Error())
-	}
+	m := decodeLayer(layer)
 	fields := m.Layer.Fields
 	if c.AccessLog != "" {
 		fields[logAllKey] = structpb.NewNumberValue(0)

@@ -3,6 +3,7 @@ package policy
 import (
 	"cmp"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -110,6 +111,29 @@ func (c *change) addBlock(d *spec.Document) {
 func (c *change) removeBlock(ref spec.Ref) {
 	c.blocks.Delete(key(ref))
 	c.timed.Delete(timedKey(spec.KindBlock, ref))
+}
+
+// WithFurtherBlocks returns an index in which the given Blocks apply too, and never expire. They do not replace Blocks
+// of the same name, so the result denies everything that ix denies. It is meant only for computing proxy configuration.
+//
+// The second result lists the workloads whose inbound calls the Blocks may affect, sorted. The third result lists the callers
+// that the Blocks deny although ix admits them at one of the given times. It may list a caller more than once.
+func (ix *Index) WithFurtherBlocks(docs []*spec.Document, times ...time.Time) (_ *Index, callees []spec.Ref, closed []PairSet) {
+	blocks, keys := ix.blocks.Txn(), make([]spec.Key, len(docs))
+	for n, d := range docs {
+		b := newBlock(ix.trustDomain, d.Ref(), d.GetBlock())
+		b.until, keys[n] = time.Time{}, d.Key()
+		blocks.Insert(strconv.AppendInt(key(b.ref), int64(n), 10), b)
+	}
+	next := *ix
+	next.blocks = blocks.Commit()
+	d := newDelta(ix, &next, keys, nil)
+	for n, at := range times {
+		if n == 0 || len(ix.ChangedByTime(times[0], at)) > 0 {
+			closed = append(closed, admittedBefore(ix, &next, d, at, at, everyCallee)...)
+		}
+	}
+	return &next, sortedKeys(d.callees), closed
 }
 
 // callersOf resolves the callers that b lists against this spec.

@@ -395,11 +395,12 @@ func (d *delta) exception(ref spec.Ref) {
 // The block method adds the workloads that a changed Block affects to the delta.
 func (d *delta) block(ref spec.Ref) {
 	for _, side := range d.sides() {
-		if b, ok := side.blocks.Get(key(ref)); ok {
+		walk(side.blocks, key(ref), func(b *block) bool { // see WithFurtherBlocks
 			for _, s := range d.sides() {
 				d.blocking(s, b)
 			}
-		}
+			return true
+		})
 		walk(side.bySubject, []byte(spec.FindingPlaintext+"\x00"), func(e *exception) bool {
 			d.callees[e.subject] = true // Blocks also apply to plaintext callers, which have no grant
 			return true
