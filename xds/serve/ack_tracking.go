@@ -114,7 +114,7 @@ func (s *stream) mustWatch(typeURL string, c *proxyConfig) bool {
 // syncedWith reports whether all resources in c have been sent on this stream, and whether the client has
 // ACKed all of them.
 func (s *stream) syncedWith(c *proxyConfig) (sent, acked bool) {
-	if c.resources == nil {
+	if c.resources == nil || c.then != nil {
 		return false, false
 	}
 	sent, acked = true, true

@@ -18,6 +18,8 @@
 //     a rejected listener or route may still use them.
 //   - Updates are ordered make-before-break: new clusters first, then listeners and routes, then cluster
 //     removals. Policies (ECDS), gates (RTDS) and secrets (SDS) are sent without waiting.
+//   - Blocks and logouts overtake the other responses of all streams. A stream sends a filter that adds a Block before
+//     other policies, and a filter that lifts a Block after them (see blocks.go).
 //   - Each ECDS response contains a single resource, because Envoy rejects a response as a whole. An agent
 //     may receive several such responses in one message (see package xdswire).
 //   - A proxy has ACKed a revision once it has ACKed exactly that revision's version of every resource that

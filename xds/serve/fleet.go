@@ -94,12 +94,7 @@ func (f *Fleet) RegisterSecrets(s *grpc.Server) {
 //
 // Instances without a stream are ignored unless Config.Retain is set.
 func (f *Fleet) SetResources(revision uint64, proxies map[string]*xds.Resources) {
-	// Determine the last revision before this update. If the update changes a proxy's resources, the proxy's
-	// reported progress cannot advance past that revision until the proxy ACKs the new resources.
-	before := f.revision.Load()
-	if revision > 0 {
-		before = min(before, revision-1)
-	}
+	before := f.before(revision)
 	for instance, resources := range proxies {
 		if resources == nil {
 			f.remove(instance)
@@ -113,6 +108,15 @@ func (f *Fleet) SetResources(revision uint64, proxies map[string]*xds.Resources)
 		f.revision.Store(revision)
 	}
 	f.notify()
+}
+
+// before returns the last revision before an update to the given revision. If the update changes a proxy's resources, the
+// proxy's reported progress cannot advance past the result until the proxy ACKs the new resources.
+func (f *Fleet) before(revision uint64) uint64 {
+	if revision == 0 {
+		return f.revision.Load()
+	}
+	return min(f.revision.Load(), revision-1)
 }
 
 // SetEndpoints replaces the endpoints of the given clusters and sends them to the proxies that have those
@@ -406,7 +410,8 @@ func (f *Fleet) rejectSotW() error {
 }
 
 // SetEndedLogins replaces the list of ended logins in the current and future resources of a gateway's proxy. The
-// resource is a result of xds.EndedLogins. The method may be called concurrently with SetResources.
+// resource is a result of xds.EndedLogins, and is sent ahead of other responses. The method may be called concurrently
+// with SetResources.
 func (f *Fleet) SetEndedLogins(instance string, ended *xds.Resource) {
 	p := f.proxyFor(instance)
 	if p == nil {
@@ -415,6 +420,8 @@ func (f *Fleet) SetEndedLogins(instance string, ended *xds.Resource) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.endedLogins = ended; p.config.resources != nil {
-		p.setResourcesLocked(p.config.resources, f.revision.Load())
+		old := p.config
+		p.setResourcesLocked(old.resources, f.revision.Load())
+		p.hurry(old)
 	}
 }

@@ -60,7 +60,7 @@ func (p *proxy) reportRest(s *stream, c *proxyConfig, accepted map[string]map[st
 // acceptedRest returns the versions of the resources that the client has accepted, by type URL and name. It
 // returns nil unless the client has ACKed or NACKed everything that it needs from configuration c.
 func (s *stream) acceptedRest(c *proxyConfig, nacks []Nack) map[string]map[string]string {
-	if c.resources == nil {
+	if c.resources == nil || c.then != nil {
 		return nil
 	}
 	rejectsListener := slices.ContainsFunc(nacks, func(n Nack) bool { return n.TypeURL == xds.ListenerType })

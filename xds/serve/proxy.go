@@ -33,6 +33,8 @@ type proxyConfig struct {
 	generations [len(servedTypes)]uint64
 
 	endpointChanges endpointChanges // may be empty
+
+	then *Parts // see Change.Then; nil unless the configuration is transitional
 }
 
 // proxy is one instance with its configuration and streams.
@@ -62,6 +64,8 @@ type proxy struct {
 	hasAgent    bool     // an agent can confirm the configuration; independent of the stream
 
 	notListening []string // see SetNotListening
+
+	blocksSet, blocksAcked uint64 // see ExpectBlocks and ProxyStatus.BlocksAcked
 }
 
 func (f *Fleet) newProxy(instance string) *proxy {
@@ -247,6 +251,7 @@ func (p *proxy) leave(s *stream) (last bool) {
 func (p *proxy) resetStatus() {
 	p.sent, p.acked, p.ackedAt, p.nacks = progress{}, progress{}, time.Time{}, nil
 	p.enforced, p.rest, p.differs, p.missing, p.trust = progress{}, rest{}, nil, nil, ""
+	p.blocksAcked = 0
 	p.ackCount++
 	p.markChanged()
 }
@@ -318,6 +323,7 @@ func (p *proxy) status() (ProxyStatus, bool) {
 		Agent:    p.hasAgent,
 		Differs:  p.notInEffect(),
 
+		BlocksAcked:  p.blocksAcked,
 		NotListening: p.notListening,
 		Trust:        p.trust,
 		Features:     s.features,

@@ -61,7 +61,8 @@ func TestWakeOnce(t *testing.T) {
 	if w, _, last := s.nextPending(); w.typeURL != xds.ListenerType || last {
 		t.Errorf("the second pending watch is for %s, and the last one: %t", w.typeURL, last)
 	}
-	if s.nextPending(); s.finishResponse() {
+	s.nextPending()
+	if s.finishResponse(); s.queued {
 		t.Error("the stream still has work, although nothing is pending")
 	}
 }

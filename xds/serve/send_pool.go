@@ -10,13 +10,14 @@ import (
 
 // The senders type is a bounded pool of goroutines that build and write the responses for all streams (see
 // Admission.Sending). Streams take turns, and each stream has at most one response in progress. A peer that
-// stops reading does not block other streams.
+// stops reading does not block other streams. Streams with a Block or a logout to send take their turns first.
 type senders struct {
 	limit   int
 	timeout time.Duration // for writing one response
 
 	mu     sync.Mutex // guards the fields below; acquire after all other locks
-	queue  []*stream  // streams that have something to send, without duplicates
+	queue  []*stream  // streams that have something to send; an entry counts only while stream.waits is true
+	urgent []*stream  // like queue, but served first; every stream that waits here is also in queue
 	active int        // number of running senders; at most limit, and 0 when idle
 }
 
@@ -24,10 +25,19 @@ type senders struct {
 func (q *senders) enqueue(s *stream) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.queue = append(q.queue, s)
+	q.queue, s.waits = append(q.queue, s), true
 	if q.active < q.limit {
 		q.active++
 		go (&sender{pool: q}).run()
+	}
+}
+
+// promote lets a stream overtake the queue. It does nothing if a sender is serving the stream.
+func (q *senders) promote(s *stream) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if s.waits {
+		q.urgent = append(q.urgent, s)
 	}
 }
 
@@ -35,15 +45,19 @@ func (q *senders) enqueue(s *stream) {
 func (q *senders) next() *stream {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(q.queue) == 0 {
-		q.queue = nil
-		q.active--
-		return nil
+	for _, queue := range []*[]*stream{&q.urgent, &q.queue} {
+		for len(*queue) > 0 {
+			s := (*queue)[0]
+			(*queue)[0] = nil
+			if *queue = (*queue)[1:]; s.waits {
+				s.waits = false
+				return s
+			}
+		}
+		*queue = nil
 	}
-	s := q.queue[0]
-	q.queue[0] = nil
-	q.queue = q.queue[1:]
-	return s
+	q.active--
+	return nil
 }
 
 // replace starts another sender in place of one that is blocked.
@@ -87,9 +101,7 @@ func (s *sender) run() {
 			stream.end(err)
 		}
 		replaced := s.finish()
-		if stream.finishResponse() {
-			s.pool.enqueue(stream)
-		}
+		stream.finishResponse()
 		if replaced {
 			return
 		}

@@ -27,6 +27,10 @@ type ProxyStatus struct {
 	// includes the endpoints and secrets that the proxy subscribes to.
 	Sent, Acked, Enforced Progress
 
+	// BlocksAcked is the newest revision passed to ExpectBlocks for which the proxy has ACKed all resources that carry
+	// Blocks. It is 0 if there is no such revision.
+	BlocksAcked uint64
+
 	// Rest tracks the delivery of the configuration without the resources in Nacks. It is nil if the proxy
 	// rejects nothing, or if the proxy rejects so many resources that Nacks may be incomplete.
 	Rest *RestStatus

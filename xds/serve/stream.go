@@ -113,6 +113,7 @@ type stream struct {
 	watches [len(servedTypes)]*watch
 	pending []*watch // guarded by proxy.mu: the watches that may have something to send, in order
 	queued  bool     // guarded by proxy.mu: the stream is in the senders' queue or being served
+	waits   bool     // guarded by senders.mu: the stream is in a queue, and no sender has taken it yet
 }
 
 // foreignName is a requested resource name that does not belong to the proxy.
@@ -270,6 +271,8 @@ func (s *stream) process(r *discoveryv3.DeltaDiscoveryRequest) error {
 	s.proxy.mu.Unlock()
 	if idle {
 		s.report(c)
+	} else {
+		s.reportBlocks(c)
 	}
 	return nil
 }
@@ -290,6 +293,7 @@ func (s *stream) respond() *discoveryv3.DeltaDiscoveryResponse {
 			m = w.send(next)
 			s.fleet.metrics.pushes.WithLabelValues(typeLabel(w.typeURL)).Inc()
 		}
+		w.checkUrgency(c)
 		if m != nil || last { // otherwise the status is reported after the next pending watch
 			s.report(c)
 		}
@@ -310,18 +314,23 @@ func (s *stream) nextPending() (w *watch, c *proxyConfig, last bool) {
 		s.pending, s.queued = s.pending[:0], false
 		return nil, nil, true
 	}
-	w = s.pending[0]
-	s.pending = slices.Delete(s.pending, 0, 1)
+	n := max(0, s.firstUrgent())
+	w = s.pending[n]
+	s.pending = slices.Delete(s.pending, n, n+1)
 	w.pending = false
 	return w, p.config, len(s.pending) == 0
 }
 
-// finishResponse is called after a response is written, and reports whether the stream may have more to send.
-func (s *stream) finishResponse() (more bool) {
+// finishResponse is called after a response is written. It queues the stream again if it may have more to send.
+func (s *stream) finishResponse() {
 	s.proxy.mu.Lock()
 	defer s.proxy.mu.Unlock()
-	s.queued = len(s.pending) > 0
-	return s.queued
+	if s.queued = len(s.pending) > 0; s.queued {
+		s.fleet.senders.enqueue(s)
+	}
+	if s.firstUrgent() >= 0 {
+		s.fleet.senders.promote(s)
+	}
 }
 
 // reportForeignNames reports the names in recent requests that do not belong to the proxy.
@@ -407,6 +416,8 @@ func (s *stream) report(c *proxyConfig) {
 	if s.secretsOnly {
 		return
 	}
+	s.reportBlocks(c)
+	s.endTransition(c)
 	sent, acked := s.syncedWith(c)
 	if acked {
 		s.firstResponseAcked()

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	statuspb "google.golang.org/genproto/googleapis/rpc/status"
@@ -37,7 +38,8 @@ type watch struct {
 	// such generation, or if the watch is for another resource type.
 	settled uint64
 
-	pending bool // guarded by proxy.mu: the watch is in stream.pending
+	pending bool        // guarded by proxy.mu: the watch is in stream.pending
+	urgent  atomic.Bool // written under proxy.mu: the watch has a Block or a logout to send
 }
 
 // response is the content of one response.
@@ -156,6 +158,9 @@ func (w *watch) wakeLocked() {
 		s.queued = true
 		s.fleet.senders.enqueue(s)
 	}
+	if w.urgent.Load() {
+		s.fleet.senders.promote(s)
+	}
 }
 
 // systemVersion returns the system_version_info for a response. For extensions and runtime layers, Envoy's
@@ -199,6 +204,7 @@ func (w *watch) nextResponse(c *proxyConfig) *response {
 	}
 	slices.SortFunc(r.resources, func(a, b *xds.Resource) int { return cmp.Compare(a.Name, b.Name) })
 	slices.Sort(r.removed)
+	w.orderExtensions(r, d)
 	w.limitResponse(r)
 	if len(r.resources)+len(r.removed) > 0 || !w.responded {
 		return r
