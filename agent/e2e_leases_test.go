@@ -300,17 +300,40 @@ func (w *leaseWorld) checkStaleToken() {
 	stream.WantOpen(w.t, s)
 }
 
+// checkBlock blocks a user while the servers are busy with another update.
 func (w *leaseWorld) checkBlock() {
 	token := w.token("anna", time.Hour)
 	streams := w.openAll(token)
 	mute := w.request(w.clients[0], "https://wiki.corp.example/a.B/mute", token)
 	w.gateways[0].waitMetrics(w.t, "", `zt_agent_leases{kind="grpc"} 3`, "zt_agent_leases_unverified 0")
 	stream.WantOpen(w.t, streams...)
-	w.change("Block mesh/anna", "{users: {provider: corp, subjects: [id-anna]}, reason: left}")
+	release := w.HoldUpdates(w.causeUpdate)
+	block := must(w.Admin().Block(w.t.Context(), &ztv1.BlockRequest{Namespace: "mesh", Name: "anna", Block: &ztv1.Block{
+		Users: &ztv1.BlockedUsers{Provider: "corp", Subjects: []string{"id-anna"}}, Reason: "left",
+	}}))(w.t)
 	stream.WantEnded(w.t, append(streams, mute)...)
+	w.WaitDenying(block.Revision)
+	w.wantStatus(token, http.StatusForbidden)
+	release()
+	w.WaitApplied(block.Revision)
 }
 
-// checkLogout ends one of a user's two sessions.
+// causeUpdate causes an update that affects no stream.
+func (w *leaseWorld) causeUpdate() { w.Token(edgetest.Workload) }
+
+// wantStatus waits until a new request with a token gets a status at the first gateway.
+func (w *leaseWorld) wantStatus(token string, want int) {
+	w.t.Helper()
+	w.Until(fmt.Sprint("a new request gets the status ", want), func() bool {
+		req := must(http.NewRequestWithContext(w.t.Context(), http.MethodGet, "https://wiki.corp.example/whole", nil))(w.t)
+		req.Header.Set(tokenHeader(token))
+		resp := must(w.clients[0].Do(req))(w.t)
+		resp.Body.Close()
+		return resp.StatusCode == want
+	})
+}
+
+// checkLogout ends one of a user's two sessions while the servers are busy with another update.
 func (w *leaseWorld) checkLogout() {
 	open := func(b *browser.Browser) []*stream.Echo {
 		w.Until("ben is logged in", func() bool {
@@ -323,8 +346,11 @@ func (w *leaseWorld) checkLogout() {
 	b := w.Network.Browser()
 	streams, others := open(b), open(w.Network.Browser())
 	stream.WantOpen(w.t, streams...)
+	cookie := edgetest.Cookie(b, edgetest.WikiURL)
+	defer w.HoldUpdates(w.causeUpdate)()
 	must(b.Submit(must(b.Open(edgetest.WikiURL+logintoken.LogoutPath))(w.t), nil))(w.t)
 	stream.WantEnded(w.t, streams...)
+	w.wantStatus(cookie, http.StatusUnauthorized)
 	stream.WantOpen(w.t, others...)
 	w.gateways[1].waitMetrics(w.t, "", `zt_agent_leases_ended_total{cause="logout"} 3`)
 }

@@ -242,7 +242,7 @@ func (s *Server) start(ctx context.Context, g *errgroup.Group, l listeners, port
 	}
 	for _, watch := range []watcher{
 		s.checkEpoch, s.sinceJoining(s.keepRoots), s.closeRevoked, p.reconciler.OnState, p.values.Feeds.OnState, s.sinceJoining(p.ca.OnState), p.keys.OnState, p.spire.OnState, p.kubernetes.OnState, s.watchMembers(port), s.checkJournal, s.keepPeers,
-		p.reconciler.OnEndedLogins, p.logins.OnState,
+		p.reconciler.OnBlocks, p.reconciler.OnEndedLogins, p.logins.OnState,
 		func(st *state.State, changed state.Changes) error { return s.keepAdminContext(st, changed, p.issuer) },
 	} {
 		g.Go(func() error { return raft.Watch(ctx, watch) })

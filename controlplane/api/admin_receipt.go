@@ -98,6 +98,7 @@ func (s *Server) WatchReceipt(req *ztv1.WatchReceiptRequest, stream ztv1.AdminSe
 		}
 		began := time.Now()
 		receipt := s.receipt(e, patient, req.All, holders...)
+		s.addBlocks(receipt, e)
 		if waitsForOptional && slices.ContainsFunc(receipt.Proxies, isApplying) {
 			receipt.Complete = false
 		}
@@ -337,6 +338,31 @@ func (s *Server) addReceipts(st *state.State, to []*ztv1.Revision, revisions []*
 		to[n].Receipt, at = s.receipt(e, false, false).Counts, before
 	}
 	return nil
+}
+
+// addBlocks adds the progress of a revision's Blocks to its receipt. That progress never makes a receipt complete.
+func (s *Server) addBlocks(out *ztv1.WatchReceiptResponse, e *apply.Effect) {
+	st, denies := s.cfg.Log.State(), map[string]bool{}
+	for _, i := range e.BlockCallees() {
+		instance, enrolled := st.Instance(i.Instance)
+		if !enrolled {
+			continue
+		}
+		if out.Blocks == nil {
+			out.Blocks = &ztv1.BlockReceipt{}
+		}
+		out.Blocks.Callees++
+		if h, _ := s.cfg.Proxies.Status(i.Instance); h.GetBlocksAcked() < out.Revision {
+			if state := s.proxyReceipt(e, instance).State; state != stateAcked && state != stateEnforced {
+				continue
+			}
+		}
+		out.Blocks.Denying++
+		denies[i.Instance] = true
+	}
+	for _, p := range out.Proxies {
+		p.DeniesBlocked = denies[p.Instance]
+	}
 }
 
 // addCuts adds to a proxy's rollout status the connections that the proxy has terminated since a revision. It

@@ -25,6 +25,10 @@ type scope struct {
 	findHolders sync.Once
 	holders     []*ztv1.InstanceRef // see Effect.StreamHolders
 
+	changesBlocks bool
+	findCallees   sync.Once
+	callees       []*ztv1.InstanceRef // see Effect.BlockCallees
+
 	mu        sync.Mutex // guards the caches below, which are keyed by workload
 	required  map[spec.Ref]bool
 	unchanged map[spec.Ref]map[resourceKey]bool
@@ -39,6 +43,7 @@ func newScope(st *state.State, before, at *policy.Index, changed []spec.Key) *sc
 	}
 	for _, k := range changed {
 		s.namespaces[k.Namespace] = true
+		s.changesBlocks = s.changesBlocks || isBlock(k)
 	}
 	return s
 }
@@ -126,6 +131,27 @@ func (e *Effect) StreamHolders() []*ztv1.InstanceRef {
 		})
 	})
 	return s.holders
+}
+
+// BlockCallees returns the affected instances that must deny more inbound calls because of the revision's Blocks.
+func (e *Effect) BlockCallees() []*ztv1.InstanceRef {
+	s := e.scope
+	if s == nil || !s.changesBlocks {
+		return nil
+	}
+	s.findCallees.Do(func() {
+		deniesMore := map[string]bool{}
+		for _, i := range e.Affected {
+			if _, known := deniesMore[i.Workload]; !known {
+				ref, _ := spec.ParseRef(i.Workload, "") // an instance's workload is always valid
+				deniesMore[i.Workload] = !compile.Blocks(s.before, ref, nil).Covers(compile.Blocks(s.at, ref, nil))
+			}
+			if deniesMore[i.Workload] {
+				s.callees = append(s.callees, i)
+			}
+		}
+	})
+	return s.callees
 }
 
 // endsStreams reports whether the revision may have revoked the access of a stream that entered through a gateway.

@@ -186,6 +186,7 @@ func (t *Tracker) newStatus(s serve.ProxyStatus) *ztv1.HeldProxy {
 		})
 	}
 	h := &ztv1.HeldProxy{Proxy: proxy, Sent: newProgress(s.Sent), Acked: newProgress(s.Acked), Enforced: newProgress(s.Enforced), Trust: s.Trust}
+	h.BlocksAcked = s.BlocksAcked
 	report := t.reportOf(s.Instance)
 	h.HoldsLeases, h.Applications, h.Hosts = s.Features.LeasesResponses, report.GetApplications(), report.GetHosts()
 	if s.Rest != nil {

@@ -6,7 +6,10 @@
 //	connection_gates.go    determines which open connections must be terminated
 //	configuration.go       builds the resources for the affected workloads and their proxies
 //	instance_addresses.go  updates the instance addresses that intercepting proxies may call
-//	push.go                sends the results to the fleet
+//	push.go                installs the results
+//	outbox.go              adds the Blocks of newer states, and passes the results to the fleet
+//
+// Blocks (overtaking_blocks.go) and logouts (logins.go) have their own watchers, so they overtake an update in progress.
 //
 // Newly connected proxies (proxy_connect.go) and time-based changes (timed_updates.go) use the same code path.
 //

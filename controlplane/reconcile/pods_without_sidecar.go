@@ -9,6 +9,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/xds"
+	"github.com/ztmesh/ztmesh/xds/serve"
 )
 
 // affectedByPermits returns the workloads whose permits to call pods without a sidecar may have changed. The
@@ -61,7 +62,7 @@ func (r *Reconciler) pushFilter(id string) {
 	filter.Vantage = r.served.vantageOf(i, p)
 	if !slices.Equal(filter.Permits, p.permits) {
 		p.permits = filter.Permits
-		r.cfg.Fleet.SetGates(id, r.gatesOf(i.Workload, p))
+		r.send(id, serve.Parts{Gates: r.gatesOf(i.Workload, p)})
 	}
 	r.cfg.Fleet.SetEndpointFilter(id, filter)
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/xds"
+	"github.com/ztmesh/ztmesh/xds/serve"
 )
 
 // ErrNotEnrolled is returned for an instance that is not in the replicated state.
@@ -88,15 +89,15 @@ func (r *Reconciler) connect(id string, built *prebuilt) error {
 	}
 	resources = r.withPeers(r.served, i, p, c, resources)
 	r.setConfiguration(ref, c)
-	r.connected[id] = p
+	r.connected[id], r.staged = p, map[string]serve.Parts{}
 	r.followEndedLogins(r.served.state, id, p, c)
 	r.issueCertificate(id, p) // on failure, the listeners stay closed but the rest of the configuration is still sent
 	r.pushSecrets(id, p)
 	r.cfg.Fleet.SetZone(id, i.Zone)
 	p.catchingUp = r.now().Add(reconnectHold)
 	r.pushFilter(id)
-	r.cfg.Fleet.SetGates(id, r.gatesOf(i.Workload, p))
-	r.cfg.Fleet.SetResources(r.served.state.Revision(), map[string]*xds.Resources{id: resources})
+	r.send(id, serve.Parts{Gates: r.gatesOf(i.Workload, p)})
+	r.sendStaged(map[string]*xds.Resources{id: resources})
 	return nil
 }
 
@@ -117,6 +118,7 @@ func (r *Reconciler) forget(id string) {
 	delete(r.connected, id)
 	delete(r.direct, id)
 	r.ended.forget(id, ref)
+	r.outbox.forget(id)
 	for i := range r.served.state.InstancesOf(ref.String()) {
 		if r.connected[i.Id] != nil {
 			return

@@ -13,11 +13,13 @@ import (
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	"github.com/ztmesh/ztmesh/store/state"
 	"github.com/ztmesh/ztmesh/xds"
+	"github.com/ztmesh/ztmesh/xds/serve"
 )
 
 // push installs an update as the served state and passes the update to the xDS server (serve.Fleet), which
 // delivers it to the proxies. push cannot fail.
 func (r *Reconciler) push(u *update) {
+	r.staged = map[string]serve.Parts{}
 	changedRuntime := r.gates.changed(u.gates)
 	r.served, r.gates, r.gatesUntil = u.next, u.gates, u.gatesUntil
 	r.index.Store(u.next.index)
@@ -55,7 +57,7 @@ func (r *Reconciler) push(u *update) {
 	}
 	r.pushTrust(u)
 	r.pushCredentials(u)
-	r.cfg.Fleet.SetResources(u.next.state.Revision(), u.resources)
+	r.sendStaged(u.resources)
 }
 
 // pushInstances passes the zones of changed instances to the xDS server (serve.Fleet), and disconnects the
@@ -217,7 +219,7 @@ func callable(st *state.State, workloads []spec.Ref) []*logv1.Instance {
 func (r *Reconciler) pushGates(workload string) {
 	for i := range r.served.state.InstancesOf(workload) {
 		if p := r.connected[i.Id]; p != nil {
-			r.cfg.Fleet.SetGates(i.Id, r.gatesOf(workload, p))
+			r.send(i.Id, serve.Parts{Gates: r.gatesOf(workload, p)})
 		}
 	}
 }
@@ -258,5 +260,5 @@ func (r *Reconciler) pushSecrets(id string, p *proxy) {
 		secrets = append(secrets, r.credentialSecrets(id, p, c.Config)...)
 		secrets = append(secrets, r.certificateSecrets(p.workload, c)...)
 	}
-	r.cfg.Fleet.SetSecrets(id, secrets)
+	r.send(id, serve.Parts{Secrets: secrets})
 }

@@ -33,6 +33,8 @@ import (
 //   - A DNS lookup has a new result.
 //   - A timer fires when documents, certificates or gates are due for a change.
 //
+// Blocks and logouts do not wait for that lock; see OnBlocks and OnEndedLogins.
+//
 // A Reconciler always serves a single state that compiled completely. If a newer state fails to compile, the
 // Reconciler reports the failure and keeps serving the last good state. If only the resources of some proxies
 // cannot be built, the Reconciler disconnects those proxies and serves the state to all others.
@@ -42,6 +44,7 @@ type Reconciler struct {
 	index  atomic.Pointer[policy.Index] // policy index of the served state; atomic so that proxy reports do not wait for compilation
 	latest atomic.Pointer[servedState]  // the served state, for readers that must not wait for mu
 	ended  endedLogins
+	outbox outbox
 
 	mu         sync.Mutex    // guards the fields below; held while updates are sent to the fleet
 	served     *servedState  // the last state that compiled; nil until there is one
@@ -57,6 +60,7 @@ type Reconciler struct {
 	connected  map[string]*proxy           // by instance
 	peers      peerLists                   // the instance addresses that the connected proxies may call
 	newState   chan struct{}               // closed and replaced after each new state
+	staged     map[string]serve.Parts      // by instance: the changes for the next call of sendStaged; nil if none is planned
 	// The direct field lists the connected proxies that need credentials and have no agent that supplies them. It is
 	// keyed by instance and Credential.
 	direct map[string]map[string]*ztv1.CredentialHolder
@@ -111,6 +115,7 @@ func New(cfg Config) *Reconciler {
 			Name: "zt_controlplane_stuck", Help: "1 if this server failed to compile the newest revision and is serving an older one, otherwise 0.",
 		}),
 	}
+	r.outbox.cfg, r.outbox.outlets = &r.cfg, map[string]*outlet{}
 	cfg.Metrics.MustRegister(r.stuck)
 	return r
 }
@@ -121,6 +126,7 @@ func (r *Reconciler) OnState(st *state.State, changed state.Changes) error {
 	if !st.Initialized() {
 		return nil
 	}
+	r.outbox.overtake(st) // the state's Blocks do not wait for its other changes either
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	defer func() {

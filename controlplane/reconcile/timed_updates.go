@@ -3,6 +3,8 @@ package reconcile
 import (
 	"context"
 	"time"
+
+	"github.com/ztmesh/ztmesh/xds/serve"
 )
 
 // Run performs the updates that time and DNS lookups cause, until ctx is canceled.
@@ -41,7 +43,7 @@ func (r *Reconciler) tick() {
 	for id, p := range r.connected {
 		if !p.catchingUp.IsZero() && !now.Before(p.catchingUp) {
 			p.catchingUp = time.Time{}
-			r.cfg.Fleet.SetGates(id, r.gatesOf(p.workload.String(), p))
+			r.send(id, serve.Parts{Gates: r.gatesOf(p.workload.String(), p)})
 		}
 		if !p.hasAgent && !now.Before(p.renewAt) {
 			r.issueCertificate(id, p)

@@ -21,6 +21,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -58,6 +59,7 @@ type Mesh struct {
 	t     testing.TB
 	c     Config
 	admin identity.Context // the first admin's context
+	hold  atomic.Pointer[hold]
 }
 
 // New starts the servers and returns when they form one cluster.

@@ -71,6 +71,7 @@ func (s *Server) Start() {
 	if m.c.Tune != nil {
 		m.c.Tune(&cfg)
 	}
+	cfg.Now = m.withHold(cfg.Now)
 	server, err := controlplane.New(cfg)
 	m.check(err)
 	ctx, cancel := context.WithCancel(context.Background())

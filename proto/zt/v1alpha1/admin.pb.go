@@ -3309,6 +3309,8 @@ type WatchReceiptResponse struct {
 	// worst case, in which a connection cannot be terminated and stays open until it reaches its maximum age.
 	// It is the moment when access ended, plus the longest maxConnectionAge, plus five minutes for draining.
 	NoneOpenAfter *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=none_open_after,json=noneOpenAfter,proto3" json:"none_open_after,omitempty"`
+	// The progress of the Blocks that the revision adds or widens. Unset if no callee has to enforce such a Block.
+	Blocks        *BlockReceipt `protobuf:"bytes,11,opt,name=blocks,proto3" json:"blocks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3413,6 +3415,71 @@ func (x *WatchReceiptResponse) GetNoneOpenAfter() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *WatchReceiptResponse) GetBlocks() *BlockReceipt {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
+}
+
+// BlockReceipt counts the callees that enforce a revision's Blocks. A Block overtakes earlier revisions, so callees
+// can enforce it long before the receipt is complete. The counts do not cover the other effects of a Block, such as those
+// on the blocked workload's own egress rules and credentials, or on the leases of open streams.
+type BlockReceipt struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of affected proxies that must deny more inbound calls because of the Blocks. It includes gateways that
+	// forward calls to external services.
+	Callees uint32 `protobuf:"varint,1,opt,name=callees,proto3" json:"callees,omitempty"`
+	// The number of those proxies that have ACKed the filters and closed gates of the Blocks, or a later revision.
+	Denying       uint32 `protobuf:"varint,2,opt,name=denying,proto3" json:"denying,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BlockReceipt) Reset() {
+	*x = BlockReceipt{}
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BlockReceipt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BlockReceipt) ProtoMessage() {}
+
+func (x *BlockReceipt) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BlockReceipt.ProtoReflect.Descriptor instead.
+func (*BlockReceipt) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *BlockReceipt) GetCallees() uint32 {
+	if x != nil {
+		return x.Callees
+	}
+	return 0
+}
+
+func (x *BlockReceipt) GetDenying() uint32 {
+	if x != nil {
+		return x.Denying
+	}
+	return 0
+}
+
 // ReceiptCounts holds the number of affected proxies in each state.
 type ReceiptCounts struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3428,7 +3495,7 @@ type ReceiptCounts struct {
 
 func (x *ReceiptCounts) Reset() {
 	*x = ReceiptCounts{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3440,7 +3507,7 @@ func (x *ReceiptCounts) String() string {
 func (*ReceiptCounts) ProtoMessage() {}
 
 func (x *ReceiptCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[40]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3453,7 +3520,7 @@ func (x *ReceiptCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiptCounts.ProtoReflect.Descriptor instead.
 func (*ReceiptCounts) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{40}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ReceiptCounts) GetAffected() uint32 {
@@ -3531,14 +3598,16 @@ type ProxyReceipt struct {
 	// Whether the receipt can be complete without this proxy. A proxy is optional if it belongs to a namespace
 	// that the revision did not change, and the revision affects it only because of that namespace's own
 	// Grants. Set only while the proxy has not confirmed the revision.
-	Optional      bool `protobuf:"varint,13,opt,name=optional,proto3" json:"optional,omitempty"`
+	Optional bool `protobuf:"varint,13,opt,name=optional,proto3" json:"optional,omitempty"`
+	// Whether the proxy counts toward BlockReceipt.denying. The field can be true in any state.
+	DeniesBlocked bool `protobuf:"varint,14,opt,name=denies_blocked,json=deniesBlocked,proto3" json:"denies_blocked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ProxyReceipt) Reset() {
 	*x = ProxyReceipt{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3550,7 +3619,7 @@ func (x *ProxyReceipt) String() string {
 func (*ProxyReceipt) ProtoMessage() {}
 
 func (x *ProxyReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[41]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3563,7 +3632,7 @@ func (x *ProxyReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProxyReceipt.ProtoReflect.Descriptor instead.
 func (*ProxyReceipt) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{41}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ProxyReceipt) GetInstance() string {
@@ -3657,6 +3726,13 @@ func (x *ProxyReceipt) GetOptional() bool {
 	return false
 }
 
+func (x *ProxyReceipt) GetDeniesBlocked() bool {
+	if x != nil {
+		return x.DeniesBlocked
+	}
+	return false
+}
+
 // ConnectionsCut counts the connections from one caller to one port that a proxy has terminated.
 type ConnectionsCut struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3672,7 +3748,7 @@ type ConnectionsCut struct {
 
 func (x *ConnectionsCut) Reset() {
 	*x = ConnectionsCut{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3684,7 +3760,7 @@ func (x *ConnectionsCut) String() string {
 func (*ConnectionsCut) ProtoMessage() {}
 
 func (x *ConnectionsCut) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[42]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3697,7 +3773,7 @@ func (x *ConnectionsCut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectionsCut.ProtoReflect.Descriptor instead.
 func (*ConnectionsCut) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{42}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ConnectionsCut) GetCaller() string {
@@ -3754,7 +3830,7 @@ type CanRequest struct {
 
 func (x *CanRequest) Reset() {
 	*x = CanRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3766,7 +3842,7 @@ func (x *CanRequest) String() string {
 func (*CanRequest) ProtoMessage() {}
 
 func (x *CanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[43]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3779,7 +3855,7 @@ func (x *CanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CanRequest.ProtoReflect.Descriptor instead.
 func (*CanRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{43}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CanRequest) GetCaller() string {
@@ -3870,7 +3946,7 @@ type CanResponse struct {
 
 func (x *CanResponse) Reset() {
 	*x = CanResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3882,7 +3958,7 @@ func (x *CanResponse) String() string {
 func (*CanResponse) ProtoMessage() {}
 
 func (x *CanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[44]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3895,7 +3971,7 @@ func (x *CanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CanResponse.ProtoReflect.Descriptor instead.
 func (*CanResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{44}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CanResponse) GetAllowed() bool {
@@ -3978,7 +4054,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3990,7 +4066,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[45]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4003,7 +4079,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{45}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *WhyRequest) GetCaller() string {
@@ -4080,7 +4156,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4092,7 +4168,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4105,7 +4181,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{46}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *WhyResponse) GetOk() bool {
@@ -4166,7 +4242,7 @@ type WayCheck struct {
 
 func (x *WayCheck) Reset() {
 	*x = WayCheck{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4178,7 +4254,7 @@ func (x *WayCheck) String() string {
 func (*WayCheck) ProtoMessage() {}
 
 func (x *WayCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4191,7 +4267,7 @@ func (x *WayCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WayCheck.ProtoReflect.Descriptor instead.
 func (*WayCheck) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{47}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *WayCheck) GetPart() string {
@@ -4252,7 +4328,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4264,7 +4340,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4277,7 +4353,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{48}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CheckRequest) GetNamespace() string {
@@ -4336,7 +4412,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4348,7 +4424,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4361,7 +4437,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{49}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CheckResponse) GetOk() bool {
@@ -4452,7 +4528,7 @@ type GetProxyConfigRequest struct {
 
 func (x *GetProxyConfigRequest) Reset() {
 	*x = GetProxyConfigRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4464,7 +4540,7 @@ func (x *GetProxyConfigRequest) String() string {
 func (*GetProxyConfigRequest) ProtoMessage() {}
 
 func (x *GetProxyConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4477,7 +4553,7 @@ func (x *GetProxyConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProxyConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetProxyConfigRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{50}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *GetProxyConfigRequest) GetInstance() string {
@@ -4504,7 +4580,7 @@ type GetProxyConfigResponse struct {
 
 func (x *GetProxyConfigResponse) Reset() {
 	*x = GetProxyConfigResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4516,7 +4592,7 @@ func (x *GetProxyConfigResponse) String() string {
 func (*GetProxyConfigResponse) ProtoMessage() {}
 
 func (x *GetProxyConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4529,7 +4605,7 @@ func (x *GetProxyConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProxyConfigResponse.ProtoReflect.Descriptor instead.
 func (*GetProxyConfigResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{51}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *GetProxyConfigResponse) GetConfig() []byte {
@@ -4557,7 +4633,7 @@ type WayProxy struct {
 
 func (x *WayProxy) Reset() {
 	*x = WayProxy{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4569,7 +4645,7 @@ func (x *WayProxy) String() string {
 func (*WayProxy) ProtoMessage() {}
 
 func (x *WayProxy) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4582,7 +4658,7 @@ func (x *WayProxy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WayProxy.ProtoReflect.Descriptor instead.
 func (*WayProxy) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{52}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *WayProxy) GetInstance() string {
@@ -4629,7 +4705,7 @@ type WhoCanRequest struct {
 
 func (x *WhoCanRequest) Reset() {
 	*x = WhoCanRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4641,7 +4717,7 @@ func (x *WhoCanRequest) String() string {
 func (*WhoCanRequest) ProtoMessage() {}
 
 func (x *WhoCanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4654,7 +4730,7 @@ func (x *WhoCanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoCanRequest.ProtoReflect.Descriptor instead.
 func (*WhoCanRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{53}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *WhoCanRequest) GetRequest() string {
@@ -4702,7 +4778,7 @@ type WhoCanResponse struct {
 
 func (x *WhoCanResponse) Reset() {
 	*x = WhoCanResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4714,7 +4790,7 @@ func (x *WhoCanResponse) String() string {
 func (*WhoCanResponse) ProtoMessage() {}
 
 func (x *WhoCanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4727,7 +4803,7 @@ func (x *WhoCanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoCanResponse.ProtoReflect.Descriptor instead.
 func (*WhoCanResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{54}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *WhoCanResponse) GetCallers() []*CallerAccess {
@@ -4788,7 +4864,7 @@ type CallerAccess struct {
 
 func (x *CallerAccess) Reset() {
 	*x = CallerAccess{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4800,7 +4876,7 @@ func (x *CallerAccess) String() string {
 func (*CallerAccess) ProtoMessage() {}
 
 func (x *CallerAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4813,7 +4889,7 @@ func (x *CallerAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerAccess.ProtoReflect.Descriptor instead.
 func (*CallerAccess) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{55}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CallerAccess) GetCaller() string {
@@ -4897,7 +4973,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4909,7 +4985,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4922,7 +4998,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{56}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Access) GetReason() string {
@@ -5040,7 +5116,7 @@ type BlockedAccess struct {
 
 func (x *BlockedAccess) Reset() {
 	*x = BlockedAccess{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5052,7 +5128,7 @@ func (x *BlockedAccess) String() string {
 func (*BlockedAccess) ProtoMessage() {}
 
 func (x *BlockedAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5065,7 +5141,7 @@ func (x *BlockedAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedAccess.ProtoReflect.Descriptor instead.
 func (*BlockedAccess) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{57}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *BlockedAccess) GetCaller() string {
@@ -5123,7 +5199,7 @@ type WhatCanRequest struct {
 
 func (x *WhatCanRequest) Reset() {
 	*x = WhatCanRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5135,7 +5211,7 @@ func (x *WhatCanRequest) String() string {
 func (*WhatCanRequest) ProtoMessage() {}
 
 func (x *WhatCanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5148,7 +5224,7 @@ func (x *WhatCanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatCanRequest.ProtoReflect.Descriptor instead.
 func (*WhatCanRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{58}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *WhatCanRequest) GetCaller() string {
@@ -5188,7 +5264,7 @@ type WhatCanResponse struct {
 
 func (x *WhatCanResponse) Reset() {
 	*x = WhatCanResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5200,7 +5276,7 @@ func (x *WhatCanResponse) String() string {
 func (*WhatCanResponse) ProtoMessage() {}
 
 func (x *WhatCanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5213,7 +5289,7 @@ func (x *WhatCanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatCanResponse.ProtoReflect.Descriptor instead.
 func (*WhatCanResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{59}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *WhatCanResponse) GetCaller() string {
@@ -5273,7 +5349,7 @@ type GetPersonRequest struct {
 
 func (x *GetPersonRequest) Reset() {
 	*x = GetPersonRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5285,7 +5361,7 @@ func (x *GetPersonRequest) String() string {
 func (*GetPersonRequest) ProtoMessage() {}
 
 func (x *GetPersonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5298,7 +5374,7 @@ func (x *GetPersonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPersonRequest.ProtoReflect.Descriptor instead.
 func (*GetPersonRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{60}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GetPersonRequest) GetName() string {
@@ -5376,7 +5452,7 @@ type GetPersonResponse struct {
 
 func (x *GetPersonResponse) Reset() {
 	*x = GetPersonResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5388,7 +5464,7 @@ func (x *GetPersonResponse) String() string {
 func (*GetPersonResponse) ProtoMessage() {}
 
 func (x *GetPersonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5401,7 +5477,7 @@ func (x *GetPersonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPersonResponse.ProtoReflect.Descriptor instead.
 func (*GetPersonResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{61}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetPersonResponse) GetPerson() *PersonName {
@@ -5495,7 +5571,7 @@ type PersonAccess struct {
 
 func (x *PersonAccess) Reset() {
 	*x = PersonAccess{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5507,7 +5583,7 @@ func (x *PersonAccess) String() string {
 func (*PersonAccess) ProtoMessage() {}
 
 func (x *PersonAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5520,7 +5596,7 @@ func (x *PersonAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PersonAccess.ProtoReflect.Descriptor instead.
 func (*PersonAccess) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{62}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *PersonAccess) GetGateway() string {
@@ -5580,7 +5656,7 @@ type BlockRequest struct {
 
 func (x *BlockRequest) Reset() {
 	*x = BlockRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5592,7 +5668,7 @@ func (x *BlockRequest) String() string {
 func (*BlockRequest) ProtoMessage() {}
 
 func (x *BlockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5605,7 +5681,7 @@ func (x *BlockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockRequest.ProtoReflect.Descriptor instead.
 func (*BlockRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{63}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *BlockRequest) GetNamespace() string {
@@ -5654,7 +5730,7 @@ type BlockResponse struct {
 
 func (x *BlockResponse) Reset() {
 	*x = BlockResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5666,7 +5742,7 @@ func (x *BlockResponse) String() string {
 func (*BlockResponse) ProtoMessage() {}
 
 func (x *BlockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5679,7 +5755,7 @@ func (x *BlockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockResponse.ProtoReflect.Descriptor instead.
 func (*BlockResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{64}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *BlockResponse) GetRevision() uint64 {
@@ -5707,7 +5783,7 @@ type UnblockRequest struct {
 
 func (x *UnblockRequest) Reset() {
 	*x = UnblockRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5719,7 +5795,7 @@ func (x *UnblockRequest) String() string {
 func (*UnblockRequest) ProtoMessage() {}
 
 func (x *UnblockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5732,7 +5808,7 @@ func (x *UnblockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnblockRequest.ProtoReflect.Descriptor instead.
 func (*UnblockRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{65}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *UnblockRequest) GetNamespace() string {
@@ -5766,7 +5842,7 @@ type UnblockResponse struct {
 
 func (x *UnblockResponse) Reset() {
 	*x = UnblockResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5778,7 +5854,7 @@ func (x *UnblockResponse) String() string {
 func (*UnblockResponse) ProtoMessage() {}
 
 func (x *UnblockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5791,7 +5867,7 @@ func (x *UnblockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnblockResponse.ProtoReflect.Descriptor instead.
 func (*UnblockResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{66}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *UnblockResponse) GetRevision() uint64 {
@@ -5823,7 +5899,7 @@ type GetShadowRequest struct {
 
 func (x *GetShadowRequest) Reset() {
 	*x = GetShadowRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5835,7 +5911,7 @@ func (x *GetShadowRequest) String() string {
 func (*GetShadowRequest) ProtoMessage() {}
 
 func (x *GetShadowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5848,7 +5924,7 @@ func (x *GetShadowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShadowRequest.ProtoReflect.Descriptor instead.
 func (*GetShadowRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{67}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GetShadowRequest) GetNamespace() string {
@@ -5889,7 +5965,7 @@ type GetShadowResponse struct {
 
 func (x *GetShadowResponse) Reset() {
 	*x = GetShadowResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5901,7 +5977,7 @@ func (x *GetShadowResponse) String() string {
 func (*GetShadowResponse) ProtoMessage() {}
 
 func (x *GetShadowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5914,7 +5990,7 @@ func (x *GetShadowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShadowResponse.ProtoReflect.Descriptor instead.
 func (*GetShadowResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{68}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *GetShadowResponse) GetProposals() []*Proposal {
@@ -5968,7 +6044,7 @@ type Proposal struct {
 
 func (x *Proposal) Reset() {
 	*x = Proposal{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5980,7 +6056,7 @@ func (x *Proposal) String() string {
 func (*Proposal) ProtoMessage() {}
 
 func (x *Proposal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5993,7 +6069,7 @@ func (x *Proposal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proposal.ProtoReflect.Descriptor instead.
 func (*Proposal) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{69}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Proposal) GetNamespace() string {
@@ -6056,7 +6132,7 @@ type ShadowDifference struct {
 
 func (x *ShadowDifference) Reset() {
 	*x = ShadowDifference{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6068,7 +6144,7 @@ func (x *ShadowDifference) String() string {
 func (*ShadowDifference) ProtoMessage() {}
 
 func (x *ShadowDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6081,7 +6157,7 @@ func (x *ShadowDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShadowDifference.ProtoReflect.Descriptor instead.
 func (*ShadowDifference) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{70}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ShadowDifference) GetService() string {
@@ -6191,7 +6267,7 @@ type ListDeniedRequest struct {
 
 func (x *ListDeniedRequest) Reset() {
 	*x = ListDeniedRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6203,7 +6279,7 @@ func (x *ListDeniedRequest) String() string {
 func (*ListDeniedRequest) ProtoMessage() {}
 
 func (x *ListDeniedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6216,7 +6292,7 @@ func (x *ListDeniedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeniedRequest.ProtoReflect.Descriptor instead.
 func (*ListDeniedRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{71}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListDeniedRequest) GetNamespace() string {
@@ -6280,7 +6356,7 @@ type ListDeniedResponse struct {
 
 func (x *ListDeniedResponse) Reset() {
 	*x = ListDeniedResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6292,7 +6368,7 @@ func (x *ListDeniedResponse) String() string {
 func (*ListDeniedResponse) ProtoMessage() {}
 
 func (x *ListDeniedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6305,7 +6381,7 @@ func (x *ListDeniedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeniedResponse.ProtoReflect.Descriptor instead.
 func (*ListDeniedResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{72}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListDeniedResponse) GetDenied() []*Denial {
@@ -6385,7 +6461,7 @@ type Denial struct {
 
 func (x *Denial) Reset() {
 	*x = Denial{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6397,7 +6473,7 @@ func (x *Denial) String() string {
 func (*Denial) ProtoMessage() {}
 
 func (x *Denial) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6410,7 +6486,7 @@ func (x *Denial) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Denial.ProtoReflect.Descriptor instead.
 func (*Denial) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{73}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Denial) GetService() string {
@@ -6543,7 +6619,7 @@ type ListPlaintextRequest struct {
 
 func (x *ListPlaintextRequest) Reset() {
 	*x = ListPlaintextRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6555,7 +6631,7 @@ func (x *ListPlaintextRequest) String() string {
 func (*ListPlaintextRequest) ProtoMessage() {}
 
 func (x *ListPlaintextRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6568,7 +6644,7 @@ func (x *ListPlaintextRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlaintextRequest.ProtoReflect.Descriptor instead.
 func (*ListPlaintextRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{74}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListPlaintextRequest) GetNamespace() string {
@@ -6625,7 +6701,7 @@ type ListPlaintextResponse struct {
 
 func (x *ListPlaintextResponse) Reset() {
 	*x = ListPlaintextResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6637,7 +6713,7 @@ func (x *ListPlaintextResponse) String() string {
 func (*ListPlaintextResponse) ProtoMessage() {}
 
 func (x *ListPlaintextResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6650,7 +6726,7 @@ func (x *ListPlaintextResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlaintextResponse.ProtoReflect.Descriptor instead.
 func (*ListPlaintextResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{75}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListPlaintextResponse) GetPorts() []*PlaintextPort {
@@ -6718,7 +6794,7 @@ type PlaintextPort struct {
 
 func (x *PlaintextPort) Reset() {
 	*x = PlaintextPort{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6730,7 +6806,7 @@ func (x *PlaintextPort) String() string {
 func (*PlaintextPort) ProtoMessage() {}
 
 func (x *PlaintextPort) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6743,7 +6819,7 @@ func (x *PlaintextPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaintextPort.ProtoReflect.Descriptor instead.
 func (*PlaintextPort) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{76}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *PlaintextPort) GetWorkload() string {
@@ -6788,7 +6864,7 @@ type PlaintextException struct {
 
 func (x *PlaintextException) Reset() {
 	*x = PlaintextException{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6800,7 +6876,7 @@ func (x *PlaintextException) String() string {
 func (*PlaintextException) ProtoMessage() {}
 
 func (x *PlaintextException) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6813,7 +6889,7 @@ func (x *PlaintextException) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaintextException.ProtoReflect.Descriptor instead.
 func (*PlaintextException) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{77}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *PlaintextException) GetName() string {
@@ -6868,7 +6944,7 @@ type PlaintextCaller struct {
 
 func (x *PlaintextCaller) Reset() {
 	*x = PlaintextCaller{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6880,7 +6956,7 @@ func (x *PlaintextCaller) String() string {
 func (*PlaintextCaller) ProtoMessage() {}
 
 func (x *PlaintextCaller) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6893,7 +6969,7 @@ func (x *PlaintextCaller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaintextCaller.ProtoReflect.Descriptor instead.
 func (*PlaintextCaller) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{78}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *PlaintextCaller) GetAddress() string {
@@ -6964,7 +7040,7 @@ type EndShadowRequest struct {
 
 func (x *EndShadowRequest) Reset() {
 	*x = EndShadowRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6976,7 +7052,7 @@ func (x *EndShadowRequest) String() string {
 func (*EndShadowRequest) ProtoMessage() {}
 
 func (x *EndShadowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6989,7 +7065,7 @@ func (x *EndShadowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndShadowRequest.ProtoReflect.Descriptor instead.
 func (*EndShadowRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{79}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *EndShadowRequest) GetNamespace() string {
@@ -7014,7 +7090,7 @@ type EndShadowResponse struct {
 
 func (x *EndShadowResponse) Reset() {
 	*x = EndShadowResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7026,7 +7102,7 @@ func (x *EndShadowResponse) String() string {
 func (*EndShadowResponse) ProtoMessage() {}
 
 func (x *EndShadowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7039,7 +7115,7 @@ func (x *EndShadowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndShadowResponse.ProtoReflect.Descriptor instead.
 func (*EndShadowResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{80}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 type CreateTokenRequest struct {
@@ -7058,7 +7134,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7070,7 +7146,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7083,7 +7159,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{81}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *CreateTokenRequest) GetWorkload() string {
@@ -7126,7 +7202,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7138,7 +7214,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7151,7 +7227,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{82}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -7181,7 +7257,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7193,7 +7269,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7206,7 +7282,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{83}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -7254,7 +7330,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7266,7 +7342,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7279,7 +7355,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{84}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ListTokensRequest) GetStale() bool {
@@ -7300,7 +7376,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7312,7 +7388,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7325,7 +7401,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{85}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -7354,7 +7430,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7366,7 +7442,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7379,7 +7455,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{86}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DeleteTokenRequest) GetId() string {
@@ -7404,7 +7480,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7416,7 +7492,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7429,7 +7505,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{87}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 type DeregisterInstanceRequest struct {
@@ -7444,7 +7520,7 @@ type DeregisterInstanceRequest struct {
 
 func (x *DeregisterInstanceRequest) Reset() {
 	*x = DeregisterInstanceRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7456,7 +7532,7 @@ func (x *DeregisterInstanceRequest) String() string {
 func (*DeregisterInstanceRequest) ProtoMessage() {}
 
 func (x *DeregisterInstanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7469,7 +7545,7 @@ func (x *DeregisterInstanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeregisterInstanceRequest.ProtoReflect.Descriptor instead.
 func (*DeregisterInstanceRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{88}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DeregisterInstanceRequest) GetInstance() string {
@@ -7494,7 +7570,7 @@ type DeregisterInstanceResponse struct {
 
 func (x *DeregisterInstanceResponse) Reset() {
 	*x = DeregisterInstanceResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7506,7 +7582,7 @@ func (x *DeregisterInstanceResponse) String() string {
 func (*DeregisterInstanceResponse) ProtoMessage() {}
 
 func (x *DeregisterInstanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7519,7 +7595,7 @@ func (x *DeregisterInstanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeregisterInstanceResponse.ProtoReflect.Descriptor instead.
 func (*DeregisterInstanceResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{89}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 type ListMembersRequest struct {
@@ -7533,7 +7609,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7545,7 +7621,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7558,7 +7634,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{90}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ListMembersRequest) GetStale() bool {
@@ -7579,7 +7655,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7591,7 +7667,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7604,7 +7680,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{91}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ListMembersResponse) GetMembers() []*Member {
@@ -7662,7 +7738,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7674,7 +7750,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7687,7 +7763,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{92}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Member) GetId() string {
@@ -7824,7 +7900,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7836,7 +7912,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7849,7 +7925,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{93}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *RemoveMemberRequest) GetId() string {
@@ -7881,7 +7957,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7893,7 +7969,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7906,7 +7982,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{94}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 type PromoteMemberRequest struct {
@@ -7920,7 +7996,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7932,7 +8008,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7945,7 +8021,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{95}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *PromoteMemberRequest) GetId() string {
@@ -7970,7 +8046,7 @@ type PromoteMemberResponse struct {
 
 func (x *PromoteMemberResponse) Reset() {
 	*x = PromoteMemberResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7982,7 +8058,7 @@ func (x *PromoteMemberResponse) String() string {
 func (*PromoteMemberResponse) ProtoMessage() {}
 
 func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7995,7 +8071,7 @@ func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*PromoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{96}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 type DemoteMemberRequest struct {
@@ -8009,7 +8085,7 @@ type DemoteMemberRequest struct {
 
 func (x *DemoteMemberRequest) Reset() {
 	*x = DemoteMemberRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8021,7 +8097,7 @@ func (x *DemoteMemberRequest) String() string {
 func (*DemoteMemberRequest) ProtoMessage() {}
 
 func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8034,7 +8110,7 @@ func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*DemoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{97}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *DemoteMemberRequest) GetId() string {
@@ -8059,7 +8135,7 @@ type DemoteMemberResponse struct {
 
 func (x *DemoteMemberResponse) Reset() {
 	*x = DemoteMemberResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8071,7 +8147,7 @@ func (x *DemoteMemberResponse) String() string {
 func (*DemoteMemberResponse) ProtoMessage() {}
 
 func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8084,7 +8160,7 @@ func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*DemoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{98}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 type TransferLeadershipRequest struct {
@@ -8097,7 +8173,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8109,7 +8185,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8122,7 +8198,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{99}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *TransferLeadershipRequest) GetId() string {
@@ -8140,7 +8216,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8152,7 +8228,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8165,7 +8241,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{100}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 type GetKeysRequest struct {
@@ -8176,7 +8252,7 @@ type GetKeysRequest struct {
 
 func (x *GetKeysRequest) Reset() {
 	*x = GetKeysRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8188,7 +8264,7 @@ func (x *GetKeysRequest) String() string {
 func (*GetKeysRequest) ProtoMessage() {}
 
 func (x *GetKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8201,7 +8277,7 @@ func (x *GetKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeysRequest.ProtoReflect.Descriptor instead.
 func (*GetKeysRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{101}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 type GetKeysResponse struct {
@@ -8218,7 +8294,7 @@ type GetKeysResponse struct {
 
 func (x *GetKeysResponse) Reset() {
 	*x = GetKeysResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8230,7 +8306,7 @@ func (x *GetKeysResponse) String() string {
 func (*GetKeysResponse) ProtoMessage() {}
 
 func (x *GetKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8243,7 +8319,7 @@ func (x *GetKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeysResponse.ProtoReflect.Descriptor instead.
 func (*GetKeysResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{102}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *GetKeysResponse) GetCurrent() string {
@@ -8297,7 +8373,7 @@ type ServerKeys struct {
 
 func (x *ServerKeys) Reset() {
 	*x = ServerKeys{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8309,7 +8385,7 @@ func (x *ServerKeys) String() string {
 func (*ServerKeys) ProtoMessage() {}
 
 func (x *ServerKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8322,7 +8398,7 @@ func (x *ServerKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerKeys.ProtoReflect.Descriptor instead.
 func (*ServerKeys) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{103}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ServerKeys) GetServer() string {
@@ -8408,7 +8484,7 @@ type RotateKeyRequest struct {
 
 func (x *RotateKeyRequest) Reset() {
 	*x = RotateKeyRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8420,7 +8496,7 @@ func (x *RotateKeyRequest) String() string {
 func (*RotateKeyRequest) ProtoMessage() {}
 
 func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8433,7 +8509,7 @@ func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{104}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *RotateKeyRequest) GetTo() string {
@@ -8470,7 +8546,7 @@ type RotateKeyResponse struct {
 
 func (x *RotateKeyResponse) Reset() {
 	*x = RotateKeyResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8482,7 +8558,7 @@ func (x *RotateKeyResponse) String() string {
 func (*RotateKeyResponse) ProtoMessage() {}
 
 func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8495,7 +8571,7 @@ func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateKeyResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{105}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *RotateKeyResponse) GetFrom() string {
@@ -8532,7 +8608,7 @@ type DropKeyRequest struct {
 
 func (x *DropKeyRequest) Reset() {
 	*x = DropKeyRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8544,7 +8620,7 @@ func (x *DropKeyRequest) String() string {
 func (*DropKeyRequest) ProtoMessage() {}
 
 func (x *DropKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8557,7 +8633,7 @@ func (x *DropKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyRequest.ProtoReflect.Descriptor instead.
 func (*DropKeyRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{106}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *DropKeyRequest) GetKeyId() string {
@@ -8593,7 +8669,7 @@ type DropKeyResponse struct {
 
 func (x *DropKeyResponse) Reset() {
 	*x = DropKeyResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8605,7 +8681,7 @@ func (x *DropKeyResponse) String() string {
 func (*DropKeyResponse) ProtoMessage() {}
 
 func (x *DropKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8618,7 +8694,7 @@ func (x *DropKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyResponse.ProtoReflect.Descriptor instead.
 func (*DropKeyResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{107}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *DropKeyResponse) GetServers() []*ServerKeys {
@@ -8638,7 +8714,7 @@ type ListAdminsRequest struct {
 
 func (x *ListAdminsRequest) Reset() {
 	*x = ListAdminsRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8650,7 +8726,7 @@ func (x *ListAdminsRequest) String() string {
 func (*ListAdminsRequest) ProtoMessage() {}
 
 func (x *ListAdminsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8663,7 +8739,7 @@ func (x *ListAdminsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAdminsRequest.ProtoReflect.Descriptor instead.
 func (*ListAdminsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{108}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ListAdminsRequest) GetStale() bool {
@@ -8684,7 +8760,7 @@ type ListAdminsResponse struct {
 
 func (x *ListAdminsResponse) Reset() {
 	*x = ListAdminsResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8696,7 +8772,7 @@ func (x *ListAdminsResponse) String() string {
 func (*ListAdminsResponse) ProtoMessage() {}
 
 func (x *ListAdminsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8709,7 +8785,7 @@ func (x *ListAdminsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAdminsResponse.ProtoReflect.Descriptor instead.
 func (*ListAdminsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{109}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ListAdminsResponse) GetAdmins() []*AdminInfo {
@@ -8755,7 +8831,7 @@ type AdminInfo struct {
 
 func (x *AdminInfo) Reset() {
 	*x = AdminInfo{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8767,7 +8843,7 @@ func (x *AdminInfo) String() string {
 func (*AdminInfo) ProtoMessage() {}
 
 func (x *AdminInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8780,7 +8856,7 @@ func (x *AdminInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminInfo.ProtoReflect.Descriptor instead.
 func (*AdminInfo) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{110}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *AdminInfo) GetName() string {
@@ -8864,7 +8940,7 @@ type AddAdminRequest struct {
 
 func (x *AddAdminRequest) Reset() {
 	*x = AddAdminRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8876,7 +8952,7 @@ func (x *AddAdminRequest) String() string {
 func (*AddAdminRequest) ProtoMessage() {}
 
 func (x *AddAdminRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8889,7 +8965,7 @@ func (x *AddAdminRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAdminRequest.ProtoReflect.Descriptor instead.
 func (*AddAdminRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{111}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *AddAdminRequest) GetName() string {
@@ -8940,7 +9016,7 @@ type AddAdminResponse struct {
 
 func (x *AddAdminResponse) Reset() {
 	*x = AddAdminResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8952,7 +9028,7 @@ func (x *AddAdminResponse) String() string {
 func (*AddAdminResponse) ProtoMessage() {}
 
 func (x *AddAdminResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8965,7 +9041,7 @@ func (x *AddAdminResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAdminResponse.ProtoReflect.Descriptor instead.
 func (*AddAdminResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{112}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *AddAdminResponse) GetChain() [][]byte {
@@ -9001,7 +9077,7 @@ type RemoveAdminRequest struct {
 
 func (x *RemoveAdminRequest) Reset() {
 	*x = RemoveAdminRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9013,7 +9089,7 @@ func (x *RemoveAdminRequest) String() string {
 func (*RemoveAdminRequest) ProtoMessage() {}
 
 func (x *RemoveAdminRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9026,7 +9102,7 @@ func (x *RemoveAdminRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAdminRequest.ProtoReflect.Descriptor instead.
 func (*RemoveAdminRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{113}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *RemoveAdminRequest) GetName() string {
@@ -9051,7 +9127,7 @@ type RemoveAdminResponse struct {
 
 func (x *RemoveAdminResponse) Reset() {
 	*x = RemoveAdminResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9063,7 +9139,7 @@ func (x *RemoveAdminResponse) String() string {
 func (*RemoveAdminResponse) ProtoMessage() {}
 
 func (x *RemoveAdminResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9076,7 +9152,7 @@ func (x *RemoveAdminResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAdminResponse.ProtoReflect.Descriptor instead.
 func (*RemoveAdminResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{114}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 type BackupRequest struct {
@@ -9087,7 +9163,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9099,7 +9175,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9112,7 +9188,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{115}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 type BackupResponse struct {
@@ -9128,7 +9204,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9140,7 +9216,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9153,7 +9229,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{116}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *BackupResponse) GetChunk() []byte {
@@ -9185,7 +9261,7 @@ type GetServerInfoRequest struct {
 
 func (x *GetServerInfoRequest) Reset() {
 	*x = GetServerInfoRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9197,7 +9273,7 @@ func (x *GetServerInfoRequest) String() string {
 func (*GetServerInfoRequest) ProtoMessage() {}
 
 func (x *GetServerInfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9210,7 +9286,7 @@ func (x *GetServerInfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerInfoRequest.ProtoReflect.Descriptor instead.
 func (*GetServerInfoRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{117}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 type GetServerInfoResponse struct {
@@ -9231,7 +9307,7 @@ type GetServerInfoResponse struct {
 
 func (x *GetServerInfoResponse) Reset() {
 	*x = GetServerInfoResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9243,7 +9319,7 @@ func (x *GetServerInfoResponse) String() string {
 func (*GetServerInfoResponse) ProtoMessage() {}
 
 func (x *GetServerInfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9256,7 +9332,7 @@ func (x *GetServerInfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerInfoResponse.ProtoReflect.Descriptor instead.
 func (*GetServerInfoResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{118}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *GetServerInfoResponse) GetVersion() string {
@@ -9328,7 +9404,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9340,7 +9416,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9353,7 +9429,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{119}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ListAuditRequest) GetPageSize() uint32 {
@@ -9417,7 +9493,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9429,7 +9505,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9442,7 +9518,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{120}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *ListAuditResponse) GetRecords() []*v1.AuditRecord {
@@ -9471,7 +9547,7 @@ type ReadAuditRequest struct {
 
 func (x *ReadAuditRequest) Reset() {
 	*x = ReadAuditRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9483,7 +9559,7 @@ func (x *ReadAuditRequest) String() string {
 func (*ReadAuditRequest) ProtoMessage() {}
 
 func (x *ReadAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9496,7 +9572,7 @@ func (x *ReadAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAuditRequest.ProtoReflect.Descriptor instead.
 func (*ReadAuditRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{121}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *ReadAuditRequest) GetFrom() uint64 {
@@ -9525,7 +9601,7 @@ type ReadAuditResponse struct {
 
 func (x *ReadAuditResponse) Reset() {
 	*x = ReadAuditResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9537,7 +9613,7 @@ func (x *ReadAuditResponse) String() string {
 func (*ReadAuditResponse) ProtoMessage() {}
 
 func (x *ReadAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9550,7 +9626,7 @@ func (x *ReadAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAuditResponse.ProtoReflect.Descriptor instead.
 func (*ReadAuditResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{122}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ReadAuditResponse) GetStatus() *AuditStatus {
@@ -9585,7 +9661,7 @@ type AuditStatus struct {
 
 func (x *AuditStatus) Reset() {
 	*x = AuditStatus{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9597,7 +9673,7 @@ func (x *AuditStatus) String() string {
 func (*AuditStatus) ProtoMessage() {}
 
 func (x *AuditStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9610,7 +9686,7 @@ func (x *AuditStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditStatus.ProtoReflect.Descriptor instead.
 func (*AuditStatus) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{123}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *AuditStatus) GetServer() string {
@@ -9658,7 +9734,7 @@ type AuditRange struct {
 
 func (x *AuditRange) Reset() {
 	*x = AuditRange{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9670,7 +9746,7 @@ func (x *AuditRange) String() string {
 func (*AuditRange) ProtoMessage() {}
 
 func (x *AuditRange) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9683,7 +9759,7 @@ func (x *AuditRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRange.ProtoReflect.Descriptor instead.
 func (*AuditRange) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{124}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *AuditRange) GetFirst() uint64 {
@@ -9708,7 +9784,7 @@ type ReadJournalRequest struct {
 
 func (x *ReadJournalRequest) Reset() {
 	*x = ReadJournalRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9720,7 +9796,7 @@ func (x *ReadJournalRequest) String() string {
 func (*ReadJournalRequest) ProtoMessage() {}
 
 func (x *ReadJournalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9733,7 +9809,7 @@ func (x *ReadJournalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadJournalRequest.ProtoReflect.Descriptor instead.
 func (*ReadJournalRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{125}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 type ReadJournalResponse struct {
@@ -9755,7 +9831,7 @@ type ReadJournalResponse struct {
 
 func (x *ReadJournalResponse) Reset() {
 	*x = ReadJournalResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9767,7 +9843,7 @@ func (x *ReadJournalResponse) String() string {
 func (*ReadJournalResponse) ProtoMessage() {}
 
 func (x *ReadJournalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9780,7 +9856,7 @@ func (x *ReadJournalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadJournalResponse.ProtoReflect.Descriptor instead.
 func (*ReadJournalResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{126}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *ReadJournalResponse) GetAnchor() *v1.JournalAnchor {
@@ -9828,7 +9904,7 @@ type AcceptJournalRequest struct {
 
 func (x *AcceptJournalRequest) Reset() {
 	*x = AcceptJournalRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9840,7 +9916,7 @@ func (x *AcceptJournalRequest) String() string {
 func (*AcceptJournalRequest) ProtoMessage() {}
 
 func (x *AcceptJournalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9853,7 +9929,7 @@ func (x *AcceptJournalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptJournalRequest.ProtoReflect.Descriptor instead.
 func (*AcceptJournalRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{127}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *AcceptJournalRequest) GetServer() string {
@@ -9878,7 +9954,7 @@ type AcceptJournalResponse struct {
 
 func (x *AcceptJournalResponse) Reset() {
 	*x = AcceptJournalResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[128]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9890,7 +9966,7 @@ func (x *AcceptJournalResponse) String() string {
 func (*AcceptJournalResponse) ProtoMessage() {}
 
 func (x *AcceptJournalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[128]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9903,7 +9979,7 @@ func (x *AcceptJournalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptJournalResponse.ProtoReflect.Descriptor instead.
 func (*AcceptJournalResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{128}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 type ReadRefusalsRequest struct {
@@ -9914,7 +9990,7 @@ type ReadRefusalsRequest struct {
 
 func (x *ReadRefusalsRequest) Reset() {
 	*x = ReadRefusalsRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[129]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9926,7 +10002,7 @@ func (x *ReadRefusalsRequest) String() string {
 func (*ReadRefusalsRequest) ProtoMessage() {}
 
 func (x *ReadRefusalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[129]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9939,7 +10015,7 @@ func (x *ReadRefusalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRefusalsRequest.ProtoReflect.Descriptor instead.
 func (*ReadRefusalsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{129}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 type ReadRefusalsResponse struct {
@@ -9959,7 +10035,7 @@ type ReadRefusalsResponse struct {
 
 func (x *ReadRefusalsResponse) Reset() {
 	*x = ReadRefusalsResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[130]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9971,7 +10047,7 @@ func (x *ReadRefusalsResponse) String() string {
 func (*ReadRefusalsResponse) ProtoMessage() {}
 
 func (x *ReadRefusalsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[130]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9984,7 +10060,7 @@ func (x *ReadRefusalsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRefusalsResponse.ProtoReflect.Descriptor instead.
 func (*ReadRefusalsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{130}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *ReadRefusalsResponse) GetServer() string {
@@ -10303,7 +10379,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04when\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04when\"C\n" +
 	"\x13WatchReceiptRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x10\n" +
-	"\x03all\x18\x02 \x01(\bR\x03all\"\x9b\x03\n" +
+	"\x03all\x18\x02 \x01(\bR\x03all\"\xce\x03\n" +
 	"\x14WatchReceiptResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1a\n" +
 	"\bcomplete\x18\x02 \x01(\bR\bcomplete\x123\n" +
@@ -10315,14 +10391,18 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\tcommitted\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\tcommitted\x12\x16\n" +
 	"\x06closed\x18\t \x01(\rR\x06closed\x12B\n" +
 	"\x0fnone_open_after\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\rnoneOpenAfter\"\xab\x01\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\rnoneOpenAfter\x121\n" +
+	"\x06blocks\x18\v \x01(\v2\x19.zt.v1alpha1.BlockReceiptR\x06blocks\"B\n" +
+	"\fBlockReceipt\x12\x18\n" +
+	"\acallees\x18\x01 \x01(\rR\acallees\x12\x18\n" +
+	"\adenying\x18\x02 \x01(\rR\adenying\"\xab\x01\n" +
 	"\rReceiptCounts\x12\x1a\n" +
 	"\baffected\x18\x01 \x01(\rR\baffected\x12 \n" +
 	"\vunconfirmed\x18\x02 \x01(\rR\vunconfirmed\x12\x12\n" +
 	"\x04sent\x18\x03 \x01(\rR\x04sent\x12\x16\n" +
 	"\x06nacked\x18\x04 \x01(\rR\x06nacked\x12\x14\n" +
 	"\x05acked\x18\x05 \x01(\rR\x05acked\x12\x1a\n" +
-	"\benforced\x18\x06 \x01(\rR\benforced\"\x80\x04\n" +
+	"\benforced\x18\x06 \x01(\rR\benforced\"\xa7\x04\n" +
 	"\fProxyReceipt\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x14\n" +
@@ -10338,7 +10418,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	" \x03(\tR\adiffers\x12\x16\n" +
 	"\x06server\x18\v \x01(\tR\x06server\x12/\n" +
 	"\x04cuts\x18\f \x03(\v2\x1b.zt.v1alpha1.ConnectionsCutR\x04cuts\x12\x1a\n" +
-	"\boptional\x18\r \x01(\bR\boptional\"\x93\x01\n" +
+	"\boptional\x18\r \x01(\bR\boptional\x12%\n" +
+	"\x0edenies_blocked\x18\x0e \x01(\bR\rdeniesBlocked\"\x93\x01\n" +
 	"\x0eConnectionsCut\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\tR\x04port\x12 \n" +
@@ -10916,7 +10997,7 @@ func file_zt_v1alpha1_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_v1alpha1_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_v1alpha1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 141)
+var file_zt_v1alpha1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 142)
 var file_zt_v1alpha1_admin_proto_goTypes = []any{
 	(Detail)(0),                        // 0: zt.v1alpha1.Detail
 	(*File)(nil),                       // 1: zt.v1alpha1.File
@@ -10959,220 +11040,221 @@ var file_zt_v1alpha1_admin_proto_goTypes = []any{
 	(*Nack)(nil),                       // 38: zt.v1alpha1.Nack
 	(*WatchReceiptRequest)(nil),        // 39: zt.v1alpha1.WatchReceiptRequest
 	(*WatchReceiptResponse)(nil),       // 40: zt.v1alpha1.WatchReceiptResponse
-	(*ReceiptCounts)(nil),              // 41: zt.v1alpha1.ReceiptCounts
-	(*ProxyReceipt)(nil),               // 42: zt.v1alpha1.ProxyReceipt
-	(*ConnectionsCut)(nil),             // 43: zt.v1alpha1.ConnectionsCut
-	(*CanRequest)(nil),                 // 44: zt.v1alpha1.CanRequest
-	(*CanResponse)(nil),                // 45: zt.v1alpha1.CanResponse
-	(*WhyRequest)(nil),                 // 46: zt.v1alpha1.WhyRequest
-	(*WhyResponse)(nil),                // 47: zt.v1alpha1.WhyResponse
-	(*WayCheck)(nil),                   // 48: zt.v1alpha1.WayCheck
-	(*CheckRequest)(nil),               // 49: zt.v1alpha1.CheckRequest
-	(*CheckResponse)(nil),              // 50: zt.v1alpha1.CheckResponse
-	(*GetProxyConfigRequest)(nil),      // 51: zt.v1alpha1.GetProxyConfigRequest
-	(*GetProxyConfigResponse)(nil),     // 52: zt.v1alpha1.GetProxyConfigResponse
-	(*WayProxy)(nil),                   // 53: zt.v1alpha1.WayProxy
-	(*WhoCanRequest)(nil),              // 54: zt.v1alpha1.WhoCanRequest
-	(*WhoCanResponse)(nil),             // 55: zt.v1alpha1.WhoCanResponse
-	(*CallerAccess)(nil),               // 56: zt.v1alpha1.CallerAccess
-	(*Access)(nil),                     // 57: zt.v1alpha1.Access
-	(*BlockedAccess)(nil),              // 58: zt.v1alpha1.BlockedAccess
-	(*WhatCanRequest)(nil),             // 59: zt.v1alpha1.WhatCanRequest
-	(*WhatCanResponse)(nil),            // 60: zt.v1alpha1.WhatCanResponse
-	(*GetPersonRequest)(nil),           // 61: zt.v1alpha1.GetPersonRequest
-	(*GetPersonResponse)(nil),          // 62: zt.v1alpha1.GetPersonResponse
-	(*PersonAccess)(nil),               // 63: zt.v1alpha1.PersonAccess
-	(*BlockRequest)(nil),               // 64: zt.v1alpha1.BlockRequest
-	(*BlockResponse)(nil),              // 65: zt.v1alpha1.BlockResponse
-	(*UnblockRequest)(nil),             // 66: zt.v1alpha1.UnblockRequest
-	(*UnblockResponse)(nil),            // 67: zt.v1alpha1.UnblockResponse
-	(*GetShadowRequest)(nil),           // 68: zt.v1alpha1.GetShadowRequest
-	(*GetShadowResponse)(nil),          // 69: zt.v1alpha1.GetShadowResponse
-	(*Proposal)(nil),                   // 70: zt.v1alpha1.Proposal
-	(*ShadowDifference)(nil),           // 71: zt.v1alpha1.ShadowDifference
-	(*ListDeniedRequest)(nil),          // 72: zt.v1alpha1.ListDeniedRequest
-	(*ListDeniedResponse)(nil),         // 73: zt.v1alpha1.ListDeniedResponse
-	(*Denial)(nil),                     // 74: zt.v1alpha1.Denial
-	(*ListPlaintextRequest)(nil),       // 75: zt.v1alpha1.ListPlaintextRequest
-	(*ListPlaintextResponse)(nil),      // 76: zt.v1alpha1.ListPlaintextResponse
-	(*PlaintextPort)(nil),              // 77: zt.v1alpha1.PlaintextPort
-	(*PlaintextException)(nil),         // 78: zt.v1alpha1.PlaintextException
-	(*PlaintextCaller)(nil),            // 79: zt.v1alpha1.PlaintextCaller
-	(*EndShadowRequest)(nil),           // 80: zt.v1alpha1.EndShadowRequest
-	(*EndShadowResponse)(nil),          // 81: zt.v1alpha1.EndShadowResponse
-	(*CreateTokenRequest)(nil),         // 82: zt.v1alpha1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 83: zt.v1alpha1.CreateTokenResponse
-	(*TokenInfo)(nil),                  // 84: zt.v1alpha1.TokenInfo
-	(*ListTokensRequest)(nil),          // 85: zt.v1alpha1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 86: zt.v1alpha1.ListTokensResponse
-	(*DeleteTokenRequest)(nil),         // 87: zt.v1alpha1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),        // 88: zt.v1alpha1.DeleteTokenResponse
-	(*DeregisterInstanceRequest)(nil),  // 89: zt.v1alpha1.DeregisterInstanceRequest
-	(*DeregisterInstanceResponse)(nil), // 90: zt.v1alpha1.DeregisterInstanceResponse
-	(*ListMembersRequest)(nil),         // 91: zt.v1alpha1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 92: zt.v1alpha1.ListMembersResponse
-	(*Member)(nil),                     // 93: zt.v1alpha1.Member
-	(*RemoveMemberRequest)(nil),        // 94: zt.v1alpha1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 95: zt.v1alpha1.RemoveMemberResponse
-	(*PromoteMemberRequest)(nil),       // 96: zt.v1alpha1.PromoteMemberRequest
-	(*PromoteMemberResponse)(nil),      // 97: zt.v1alpha1.PromoteMemberResponse
-	(*DemoteMemberRequest)(nil),        // 98: zt.v1alpha1.DemoteMemberRequest
-	(*DemoteMemberResponse)(nil),       // 99: zt.v1alpha1.DemoteMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 100: zt.v1alpha1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 101: zt.v1alpha1.TransferLeadershipResponse
-	(*GetKeysRequest)(nil),             // 102: zt.v1alpha1.GetKeysRequest
-	(*GetKeysResponse)(nil),            // 103: zt.v1alpha1.GetKeysResponse
-	(*ServerKeys)(nil),                 // 104: zt.v1alpha1.ServerKeys
-	(*RotateKeyRequest)(nil),           // 105: zt.v1alpha1.RotateKeyRequest
-	(*RotateKeyResponse)(nil),          // 106: zt.v1alpha1.RotateKeyResponse
-	(*DropKeyRequest)(nil),             // 107: zt.v1alpha1.DropKeyRequest
-	(*DropKeyResponse)(nil),            // 108: zt.v1alpha1.DropKeyResponse
-	(*ListAdminsRequest)(nil),          // 109: zt.v1alpha1.ListAdminsRequest
-	(*ListAdminsResponse)(nil),         // 110: zt.v1alpha1.ListAdminsResponse
-	(*AdminInfo)(nil),                  // 111: zt.v1alpha1.AdminInfo
-	(*AddAdminRequest)(nil),            // 112: zt.v1alpha1.AddAdminRequest
-	(*AddAdminResponse)(nil),           // 113: zt.v1alpha1.AddAdminResponse
-	(*RemoveAdminRequest)(nil),         // 114: zt.v1alpha1.RemoveAdminRequest
-	(*RemoveAdminResponse)(nil),        // 115: zt.v1alpha1.RemoveAdminResponse
-	(*BackupRequest)(nil),              // 116: zt.v1alpha1.BackupRequest
-	(*BackupResponse)(nil),             // 117: zt.v1alpha1.BackupResponse
-	(*GetServerInfoRequest)(nil),       // 118: zt.v1alpha1.GetServerInfoRequest
-	(*GetServerInfoResponse)(nil),      // 119: zt.v1alpha1.GetServerInfoResponse
-	(*ListAuditRequest)(nil),           // 120: zt.v1alpha1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 121: zt.v1alpha1.ListAuditResponse
-	(*ReadAuditRequest)(nil),           // 122: zt.v1alpha1.ReadAuditRequest
-	(*ReadAuditResponse)(nil),          // 123: zt.v1alpha1.ReadAuditResponse
-	(*AuditStatus)(nil),                // 124: zt.v1alpha1.AuditStatus
-	(*AuditRange)(nil),                 // 125: zt.v1alpha1.AuditRange
-	(*ReadJournalRequest)(nil),         // 126: zt.v1alpha1.ReadJournalRequest
-	(*ReadJournalResponse)(nil),        // 127: zt.v1alpha1.ReadJournalResponse
-	(*AcceptJournalRequest)(nil),       // 128: zt.v1alpha1.AcceptJournalRequest
-	(*AcceptJournalResponse)(nil),      // 129: zt.v1alpha1.AcceptJournalResponse
-	(*ReadRefusalsRequest)(nil),        // 130: zt.v1alpha1.ReadRefusalsRequest
-	(*ReadRefusalsResponse)(nil),       // 131: zt.v1alpha1.ReadRefusalsResponse
-	nil,                                // 132: zt.v1alpha1.ApplyRequest.BasesEntry
-	nil,                                // 133: zt.v1alpha1.ApplyResponse.BasesEntry
-	nil,                                // 134: zt.v1alpha1.WorkloadBudget.CertificatesEntry
-	nil,                                // 135: zt.v1alpha1.StaleBase.CurrentEntry
-	nil,                                // 136: zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
-	nil,                                // 137: zt.v1alpha1.RollbackRequest.BasesEntry
-	nil,                                // 138: zt.v1alpha1.RollbackResponse.BasesEntry
-	nil,                                // 139: zt.v1alpha1.CanRequest.HeadersEntry
-	nil,                                // 140: zt.v1alpha1.WhyRequest.HeadersEntry
-	nil,                                // 141: zt.v1alpha1.CheckResponse.AgentVersionsEntry
-	(*timestamppb.Timestamp)(nil),      // 142: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),        // 143: google.protobuf.Duration
-	(*Document)(nil),                   // 144: zt.v1alpha1.Document
-	(*Warning)(nil),                    // 145: zt.v1alpha1.Warning
-	(*GatewayCertificate)(nil),         // 146: zt.v1alpha1.GatewayCertificate
-	(*Diagnosis)(nil),                  // 147: zt.v1alpha1.Diagnosis
-	(*User)(nil),                       // 148: zt.v1alpha1.User
-	(*PersonClaims)(nil),               // 149: zt.v1alpha1.PersonClaims
-	(*Except)(nil),                     // 150: zt.v1alpha1.Except
-	(*PersonName)(nil),                 // 151: zt.v1alpha1.PersonName
-	(*DeniedLogin)(nil),                // 152: zt.v1alpha1.DeniedLogin
-	(*Block)(nil),                      // 153: zt.v1alpha1.Block
-	(*DialedDestination)(nil),          // 154: zt.v1alpha1.DialedDestination
-	(*DirectConnection)(nil),           // 155: zt.v1alpha1.DirectConnection
-	(*v1.AuditRecord)(nil),             // 156: zt.log.v1.AuditRecord
-	(*v1.AuditHead)(nil),               // 157: zt.log.v1.AuditHead
-	(*v1.JournalAnchor)(nil),           // 158: zt.log.v1.JournalAnchor
-	(*ListLoginsRequest)(nil),          // 159: zt.v1alpha1.ListLoginsRequest
-	(*LoginRequest)(nil),               // 160: zt.v1alpha1.LoginRequest
-	(*LogoutRequest)(nil),              // 161: zt.v1alpha1.LogoutRequest
-	(*RenewAdminRequest)(nil),          // 162: zt.v1alpha1.RenewAdminRequest
-	(*GetCARequest)(nil),               // 163: zt.v1alpha1.GetCARequest
-	(*ChangeCARequest)(nil),            // 164: zt.v1alpha1.ChangeCARequest
-	(*RenewIntermediateRequest)(nil),   // 165: zt.v1alpha1.RenewIntermediateRequest
-	(*GetPublishedRequest)(nil),        // 166: zt.v1alpha1.GetPublishedRequest
-	(*ListExposedPortsRequest)(nil),    // 167: zt.v1alpha1.ListExposedPortsRequest
-	(*ListExpectedCallsRequest)(nil),   // 168: zt.v1alpha1.ListExpectedCallsRequest
-	(*SetCredentialRequest)(nil),       // 169: zt.v1alpha1.SetCredentialRequest
-	(*UnsetCredentialRequest)(nil),     // 170: zt.v1alpha1.UnsetCredentialRequest
-	(*RefreshCredentialRequest)(nil),   // 171: zt.v1alpha1.RefreshCredentialRequest
-	(*RenewCertificatesRequest)(nil),   // 172: zt.v1alpha1.RenewCertificatesRequest
-	(*ListCredentialsRequest)(nil),     // 173: zt.v1alpha1.ListCredentialsRequest
-	(*ListSessionsRequest)(nil),        // 174: zt.v1alpha1.ListSessionsRequest
-	(*EndSessionsRequest)(nil),         // 175: zt.v1alpha1.EndSessionsRequest
-	(*ListAccessRequestsRequest)(nil),  // 176: zt.v1alpha1.ListAccessRequestsRequest
-	(*RevokeAccessRequest)(nil),        // 177: zt.v1alpha1.RevokeAccessRequest
-	(*ListDecisionsRequest)(nil),       // 178: zt.v1alpha1.ListDecisionsRequest
-	(*CollectDecisionsRequest)(nil),    // 179: zt.v1alpha1.CollectDecisionsRequest
-	(*GetTrafficRequest)(nil),          // 180: zt.v1alpha1.GetTrafficRequest
-	(*ListLoginsResponse)(nil),         // 181: zt.v1alpha1.ListLoginsResponse
-	(*LoginResponse)(nil),              // 182: zt.v1alpha1.LoginResponse
-	(*LogoutResponse)(nil),             // 183: zt.v1alpha1.LogoutResponse
-	(*RenewAdminResponse)(nil),         // 184: zt.v1alpha1.RenewAdminResponse
-	(*GetCAResponse)(nil),              // 185: zt.v1alpha1.GetCAResponse
-	(*ChangeCAResponse)(nil),           // 186: zt.v1alpha1.ChangeCAResponse
-	(*RenewIntermediateResponse)(nil),  // 187: zt.v1alpha1.RenewIntermediateResponse
-	(*GetPublishedResponse)(nil),       // 188: zt.v1alpha1.GetPublishedResponse
-	(*ListExposedPortsResponse)(nil),   // 189: zt.v1alpha1.ListExposedPortsResponse
-	(*ListExpectedCallsResponse)(nil),  // 190: zt.v1alpha1.ListExpectedCallsResponse
-	(*SetCredentialResponse)(nil),      // 191: zt.v1alpha1.SetCredentialResponse
-	(*UnsetCredentialResponse)(nil),    // 192: zt.v1alpha1.UnsetCredentialResponse
-	(*RefreshCredentialResponse)(nil),  // 193: zt.v1alpha1.RefreshCredentialResponse
-	(*RenewCertificatesResponse)(nil),  // 194: zt.v1alpha1.RenewCertificatesResponse
-	(*ListCredentialsResponse)(nil),    // 195: zt.v1alpha1.ListCredentialsResponse
-	(*ListSessionsResponse)(nil),       // 196: zt.v1alpha1.ListSessionsResponse
-	(*EndSessionsResponse)(nil),        // 197: zt.v1alpha1.EndSessionsResponse
-	(*ListAccessRequestsResponse)(nil), // 198: zt.v1alpha1.ListAccessRequestsResponse
-	(*RevokeAccessResponse)(nil),       // 199: zt.v1alpha1.RevokeAccessResponse
-	(*ListDecisionsResponse)(nil),      // 200: zt.v1alpha1.ListDecisionsResponse
-	(*CollectDecisionsResponse)(nil),   // 201: zt.v1alpha1.CollectDecisionsResponse
-	(*GetTrafficResponse)(nil),         // 202: zt.v1alpha1.GetTrafficResponse
+	(*BlockReceipt)(nil),               // 41: zt.v1alpha1.BlockReceipt
+	(*ReceiptCounts)(nil),              // 42: zt.v1alpha1.ReceiptCounts
+	(*ProxyReceipt)(nil),               // 43: zt.v1alpha1.ProxyReceipt
+	(*ConnectionsCut)(nil),             // 44: zt.v1alpha1.ConnectionsCut
+	(*CanRequest)(nil),                 // 45: zt.v1alpha1.CanRequest
+	(*CanResponse)(nil),                // 46: zt.v1alpha1.CanResponse
+	(*WhyRequest)(nil),                 // 47: zt.v1alpha1.WhyRequest
+	(*WhyResponse)(nil),                // 48: zt.v1alpha1.WhyResponse
+	(*WayCheck)(nil),                   // 49: zt.v1alpha1.WayCheck
+	(*CheckRequest)(nil),               // 50: zt.v1alpha1.CheckRequest
+	(*CheckResponse)(nil),              // 51: zt.v1alpha1.CheckResponse
+	(*GetProxyConfigRequest)(nil),      // 52: zt.v1alpha1.GetProxyConfigRequest
+	(*GetProxyConfigResponse)(nil),     // 53: zt.v1alpha1.GetProxyConfigResponse
+	(*WayProxy)(nil),                   // 54: zt.v1alpha1.WayProxy
+	(*WhoCanRequest)(nil),              // 55: zt.v1alpha1.WhoCanRequest
+	(*WhoCanResponse)(nil),             // 56: zt.v1alpha1.WhoCanResponse
+	(*CallerAccess)(nil),               // 57: zt.v1alpha1.CallerAccess
+	(*Access)(nil),                     // 58: zt.v1alpha1.Access
+	(*BlockedAccess)(nil),              // 59: zt.v1alpha1.BlockedAccess
+	(*WhatCanRequest)(nil),             // 60: zt.v1alpha1.WhatCanRequest
+	(*WhatCanResponse)(nil),            // 61: zt.v1alpha1.WhatCanResponse
+	(*GetPersonRequest)(nil),           // 62: zt.v1alpha1.GetPersonRequest
+	(*GetPersonResponse)(nil),          // 63: zt.v1alpha1.GetPersonResponse
+	(*PersonAccess)(nil),               // 64: zt.v1alpha1.PersonAccess
+	(*BlockRequest)(nil),               // 65: zt.v1alpha1.BlockRequest
+	(*BlockResponse)(nil),              // 66: zt.v1alpha1.BlockResponse
+	(*UnblockRequest)(nil),             // 67: zt.v1alpha1.UnblockRequest
+	(*UnblockResponse)(nil),            // 68: zt.v1alpha1.UnblockResponse
+	(*GetShadowRequest)(nil),           // 69: zt.v1alpha1.GetShadowRequest
+	(*GetShadowResponse)(nil),          // 70: zt.v1alpha1.GetShadowResponse
+	(*Proposal)(nil),                   // 71: zt.v1alpha1.Proposal
+	(*ShadowDifference)(nil),           // 72: zt.v1alpha1.ShadowDifference
+	(*ListDeniedRequest)(nil),          // 73: zt.v1alpha1.ListDeniedRequest
+	(*ListDeniedResponse)(nil),         // 74: zt.v1alpha1.ListDeniedResponse
+	(*Denial)(nil),                     // 75: zt.v1alpha1.Denial
+	(*ListPlaintextRequest)(nil),       // 76: zt.v1alpha1.ListPlaintextRequest
+	(*ListPlaintextResponse)(nil),      // 77: zt.v1alpha1.ListPlaintextResponse
+	(*PlaintextPort)(nil),              // 78: zt.v1alpha1.PlaintextPort
+	(*PlaintextException)(nil),         // 79: zt.v1alpha1.PlaintextException
+	(*PlaintextCaller)(nil),            // 80: zt.v1alpha1.PlaintextCaller
+	(*EndShadowRequest)(nil),           // 81: zt.v1alpha1.EndShadowRequest
+	(*EndShadowResponse)(nil),          // 82: zt.v1alpha1.EndShadowResponse
+	(*CreateTokenRequest)(nil),         // 83: zt.v1alpha1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 84: zt.v1alpha1.CreateTokenResponse
+	(*TokenInfo)(nil),                  // 85: zt.v1alpha1.TokenInfo
+	(*ListTokensRequest)(nil),          // 86: zt.v1alpha1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 87: zt.v1alpha1.ListTokensResponse
+	(*DeleteTokenRequest)(nil),         // 88: zt.v1alpha1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),        // 89: zt.v1alpha1.DeleteTokenResponse
+	(*DeregisterInstanceRequest)(nil),  // 90: zt.v1alpha1.DeregisterInstanceRequest
+	(*DeregisterInstanceResponse)(nil), // 91: zt.v1alpha1.DeregisterInstanceResponse
+	(*ListMembersRequest)(nil),         // 92: zt.v1alpha1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 93: zt.v1alpha1.ListMembersResponse
+	(*Member)(nil),                     // 94: zt.v1alpha1.Member
+	(*RemoveMemberRequest)(nil),        // 95: zt.v1alpha1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 96: zt.v1alpha1.RemoveMemberResponse
+	(*PromoteMemberRequest)(nil),       // 97: zt.v1alpha1.PromoteMemberRequest
+	(*PromoteMemberResponse)(nil),      // 98: zt.v1alpha1.PromoteMemberResponse
+	(*DemoteMemberRequest)(nil),        // 99: zt.v1alpha1.DemoteMemberRequest
+	(*DemoteMemberResponse)(nil),       // 100: zt.v1alpha1.DemoteMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 101: zt.v1alpha1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 102: zt.v1alpha1.TransferLeadershipResponse
+	(*GetKeysRequest)(nil),             // 103: zt.v1alpha1.GetKeysRequest
+	(*GetKeysResponse)(nil),            // 104: zt.v1alpha1.GetKeysResponse
+	(*ServerKeys)(nil),                 // 105: zt.v1alpha1.ServerKeys
+	(*RotateKeyRequest)(nil),           // 106: zt.v1alpha1.RotateKeyRequest
+	(*RotateKeyResponse)(nil),          // 107: zt.v1alpha1.RotateKeyResponse
+	(*DropKeyRequest)(nil),             // 108: zt.v1alpha1.DropKeyRequest
+	(*DropKeyResponse)(nil),            // 109: zt.v1alpha1.DropKeyResponse
+	(*ListAdminsRequest)(nil),          // 110: zt.v1alpha1.ListAdminsRequest
+	(*ListAdminsResponse)(nil),         // 111: zt.v1alpha1.ListAdminsResponse
+	(*AdminInfo)(nil),                  // 112: zt.v1alpha1.AdminInfo
+	(*AddAdminRequest)(nil),            // 113: zt.v1alpha1.AddAdminRequest
+	(*AddAdminResponse)(nil),           // 114: zt.v1alpha1.AddAdminResponse
+	(*RemoveAdminRequest)(nil),         // 115: zt.v1alpha1.RemoveAdminRequest
+	(*RemoveAdminResponse)(nil),        // 116: zt.v1alpha1.RemoveAdminResponse
+	(*BackupRequest)(nil),              // 117: zt.v1alpha1.BackupRequest
+	(*BackupResponse)(nil),             // 118: zt.v1alpha1.BackupResponse
+	(*GetServerInfoRequest)(nil),       // 119: zt.v1alpha1.GetServerInfoRequest
+	(*GetServerInfoResponse)(nil),      // 120: zt.v1alpha1.GetServerInfoResponse
+	(*ListAuditRequest)(nil),           // 121: zt.v1alpha1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 122: zt.v1alpha1.ListAuditResponse
+	(*ReadAuditRequest)(nil),           // 123: zt.v1alpha1.ReadAuditRequest
+	(*ReadAuditResponse)(nil),          // 124: zt.v1alpha1.ReadAuditResponse
+	(*AuditStatus)(nil),                // 125: zt.v1alpha1.AuditStatus
+	(*AuditRange)(nil),                 // 126: zt.v1alpha1.AuditRange
+	(*ReadJournalRequest)(nil),         // 127: zt.v1alpha1.ReadJournalRequest
+	(*ReadJournalResponse)(nil),        // 128: zt.v1alpha1.ReadJournalResponse
+	(*AcceptJournalRequest)(nil),       // 129: zt.v1alpha1.AcceptJournalRequest
+	(*AcceptJournalResponse)(nil),      // 130: zt.v1alpha1.AcceptJournalResponse
+	(*ReadRefusalsRequest)(nil),        // 131: zt.v1alpha1.ReadRefusalsRequest
+	(*ReadRefusalsResponse)(nil),       // 132: zt.v1alpha1.ReadRefusalsResponse
+	nil,                                // 133: zt.v1alpha1.ApplyRequest.BasesEntry
+	nil,                                // 134: zt.v1alpha1.ApplyResponse.BasesEntry
+	nil,                                // 135: zt.v1alpha1.WorkloadBudget.CertificatesEntry
+	nil,                                // 136: zt.v1alpha1.StaleBase.CurrentEntry
+	nil,                                // 137: zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
+	nil,                                // 138: zt.v1alpha1.RollbackRequest.BasesEntry
+	nil,                                // 139: zt.v1alpha1.RollbackResponse.BasesEntry
+	nil,                                // 140: zt.v1alpha1.CanRequest.HeadersEntry
+	nil,                                // 141: zt.v1alpha1.WhyRequest.HeadersEntry
+	nil,                                // 142: zt.v1alpha1.CheckResponse.AgentVersionsEntry
+	(*timestamppb.Timestamp)(nil),      // 143: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),        // 144: google.protobuf.Duration
+	(*Document)(nil),                   // 145: zt.v1alpha1.Document
+	(*Warning)(nil),                    // 146: zt.v1alpha1.Warning
+	(*GatewayCertificate)(nil),         // 147: zt.v1alpha1.GatewayCertificate
+	(*Diagnosis)(nil),                  // 148: zt.v1alpha1.Diagnosis
+	(*User)(nil),                       // 149: zt.v1alpha1.User
+	(*PersonClaims)(nil),               // 150: zt.v1alpha1.PersonClaims
+	(*Except)(nil),                     // 151: zt.v1alpha1.Except
+	(*PersonName)(nil),                 // 152: zt.v1alpha1.PersonName
+	(*DeniedLogin)(nil),                // 153: zt.v1alpha1.DeniedLogin
+	(*Block)(nil),                      // 154: zt.v1alpha1.Block
+	(*DialedDestination)(nil),          // 155: zt.v1alpha1.DialedDestination
+	(*DirectConnection)(nil),           // 156: zt.v1alpha1.DirectConnection
+	(*v1.AuditRecord)(nil),             // 157: zt.log.v1.AuditRecord
+	(*v1.AuditHead)(nil),               // 158: zt.log.v1.AuditHead
+	(*v1.JournalAnchor)(nil),           // 159: zt.log.v1.JournalAnchor
+	(*ListLoginsRequest)(nil),          // 160: zt.v1alpha1.ListLoginsRequest
+	(*LoginRequest)(nil),               // 161: zt.v1alpha1.LoginRequest
+	(*LogoutRequest)(nil),              // 162: zt.v1alpha1.LogoutRequest
+	(*RenewAdminRequest)(nil),          // 163: zt.v1alpha1.RenewAdminRequest
+	(*GetCARequest)(nil),               // 164: zt.v1alpha1.GetCARequest
+	(*ChangeCARequest)(nil),            // 165: zt.v1alpha1.ChangeCARequest
+	(*RenewIntermediateRequest)(nil),   // 166: zt.v1alpha1.RenewIntermediateRequest
+	(*GetPublishedRequest)(nil),        // 167: zt.v1alpha1.GetPublishedRequest
+	(*ListExposedPortsRequest)(nil),    // 168: zt.v1alpha1.ListExposedPortsRequest
+	(*ListExpectedCallsRequest)(nil),   // 169: zt.v1alpha1.ListExpectedCallsRequest
+	(*SetCredentialRequest)(nil),       // 170: zt.v1alpha1.SetCredentialRequest
+	(*UnsetCredentialRequest)(nil),     // 171: zt.v1alpha1.UnsetCredentialRequest
+	(*RefreshCredentialRequest)(nil),   // 172: zt.v1alpha1.RefreshCredentialRequest
+	(*RenewCertificatesRequest)(nil),   // 173: zt.v1alpha1.RenewCertificatesRequest
+	(*ListCredentialsRequest)(nil),     // 174: zt.v1alpha1.ListCredentialsRequest
+	(*ListSessionsRequest)(nil),        // 175: zt.v1alpha1.ListSessionsRequest
+	(*EndSessionsRequest)(nil),         // 176: zt.v1alpha1.EndSessionsRequest
+	(*ListAccessRequestsRequest)(nil),  // 177: zt.v1alpha1.ListAccessRequestsRequest
+	(*RevokeAccessRequest)(nil),        // 178: zt.v1alpha1.RevokeAccessRequest
+	(*ListDecisionsRequest)(nil),       // 179: zt.v1alpha1.ListDecisionsRequest
+	(*CollectDecisionsRequest)(nil),    // 180: zt.v1alpha1.CollectDecisionsRequest
+	(*GetTrafficRequest)(nil),          // 181: zt.v1alpha1.GetTrafficRequest
+	(*ListLoginsResponse)(nil),         // 182: zt.v1alpha1.ListLoginsResponse
+	(*LoginResponse)(nil),              // 183: zt.v1alpha1.LoginResponse
+	(*LogoutResponse)(nil),             // 184: zt.v1alpha1.LogoutResponse
+	(*RenewAdminResponse)(nil),         // 185: zt.v1alpha1.RenewAdminResponse
+	(*GetCAResponse)(nil),              // 186: zt.v1alpha1.GetCAResponse
+	(*ChangeCAResponse)(nil),           // 187: zt.v1alpha1.ChangeCAResponse
+	(*RenewIntermediateResponse)(nil),  // 188: zt.v1alpha1.RenewIntermediateResponse
+	(*GetPublishedResponse)(nil),       // 189: zt.v1alpha1.GetPublishedResponse
+	(*ListExposedPortsResponse)(nil),   // 190: zt.v1alpha1.ListExposedPortsResponse
+	(*ListExpectedCallsResponse)(nil),  // 191: zt.v1alpha1.ListExpectedCallsResponse
+	(*SetCredentialResponse)(nil),      // 192: zt.v1alpha1.SetCredentialResponse
+	(*UnsetCredentialResponse)(nil),    // 193: zt.v1alpha1.UnsetCredentialResponse
+	(*RefreshCredentialResponse)(nil),  // 194: zt.v1alpha1.RefreshCredentialResponse
+	(*RenewCertificatesResponse)(nil),  // 195: zt.v1alpha1.RenewCertificatesResponse
+	(*ListCredentialsResponse)(nil),    // 196: zt.v1alpha1.ListCredentialsResponse
+	(*ListSessionsResponse)(nil),       // 197: zt.v1alpha1.ListSessionsResponse
+	(*EndSessionsResponse)(nil),        // 198: zt.v1alpha1.EndSessionsResponse
+	(*ListAccessRequestsResponse)(nil), // 199: zt.v1alpha1.ListAccessRequestsResponse
+	(*RevokeAccessResponse)(nil),       // 200: zt.v1alpha1.RevokeAccessResponse
+	(*ListDecisionsResponse)(nil),      // 201: zt.v1alpha1.ListDecisionsResponse
+	(*CollectDecisionsResponse)(nil),   // 202: zt.v1alpha1.CollectDecisionsResponse
+	(*GetTrafficResponse)(nil),         // 203: zt.v1alpha1.GetTrafficResponse
 }
 var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	1,   // 0: zt.v1alpha1.ApplyRequest.files:type_name -> zt.v1alpha1.File
-	132, // 1: zt.v1alpha1.ApplyRequest.bases:type_name -> zt.v1alpha1.ApplyRequest.BasesEntry
+	133, // 1: zt.v1alpha1.ApplyRequest.bases:type_name -> zt.v1alpha1.ApplyRequest.BasesEntry
 	0,   // 2: zt.v1alpha1.ApplyRequest.detail:type_name -> zt.v1alpha1.Detail
 	6,   // 3: zt.v1alpha1.ApplyResponse.changes:type_name -> zt.v1alpha1.Change
 	7,   // 4: zt.v1alpha1.ApplyResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	133, // 5: zt.v1alpha1.ApplyResponse.bases:type_name -> zt.v1alpha1.ApplyResponse.BasesEntry
+	134, // 5: zt.v1alpha1.ApplyResponse.bases:type_name -> zt.v1alpha1.ApplyResponse.BasesEntry
 	9,   // 6: zt.v1alpha1.ApplyResponse.warnings:type_name -> zt.v1alpha1.Problem
 	7,   // 7: zt.v1alpha1.ApplyResponse.resumed:type_name -> zt.v1alpha1.InstanceRef
 	8,   // 8: zt.v1alpha1.ApplyResponse.removed:type_name -> zt.v1alpha1.RemovedInstance
 	4,   // 9: zt.v1alpha1.ApplyResponse.losses:type_name -> zt.v1alpha1.Loss
 	5,   // 10: zt.v1alpha1.ApplyResponse.left_behind:type_name -> zt.v1alpha1.LeftBehind
-	142, // 11: zt.v1alpha1.RemovedInstance.resumes_until:type_name -> google.protobuf.Timestamp
+	143, // 11: zt.v1alpha1.RemovedInstance.resumes_until:type_name -> google.protobuf.Timestamp
 	9,   // 12: zt.v1alpha1.Problems.problems:type_name -> zt.v1alpha1.Problem
-	143, // 13: zt.v1alpha1.Staleness.age:type_name -> google.protobuf.Duration
-	143, // 14: zt.v1alpha1.GetBudgetRequest.target:type_name -> google.protobuf.Duration
-	143, // 15: zt.v1alpha1.GetBudgetResponse.target:type_name -> google.protobuf.Duration
+	144, // 13: zt.v1alpha1.Staleness.age:type_name -> google.protobuf.Duration
+	144, // 14: zt.v1alpha1.GetBudgetRequest.target:type_name -> google.protobuf.Duration
+	144, // 15: zt.v1alpha1.GetBudgetResponse.target:type_name -> google.protobuf.Duration
 	16,  // 16: zt.v1alpha1.GetBudgetResponse.workloads:type_name -> zt.v1alpha1.WorkloadBudget
 	13,  // 17: zt.v1alpha1.GetBudgetResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	143, // 18: zt.v1alpha1.WorkloadBudget.without_control_plane:type_name -> google.protobuf.Duration
-	142, // 19: zt.v1alpha1.WorkloadBudget.until:type_name -> google.protobuf.Timestamp
-	143, // 20: zt.v1alpha1.WorkloadBudget.after_restart:type_name -> google.protobuf.Duration
-	143, // 21: zt.v1alpha1.WorkloadBudget.at_least:type_name -> google.protobuf.Duration
-	143, // 22: zt.v1alpha1.WorkloadBudget.without_quorum:type_name -> google.protobuf.Duration
-	143, // 23: zt.v1alpha1.WorkloadBudget.without_ca:type_name -> google.protobuf.Duration
-	134, // 24: zt.v1alpha1.WorkloadBudget.certificates:type_name -> zt.v1alpha1.WorkloadBudget.CertificatesEntry
-	135, // 25: zt.v1alpha1.StaleBase.current:type_name -> zt.v1alpha1.StaleBase.CurrentEntry
+	144, // 18: zt.v1alpha1.WorkloadBudget.without_control_plane:type_name -> google.protobuf.Duration
+	143, // 19: zt.v1alpha1.WorkloadBudget.until:type_name -> google.protobuf.Timestamp
+	144, // 20: zt.v1alpha1.WorkloadBudget.after_restart:type_name -> google.protobuf.Duration
+	144, // 21: zt.v1alpha1.WorkloadBudget.at_least:type_name -> google.protobuf.Duration
+	144, // 22: zt.v1alpha1.WorkloadBudget.without_quorum:type_name -> google.protobuf.Duration
+	144, // 23: zt.v1alpha1.WorkloadBudget.without_ca:type_name -> google.protobuf.Duration
+	135, // 24: zt.v1alpha1.WorkloadBudget.certificates:type_name -> zt.v1alpha1.WorkloadBudget.CertificatesEntry
+	136, // 25: zt.v1alpha1.StaleBase.current:type_name -> zt.v1alpha1.StaleBase.CurrentEntry
 	20,  // 26: zt.v1alpha1.GetDocumentResponse.document:type_name -> zt.v1alpha1.StoredDocument
 	13,  // 27: zt.v1alpha1.GetDocumentResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	144, // 28: zt.v1alpha1.StoredDocument.document:type_name -> zt.v1alpha1.Document
+	145, // 28: zt.v1alpha1.StoredDocument.document:type_name -> zt.v1alpha1.Document
 	20,  // 29: zt.v1alpha1.ListDocumentsResponse.documents:type_name -> zt.v1alpha1.StoredDocument
-	136, // 30: zt.v1alpha1.ListDocumentsResponse.namespaces:type_name -> zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
+	137, // 30: zt.v1alpha1.ListDocumentsResponse.namespaces:type_name -> zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
 	13,  // 31: zt.v1alpha1.ListDocumentsResponse.staleness:type_name -> zt.v1alpha1.Staleness
 	0,   // 32: zt.v1alpha1.WatchDocumentsRequest.detail:type_name -> zt.v1alpha1.Detail
 	25,  // 33: zt.v1alpha1.WatchDocumentsResponse.revision:type_name -> zt.v1alpha1.Revision
-	142, // 34: zt.v1alpha1.Revision.when:type_name -> google.protobuf.Timestamp
+	143, // 34: zt.v1alpha1.Revision.when:type_name -> google.protobuf.Timestamp
 	6,   // 35: zt.v1alpha1.Revision.changes:type_name -> zt.v1alpha1.Change
-	41,  // 36: zt.v1alpha1.Revision.receipt:type_name -> zt.v1alpha1.ReceiptCounts
+	42,  // 36: zt.v1alpha1.Revision.receipt:type_name -> zt.v1alpha1.ReceiptCounts
 	0,   // 37: zt.v1alpha1.ListRevisionsRequest.detail:type_name -> zt.v1alpha1.Detail
 	25,  // 38: zt.v1alpha1.ListRevisionsResponse.revisions:type_name -> zt.v1alpha1.Revision
 	13,  // 39: zt.v1alpha1.ListRevisionsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	137, // 40: zt.v1alpha1.RollbackRequest.bases:type_name -> zt.v1alpha1.RollbackRequest.BasesEntry
+	138, // 40: zt.v1alpha1.RollbackRequest.bases:type_name -> zt.v1alpha1.RollbackRequest.BasesEntry
 	0,   // 41: zt.v1alpha1.RollbackRequest.detail:type_name -> zt.v1alpha1.Detail
 	6,   // 42: zt.v1alpha1.RollbackResponse.changes:type_name -> zt.v1alpha1.Change
 	7,   // 43: zt.v1alpha1.RollbackResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	138, // 44: zt.v1alpha1.RollbackResponse.bases:type_name -> zt.v1alpha1.RollbackResponse.BasesEntry
+	139, // 44: zt.v1alpha1.RollbackResponse.bases:type_name -> zt.v1alpha1.RollbackResponse.BasesEntry
 	9,   // 45: zt.v1alpha1.RollbackResponse.warnings:type_name -> zt.v1alpha1.Problem
 	7,   // 46: zt.v1alpha1.RollbackResponse.resumed:type_name -> zt.v1alpha1.InstanceRef
 	8,   // 47: zt.v1alpha1.RollbackResponse.removed:type_name -> zt.v1alpha1.RemovedInstance
 	4,   // 48: zt.v1alpha1.RollbackResponse.losses:type_name -> zt.v1alpha1.Loss
-	93,  // 49: zt.v1alpha1.GetStatusResponse.servers:type_name -> zt.v1alpha1.Member
+	94,  // 49: zt.v1alpha1.GetStatusResponse.servers:type_name -> zt.v1alpha1.Member
 	37,  // 50: zt.v1alpha1.GetStatusResponse.proxies:type_name -> zt.v1alpha1.Proxy
 	13,  // 51: zt.v1alpha1.GetStatusResponse.staleness:type_name -> zt.v1alpha1.Staleness
 	36,  // 52: zt.v1alpha1.GetStatusResponse.unresolved:type_name -> zt.v1alpha1.UnresolvedHost
@@ -11180,253 +11262,254 @@ var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	33,  // 54: zt.v1alpha1.GetStatusResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
 	35,  // 55: zt.v1alpha1.GetStatusResponse.bundles:type_name -> zt.v1alpha1.FollowedBundle
 	32,  // 56: zt.v1alpha1.GetStatusResponse.kubernetes:type_name -> zt.v1alpha1.KubernetesStatus
-	145, // 57: zt.v1alpha1.GetStatusResponse.warnings:type_name -> zt.v1alpha1.Warning
-	146, // 58: zt.v1alpha1.GetStatusResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
+	146, // 57: zt.v1alpha1.GetStatusResponse.warnings:type_name -> zt.v1alpha1.Warning
+	147, // 58: zt.v1alpha1.GetStatusResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
 	34,  // 59: zt.v1alpha1.SPIREStatus.problems:type_name -> zt.v1alpha1.SPIREProblem
-	142, // 60: zt.v1alpha1.FollowedBundle.fetched:type_name -> google.protobuf.Timestamp
+	143, // 60: zt.v1alpha1.FollowedBundle.fetched:type_name -> google.protobuf.Timestamp
 	38,  // 61: zt.v1alpha1.Proxy.nacks:type_name -> zt.v1alpha1.Nack
-	142, // 62: zt.v1alpha1.Proxy.connected_since:type_name -> google.protobuf.Timestamp
-	142, // 63: zt.v1alpha1.Proxy.acked_at:type_name -> google.protobuf.Timestamp
-	143, // 64: zt.v1alpha1.Proxy.tcp_connection_age:type_name -> google.protobuf.Duration
-	147, // 65: zt.v1alpha1.Proxy.problems:type_name -> zt.v1alpha1.Diagnosis
-	142, // 66: zt.v1alpha1.Nack.when:type_name -> google.protobuf.Timestamp
-	42,  // 67: zt.v1alpha1.WatchReceiptResponse.proxies:type_name -> zt.v1alpha1.ProxyReceipt
-	41,  // 68: zt.v1alpha1.WatchReceiptResponse.counts:type_name -> zt.v1alpha1.ReceiptCounts
-	142, // 69: zt.v1alpha1.WatchReceiptResponse.committed:type_name -> google.protobuf.Timestamp
-	142, // 70: zt.v1alpha1.WatchReceiptResponse.none_open_after:type_name -> google.protobuf.Timestamp
-	142, // 71: zt.v1alpha1.ProxyReceipt.when:type_name -> google.protobuf.Timestamp
-	38,  // 72: zt.v1alpha1.ProxyReceipt.nacks:type_name -> zt.v1alpha1.Nack
-	142, // 73: zt.v1alpha1.ProxyReceipt.sent_at:type_name -> google.protobuf.Timestamp
-	142, // 74: zt.v1alpha1.ProxyReceipt.acked_at:type_name -> google.protobuf.Timestamp
-	142, // 75: zt.v1alpha1.ProxyReceipt.enforced_at:type_name -> google.protobuf.Timestamp
-	43,  // 76: zt.v1alpha1.ProxyReceipt.cuts:type_name -> zt.v1alpha1.ConnectionsCut
-	142, // 77: zt.v1alpha1.ConnectionsCut.last_at:type_name -> google.protobuf.Timestamp
-	148, // 78: zt.v1alpha1.CanRequest.user:type_name -> zt.v1alpha1.User
-	142, // 79: zt.v1alpha1.CanRequest.at:type_name -> google.protobuf.Timestamp
-	139, // 80: zt.v1alpha1.CanRequest.headers:type_name -> zt.v1alpha1.CanRequest.HeadersEntry
-	149, // 81: zt.v1alpha1.CanRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
-	13,  // 82: zt.v1alpha1.CanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	148, // 83: zt.v1alpha1.WhyRequest.user:type_name -> zt.v1alpha1.User
-	140, // 84: zt.v1alpha1.WhyRequest.headers:type_name -> zt.v1alpha1.WhyRequest.HeadersEntry
-	149, // 85: zt.v1alpha1.WhyRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
-	48,  // 86: zt.v1alpha1.WhyResponse.checks:type_name -> zt.v1alpha1.WayCheck
-	53,  // 87: zt.v1alpha1.WhyResponse.proxies:type_name -> zt.v1alpha1.WayProxy
-	13,  // 88: zt.v1alpha1.WhyResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	147, // 89: zt.v1alpha1.CheckResponse.problems:type_name -> zt.v1alpha1.Diagnosis
-	13,  // 90: zt.v1alpha1.CheckResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	31,  // 91: zt.v1alpha1.CheckResponse.status:type_name -> zt.v1alpha1.GetStatusResponse
-	141, // 92: zt.v1alpha1.CheckResponse.agent_versions:type_name -> zt.v1alpha1.CheckResponse.AgentVersionsEntry
-	142, // 93: zt.v1alpha1.WayProxy.reported:type_name -> google.protobuf.Timestamp
-	142, // 94: zt.v1alpha1.WhoCanRequest.at:type_name -> google.protobuf.Timestamp
-	56,  // 95: zt.v1alpha1.WhoCanResponse.callers:type_name -> zt.v1alpha1.CallerAccess
-	58,  // 96: zt.v1alpha1.WhoCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
-	13,  // 97: zt.v1alpha1.WhoCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	57,  // 98: zt.v1alpha1.CallerAccess.by:type_name -> zt.v1alpha1.Access
-	150, // 99: zt.v1alpha1.Access.except:type_name -> zt.v1alpha1.Except
-	142, // 100: zt.v1alpha1.BlockedAccess.until:type_name -> google.protobuf.Timestamp
-	142, // 101: zt.v1alpha1.WhatCanRequest.at:type_name -> google.protobuf.Timestamp
-	57,  // 102: zt.v1alpha1.WhatCanResponse.access:type_name -> zt.v1alpha1.Access
-	58,  // 103: zt.v1alpha1.WhatCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
-	13,  // 104: zt.v1alpha1.WhatCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	142, // 105: zt.v1alpha1.GetPersonRequest.at:type_name -> google.protobuf.Timestamp
-	142, // 106: zt.v1alpha1.GetPersonRequest.since:type_name -> google.protobuf.Timestamp
-	151, // 107: zt.v1alpha1.GetPersonResponse.person:type_name -> zt.v1alpha1.PersonName
-	151, // 108: zt.v1alpha1.GetPersonResponse.candidates:type_name -> zt.v1alpha1.PersonName
-	151, // 109: zt.v1alpha1.GetPersonResponse.others:type_name -> zt.v1alpha1.PersonName
-	149, // 110: zt.v1alpha1.GetPersonResponse.claims:type_name -> zt.v1alpha1.PersonClaims
-	63,  // 111: zt.v1alpha1.GetPersonResponse.access:type_name -> zt.v1alpha1.PersonAccess
-	152, // 112: zt.v1alpha1.GetPersonResponse.denials:type_name -> zt.v1alpha1.DeniedLogin
-	13,  // 113: zt.v1alpha1.GetPersonResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	57,  // 114: zt.v1alpha1.PersonAccess.access:type_name -> zt.v1alpha1.Access
-	58,  // 115: zt.v1alpha1.PersonAccess.block:type_name -> zt.v1alpha1.BlockedAccess
-	153, // 116: zt.v1alpha1.BlockRequest.block:type_name -> zt.v1alpha1.Block
-	7,   // 117: zt.v1alpha1.BlockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	7,   // 118: zt.v1alpha1.UnblockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	70,  // 119: zt.v1alpha1.GetShadowResponse.proposals:type_name -> zt.v1alpha1.Proposal
-	71,  // 120: zt.v1alpha1.GetShadowResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
-	13,  // 121: zt.v1alpha1.GetShadowResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	142, // 122: zt.v1alpha1.Proposal.when:type_name -> google.protobuf.Timestamp
-	144, // 123: zt.v1alpha1.Proposal.documents:type_name -> zt.v1alpha1.Document
-	142, // 124: zt.v1alpha1.ShadowDifference.first:type_name -> google.protobuf.Timestamp
-	142, // 125: zt.v1alpha1.ShadowDifference.last:type_name -> google.protobuf.Timestamp
-	142, // 126: zt.v1alpha1.ListDeniedRequest.since:type_name -> google.protobuf.Timestamp
-	74,  // 127: zt.v1alpha1.ListDeniedResponse.denied:type_name -> zt.v1alpha1.Denial
-	13,  // 128: zt.v1alpha1.ListDeniedResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	142, // 129: zt.v1alpha1.Denial.first:type_name -> google.protobuf.Timestamp
-	142, // 130: zt.v1alpha1.Denial.last:type_name -> google.protobuf.Timestamp
-	154, // 131: zt.v1alpha1.Denial.dialed:type_name -> zt.v1alpha1.DialedDestination
-	151, // 132: zt.v1alpha1.Denial.people:type_name -> zt.v1alpha1.PersonName
-	142, // 133: zt.v1alpha1.ListPlaintextRequest.since:type_name -> google.protobuf.Timestamp
-	77,  // 134: zt.v1alpha1.ListPlaintextResponse.ports:type_name -> zt.v1alpha1.PlaintextPort
-	142, // 135: zt.v1alpha1.ListPlaintextResponse.known_since:type_name -> google.protobuf.Timestamp
-	13,  // 136: zt.v1alpha1.ListPlaintextResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	155, // 137: zt.v1alpha1.ListPlaintextResponse.direct:type_name -> zt.v1alpha1.DirectConnection
-	78,  // 138: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
-	79,  // 139: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
-	142, // 140: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
-	142, // 141: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
-	142, // 142: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
-	143, // 143: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	84,  // 144: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
-	142, // 145: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
-	84,  // 146: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
-	13,  // 147: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	93,  // 148: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
-	13,  // 149: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	143, // 150: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
-	142, // 151: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
-	104, // 152: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	104, // 153: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	104, // 154: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	111, // 155: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
-	13,  // 156: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	142, // 157: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
-	142, // 158: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
-	111, // 159: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
-	142, // 160: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
-	156, // 161: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
-	124, // 162: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
-	157, // 163: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
-	125, // 164: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
-	158, // 165: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
-	142, // 166: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
-	2,   // 167: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
-	18,  // 168: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
-	21,  // 169: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
-	23,  // 170: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
-	26,  // 171: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
-	28,  // 172: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
-	30,  // 173: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
-	39,  // 174: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
-	44,  // 175: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
-	46,  // 176: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
-	49,  // 177: zt.v1alpha1.AdminService.Check:input_type -> zt.v1alpha1.CheckRequest
-	51,  // 178: zt.v1alpha1.AdminService.GetProxyConfig:input_type -> zt.v1alpha1.GetProxyConfigRequest
-	54,  // 179: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
-	59,  // 180: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
-	61,  // 181: zt.v1alpha1.AdminService.GetPerson:input_type -> zt.v1alpha1.GetPersonRequest
-	82,  // 182: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
-	85,  // 183: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
-	87,  // 184: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
-	89,  // 185: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
-	91,  // 186: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
-	94,  // 187: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
-	96,  // 188: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
-	98,  // 189: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
-	100, // 190: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
-	102, // 191: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
-	105, // 192: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
-	107, // 193: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
-	109, // 194: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
-	112, // 195: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
-	114, // 196: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
-	159, // 197: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
-	160, // 198: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
-	161, // 199: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
-	162, // 200: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
-	163, // 201: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
-	164, // 202: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
-	165, // 203: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
-	166, // 204: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
-	14,  // 205: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
-	167, // 206: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
-	168, // 207: zt.v1alpha1.AdminService.ListExpectedCalls:input_type -> zt.v1alpha1.ListExpectedCallsRequest
-	169, // 208: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
-	170, // 209: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
-	171, // 210: zt.v1alpha1.AdminService.RefreshCredential:input_type -> zt.v1alpha1.RefreshCredentialRequest
-	172, // 211: zt.v1alpha1.AdminService.RenewCertificates:input_type -> zt.v1alpha1.RenewCertificatesRequest
-	173, // 212: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
-	174, // 213: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
-	175, // 214: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
-	176, // 215: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
-	177, // 216: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
-	64,  // 217: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
-	66,  // 218: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
-	68,  // 219: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
-	72,  // 220: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
-	178, // 221: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
-	179, // 222: zt.v1alpha1.AdminService.CollectDecisions:input_type -> zt.v1alpha1.CollectDecisionsRequest
-	180, // 223: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
-	75,  // 224: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
-	80,  // 225: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
-	116, // 226: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
-	120, // 227: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
-	122, // 228: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
-	126, // 229: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
-	128, // 230: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
-	130, // 231: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
-	118, // 232: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
-	3,   // 233: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
-	19,  // 234: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
-	22,  // 235: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
-	24,  // 236: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
-	27,  // 237: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
-	29,  // 238: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
-	31,  // 239: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
-	40,  // 240: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
-	45,  // 241: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
-	47,  // 242: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
-	50,  // 243: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
-	52,  // 244: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
-	55,  // 245: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
-	60,  // 246: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
-	62,  // 247: zt.v1alpha1.AdminService.GetPerson:output_type -> zt.v1alpha1.GetPersonResponse
-	83,  // 248: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
-	86,  // 249: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
-	88,  // 250: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
-	90,  // 251: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
-	92,  // 252: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
-	95,  // 253: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
-	97,  // 254: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
-	99,  // 255: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
-	101, // 256: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
-	103, // 257: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
-	106, // 258: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
-	108, // 259: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
-	110, // 260: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
-	113, // 261: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
-	115, // 262: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
-	181, // 263: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
-	182, // 264: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
-	183, // 265: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
-	184, // 266: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
-	185, // 267: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
-	186, // 268: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
-	187, // 269: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
-	188, // 270: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
-	15,  // 271: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
-	189, // 272: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
-	190, // 273: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
-	191, // 274: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
-	192, // 275: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
-	193, // 276: zt.v1alpha1.AdminService.RefreshCredential:output_type -> zt.v1alpha1.RefreshCredentialResponse
-	194, // 277: zt.v1alpha1.AdminService.RenewCertificates:output_type -> zt.v1alpha1.RenewCertificatesResponse
-	195, // 278: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
-	196, // 279: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
-	197, // 280: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
-	198, // 281: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
-	199, // 282: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
-	65,  // 283: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
-	67,  // 284: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
-	69,  // 285: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
-	73,  // 286: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
-	200, // 287: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
-	201, // 288: zt.v1alpha1.AdminService.CollectDecisions:output_type -> zt.v1alpha1.CollectDecisionsResponse
-	202, // 289: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
-	76,  // 290: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
-	81,  // 291: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
-	117, // 292: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
-	121, // 293: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
-	123, // 294: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
-	127, // 295: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
-	129, // 296: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
-	131, // 297: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
-	119, // 298: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
-	233, // [233:299] is the sub-list for method output_type
-	167, // [167:233] is the sub-list for method input_type
-	167, // [167:167] is the sub-list for extension type_name
-	167, // [167:167] is the sub-list for extension extendee
-	0,   // [0:167] is the sub-list for field type_name
+	143, // 62: zt.v1alpha1.Proxy.connected_since:type_name -> google.protobuf.Timestamp
+	143, // 63: zt.v1alpha1.Proxy.acked_at:type_name -> google.protobuf.Timestamp
+	144, // 64: zt.v1alpha1.Proxy.tcp_connection_age:type_name -> google.protobuf.Duration
+	148, // 65: zt.v1alpha1.Proxy.problems:type_name -> zt.v1alpha1.Diagnosis
+	143, // 66: zt.v1alpha1.Nack.when:type_name -> google.protobuf.Timestamp
+	43,  // 67: zt.v1alpha1.WatchReceiptResponse.proxies:type_name -> zt.v1alpha1.ProxyReceipt
+	42,  // 68: zt.v1alpha1.WatchReceiptResponse.counts:type_name -> zt.v1alpha1.ReceiptCounts
+	143, // 69: zt.v1alpha1.WatchReceiptResponse.committed:type_name -> google.protobuf.Timestamp
+	143, // 70: zt.v1alpha1.WatchReceiptResponse.none_open_after:type_name -> google.protobuf.Timestamp
+	41,  // 71: zt.v1alpha1.WatchReceiptResponse.blocks:type_name -> zt.v1alpha1.BlockReceipt
+	143, // 72: zt.v1alpha1.ProxyReceipt.when:type_name -> google.protobuf.Timestamp
+	38,  // 73: zt.v1alpha1.ProxyReceipt.nacks:type_name -> zt.v1alpha1.Nack
+	143, // 74: zt.v1alpha1.ProxyReceipt.sent_at:type_name -> google.protobuf.Timestamp
+	143, // 75: zt.v1alpha1.ProxyReceipt.acked_at:type_name -> google.protobuf.Timestamp
+	143, // 76: zt.v1alpha1.ProxyReceipt.enforced_at:type_name -> google.protobuf.Timestamp
+	44,  // 77: zt.v1alpha1.ProxyReceipt.cuts:type_name -> zt.v1alpha1.ConnectionsCut
+	143, // 78: zt.v1alpha1.ConnectionsCut.last_at:type_name -> google.protobuf.Timestamp
+	149, // 79: zt.v1alpha1.CanRequest.user:type_name -> zt.v1alpha1.User
+	143, // 80: zt.v1alpha1.CanRequest.at:type_name -> google.protobuf.Timestamp
+	140, // 81: zt.v1alpha1.CanRequest.headers:type_name -> zt.v1alpha1.CanRequest.HeadersEntry
+	150, // 82: zt.v1alpha1.CanRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
+	13,  // 83: zt.v1alpha1.CanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	149, // 84: zt.v1alpha1.WhyRequest.user:type_name -> zt.v1alpha1.User
+	141, // 85: zt.v1alpha1.WhyRequest.headers:type_name -> zt.v1alpha1.WhyRequest.HeadersEntry
+	150, // 86: zt.v1alpha1.WhyRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
+	49,  // 87: zt.v1alpha1.WhyResponse.checks:type_name -> zt.v1alpha1.WayCheck
+	54,  // 88: zt.v1alpha1.WhyResponse.proxies:type_name -> zt.v1alpha1.WayProxy
+	13,  // 89: zt.v1alpha1.WhyResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	148, // 90: zt.v1alpha1.CheckResponse.problems:type_name -> zt.v1alpha1.Diagnosis
+	13,  // 91: zt.v1alpha1.CheckResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	31,  // 92: zt.v1alpha1.CheckResponse.status:type_name -> zt.v1alpha1.GetStatusResponse
+	142, // 93: zt.v1alpha1.CheckResponse.agent_versions:type_name -> zt.v1alpha1.CheckResponse.AgentVersionsEntry
+	143, // 94: zt.v1alpha1.WayProxy.reported:type_name -> google.protobuf.Timestamp
+	143, // 95: zt.v1alpha1.WhoCanRequest.at:type_name -> google.protobuf.Timestamp
+	57,  // 96: zt.v1alpha1.WhoCanResponse.callers:type_name -> zt.v1alpha1.CallerAccess
+	59,  // 97: zt.v1alpha1.WhoCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
+	13,  // 98: zt.v1alpha1.WhoCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	58,  // 99: zt.v1alpha1.CallerAccess.by:type_name -> zt.v1alpha1.Access
+	151, // 100: zt.v1alpha1.Access.except:type_name -> zt.v1alpha1.Except
+	143, // 101: zt.v1alpha1.BlockedAccess.until:type_name -> google.protobuf.Timestamp
+	143, // 102: zt.v1alpha1.WhatCanRequest.at:type_name -> google.protobuf.Timestamp
+	58,  // 103: zt.v1alpha1.WhatCanResponse.access:type_name -> zt.v1alpha1.Access
+	59,  // 104: zt.v1alpha1.WhatCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
+	13,  // 105: zt.v1alpha1.WhatCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	143, // 106: zt.v1alpha1.GetPersonRequest.at:type_name -> google.protobuf.Timestamp
+	143, // 107: zt.v1alpha1.GetPersonRequest.since:type_name -> google.protobuf.Timestamp
+	152, // 108: zt.v1alpha1.GetPersonResponse.person:type_name -> zt.v1alpha1.PersonName
+	152, // 109: zt.v1alpha1.GetPersonResponse.candidates:type_name -> zt.v1alpha1.PersonName
+	152, // 110: zt.v1alpha1.GetPersonResponse.others:type_name -> zt.v1alpha1.PersonName
+	150, // 111: zt.v1alpha1.GetPersonResponse.claims:type_name -> zt.v1alpha1.PersonClaims
+	64,  // 112: zt.v1alpha1.GetPersonResponse.access:type_name -> zt.v1alpha1.PersonAccess
+	153, // 113: zt.v1alpha1.GetPersonResponse.denials:type_name -> zt.v1alpha1.DeniedLogin
+	13,  // 114: zt.v1alpha1.GetPersonResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	58,  // 115: zt.v1alpha1.PersonAccess.access:type_name -> zt.v1alpha1.Access
+	59,  // 116: zt.v1alpha1.PersonAccess.block:type_name -> zt.v1alpha1.BlockedAccess
+	154, // 117: zt.v1alpha1.BlockRequest.block:type_name -> zt.v1alpha1.Block
+	7,   // 118: zt.v1alpha1.BlockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
+	7,   // 119: zt.v1alpha1.UnblockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
+	71,  // 120: zt.v1alpha1.GetShadowResponse.proposals:type_name -> zt.v1alpha1.Proposal
+	72,  // 121: zt.v1alpha1.GetShadowResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
+	13,  // 122: zt.v1alpha1.GetShadowResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	143, // 123: zt.v1alpha1.Proposal.when:type_name -> google.protobuf.Timestamp
+	145, // 124: zt.v1alpha1.Proposal.documents:type_name -> zt.v1alpha1.Document
+	143, // 125: zt.v1alpha1.ShadowDifference.first:type_name -> google.protobuf.Timestamp
+	143, // 126: zt.v1alpha1.ShadowDifference.last:type_name -> google.protobuf.Timestamp
+	143, // 127: zt.v1alpha1.ListDeniedRequest.since:type_name -> google.protobuf.Timestamp
+	75,  // 128: zt.v1alpha1.ListDeniedResponse.denied:type_name -> zt.v1alpha1.Denial
+	13,  // 129: zt.v1alpha1.ListDeniedResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	143, // 130: zt.v1alpha1.Denial.first:type_name -> google.protobuf.Timestamp
+	143, // 131: zt.v1alpha1.Denial.last:type_name -> google.protobuf.Timestamp
+	155, // 132: zt.v1alpha1.Denial.dialed:type_name -> zt.v1alpha1.DialedDestination
+	152, // 133: zt.v1alpha1.Denial.people:type_name -> zt.v1alpha1.PersonName
+	143, // 134: zt.v1alpha1.ListPlaintextRequest.since:type_name -> google.protobuf.Timestamp
+	78,  // 135: zt.v1alpha1.ListPlaintextResponse.ports:type_name -> zt.v1alpha1.PlaintextPort
+	143, // 136: zt.v1alpha1.ListPlaintextResponse.known_since:type_name -> google.protobuf.Timestamp
+	13,  // 137: zt.v1alpha1.ListPlaintextResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	156, // 138: zt.v1alpha1.ListPlaintextResponse.direct:type_name -> zt.v1alpha1.DirectConnection
+	79,  // 139: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
+	80,  // 140: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
+	143, // 141: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
+	143, // 142: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
+	143, // 143: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
+	144, // 144: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	85,  // 145: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
+	143, // 146: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
+	85,  // 147: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
+	13,  // 148: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	94,  // 149: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
+	13,  // 150: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	144, // 151: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
+	143, // 152: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
+	105, // 153: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	105, // 154: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	105, // 155: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	112, // 156: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
+	13,  // 157: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	143, // 158: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
+	143, // 159: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
+	112, // 160: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
+	143, // 161: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
+	157, // 162: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
+	125, // 163: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
+	158, // 164: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
+	126, // 165: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
+	159, // 166: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
+	143, // 167: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
+	2,   // 168: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
+	18,  // 169: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
+	21,  // 170: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
+	23,  // 171: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
+	26,  // 172: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
+	28,  // 173: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
+	30,  // 174: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
+	39,  // 175: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
+	45,  // 176: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
+	47,  // 177: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
+	50,  // 178: zt.v1alpha1.AdminService.Check:input_type -> zt.v1alpha1.CheckRequest
+	52,  // 179: zt.v1alpha1.AdminService.GetProxyConfig:input_type -> zt.v1alpha1.GetProxyConfigRequest
+	55,  // 180: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
+	60,  // 181: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
+	62,  // 182: zt.v1alpha1.AdminService.GetPerson:input_type -> zt.v1alpha1.GetPersonRequest
+	83,  // 183: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
+	86,  // 184: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
+	88,  // 185: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
+	90,  // 186: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
+	92,  // 187: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
+	95,  // 188: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
+	97,  // 189: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
+	99,  // 190: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
+	101, // 191: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
+	103, // 192: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
+	106, // 193: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
+	108, // 194: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
+	110, // 195: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
+	113, // 196: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
+	115, // 197: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
+	160, // 198: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
+	161, // 199: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
+	162, // 200: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
+	163, // 201: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
+	164, // 202: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
+	165, // 203: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
+	166, // 204: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
+	167, // 205: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
+	14,  // 206: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
+	168, // 207: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
+	169, // 208: zt.v1alpha1.AdminService.ListExpectedCalls:input_type -> zt.v1alpha1.ListExpectedCallsRequest
+	170, // 209: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
+	171, // 210: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
+	172, // 211: zt.v1alpha1.AdminService.RefreshCredential:input_type -> zt.v1alpha1.RefreshCredentialRequest
+	173, // 212: zt.v1alpha1.AdminService.RenewCertificates:input_type -> zt.v1alpha1.RenewCertificatesRequest
+	174, // 213: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
+	175, // 214: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
+	176, // 215: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
+	177, // 216: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
+	178, // 217: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
+	65,  // 218: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
+	67,  // 219: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
+	69,  // 220: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
+	73,  // 221: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
+	179, // 222: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
+	180, // 223: zt.v1alpha1.AdminService.CollectDecisions:input_type -> zt.v1alpha1.CollectDecisionsRequest
+	181, // 224: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
+	76,  // 225: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
+	81,  // 226: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
+	117, // 227: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
+	121, // 228: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
+	123, // 229: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
+	127, // 230: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
+	129, // 231: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
+	131, // 232: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
+	119, // 233: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
+	3,   // 234: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
+	19,  // 235: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
+	22,  // 236: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
+	24,  // 237: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
+	27,  // 238: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
+	29,  // 239: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
+	31,  // 240: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
+	40,  // 241: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
+	46,  // 242: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
+	48,  // 243: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
+	51,  // 244: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
+	53,  // 245: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
+	56,  // 246: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
+	61,  // 247: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
+	63,  // 248: zt.v1alpha1.AdminService.GetPerson:output_type -> zt.v1alpha1.GetPersonResponse
+	84,  // 249: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
+	87,  // 250: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
+	89,  // 251: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
+	91,  // 252: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
+	93,  // 253: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
+	96,  // 254: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
+	98,  // 255: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
+	100, // 256: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
+	102, // 257: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
+	104, // 258: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
+	107, // 259: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
+	109, // 260: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
+	111, // 261: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
+	114, // 262: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
+	116, // 263: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
+	182, // 264: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
+	183, // 265: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
+	184, // 266: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
+	185, // 267: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
+	186, // 268: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
+	187, // 269: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
+	188, // 270: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
+	189, // 271: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
+	15,  // 272: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
+	190, // 273: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
+	191, // 274: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
+	192, // 275: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
+	193, // 276: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
+	194, // 277: zt.v1alpha1.AdminService.RefreshCredential:output_type -> zt.v1alpha1.RefreshCredentialResponse
+	195, // 278: zt.v1alpha1.AdminService.RenewCertificates:output_type -> zt.v1alpha1.RenewCertificatesResponse
+	196, // 279: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
+	197, // 280: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
+	198, // 281: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
+	199, // 282: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
+	200, // 283: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
+	66,  // 284: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
+	68,  // 285: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
+	70,  // 286: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
+	74,  // 287: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
+	201, // 288: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
+	202, // 289: zt.v1alpha1.AdminService.CollectDecisions:output_type -> zt.v1alpha1.CollectDecisionsResponse
+	203, // 290: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
+	77,  // 291: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
+	82,  // 292: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
+	118, // 293: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
+	122, // 294: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
+	124, // 295: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
+	128, // 296: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
+	130, // 297: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
+	132, // 298: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
+	120, // 299: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
+	234, // [234:300] is the sub-list for method output_type
+	168, // [168:234] is the sub-list for method input_type
+	168, // [168:168] is the sub-list for extension type_name
+	168, // [168:168] is the sub-list for extension extendee
+	0,   // [0:168] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_admin_proto_init() }
@@ -11446,14 +11529,14 @@ func file_zt_v1alpha1_admin_proto_init() {
 	file_zt_v1alpha1_spec_proto_init()
 	file_zt_v1alpha1_traffic_proto_init()
 	file_zt_v1alpha1_warning_proto_init()
-	file_zt_v1alpha1_admin_proto_msgTypes[92].OneofWrappers = []any{}
+	file_zt_v1alpha1_admin_proto_msgTypes[93].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_admin_proto_rawDesc), len(file_zt_v1alpha1_admin_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   141,
+			NumMessages:   142,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -847,7 +847,10 @@ type HeldProxy struct {
 	// The agent's latest reports of applications that may have a problem.
 	Applications []*ApplicationReport `protobuf:"bytes,9,rep,name=applications,proto3" json:"applications,omitempty"`
 	// The agent's latest report of its external hosts.
-	Hosts         []*HostLookup `protobuf:"bytes,10,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	Hosts []*HostLookup `protobuf:"bytes,10,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	// A revision whose Blocks on inbound calls the proxy has ACKed, possibly ahead of `acked`. The value is 0 if no Block
+	// has overtaken the proxy's configuration, and for servers of earlier releases.
+	BlocksAcked   uint64 `protobuf:"varint,11,opt,name=blocks_acked,json=blocksAcked,proto3" json:"blocks_acked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -950,6 +953,13 @@ func (x *HeldProxy) GetHosts() []*HostLookup {
 		return x.Hosts
 	}
 	return nil
+}
+
+func (x *HeldProxy) GetBlocksAcked() uint64 {
+	if x != nil {
+		return x.BlocksAcked
+	}
+	return 0
 }
 
 // Progress records how far a proxy has advanced in one stage, as a revision number. The stages are sent,
@@ -3220,7 +3230,7 @@ const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"CutEpisode\x12 \n" +
 	"\vconnections\x18\x01 \x01(\rR\vconnections\x12.\n" +
 	"\x04last\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x120\n" +
-	"\x05heard\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05heard\"\xde\x03\n" +
+	"\x05heard\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05heard\"\x81\x04\n" +
 	"\tHeldProxy\x12(\n" +
 	"\x05proxy\x18\x01 \x01(\v2\x12.zt.v1alpha1.ProxyR\x05proxy\x12)\n" +
 	"\x04sent\x18\x02 \x01(\v2\x15.zt.v1alpha1.ProgressR\x04sent\x12+\n" +
@@ -3233,7 +3243,8 @@ const file_zt_v1alpha1_peer_proto_rawDesc = "" +
 	"\fholds_leases\x18\b \x01(\bR\vholdsLeases\x12B\n" +
 	"\fapplications\x18\t \x03(\v2\x1e.zt.v1alpha1.ApplicationReportR\fapplications\x12-\n" +
 	"\x05hosts\x18\n" +
-	" \x03(\v2\x17.zt.v1alpha1.HostLookupR\x05hosts\"\x8f\x01\n" +
+	" \x03(\v2\x17.zt.v1alpha1.HostLookupR\x05hosts\x12!\n" +
+	"\fblocks_acked\x18\v \x01(\x04R\vblocksAcked\"\x8f\x01\n" +
 	"\bProgress\x12\x18\n" +
 	"\acurrent\x18\x01 \x01(\bR\acurrent\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12/\n" +

@@ -1535,6 +1535,10 @@ export interface components {
             anonymous?: boolean;
             onRequest?: boolean;
         };
+        v1alpha1BlockReceipt: {
+            callees?: number;
+            denying?: number;
+        };
         v1alpha1BlockedAccess: {
             caller?: string;
             service?: string;
@@ -1826,6 +1830,7 @@ export interface components {
             server?: string;
             cuts?: components["schemas"]["v1alpha1ConnectionsCut"][];
             optional?: boolean;
+            deniesBlocked?: boolean;
         };
         v1alpha1ReceiptCounts: {
             affected?: number;
@@ -1884,6 +1889,7 @@ export interface components {
             committed?: string;
             closed?: number;
             noneOpenAfter?: string;
+            blocks?: components["schemas"]["v1alpha1BlockReceipt"];
         };
         v1alpha1WayCheck: {
             part?: string;

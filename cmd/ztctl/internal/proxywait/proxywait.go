@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -238,24 +239,72 @@ func UnconfirmedError(revision string, r *ztv1.WatchReceiptResponse) error {
 }
 
 // receiptProgress is a line on stderr that is redrawn as proxies confirm a revision. It
-// appears only on terminals.
+// appears only on terminals. If the revision's Blocks are in effect well before the rest, a note says so everywhere.
 type receiptProgress struct {
-	app   *app.App
-	drawn bool
+	app *app.App
+
+	mu     sync.Mutex                 // guards the fields below
+	last   *ztv1.WatchReceiptResponse // nil after clear
+	drawn  bool
+	blocks *time.Timer // calls noteBlocks; nil until all callees enforce the Blocks
 }
 
+// blocksNoteDelay keeps the note about Blocks out of the output of an ordinary rollout, which completes sooner.
+const blocksNoteDelay = time.Second
+
 func (p *receiptProgress) show(r *ztv1.WatchReceiptResponse) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if b := r.Blocks; p.blocks == nil && b != nil && b.Denying == b.Callees && awaitsMoreThanBlocks(r) {
+		p.blocks = time.AfterFunc(blocksNoteDelay, p.noteBlocks)
+	}
+	p.last = r
+	p.draw()
+}
+
+func (p *receiptProgress) noteBlocks() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if awaitsMoreThanBlocks(p.last) {
+		p.erase()
+		p.app.Note("%s; waiting for the rest of revision %d", blocksText(p.last.Blocks), p.last.Revision)
+		p.draw()
+	}
+}
+
+func (p *receiptProgress) draw() {
 	if !p.app.Progress {
 		return
 	}
-	fmt.Fprintf(p.app.Err, app.ClearLine+"waiting for revision %d: %s", r.Revision, CountsText(r.Counts))
+	fmt.Fprintf(p.app.Err, app.ClearLine+"waiting for revision %d: %s", p.last.Revision, CountsText(p.last.Counts))
 	p.drawn = true
 }
 
-func (p *receiptProgress) clear() {
+func (p *receiptProgress) erase() {
 	if p.drawn {
 		fmt.Fprint(p.app.Err, app.ClearLine)
 	}
+}
+
+func (p *receiptProgress) clear() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.blocks != nil {
+		p.blocks.Stop()
+	}
+	p.last = nil
+	p.erase()
+}
+
+// awaitsMoreThanBlocks reports whether the rollout of a revision's Blocks is ahead of the rest. The receipt may be nil.
+func awaitsMoreThanBlocks(r *ztv1.WatchReceiptResponse) bool {
+	b, c := r.GetBlocks(), r.GetCounts()
+	return b != nil && !r.Complete && (b.Denying == b.Callees || b.Denying > c.GetAcked()+c.GetEnforced())
+}
+
+// blocksText summarizes the progress of a revision's Blocks.
+func blocksText(b *ztv1.BlockReceipt) string {
+	return fmt.Sprintf("the blocked calls are already denied by %d of %s", b.Denying, phrase.Count(int(b.Callees), "callee proxy", "callee proxies"))
 }
 
 // PrintReceipt prints a receipt as a table. Times are relative to the commit.
@@ -274,6 +323,9 @@ func PrintReceipt(a *app.App, r *ztv1.WatchReceiptResponse) error {
 		var why []string
 		if p.Optional {
 			why = append(why, "optional")
+		}
+		if p.DeniesBlocked && p.State != "acked" && p.State != "enforced" {
+			why = append(why, "already denies the blocked calls")
 		}
 		for _, n := range p.Nacks {
 			why = append(why, NackText(n))
@@ -294,6 +346,9 @@ func PrintReceipt(a *app.App, r *ztv1.WatchReceiptResponse) error {
 				phrase.Count(int(c.Connections), "open connection", "open connections"), app.Printable(c.Caller), c.Port,
 				strings.TrimPrefix(sinceCommit(c.LastAt), "+"))
 		}
+	}
+	if awaitsMoreThanBlocks(r) {
+		fmt.Fprintf(a.Out, "%s; other effects, such as those on egress rules and credentials, are not confirmed yet\n", blocksText(r.Blocks))
 	}
 	if r.Closed > 0 {
 		fmt.Fprintf(a.Out, "%s lost access; proxies that confirmed the revision will close the affected connections by %s\n",
