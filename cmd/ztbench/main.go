@@ -94,7 +94,8 @@ receive a fraction of a real configuration. Use --proxies to simulate the interc
 VMs, the sidecars of pods behind ClusterIPs, or both. The snapshot baseline is then omitted.
 
 With --before, the run alternates between another version's server and this one, and reports the
-medians of both and their ratios.
+medians of both and their ratios. If the other server sends no deltas, the simulated agents
+decompress its larger responses on the same cores, which adds to its latencies.
 
 The exit code is 0 on success and 1 on any error. Missing a goal is not an error.`,
 		Example: `  ztbench run --workload 100x10

@@ -286,7 +286,7 @@ func TestShortResponses(t *testing.T) {
 		m, err := c.Recv()
 		c.must(err)
 		size := proto.Size(m)
-		changed, err := xdswire.Restore(m)
+		changed, err := xdswire.Restore(m, nil)
 		c.must(err)
 		if want := version == xdswire.Version; changed != want || size < proto.Size(m)/20 != want {
 			t.Errorf("version %q: received %d of %d bytes", version, size, proto.Size(m))

@@ -38,13 +38,20 @@ func Compress(m *discoveryv3.DeltaDiscoveryResponse) {
 }
 
 // Restore decompresses a response of version 1 and expands its resources in place. It reports whether it has changed the response.
-func Restore(m *discoveryv3.DeltaDiscoveryResponse) (changed bool, err error) {
+// The known function is Decoder.Known, and may be nil.
+func Restore(m *discoveryv3.DeltaDiscoveryResponse, known func(typeURL, name, version string) (*anypb.Any, bool)) (changed bool, err error) {
 	if changed = len(m.Resources) == 1 && m.Resources[0].GetResource().GetTypeUrl() == compressedType; changed {
 		if m.Resources, err = decompress(m.Resources[0].Resource.Value); err != nil {
 			return false, fmt.Errorf("decompress a response of type %s: %w", m.TypeUrl, err)
 		}
 	}
 	for _, r := range m.Resources {
+		if known != nil && r.Resource.GetTypeUrl() != patchesType {
+			if body, ok := known(m.TypeUrl, r.Name, r.Version); ok {
+				changed, r.Resource = true, body
+				continue
+			}
+		}
 		expanded, err := xds.Expand(r.Resource)
 		if err != nil {
 			return false, err

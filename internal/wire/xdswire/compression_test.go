@@ -34,7 +34,7 @@ func TestRoundTrip(t *testing.T) {
 		if shorter := proto.Size(m) < proto.Size(want)/10; shorter != c.compressed {
 			t.Errorf("%+v: %d bytes became %d", c, proto.Size(want), proto.Size(m))
 		}
-		if changed, err := Restore(m); err != nil || changed != c.compressed || !proto.Equal(m, want) {
+		if changed, err := Restore(m, nil); err != nil || changed != c.compressed || !proto.Equal(m, want) {
 			t.Errorf("%+v: Restore returned %v and %v, and equality is %v", c, changed, err, proto.Equal(m, want))
 		}
 	}
@@ -42,7 +42,7 @@ func TestRoundTrip(t *testing.T) {
 
 func TestDamagedResponse(t *testing.T) {
 	for want, block := range map[string][]byte{"corrupt": {200, 1, 2}, "exceed the limit": binary.AppendUvarint(nil, maxSize+1)} {
-		if _, err := Restore(response(compressedType, 1, block)); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := Restore(response(compressedType, 1, block), nil); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want an error with %q", err, want)
 		}
 	}

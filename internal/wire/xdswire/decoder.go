@@ -19,7 +19,7 @@ import (
 // A client that opens another stream can keep its Decoder, if it lists the versions that it received last. Otherwise it needs a new
 // Decoder, and must call Resume.
 type Decoder struct {
-	// Known lets a client that simulates many agents skip the work for a resource of version 2. If it returns true, its first result
+	// Known lets a client that simulates many agents skip most of the work for a resource. If it returns true, its first result
 	// becomes the resource's body. That result must be the body that a Decoder has returned for the same version, or nil if the
 	// client never needs any version of the resource. For a gate, it must be nil. The field may be nil.
 	Known func(typeURL, name, version string) (*anypb.Any, bool)
@@ -47,7 +47,7 @@ func (d *Decoder) Resume(typeURL string, r *discoveryv3.Resource) {
 // Decode returns the responses for Envoy that a response from the server stands for. It may modify m, and reports whether the
 // result differs from what the server has sent. After an error, the stream must end.
 func (d *Decoder) Decode(m *discoveryv3.DeltaDiscoveryResponse) (out []*discoveryv3.DeltaDiscoveryResponse, changed bool, err error) {
-	if changed, err = Restore(m); err != nil {
+	if changed, err = Restore(m, d.Known); err != nil {
 		return nil, false, err
 	}
 	if len(m.Resources) != 1 || m.Resources[0].GetResource().GetTypeUrl() != patchesType {

@@ -157,6 +157,17 @@ func TestKnown(t *testing.T) {
 	}
 }
 
+// TestKnownInVersion1 checks that Known also replaces the resources of a compressed response.
+func TestKnownInVersion1(t *testing.T) {
+	known, other := &anypb.Any{}, &anypb.Any{Value: make([]byte, minSize)}
+	d := Decoder{Known: func(_, name, _ string) (*anypb.Any, bool) { return known, name == "a" }}
+	m := &discoveryv3.DeltaDiscoveryResponse{Resources: []*discoveryv3.Resource{{Name: "a", Resource: other}, {Name: "b", Resource: other}}}
+	Compress(m)
+	if got, _, err := d.Decode(m); err != nil || got[0].Resources[0].Resource != known || !proto.Equal(got[0].Resources[1].Resource, other) {
+		t.Errorf("got the error %v, want the known body for the first resource only", err)
+	}
+}
+
 // TestCombinedAnswers checks which requests reach the server when Envoy answers the extensions of one response.
 func TestCombinedAnswers(t *testing.T) {
 	for answers, want := range map[string]string{
