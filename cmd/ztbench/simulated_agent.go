@@ -153,7 +153,7 @@ func (p *proxy) activeConfiguration(ask uint64) *ztv1.ConfirmRequest {
 	digests := map[string]string{}
 	for _, t := range []resourceType{listenerType, clusterType} {
 		if p.digests[t] == "" {
-			p.digests[t] = xds.Digest(p.versions(t))
+			p.digests[t] = xds.DigestSorted(p.sortedVersions(t))
 		}
 		digests[typeURLs[t]] = p.digests[t]
 	}

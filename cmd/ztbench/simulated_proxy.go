@@ -4,7 +4,10 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"iter"
+	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,17 +37,17 @@ type proxy struct {
 	// The state mutex guards the fields below. It is held while a response is handled.
 	state      sync.Mutex
 	stream     adsStream
-	node       *corev3.Node       // sent with the first request of a stream
-	requested  [typeCount]bool    // whether the stream has had a request for a type
-	warming    []string           // the nonces of the cluster responses that have not been ACKed yet
-	resources  map[nameID]holding // kept across streams
-	held       [typeCount]int     // the number of resources that the proxy has
-	missing    [typeCount]int     // the number of resources that the proxy has subscribed to by name, but lacks
-	digests    [typeCount]string  // the cached results of xds.Digest
-	unsettled  []nameID           // the resources whose subscription may have to change
-	confirmed  bool               // whether the agent has responded to a query
-	onResponse func()             // called for each response; may be nil
-	onComplete func()             // called once when the proxy has all resources
+	node       *corev3.Node        // sent with the first request of a stream
+	requested  [typeCount]bool     // whether the stream has had a request for a type
+	warming    []string            // the nonces of the cluster responses that have not been ACKed yet
+	resources  map[nameID]holding  // kept across streams
+	held       [typeCount][]uint32 // the indexes of the versions that the proxy has, sorted by name
+	missing    [typeCount]int      // the number of resources that the proxy has subscribed to by name, but lacks
+	digests    [typeCount]string   // the cached results of xds.Digest
+	unsettled  []nameID            // the resources whose subscription may have to change
+	confirmed  bool                // whether the agent has responded to a query
+	onResponse func()              // called for each response; may be nil
+	onComplete func()              // called once when the proxy has all resources
 
 	socketBytes atomic.Int64 // reset by each "mark" request
 
@@ -135,7 +138,7 @@ func (p *proxy) subscribe(stream adsStream) (err error) {
 		}
 	}
 	for t := range typeCount {
-		if len(names[t]) > 0 || t == clusterType || t == listenerType && p.held[clusterType] > 0 {
+		if len(names[t]) > 0 || t == clusterType || t == listenerType && len(p.held[clusterType]) > 0 {
 			if err := p.request(t, names[t], nil); err != nil {
 				return err
 			}
@@ -158,16 +161,19 @@ func (p *proxy) request(t resourceType, more, less []string) error {
 
 // versions returns the versions of the proxy's resources of a type, by name.
 func (p *proxy) versions(t resourceType) map[string]string {
-	if p.held[t] == 0 {
-		return nil
-	}
-	out := make(map[string]string, p.held[t])
-	for id, h := range p.resources {
-		if id.of == t && h.version != 0 {
-			out[p.catalog.name(id)] = p.catalog.version(h.version).text
+	return maps.Collect(p.sortedVersions(t))
+}
+
+// sortedVersions yields the same names and versions, sorted by name.
+func (p *proxy) sortedVersions(t resourceType) iter.Seq2[string, string] {
+	return func(yield func(name, version string) bool) {
+		all := p.catalog.allVersions()
+		for _, i := range p.held[t] {
+			if !yield(all[i].nameText, all[i].text) {
+				return
+			}
 		}
 	}
-	return out
 }
 
 // handle processes one response, which had the given size before it was restored.
@@ -215,16 +221,23 @@ func (p *proxy) replace(id nameID, next *resourceVersion) {
 	if !h.subscribed && !id.of.isWildcard() { // the response has crossed a request to unsubscribe
 		return
 	}
-	old := p.catalog.version(h.version)
-	if h.version = 0; next != nil {
-		h.version = next.index
+	all := p.catalog.allVersions()
+	old, held := all[h.version], p.held[id.of]
+	at, _ := slices.BinarySearchFunc(held, p.catalog.name(id), func(i uint32, name string) int { return strings.Compare(all[i].nameText, name) })
+	switch h.version = 0; {
+	case next != nil && old != nil:
+		h.version, held[at] = next.index, next.index
+	case next != nil:
+		h.version, p.held[id.of] = next.index, slices.Insert(held, at, next.index)
+	case old != nil:
+		p.held[id.of] = slices.Delete(held, at, at+1)
 	}
 	p.resources[id], p.digests[id.of] = h, ""
 	count := func(v *resourceVersion, n int) {
 		if v == nil {
 			return
 		}
-		if p.held[id.of] += n; h.subscribed {
+		if h.subscribed {
 			p.missing[id.of] -= n
 		}
 		for _, to := range v.references {
@@ -262,7 +275,7 @@ func (p *proxy) updateSubscriptions() error {
 			}
 		}
 	}
-	if !p.floor && p.held[clusterType] > 0 && !p.requested[listenerType] {
+	if !p.floor && len(p.held[clusterType]) > 0 && !p.requested[listenerType] {
 		return p.request(listenerType, nil, nil)
 	}
 	return nil
@@ -285,8 +298,8 @@ func (p *proxy) acknowledge(t resourceType, nonce string) error {
 
 // noteComplete calls onComplete if the proxy has all resources, and its agent has confirmed them.
 func (p *proxy) noteComplete() {
-	complete := p.held[listenerType] > 0 && p.missing == [typeCount]int{} && p.confirms == p.confirmed
-	if p.onComplete != nil && (complete || p.floor && p.held[clusterType] > 0) {
+	complete := len(p.held[listenerType]) > 0 && p.missing == [typeCount]int{} && p.confirms == p.confirmed
+	if p.onComplete != nil && (complete || p.floor && len(p.held[clusterType]) > 0) {
 		p.onComplete()
 		p.onComplete = nil
 	}
@@ -304,5 +317,5 @@ func (p *proxy) lacks() error {
 			return fmt.Errorf("a proxy of %s lacks %s (%s)", p.Workload, p.catalog.name(id), typeURLs[id.of])
 		}
 	}
-	return fmt.Errorf("a proxy of %s has %d clusters and %d listeners", p.Workload, p.held[clusterType], p.held[listenerType])
+	return fmt.Errorf("a proxy of %s has %d clusters and %d listeners", p.Workload, len(p.held[clusterType]), len(p.held[listenerType]))
 }

@@ -64,6 +64,7 @@ type versionKey struct {
 type resourceVersion struct {
 	index      uint32 // into catalog.versions
 	name       nameID
+	nameText   string
 	text       string
 	references []nameID
 	body       *anypb.Any // nil unless isRead is true; the decoders of all proxies share it
@@ -90,11 +91,11 @@ func (c *catalog) name(id nameID) string {
 	return c.names[id.index]
 }
 
-// The version method returns the version with an index, or nil for 0.
-func (c *catalog) version(index uint32) *resourceVersion {
+// allVersions returns the versions by their indexes. The first element is nil.
+func (c *catalog) allVersions() []*resourceVersion {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	return c.versions[index]
+	return c.versions
 }
 
 // isRead reports whether the proxies look into a resource. Only listeners and clusters refer to other resources.
@@ -125,7 +126,7 @@ func (c *catalog) add(t resourceType, r *discoveryv3.Resource) (*resourceVersion
 	if v := c.find(key); v != nil {
 		return v, nil
 	}
-	v := &resourceVersion{name: c.nameID(t, r.Name), text: r.Version}
+	v := &resourceVersion{name: c.nameID(t, r.Name), nameText: r.Name, text: r.Version}
 	if isRead(t, r.Name) {
 		v.body = r.Resource
 	}
