@@ -160,8 +160,9 @@ func (f *fleet) callAll(o request) (response, error) {
 	return united, errors.Join(errs...)
 }
 
-func (f *fleet) connect(timeout time.Duration) (response, error) {
-	return f.callAll(request{Op: "connect", Fleet: f.path, Servers: f.servers, Plain: f.plain, Floor: f.floor, Confirm: f.confirm, Timeout: timeout})
+// The connect method sends a "connect" or "park" request.
+func (f *fleet) connect(op string, timeout time.Duration) (response, error) {
+	return f.callAll(request{Op: op, Fleet: f.path, Servers: f.servers, Plain: f.plain, Floor: f.floor, Confirm: f.confirm, Timeout: timeout})
 }
 
 // The run method runs the experiments of "ztbench run".
@@ -291,18 +292,18 @@ type subject interface {
 	restart(ctx context.Context) (began time.Time, can bool, err error)
 }
 
-// measureCold connects the proxies. The "before" parameter is the server's usage without them.
-func (b *bench) measureCold(ctx context.Context, s subject, f *fleet, before usage, r *report) error {
-	b.progress("%s: %s", s.kind(), cold)
+// measureConnect measures a function that connects the proxies. The "before" parameter is the server's usage without them.
+func (b *bench) measureConnect(ctx context.Context, s subject, f *fleet, experiment string, connect func() (response, error), before usage, r *report) error {
+	b.progress("%s: %s", s.kind(), experiment)
 	var began time.Time
 	var connected response
-	err := b.profiled(s, cold, func() (err error) {
+	err := b.profiled(s, experiment, func() (err error) {
 		began = time.Now()
-		connected, err = f.connect(b.timeout)
+		connected, err = connect()
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("%s: %w", cold, err)
+		return fmt.Errorf("%s: %w", experiment, err)
 	}
 	after, err := s.usage()
 	if err != nil {
@@ -325,7 +326,7 @@ func (b *bench) measureCold(ctx context.Context, s subject, f *fleet, before usa
 		return err
 	}
 	m.RSSPerProxy, m.PeakRSS = (at.rss-before.rss)/int64(b.load.total()), at.peak
-	r.add(s.kind(), cold, m)
+	r.add(s.kind(), experiment, m)
 	return nil
 }
 
@@ -335,7 +336,8 @@ func (b *bench) runExperiments(ctx context.Context, s subject, f *fleet, r *repo
 	if err != nil {
 		return err
 	}
-	if err := b.measureCold(ctx, s, f, empty, r); err != nil {
+	connect := func() (response, error) { return f.connect("connect", b.timeout) }
+	if err := b.measureConnect(ctx, s, f, cold, connect, empty, r); err != nil {
 		return err
 	}
 	if b.wants(idle) {

@@ -46,7 +46,8 @@ type proxy struct {
 	digests    [typeCount]string   // the cached results of xds.Digest
 	unsettled  []nameID            // the resources whose subscription may have to change
 	confirmed  bool                // whether the agent has responded to a query
-	onResponse func()              // called for each response; may be nil
+	parked     bool                // whether the proxy subscribes only to the runtime layer for now
+	onResponse func()              // called for each response unless the proxy is parked; may be nil
 	onComplete func()              // called once when the proxy has all resources
 
 	socketBytes atomic.Int64 // reset by each "mark" request
@@ -138,7 +139,7 @@ func (p *proxy) subscribe(stream adsStream) (err error) {
 		}
 	}
 	for t := range typeCount {
-		if len(names[t]) > 0 || t == clusterType || t == listenerType && len(p.held[clusterType]) > 0 {
+		if len(names[t]) > 0 || t == clusterType && !p.parked || t == listenerType && len(p.held[clusterType]) > 0 {
 			if err := p.request(t, names[t], nil); err != nil {
 				return err
 			}
@@ -146,6 +147,16 @@ func (p *proxy) subscribe(stream adsStream) (err error) {
 	}
 	p.noteComplete()
 	return nil
+}
+
+// unpark lets a parked proxy subscribe to the rest of its resources.
+func (p *proxy) unpark() {
+	p.state.Lock()
+	defer p.state.Unlock()
+	if p.parked && p.stream != nil {
+		_ = p.request(clusterType, nil, nil) // after a failure, the next stream subscribes
+	}
+	p.parked = false
 }
 
 // The request method changes the subscriptions to a type. The first request also reports the versions that the proxy has.
@@ -191,7 +202,7 @@ func (p *proxy) handle(m *discoveryv3.DeltaDiscoveryResponse, size int) error {
 	}
 	p.state.Lock()
 	defer p.state.Unlock()
-	if p.onResponse != nil {
+	if p.onResponse != nil && !p.parked {
 		p.onResponse()
 	}
 	for _, r := range m.Resources {
