@@ -2,7 +2,7 @@
 # bench-fleet.sh FILE COMMAND WORKLOAD... runs "ztbench COMMAND" for each workload (SERVICESxPROXIES:FLAG,FLAG...). The
 # flag --before stands for a comparison with the commit in $BEFORE, and the workload "envoys" for the benchmark with 30 real
 # Envoy proxies. The script writes the results, the machine description and the commit to FILE. It also
-# prints them, and ends with the "figure" lines. If a workload fails, the failure is recorded in FILE and the
+# prints them, and ends with the "figure" lines. If a workload fails, FILE gets its partial results and the failure, and the
 # remaining workloads still run.
 set -uo pipefail
 file=$1 command=$2
@@ -37,7 +37,7 @@ for f in "$@"; do
     flags=${f#*:}
     flags=${flags//,/ }
     title="${f%%:*} ${flags/--before/$before}"
-    said=$(.bin/ztbench "$command" -w $title 2>"$out.last") || { failed=1; said="failed: $(tail -3 "$out.last")"; }
+    said=$(.bin/ztbench "$command" -w $title 2>"$out.last") || { failed=1; said+="${said:+$'\n'}failed: $(tail -3 "$out.last")"; }
     cat "$out.last" >> "$out.err"
   fi
   printf '%s\n' "$said" >> "$out"

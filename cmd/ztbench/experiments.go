@@ -175,21 +175,32 @@ func (b *bench) run(ctx context.Context) (*report, error) {
 // A meshExperiments function measures a control plane whose proxies are enrolled, but not connected yet.
 type meshExperiments func(context.Context, *meshSubject, *fleet, *report) error
 
-// alternate measures all servers in turn, b.repeat times.
+// alternate measures all servers in turn, b.repeat times. A failure of the other version ends only that version's
+// measurements. After any failure, the report has the results so far.
 func (b *bench) alternate(ctx context.Context, run meshExperiments) (*report, error) {
 	r := &report{Workload: b.load.String(), Proxies: b.load.total(), Plaintext: b.plain, Servers: b.servers, ProxyKind: b.load.kind.String(), Confirm: b.confirm}
-	for range b.repeat {
-		if b.before != "" {
-			if err := b.measureServers(ctx, kindBefore, b.before, nil, run, r); err != nil {
-				return nil, fmt.Errorf("%s: %w", b.before, err)
+	measure := func(kind, program string, baselines []string) error {
+		err := b.measureServers(ctx, kind, program, baselines, run, r)
+		if err != nil {
+			err = fmt.Errorf("%s: %w", kind, errors.Join(err, ctx.Err()))
+			r.notef("the results are incomplete: %v", err)
+		}
+		return err
+	}
+	var errBefore, err error
+	for n := 0; n < b.repeat && err == nil; n++ {
+		if b.before != "" && errBefore == nil {
+			if errBefore = measure(kindBefore, b.before, nil); errBefore != nil {
+				b.progress("%v", errBefore)
 			}
 		}
-		if err := b.measureServers(ctx, kindMesh, "", b.baselines, run, r); err != nil {
-			return nil, err
+		if errBefore != nil && ctx.Err() != nil {
+			break
 		}
+		err = measure(kindMesh, "", b.baselines)
 	}
 	r.compare()
-	return r, nil
+	return r, errors.Join(errBefore, err)
 }
 
 // measureServers measures a control plane and then the baseline servers. The baselines
@@ -249,7 +260,7 @@ func (b *bench) measureMesh(ctx context.Context, m *meshSubject, run meshExperim
 	if err := m.start(ctx); err != nil {
 		return "", err
 	}
-	if err := m.awaitSettled(ctx, 0); err != nil {
+	if err := b.awaitSettled(ctx, m, 0); err != nil {
 		return "", err
 	}
 	defer func() { err = errors.Join(err, m.stopFollowers()) }()
@@ -292,6 +303,13 @@ type subject interface {
 	restart(ctx context.Context) (began time.Time, can bool, err error)
 }
 
+// awaitSettled calls s.awaitSettled with the timeout of a step.
+func (b *bench) awaitSettled(ctx context.Context, s subject, proxies int) error {
+	ctx, cancel := context.WithTimeout(ctx, b.timeout)
+	defer cancel()
+	return s.awaitSettled(ctx, proxies)
+}
+
 // measureConnect measures a function that connects the proxies. The "before" parameter is the server's usage without them.
 func (b *bench) measureConnect(ctx context.Context, s subject, f *fleet, experiment string, connect func() (response, error), before usage, r *report) error {
 	b.progress("%s: %s", s.kind(), experiment)
@@ -318,8 +336,8 @@ func (b *bench) measureConnect(ctx context.Context, s subject, f *fleet, experim
 		m.Latencies = append(m.Latencies, at.Sub(began))
 	}
 	m.addReceived(received.Received, nil)
-	if err := s.awaitSettled(ctx, b.load.total()); err != nil {
-		return err
+	if err := b.awaitSettled(ctx, s, b.load.total()); err != nil {
+		return fmt.Errorf("%s: %w", experiment, err)
 	}
 	at, err := s.usage()
 	if err != nil {

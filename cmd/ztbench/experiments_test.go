@@ -76,6 +76,22 @@ func TestRun(t *testing.T) {
 	}
 }
 
+// TestFailureOfOtherVersion checks that this version is measured and reported although the other one fails.
+func TestFailureOfOtherVersion(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	cmd := root(nil, &out, t.Output())
+	cmd.SetArgs(strings.Fields("run -w 10x1 --only cold --against none --before false"))
+	if err := cmd.ExecuteContext(t.Context()); err == nil || !strings.HasPrefix(err.Error(), kindBefore) {
+		t.Errorf("got %v, want the failure of the other version", err)
+	}
+	for _, want := range []string{"figure fleet-10x1-mtls-cold ", "the results are incomplete: before"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("the report lacks %q:\n%s", want, &out)
+		}
+	}
+}
+
 // TestRestartWithTakenPort checks that the server can restart while its port number is in use on 127.0.0.1, and that
 // a failed restart reports the cause.
 func TestRestartWithTakenPort(t *testing.T) {

@@ -97,7 +97,8 @@ With --before, the run alternates between another version's server and this one,
 medians of both and their ratios. If the other server sends no deltas, the simulated agents
 decompress its larger responses on the same cores, which adds to its latencies.
 
-The exit code is 0 on success and 1 on any error. Missing a goal is not an error.`,
+The exit code is 0 on success and 1 on any error. Missing a goal is not an error. After an error,
+the report has the results so far. If only the other version fails, this one is still measured.`,
 		Example: `  ztbench run --workload 100x10
   ztbench run --workload 1000x1 --only cold,reconnect --against none -o json
   ztbench run --workload 1000x1 --proxies agents --plaintext --before old/ztbench --repeat 3
@@ -152,7 +153,8 @@ With --envoy, five real agents and proxies join the mesh. The row "-cut" ends wh
 stream of the blocked caller, and the row "-logout" when two gateways deny a person who logs out at
 the same moment. The run fails if a bystander's stream ends.
 
-The exit code is 0 on success and 1 on any error. Missing a goal is not an error.`,
+The exit code is 0 on success and 1 on any error. Missing a goal is not an error. After an error,
+the report has the results so far. If only the other version fails, this one is still measured.`,
 		Example: `  ztbench open --workload 500x1 --only instance
   ztbench open --workload 2000x1 --envoy envoy --before old/ztbench`,
 		Args: cobra.NoArgs,
@@ -203,11 +205,11 @@ func (c *commonFlags) execute(ctx context.Context, b *bench, validate func() err
 	}
 	b.progress = func(text string, args ...any) { fmt.Fprintf(errs, "ztbench: "+text+"\n", args...) }
 	r, err := run(ctx)
-	if err != nil {
-		return errors.Join(err, ctx.Err())
+	if len(r.Rows) == 0 {
+		return err
 	}
 	if c.format == "json" {
-		return r.json(out)
+		return errors.Join(err, r.json(out))
 	}
-	return errors.Join(r.table(out), r.figures(b.load, out))
+	return errors.Join(err, r.table(out), r.figures(b.load, out))
 }

@@ -321,9 +321,12 @@ func (o *openMesh) block(ctx context.Context, experiment, name string) (time.Tim
 	record := func(suffix string, at time.Time, err error) error {
 		mu.Lock()
 		defer mu.Unlock()
-		o.report.add(o.server.name, experiment+suffix, measure{Latencies: []time.Duration{at.Sub(began)}, Reached: 1})
+		if err == nil {
+			o.report.add(o.server.name, experiment+suffix, measure{Latencies: []time.Duration{at.Sub(began)}, Reached: 1})
+		}
 		return err
 	}
+	failedLogouts := 0
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
 		resp, err := o.server.admin.Block(ctx, &ztv1.BlockRequest{
@@ -340,12 +343,16 @@ func (o *openMesh) block(ctx context.Context, experiment, name string) (time.Tim
 			at, err := o.real.awaitCut(ctx, began)
 			return record(blockCut, at, err)
 		})
-		g.Go(func() error {
-			err := o.real.gateway.logOut(ctx)
+		g.Go(func() (err error) {
+			failedLogouts, err = o.real.gateway.logOut(ctx)
 			return record(blockLogout, time.Now(), err)
 		})
 	}
-	return began, g.Wait()
+	err := g.Wait()
+	if failedLogouts > 0 {
+		o.report.notef("%s, %s: the logout failed %d times", experiment, o.server.name, failedLogouts)
+	}
+	return began, err
 }
 
 func (o *openMesh) unblock(ctx context.Context, name string) error {

@@ -139,24 +139,24 @@ func (g *gateway) logIn(ctx context.Context) error {
 	return nil
 }
 
-// logOut logs the person out at the first instance, and waits until all instances deny a copy of the cookie.
-func (g *gateway) logOut(ctx context.Context) error {
+// logOut logs the person out at the first instance, and waits until all instances deny a copy of the cookie. It repeats a
+// logout that fails, as it can while a server is overloaded, and returns the number of such failures.
+func (g *gateway) logOut(ctx context.Context) (failures int, err error) {
 	defer func() { g.cookie = "" }()
-	if err := g.expect(ctx, g.clients[0], http.MethodPost, logintoken.LogoutPath, http.StatusSeeOther); err != nil {
-		return err
+	failures, err = g.await(ctx, g.clients[0], http.MethodPost, logintoken.LogoutPath, http.StatusSeeOther)
+	for i := 0; i < len(g.clients) && err == nil; i++ {
+		_, err = g.await(ctx, g.clients[i], http.MethodGet, "/", http.StatusUnauthorized)
 	}
-	for _, c := range g.clients {
-		for {
-			err := g.expect(ctx, c, http.MethodGet, "/", http.StatusUnauthorized)
-			if err == nil {
-				break
-			}
-			if wait.Sleep(ctx, 20*time.Millisecond) != nil {
-				return err
-			}
+	return failures, err
+}
+
+// The await method repeats a request until the response has the given status, and returns the number of failed attempts.
+func (g *gateway) await(ctx context.Context, c *http.Client, method, path string, status int) (failures int, err error) {
+	for ; ; failures++ {
+		if err = g.expect(ctx, c, method, path, status); err == nil || wait.Sleep(ctx, 20*time.Millisecond) != nil {
+			return failures, err
 		}
 	}
-	return nil
 }
 
 // expect sends a request with the cookie, and returns an error unless the response has the given status.
