@@ -22,18 +22,20 @@ func TestComparison(t *testing.T) {
 		"cold-peak-over-before 0.8 x goal <= 0.667 short", "cold-bytes-per-proxy 20 kB goal <= 24 met")
 }
 
-// TestBlockGoal checks that a Block meets its goal only if it had an update to overtake.
+// TestBlockGoal checks that a Block meets its goal only if most proxies had an update for it to overtake.
 func TestBlockGoal(t *testing.T) {
 	r := &report{}
-	r.add(kindMesh, earlyBlock, measure{Latencies: []time.Duration{time.Second}, Pending: 1})
-	r.add(kindMesh, lateBlock, measure{Latencies: []time.Duration{time.Second}})
-	got := wantFigures(t, r, workload{services: 10, proxies: 1, kind: agents, open: true}, "open-10x1-agents-mtls-block-acked 1 s goal <= 2 met")
-	if strings.Contains(got, lateBlock) {
-		t.Errorf("a Block that followed the update has a figure:\n%s", got)
+	r.add(kindMesh, earlyBlock, measure{Latencies: []time.Duration{time.Second}, Pending: 5, PingDelay: 3 * time.Second})
+	r.add(kindMesh, earlyBlock, measure{Latencies: []time.Duration{time.Second}, Pending: 10})
+	for range 3 { // the last round fails after the cut
+		r.add(kindMesh, earlyBlock+blockCut, measure{Latencies: []time.Duration{time.Second}})
 	}
+	r.add(kindMesh, lateBlock, measure{Latencies: []time.Duration{time.Second}, Pending: 4})
+	wantFigures(t, r, workload{services: 10, proxies: 1, kind: agents, open: true}, "open-10x1-agents-mtls-block-acked 1 s goal <= 2 met",
+		"-block-cut - s goal <= 2 not measured", "-lateblock-acked - s goal <= 2 not measured", "-block-ping-delay 3 s goal <= 1 short")
 }
 
-func wantFigures(t *testing.T, r *report, load workload, wants ...string) string {
+func wantFigures(t *testing.T, r *report, load workload, wants ...string) {
 	t.Helper()
 	var out strings.Builder
 	if err := r.figures(load, &out); err != nil {
@@ -44,5 +46,4 @@ func wantFigures(t *testing.T, r *report, load workload, wants ...string) string
 			t.Errorf("the figures lack %q:\n%s", want, &out)
 		}
 	}
-	return out.String()
 }

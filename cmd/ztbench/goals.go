@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"time"
 )
@@ -17,7 +18,7 @@ type goal struct {
 }
 
 // A figure computes a value from the control plane's row of an experiment, and from the other rows of the report. It returns
-// false if the report lacks a row that it needs.
+// false if the report lacks a row that it needs, and NaN if the experiment did not create the situation that the goal is about.
 type figure func(mesh *row, r *report) (float64, bool)
 
 func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
@@ -115,19 +116,26 @@ func (c *churnReport) goals() []goal {
 	}
 }
 
-// openGoals returns the performance targets for an open mesh. They are meant for up to 2,000 workloads.
+// openGoals returns the performance targets for an open mesh. They are meant for up to 2,000 workloads. A Block's time
+// counts only if at least half of the proxies were waiting for the other update in every round.
 func openGoals(load workload) []goal {
 	all := []goal{
 		{"instance-bytes", newInstance, "MB", 0.4 * float64(load.total()) / 500, ofMesh(func(m *row) float64 { return float64(m.median(sentBytes)) / 1e6 })},
 		{"workload-cpu", newWorkload, "s", 5, ofMesh(func(m *row) float64 { return time.Duration(m.median(serverCPU)).Seconds() })},
 	}
 	for _, block := range []string{earlyBlock, lateBlock} {
-		slowest := func(m *row, r *report) (float64, bool) { // says nothing if the Block had no update to overtake
-			overtakes := !slices.ContainsFunc(r.find(kindMesh, block).rounds, func(m measure) bool { return m.Pending == 0 })
-			return slices.Max(m.lasts).Seconds(), overtakes
+		slowest := func(m *row, r *report) (float64, bool) {
+			w := r.find(kindMesh, block) // lacks a round that has failed
+			if w == nil || w.Rounds != m.Rounds || slices.ContainsFunc(w.rounds, func(m measure) bool { return 2*m.Pending < load.total() }) {
+				return math.NaN(), true
+			}
+			return slices.Max(m.lasts).Seconds(), true
 		}
 		all = append(all, goal{block + "-acked", block, "s", 2, slowest},
 			goal{block + blockCut, block + blockCut, "s", 2, slowest}, goal{block + blockLogout, block + blockLogout, "s", 2, slowest})
+	}
+	for _, experiment := range openExperiments {
+		all = append(all, goal{experiment + "-ping-delay", experiment, "s", relayPingTimeout.Seconds(), ofMesh(func(m *row) float64 { return m.PingDelay.Seconds() })})
 	}
 	return all
 }
@@ -162,12 +170,14 @@ func (r *report) figures(load workload, out io.Writer) error {
 		if !ok {
 			continue
 		}
-		verdict := "met"
-		if v > g.limit {
+		value, verdict := fmt.Sprintf("%.3g", v), "met"
+		if math.IsNaN(v) {
+			value, verdict = "-", "not measured"
+		} else if v > g.limit {
 			verdict = "short"
 		}
 		name := fmt.Sprintf("%s-%dx%d-%s-%s", mesh, load.services, load.proxies, with, g.name)
-		if _, err := fmt.Fprintf(out, "figure %s %.3g %s goal <= %g %s\n", name, v, g.unit, g.limit, verdict); err != nil {
+		if _, err := fmt.Fprintf(out, "figure %s %s %s goal <= %g %s\n", name, value, g.unit, g.limit, verdict); err != nil {
 			return err
 		}
 	}

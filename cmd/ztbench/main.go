@@ -144,10 +144,17 @@ TLS, and run these experiments:
 
 The row "setup" is not a cold start, because the proxies fetch their resources a few at a time.
 
-The times of a Block start with its request. They end when a proxy ACKs the caller's closed gate or
-the Block's filter. The rows "-commit" and "-receipt" end with the response and with the complete
-receipt. The report says how many proxies were still waiting for the new workload. If none were,
-it omits the Block's goals.
+The times of a Block start with its request. They end when a proxy has ACKed the Block's filter and,
+if the server sends it, the caller's closed gate. The rows "-commit" and "-receipt" end with the
+response and with the complete receipt. The report says how many proxies were still waiting for the
+new workload. If fewer than half were, the Block's goals are "not measured".
+
+A real agent disconnects if its server takes more than a second to answer a ping, but a simulated
+agent keeps waiting. The figures "-ping-delay" show the longest wait, including the simulator's own
+delays. The report also says if real agents lost their connections.
+
+If the server of --before sends no deltas, the simulated agents decompress its larger responses on
+the same cores. That adds to its latencies, but not to its CPU time or bytes.
 
 With --envoy, five real agents and proxies join the mesh. The row "-cut" ends when they cut an open
 stream of the blocked caller, and the row "-logout" when two gateways deny a person who logs out at

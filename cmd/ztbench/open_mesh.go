@@ -192,8 +192,7 @@ func (o *openMesh) measure(ctx context.Context, experiment string, round int) er
 	for _, c := range received {
 		m.Latencies = append(m.Latencies, c.Last.Sub(began))
 	}
-	o.report.add(o.server.name, experiment, m)
-	return nil
+	return o.record(ctx, experiment, m, received, began)
 }
 
 // addWorkload adds a service to the namespace of the last one, and returns its name.
@@ -270,6 +269,7 @@ func (o *openMesh) measureBlock(ctx context.Context, experiment, name string) er
 			return err
 		}
 	}
+	marked := time.Now()
 	if _, err := o.fleet.callAll(request{Op: "mark", Block: &awaitedBlock{name, policy.ID(trustDomain, blockedCaller)}}); err != nil {
 		return err
 	}
@@ -290,28 +290,57 @@ func (o *openMesh) measureBlock(ctx context.Context, experiment, name string) er
 		return err
 	}
 	m := measure{Reached: len(received), PeakRSS: after.peak}
-	overtaken := 0
+	overtaken, gates := 0, 0
 	for id, c := range received {
-		if c.Enforced.IsZero() {
-			return fmt.Errorf("the receipt is complete, but instance %s has received neither the Block's filter nor the closed gate", id)
+		enforced, ok := c.enforced()
+		if !ok {
+			return fmt.Errorf("the receipt is complete, but instance %s has not received the Block's filter", id)
 		}
-		m.Latencies = append(m.Latencies, c.Enforced.Sub(began))
+		m.Latencies = append(m.Latencies, enforced.Sub(began))
+		if !c.Closed.IsZero() {
+			gates++
+		}
 		if c.Updated.After(began) {
 			m.Pending++
 		}
-		if c.Updated.After(c.Enforced) {
+		if c.Updated.After(enforced) {
 			overtaken++
 		}
 	}
-	o.report.add(o.server.name, experiment, m)
-	o.report.notef("%s, %s: %d of %d proxies were waiting for the new workload when the Block was requested, and %d when they ACKed it",
-		experiment, o.server.name, m.Pending, len(received), overtaken)
+	o.report.notef("%s, %s: %d of %d proxies were waiting for the new workload when the Block was requested, and %d when they ACKed it; %d got the closed gate",
+		experiment, o.server.name, m.Pending, len(received), overtaken, gates)
 	if o.real != nil {
 		if err := o.real.check(ctx); err != nil {
 			return err
 		}
 	}
+	if err := o.record(ctx, experiment, m, received, marked); err != nil {
+		return err
+	}
 	return o.unblock(ctx, name)
+}
+
+// The record method adds a round to the report, with the signs that the server has stalled since the given time.
+func (o *openMesh) record(ctx context.Context, experiment string, m measure, received map[string]counters, since time.Time) error {
+	late := 0
+	for _, c := range received {
+		if m.PingDelay = max(m.PingDelay, c.PingDelay); c.PingDelay > relayPingTimeout {
+			late++
+		}
+	}
+	o.report.add(o.server.name, experiment, m)
+	if late > 0 {
+		o.report.notef("%s, %s: %d simulated agents waited up to %s for the answer to a ping; real agents disconnect after %s",
+			experiment, o.server.name, late, brief(m.PingDelay), relayPingTimeout)
+	}
+	if o.real == nil {
+		return nil
+	}
+	n, err := o.real.reconnected(ctx, since)
+	if n > 0 {
+		o.report.notef("%s, %s: %d of %d real agents lost their connections", experiment, o.server.name, n, len(realInstances))
+	}
+	return err
 }
 
 // The block method creates a Block, and adds the times of its effects to the report. It returns the start of the request.

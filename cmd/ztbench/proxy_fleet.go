@@ -321,7 +321,7 @@ func (f *proxyGroup) await(ctx context.Context, ids []string, busy bool) (respon
 	}
 }
 
-// awaitUpdate waits until any proxy has received a resource that has nothing to do with Blocks.
+// awaitUpdate waits until any proxy has received a resource that Blocks do not change.
 func (f *proxyGroup) awaitUpdate(ctx context.Context) error {
 	for !slices.ContainsFunc(f.proxies, func(p *proxy) bool { return !p.counters().Updated.IsZero() }) {
 		if err := wait.Sleep(ctx, pollInterval); err != nil {

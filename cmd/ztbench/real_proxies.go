@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -194,6 +195,21 @@ func (r *realProxies) awaitCut(ctx context.Context, blocked time.Time) (at time.
 	case <-ctx.Done():
 		return at, fmt.Errorf("the blocked caller's stream is still open: %w", ctx.Err())
 	}
+}
+
+// reconnected returns the number of agents that have not stayed connected since the given time.
+func (r *realProxies) reconnected(ctx context.Context, since time.Time) (int, error) {
+	status, err := r.mesh.admin.GetStatus(ctx, &ztv1.GetStatusRequest{})
+	if err != nil {
+		return 0, err
+	}
+	n := len(realInstances)
+	for _, p := range status.Proxies {
+		if strings.HasPrefix(p.Workload, callee.Namespace+"/") && p.Connected && p.ConnectedSince.AsTime().Before(since) {
+			n--
+		}
+	}
+	return n, nil
 }
 
 // check verifies that a Block denies its caller, and has not affected the bystander.

@@ -26,6 +26,8 @@ type measure struct {
 	Over        time.Duration   `json:"over,omitempty"`
 	RSSPerProxy int64           `json:"rssPerProxy,omitempty"`
 	PeakRSS     int64           `json:"peakRSS,omitempty"` // since the server started
+	// PingDelay is the longest wait of a simulated agent for the answer to a ping. Only an open mesh reports it.
+	PingDelay time.Duration `json:"pingDelay,omitempty"`
 	// Pending is the number of proxies that were still waiting for another update when a Block was requested.
 	Pending int `json:"pending,omitempty"`
 }
@@ -89,7 +91,7 @@ type row struct {
 	P50        time.Duration `json:"p50"` // median latency across all proxies and rounds
 	P99        time.Duration `json:"p99"`
 	Last       time.Duration `json:"last"` // median, across rounds, of the slowest proxy's latency
-	measure                  // the mean across rounds, except for Wasted, which is the sum
+	measure                  // the mean across rounds, except for the sum of Wasted and the maximum of PingDelay
 
 	rounds     []measure
 	all, lasts []time.Duration
@@ -128,7 +130,7 @@ func (w *row) add(m measure) {
 	w.measure = measure{
 		Reached: s.Reached / n, Responses: s.Responses / n, Wasted: s.Wasted, Bytes: s.Bytes / n,
 		CPU: s.CPU / time.Duration(n), Over: s.Over / time.Duration(n), RSSPerProxy: s.RSSPerProxy / int64(n),
-		SocketBytes: s.SocketBytes / n, PeakRSS: s.PeakRSS / int64(n), Pending: s.Pending / n,
+		SocketBytes: s.SocketBytes / n, PeakRSS: s.PeakRSS / int64(n), Pending: s.Pending / n, PingDelay: max(w.PingDelay, m.PingDelay),
 	}
 	w.P50, w.P99, w.Last = stats.Quantile(w.all, 0.5), stats.Quantile(w.all, 0.99), stats.Quantile(w.lasts, 0.5)
 }

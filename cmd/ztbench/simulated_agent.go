@@ -30,6 +30,9 @@ import (
 const (
 	// relayPingAfter is how long an agent's relay lets a connection be silent. These pings are most of an idle server's work.
 	relayPingAfter = 2 * time.Second
+	// relayPingTimeout is how long a real relay waits for the answer before it disconnects. A simulated one waits much longer,
+	// because the simulator itself can be slow to read, and reports the delay instead.
+	relayPingTimeout = time.Second
 	// prefixSize is the size of the compression flag and the length that precede a gRPC message.
 	prefixSize = 5
 )
@@ -57,7 +60,7 @@ func openRelayStream(ctx context.Context, server string, dial dialer, headers ma
 	transport := &http.Transport{
 		Protocols: &http.Protocols{}, DisableCompression: true,
 		DialContext: func(context.Context, string, string) (net.Conn, error) { return dial() },
-		HTTP2:       &http.HTTP2Config{SendPingTimeout: relayPingAfter, PingTimeout: defaultTimeout}, // the simulator can be slow to read
+		HTTP2:       &http.HTTP2Config{SendPingTimeout: relayPingAfter, PingTimeout: defaultTimeout},
 	}
 	transport.Protocols.SetUnencryptedHTTP2(true)
 	s := &relayStream{requests: requests, decoder: decoder}

@@ -36,6 +36,11 @@ func (b *awaitedBlock) enforcedBy(workload string, t resourceType, r *discoveryv
 	return set && open.GetNumberValue() == 0
 }
 
+// isUpdate reports whether a resource is one that no Block changes.
+func isUpdate(t resourceType, name string) bool {
+	return t != runtimeType && t != secretType && (t != extensionType || strings.HasPrefix(name, "gate/")) // see xds.GateName
+}
+
 // noteBlock records whether a response that the proxy has just handled enforces the awaited Block, or belongs to another update.
 func (p *proxy) noteBlock(t resourceType, resources []*discoveryv3.Resource) {
 	p.mu.Lock()
@@ -43,10 +48,23 @@ func (p *proxy) noteBlock(t resourceType, resources []*discoveryv3.Resource) {
 	if p.block == nil {
 		return
 	}
-	if slices.ContainsFunc(resources, func(r *discoveryv3.Resource) bool { return !carriesBlocks(t, r.Name) }) {
+	if slices.ContainsFunc(resources, func(r *discoveryv3.Resource) bool { return isUpdate(t, r.Name) }) {
 		p.received.Updated = time.Now()
 	}
-	if p.received.Enforced.IsZero() && slices.ContainsFunc(resources, func(r *discoveryv3.Resource) bool { return p.block.enforcedBy(p.Workload, t, r) }) {
-		p.received.Enforced = time.Now()
+	first := &p.received.Filtered
+	if t == runtimeType {
+		first = &p.received.Closed
 	}
+	if first.IsZero() && slices.ContainsFunc(resources, func(r *discoveryv3.Resource) bool { return p.block.enforcedBy(p.Workload, t, r) }) {
+		*first = time.Now()
+	}
+}
+
+// enforced returns the time at which a proxy has ACKed both parts of the awaited Block, or false if it lacks the filter. The gate
+// is optional, because it reopens after a minute, and a slower server may therefore never send it closed.
+func (c counters) enforced() (time.Time, bool) {
+	if c.Closed.After(c.Filtered) {
+		return c.Closed, !c.Filtered.IsZero()
+	}
+	return c.Filtered, !c.Filtered.IsZero()
 }

@@ -77,7 +77,7 @@ func (p *proxy) connect(ctx context.Context, begin chan struct{}, server string,
 	if err != nil {
 		return nil, err
 	}
-	raw := &observedConn{socket, begun, &p.socketBytes}
+	raw := &observedConn{socket, begun, &p.traffic}
 	if creds == nil {
 		return raw, nil
 	}
@@ -88,17 +88,27 @@ func (p *proxy) connect(ctx context.Context, begin chan struct{}, server string,
 	return conn, nil
 }
 
-// observedConn counts the bytes that it receives. It calls onRead before each read, and therefore when the client has
+// traffic describes what a proxy's connections have received.
+type traffic struct {
+	bytes   atomic.Int64
+	silence atomic.Int64 // the duration of the longest read
+}
+
+// observedConn records its traffic. It calls onRead before each read, and therefore when the client has
 // sent its TLS ClientHello.
 type observedConn struct {
 	net.Conn
 	onRead func()
-	bytes  *atomic.Int64
+	*traffic
 }
 
 func (c *observedConn) Read(b []byte) (int, error) {
 	c.onRead()
+	began := time.Now()
 	n, err := c.Conn.Read(b)
+	if took := int64(time.Since(began)); took > c.silence.Load() { // a connection has only one reader
+		c.silence.Store(took)
+	}
 	c.bytes.Add(int64(n))
 	return n, err
 }

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -50,7 +49,7 @@ type proxy struct {
 	onResponse func()              // called for each response unless the proxy is parked; may be nil
 	onComplete func()              // called once when the proxy has all resources
 
-	socketBytes atomic.Int64 // reset by each "mark" request
+	traffic traffic // reset by each "mark" request
 
 	mu       sync.Mutex // guards the fields below, which each "mark" request replaces
 	received counters
@@ -71,9 +70,12 @@ type counters struct {
 	Bytes       int       `json:"bytes"`     // of these responses, as the server sent them
 	SocketBytes int       `json:"socketBytes"`
 	Last        time.Time `json:"last"`
-	// With an awaitedBlock, Enforced is the time of the first ACK for a resource that enforces the Block. Updated is the time of
-	// the latest resource that has nothing to do with Blocks.
-	Enforced time.Time `json:"enforced,omitzero"`
+	// PingDelay is about the longest time for which an agent has waited for the answer to a ping.
+	PingDelay time.Duration `json:"pingDelay,omitempty"`
+	// With an awaitedBlock, these fields hold the times of the first ACKs for the Block's filter and for the caller's closed gate.
+	// Updated is the time of the latest resource that Blocks do not change.
+	Filtered time.Time `json:"filtered,omitzero"`
+	Closed   time.Time `json:"closed,omitzero"`
 	Updated  time.Time `json:"updated,omitzero"`
 }
 
@@ -81,14 +83,18 @@ func (p *proxy) resetCounters(block *awaitedBlock) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.received, p.block = counters{}, block
-	p.socketBytes.Store(0)
+	p.traffic.bytes.Store(0)
+	p.traffic.silence.Store(0)
 }
 
 func (p *proxy) counters() counters {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := p.received
-	c.SocketBytes = int(p.socketBytes.Load())
+	c.SocketBytes = int(p.traffic.bytes.Load())
+	if p.Kind != bare {
+		c.PingDelay = max(0, time.Duration(p.traffic.silence.Load())-relayPingAfter)
+	}
 	return c
 }
 
