@@ -259,12 +259,12 @@ bench-pods: ## Benchmark an idle sidecar and a Service with 5,000 pods; requires
 # BEFORE is the commit that bench-fleet and bench-open compare this checkout with. If it is empty, there is no comparison.
 BEFORE ?= 624cc9fd
 # Each word of FLEET describes one run, as SERVICESxPROXIES followed by comma-separated ztbench flags.
-CHANGES := --plaintext,--rounds=3,--only=grant,--only=endpoint,--only=wide
-FLEET ?= 1000x1:--proxies=agents,$(CHANGES),--before,--repeat=3 \
-  1000x1:--proxies=sidecars,--namespace-size=10,$(CHANGES),--before \
-  1000x1:--proxies=agents,--confirm,--against=none,--only=idle,--only=renew,--only=reconnect \
-  100x10:--proxies=mixed,$(CHANGES),--only=idle \
-  100x10:--proxies=bare,$(CHANGES) envoys
+CHANGES := --plaintext,--only=grant,--only=endpoint,--only=wide
+FLEET ?= 1000x1:--proxies=agents,$(CHANGES),--rounds=7,--before,--repeat=3 \
+  1000x1:--proxies=sidecars,--namespace-size=10,$(CHANGES),--rounds=20,--before \
+  1000x1:--proxies=agents,--confirm,--against=none,--only=idle,--only=renew,--only=reconnect,--before \
+  100x10:--proxies=mixed,$(CHANGES),--rounds=20,--only=idle \
+  100x10:--proxies=bare,$(CHANGES),--rounds=20 envoys
 FLEET_REPORT ?= .bin/fleet.md
 .PHONY: bench-fleet bench-fleet-large
 # The agents of the first run do not confirm, because one server would need more than 20,000 open files.
