@@ -128,7 +128,7 @@ func (b *builder) httpsListener(p PublicPort) *listenerv3.Listener {
 	sni := b.typedConfig("sni", &networkinputv3.ServerNameInput{})
 	exact := map[string]*onMatch{}
 	var wildcards []*fieldMatch
-	newChain := b.certificateChains(p)
+	var ready []PublicCertificate
 	for _, cert := range b.c.Ingress().Certificates {
 		if cert.Port != p.Port {
 			continue
@@ -141,16 +141,15 @@ func (b *builder) httpsListener(p PublicPort) *listenerv3.Listener {
 			}
 		}
 		if cert.Ready {
-			chain := newChain(cert.chain(), cert.Name)
-			chain.TransportSocket, chain.TransportSocketConnectTimeout = b.publicTLS(cert.Name), durationpb.New(handshakeTimeout)
-			l.FilterChains = append(l.FilterChains, chain)
+			ready = append(ready, cert)
 		}
 	}
+	l.FilterChains = b.certificateChains(p, ready)
+	for i, cert := range ready {
+		l.FilterChains[i].TransportSocket, l.FilterChains[i].TransportSocketConnectTimeout = b.publicTLS(cert.Name), durationpb.New(handshakeTimeout)
+	}
 	others := b.useChain(l.Name + "/none")
-	if len(l.FilterChains) == 0 {
-		// A listener needs a chain, and only a chain makes Envoy request the routes and filters. Nothing selects this one.
-		l.FilterChains = []*listenerv3.FilterChain{newChain(l.Name+"/unused", "unused")}
-	} else if p.TrustedHops > 0 { // many HTTP load balancers send no SNI, or their own name for the gateway
+	if ready != nil && p.TrustedHops > 0 { // many HTTP load balancers send no SNI, or their own name for the gateway
 		others = b.useChain(l.FilterChains[0].Name)
 	}
 	l.FilterChainMatcher = b.onlyFrom(b.c.Ingress().LoadBalancers[p.Port], b.byExact(sni, exact, asOnMatch(matcherList(others, wildcards...))))

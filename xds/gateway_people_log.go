@@ -85,11 +85,8 @@ func (b *builder) logPeople(hcm *hcmv3.HttpConnectionManager) {
 }
 
 // ReportsPeople reports whether an encoded listener has the peopleLog. To stay cheap for large listeners, it searches for
-// the first fields of the log's configuration instead of decoding the listener. A shared manager always has the log.
+// the first fields of the log's configuration instead of decoding the listener.
 func ReportsPeople(listener *discoveryv3.Resource) bool {
-	if bytes.Contains(listener.GetResource().GetValue(), []byte(sharedManagerPrefix)) {
-		return true
-	}
 	start, err := proto.Marshal(&grpclogv3.CommonGrpcAccessLogConfig{LogName: peopleLog, GrpcService: grpcService(AgentCluster)})
 	return err == nil && bytes.Contains(listener.GetResource().GetValue(), start)
 }

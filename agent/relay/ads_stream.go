@@ -56,8 +56,15 @@ func (c *envoyCall) read() (*discoveryv3.DeltaDiscoveryRequest, []byte, error) {
 }
 
 // send sends a response to Envoy. The raw parameter is the encoded response, or nil if it is not available.
-func (c *envoyCall) send(m *discoveryv3.DeltaDiscoveryResponse, raw []byte) (err error) {
-	m, raw = keepSharedManagers(m, raw)
+func (c *envoyCall) send(m *discoveryv3.DeltaDiscoveryResponse, raw []byte) error {
+	if err := c.deliver(keepSharedManagers(m, raw)); err != nil || m.TypeUrl != xds.ListenerType {
+		return err
+	}
+	return c.sendSharedManagers(m.Resources)
+}
+
+// deliver is like send, but does nothing for the connection managers of a gateway.
+func (c *envoyCall) deliver(m *discoveryv3.DeltaDiscoveryResponse, raw []byte) (err error) {
 	if m.TypeUrl == xds.ListenerType && c.listeners != nil {
 		m, raw = proto.CloneOf(m), nil
 		if m.Resources, err = c.listeners(c.request.Context(), m.Resources); err != nil {

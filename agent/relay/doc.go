@@ -10,8 +10,8 @@
 //     shortened, and shortens some requests (see package xdswire). If Envoy reconnects and lists resources that are
 //     not stored, the relay changes their versions so that the server resends them. With Config.OnDemand, the
 //     relay stores marked clusters and their endpoints, but withholds them until Envoy asks for them. With Config.Hosts,
-//     Envoy gets the agent's own addresses for external hosts. Envoy never gets the removal of a gateway's connection manager
-//     (see xds.IsSharedManager).
+//     Envoy gets the agent's own addresses for external hosts. Envoy gets a gateway's connection manager directly after its
+//     listener, and never gets its removal (see xds.SharedManagerOf and xds.IsSharedManager).
 //   - Access logs wait for a server in a bounded queue. No message reaches the servers twice, and the relay reports the
 //     period of every message that a server has not confirmed.
 //   - Only one Envoy process has a stream to a server. The old process of an upgrade receives the changes of the store,

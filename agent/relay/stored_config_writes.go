@@ -250,7 +250,7 @@ func (s *store) accept(stream uint64, m *discoveryv3.DeltaDiscoveryResponse, com
 		}
 	}
 	for _, name := range m.RemovedResources {
-		if byName[name] != nil {
+		if byName[name] != nil && !xds.IsSharedManager(name) { // Envoy keeps a manager until it unsubscribes
 			change.RemovedResources = append(change.RemovedResources, name)
 		}
 	}

@@ -88,6 +88,7 @@ type control struct {
 	transparent bool   // proxies have Features.Transparent and Features.CountsTraffic, like those of a current agent
 	people      bool   // proxies have an agent and Features.RecordsPeople
 	optimizes   bool   // proxies have Features.OptimizesEdge
+	relays      bool   // proxies with an agent reach this server through a real relay
 	jwtStats    bool   // proxies keep the statistics of their JWT filters instead of those of their gates
 	pod         bool   // proxies have Features.Pod
 	portal      string // if set, proxies have Features.ServesEdge and this portal socket

@@ -55,6 +55,8 @@ type proxy struct {
 	p    *pki
 	conf *xds.Config
 	in   xds.Instance
+
+	launch envoy.Config
 }
 
 // newProxy starts a proxy for a workload and waits until the proxy has ACKed its resources. Resources whose
@@ -99,7 +101,11 @@ func startProxy(t *testing.T, p *pki, c *control, conf *xds.Config, secrets xds.
 	if secrets == xds.FromAgent {
 		boot.AgentSocket, boot.RelaySocket = filepath.Join(dir, "agent"), filepath.Join(dir, "relay")
 		c.serveSocket(t, boot.AgentSocket)
-		c.serveSocket(t, boot.RelaySocket)
+		if c.relays {
+			r.serveRelay(boot.RelaySocket)
+		} else {
+			c.serveSocket(t, boot.RelaySocket)
+		}
 	} else {
 		boot.Servers, boot.NodeDir = []string{c.addr}, filepath.Join(dir, "node")
 		check(t, os.Mkdir(boot.NodeDir, 0o700))
@@ -119,7 +125,8 @@ func startProxy(t *testing.T, p *pki, c *control, conf *xds.Config, secrets xds.
 	if c.jwtStats {
 		bootstrap = []byte(strings.Replace(string(bootstrap), `"zt_gate_"`, `"jwt_authn."`, 1))
 	}
-	r.Process, err = envoy.Start(envoy.Config{Bootstrap: bootstrap, Dir: dir, Admin: boot.AdminSocket, Args: args})
+	r.launch = envoy.Config{Bootstrap: bootstrap, Dir: dir, Admin: boot.AdminSocket, Args: args}
+	r.Process, err = envoy.Start(r.launch)
 	check(t, err)
 	t.Cleanup(func() {
 		check(t, r.Stop(patience))
