@@ -21,6 +21,9 @@ import (
 // of the signature, and only until the period ends. No server or agent takes part, so their outages do not extend that time.
 //
 // Replacing the filter would also drop the cache, but requests would then wait for the keys, and fail if the provider is down.
+//
+// A provider whose keys Envoy cannot prefetch gets no cache. The second verifier would start a fetch in every request, and
+// Envoy would cancel that fetch as soon as the first verifier accepted the token.
 
 const (
 	// tokenPeriod is the longest time between two checks of a token's signature. The keys are fetched that much earlier,
@@ -36,7 +39,7 @@ const (
 //go:embed authz_jwt_cache.lua
 var tokenCacheScript string
 
-// cacheBearerTokens gives a safe cache to each provider with fetched keys that a JWT filter requires by name. It returns the
+// cacheBearerTokens gives a safe cache to each provider with prefetched keys that a JWT filter requires by name. It returns the
 // filters that must precede the JWT filter. The predicates match the requests whose bearer token that filter ignores.
 func (b *builder) cacheBearerTokens(filter *jwtauthnv3.JwtAuthentication, size uint32, ignored ...*predicate) []*corev3.TypedExtensionConfig {
 	if !b.host.OptimizesEdge {
@@ -52,7 +55,11 @@ func (b *builder) cacheBearerTokens(filter *jwtauthnv3.JwtAuthentication, size u
 			}
 			var cached []*jwtauthnv3.JwtRequirement
 			for _, option := range options {
-				if p := filter.Providers[option.GetProviderName()]; p.GetRemoteJwks() != nil {
+				switch p := filter.Providers[option.GetProviderName()]; {
+				case p.GetRemoteJwks() == nil:
+				case p.GetRemoteJwks().GetAsyncFetch() == nil:
+					p.JwtCacheConfig = nil
+				default:
 					cached = append(cached, addCachedVerifier(filter, option.GetProviderName(), size))
 					issuers = append(issuers, "["+luaString(p.Issuer)+"] = "+luaString(p.PayloadInMetadata))
 				}

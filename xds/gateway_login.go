@@ -80,7 +80,7 @@ func (b *builder) identifyUser() (filters []*corev3.TypedExtensionConfig) {
 	for i := range b.c.Providers {
 		p := b.jwtProvider(&b.c.Providers[i])
 		if prefetch := p.GetRemoteJwks().GetAsyncFetch(); prefetch != nil {
-			prefetch.FailedRefetchDuration = durationpb.New(b.c.Ingress().keysRetry())
+			prefetch.FailedRefetchDuration = durationpb.New(b.keysRetry())
 		}
 		bearers[b.c.Providers[i].Name] = p
 	}
@@ -116,9 +116,13 @@ func edgeJWTFilter(header *routev3.HeaderMatcher, providers map[string]*jwtauthn
 // keysRetry returns the delay after a failed fetch of a provider's keys. Each certificate's filter chain fetches the keys
 // separately, so the delay grows with the number of certificates. Otherwise, a gateway would flood a provider that is
 // failing. The delay does not affect a chain without keys, because a request with a token also starts a fetch.
-func (in *GatewayIngress) keysRetry() time.Duration {
+func (b *builder) keysRetry() time.Duration {
 	const fetchesPerRetry = 8
-	return jwksRetry << bits.Len(uint(len(in.Certificates)/fetchesPerRetry)) // in steps, so that the filter rarely changes
+	verifiers := len(b.c.Ingress().Certificates)
+	if b.host.OptimizesEdge { // see cacheBearerTokens
+		verifiers *= 2
+	}
+	return jwksRetry << bits.Len(uint(verifiers/fetchesPerRetry)) // in steps, so that the filter rarely changes
 }
 
 // responseFilter returns the filter that runs gateway_login_response_denial_page.lua for the few responses that need it.

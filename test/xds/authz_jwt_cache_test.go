@@ -3,6 +3,8 @@ package xds_test
 import (
 	"fmt"
 	"net/http"
+	"net/http/httptest"
+	"net/netip"
 	"regexp"
 	"strconv"
 	"strings"
@@ -18,6 +20,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/ztmesh/ztmesh/internal/zttest/connectproxy"
 	"github.com/ztmesh/ztmesh/internal/zttest/xdstest"
 	"github.com/ztmesh/ztmesh/xds"
 )
@@ -42,8 +45,8 @@ func TestTokenCache(t *testing.T) {
 		c.set(node, idp.endpoints(xds.JWKSCluster("one")))
 	}
 	m := newPublicMesh(t, p, c, conf)
-	m.apply(hastenKeys(t, m.build(conf))...)
-	m.wiki.apply(hastenKeys(t, m.wiki.build(m.wiki.conf))...)
+	m.apply(hastenKeys(t, m.build(conf), true)...)
+	m.wiki.apply(hastenKeys(t, m.wiki.build(m.wiki.conf), true)...)
 
 	// The gateway has a host that requires a user. The callee allows a request without one, so it is asked directly.
 	atGateway := func(token string) answer {
@@ -112,9 +115,58 @@ func TestTokenCache(t *testing.T) {
 	denied(brief)
 }
 
+// TestTokenCacheBehindForwardProxy checks a provider whose keys the proxies cannot prefetch. Repeated tokens must cause no
+// further fetches, and the gateway must notice a withdrawn key.
+func TestTokenCacheBehindForwardProxy(t *testing.T) {
+	t.Parallel()
+	key := newSigner(t, "old")
+	var published atomic.Value
+	published.Store(key.jwks())
+	var calls atomic.Int32 // fetches and tunnels
+	idp := newExternalServer(t, "one.example", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		calls.Add(1)
+		fmt.Fprint(w, published.Load())
+	}))
+	forward := &connectproxy.Proxy{Targets: map[string]string{"one.example:443": idp.addr.String()}}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		calls.Add(1)
+		forward.ServeHTTP(w, r)
+	}))
+	t.Cleanup(server.Close)
+	at := netip.MustParseAddrPort(server.Listener.Addr().String())
+	provider := xdstest.Provider("one", "")
+	provider.InlineKeys, provider.KeysURI, provider.CA = "", "https://one.example/keys", idp.ca
+	p, conf := newPKI(t), xdstest.PublicConfig()
+	conf.Providers, conf.ForwardProxy = []xds.Provider{provider}, &xds.ForwardProxy{Host: at.Addr().String(), Port: uint32(at.Port())}
+	c := newControl(t, p)
+	c.people, c.optimizes = true, true
+	for _, node := range []string{"i-edge-public", "i-wiki-wiki"} {
+		c.set(node, externalServer{addr: at}.endpoints(conf.ForwardProxy.Cluster()))
+	}
+	m := newPublicMesh(t, p, c, conf)
+
+	bearer := "Bearer " + key.token(t, claims(), nil)
+	send := func() answer { return m.send("GET", xdstest.WikiHost, "/", "Authorization", bearer) }
+	m.until(func() bool { return send().status == 200 })
+	before := calls.Load()
+	for range 30 {
+		send().expect(t, 200, receivedSubject, "alice")
+	}
+	if n := calls.Load() - before; n > 0 {
+		t.Fatalf("30 requests with the same token caused %d fetches and tunnels, want none", n)
+	}
+
+	m.apply(hastenKeys(t, m.build(conf), false)...) // the callee keeps its keys
+	for range 3 {
+		m.until(func() bool { return send().status == 200 })
+	}
+	published.Store(newSigner(t, "next").jwks())
+	m.until(func() bool { return send().status == 401 })
+}
+
 // hastenKeys returns the ECDS resources with a second for the lifetime of fetched keys and for the period of the token
 // cache. It checks that the real times add up to five minutes.
-func hastenKeys(t *testing.T, resources *xds.Resources) (out []*xds.Resource) {
+func hastenKeys(t *testing.T, resources *xds.Resources, caches bool) (out []*xds.Resource) {
 	t.Helper()
 	setting := regexp.MustCompile(`^(local period_seconds[^=]*= )(\d+)`)
 	var period, lifetime time.Duration
@@ -143,7 +195,7 @@ func hastenKeys(t *testing.T, resources *xds.Resources) (out []*xds.Resource) {
 		}))
 		out = append(out, hastened)
 	}
-	if period == 0 || lifetime == 0 || period+lifetime > 5*time.Minute {
+	if caches != (period > 0) || lifetime == 0 || period+lifetime > 5*time.Minute {
 		t.Fatalf("keys last for %v and cached tokens for %v, want at most five minutes together", lifetime, period)
 	}
 	return out

@@ -96,7 +96,7 @@ func newPublicMesh(t *testing.T, p *pki, c *control, conf *xds.Config) *publicMe
 	m := &publicMesh{key: key}
 	m.wiki = newProxy(t, p, c, &xds.Config{
 		TrustDomain: td, Workload: "wiki/wiki", ID: id("wiki/wiki"), MaxConnectionAge: 30 * time.Minute, LoginKeys: conf.LoginKeys, Providers: conf.Providers,
-		AccessLog: conf.AccessLog,
+		AccessLog: conf.AccessLog, ForwardProxy: conf.ForwardProxy,
 		Inbound: []xds.Inbound{{
 			Name: "http", Port: 8080, Target: servePublicApp(t, "tcp", "127.0.0.1:0"), Protocol: xds.HTTP, Upgrades: []string{"websocket"},
 			Hosts: []string{"wiki.wiki.mesh"}, ListedHosts: hosts, Gate: []xds.GateEntry{{ID: conf.ID, Key: "zt.gateway"}},
