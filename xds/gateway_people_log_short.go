@@ -18,13 +18,16 @@ import (
 )
 
 // An entry of the peopleLog has all of a request's metadata, addresses and timings, which take a quarter of a gateway's time.
-// With Features.OptimizesEdge, a short request is instead reported as one string in an OTLP log. Its batches are separate
+// With Features.OptimizesEdge, a short request is instead reported as two strings in an OTLP log. Its batches are separate
 // calls that the agent may handle in any order, so a request that can have several entries stays in the peopleLog.
 
 // ShortRequest is the longest duration of a request that a gateway is certain to report only once.
 const ShortRequest = PeopleLogInterval - time.Second
 
-// The lines of a short request's entry. Only the lines from shortClaims onward can contain a line break themselves.
+// The lines of an entry's first string. Only the last one can contain a line break itself.
+//
+// The second string has a login's email address and user name. It is separate because a bearer token may have claims with
+// the same names and any content.
 const (
 	shortClient = iota
 	shortService
@@ -40,7 +43,7 @@ const (
 	shortReason
 	shortIssuer
 	shortSubject
-	shortClaims // the value of subjectStateKey, the email address and the user name
+	shortSubjectClaim // the value of subjectStateKey
 )
 
 // splitPeopleLog returns the log for the short requests of people, and the filter that leaves all others to the peopleLog.
@@ -73,48 +76,52 @@ func (b *builder) splitPeopleLog() (short *accesslogv3.AccessLog, others *access
 	} {
 		all, some = append(all, pair[0]), append(some, pair[1])
 	}
-	claim := func(name string) string {
-		return "%DYNAMIC_METADATA(" + tokenMetadata + ":" + IngressUserKey + ":" + name + ")%"
+	command := func(claim string) string {
+		return "%DYNAMIC_METADATA(" + tokenMetadata + ":" + IngressUserKey + ":" + claim + ")"
 	}
-	body := strings.Join([]string{
+	claim := func(name string) string { return command(name) + "%" }
+	request := strings.Join([]string{
 		shortClient: clientAddress, shortService: routeMetadata("service"), shortPort: routeMetadata("port"),
 		shortMethod: "%REQ(:METHOD)%", shortHost: "%REQ(:AUTHORITY)%", shortPath: "%PATH(NQ:PATH)%",
 		shortCrossSite: "%REQ(" + logintoken.CrossSiteHeader + ")%", shortDecision: "%RESP(" + DecisionHeader + ")%",
 		shortStatus: "%RESPONSE_CODE% %GRPC_STATUS_NUMBER%", shortAnswered: "%RESPONSE_DURATION%", shortDetails: "%RESPONSE_CODE_DETAILS%",
 		shortReason: "%DYNAMIC_METADATA(" + denialMetadata + ":reason)%", shortIssuer: claim("iss"), shortSubject: claim("sub"),
-		shortClaims: "%FILTER_STATE(" + subjectStateKey + ":PLAIN)%\n" + claim(logintoken.EmailClaim) + "\n" + claim(logintoken.UsernameClaim),
+		shortSubjectClaim: "%FILTER_STATE(" + subjectStateKey + ":PLAIN)%",
 	}, "\n")
+	// A value that is cut to length 0 is empty unless it is missing, which distinguishes the user name "-" from none.
+	login := claim(logintoken.EmailClaim) + "\n" + command(logintoken.UsernameClaim) + ":0%\n" + claim(logintoken.UsernameClaim)
 	return &accesslogv3.AccessLog{
 		Name: "envoy.access_loggers.open_telemetry", Filter: allFilters(all...),
 		ConfigType: &accesslogv3.AccessLog_TypedConfig{TypedConfig: b.any(&otellogv3.OpenTelemetryAccessLogConfig{
 			GrpcService:         grpcService(LeaseCluster), // has no limits, so the calls wait while the agent stalls
 			BufferFlushInterval: durationpb.New(connectionFlush), BufferSizeBytes: wrapperspb.UInt32(decisionBuffer), DisableBuiltinLabels: true,
-			Body: &commonv1.AnyValue{Value: &commonv1.AnyValue_StringValue{StringValue: body}},
+			Body: &commonv1.AnyValue{Value: &commonv1.AnyValue_ArrayValue{ArrayValue: &commonv1.ArrayValue{Values: []*commonv1.AnyValue{
+				{Value: &commonv1.AnyValue_StringValue{StringValue: request}}, {Value: &commonv1.AnyValue_StringValue{StringValue: login}},
+			}}}},
 		})},
 	}, allFilters(anyFilter(some...), hasVerifiedUser())
 }
 
 // ReadShortRequest is like ReadPersonRequest for the body of an OTLP log entry. It reports whether the body is valid.
-func ReadShortRequest(body string) (PersonRequest, bool) {
-	lines := strings.SplitN(body, "\n", shortClaims+1)
-	if len(lines) <= shortClaims {
+func ReadShortRequest(body *commonv1.AnyValue) (PersonRequest, bool) {
+	parts := body.GetArrayValue().GetValues()
+	if len(parts) != 2 {
+		return PersonRequest{}, false
+	}
+	lines, login := strings.SplitN(parts[0].GetStringValue(), "\n", shortSubjectClaim+1), strings.SplitN(parts[1].GetStringValue(), "\n", 3)
+	if len(lines) <= shortSubjectClaim || len(login) < 3 {
 		return PersonRequest{}, false
 	}
 	line := func(i int) string { return loggedValue(lines[i]) }
 	r := PersonRequest{
-		Issuer: lines[shortIssuer], Subject: lines[shortSubject], Client: line(shortClient), Service: line(shortService), Port: line(shortPort),
-		Method: line(shortMethod), Host: line(shortHost), Path: line(shortPath),
+		Issuer: lines[shortIssuer], Subject: cmp.Or(line(shortSubjectClaim), lines[shortSubject]), Client: line(shortClient),
+		Service: line(shortService), Port: line(shortPort), Method: line(shortMethod), Host: line(shortHost), Path: line(shortPath),
 		Ended: true, DecisionID: line(shortDecision), Answered: line(shortAnswered) != "", Details: line(shortDetails),
 	}
-	// Only a bearer token sets subjectStateKey, and only a login token has the other two values.
-	if claims := lines[shortClaims]; strings.HasPrefix(r.Issuer, logintoken.Issuer("")) {
-		email, username, _ := strings.Cut(strings.TrimPrefix(claims, "-\n"), "\n")
-		r.Login, r.Email, r.Username = true, loggedValue(email), loggedValue(username)
-	} else {
-		for range 2 {
-			claims = claims[:max(0, strings.LastIndexByte(claims, '\n'))]
+	if r.Login = strings.HasPrefix(r.Issuer, logintoken.Issuer("")); r.Login {
+		if r.Email = loggedValue(login[0]); login[1] == "" {
+			r.Username = login[2]
 		}
-		r.Subject = cmp.Or(loggedValue(claims), r.Subject)
 	}
 	return r.withVerdict(line(shortCrossSite), line(shortStatus), line(shortReason)), true
 }

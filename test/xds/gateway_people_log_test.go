@@ -58,6 +58,11 @@ func testPeopleLog(t *testing.T, optimizes bool) {
 		{closed, []string{"Cookie", m.cookie(closed, "a\nb")}, 200, "a%0Ab", "a\nb"},
 		{closed, []string{"Cookie", m.cookie(closed, "-")}, 200, "-", "-"},
 		{closed, []string{"Cookie", m.cookie(closed, "carol", logintoken.UsernameClaim, "c\nd")}, 200, "carol", "carol  c\nd"},
+		{closed, []string{"Cookie", m.cookie(closed, "carol", logintoken.UsernameClaim, "-")}, 200, "carol", "carol  -"},
+		{closed, []string{"Authorization", "Bearer " + idp.token(t, claims(logintoken.UsernameClaim, "x\ny"), nil)}, 200, "alice", "alice"},
+		{closed, []string{"Authorization", "Bearer " + idp.token(t, claims(
+			"iss", byName.Issuer, "name", "g", logintoken.EmailClaim, "x\ny", logintoken.UsernameClaim, map[string]any{"x": 1},
+		), nil)}, 200, "g", "g"},
 		{closed, []string{"Authorization", "Bearer " + idp.token(t, claims("iss", byName.Issuer, "name", "e\nf"), nil)}, 200, "e%0Af", "e\nf"},
 	} {
 		m.send("POST", tt.host, fmt.Sprint("/users/", len(want)), tt.headers...).expect(t, tt.status, receivedSubject, tt.received)

@@ -59,7 +59,7 @@ type ungrantedServer struct {
 
 func (s ungrantedServer) Export(_ context.Context, req *logscollectorv1.ExportLogsServiceRequest) (*logscollectorv1.ExportLogsServiceResponse, error) {
 	for _, entry := range req.ResourceLogs[0].ScopeLogs[0].LogRecords {
-		if r, ok := xds.ReadShortRequest(entry.Body.GetStringValue()); ok {
+		if r, ok := xds.ReadShortRequest(entry.Body); ok {
 			s.c.update(func() { s.c.short = append(s.c.short, r) })
 		}
 	}

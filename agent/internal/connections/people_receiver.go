@@ -56,7 +56,7 @@ func (s shortRequests) export(_ any, ctx context.Context, decode func(any) error
 		for _, scope := range resource.GetScopeLogs() {
 			for _, e := range scope.GetLogRecords() {
 				began := time.Unix(0, int64(e.GetTimeUnixNano()))
-				if request, ok := xds.ReadShortRequest(e.GetBody().GetStringValue()); ok {
+				if request, ok := xds.ReadShortRequest(e.GetBody()); ok {
 					s.people.RecordShort(request, began)
 				} else {
 					s.people.Lost(began)

@@ -43,7 +43,9 @@ func TestShortRequests(t *testing.T) {
 	}
 	scope := &recordsv1.ScopeLogs{}
 	for _, body := range []string{strings.Repeat("/a\n", 16), "too short", strings.Repeat("/~\n", 16)} {
-		scope.LogRecords = append(scope.LogRecords, &recordsv1.LogRecord{Body: &commonv1.AnyValue{Value: &commonv1.AnyValue_StringValue{StringValue: body}}})
+		part := &commonv1.AnyValue{Value: &commonv1.AnyValue_StringValue{StringValue: body}}
+		parts := &commonv1.AnyValue_ArrayValue{ArrayValue: &commonv1.ArrayValue{Values: []*commonv1.AnyValue{part, part}}}
+		scope.LogRecords = append(scope.LogRecords, &recordsv1.LogRecord{Body: &commonv1.AnyValue{Value: parts}})
 	}
 	encoded, err := proto.Marshal(&logsv1.ExportLogsServiceRequest{ResourceLogs: []*recordsv1.ResourceLogs{{ScopeLogs: []*recordsv1.ScopeLogs{scope}}}})
 	if err != nil {
