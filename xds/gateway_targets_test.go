@@ -11,6 +11,7 @@ import (
 
 var targetFeatures = xds.Features{
 	InternalListeners: true, ServesEdge: true, LeasesResponses: true, CountsTraffic: true, RecordsPeople: true, HoldsCredentials: true, ReachesTargets: true,
+	OptimizesEdge: true,
 }
 
 // withTargets adds a web application, a range of addresses, and 100 long host names to a gateway.

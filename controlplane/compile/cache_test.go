@@ -95,6 +95,7 @@ func TestCacheWithAnySpec(t *testing.T) {
 		host := xds.HostFeatures{Secrets: xds.FromAgent, Features: xds.Features{
 			InternalListeners: true, Transparent: true, CallerAddress: true, CountsTraffic: true, SortsEgress: true, OnDemand: true,
 			HoldsCredentials: true, ServesEdge: true, LeasesResponses: true, ChecksListening: true, CrossesNetworks: true, TerminatesTLS: true,
+			RecordsPeople: true, OptimizesEdge: true,
 		}}
 		host.Pod = rapid.Bool().Draw(t, "pod")
 		host.Intercepts = !host.Pod

@@ -68,7 +68,7 @@ func agentFeatures(pod bool) xds.Features {
 		Pod: pod, DualStack: pod, Intercepts: true, CutsSilent: true, InternalListeners: true, Transparent: true, CallerAddress: true,
 		CountsTraffic: true, SortsEgress: true, HoldsCredentials: true, HoldsCertificates: true, ReplacesTokens: true, ReportsSenders: true,
 		ServesEdge: true, OnDemand: true, IsolatesStreams: true, LeasesResponses: true, RecordsPeople: true, ReachesTargets: true,
-		ChecksListening: true, PortRanges: true, CrossesNetworks: true, TerminatesTLS: true,
+		ChecksListening: true, PortRanges: true, CrossesNetworks: true, TerminatesTLS: true, OptimizesEdge: true,
 	}
 }
 

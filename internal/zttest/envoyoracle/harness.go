@@ -5,7 +5,12 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"path"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -19,17 +24,19 @@ import (
 	"github.com/ztmesh/ztmesh/identity"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/poll"
+	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	"github.com/ztmesh/ztmesh/xds"
 	"github.com/ztmesh/ztmesh/xds/serve"
 )
 
-// Harness provides everything that the proxies need: an ADS server, a CA, an application and an external
-// authorizer.
+// Harness provides everything that the proxies need: an ADS server, a CA, an application, a key server and an
+// external authorizer.
 type Harness struct {
 	t          testing.TB
 	pki        *pki
 	fleet      *serve.Fleet
-	server     string // the address of the ADS server
+	server     string         // the address of the ADS server
+	keys       netip.AddrPort // the address of the providers' key server
 	app        *app
 	authorizer *authorizer
 	probes     atomic.Uint64 // the number of probes sent so far
@@ -52,6 +59,11 @@ func New(t testing.TB, trustDomain string) *Harness {
 	c.authorizer, err = newAuthorizer()
 	c.check(err)
 	t.Cleanup(c.authorizer.close)
+	keys := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.WriteString(w, specgen.JWKS(path.Base(r.URL.Path))) // fails only if the proxy has canceled the fetch
+	}))
+	t.Cleanup(keys.Close)
+	c.keys = netip.MustParseAddrPort(keys.Listener.Addr().String())
 	c.serve()
 	return c
 }

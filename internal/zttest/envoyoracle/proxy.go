@@ -84,7 +84,7 @@ func (p *Proxy) configure(conf *xds.Config, trust map[string][]byte) error {
 	if p.address, p.release, err = mesh.ClaimLoopback(); err != nil {
 		return err
 	}
-	r, err := xds.Build(conf, xds.Instance{ID: p.id, Address: p.address, Egress: p.address, Secrets: xds.FromADS})
+	r, err := xds.Build(conf, xds.Instance{ID: p.id, Address: p.address, Egress: p.address, Secrets: xds.FromADS, Features: xds.Features{OptimizesEdge: true}})
 	if err != nil {
 		return err
 	}

@@ -35,13 +35,14 @@ const (
 // ZT_SEED sets the first spec, and ZT_GATEWAYS sets the number of gateways.
 func TestRoutes(t *testing.T) {
 	seed, want := trial.Seed(t), trial.Length(t, "ZT_GATEWAYS", 3, 10)
-	p, specs := New(t, specgen.TrustDomain).Proxy(), rapid.Custom(specgen.Valid)
+	h, specs := New(t, specgen.TrustDomain), rapid.Custom(specgen.Valid)
 	routed, unrouted := 0, 0
 	for gateways := 0; gateways < want || routed == 0 || unrouted == 0; seed++ {
 		s := NewSpec(specgen.TrustDomain, specs.Example(int(seed)))
 		for _, d := range s.Docs {
 			if d.GetEdgeGateway() != nil && len(s.Index.PublicHosts(d.Ref())) > 1 {
-				found, missed := compareRoutes(t, p, s, d.Ref(), rand.New(rand.NewPCG(seed, 0)))
+				// Without an agent, a proxy cannot safely change from one gateway to another (see xds.IsSharedManager).
+				found, missed := compareRoutes(t, h.Proxy(), s, d.Ref(), rand.New(rand.NewPCG(seed, 0)))
 				gateways, routed, unrouted = gateways+1, routed+found, unrouted+missed
 			}
 		}

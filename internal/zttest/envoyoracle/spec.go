@@ -199,8 +199,13 @@ func (s *Spec) config(c *Harness, ref spec.Ref) (*xds.Config, error) {
 			conf.Inbound[i].Target = c.app.greeter.Addr().String()
 		}
 	}
+	behindGateway := slices.ContainsFunc(conf.Inbound, func(in xds.Inbound) bool { return len(in.Entrances) > 0 })
 	for i := range conf.Providers {
-		if p := &conf.Providers[i]; p.InlineKeys != noKeys {
+		switch p := &conf.Providers[i]; {
+		case p.InlineKeys == noKeys:
+		case behindGateway && i%2 == 0: // fetched keys have a token cache of their own
+			p.InlineKeys, p.KeysURI, p.CA = "", "http://keys.test/"+p.Name, ""
+		default:
 			p.InlineKeys, p.KeysURI, p.CA = specgen.JWKS(p.Name), "", ""
 		}
 	}
@@ -221,7 +226,7 @@ const (
 	authorizerTimeout = 10 * time.Second // generous, so that a slow machine does not cause denials
 )
 
-// endpoints points every external host at the application.
+// endpoints points every external host at the application, and every provider at the key server.
 func (c *Harness) endpoints(conf *xds.Config) {
 	at := c.app.listener.Addr().String()
 	host, port, _ := strings.Cut(at, ":")
@@ -233,6 +238,10 @@ func (c *Harness) endpoints(conf *xds.Config) {
 			name := xds.ExternalCluster(e.Service, h)
 			clusters[name] = xds.NewAssignment(name, []xds.Endpoint{{Address: host, Port: number}})
 		}
+	}
+	for _, p := range conf.Providers {
+		name := xds.JWKSCluster(p.Name)
+		clusters[name] = xds.NewAssignment(name, []xds.Endpoint{{Address: c.keys.Addr().String(), Port: uint32(c.keys.Port())}})
 	}
 	c.fleet.SetEndpoints(clusters)
 }

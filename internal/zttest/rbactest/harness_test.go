@@ -104,7 +104,11 @@ func (j *specProxies) resources(ref spec.Ref, now time.Time) (r *xds.Resources, 
 		return nil, nil, err
 	}
 	compile.RefusePlaintext(c, ix, ref, func() []policy.Instance { return j.instances })
-	if r, err = xds.Build(c, xds.Instance{ID: "i", Address: "127.0.0.1", Egress: "127.0.0.1", Secrets: xds.FromADS}); err != nil {
+	for i := 0; i < len(c.Providers); i += 2 { // behind a gateway, fetched keys have a token cache of their own
+		c.Providers[i].InlineKeys, c.Providers[i].KeysURI = "", "https://keys.test/"
+	}
+	in := xds.Instance{ID: "i", Address: "127.0.0.1", Egress: "127.0.0.1", Secrets: xds.FromADS, Features: xds.Features{OptimizesEdge: true}}
+	if r, err = xds.Build(c, in); err != nil {
 		return nil, nil, err
 	}
 	domains := map[string][]byte{}
@@ -267,7 +271,7 @@ func (j *specProxies) request(r reqgen.Request) rbactest.Request {
 		if compact == goodLogin {
 			return loginToken(r), true
 		}
-		return rbactest.Token{Issuer: j.issuers[r.Token.Provider], Claims: r.Token.Claims}, compact == good
+		return rbactest.Token{Issuer: j.issuers[r.Token.Provider], Claims: claims}, compact == good
 	}
 	return q
 }

@@ -70,6 +70,8 @@ func (s *stream) input(x *xcorev3.TypedExtensionConfig) (input, error) {
 		}
 		v, ok := s.header(m.GetHeaderName())
 		return text(v, ok), nil
+	case *typematcherv3.HttpResponseHeaderMatchInput:
+		return input{}, nil // matchers are evaluated only for the request
 	default:
 		return input{}, fmt.Errorf("input %s has unsupported type %T", x.GetName(), m)
 	}

@@ -86,7 +86,8 @@ func (p *Proxy) connect(l *listenerv3.Listener, s *stream) (Verdict, error) {
 			return Verdict{Allowed: true, Filter: f.GetName(), Policy: s.allowed, Shadow: s.shadow, Cluster: m.GetCluster()}, nil
 		case *hcmv3.HttpConnectionManager:
 			s.http, s.allowed = true, ""
-			return s.serveHTTP(m)
+			v, err := s.serveHTTP(m)
+			return v, errors.Join(err, s.respond())
 		default:
 			return Verdict{}, fmt.Errorf("filter %s has unsupported type %T", f.GetName(), m)
 		}

@@ -6,8 +6,9 @@ import (
 )
 
 // runLua runs a Lua filter's script on the request. It returns a verdict if the script sends a response, or
-// nil if the request continues. It implements only part of Envoy's Lua API. Scripts can read headers and
-// metadata, replace headers, and set filter state and metadata.
+// nil if the request continues. It implements only part of Envoy's Lua API. Scripts can read and change
+// headers, filter state and metadata. Only a script with a shared virtual machine also runs for the response, because only
+// its state can affect later requests.
 func (s *stream) runLua(m *luav3.Lua) (*Verdict, error) {
 	vm, ok := s.proxy.compiled[m].(*lua.LState)
 	if !ok {
@@ -34,6 +35,11 @@ func (s *stream) runLua(m *luav3.Lua) (*Verdict, error) {
 		headers.RawSetString(args[0], lua.LString(args[1]))
 		return lua.LNil
 	})
+	method(vm, methods, "remove", func(args []string) lua.LValue {
+		s.removeHeader(args[0])
+		headers.RawSetString(args[0], lua.LNil)
+		return lua.LNil
+	})
 	behind := vm.NewTable()
 	behind.RawSetString("__index", methods)
 	vm.SetMetatable(headers, behind)
@@ -41,6 +47,12 @@ func (s *stream) runLua(m *luav3.Lua) (*Verdict, error) {
 	state, metadata, info, handle := vm.NewTable(), vm.NewTable(), vm.NewTable(), vm.NewTable()
 	method(vm, state, "set", func(args []string) lua.LValue {
 		s.state[args[0]] = args[2]
+		return lua.LNil
+	})
+	method(vm, state, "get", func(args []string) lua.LValue {
+		if value, ok := s.state[args[0]]; ok {
+			return lua.LString(value)
+		}
 		return lua.LNil
 	})
 	method(vm, metadata, "set", func(args []string) lua.LValue {
@@ -68,8 +80,21 @@ func (s *stream) runLua(m *luav3.Lua) (*Verdict, error) {
 		answer = &Verdict{Status: 403}
 		return lua.LNil
 	})
+	if respond := vm.GetGlobal("envoy_on_response"); respond != lua.LNil && m.GetSharedVmId() != "" {
+		s.responds = append(s.responds, func() error { return vm.CallByParam(lua.P{Fn: respond, Protect: true}, handle) })
+	}
 	err := vm.CallByParam(lua.P{Fn: vm.GetGlobal("envoy_on_request"), Protect: true}, handle)
 	return answer, err
+}
+
+// respond runs the scripts that wait for the response.
+func (s *stream) respond() error {
+	for _, run := range s.responds {
+		if err := run(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // luaValue converts metadata as Envoy does: objects and lists become tables.

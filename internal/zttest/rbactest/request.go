@@ -79,6 +79,7 @@ type stream struct {
 	allowed  string // the last policy that allowed the request
 
 	selected *corev3.TypedExtensionConfig // the filter that the matcher of a composite filter has chosen
+	responds []func() error               // the scripts that wait for the response; see runLua
 }
 
 // header returns the values of a header, joined as Envoy joins them.

@@ -130,6 +130,7 @@ var vocabulary = map[protoreflect.FullName]string{
 	"envoy.type.matcher.v3.OrMatcher":                                                     "value_matchers",
 	"envoy.type.matcher.v3.DoubleMatcher":                                                 "range exact",
 	"envoy.type.v3.DoubleRange":                                                           "start end",
+	"envoy.type.matcher.v3.HttpResponseHeaderMatchInput":                                  "header_name",
 	"envoy.type.matcher.v3.HttpRequestHeaderMatchInput":                                   "header_name",
 	"envoy.extensions.matching.common_inputs.ssl.v3.UriSanInput":                          "",
 	"envoy.extensions.matching.common_inputs.network.v3.ServerNameInput":                  "",
