@@ -65,7 +65,7 @@ func openRelayStream(ctx context.Context, server string, dial dialer, headers ma
 	transport.Protocols.SetUnencryptedHTTP2(true)
 	s := &relayStream{requests: requests, decoder: decoder}
 	s.response = sync.OnceValues(func() (*http.Response, error) { return transport.RoundTrip(req) }) //nolint:bodyclose // ctx closes the connection
-	go s.response()                                                                                  //nolint:errcheck,bodyclose // receive gets the result
+	go s.response()                                                                                  //nolint:errcheck // receive gets the result
 	return s, nil
 }
 

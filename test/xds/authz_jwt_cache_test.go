@@ -110,7 +110,12 @@ func TestTokenCache(t *testing.T) {
 	var brief string
 	m.until(func() bool { // a slow machine may need several attempts
 		brief = next.token(t, claims("exp", time.Now().Unix()+1), nil)
-		return atGateway(brief).status == 200 && atGateway(brief).status == 200 && atGateway(brief).status == 200
+		for range 3 {
+			if atGateway(brief).status != 200 {
+				return false
+			}
+		}
+		return true
 	})
 	denied(brief)
 }
