@@ -32,6 +32,7 @@ var exceptions = map[string]string{
 	"store.Store.TransferLeadership": "it was released, and the tests of several packages move the leader with it",
 	"internal/benchport.With":        "only ztbench may open the insecure port, but the context key is private to the package",
 	"internal/failpoint.Names":       "the tests of several packages share this list, which also documents the failpoints",
+	"internal/wire/xdswire.Train":    "a test of the reconciler regenerates the dictionary with it, and it needs the private encoder",
 }
 
 const advice = `Call each unreachable function from the product, or delete it. If it was released, mark it as deprecated instead. If only
