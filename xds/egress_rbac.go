@@ -66,6 +66,8 @@ func (b *builder) egressPolicies() {
 		}
 		if name, ok := e.blockedBy(b.c); ok {
 			blocks[route] = b.ifAccepted(e, b.denyByBlock(name))
+			// Envoy updates the two filters separately, so the policy must deny the calls until it has the rules that follow the Block.
+			rules[route] = blocks[route]
 		}
 	}
 	mesh := b.action(ActionMesh, rbacv3.RBAC_ALLOW)
