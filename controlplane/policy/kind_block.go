@@ -80,6 +80,8 @@ type block struct {
 	services    []spec.Ref // sorted
 	reason      string
 	until       time.Time // zero if the Block never expires
+
+	only map[spec.Ref]bool // if not nil, the Block spares all other targets; see BlockScope
 }
 
 func newBlock(trustDomain string, ref spec.Ref, d *ztv1.Block) *block {
@@ -113,16 +115,66 @@ func (c *change) removeBlock(ref spec.Ref) {
 	c.timed.Delete(timedKey(spec.KindBlock, ref))
 }
 
+// A FurtherBlock is a Block that an index lacks.
+type FurtherBlock struct {
+	Document *spec.Document
+	Scope    *BlockScope // nil if the index determines the meaning of the Block's references
+}
+
+// A BlockScope holds what the services and the provider of a Block mean in the Block's own spec. They may mean something else
+// in an older spec, where the Block would deny calls that no spec denies.
+type BlockScope struct {
+	targets              map[spec.Ref]bool // workloads and external services; nil if the Block lists no services
+	issuer, subjectClaim string            // empty if the provider is not declared
+}
+
+// NewBlockScope returns the scope of a Block. The function argument returns a document of the Block's spec, or nil.
+func NewBlockScope(d *spec.Document, document func(spec.Key) *spec.Document) *BlockScope {
+	s, b := &BlockScope{}, d.GetBlock()
+	if len(b.GetServices()) > 0 {
+		s.targets = map[spec.Ref]bool{}
+	}
+	for _, ref := range references(b.GetServices(), d.Ref().Namespace) {
+		service := document(spec.Key{Kind: spec.KindService, Namespace: ref.Namespace, Name: ref.Name})
+		if service == nil || service.GetService().GetExternal() != nil {
+			s.targets[ref] = true
+			continue
+		}
+		for _, member := range newService(ref, service.GetService()).members {
+			s.targets[member] = true
+		}
+	}
+	if u := b.GetUsers(); u != nil {
+		if provider := document(spec.Key{Kind: spec.KindIdentityProvider, Namespace: spec.MeshNamespace, Name: u.GetProvider()}); provider != nil {
+			p := newProvider(provider.Ref(), provider.GetIdentityProvider())
+			s.issuer, s.subjectClaim = p.Issuer, p.SubjectClaim
+		}
+	}
+	return s
+}
+
+// limit restricts a Block to the targets and users that it selects both in the scope and in ix. The scope may be nil.
+func (s *BlockScope) limit(b *block, ix *Index) {
+	if s == nil {
+		return
+	}
+	b.only = s.targets
+	if p, known := ix.provider(b.users); known && (p.Issuer != s.issuer || p.SubjectClaim != s.subjectClaim) {
+		b.users = nil
+	}
+}
+
 // WithFurtherBlocks returns an index in which the given Blocks apply too, and never expire. They do not replace Blocks
 // of the same name, so the result denies everything that ix denies. It is meant only for computing proxy configuration.
 //
 // The second result lists the workloads whose inbound calls the Blocks may affect, sorted. The third result lists the callers
 // that the Blocks deny although ix admits them at one of the given times. It may list a caller more than once.
-func (ix *Index) WithFurtherBlocks(docs []*spec.Document, times ...time.Time) (_ *Index, callees []spec.Ref, closed []PairSet) {
-	blocks, keys := ix.blocks.Txn(), make([]spec.Key, len(docs))
-	for n, d := range docs {
-		b := newBlock(ix.trustDomain, d.Ref(), d.GetBlock())
-		b.until, keys[n] = time.Time{}, d.Key()
+func (ix *Index) WithFurtherBlocks(further []FurtherBlock, times ...time.Time) (_ *Index, callees []spec.Ref, closed []PairSet) {
+	blocks, keys := ix.blocks.Txn(), make([]spec.Key, len(further))
+	for n, f := range further {
+		b := newBlock(ix.trustDomain, f.Document.Ref(), f.Document.GetBlock())
+		b.until, keys[n] = time.Time{}, f.Document.Key()
+		f.Scope.limit(b, ix)
 		blocks.Insert(strconv.AppendInt(key(b.ref), int64(n), 10), b)
 	}
 	next := *ix
@@ -153,7 +205,7 @@ func (ix *Index) callersOf(b *block) Callers {
 // namespace. For services in other namespaces, it denies only the callers from the Block's own namespace. A
 // Block in the "mesh" namespace applies everywhere. A Block on a gateway denies every call through the gateway.
 func (ix *Index) effectOf(b *block, t *target) []Block {
-	if b.hasServices && !slices.ContainsFunc(b.services, t.hasName) {
+	if b.hasServices && !slices.ContainsFunc(b.services, t.hasName) || b.only != nil && !b.only[t.ref] {
 		return nil
 	}
 	base := Block{Name: b.ref, Reason: b.reason, Until: b.until}

@@ -15,7 +15,8 @@ import (
 // A Block overtakes the updates that precede it. As soon as a state has the Block, the callees get the filters and closed
 // gates that they would have if the served state had the Block too. The Block stays in this overlay until the served state
 // has caught up, even if a later state removes the Block, or if it expires. The overlay therefore never allows anything
-// that the served state denies, and never reorders a removal.
+// that the served state denies, and never reorders a removal. It also spares the calls that the Block selects only by the
+// served state's Services and providers (see policy.BlockScope).
 
 // OnBlocks sends the Blocks of a new state to the callees without waiting for an update in progress. It also works if the
 // state does not compile. It is called by the store, independently of OnState, and always returns nil.
@@ -35,9 +36,10 @@ type blockHistory struct {
 
 type blockVersion struct {
 	doc      *spec.Document
-	written  uint64 // the revision that wrote this version
-	active   uint64 // the last revision that arrived while this version was in effect; 0 if there is none
-	replaced bool   // the newest state does not have this version
+	scope    *policy.BlockScope // in the first state that had this version
+	written  uint64             // the revision that wrote this version
+	active   uint64             // the last revision that arrived while this version was in effect; 0 if there is none
+	replaced bool               // the newest state does not have this version
 }
 
 // observe records a state unless a newer one is known. It reports whether the state has a new active version of a Block.
@@ -48,6 +50,17 @@ func (h *blockHistory) observe(st *state.State, now time.Time) (added bool) {
 	if st.Revision() <= h.state.Revision() {
 		return false
 	}
+	document := func(k spec.Key) *spec.Document {
+		stored, ok := st.Document(state.Key(k))
+		if !ok {
+			return nil
+		}
+		d, err := spec.Decode(stored.Bytes)
+		if err != nil {
+			return nil // OnState reports a document that cannot be read
+		}
+		return d
+	}
 	var puts []*spec.Document
 	var changed []spec.Key
 	for _, k := range state.DiffDocuments(h.state, st) {
@@ -55,10 +68,9 @@ func (h *blockHistory) observe(st *state.State, now time.Time) (added bool) {
 			continue
 		}
 		changed = append(changed, spec.Key(k))
-		if stored, ok := st.Document(k); ok {
-			if d, err := spec.Decode(stored.Bytes); err == nil { // OnState reports a document that cannot be read
-				puts, h.versions = append(puts, d), append(h.versions, blockVersion{doc: d, written: stored.Revision})
-			}
+		if d := document(spec.Key(k)); d != nil {
+			stored, _ := st.Document(k)
+			puts, h.versions = append(puts, d), append(h.versions, blockVersion{doc: d, scope: policy.NewBlockScope(d, document), written: stored.Revision})
 		}
 	}
 	if h.state = st; changed != nil {
@@ -86,12 +98,16 @@ func containsKey(sorted []spec.Key, k spec.Key) bool {
 
 // missingFrom returns the Blocks that a served state lacks although they were in effect at a later revision. It forgets the
 // versions that no later served state can need.
-func (h *blockHistory) missingFrom(s *servedState) (out []*spec.Document) {
+func (h *blockHistory) missingFrom(s *servedState) (out []policy.FurtherBlock) {
 	served := s.state.Revision()
 	h.versions = slices.DeleteFunc(h.versions, func(v blockVersion) bool { return v.replaced && v.active <= served })
 	for _, v := range h.versions {
-		if v.active > served && (!v.isIn(s.state) || containsKey(s.expired, v.doc.Key())) {
-			out = append(out, v.doc)
+		switch {
+		case v.active <= served:
+		case !v.isIn(s.state):
+			out = append(out, policy.FurtherBlock{Document: v.doc, Scope: v.scope})
+		case containsKey(s.expired, v.doc.Key()): // the Block keeps the meaning that it had until it expired
+			out = append(out, policy.FurtherBlock{Document: v.doc})
 		}
 	}
 	return out
@@ -112,12 +128,12 @@ func (o *overlay) affects(ref spec.Ref) bool {
 
 // newOverlay computes the overlay for the served state. o.mu must be held.
 func (o *outbox) newOverlay() (out overlay) {
-	docs := o.history.missingFrom(o.served)
-	if docs == nil {
+	missing := o.history.missingFrom(o.served)
+	if missing == nil {
 		return out
 	}
 	var closed []policy.PairSet
-	out.index, out.callees, closed = o.served.index.WithFurtherBlocks(docs, o.served.at, o.cfg.Now())
+	out.index, out.callees, closed = o.served.index.WithFurtherBlocks(missing, o.served.at, o.cfg.Now())
 	out.closed = make(map[spec.Ref][]policy.PairSet, len(closed))
 	for _, s := range closed {
 		out.closed[s.Service], out.pairs = append(out.closed[s.Service], s), out.pairs+len(s.SourceIDs)

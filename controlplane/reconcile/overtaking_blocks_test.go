@@ -113,12 +113,20 @@ func TestOverlayEqualsUpdate(t *testing.T) {
 		before := serve(docs)
 		blocks := drawBlocks(t, before)
 		after := serve(slices.Concat(docs, blocks))
-		ix, callees, closed := before.index.WithFurtherBlocks(blocks, gateStart)
+		document := func(k spec.Key) *spec.Document {
+			if n := slices.IndexFunc(docs, func(d *spec.Document) bool { return d.Key() == k }); n >= 0 {
+				return docs[n]
+			}
+			return nil
+		}
+		var further []policy.FurtherBlock
 		var keys []spec.Key
 		blocksUsers := false
 		for _, d := range blocks {
 			keys, blocksUsers = append(keys, d.Key()), blocksUsers || d.GetBlock().GetUsers() != nil
+			further = append(further, policy.FurtherBlock{Document: d, Scope: policy.NewBlockScope(d, document)})
 		}
+		ix, callees, closed := before.index.WithFurtherBlocks(further, gateStart)
 		if diff := cmp.Diff(policy.PairsOf(after.index.ClosedSets(before.index, keys, gateStart, gateStart)), policy.PairsOf(closed)); diff != "" {
 			t.Errorf("closed gates (-update +overlay):\n%s", diff)
 		}
@@ -344,6 +352,44 @@ func TestOvertakingBlocks(t *testing.T) {
 		m.loop.tick()
 		m.want("stuck", "orders", 1, "web")
 	})
+	for members, blocks := range map[string]int{"other": 0, "other, orders": 1} {
+		t.Run("a Service is changing to "+members, func(t *testing.T) {
+			m := newBlockLoop(t)
+			m.declare("Workload", "shop/other", "serves: [{name: http, port: 8080, protocol: http}]")
+			m.declare("Service", "shop/legacy", "workloads: [orders]")
+			m.serve(m.st)
+			m.declare("Service", "shop/legacy", "workloads: ["+members+"]")
+			m.block("b", "services: [legacy]")
+			closed := []string{"cart", "web"}[:2*blocks]
+			m.want("before the update", "orders", blocks, closed...)
+			m.catchUp(blocks, closed...)
+		})
+	}
+	t.Run("an expired Block keeps a member that its Service has gained", func(t *testing.T) {
+		m := newBlockLoop(t)
+		m.declare("Service", "shop/legacy", "workloads: [late]")
+		m.block("b", fmt.Sprintf("services: [legacy], until: %q", time.Now().Add(time.Hour).UTC().Format(time.RFC3339)))
+		m.declare("Service", "shop/legacy", "workloads: [orders]")
+		m.serve(m.st)
+		m.remove("Grant", "g")
+		m.loop.cfg.Now = func() time.Time { return time.Now().Add(2 * time.Hour) }
+		m.loop.tick()
+		m.want("expired", "orders", 1, "cart", "web")
+	})
+	for edited, blocks := range map[string]int{
+		`issuer: "https://id.example", clockSkew: 5s`: 1, `issuer: "https://id.example", subjectClaim: oid`: 0, `issuer: "https://new.example"`: 0,
+	} {
+		t.Run("a provider is changing to "+edited, func(t *testing.T) {
+			const keys = `, audiences: [shop], jwks: {uri: "https://id.example/keys"}`
+			m := newBlockLoop(t)
+			m.declare("IdentityProvider", "mesh/corp", `issuer: "https://id.example"`+keys)
+			m.serve(m.st)
+			m.declare("IdentityProvider", "mesh/corp", edited+keys)
+			m.block("b", "users: {provider: corp, subjects: [anna]}, services: [orders]")
+			m.want("before the update", "orders", blocks)
+			m.catchUp(1)
+		})
+	}
 	t.Run("a Service that is not served yet", func(t *testing.T) {
 		m := newBlockLoop(t)
 		m.declare("Service", "shop/all", "workloads: [orders]")
