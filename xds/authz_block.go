@@ -49,6 +49,18 @@ func (b *builder) callerBlocks(in *Inbound) proto.Message {
 	return b.policyChain(inputs{}, &httprbacv3.RBAC{Matcher: asMatcher(next), RulesStatPrefix: blockStatPrefix})
 }
 
+// splitBlocks separates the Blocks of callers from the Blocks of users.
+func splitBlocks(blocks []Block) (callers, users []Block) {
+	for _, k := range blocks {
+		if k.Users == nil {
+			callers = append(callers, k)
+		} else {
+			users = append(users, k)
+		}
+	}
+	return callers, users
+}
+
 // denyBlocked returns a matcher that denies blocked callers and passes all other callers to the next matcher.
 // It ignores Blocks that select users.
 func (b *builder) denyBlocked(blocks []Block, next *onMatch) *onMatch {

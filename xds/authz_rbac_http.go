@@ -46,13 +46,17 @@ const (
 const RBACStatPrefix = "zt_"
 
 // policy returns the filter that enforces the rules of an HTTP port.
+//
+// The filter repeats the Blocks of callers, which callerBlocks has normally applied already. If a proxy loses that filter but
+// gets the next policy late or rejects it, the rules that a Block was overriding therefore still allow nothing.
 func (b *builder) policy(in *Inbound) proto.Message {
 	n := requestInputs(in.Rules)
 	// A header that a rule reads must be protected by the same resource, so that both take effect together.
 	if !b.removesLookalikesEarly() || slices.ContainsFunc(in.Rules, func(r Rule) bool { return r.Headers != nil || r.CEL != "" }) {
 		n = n.withHeaders(in.ProtectedHeaders)
 	}
-	return b.policyChain(n, &httprbacv3.RBAC{Matcher: b.requestMatcher(in, in.Rules), RulesStatPrefix: RBACStatPrefix})
+	m := b.denyBlocked(in.Blocks, asOnMatch(b.requestMatcher(in, in.Rules)))
+	return b.policyChain(n, &httprbacv3.RBAC{Matcher: asMatcher(m), RulesStatPrefix: RBACStatPrefix})
 }
 
 // The shadow method returns the filter that evaluates a port's shadow rules. The filter is a separate ECDS

@@ -432,7 +432,7 @@ var (
 		}, (*builder).addExceptions},
 	}
 	httpPortParts = slices.Concat(commonPortParts, []portPart{
-		{"policy", func(in *Inbound) Inbound { return in.with(false, true, false) }, (*builder).addPolicy},
+		{"policy", (*Inbound).forHTTPPolicy, (*builder).addPolicy},
 		{"blocks", func(in *Inbound) Inbound {
 			out := in.with(false, false, true)
 			out.Shadow = in.Shadow
@@ -448,6 +448,13 @@ var (
 		}, (*builder).addTunnelPolicies},
 	})
 )
+
+// forHTTPPolicy returns a copy of an HTTP port that has only the authorization settings that its policy depends on.
+func (in *Inbound) forHTTPPolicy() Inbound {
+	out := in.with(false, true, false)
+	out.Blocks, _ = splitBlocks(in.Blocks)
+	return out
+}
 
 // anyRule stands for all rules that deny some requests, so that editing them does not rebuild a part.
 var anyRule = []Rule{{}}

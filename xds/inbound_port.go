@@ -99,7 +99,7 @@ func (b *builder) addPolicy(in *Inbound) {
 	addSharedFor(b, "policy", in, func(c *Config, h *holes) *Inbound {
 		out := b.withProviders(in)(c, h)
 		// Callers are compared with gateways, and with the Blocks of a TCP port.
-		if len(in.Entrances)+len(in.Blocks) == 0 {
+		if len(in.Entrances) == 0 && (len(in.Blocks) == 0 || in.Protocol.IsHTTP()) {
 			out.Rules = standInRules(in.Rules, h)
 		}
 		return out

@@ -188,6 +188,7 @@ func (b *builder) tunnelPolicies(in *Inbound) {
 	b.addExtension(b.tunnelResource(ShadowName, in), shadow)
 
 	n, m := b.tunnelMatcher(in, in.TunnelRules)
+	m = b.denyBlocked(in.TunnelBlocks, m) // see the policy method
 	b.addExtension(b.tunnelResource(PolicyName, in), b.policyChain(n, &httprbacv3.RBAC{Matcher: asMatcher(m), RulesStatPrefix: RBACStatPrefix}))
 }
 

@@ -12,7 +12,8 @@ import (
 )
 
 // This file adds Blocks to a proxy's resources without building the rest of its configuration again. It covers the calls
-// that the proxy receives or forwards, and not the workload's own calls to external services.
+// that the proxy receives or forwards, and not the workload's own calls to external services. It leaves out the policies that
+// only repeat a Block, so that a Block does not depend on their size.
 
 // BlockSet holds the Blocks of a proxy's served ports, targets and forwarded services. It is immutable, and may be nil.
 type BlockSet map[string]portBlocks
@@ -105,18 +106,6 @@ func mergeByName[T any](own, more []T, name func(T) string) []T {
 		slices.SortStableFunc(out, compare)
 	}
 	return out
-}
-
-// splitBlocks separates the Blocks of callers from the Blocks of users.
-func splitBlocks(blocks []Block) (callers, users []Block) {
-	for _, k := range blocks {
-		if k.Users == nil {
-			callers = append(callers, k)
-		} else {
-			users = append(users, k)
-		}
-	}
-	return callers, users
 }
 
 // Overlay holds the resources that change when Blocks are added to a configuration. It includes no runtime layer; see
@@ -281,6 +270,11 @@ func CarriesBlocks(name string) bool {
 		return strings.HasSuffix(name, "/"+EgressGatewayPort)
 	}
 	return IsBlockFilter(name) || name == tunnelVerdictName || name == GatesName || strings.HasPrefix(name, PeersSecret(""))
+}
+
+// RepeatsBlocks reports whether the named ECDS resource is a policy that repeats the Blocks of another filter.
+func RepeatsBlocks(name string) bool {
+	return name == EgressPolicy || strings.HasPrefix(name, "policy/") && !CarriesBlocks(name)
 }
 
 // IsEmptyFilter reports whether r is an ECDS resource whose HTTP filter chain passes every request.

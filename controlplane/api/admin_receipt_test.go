@@ -266,6 +266,13 @@ func TestReceiptCountsOnlyChangedResources(t *testing.T) {
 	m.want("the changed policy is rejected", grant, "open, shop/orders nacked")
 	m.proxies[ordersInstance] = rejecting(xds.ListenerType, "unknown")
 	m.want("an unknown resource is rejected", grant, "open, shop/orders nacked")
+
+	// The policy only repeats a new Block, but keeps a lifted one in effect.
+	m.proxies[ordersInstance] = rejecting(xds.ExtensionType, xds.PolicyName("shop/orders", "http"))
+	block := applyYAML(t, m.log, documentYAML("Block", "shop", "b", "{services: [orders], reason: r}"))
+	m.want("a Block is added", block, "complete, shop/orders enforced")
+	block = applyYAML(t, m.log, documentYAML("Block", "shop", "b", "{services: [web], reason: r}"))
+	m.want("a Block is lifted", block, "open, shop/orders nacked")
 }
 
 // TestReceiptIgnoresUninvitedProxies checks that a proxy of another namespace can keep a receipt open only if the

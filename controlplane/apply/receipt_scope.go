@@ -272,7 +272,29 @@ func (s *scope) unchangedResources(ref spec.Ref) map[resourceKey]bool {
 			out[k] = out[k] && slices.Equal(before[routes], after[routes])
 		}
 	}
+	// A new Block takes effect through its own filter, even if the proxy rejects a policy that repeats the Block.
+	if s.changesBlocks && s.keepsBlocks(ref) {
+		before, after = s.versions(s.before.WithoutBlocks(), ref), s.versions(s.at.WithoutBlocks(), ref)
+		for k, versions := range after {
+			if k.typeURL == xds.ExtensionType && xds.RepeatsBlocks(k.name) {
+				out[k] = slices.Equal(before[k], versions)
+			}
+		}
+	}
 	return out
+}
+
+// keepsBlocks reports whether the revision lifts no Block at the proxies of a workload.
+func (s *scope) keepsBlocks(ref spec.Ref) bool {
+	before, err := compile.Workload(s.before, nil, ref)
+	if err != nil {
+		return false
+	}
+	after, err := compile.Workload(s.at, nil, ref)
+	return err == nil && after.BlockSet().Covers(before.BlockSet()) &&
+		slices.EqualFunc(before.Egress, after.Egress, func(was, is xds.Egress) bool {
+			return len(was.Blocks) == 0 || reflect.DeepEqual(was.Blocks, is.Blocks)
+		})
 }
 
 // versions returns the versions that each of a workload's resources has on the different kinds of hosts. It

@@ -175,11 +175,12 @@ func TestOverlayEqualsUpdate(t *testing.T) {
 	})
 }
 
-// inboundVersions returns the versions of the secrets and extensions, except those for the workload's own calls.
+// inboundVersions returns the versions of the secrets and extensions, except those for the workload's own calls and the
+// policies that only repeat Blocks.
 func inboundVersions(resources *xds.Resources, secrets []*xds.Resource) map[string]string {
 	out := map[string]string{}
 	for _, r := range slices.AppendSeq(slices.Clone(secrets), maps.Values((*resources)[xds.ExtensionType])) {
-		if !strings.HasPrefix(r.Name, "out/") {
+		if !strings.HasPrefix(r.Name, "out/") && (!strings.HasPrefix(r.Name, "policy/") || xds.CarriesBlocks(r.Name)) {
 			out[r.Name] = r.Version
 		}
 	}

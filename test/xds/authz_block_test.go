@@ -52,6 +52,12 @@ func TestBlocks(t *testing.T) {
 		if got := orders.deniedBy(exchange(conn, ask("GET", "/x"))); got != tt.want {
 			t.Errorf("%s: got %s, want %s", tt.block.Name, got, tt.want)
 		}
+		// The proxy may lose the Block's filter before it has accepted the next policy.
+		next.Inbound = []xds.Inbound{free}
+		orders.apply(orders.build(&next).Get(xds.ExtensionType, xds.BlockName(conf.Workload, free.Name)))
+		if got := orders.deniedBy(exchange(conn, ask("GET", "/x"))); got != tt.want {
+			t.Errorf("%s without its filter: got %s, want %s", tt.block.Name, got, tt.want)
+		}
 	}
 }
 
