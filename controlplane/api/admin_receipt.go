@@ -352,10 +352,10 @@ func (s *Server) addBlocks(out *ztv1.WatchReceiptResponse, e *apply.Effect) {
 			out.Blocks = &ztv1.BlockReceipt{}
 		}
 		out.Blocks.Callees++
-		if h, _ := s.cfg.Proxies.Status(i.Instance); h.GetBlocksAcked() < out.Revision {
-			if state := s.proxyReceipt(e, instance).State; state != stateAcked && state != stateEnforced {
-				continue
-			}
+		h, _ := s.cfg.Proxies.Status(i.Instance)
+		state := s.proxyReceipt(e, instance).State
+		if acked := state == stateAcked || h.GetBlocksAcked() >= out.Revision; state != stateEnforced && (!acked || agentObjects(h)) {
+			continue
 		}
 		out.Blocks.Denying++
 		denies[i.Instance] = true
@@ -363,6 +363,12 @@ func (s *Server) addBlocks(out *ztv1.WatchReceiptResponse, e *apply.Effect) {
 	for _, p := range out.Proxies {
 		p.DeniesBlocked = denies[p.Instance]
 	}
+}
+
+// agentObjects reports whether a proxy's agent has found that an ACKed configuration is not in effect, for example in the old
+// process of an Envoy upgrade. Before the ACK, Proxy.differs lists the late resources instead, which a Block overtakes.
+func agentObjects(h *ztv1.HeldProxy) bool {
+	return len(h.GetProxy().GetDiffers()) > 0 && (h.GetAcked().GetCurrent() || h.GetRestAcked().GetCurrent())
 }
 
 // addCuts adds to a proxy's rollout status the connections that the proxy has terminated since a revision. It

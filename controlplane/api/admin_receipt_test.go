@@ -454,3 +454,36 @@ func TestReceiptOfWithdrawnException(t *testing.T) {
 	m.want("a wider Exception", applyYAML(t, m.log, exception("shop", "127.0.0.0/16")), "complete")
 	m.want("a narrower Exception", applyYAML(t, m.log, exception("shop", "127.0.0.1/32")), "open, edge/public unconfirmed")
 }
+
+// TestBlockReceipt checks that a callee counts as denying after it has ACKed a Block, unless its agent reports otherwise.
+func TestBlockReceipt(t *testing.T) {
+	t.Parallel()
+	l, id := newFakeLog(t), strings.Repeat("a", 32)
+	applyYAML(t, l, workloadYAML("shop", "web")+workloadYAML("shop", "orders")+grantYAML("shop", "g", "web", "orders", "/"))
+	enroll(t, l, "shop/orders", id)
+	revision := applyYAML(t, l, "{apiVersion: ztmesh.dev/v1alpha1, kind: Block, metadata: {namespace: shop, name: b}, spec: {workloads: [web], reason: r}}")
+	s := newServer(l)
+	e, err := s.applier.EffectOf(l.State(), revision)
+	if err != nil {
+		t.Fatal(err)
+	}
+	current, behind := &ztv1.Progress{Current: true}, &ztv1.Progress{Revision: revision - 1}
+	late, old := &ztv1.Proxy{Differs: []string{"cluster a: not ACKed"}}, &ztv1.Proxy{Differs: []string{"the old Envoy process"}}
+	for name, tt := range map[string]struct {
+		held *ztv1.HeldProxy
+		want uint32
+	}{
+		"disconnected":                {nil, 0},
+		"not ACKed":                   {&ztv1.HeldProxy{Proxy: &ztv1.Proxy{}, Acked: behind}, 0},
+		"ahead of late resources":     {&ztv1.HeldProxy{Proxy: late, Acked: behind, BlocksAcked: revision}, 1},
+		"ACKed":                       {&ztv1.HeldProxy{Proxy: &ztv1.Proxy{}, Acked: current}, 1},
+		"ACKed by the new process":    {&ztv1.HeldProxy{Proxy: old, Acked: current, BlocksAcked: revision}, 0},
+		"enforced before the upgrade": {&ztv1.HeldProxy{Proxy: old, Acked: current, Enforced: &ztv1.Progress{Revision: revision}}, 1},
+	} {
+		s.cfg.Proxies = fleet{connected: map[string]*ztv1.HeldProxy{id: tt.held}}
+		out := &ztv1.WatchReceiptResponse{Revision: revision}
+		if s.addBlocks(out, e); out.Blocks.GetCallees() != 1 || out.Blocks.Denying != tt.want {
+			t.Errorf("%s: got %v, want %d of 1 denying", name, out.Blocks, tt.want)
+		}
+	}
+}
