@@ -424,12 +424,7 @@ var (
 	commonPortParts = []portPart{
 		{"port", func(in *Inbound) Inbound { return in.with(false, false, false).withDenialsOf(in) }, (*builder).port},
 		{"gate", func(in *Inbound) Inbound { return in.with(true, false, false) }, (*builder).addGate},
-		{"exceptions", func(in *Inbound) Inbound {
-			if len(in.Plaintext) == 0 {
-				return in.with(false, false, true)
-			}
-			return in.with(false, !in.Protocol.IsHTTP(), true).withDenialsOf(in)
-		}, (*builder).addExceptions},
+		{"exceptions", (*Inbound).forExceptions, (*builder).addExceptions},
 	}
 	httpPortParts = slices.Concat(commonPortParts, []portPart{
 		{"policy", (*Inbound).forHTTPPolicy, (*builder).addPolicy},
@@ -465,6 +460,14 @@ func (in Inbound) withDenialsOf(port *Inbound) Inbound {
 		in.Rules = anyRule
 	}
 	return in
+}
+
+// forExceptions returns a copy of the port in the form that exceptionResources expects.
+func (in *Inbound) forExceptions() Inbound {
+	if len(in.Plaintext) == 0 {
+		return in.with(false, false, true)
+	}
+	return in.with(false, !in.Protocol.IsHTTP(), true).withDenialsOf(in)
 }
 
 // The with method returns a copy of the port with only some of its authorization settings. The boolean

@@ -180,7 +180,8 @@ func overlayPortParts(own *Inbound, common Config, more portBlocks) (out []part)
 		}
 		if _, forAll := in.blockedForAll(); forAll || len(in.Refusals) > len(own.Refusals) {
 			in.Blocks = mergeBlocks(ownUsers, callers) // the marks must match the routes, which depend on the Blocks of users
-			b.exceptionResources(&in)
+			port := in.forExceptions()
+			b.exceptionResources(&port)
 		}
 	}})
 }

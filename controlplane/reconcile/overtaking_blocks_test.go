@@ -68,6 +68,18 @@ const everyPathSpec = `{apiVersion: ztmesh.dev/v1alpha1, kind: IdentityProvider,
 ---
 {apiVersion: ztmesh.dev/v1alpha1, kind: Exception, metadata: {namespace: shop, name: older},
   spec: {finding: plaintext, subject: "app:db", peers: [10.0.0.0/24], owner: o, reason: r, until: "2026-02-01T00:00:00Z"}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Workload, metadata: {namespace: shop, name: plain},
+  spec: {serves: [{name: http, port: 8080, protocol: http}]}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Grant, metadata: {namespace: shop, name: tcp},
+  spec: {from: {workloads: [web]}, to: {services: [app], ports: [db, smtp]}}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Grant, metadata: {namespace: shop, name: plain},
+  spec: {from: {workloads: [web]}, to: {services: [plain]}}}
+---
+{apiVersion: ztmesh.dev/v1alpha1, kind: Exception, metadata: {namespace: shop, name: plain},
+  spec: {finding: plaintext, subject: "plain:http", peers: [10.0.0.0/24], owner: o, reason: r, until: "2026-02-01T00:00:00Z"}}
 `
 
 // TestOverlayEqualsUpdate checks that overtaking Blocks give every callee exactly the policies, secrets and closed gates
@@ -75,8 +87,9 @@ const everyPathSpec = `{apiVersion: ztmesh.dev/v1alpha1, kind: IdentityProvider,
 func TestOverlayEqualsUpdate(t *testing.T) {
 	features := xds.Features{
 		CutsSilent: true, InternalListeners: true, Intercepts: true, Transparent: true, CountsTraffic: true, SortsEgress: true,
-		HoldsCredentials: true, ServesEdge: true, LeasesResponses: true, ReachesTargets: true,
+		HoldsCredentials: true, ServesEdge: true, LeasesResponses: true, ReachesTargets: true, ChecksListening: true, OptimizesEdge: true,
 	}
+	cache := newPool().cache
 	instance := xds.Instance{ID: "i", Address: "192.0.2.1", Egress: "127.0.0.1", Secrets: xds.FromAgent, Features: features}
 	everyPath, problems := spec.Parse([]spec.File{{Name: "f", Content: []byte(everyPathSpec)}})
 	if len(problems) > 0 {
@@ -85,7 +98,7 @@ func TestOverlayEqualsUpdate(t *testing.T) {
 	unseen := map[string]bool{} // parts of the names of the resources that some Block must change
 	for _, part := range []string{
 		"block/shop/app/http", "userblock/shop/app/", "tcppolicy/", "zt/peers/", "/plaintext", "/recheck", "/db/peers", "jwt/shop/app/db/tunnel",
-		"policy/edge/public/egress", "gateway/verdict", "userblock/edge/public/", "jwt/edge/public/",
+		"policy/edge/public/egress", "gateway/verdict", "userblock/edge/public/", "jwt/edge/public/", "plain/http/peers",
 	} {
 		unseen[part] = true
 	}
@@ -136,7 +149,7 @@ func TestOverlayEqualsUpdate(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				p, err := xds.Prepare(c, instance.HostFeatures())
+				p, err := cache.Prepare(c, instance.HostFeatures())
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -164,10 +177,11 @@ func TestOverlayEqualsUpdate(t *testing.T) {
 			old, got, want := inboundVersions(resources, secrets), inboundVersions(overlay.Resources(resources), overlay.Secrets(secrets)), inboundVersions(wantResources, wantSecrets)
 			for name, version := range want {
 				// The marks of an HTTP port also follow its Blocks of users, but only to choose between two ways to refuse a call.
-				if got[name] != version && (!xds.IsMarksName(name) || !blocksUsers) {
+				compared := !xds.IsMarksName(name) || !blocksUsers
+				if compared && got[name] != version {
 					t.Errorf("%s: the overlay has another version of %s than the update", ref, name)
 				}
-				if old[name] != version {
+				if compared && old[name] != version {
 					maps.DeleteFunc(unseen, func(part string, _ bool) bool { return strings.Contains(name, part) })
 				}
 			}
@@ -218,8 +232,10 @@ func drawBlocks(t *rapid.T, s *servedState) (out []*spec.Document) {
 		}
 		add(rapid.SampledFrom([]string{"mesh", caller.Namespace}).Draw(t, "namespace"), b)
 	}
-	if rapid.Bool().Draw(t, "every path") {
+	if rapid.Bool().Draw(t, "every path of a caller") {
 		add("mesh", &ztv1.Block{Workloads: []string{"shop/web"}})
+	}
+	if rapid.Bool().Draw(t, "every path of a user") {
 		add("mesh", &ztv1.Block{Users: &ztv1.BlockedUsers{Provider: "corp", Subjects: []string{"ben"}}})
 	}
 	return out
