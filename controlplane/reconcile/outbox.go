@@ -16,7 +16,8 @@ import (
 // The outbox passes resources, gates and secrets to the fleet. It adds the Blocks that have overtaken the served state, and
 // keeps a lifted Block in place until the proxy has been sent the rest of the update. Nothing slow happens under its lock.
 type outbox struct {
-	cfg *Config
+	cfg       *Config
+	manyGates int // if an overlay closes more gates, its filters are sent first
 
 	mu      sync.Mutex   // guards the fields below and the outlets; taken after Reconciler.mu
 	served  *servedState // the state that the outlets' parts were built from; nil until there is one

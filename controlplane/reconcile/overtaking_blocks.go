@@ -141,7 +141,7 @@ func (o *outbox) newOverlay() (out overlay) {
 	return out
 }
 
-// manyGates is the number of gates that take so long to close that the filters are sent first. A filter can select a whole
+// manyGates is the default number of gates that take so long to close that the filters are sent first. A filter can select a whole
 // namespace with one entry, whereas each caller has its own gate at each port.
 const manyGates = 100_000
 
@@ -173,7 +173,7 @@ func (o *outbox) sendBlocks(st *state.State) bool {
 	}
 	next := o.newOverlay()
 	groups := o.outletsOf(next.callees)
-	if next.pairs > manyGates {
+	if next.pairs > o.manyGates {
 		o.overlay.index, o.overlay.callees = next.index, next.callees
 		o.deliver(groups, 0, true)
 	}

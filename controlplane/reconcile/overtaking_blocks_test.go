@@ -304,8 +304,20 @@ func (m blockLoop) catchUp(blocks int, closed ...string) {
 }
 
 func TestOvertakingBlocks(t *testing.T) {
+	for name, limit := range map[string]int{"few gates": manyGates, "many gates": 0} {
+		t.Run(name, func(t *testing.T) {
+			testOvertakingBlocks(t, func(t *testing.T) blockLoop {
+				m := newBlockLoop(t)
+				m.loop.outbox.manyGates = limit
+				return m
+			})
+		})
+	}
+}
+
+func testOvertakingBlocks(t *testing.T, start func(*testing.T) blockLoop) {
 	t.Run("the overtaken update grants the caller", func(t *testing.T) {
-		m := newBlockLoop(t)
+		m := start(t)
 		m.declare("Grant", "shop/late", "from: {workloads: [late]}, to: {services: [orders]}")
 		overtaken := m.st
 		m.block("b", "workloads: [web, late]")
@@ -317,7 +329,7 @@ func TestOvertakingBlocks(t *testing.T) {
 		m.catchUp(1, "late", "web")
 	})
 	t.Run("an edit widens at once and narrows later", func(t *testing.T) {
-		m := newBlockLoop(t)
+		m := start(t)
 		m.block("b", "workloads: [web]")
 		m.serve(m.st)
 		m.block("b", "workloads: [cart]")
@@ -325,7 +337,7 @@ func TestOvertakingBlocks(t *testing.T) {
 		m.catchUp(1, "cart")
 	})
 	t.Run("a filter keeps its Block until the grant's removal is sent", func(t *testing.T) {
-		m := newBlockLoop(t)
+		m := start(t)
 		m.block("b", "workloads: [web]")
 		m.serve(m.st)
 		m.remove("Grant", "g")
@@ -338,7 +350,7 @@ func TestOvertakingBlocks(t *testing.T) {
 		}
 	})
 	t.Run("added and removed during one update", func(t *testing.T) {
-		m := newBlockLoop(t)
+		m := start(t)
 		m.declare("Workload", "shop/new", "")
 		overtaken := m.st
 		m.block("b", "namespaces: [shop]")
@@ -351,7 +363,7 @@ func TestOvertakingBlocks(t *testing.T) {
 		}
 	})
 	t.Run("an expiration waits for earlier revisions", func(t *testing.T) {
-		m := newBlockLoop(t)
+		m := start(t)
 		m.block("b", fmt.Sprintf("workloads: [web], until: %q", time.Now().Add(time.Hour).UTC().Format(time.RFC3339)))
 		m.serve(m.st)
 		m.remove("Grant", "g")
@@ -361,7 +373,7 @@ func TestOvertakingBlocks(t *testing.T) {
 		m.catchUp(0, "web")
 	})
 	t.Run("the newest state does not compile", func(t *testing.T) {
-		m := newBlockLoop(t)
+		m := start(t)
 		m.putDocument("Workload", "broken", []byte("written by a newer version"))
 		m.block("b", "workloads: [web]")
 		m.serve(m.st)
@@ -371,7 +383,7 @@ func TestOvertakingBlocks(t *testing.T) {
 	})
 	for members, blocks := range map[string]int{"other": 0, "other, orders": 1} {
 		t.Run("a Service is changing to "+members, func(t *testing.T) {
-			m := newBlockLoop(t)
+			m := start(t)
 			m.declare("Workload", "shop/other", "serves: [{name: http, port: 8080, protocol: http}]")
 			m.declare("Service", "shop/legacy", "workloads: [orders]")
 			m.serve(m.st)
@@ -383,7 +395,7 @@ func TestOvertakingBlocks(t *testing.T) {
 		})
 	}
 	t.Run("an expired Block keeps a member that its Service has gained", func(t *testing.T) {
-		m := newBlockLoop(t)
+		m := start(t)
 		m.declare("Service", "shop/legacy", "workloads: [late]")
 		m.block("b", fmt.Sprintf("services: [legacy], until: %q", time.Now().Add(time.Hour).UTC().Format(time.RFC3339)))
 		m.declare("Service", "shop/legacy", "workloads: [orders]")
@@ -398,7 +410,7 @@ func TestOvertakingBlocks(t *testing.T) {
 	} {
 		t.Run("a provider is changing to "+edited, func(t *testing.T) {
 			const keys = `, audiences: [shop], jwks: {uri: "https://id.example/keys"}`
-			m := newBlockLoop(t)
+			m := start(t)
 			m.declare("IdentityProvider", "mesh/corp", `issuer: "https://id.example"`+keys)
 			m.serve(m.st)
 			m.declare("IdentityProvider", "mesh/corp", edited+keys)
@@ -408,7 +420,7 @@ func TestOvertakingBlocks(t *testing.T) {
 		})
 	}
 	t.Run("a Service that is not served yet", func(t *testing.T) {
-		m := newBlockLoop(t)
+		m := start(t)
 		m.declare("Service", "shop/all", "workloads: [orders]")
 		m.block("b", "workloads: [web]")
 		m.block("c", "workloads: [cart], services: [all]")

@@ -115,7 +115,7 @@ func New(cfg Config) *Reconciler {
 			Name: "zt_controlplane_stuck", Help: "1 if this server failed to compile the newest revision and is serving an older one, otherwise 0.",
 		}),
 	}
-	r.outbox.cfg, r.outbox.outlets = &r.cfg, map[string]*outlet{}
+	r.outbox.cfg, r.outbox.manyGates, r.outbox.outlets = &r.cfg, manyGates, map[string]*outlet{}
 	cfg.Metrics.MustRegister(r.stuck)
 	return r
 }
