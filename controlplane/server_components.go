@@ -95,6 +95,7 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 	})
 	p.fleet = serve.New(serve.Config{
 		Authorize:     func(ctx context.Context) (string, error) { return s.authorizeProxy(ctx, raft) },
+		BeforeConnect: func(ctx context.Context, id string) error { return p.reconciler.AwaitUpdate(ctx, id) },
 		OnConnect:     func(id string) { p.reconciler.OnConnect(id) },
 		OnDisconnect:  func(id string) { p.reconciler.OnDisconnect(id) },
 		OnForeignName: s.recordForeignName,
@@ -128,6 +129,7 @@ func (s *Server) connect(raft *store.Store) (*parts, error) {
 	p.reconciler = reconcile.New(reconcile.Config{
 		Fleet: p.fleet, Hosts: p.hosts, Views: views, Authority: s.self.Authority, Credentials: p.values.Keyring, ForgetShadow: p.decisions.Forget,
 		MayIssue: func() error { return s.mayIssue(raft.LastContact()) }, AppliedState: raft.State, Logger: log, Now: now, Metrics: metrics,
+		RevisionElsewhere: p.cluster.ProxyRevision,
 	})
 	holders := claims.New(claims.Config{
 		Instance: func(id string) (*logv1.Instance, bool) { return raft.State().Instance(id) },

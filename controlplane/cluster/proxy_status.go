@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"iter"
 	"maps"
 	"slices"
 	"time"
@@ -23,8 +24,49 @@ type peer struct {
 	revision   uint64                     // the revision that the peer serves
 	proxies    map[string]*ztv1.HeldProxy // the proxies connected to the peer, by instance
 	cuts       map[CutKey]*ztv1.HeldCuts
-	newestHash *ztv1.StateHash // state hash from the peer's latest proxy status message; nil if unknown
-	report     *report         // the latest report, which is never modified; nil until the first report arrives
+	newestHash *ztv1.StateHash      // state hash from the peer's latest proxy status message; nil if unknown
+	report     *report              // the latest report, which is never modified; nil until the first report arrives
+	departed   map[string]departure // by instance
+	swept      time.Time            // when the old departures were last dropped
+}
+
+// A departure records that a proxy has left a peer, or that the peer has stopped reporting.
+type departure struct {
+	revision uint64 // of the peer
+	at       time.Time
+}
+
+// departureMemory is how long a departure is remembered at least. It exceeds the time that any update takes.
+const departureMemory = 10 * time.Minute
+
+// depart records the departure of some proxies at the peer's current revision. The caller must hold Cluster.mu.
+func (p *peer) depart(instances iter.Seq[string], now time.Time) {
+	if now.Sub(p.swept) > departureMemory {
+		old := p.departed
+		p.departed, p.swept = map[string]departure{}, now
+		for i, d := range old {
+			if now.Sub(d.at) <= departureMemory {
+				p.departed[i] = d
+			}
+		}
+	}
+	for i := range instances {
+		p.departed[i] = departure{p.revision, now}
+	}
+}
+
+// ProxyRevision returns the newest revision that a peer is known to have served while an instance's proxy was connected to
+// it. It returns 0 if the proxy has not been connected to a peer recently.
+func (c *Cluster) ProxyRevision(instance string) (revision uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, p := range c.peers {
+		if p.proxies[instance] != nil {
+			revision = max(revision, p.revision)
+		}
+		revision = max(revision, p.departed[instance].revision)
+	}
+	return revision
 }
 
 // watchProxies subscribes to a peer's proxy status, and reconnects after errors until ctx is canceled.
@@ -43,6 +85,7 @@ func (c *Cluster) watchProxies(ctx context.Context, id string, p *peer) {
 		}
 		c.mu.Lock()
 		wasReachable := p.reachable
+		p.depart(maps.Keys(p.proxies), time.Now())
 		p.reachable, p.proxies, p.newestHash = false, nil, nil
 		c.mu.Unlock()
 		if wasReachable {
@@ -85,7 +128,10 @@ func (c *Cluster) receiveProxies(ctx context.Context, conn *grpc.ClientConn, p *
 // updateProxies applies a peer's proxy status message. It returns the affected instances and, separately,
 // those that have just connected to the peer. The caller must hold Cluster.mu.
 func (p *peer) updateProxies(m *ztv1.WatchProxiesResponse) (changed, connected []string) {
+	now := time.Now()
+	p.depart(slices.Values(m.Gone), now)
 	if !m.Delta || p.proxies == nil {
+		p.depart(maps.Keys(p.proxies), now)
 		p.proxies, p.cuts = make(map[string]*ztv1.HeldProxy, len(m.Held)), map[CutKey]*ztv1.HeldCuts{}
 	}
 	for _, c := range m.Cuts {

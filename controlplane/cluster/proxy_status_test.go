@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -30,4 +31,23 @@ func TestToldCutsAreBounded(t *testing.T) {
 	if p.cuts[CutKey{"i", fmt.Sprint(many - 1), "http"}] == nil || p.cuts[CutKey{"i", "0", "http"}] != nil {
 		t.Error("the kept cuts are not the newest")
 	}
+}
+
+// TestProxyRevision checks that a server remembers for a while which revision a proxy may have had from a peer.
+func TestProxyRevision(t *testing.T) {
+	p := &peer{revision: 5}
+	c := &Cluster{peers: map[string]*peer{"p": p}}
+	want := func(when string, stays, leaves uint64) {
+		t.Helper()
+		if a, b := c.ProxyRevision("stays"), c.ProxyRevision("leaves"); a != stays || b != leaves || c.ProxyRevision("other") != 0 {
+			t.Errorf("%s: got the revisions %d and %d, want %d and %d", when, a, b, stays, leaves)
+		}
+	}
+	p.updateProxies(&ztv1.WatchProxiesResponse{Held: []*ztv1.HeldProxy{{Proxy: &ztv1.Proxy{Instance: "stays"}}, {Proxy: &ztv1.Proxy{Instance: "leaves"}}}})
+	want("connected", 5, 5)
+	p.updateProxies(&ztv1.WatchProxiesResponse{Delta: true, Gone: []string{"leaves"}})
+	p.revision = 6
+	want("after one has left", 6, 5)
+	p.depart(slices.Values([]string{}), time.Now().Add(2*departureMemory))
+	want("much later", 6, 0)
 }

@@ -4,6 +4,7 @@
 //	reconcile.go           OnState receives the state; advance prepares a complete update and then pushes it
 //	served_state.go        determines the active documents and the affected workloads
 //	connection_gates.go    determines which open connections must be terminated
+//	rebuild.go             compiles the affected workloads while proxies keep connecting
 //	configuration.go       builds the resources for the affected workloads and their proxies
 //	instance_addresses.go  updates the instance addresses that intercepting proxies may call
 //	push.go                installs the results

@@ -115,9 +115,12 @@ func (r *Reconciler) affectedByLookups(l lookups) (out []spec.Ref) {
 
 // onLookups updates the configurations that depend on new DNS results.
 func (r *Reconciler) onLookups() {
+	r.advancing.Lock()
+	defer r.advancing.Unlock()
 	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.served == nil || r.affectedByLookups(r.lookups(r.served)) == nil {
+	outdated := r.served != nil && r.affectedByLookups(r.lookups(r.served)) != nil
+	r.mu.Unlock()
+	if !outdated {
 		return
 	}
 	if err := r.advance(r.served.state, nil); err != nil {

@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"context"
 	"errors"
 	"time"
 
@@ -16,6 +17,40 @@ var ErrNotEnrolled = errors.New("not enrolled")
 // instance. The proxy can connect before that state is served, because the server must sync its disk before
 // it serves a new state.
 const enrollmentWait = 2 * time.Second
+
+// AwaitUpdate delays a connecting proxy while an update is in progress and the served state is too old for that proxy. It
+// fails only if ctx ends. The xDS server (serve.Fleet) calls AwaitUpdate before OnConnect.
+func (r *Reconciler) AwaitUpdate(ctx context.Context, id string) error {
+	for {
+		r.mu.Lock()
+		served, updating, ended := r.served, r.updating, r.newState
+		r.mu.Unlock()
+		if !updating || r.suits(served, id) {
+			return nil
+		}
+		select {
+		case <-ended:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// suits reports whether a state, which may be nil, has an instance and would not undo a revision that its proxy already has.
+func (r *Reconciler) suits(s *servedState, id string) bool {
+	if s == nil {
+		return false
+	}
+	if _, enrolled := s.state.Instance(id); !enrolled {
+		return false
+	}
+	if r.cfg.AppliedState != nil {
+		if i, enrolled := r.cfg.AppliedState().Instance(id); enrolled && isAnotherInstance(s.state, i) {
+			return false
+		}
+	}
+	return r.cfg.RevisionElsewhere == nil || r.cfg.RevisionElsewhere(id) <= s.state.Revision()
+}
 
 // OnConnect sends an instance's proxy its complete configuration. The xDS server (serve.Fleet) calls
 // OnConnect when the proxy connects.
@@ -89,6 +124,7 @@ func (r *Reconciler) connect(id string, built *prebuilt) error {
 	}
 	resources = r.withPeers(r.served, i, p, c, resources)
 	r.setConfiguration(ref, c)
+	r.connectionChanges++
 	r.connected[id], r.staged = p, map[string]serve.Parts{}
 	r.followEndedLogins(r.served.state, id, p, c)
 	r.issueCertificate(id, p) // on failure, the listeners stay closed but the rest of the configuration is still sent
@@ -115,6 +151,7 @@ func (r *Reconciler) OnDisconnect(id string) {
 // last connected proxy.
 func (r *Reconciler) forget(id string) {
 	ref := r.connected[id].workload
+	r.connectionChanges++
 	delete(r.connected, id)
 	delete(r.direct, id)
 	r.ended.forget(id, ref)

@@ -2,7 +2,6 @@ package reconcile
 
 import (
 	"cmp"
-	"fmt"
 	"log/slog"
 	"net/netip"
 	"slices"
@@ -18,7 +17,6 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
 	"github.com/ztmesh/ztmesh/identity"
-	"github.com/ztmesh/ztmesh/internal/util/parallel"
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 	"github.com/ztmesh/ztmesh/store/state"
@@ -27,13 +25,15 @@ import (
 )
 
 // Reconciler keeps the connected proxies up to date with the replicated state. Four sources trigger its
-// work, and a single lock serializes them:
+// work:
 //   - The store reports a new state.
 //   - The fleet reports that a proxy has connected or disconnected.
 //   - A DNS lookup has a new result.
 //   - A timer fires when documents, certificates or gates are due for a change.
 //
-// Blocks and logouts do not wait for that lock; see OnBlocks and OnEndedLogins.
+// Updates run one at a time, but do most of their work without the lock that a connecting proxy needs. A proxy that connects
+// during an update gets the served state, and is then updated as if it had connected earlier. Blocks and logouts wait for
+// neither lock; see OnBlocks and OnEndedLogins.
 //
 // A Reconciler always serves a single state that compiled completely. If a newer state fails to compile, the
 // Reconciler reports the failure and keeps serving the last good state. If only the resources of some proxies
@@ -46,21 +46,27 @@ type Reconciler struct {
 	ended  endedLogins
 	outbox outbox
 
-	mu         sync.Mutex    // guards the fields below; held while updates are sent to the fleet
-	served     *servedState  // the last state that compiled; nil until there is one
-	unserved   state.Changes // instance changes that the served state does not include yet
-	nextChange time.Time     // when the next served document takes effect or expires; zero if never
-	pool       *pool
-	gates      gates     // the closed gates
-	gatesUntil time.Time // the time to which the gates have been advanced
-	trust      map[string][]byte
-	bundle     *xds.Resource               // the Envoy secret that contains the trusted roots
-	configs    map[spec.Ref]*configuration // only for workloads with a connected instance
-	hadPermits bool                        // whether any of the configs has ever had a permit
-	connected  map[string]*proxy           // by instance
-	peers      peerLists                   // the instance addresses that the connected proxies may call
-	newState   chan struct{}               // closed and replaced after each new state
-	staged     map[string]serve.Parts      // by instance: the changes for the next call of sendStaged; nil if none is planned
+	advancing  sync.Mutex    // held for a whole update; taken before mu
+	unserved   state.Changes // instance changes that the served state does not include yet; guarded by advancing
+	nextChange time.Time     // when the next served document takes effect or expires; zero if never; guarded by advancing
+
+	// Writing these fields requires both locks, so either lock allows reading them.
+	served     *servedState // the last state that compiled; nil until there is one
+	gates      gates        // the closed gates
+	gatesUntil time.Time    // the time to which the gates have been advanced
+
+	mu                sync.Mutex // guards the fields below; held while updates are sent to the fleet
+	updating          bool       // whether an update is in progress
+	connectionChanges uint64     // incremented whenever a proxy connects or disconnects
+	pool              *pool
+	trust             map[string][]byte
+	bundle            *xds.Resource               // the Envoy secret that contains the trusted roots
+	configs           map[spec.Ref]*configuration // only for workloads with a connected instance
+	hadPermits        bool                        // whether any of the configs has ever had a permit
+	connected         map[string]*proxy           // by instance
+	peers             peerLists                   // the instance addresses that the connected proxies may call
+	newState          chan struct{}               // closed and replaced after each update, even a failed one
+	staged            map[string]serve.Parts      // by instance: the changes for the next call of sendStaged; nil if none is planned
 	// The direct field lists the connected proxies that need credentials and have no agent that supplies them. It is
 	// keyed by instance and Credential.
 	direct map[string]map[string]*ztv1.CredentialHolder
@@ -82,9 +88,12 @@ type Config struct {
 	// AppliedState returns the newest state that this server has applied. That state may be newer than the
 	// last state passed to OnState. Leave the field nil if the applied state is not available.
 	AppliedState func() *state.State
-	Logger       *slog.Logger
-	Now          func() time.Time
-	Metrics      prometheus.Registerer
+	// RevisionElsewhere returns the newest revision that an instance's proxy is known to have had from another server, or 0.
+	// The field may be nil.
+	RevisionElsewhere func(instance string) uint64
+	Logger            *slog.Logger
+	Now               func() time.Time
+	Metrics           prometheus.Registerer
 }
 
 // proxy is a connected instance.
@@ -127,12 +136,8 @@ func (r *Reconciler) OnState(st *state.State, changed state.Changes) error {
 		return nil
 	}
 	r.outbox.overtake(st) // the state's Blocks do not wait for its other changes either
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	defer func() {
-		close(r.newState)
-		r.newState = make(chan struct{})
-	}()
+	r.advancing.Lock()
+	defer r.advancing.Unlock()
 	r.unserved = r.unserved.Union(state.Changes{InstanceIDs: changed.InstanceIDs})
 	if err := r.advance(st, r.unserved.InstanceIDs); err != nil {
 		r.stuck.Set(1)
@@ -146,14 +151,32 @@ func (r *Reconciler) OnState(st *state.State, changed state.Changes) error {
 
 // advance starts serving a state, evaluated at the current time. The caller lists the instances that may have
 // changed, because comparing all instances on every change would be too slow for a large fleet. On error, the
-// served state is unchanged.
+// served state is unchanged. r.advancing must be held, and r.mu must not be.
 func (r *Reconciler) advance(st *state.State, instances []string) error {
-	u, err := r.prepare(st, instances)
-	if err != nil {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.updating = true
+	defer func() {
+		close(r.newState)
+		r.updating, r.newState = false, make(chan struct{})
+	}()
+	var u *update
+	var err error
+	if r.unlocked(func() { u, err = r.evaluate(st, instances) }); err != nil {
+		return err
+	}
+	if err := r.complete(u); err != nil {
 		return err
 	}
 	r.push(u)
 	return nil
+}
+
+// unlocked releases r.mu while it calls a function.
+func (r *Reconciler) unlocked(do func()) {
+	r.mu.Unlock()
+	defer r.mu.Lock()
+	do()
 }
 
 // update describes the transition from the served state to the next state.
@@ -170,8 +193,8 @@ type update struct {
 	failed     map[string]error            // the connected instances whose resources cannot be built
 }
 
-// prepare computes an update without sending anything to the fleet. An update that it returns must be pushed.
-func (r *Reconciler) prepare(st *state.State, instances []string) (*update, error) {
+// evaluate computes the parts of an update that do not depend on the connected proxies.
+func (r *Reconciler) evaluate(st *state.State, instances []string) (*update, error) {
 	next, err := newServedState(r.cfg.Views, st, r.now(), r.cfg.Logger)
 	if err != nil {
 		return nil, err
@@ -190,12 +213,18 @@ func (r *Reconciler) prepare(st *state.State, instances []string) (*update, erro
 	u.services = state.DiffKubernetesServices(u.old.state, st)
 	u.gates = r.gates.clone()
 	u.gatesUntil = u.gates.replay(st, u.old.view, next.view, u.old.state.Revision(), u.documents, r.gatesUntil, next.at)
+	return u, nil
+}
+
+// complete adds the resources of the connected proxies to an update, without sending anything to the fleet. r.mu must be
+// held, and is released for some of the time. On success, the caller must push the update before it releases r.mu.
+func (r *Reconciler) complete(u *update) error {
 	if err := r.compile(u); err != nil {
-		return nil, err
+		return err
 	}
 	r.rebind(u)
 	r.updatePeers(u)
-	return u, nil
+	return nil
 }
 
 // The "now" method returns the time at which documents are evaluated. The result never moves backward.
@@ -215,49 +244,35 @@ func (r *Reconciler) now() time.Time {
 func (r *Reconciler) compile(u *update) error {
 	defer u.next.compiled.Clear()
 	lookups := r.lookups(u.next)
+	rebuilt, err := r.rebuildAll(u.next, lookups, func() []spec.Ref { return r.affected(u, lookups) })
+	if err != nil {
+		return err
+	}
+	for _, b := range rebuilt {
+		if b.failure == nil {
+			u.configs[b.ref] = b.next
+		}
+		for i := range u.next.state.InstancesOf(b.ref.String()) {
+			switch p := r.connected[i.Id]; {
+			case p == nil:
+			case b.failure != nil:
+				u.failed[i.Id] = b.failure
+			default:
+				r.buildResources(u, i, p, b.next)
+			}
+		}
+	}
+	return nil
+}
+
+// affected returns the sorted workloads whose configuration an update may change. r.mu must be held.
+func (r *Reconciler) affected(u *update, lookups lookups) []spec.Ref {
 	workloads := slices.Concat(u.workloads, u.plaintextAffected(), r.affectedByKubernetes(u), r.affectedByCollector(u), r.affectedByLookups(lookups))
 	workloads = append(workloads, r.affectedByCertificates(u)...)
 	workloads = append(workloads, r.affectedByLoginKeys(u)...)
 	workloads = append(workloads, r.affectedByNetworks(u)...)
 	slices.SortFunc(workloads, spec.Ref.Compare)
-	workloads = slices.Compact(workloads)
-	configs, failures := make([]*configuration, len(workloads)), make([]error, len(workloads))
-	errs := make([]error, len(workloads))
-	parallel.Each(len(workloads), func(n int) { // a goroutine for each workload would have to grow a new stack
-		ref := workloads[n]
-		old := r.configs[ref]
-		if _, exists := u.next.index.Workload(ref); old == nil || !exists {
-			return // the workload has no connected proxies, or they are about to be removed
-		}
-		compiled, err := u.next.compileWith(lookups, ref)
-		if err != nil {
-			errs[n] = fmt.Errorf("compile %s: %w", ref, err)
-			return
-		}
-		if configs[n], failures[n] = old.rebuild(compiled); failures[n] == nil {
-			configs[n].intern(r.pool)
-		}
-	})
-	if err := cmp.Or(errs...); err != nil {
-		return err
-	}
-	for n, ref := range workloads {
-		if configs[n] != nil {
-			u.configs[ref] = configs[n]
-		} else if failures[n] == nil {
-			continue
-		}
-		for i := range u.next.state.InstancesOf(ref.String()) {
-			switch p := r.connected[i.Id]; {
-			case p == nil:
-			case failures[n] != nil:
-				u.failed[i.Id] = failures[n]
-			default:
-				r.buildResources(u, i, p, configs[n])
-			}
-		}
-	}
-	return nil
+	return slices.Compact(workloads)
 }
 
 // rebind rebuilds the resources of connected proxies whose instance address or network has changed, because their

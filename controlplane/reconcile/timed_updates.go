@@ -28,8 +28,8 @@ func (r *Reconciler) Run(ctx context.Context) error {
 //   - It renews certificates.
 //   - It reopens the connection gates that have been closed for long enough.
 func (r *Reconciler) tick() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.advancing.Lock()
+	defer r.advancing.Unlock()
 	if r.served == nil {
 		return
 	}
@@ -40,6 +40,8 @@ func (r *Reconciler) tick() {
 			r.nextChange = now.Add(retryPause)
 		}
 	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	for id, p := range r.connected {
 		if !p.catchingUp.IsZero() && !now.Before(p.catchingUp) {
 			p.catchingUp = time.Time{}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane"
 	"github.com/ztmesh/ztmesh/internal/zttest/mesh"
 	"github.com/ztmesh/ztmesh/internal/zttest/specgen"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
@@ -33,7 +34,7 @@ spec: {issuer: %q, audiences: [bank], jwks: {inline: %q}}
 func TestBlockOvertakes(t *testing.T) {
 	t.Parallel()
 	t.Run("one server", func(t *testing.T) { testBlockOvertakes(t, 1) })
-	t.Run("three servers", func(t *testing.T) { testBlockOvertakes(t, 3) })
+	t.Run("three servers and a read replica", func(t *testing.T) { testBlockOvertakes(t, 3) })
 }
 
 func testBlockOvertakes(t *testing.T, servers int) {
@@ -51,6 +52,11 @@ func testBlockOvertakes(t *testing.T, servers int) {
 		grantTo("cart", "http", "") + grantTo("cart", "raw", "") + grantTo("web", "raw", "")
 	m.Apply(base + grantTo("web", "http", ""))
 	near := append(m.Others(m.Leader()), m.Leader(), m.Leader()) // the followers, if there are any
+	if servers > 1 {
+		near[1] = m.Add(controlplane.JoinConfig{Replica: true})
+		m.WaitJoined()
+	}
+	spare := m.Enrol("bank/ledger").UseServers(near[1])
 	in, mail := m.Enrol("bank/ledger").UseServers(near[0]).Start().WaitAcked(), m.Enrol("bank/mail").UseServers(near[1]).Start().WaitAcked()
 	web, cart, late := newCaller(m, "bank/web"), newCaller(m, "bank/cart"), newCaller(m, "bank/late")
 	revoked, kept := openAll(t, in, web.svid), openAll(t, in, cart.svid)
@@ -117,9 +123,15 @@ func testBlockOvertakes(t *testing.T, servers int) {
 	// The held update gives the workload "late" its first grant.
 	base += grantTo("late", "http", "")
 	release := m.HoldUpdates(func() { m.Submit(base + grantTo("web", "http", "")) })
-	receipt := m.WaitDenying(block("bank", "stop", &ztv1.Block{Workloads: []string{"web"}}))
-	if c := receipt.Counts; receipt.Complete || receipt.Blocks.Callees != 2 || c.Acked+c.Enforced > 0 || !receipt.Proxies[0].DeniesBlocked {
-		t.Errorf("got the receipt %v, want two denying callees that have not confirmed the revision", receipt)
+	first := block("bank", "stop", &ztv1.Block{Workloads: []string{"web"}})
+	spare.Start()
+	receipt := m.WaitDenying(first)
+	if c := receipt.Counts; receipt.Complete || receipt.Blocks.Callees != 3 || c.Acked+c.Enforced > 0 || !receipt.Proxies[0].DeniesBlocked {
+		t.Errorf("got the receipt %v, want three denying callees that have not confirmed the revision", receipt)
+	}
+	m.Until("a proxy that has connected during the update serves cart", func() bool { return ask(spare, cart).Status == 200 })
+	if a := ask(spare, web); a.Status != 0 {
+		t.Errorf("web got %+v from a proxy that has connected during the update, want a closed connection", a)
 	}
 	wantCut(t, "during an update", revoked)
 	wantRefused("during an update")

@@ -85,6 +85,7 @@ const minReservation = 64 << 10
 type admission struct {
 	Admission
 	metrics  *metrics
+	before   func(ctx context.Context, instance string) error // see Config.BeforeConnect
 	arriving *semaphore.Weighted
 	bytes    *semaphore.Weighted
 
@@ -100,10 +101,10 @@ type instanceQueue struct {
 	waiting int
 }
 
-func newAdmission(a Admission, m *metrics) *admission {
-	a = a.withDefaults()
+func newAdmission(cfg Config, m *metrics) *admission {
+	a := cfg.Admission.withDefaults()
 	return &admission{
-		Admission: a, metrics: m,
+		Admission: a, metrics: m, before: cfg.BeforeConnect,
 		arriving: semaphore.NewWeighted(int64(a.Arriving)), bytes: semaphore.NewWeighted(a.Bytes),
 		queues: map[string]*instanceQueue{},
 	}
@@ -120,6 +121,11 @@ func (a *admission) admit(ctx context.Context, instance string, now time.Time) (
 	start := time.Now()
 	if err := throttle(ctx, queue.limit, 1); err != nil {
 		return nil, err
+	}
+	if a.before != nil {
+		if err := a.before(ctx, instance); err != nil {
+			return nil, err
+		}
 	}
 	if err := a.arriving.Acquire(ctx, 1); err != nil {
 		return nil, context.Cause(ctx)

@@ -1,6 +1,7 @@
 package serve
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"sync"
@@ -69,6 +70,44 @@ func TestConcurrentConnects(t *testing.T) {
 	})
 	if n := s.count("zt_serve_waiting_streams", ""); n != 0 {
 		t.Errorf("%v streams are still waiting", n)
+	}
+}
+
+// TestBeforeConnect checks that a stream that waits in BeforeConnect delays no other instance.
+func TestBeforeConnect(t *testing.T) {
+	waits, ready := make(chan struct{}), make(chan struct{})
+	var s *server
+	s = newServer(t, func(c *Config) {
+		c.Admission.Arriving = 1
+		c.BeforeConnect = func(ctx context.Context, instance string) error {
+			if instance == "early" {
+				close(waits)
+				select {
+				case <-ready:
+				case <-ctx.Done():
+				}
+			}
+			return ctx.Err()
+		}
+		c.OnConnect = func(instance string) {
+			s.SetSecrets(instance, []*xds.Resource{})
+			s.SetResources(1, map[string]*xds.Resources{instance: target("cluster app@1")})
+		}
+	})
+	early, other := s.connect("early"), s.connect("other")
+	if err := early.Subscribe(xds.ClusterType); err != nil {
+		t.Fatal(err)
+	}
+	<-waits
+	if err := other.Subscribe(xds.ClusterType); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := other.Recv(); err != nil || s.HasStream("early") {
+		t.Errorf("the other instance got the error %v, or the waiting stream was admitted", err)
+	}
+	close(ready)
+	if _, err := early.Recv(); err != nil {
+		t.Error(err)
 	}
 }
 

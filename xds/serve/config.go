@@ -14,6 +14,10 @@ type Config struct {
 	// error from Authorize is logged but not sent to the peer.
 	Authorize func(ctx context.Context) (instance string, err error)
 
+	// BeforeConnect is called before an ADS stream is admitted. Unlike OnConnect, it may block without delaying other
+	// instances. ctx is the stream's context, and an error ends the stream. The field may be nil.
+	BeforeConnect func(ctx context.Context, instance string) error
+
 	// OnConnect is called when an instance's first stream sends a valid request. The server responds only
 	// after the callback returns. The callback runs on the stream's goroutine, so it should return quickly.
 	// It may call the Fleet's setters.

@@ -65,7 +65,7 @@ func New(cfg Config) *Fleet {
 		identity:         &corev3.ControlPlane{Identifier: cfg.Server},
 		metrics:          m,
 		callers:          newCallers(),
-		admission:        newAdmission(cfg.Admission, m),
+		admission:        newAdmission(cfg, m),
 		warnings:         rate.NewLimiter(1, 10),
 		changed:          make(chan struct{}, 1),
 		proxies:          map[string]*proxy{},

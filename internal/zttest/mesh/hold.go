@@ -37,7 +37,7 @@ func (m *Mesh) HoldUpdates(change func()) (release func()) {
 func (m *Mesh) withHold(now func() time.Time) func() time.Time {
 	return func() time.Time {
 		t := now()
-		if h := m.hold.Load(); h != nil && calledBy("reconcile.(*Reconciler).prepare") {
+		if h := m.hold.Load(); h != nil && calledBy("reconcile.(*Reconciler).evaluate") {
 			h.held.Add(1)
 			<-h.released
 		}
