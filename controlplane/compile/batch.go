@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sort"
 	"strings"
+	"weak"
 
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
@@ -29,7 +30,10 @@ type (
 	listKey       struct{ class, namespace string }
 	validationKey struct{ list any }
 	originKey     struct{ first *xds.Destination } // yields the first element of the class's list for a namespace's list
-	comparisonKey [2]*xds.Destination              // the first elements of two lists with the same length
+
+	// comparisonKey holds the first elements of two lists with the same length. It must not keep the lists in memory,
+	// because each workload may have its own.
+	comparisonKey [2]weak.Pointer[xds.Destination]
 )
 
 // wideClass holds the destinations that the callers of the same wide grants have in common.
@@ -77,7 +81,7 @@ func (b *Batch) Differs(ref spec.Ref, other *xds.Config) bool {
 		return true
 	}
 	if n := len(own.Destinations); n == len(other.Destinations) && n > maxShortList {
-		key := comparisonKey{&own.Destinations[0], &other.Destinations[0]}
+		key := comparisonKey{weak.Make(&own.Destinations[0]), weak.Make(&other.Destinations[0])}
 		rest := *own
 		rest.Destinations = other.Destinations
 		return !reflect.DeepEqual(&rest, other) || !cached(b.memo, key, func() bool { return reflect.DeepEqual(own.Destinations, other.Destinations) })

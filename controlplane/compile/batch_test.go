@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"weak"
 
 	"pgregory.net/rapid"
 
@@ -116,6 +117,25 @@ func TestBatchDiffers(t *testing.T) {
 			}
 		}
 	}
+}
+
+// TestBatchDiffersKeepsNoList checks that a Batch does not hold the lists that it has compared.
+func TestBatchDiffersKeepsNoList(t *testing.T) {
+	docs := openMesh(60, 30)
+	batch := compile.NewBatch(policy.New("shop.example", docs), nil, nil, parallel.NewMemo())
+	c, err := batch.Workload(docs[0].Ref())
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Destinations = slices.Clone(c.Destinations) // as for a workload whose own Grants change the list
+	list := weak.Make(&c.Destinations[0])
+	if batch.Differs(docs[0].Ref(), c) {
+		t.Error("Differs is true for a copy of the list, want false")
+	}
+	if runtime.GC(); list.Value() != nil {
+		t.Error("the list is still in memory after the comparison")
+	}
+	runtime.KeepAlive(batch)
 }
 
 // openMesh returns n workloads, each of which may call all the others.
