@@ -134,6 +134,8 @@ func sameAsFresh(p *xds.Prepared, err error, c *xds.Config, in xds.Instance) err
 // TestCache checks that one cache that is used concurrently changes the resources of no golden configuration, with
 // the instance's own host features, with all of them, and with none. Each configuration is built twice so that the cache
 // has its templates, and then with other names, whose lengths change the size of the encoded lengths.
+//
+// A rejected template changes no result here. On a server, however, a workload that lacks the cause could supply the template.
 func TestCache(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txtar")
 	if err != nil || len(files) == 0 {
@@ -142,7 +144,6 @@ func TestCache(t *testing.T) {
 	rename := strings.NewReplacer("shop/", strings.Repeat("n-", 30)+"s/", ".shop.", "."+strings.Repeat("n-", 30)+"s.", "orders", "o-1", "name: http", "name: h-2")
 	cache := xds.NewCache(new(sync.Mutex))
 	var all sync.WaitGroup
-	defer all.Wait()
 	for _, file := range files {
 		ar, err := txtar.ParseFile(file)
 		if err != nil {
@@ -169,6 +170,10 @@ func TestCache(t *testing.T) {
 				}
 			})
 		}
+	}
+	all.Wait()
+	if kinds := cache.RejectedTemplates(); kinds != nil {
+		t.Errorf("the cache has rejected the templates for %q, so their stand-ins lack something that the build functions read", kinds)
 	}
 }
 

@@ -12,9 +12,9 @@ import (
 // nested messages takes a hundred times as long as copying the bytes. A Cache therefore builds such resources once for a
 // stand-in, whose names are holes, and fills the holes in the encoded result for each workload.
 //
-// A template enters the Cache only after it has reproduced an ordinary build. That check rejects the results that a build
-// function derives from a name, such as a hash, and any text of the spec that looks like a hole. It cannot notice a function
-// that treats only some names differently, so the stand-in must preserve every property of a name that the function tests.
+// A template enters the Cache only after it has reproduced an ordinary build. That check rejects any text of the spec that
+// looks like a hole. It covers only one workload, so the stand-in must preserve every field that the build function reads, and
+// every property of a name that it tests. If the function derives something from a name, the stand-in must set holes.unfit.
 
 // holes collects the values that a stand-in replaces.
 type holes struct {
@@ -130,7 +130,8 @@ func (b *builder) newStandIn() (*Config, *holes) {
 // standIn function returns a stand-in for the input. It also completes the result of newStandIn with the other fields
 // that the build function reads. The build function must use nothing but its parameters, and must be the same for each kind.
 //
-// An ordinary build receives all of b.c, so TestCache fails if the build function reads a field that the stand-in lacks.
+// An ordinary build receives all of b.c. If the build function reads a field that the stand-in lacks, a golden configuration
+// with that field therefore either gets a wrong result or causes a rejected template. TestCache fails in both cases.
 func addSharedFor[T any](b *builder, kind string, input T, standIn func(*Config, *holes) T, build func(*builder, T)) {
 	if b.cache == nil || b.withoutTemplates || b.c.Gateway != nil { // a gateway has nothing in common with others
 		build(b, input)
@@ -240,9 +241,13 @@ func (in *Inbound) standIn(h *holes) *Inbound {
 // fields that select among the ports of a service.
 func (d *Destination) standIn(h *holes) Destination {
 	out := d.withoutSelectors()
+	h.unfit = h.unfit || d.hashesName()
 	out.Service, out.Port, out.ID, out.IDs, out.Host = h.of(d.Service), h.of(d.Port), h.of(d.ID), h.ofEach(d.IDs), h.of(d.Host)
 	return out
 }
+
+// hashesName reports whether the resources for a destination may contain a hash of its name (see sessionCookie).
+func (d *Destination) hashesName() bool { return d.Affinity.Cookie != "" && !d.Affinity.Opaque }
 
 // withoutSelectors returns a copy of d without the fields by which a caller selects it. No cluster depends on them.
 func (d *Destination) withoutSelectors() Destination {

@@ -232,4 +232,7 @@ func TestTextLikeHole(t *testing.T) {
 			check(t, sameWithCache(cache, c, gateSetInstance))
 		}
 	}
+	if got, want := cache.RejectedTemplates(), []string{"policy", "policy", "policy"}; !slices.Equal(got, want) {
+		t.Errorf("got rejected templates for %q, want %q", got, want)
+	}
 }

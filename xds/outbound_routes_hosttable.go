@@ -45,7 +45,7 @@ type hostShape struct {
 
 func (d *Destination) hostShape(kind string) hostShape {
 	s := hostShape{kind: kind, protocol: d.Protocol, upgrades: strings.Join(d.Upgrades, " "), limits: d.Limits, perConnection: d.PerConnection}
-	if d.Affinity.Cookie != "" && !d.Affinity.Opaque {
+	if d.hashesName() {
 		s.cookie = d.sessionCookie()
 	}
 	return s
@@ -107,6 +107,7 @@ func (s servicePorts) standIn(h *holes) servicePorts {
 	out := servicePorts{Ports: slices.Clone(s.Ports)}
 	for i := range out.Ports {
 		d := &out.Ports[i]
+		h.unfit = h.unfit || d.hashesName()
 		d.Service, d.Port, d.Host = h.ofLabels(d.Service, "/"), h.ofLabels(d.Port, "."), h.ofLabels(d.Host, ".")
 		d.Aliases, d.ServiceNames, d.IDs, d.Number = hosts(d.Aliases), hosts(d.ServiceNames), nil, 0
 		if d.ID != "" {
