@@ -48,12 +48,12 @@ const minSharedCalls = 32
 // AddKubernetes is like the function AddKubernetes, but workloads that share their destinations also share Config.Kubernetes.
 // All calls must pass the same Services, in a sequence that supports several passes.
 func (b *Batch) AddKubernetes(c *xds.Config, cluster string, services iter.Seq[*logv1.KubernetesService]) {
-	all := cached(b.memo, servicesKey{}, func() []*logv1.KubernetesService { return slices.Collect(services) })
+	all := b.collect(services)
 	if len(all) == 0 {
 		return
 	}
 	addServedHosts(c, cached(b.memo, servedKey{}, func() map[string][]*logv1.KubernetesService { return servedBy(all) }))
-	index := cached(b.memo, clusterKey(cluster), func() *clusterServices { return newClusterServices(cluster, all) })
+	index := b.servicesIn(cluster, services)
 	if len(c.Destinations) < minSharedCalls {
 		addServiceCalls(c, index)
 		return
@@ -70,6 +70,20 @@ func (b *Batch) AddKubernetes(c *xds.Config, cluster string, services iter.Seq[*
 		c.Kubernetes.Excluded = slices.Clip(c.Kubernetes.Excluded) // AddCollector appends to the list
 		return c.Kubernetes
 	})
+}
+
+// ReordersServices reports whether AddKubernetes processes the Services of a cluster in another order than it did in an
+// earlier Batch. The order can affect every workload in the cluster, even if only a headless Service or a pod has changed.
+func (b *Batch) ReordersServices(cluster string, services iter.Seq[*logv1.KubernetesService], old *Batch, oldServices iter.Seq[*logv1.KubernetesService]) bool {
+	return !b.servicesIn(cluster, services).sameOrder(old.servicesIn(cluster, oldServices))
+}
+
+func (b *Batch) collect(services iter.Seq[*logv1.KubernetesService]) []*logv1.KubernetesService {
+	return cached(b.memo, servicesKey{}, func() []*logv1.KubernetesService { return slices.Collect(services) })
+}
+
+func (b *Batch) servicesIn(cluster string, services iter.Seq[*logv1.KubernetesService]) *clusterServices {
+	return cached(b.memo, clusterKey(cluster), func() *clusterServices { return newClusterServices(cluster, b.collect(services)) })
 }
 
 // omitsShortNames reports whether the calls of a workload lack the names and settings of their destinations that depend on

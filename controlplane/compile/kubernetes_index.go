@@ -100,6 +100,18 @@ func (index *clusterServices) findCompetitors() {
 	}
 }
 
+// sameOrder reports whether two versions of a cluster start with the same denials, and let the same Services go first.
+func (index *clusterServices) sameOrder(other *clusterServices) bool {
+	if index.byService == nil || other.byService == nil {
+		return index.byService == nil && other.byService == nil
+	}
+	first := func(index *clusterServices) []*logv1.KubernetesService {
+		return slices.DeleteFunc(slices.Clone(index.all), func(s *logv1.KubernetesService) bool { return !index.ownFirst[s] })
+	}
+	return slices.Equal(index.http, other.http) && slices.Equal(index.tcp, other.tcp) &&
+		slices.EqualFunc(first(index), first(other), func(a, b *logv1.KubernetesService) bool { return a.Namespace == b.Namespace && a.Name == b.Name })
+}
+
 // relevantTo returns the Services that may add something to a configuration, in their original order.
 func (index *clusterServices) relevantTo(c *xds.Config) []*logv1.KubernetesService {
 	if index.byService == nil {

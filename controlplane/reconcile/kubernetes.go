@@ -26,12 +26,12 @@ func (r *Reconciler) affectedByKubernetes(u *update) (out []spec.Ref) {
 	if len(u.services)+len(nodesChanged) == 0 {
 		return out
 	}
-	backends, withClusterIP := map[string]bool{}, map[string]bool{}
+	backends, wholeClusters := map[string]bool{}, map[string]bool{}
 	for _, cluster := range nodesChanged {
-		withClusterIP[cluster] = true
+		wholeClusters[cluster] = true
 	}
 	for _, s := range u.services {
-		withClusterIP[s.Cluster] = withClusterIP[s.Cluster] || s.Address != "" && !u.onlyEndpointsDiffer(s)
+		wholeClusters[s.Cluster] = wholeClusters[s.Cluster] || s.Address != "" && !u.onlyEndpointsDiffer(s)
 		for _, b := range s.Backends {
 			backends[b.Workload] = true
 		}
@@ -39,8 +39,11 @@ func (r *Reconciler) affectedByKubernetes(u *update) (out []spec.Ref) {
 			backends[e.Workload] = true
 		}
 	}
+	for cluster, all := range wholeClusters {
+		wholeClusters[cluster] = all || u.next.batch.ReordersServices(cluster, u.next.state.KubernetesServices(), u.old.batch, u.old.state.KubernetesServices())
+	}
 	for ref, c := range r.configs {
-		if backends[c.Workload] || withClusterIP[u.next.clusterOf(ref)] ||
+		if backends[c.Workload] || wholeClusters[u.next.clusterOf(ref)] ||
 			slices.ContainsFunc(c.Destinations, func(d xds.Destination) bool { return backends[d.Service] }) {
 			out = append(out, ref)
 		}
