@@ -25,6 +25,7 @@ type outbox struct {
 	history blockHistory
 	overlay overlay
 	outlets map[string]*outlet // by instance
+	awaited chan struct{}      // the result of nextOvertaking; nil if nobody has asked for it
 }
 
 // An outlet holds what the served state requires for one proxy, and what the fleet has.

@@ -179,7 +179,24 @@ func (o *outbox) sendBlocks(st *state.State) bool {
 	}
 	o.overlay = next
 	o.deliver(groups, 0, true)
+	if o.awaited != nil {
+		close(o.awaited)
+		o.awaited = nil
+	}
 	return true
+}
+
+// nextOvertaking returns a channel that is closed when a Block overtakes the served state, or nil if one already has.
+func (o *outbox) nextOvertaking() <-chan struct{} {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.overlay.index != nil {
+		return nil
+	}
+	if o.awaited == nil {
+		o.awaited = make(chan struct{})
+	}
+	return o.awaited
 }
 
 // expectBlocks lets receipts count the proxies of one workload once they have ACKed the overlay. That requires an overlay with

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/store/state"
 	"github.com/ztmesh/ztmesh/xds"
 	"github.com/ztmesh/ztmesh/xds/serve"
 )
@@ -18,38 +19,71 @@ var ErrNotEnrolled = errors.New("not enrolled")
 // it serves a new state.
 const enrollmentWait = 2 * time.Second
 
-// AwaitUpdate delays a connecting proxy while an update is in progress and the served state is too old for that proxy. It
-// fails only if ctx ends. The xDS server (serve.Fleet) calls AwaitUpdate before OnConnect.
+// AwaitUpdate delays a connecting proxy while the served state may be too old for it, and an update is in progress or about to
+// start. It fails only if ctx ends. The xDS server (serve.Fleet) calls AwaitUpdate before OnConnect.
+//
+// A proxy that comes from another server may also have changes without a revision, such as an expired Grant or a revoked root.
+// It therefore waits for the update in progress even if its revision is served, unless a Block would have to wait too.
 func (r *Reconciler) AwaitUpdate(ctx context.Context, id string) error {
+	mayBeAhead := r.revisionElsewhere(id) > 0
 	for {
 		r.mu.Lock()
-		served, updating, ended := r.served, r.updating, r.newState
+		served, updating, failed, ended := r.served, r.updating, r.failed, r.newState
 		r.mu.Unlock()
-		if !updating || r.suits(served, id) {
+		var blocked <-chan struct{}
+		var timeout <-chan time.Time
+		switch {
+		case served != nil && r.suits(served.state, id):
+			if !updating || !mayBeAhead {
+				return nil
+			}
+			if blocked = r.outbox.nextOvertaking(); blocked == nil {
+				return nil
+			}
+		case updating:
+		case !failed && r.cfg.AppliedState != nil && r.suits(r.cfg.AppliedState(), id):
+			timeout = time.After(enrollmentWait) // the next update never starts if the disk has failed
+		default:
 			return nil
 		}
 		select {
 		case <-ended:
+			mayBeAhead = false
+		case <-blocked:
+		case <-timeout:
+			if !r.isUpdating() {
+				return nil
+			}
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// suits reports whether a state, which may be nil, has an instance and would not undo a revision that its proxy already has.
-func (r *Reconciler) suits(s *servedState, id string) bool {
-	if s == nil {
-		return false
-	}
-	if _, enrolled := s.state.Instance(id); !enrolled {
+func (r *Reconciler) isUpdating() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.updating
+}
+
+// suits reports whether a state has an instance and would not undo a revision that its proxy already has.
+func (r *Reconciler) suits(st *state.State, id string) bool {
+	if _, enrolled := st.Instance(id); !enrolled {
 		return false
 	}
 	if r.cfg.AppliedState != nil {
-		if i, enrolled := r.cfg.AppliedState().Instance(id); enrolled && isAnotherInstance(s.state, i) {
+		if i, enrolled := r.cfg.AppliedState().Instance(id); enrolled && isAnotherInstance(st, i) {
 			return false
 		}
 	}
-	return r.cfg.RevisionElsewhere == nil || r.cfg.RevisionElsewhere(id) <= s.state.Revision()
+	return r.revisionElsewhere(id) <= st.Revision()
+}
+
+func (r *Reconciler) revisionElsewhere(id string) uint64 {
+	if r.cfg.RevisionElsewhere == nil {
+		return 0
+	}
+	return r.cfg.RevisionElsewhere(id)
 }
 
 // OnConnect sends an instance's proxy its complete configuration. The xDS server (serve.Fleet) calls

@@ -143,10 +143,18 @@ func TestConnectDuringUpdate(t *testing.T) {
 				t.Fatal("the update has not stopped")
 			}
 
-			m.block("b", "workloads: [web]")
-			m.loop.OnDisconnect("orders")
 			ended, cancel := context.WithCancel(t.Context())
 			cancel()
+			if m.loop.AwaitUpdate(ended, "second") == nil {
+				t.Error("a proxy from another server would lose the changes that have no revision, although no Block is waiting")
+			}
+			admitted := make(chan error)
+			go func() { admitted <- m.loop.AwaitUpdate(t.Context(), "second") }()
+			m.block("b", "workloads: [web]")
+			if err := <-admitted; err != nil {
+				t.Error(err)
+			}
+			m.loop.OnDisconnect("orders")
 			for _, id := range []string{"orders", "second", "late"} {
 				if err := m.loop.AwaitUpdate(ended, id); err != nil {
 					t.Errorf("%s has to wait for the update", id)
@@ -178,6 +186,31 @@ func TestConnectDuringUpdate(t *testing.T) {
 			wantAsAfterRestart(m.testLoop, "orders", "second", "late", "new", "ahead")
 		})
 	}
+}
+
+// TestConnectBetweenUpdates checks that a proxy waits for an update that has not started yet if it needs that update.
+func TestConnectBetweenUpdates(t *testing.T) {
+	m := newBlockLoop(t)
+	m.declare("Grant", "shop/late", "from: {workloads: [late]}, to: {services: [orders]}")
+	m.enroll("new", "shop/cart", "10.0.0.3")
+	elsewhere := map[string]uint64{"second": m.st.Revision()}
+	m.loop.cfg.RevisionElsewhere = func(id string) uint64 { return elsewhere[id] }
+	m.loop.cfg.AppliedState = func() *state.State { return m.st }
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	want := func(when string, waits bool) {
+		t.Helper()
+		for _, id := range []string{"new", "second"} {
+			if got := m.loop.AwaitUpdate(ended, id) != nil; got != waits {
+				t.Errorf("%s, %s waits: %t, want %t", when, id, got, waits)
+			}
+		}
+	}
+	want("before the update", true)
+	m.serve(m.st)
+	want("after the update", false)
+	elsewhere["second"]++
+	want("on a server that has not received the revision", false)
 }
 
 // TestRandomConnectsDuringUpdates checks that the result of an update does not depend on when proxies come and go.

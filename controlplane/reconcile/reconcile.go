@@ -57,6 +57,7 @@ type Reconciler struct {
 
 	mu                sync.Mutex // guards the fields below; held while updates are sent to the fleet
 	updating          bool       // whether an update is in progress
+	failed            bool       // whether the last update failed
 	connectionChanges uint64     // incremented whenever a proxy connects or disconnects
 	pool              *pool
 	trust             map[string][]byte
@@ -152,16 +153,15 @@ func (r *Reconciler) OnState(st *state.State, changed state.Changes) error {
 // advance starts serving a state, evaluated at the current time. The caller lists the instances that may have
 // changed, because comparing all instances on every change would be too slow for a large fleet. On error, the
 // served state is unchanged. r.advancing must be held, and r.mu must not be.
-func (r *Reconciler) advance(st *state.State, instances []string) error {
+func (r *Reconciler) advance(st *state.State, instances []string) (err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.updating = true
 	defer func() {
 		close(r.newState)
-		r.updating, r.newState = false, make(chan struct{})
+		r.updating, r.failed, r.newState = false, err != nil, make(chan struct{})
 	}()
 	var u *update
-	var err error
 	if r.unlocked(func() { u, err = r.evaluate(st, instances) }); err != nil {
 		return err
 	}
