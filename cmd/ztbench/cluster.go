@@ -10,7 +10,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -191,23 +190,22 @@ func (m *mesh) save() (string, error) {
 
 // awaitSettled waits until the server is the leader and reports n connected, up-to-date proxies.
 func (m *mesh) awaitSettled(ctx context.Context, n int) error {
-	return m.awaitProxies(ctx, n, "have ACKed", func(p *ztv1.Proxy, revision uint64) bool { return p.AckedRevision >= revision })
-}
-
-// awaitProxies waits until the server is the leader and reports n connected proxies that meet a condition.
-func (m *mesh) awaitProxies(ctx context.Context, n int, condition string, meets func(p *ztv1.Proxy, revision uint64) bool) error {
-	for found := 0; ; {
+	for {
 		resp, err := m.admin.GetStatus(ctx, &ztv1.GetStatusRequest{})
-		if err == nil {
-			found = len(slices.DeleteFunc(resp.Proxies, func(p *ztv1.Proxy) bool { return !p.Connected || !meets(p, resp.Revision) }))
-			if found >= n {
-				return nil
-			}
-		} else if code := status.Code(err); code != codes.Unavailable && code != codes.DeadlineExceeded { // Unavailable means no leader yet
+		if err != nil && status.Code(err) != codes.Unavailable { // no leader yet
 			return err
 		}
+		acked := 0
+		for _, p := range resp.GetProxies() {
+			if p.Connected && p.AckedRevision >= resp.Revision {
+				acked++
+			}
+		}
+		if err == nil && acked >= n {
+			return nil
+		}
 		if wait.Sleep(ctx, 50*time.Millisecond) != nil {
-			return errors.Join(fmt.Errorf("only %d of %d proxies %s", found, n, condition), err)
+			return errors.Join(fmt.Errorf("only %d of %d proxies have ACKed", acked, n), err)
 		}
 	}
 }

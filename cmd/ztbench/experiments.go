@@ -160,9 +160,8 @@ func (f *fleet) callAll(o request) (response, error) {
 	return united, errors.Join(errs...)
 }
 
-// The connect method sends a "connect" or "park" request.
-func (f *fleet) connect(op string, timeout time.Duration) (response, error) {
-	return f.callAll(request{Op: op, Fleet: f.path, Servers: f.servers, Plain: f.plain, Floor: f.floor, Confirm: f.confirm, Timeout: timeout})
+func (f *fleet) connect(timeout time.Duration) (response, error) {
+	return f.callAll(request{Op: "connect", Fleet: f.path, Servers: f.servers, Plain: f.plain, Floor: f.floor, Confirm: f.confirm, Timeout: timeout})
 }
 
 // The run method runs the experiments of "ztbench run".
@@ -310,18 +309,18 @@ func (b *bench) awaitSettled(ctx context.Context, s subject, proxies int) error 
 	return s.awaitSettled(ctx, proxies)
 }
 
-// measureConnect measures a function that connects the proxies. The "before" parameter is the server's usage without them.
-func (b *bench) measureConnect(ctx context.Context, s subject, f *fleet, experiment string, connect func() (response, error), before usage, r *report) error {
-	b.progress("%s: %s", s.kind(), experiment)
+// measureCold connects the proxies. The "before" parameter is the server's usage without them.
+func (b *bench) measureCold(ctx context.Context, s subject, f *fleet, before usage, r *report) error {
+	b.progress("%s: %s", s.kind(), cold)
 	var began time.Time
 	var connected response
-	err := b.profiled(s, experiment, func() (err error) {
+	err := b.profiled(s, cold, func() (err error) {
 		began = time.Now()
-		connected, err = connect()
+		connected, err = f.connect(b.timeout)
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("%s: %w", experiment, err)
+		return fmt.Errorf("%s: %w", cold, err)
 	}
 	after, err := s.usage()
 	if err != nil {
@@ -337,14 +336,14 @@ func (b *bench) measureConnect(ctx context.Context, s subject, f *fleet, experim
 	}
 	m.addReceived(received.Received, nil)
 	if err := b.awaitSettled(ctx, s, b.load.total()); err != nil {
-		return fmt.Errorf("%s: %w", experiment, err)
+		return fmt.Errorf("%s: %w", cold, err)
 	}
 	at, err := s.usage()
 	if err != nil {
 		return err
 	}
 	m.RSSPerProxy, m.PeakRSS = (at.rss-before.rss)/int64(b.load.total()), at.peak
-	r.add(s.kind(), experiment, m)
+	r.add(s.kind(), cold, m)
 	return nil
 }
 
@@ -354,8 +353,7 @@ func (b *bench) runExperiments(ctx context.Context, s subject, f *fleet, r *repo
 	if err != nil {
 		return err
 	}
-	connect := func() (response, error) { return f.connect("connect", b.timeout) }
-	if err := b.measureConnect(ctx, s, f, cold, connect, empty, r); err != nil {
+	if err := b.measureCold(ctx, s, f, empty, r); err != nil {
 		return err
 	}
 	if b.wants(idle) {

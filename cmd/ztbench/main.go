@@ -142,8 +142,6 @@ TLS, and run these experiments:
   block      Add a workload, and block a caller as soon as the workload is committed.
   lateblock  Add a workload, and block a caller as soon as the first proxy receives that update.
 
-The row "setup" is not a cold start, because the proxies fetch their resources a few at a time.
-
 The times of a Block start with its request. They end when a proxy has ACKed the Block's filter and,
 if the server sends it, the caller's closed gate. The rows "-commit" and "-receipt" end with the
 response and with the complete receipt. The report says how many proxies were still waiting for the

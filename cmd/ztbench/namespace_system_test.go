@@ -128,7 +128,7 @@ func TestOpenMeshExperiments(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := map[string]int{setup: 10, newInstance: 10, newWorkload: 10, earlyBlock: 10, lateBlock: 10}
+	want := map[string]int{newInstance: 10, newWorkload: 10, earlyBlock: 10, lateBlock: 10}
 	for _, suffix := range []string{blockCommit, blockReceipt, blockCut, blockLogout} {
 		want[earlyBlock+suffix], want[lateBlock+suffix] = 1, 1
 	}

@@ -16,10 +16,7 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
-// setup is the row for connecting the proxies of an open mesh. It is not a cold start; see openMesh.connect.
-const setup = "setup"
-
-// The experiments of "ztbench open", in the order in which they run after the setup.
+// The experiments of "ztbench open", in the order in which they run after the cold start.
 const (
 	newInstance = "instance"  // an instance of a service is added
 	newWorkload = "workload"  // a workload is added, and then its first instance
@@ -92,8 +89,7 @@ func (o *openMesh) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	connect := func() (response, error) { return o.connect(ctx) }
-	if err := o.measureConnect(ctx, o.server, o.fleet, setup, connect, empty, o.report); err != nil {
+	if err := o.measureCold(ctx, o.server, o.fleet, empty, o.report); err != nil {
 		return err
 	}
 	if err := o.step(ctx, "waiting for an idle server", o.prepare); err != nil {
@@ -130,24 +126,7 @@ func (o *openMesh) step(ctx context.Context, name string, run func(context.Conte
 	return nil
 }
 
-// The connect method opens the streams of all proxies, and only then lets them fetch their resources, a few at a time. A
-// server withdraws the instances that have no stream two minutes after its start. Each withdrawal and each return updates
-// all proxies of an open mesh, so a slow server might never finish an ordinary cold start.
-func (o *openMesh) connect(ctx context.Context) (response, error) {
-	if _, err := o.fleet.connect("park", o.timeout); err != nil {
-		return response{}, err
-	}
-	err := o.step(ctx, "opening the streams", func(ctx context.Context) error {
-		return o.server.awaitProxies(ctx, len(o.ids), "are connected and not withdrawn", func(p *ztv1.Proxy, _ uint64) bool { return !p.Withdrawn })
-	})
-	if err != nil {
-		return response{}, err
-	}
-	o.progress("%s: fetching the resources", o.server.name)
-	return o.fleet.callAll(request{Op: "unpark", Timeout: o.timeout})
-}
-
-// prepare starts the real proxies, and waits until the server has finished the setup.
+// prepare starts the real proxies, and waits until the cold start has ended.
 func (o *openMesh) prepare(ctx context.Context) error {
 	if o.real != nil {
 		if err := o.real.start(ctx); err != nil {
@@ -228,20 +207,20 @@ func idleShare(proxies int) float64 { return 0.15 + float64(proxies)/10_000 }
 // do. It returns the proxies' counters and the server's usage at that point.
 func (o *openMesh) settle(ctx context.Context) (map[string]counters, usage, error) {
 	quiet := request{Op: "await", IDs: o.ids, Busy: true, Timeout: o.timeout}
-	for share, limit := 0.0, idleShare(len(o.ids)); ; {
+	for {
 		first, err := o.fleet.callAll(quiet)
 		if err != nil {
 			return nil, usage{}, err
 		}
 		before, err := o.server.usage()
 		if err := errors.Join(err, wait.Sleep(ctx, quietTime)); err != nil {
-			return nil, usage{}, fmt.Errorf("wait for an idle server, which last used %.0f%% of a core (limit %.0f%%): %w", 100*share, 100*limit, err)
+			return nil, usage{}, err
 		}
 		after, err := o.server.usage()
 		if err != nil {
 			return nil, usage{}, err
 		}
-		if share = (after.cpu - before.cpu).Seconds() / quietTime.Seconds(); share > limit {
+		if (after.cpu - before.cpu).Seconds() > idleShare(len(o.ids))*quietTime.Seconds() {
 			continue
 		}
 		// A starved server also looks idle. Reading its status takes CPU time, so this check comes last.

@@ -75,20 +75,13 @@ func proxiesCommand(in io.Reader, out io.Writer) *cobra.Command {
 type proxyGroup struct {
 	catalog    *catalog
 	proxies    []*proxy
-	handshakes chan struct{}   // limits how many proxies start a handshake at the same time
-	completed  chan completion // has room for all proxies
+	handshakes chan struct{} // limits how many proxies start a handshake at the same time
 
 	stop func() // closes the connections and waits for them; nil if there are none
 	mu   sync.Mutex
 	err  error // the first unexpected connection error; guarded by mu
 
 	failures atomic.Int64 // the connections and connection attempts that have failed since the last "failures" request
-}
-
-// A completion is the moment at which a proxy has received all its resources.
-type completion struct {
-	id string
-	at time.Time
 }
 
 func newProxyGroup() *proxyGroup {
@@ -105,10 +98,6 @@ func (f *proxyGroup) handle(ctx context.Context, o request) (response, error) {
 	switch o.Op {
 	case "connect":
 		return f.connect(ctx, o)
-	case "park":
-		return response{}, f.start(o, true)
-	case "unpark":
-		return f.awaitResources(ctx, true)
 	case "renew":
 		return renewAll(ctx, o)
 	case "mark":
@@ -132,17 +121,9 @@ func (f *proxyGroup) handle(ctx context.Context, o request) (response, error) {
 // The connect method starts all proxies and waits until each proxy has received all its resources. A proxy
 // that was connected before keeps its current resources when it reconnects.
 func (f *proxyGroup) connect(ctx context.Context, o request) (response, error) {
-	if err := f.start(o, false); err != nil {
-		return response{}, err
-	}
-	return f.awaitResources(ctx, false)
-}
-
-// The start method starts all proxies.
-func (f *proxyGroup) start(o request, parked bool) error {
 	file, err := readFleet(o.Fleet)
 	if err != nil {
-		return err
+		return response{}, err
 	}
 	members := file.Instances[o.From:o.To]
 	if f.proxies == nil {
@@ -155,33 +136,26 @@ func (f *proxyGroup) start(o request, parked bool) error {
 	configs := make([]*tls.Config, len(members))
 	if !o.Plain {
 		if configs, err = clientTLS(file, members); err != nil {
-			return err
+			return response{}, err
 		}
 	}
-	f.completed = make(chan completion, len(members))
+	var mu sync.Mutex // guards the map of completion times
+	at, left := map[string]time.Time{}, make(chan struct{}, len(members))
 	lives, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	f.stop = func() { cancel(); wg.Wait() }
 	for i, p := range f.proxies {
-		p.parked, p.onComplete = parked, func() { f.completed <- completion{p.ID, time.Now()} }
+		p.onComplete = func() {
+			mu.Lock()
+			defer mu.Unlock()
+			at[p.ID] = time.Now()
+			left <- struct{}{}
+		}
 		wg.Go(func() { f.keepConnected(lives, p, o.Servers[i%len(o.Servers)], configs[i]) })
 	}
-	return nil
-}
-
-// unparkedAtOnce is the number of formerly parked proxies that may be waiting for their resources.
-const unparkedAtOnce = 32
-
-// awaitResources waits until each proxy has received all its resources. If the proxies are parked, it unparks a few at a time.
-func (f *proxyGroup) awaitResources(ctx context.Context, parked bool) (response, error) {
-	at := map[string]time.Time{}
-	for unparked := 0; len(at) < len(f.proxies); {
-		for ; parked && unparked < min(len(at)+unparkedAtOnce, len(f.proxies)); unparked++ {
-			f.proxies[unparked].unpark()
-		}
+	for range f.proxies {
 		select {
-		case c := <-f.completed:
-			at[c.id] = c.at
+		case <-left:
 		case <-ctx.Done():
 			var lacks error
 			for _, p := range f.proxies {
@@ -189,9 +163,13 @@ func (f *proxyGroup) awaitResources(ctx context.Context, parked bool) (response,
 					break
 				}
 			}
+			mu.Lock()
+			defer mu.Unlock()
 			return response{}, errors.Join(fmt.Errorf("only %d of %d proxies received all their resources", len(at), len(f.proxies)), lacks, f.takeError())
 		}
 	}
+	mu.Lock()
+	defer mu.Unlock()
 	_ = f.takeError() // ignore connection errors, because those proxies have since reconnected
 	return response{Times: at}, nil
 }

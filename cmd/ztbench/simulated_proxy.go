@@ -45,8 +45,7 @@ type proxy struct {
 	digests    [typeCount]string   // the cached results of xds.Digest
 	unsettled  []nameID            // the resources whose subscription may have to change
 	confirmed  bool                // whether the agent has responded to a query
-	parked     bool                // whether the proxy subscribes only to the runtime layer for now
-	onResponse func()              // called for each response unless the proxy is parked; may be nil
+	onResponse func()              // called for each response; may be nil
 	onComplete func()              // called once when the proxy has all resources
 
 	traffic traffic // reset by each "mark" request
@@ -145,7 +144,7 @@ func (p *proxy) subscribe(stream adsStream) (err error) {
 		}
 	}
 	for t := range typeCount {
-		if len(names[t]) > 0 || t == clusterType && !p.parked || t == listenerType && len(p.held[clusterType]) > 0 {
+		if len(names[t]) > 0 || t == clusterType || t == listenerType && len(p.held[clusterType]) > 0 {
 			if err := p.request(t, names[t], nil); err != nil {
 				return err
 			}
@@ -153,16 +152,6 @@ func (p *proxy) subscribe(stream adsStream) (err error) {
 	}
 	p.noteComplete()
 	return nil
-}
-
-// unpark lets a parked proxy subscribe to the rest of its resources.
-func (p *proxy) unpark() {
-	p.state.Lock()
-	defer p.state.Unlock()
-	if p.parked && p.stream != nil {
-		_ = p.request(clusterType, nil, nil) // after a failure, the next stream subscribes
-	}
-	p.parked = false
 }
 
 // The request method changes the subscriptions to a type. The first request also reports the versions that the proxy has.
@@ -208,7 +197,7 @@ func (p *proxy) handle(m *discoveryv3.DeltaDiscoveryResponse, size int) error {
 	}
 	p.state.Lock()
 	defer p.state.Unlock()
-	if p.onResponse != nil && !p.parked {
+	if p.onResponse != nil {
 		p.onResponse()
 	}
 	for _, r := range m.Resources {

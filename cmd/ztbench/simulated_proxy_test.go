@@ -1,7 +1,6 @@
 package main
 
 import (
-	"slices"
 	"testing"
 
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
@@ -28,29 +27,5 @@ func TestConfirmedDigest(t *testing.T) {
 		if p.activeConfiguration(1).Digests[xds.ClusterType] != xds.Digest(want) {
 			t.Errorf("after %q: the digest is that of %v, want %v", step, p.versions(clusterType), want)
 		}
-	}
-}
-
-// recordedStream records the types of a proxy's requests.
-type recordedStream struct {
-	adsStream
-	types []string
-}
-
-func (s *recordedStream) send(r *discoveryv3.DeltaDiscoveryRequest) error {
-	s.types = append(s.types, r.TypeUrl)
-	return nil
-}
-
-// TestParkedProxy checks that a proxy requests its clusters only after it is unparked, and again after a reconnect.
-func TestParkedProxy(t *testing.T) {
-	p, s := newProxyGroup().newProxy(instance{}), &recordedStream{}
-	p.parked = true
-	if err := p.subscribe(s); err != nil || !slices.Equal(s.types, []string{xds.RuntimeType}) {
-		t.Fatalf("a parked proxy requested %q (error %v), want only the runtime layer", s.types, err)
-	}
-	p.unpark()
-	if err := p.subscribe(s); err != nil || !slices.Equal(s.types, []string{xds.RuntimeType, xds.ClusterType, xds.RuntimeType, xds.ClusterType}) {
-		t.Errorf("the proxy requested %q (error %v), want the clusters on both streams", s.types, err)
 	}
 }

@@ -21,7 +21,7 @@ import (
 type request struct {
 	Op string `json:"do"`
 	// The fleet file, and the range of instances in that file that the child process simulates. Used by
-	// "connect" and "renew" requests. A "park" request has the same fields as a "connect" request.
+	// "connect" and "renew" requests.
 	Fleet    string `json:"fleet,omitempty"`
 	From, To int    `json:",omitempty"`
 	// The servers' addresses, for "connect" and "renew" requests. Connections use TLS unless Plain is set.
@@ -54,7 +54,7 @@ type response struct {
 	// In a server's first line: the listen addresses.
 	Admin, Node, Plain string `json:",omitempty"`
 	// A timestamp for each instance, keyed by instance ID. The recorded event depends on the request:
-	//   - "connect" and "unpark": The instance finished receiving all its resources.
+	//   - "connect": The instance finished receiving all its resources.
 	//   - "push": The instance sent its ACK.
 	//   - "renew": The instance received its certificate.
 	Times map[string]time.Time `json:"at,omitempty"`
