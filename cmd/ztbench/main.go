@@ -137,10 +137,10 @@ func openCommand(out, errs io.Writer) *cobra.Command {
 		Long: `Start a cluster with one Grant from anyWorkload to allServices, connect the simulated agents with
 TLS, and run these experiments:
 
-  instance   Add an instance of a service.
-  workload   Add a workload and its first instance.
-  block      Add a workload, and block a caller as soon as the workload is committed.
-  lateblock  Add a workload, and block a caller as soon as the first proxy receives that update.
+  - instance: Add an instance of a service.
+  - workload: Add a workload and its first instance.
+  - block: Add a workload, and block a caller as soon as the workload is committed.
+  - lateblock: Add a workload, and block a caller as soon as the first proxy receives that update.
 
 The times of a Block start with its request. They end when a proxy has ACKed the Block's filter and,
 if the server sends it, the caller's closed gate. The rows "-commit" and "-receipt" end with the
