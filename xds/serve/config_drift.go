@@ -100,7 +100,7 @@ func (f *Fleet) Confirm(instance string, ack uint64, live LiveConfig) bool {
 	if enforced.current {
 		return true
 	}
-	differs := p.differences(live, &f.clusterOrder)
+	differs := p.differences(live, &f.clusters)
 	if len(differs) == 0 {
 		enforced.start(f.cfg.Now())
 	}
@@ -115,7 +115,7 @@ func (f *Fleet) Confirm(instance string, ack uint64, live LiveConfig) bool {
 // The differences method compares a live configuration with the configuration that the proxy has ACKed. The
 // result names each resource that is still warming. It also names each resource type that has missing or
 // outdated resources, and those resources too if the agent reports their versions. p.mu must be held.
-func (p *proxy) differences(r LiveConfig, order *nameOrder) (out []string) {
+func (p *proxy) differences(r LiveConfig, shared *sharedClusters) (out []string) {
 	for _, name := range r.Warming[:min(len(r.Warming), maxDiffers)] {
 		out = append(out, sanitize(name[:min(len(name), maxDiffersName)]))
 	}
@@ -125,7 +125,7 @@ func (p *proxy) differences(r LiveConfig, order *nameOrder) (out []string) {
 	// Envoy reports exactly the listeners and clusters that are active, with no extras. One digest per type
 	// is therefore enough to compare them with the desired resources.
 	for _, typeURL := range []string{xds.ListenerType, xds.ClusterType} {
-		if r.Digests[typeURL] != p.ackedDigest(typeURL, order) {
+		if r.Digests[typeURL] != p.ackedDigest(typeURL, shared) {
 			out = append(out, typeLabel(typeURL)+"s")
 		}
 	}
@@ -145,13 +145,13 @@ func (p *proxy) differences(r LiveConfig, order *nameOrder) (out []string) {
 }
 
 // ackedDigest returns the xds.Digest of ackedVersions. p.mu must be held.
-func (p *proxy) ackedDigest(typeURL string, order *nameOrder) string {
+func (p *proxy) ackedDigest(typeURL string, shared *sharedClusters) string {
 	resources := (*p.config.resources)[typeURL]
 	if typeURL != xds.ClusterType || !p.acked.current || len(resources) <= maxIndexedClusters {
 		return xds.Digest(p.ackedVersions(typeURL))
 	}
 	if generation := p.config.generations[typeIndex(typeURL)]; p.clusterDigest.generation != generation {
-		p.clusterDigest = digest{generation, xds.DigestSorted(order.sortedVersions(resources))}
+		p.clusterDigest = digest{generation, shared.digest(resources)}
 	}
 	return p.clusterDigest.value
 }

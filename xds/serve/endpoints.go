@@ -166,7 +166,7 @@ func (s *stream) followClusters(c *proxyConfig) {
 	if !rebases && !unsettles {
 		return
 	}
-	differing := differingNames(old, s.clusters)
+	differing := s.fleet.clusters.differingNames(old, s.clusters)
 	if rebases {
 		clusters.entries.rebase(s.clusters, differing)
 	}

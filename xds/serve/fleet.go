@@ -47,7 +47,7 @@ type Fleet struct {
 
 	secrets, gates mapCache // let proxies share identical maps
 
-	clusterOrder nameOrder
+	clusters sharedClusters
 
 	changesMu        sync.Mutex // guards changedInstances; acquire after all other locks
 	changedInstances map[string]struct{}

@@ -30,11 +30,11 @@ func TestClusterDigest(t *testing.T) {
 		p := f.find("a")
 		p.acked.start(time.Now())
 		for range 2 {
-			if got, want := p.ackedDigest(xds.ClusterType, &f.clusterOrder), xds.Digest(versions); got != want {
+			if got, want := p.ackedDigest(xds.ClusterType, &f.clusters), xds.Digest(versions); got != want {
 				t.Fatalf("revision %d: got the digest %s, want %s", revision, got, want)
 			}
 		}
-		if known := len(f.clusterOrder.known.Load().sorted); known > 3*600 {
+		if known := len(f.clusters.order.known.Load().sorted); known > 3*600 {
 			t.Fatalf("revision %d: the fleet remembers %d names", revision, known)
 		}
 	}
