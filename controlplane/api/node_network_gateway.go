@@ -61,9 +61,13 @@ func (s *Server) ConfirmPorts(ctx context.Context) error {
 func (s *Server) newlyConfirmed(st *state.State, v *view.View) (out []*logv1.ConfirmedPorts) {
 	const perEntry = 1000
 	for i := range st.Instances() {
+		relayed := networks.Ports(v.Index, i)
+		if len(relayed)+len(i.ConfirmedPorts) == 0 { // saves computing the status of every proxy after each change
+			continue
+		}
 		var ports []uint32
 		h, served := s.cfg.Proxies.Status(i.Id)
-		for _, p := range networks.Ports(v.Index, i) {
+		for _, p := range relayed {
 			var rejected, unbound bool // after any other rejection, Envoy keeps the previous version of the listener
 			for _, n := range h.GetProxy().GetNacks() {
 				if n.Resource == p.Listener {
