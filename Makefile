@@ -286,7 +286,7 @@ OPEN_ONLY ?= workload block lateblock
 .PHONY: bench-open
 bench-open: envoy ztbench ## Benchmark changes, Blocks, and logouts in an open mesh against the commit BEFORE; writes .bin/open.md
 	@BEFORE='$(BEFORE)' tools/bench-fleet.sh .bin/open.md open $(OPEN_SMALL)x1:--only=instance,--rounds=3,--before,$(OPEN_FLAGS) \
-	  $(OPEN_LARGE)x1:$(shell printf -- '--only=%s,' $(OPEN_ONLY))--envoy=.tools/envoy/bin/envoy,--before,$(OPEN_FLAGS)
+	  $(OPEN_LARGE)x1:$(shell printf -- '--only=%s,' $(OPEN_ONLY))--envoy=.tools/envoy/bin/envoy,--connect-first,--before,$(OPEN_FLAGS)
 
 .PHONY: ztbench
 ztbench:

@@ -26,6 +26,7 @@ type workload struct {
 	kind              proxyKind
 	namespaceSize     int  // the number of services in each namespace; 0 puts all of them in one
 	open              bool // one Grant lets every workload call every service
+	connectFirst      bool // that Grant is applied only after the proxies have connected
 }
 
 func parseWorkload(text string) (workload, error) {
@@ -66,7 +67,7 @@ func (w workload) instance(i, n int) instance {
 	return instance{Workload: w.ref(i), Kind: w.kind.of(i % w.services), Address: w.kind.address(n)}
 }
 
-// spec returns all documents of the workload.
+// spec returns the documents that exist before the proxies connect.
 func (w workload) spec() string {
 	var b strings.Builder
 	for i := range w.services {
@@ -80,10 +81,15 @@ func (w workload) spec() string {
 			b.WriteString(w.grant(i, callersPerService))
 		}
 	}
-	if w.open {
-		b.WriteString(document("Grant", spec.Ref{Namespace: "mesh", Name: "open"}, "{from: {anyWorkload: true}, to: {allServices: true, ports: [http]}}"))
+	if w.open && !w.connectFirst {
+		b.WriteString(openGrant())
 	}
 	return b.String()
+}
+
+// openGrant returns the Grant of an open mesh.
+func openGrant() string {
+	return document("Grant", spec.Ref{Namespace: "mesh", Name: "open"}, "{from: {anyWorkload: true}, to: {allServices: true, ports: [http]}}")
 }
 
 // document returns a document whose spec is in YAML's flow style, followed by a separator.

@@ -154,6 +154,9 @@ delays. The report also says if real agents lost their connections.
 If the server of --before sends no deltas, the simulated agents decompress its larger responses on
 the same cores. That adds to its latencies, but not to its CPU time or bytes.
 
+A server withdraws the instances that have not connected within two minutes of its start, which
+keeps a slow cold start from ending. Use --connect-first for a fleet that needs longer.
+
 With --envoy, five real agents and proxies join the mesh. The row "-cut" ends when they cut an open
 stream of the blocked caller, and the row "-logout" when two gateways deny a person who logs out at
 the same moment. The run fails if a bystander's stream ends.
@@ -161,7 +164,7 @@ the same moment. The run fails if a bystander's stream ends.
 The exit code is 0 on success and 1 on any error. Missing a goal is not an error. After an error,
 the report has the results so far. If only the other version fails, this one is still measured.`,
 		Example: `  ztbench open --workload 500x1 --only instance
-  ztbench open --workload 2000x1 --envoy envoy --before old/ztbench`,
+  ztbench open --workload 2000x1 --envoy envoy --connect-first --before old/ztbench`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return common.execute(cmd.Context(), b, b.validateOpen, b.runOpen, out, errs)
@@ -172,6 +175,7 @@ the report has the results so far. If only the other version fails, this one is 
 	f.Var(&b.load.kind, "proxies", "kind of proxies to simulate: agents, sidecars or mixed")
 	f.IntVar(&b.rounds, "rounds", 1, "number of times to repeat each experiment")
 	f.StringSliceVar(&b.only, "only", nil, "run only these experiments: "+strings.Join(openExperiments, ", "))
+	f.BoolVar(&b.load.connectFirst, "connect-first", false, "apply the Grant after the proxies have connected, and report that change as \"opening\"")
 	f.StringVar(&b.envoy, "envoy", "", "Envoy program for the real proxies; without it, all proxies are simulated")
 	f.StringVar(&b.profiles, "profile", "", "directory for CPU profiles of the server during each experiment")
 	common.register(f, b, 10*time.Minute)

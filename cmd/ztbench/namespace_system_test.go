@@ -121,14 +121,14 @@ func TestOpenMeshExperiments(t *testing.T) {
 		t.Fatal(err)
 	}
 	b := &bench{
-		load:   workload{services: 10, proxies: 1, kind: agents, namespaceSize: 5, open: true},
+		load:   workload{services: 10, proxies: 1, kind: agents, namespaceSize: 5, open: true, connectFirst: true},
 		rounds: 1, repeat: 1, confirm: true, envoy: program, timeout: defaultTimeout, progress: t.Logf,
 	}
 	r, err := b.runOpen(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := map[string]int{newInstance: 10, newWorkload: 10, earlyBlock: 10, lateBlock: 10}
+	want := map[string]int{opening: 10, newInstance: 10, newWorkload: 10, earlyBlock: 10, lateBlock: 10}
 	for _, suffix := range []string{blockCommit, blockReceipt, blockCut, blockLogout} {
 		want[earlyBlock+suffix], want[lateBlock+suffix] = 1, 1
 	}

@@ -24,6 +24,9 @@ const (
 	lateBlock   = "lateblock" // a caller is blocked as soon as the first proxy has received a part of that update
 )
 
+// opening is the row for applying the Grant with --connect-first.
+const opening = "opening"
+
 var openExperiments = []string{newInstance, newWorkload, earlyBlock, lateBlock}
 
 // The suffixes of the additional rows of a Block. Each time starts with the Block's request.
@@ -92,6 +95,11 @@ func (o *openMesh) run(ctx context.Context) (err error) {
 	if err := o.measureCold(ctx, o.server, o.fleet, empty, o.report); err != nil {
 		return err
 	}
+	if o.load.connectFirst {
+		if err := o.step(ctx, opening, func(ctx context.Context) error { return o.measure(ctx, opening, 0) }); err != nil {
+			return err
+		}
+	}
 	if err := o.step(ctx, "waiting for an idle server", o.prepare); err != nil {
 		return err
 	}
@@ -150,17 +158,9 @@ func (o *openMesh) measure(ctx context.Context, experiment string, round int) er
 	if err != nil {
 		return err
 	}
-	began, i := time.Now(), o.load.instance(o.load.grownService(round), o.load.total()+o.others)
-	if experiment == newWorkload {
-		if i.Workload, err = o.addWorkload(ctx); err != nil {
-			return err
-		}
-	}
-	if i, err = o.addInstance(ctx, i); err != nil {
+	began, err := o.change(ctx, experiment, round)
+	if err != nil {
 		return err
-	}
-	if experiment == newInstance {
-		began = i.enrollStart
 	}
 	received, after, err := o.settle(ctx)
 	if err != nil {
@@ -172,6 +172,23 @@ func (o *openMesh) measure(ctx context.Context, experiment string, round int) er
 		m.Latencies = append(m.Latencies, c.Last.Sub(began))
 	}
 	return o.record(ctx, experiment, m, received, began)
+}
+
+// The change method makes the change of an experiment, and returns the time at which it began.
+func (o *openMesh) change(ctx context.Context, experiment string, round int) (began time.Time, err error) {
+	began, i := time.Now(), o.load.instance(o.load.grownService(round), o.load.total()+o.others)
+	switch experiment {
+	case opening:
+		_, err = o.server.apply(ctx, openGrant())
+	case newWorkload:
+		if i.Workload, err = o.addWorkload(ctx); err == nil {
+			_, err = o.addInstance(ctx, i)
+		}
+	default:
+		i, err = o.addInstance(ctx, i)
+		began = i.enrollStart
+	}
+	return began, err
 }
 
 // addWorkload adds a service to the namespace of the last one, and returns its name.

@@ -153,7 +153,7 @@ func (r *report) json(out io.Writer) error {
 
 // sorted returns the rows in the order of the experiments.
 func (r *report) sorted() []*row {
-	order := slices.Concat(experiments, openExperiments)
+	order := slices.Concat(experiments, []string{opening}, openExperiments)
 	rank := func(w *row) int {
 		experiment, _, _ := strings.Cut(w.Experiment, "-")
 		return slices.Index(order, experiment)
