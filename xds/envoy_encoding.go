@@ -30,7 +30,7 @@ func (p pieces) join() []byte {
 }
 
 // minPieced is the size in bytes from which a resource refers to shared pieces instead of copying them.
-const minPieced = 2 << 10
+const minPieced = 512
 
 // piecedResource returns the resource that consists of the pieces. Its version is the same as from newResource.
 func (b *builder) piecedResource(typeURL, name string, body pieces) *Resource {

@@ -135,7 +135,7 @@ func (t template) measure(values []string, buffer []int32) []int32 {
 }
 
 // minSharedText is the length from which a reference to a template's text takes less memory than a copy.
-const minSharedText = 128
+const minSharedText = 64
 
 // fill returns the template with the given values in its holes. A large result refers to the template's long texts.
 func (t template) fill(values []string) pieces {
