@@ -201,6 +201,7 @@ func TestOpenFleetSharing(t *testing.T) {
 // TestOpenFleetCost checks that the cost of one more proxy in an update does not grow with the number of services, if the
 // proxy's namespace has others with the same port. The test counts bytes as well, because a copy of a list takes only one allocation.
 func TestOpenFleetCost(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // concurrent builds may each learn the same template
 	cost := func(workloads, connected int, pods bool) (costs []float64) {
 		m := newFleet(t, workloads, workloads+1, pods)
 		m.open()
