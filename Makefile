@@ -269,7 +269,7 @@ FLEET_REPORT ?= .bin/fleet.md
 .PHONY: bench-fleet bench-fleet-large
 # The agents of the first run do not confirm, because one server would need more than 20,000 open files.
 bench-fleet-large: FLEET = 1000x10:--proxies=mixed,--against=none,--rounds=3,--timeout=10m \
-  10000x1:--proxies=agents,--confirm,--servers=3,--churn=100,--only=churn,--against=none,--rounds=10,--timeout=10m
+  10000x1:--proxies=agents,--confirm,--servers=3,--churn=100,--only=idle,--only=churn,--against=none,--rounds=10,--timeout=10m
 bench-fleet-large: FLEET_REPORT = .bin/fleet-large.md
 bench-fleet-large: ## Benchmark 10,000 proxies that reconnect at once, and 10,000 workloads with churn
 bench-fleet: ## Benchmark simulated agents and sidecars against the commit BEFORE, and 30 real Envoys; writes .bin/fleet.md
