@@ -5,12 +5,14 @@ package soak
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -33,6 +35,7 @@ type sampler struct {
 	length   time.Duration
 	file     *os.File
 	values   map[series][]float64
+	excluded map[series]float64 // subtracted from the current sample
 	pids     map[string]int
 	progress time.Duration // when the next progress line is due
 }
@@ -48,6 +51,7 @@ func newSampler(m *mesh, length time.Duration) *sampler {
 
 func (s *sampler) add(process, measure string, value float64) {
 	key := series{process, measure}
+	value -= s.excluded[key]
 	s.values[key] = append(s.values[key], value)
 	fmt.Fprintf(s.file, "%.0f,%s,%s,%.0f\n", time.Since(s.began).Seconds(), process, measure, value)
 }
@@ -104,8 +108,23 @@ func (s *sampler) server(ctx context.Context, server *fleet.Server) error {
 	if err != nil {
 		return err
 	}
+	// Agents choose their servers at random, so the connections that they hold do not count here. They count at the agents.
+	held, err := connectionsTo(netip.MustParseAddrPort(server.Node()))
+	if err != nil {
+		return err
+	}
+	const goroutinesEach = 4 // gRPC's reader, writer and keepalive, and a handler
+	s.excluded = map[series]float64{{server.Name, "descriptors"}: held, {server.Name, "goroutines"}: goroutinesEach * held}
 	return errors.Join(s.process(server.Name, server.PID()), s.pick(server.Name, listing,
 		"goroutines", "go_goroutines", "traffic edges", "zt_meter_edges", "traffic memory", "zt_meter_history_bytes"))
+}
+
+// connectionsTo returns the number of connections to an IPv4 address that their clients have not closed.
+func connectionsTo(address netip.AddrPort) (float64, error) {
+	table, err := os.ReadFile("/proc/net/tcp")
+	const established = 1
+	remote := fmt.Sprintf(" %08X:%04X %02X ", binary.NativeEndian.Uint32(address.Addr().AsSlice()), address.Port(), established)
+	return float64(strings.Count(string(table), remote)), err
 }
 
 func (s *sampler) agent(ctx context.Context, i *edgefleet.Instance) error {
