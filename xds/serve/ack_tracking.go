@@ -73,7 +73,9 @@ func (w *watch) syncState(c *proxyConfig) syncState {
 			}
 		}
 	}
-	if sent && acked && len(w.outstanding) == 0 && w.typeURL != xds.EndpointType {
+	if done := sent && acked && len(w.outstanding) == 0; done && w.typeURL == xds.EndpointType {
+		w.shareEndpoints(d)
+	} else if done {
 		w.entries.compact(d.resources)
 		w.subscribed.compact(d.resources)
 	}

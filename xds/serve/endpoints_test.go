@@ -86,6 +86,11 @@ func newWideWatch(clusters int) *wideWatch {
 	}
 	f.SetEndpoints(nil)
 	f.SetResources(1, map[string]*xds.Resources{"a": {xds.ClusterType: byName}})
+	return w.connect(f)
+}
+
+// connect gives w a new stream, which ACKs the endpoints of all its names.
+func (w *wideWatch) connect(f *Fleet) *wideWatch {
 	s := &stream{fleet: f, proxy: f.find("a"), queued: true} // no sender takes a stream that seems to be queued
 	w.watch = newWatch(s, &discoveryv3.DeltaDiscoveryRequest{TypeUrl: xds.EndpointType, ResourceNamesSubscribe: w.names})
 	s.watches[typeIndex(xds.EndpointType)] = w.watch
@@ -135,13 +140,16 @@ func (w *wideWatch) exchange() []string {
 	return content
 }
 
-// TestEndpointChanges checks that a watch that skips settled endpoints behaves like one that compares all of them.
+// TestEndpointChanges checks that a watch that shares and skips settled endpoints behaves like one that stores and compares all of them.
 func TestEndpointChanges(t *testing.T) {
 	rapidtest.Check(t, func(t *rapid.T) {
 		skipping, thorough := newWideWatch(maxIndexedClusters+2), newWideWatch(maxIndexedClusters+2)
 		if names := slices.Collect(skipping.unsettled(skipping.config())); len(names) > 0 {
 			t.Fatalf("an ACKed watch compares %v", names)
 		}
+		thorough.entries.share(nil)
+		thorough.subscribed.share(nil)
+		thorough.unshared = 1 << 20
 		for range 60 {
 			name := rapid.SampledFrom([]string{"c0", "c1", "c2", "foreign"}).Draw(t, "name")
 			port, action := rapid.Uint32Range(1, 3).Draw(t, "port"), rapid.IntRange(0, 16).Draw(t, "action")

@@ -47,7 +47,8 @@ type Fleet struct {
 
 	secrets, gates mapCache // let proxies share identical maps
 
-	clusters sharedClusters
+	clusters  sharedClusters
+	snapshots endpointSnapshots
 
 	changesMu        sync.Mutex // guards changedInstances; acquire after all other locks
 	changedInstances map[string]struct{}

@@ -1,6 +1,7 @@
 package serve
 
 import (
+	"cmp"
 	"iter"
 	"maps"
 	"reflect"
@@ -175,72 +176,110 @@ func (h *entries) compact(acked map[string]*xds.Resource) {
 	h.shared, h.overrides = acked, overrides
 }
 
-// nameSet is a set of resource names. Most streams of a workload subscribe to the same names, so the set can
-// use the keys of a shared map instead of storing its own copy.
-type nameSet struct {
-	shared map[string]*xds.Resource // if not nil, this map's keys are the names and the own field is unused; read-only
-	own    map[string]struct{}
+// resembles reports whether the client has ACKed the given resources and has no others, with at most some exceptions to each.
+func (h *entries) resembles(resources map[string]*xds.Resource, exceptions int) bool {
+	same, others := 0, 0
+	for name, e := range h.all() {
+		if r := resources[name]; r != nil && e.isAcked(r) {
+			same++
+		} else if others++; others > exceptions {
+			return false
+		}
+	}
+	return len(resources)-same <= exceptions
 }
 
-func (n *nameSet) len() int {
-	if n.shared != nil {
-		return len(n.shared)
+// share replaces h.shared with any map, and keeps only the overrides that it needs. It does not change any entry.
+func (h *entries) share(shared map[string]*xds.Resource) {
+	overrides := map[string]*entry{}
+	for name, e := range h.all() {
+		if r := shared[name]; r == nil || !e.isAcked(r) {
+			overrides[name] = cmp.Or(h.overrides[name], new(e))
+		}
 	}
-	return len(n.own)
+	for name := range shared {
+		if !h.has(name) {
+			overrides[name] = nil
+		}
+	}
+	h.shared, h.overrides = shared, overrides
 }
+
+// nameSet is a set of resource names. Most streams of a workload subscribe to the same names, so the set can
+// store only its differences from the keys of a shared map.
+type nameSet struct {
+	shared  map[string]*xds.Resource // read-only
+	toggled map[string]struct{}      // the names that are either in the set or in the shared map, but not in both
+	size    int
+}
+
+func (n *nameSet) len() int { return n.size }
 
 func (n *nameSet) has(name string) bool {
-	if n.shared != nil {
-		return n.shared[name] != nil
-	}
-	_, ok := n.own[name]
-	return ok
+	_, toggled := n.toggled[name]
+	return toggled != (n.shared[name] != nil)
 }
 
 func (n *nameSet) all() iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for name := range n.shared {
-			if !yield(name) {
+			if _, removed := n.toggled[name]; !removed && !yield(name) {
 				return
 			}
 		}
-		for name := range n.own {
-			if !yield(name) {
+		for name := range n.toggled {
+			if n.shared[name] == nil && !yield(name) {
 				return
 			}
 		}
 	}
 }
 
-// unshare copies the names out of the shared map, so that the set can be modified.
-func (n *nameSet) unshare() {
-	if n.own == nil {
-		n.own = make(map[string]struct{}, len(n.shared))
+func (n *nameSet) toggle(name string) {
+	if _, toggled := n.toggled[name]; toggled {
+		delete(n.toggled, name)
+		return
 	}
-	for name := range n.shared {
-		n.own[name] = struct{}{}
+	if n.toggled == nil {
+		n.toggled = map[string]struct{}{}
 	}
-	n.shared = nil
+	n.toggled[name] = struct{}{}
 }
 
 func (n *nameSet) add(name string) {
 	if !n.has(name) {
-		n.unshare()
-		n.own[name] = struct{}{}
+		n.toggle(name)
+		n.size++
 	}
 }
 
 func (n *nameSet) remove(name string) {
 	if n.has(name) {
-		n.unshare()
-		delete(n.own, name)
+		n.toggle(name)
+		n.size--
 	}
+}
+
+// share replaces n.shared with any map. It does not change the set.
+func (n *nameSet) share(shared map[string]*xds.Resource) {
+	next := nameSet{shared: shared, size: n.size}
+	for name := range n.all() {
+		if shared[name] == nil {
+			next.toggle(name)
+		}
+	}
+	for name := range shared {
+		if !n.has(name) {
+			next.toggle(name)
+		}
+	}
+	*n = next
 }
 
 // The compact method saves memory by reusing the keys of the given map instead of storing a separate copy. It
 // acts only if those keys are exactly the names in the set.
 func (n *nameSet) compact(resources map[string]*xds.Resource) {
-	if len(resources) == 0 || len(resources) != n.len() || sameMap(n.shared, resources) {
+	if len(resources) == 0 || len(resources) != n.len() || sameMap(n.shared, resources) && n.toggled == nil {
 		return
 	}
 	for name := range resources {
@@ -248,7 +287,7 @@ func (n *nameSet) compact(resources map[string]*xds.Resource) {
 			return
 		}
 	}
-	*n = nameSet{shared: resources}
+	*n = nameSet{shared: resources, size: n.size}
 }
 
 // mapCache builds maps from resource name to resource. Consecutive calls with the same resource return the

@@ -35,7 +35,7 @@ func TestSharedMaps(t *testing.T) {
 		wantEntries, wantNames := map[string]entry{}, map[string]struct{}{}
 		for range 60 {
 			name := string(rune('a' + random.IntN(4)))
-			switch at := shared[random.IntN(len(shared))]; random.IntN(8) {
+			switch at := shared[random.IntN(len(shared))]; random.IntN(9) {
 			case 0:
 				e := entry{sent: fmt.Sprint(random.IntN(2)), acked: fmt.Sprint(random.IntN(2)), delivered: true, isolate: random.IntN(8) == 0}
 				*entries.edit(name), wantEntries[name] = e, e
@@ -65,6 +65,9 @@ func TestSharedMaps(t *testing.T) {
 				delete(wantNames, name)
 			case 5:
 				entries.rebase(at, differingNames(entries.shared, at))
+			case 6:
+				entries.share(at)
+				asked.share(at)
 			default:
 				entries.compact(at)
 				asked.compact(at)
@@ -108,7 +111,7 @@ func TestAckedResourcesAreNotStored(t *testing.T) {
 		stream.mu.Lock()
 		defer stream.mu.Unlock()
 		for _, w := range stream.watches {
-			if w != nil && w.typeURL != xds.EndpointType && len(w.entries.overrides)+len(w.subscribed.own)+len(w.outstanding) > 0 {
+			if w != nil && w.typeURL != xds.EndpointType && len(w.entries.overrides)+len(w.subscribed.toggled)+len(w.outstanding) > 0 {
 				of = append(of, typeLabel(w.typeURL))
 			}
 		}

@@ -38,6 +38,9 @@ type watch struct {
 	// such generation, or if the watch is for another resource type.
 	settled uint64
 
+	snapshot *endpointSnapshot // holds entries.shared after shareEndpoints; may be nil
+	unshared int               // the number of overrides that shareEndpoints last left
+
 	pending bool        // guarded by proxy.mu: the watch is in stream.pending
 	urgent  atomic.Bool // written under proxy.mu: the watch has a Block or a logout to send
 }
