@@ -1,6 +1,7 @@
 package xdswire
 
 import (
+	"bytes"
 	"fmt"
 
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
@@ -30,11 +31,14 @@ func Compress(m *discoveryv3.DeltaDiscoveryResponse) {
 	if size < minSize || m.TypeUrl == xds.SecretType {
 		return
 	}
-	encoded, err := proto.Marshal(&discoveryv3.DeltaDiscoveryResponse{Resources: m.Resources})
+	buffers := scratch.Get().(*[2][]byte)
+	defer scratch.Put(buffers)
+	encoded, err := proto.MarshalOptions{}.MarshalAppend(buffers[0][:0], &discoveryv3.DeltaDiscoveryResponse{Resources: m.Resources})
 	if err != nil || len(encoded) > maxSize {
 		return // sending the response reports the same problem
 	}
-	m.Resources = []*discoveryv3.Resource{{Resource: &anypb.Any{TypeUrl: compressedType, Value: s2.Encode(nil, encoded)}}}
+	*buffers = [2][]byte{encoded, s2.Encode(buffers[1], encoded)}
+	m.Resources = []*discoveryv3.Resource{{Resource: &anypb.Any{TypeUrl: compressedType, Value: bytes.Clone(buffers[1])}}}
 }
 
 // Restore decompresses a response of version 1 and expands its resources in place. It reports whether it has changed the response.
