@@ -95,13 +95,13 @@ func (o *openMesh) run(ctx context.Context) (err error) {
 	if err := o.measureCold(ctx, o.server, o.fleet, empty, o.report); err != nil {
 		return err
 	}
+	if err := o.step(ctx, "waiting for an idle server", o.prepare); err != nil {
+		return err
+	}
 	if o.load.connectFirst {
 		if err := o.step(ctx, opening, func(ctx context.Context) error { return o.measure(ctx, opening, 0) }); err != nil {
 			return err
 		}
-	}
-	if err := o.step(ctx, "waiting for an idle server", o.prepare); err != nil {
-		return err
 	}
 	for _, experiment := range openExperiments {
 		if !o.wants(experiment) {
