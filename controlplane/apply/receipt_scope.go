@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"maps"
 	"reflect"
 	"slices"
 	"sync"
@@ -25,6 +26,7 @@ type scope struct {
 	findHolders sync.Once
 	holders     []*ztv1.InstanceRef // see Effect.StreamHolders
 
+	changesOthers bool // some changed document is not a Block
 	changesBlocks bool
 	findCallees   sync.Once
 	callees       []*ztv1.InstanceRef // see Effect.BlockCallees
@@ -43,7 +45,7 @@ func newScope(st *state.State, before, at *policy.Index, changed []spec.Key) *sc
 	}
 	for _, k := range changed {
 		s.namespaces[k.Namespace] = true
-		s.changesBlocks = s.changesBlocks || isBlock(k)
+		s.changesBlocks, s.changesOthers = s.changesBlocks || isBlock(k), s.changesOthers || !isBlock(k)
 	}
 	return s
 }
@@ -202,9 +204,9 @@ func isSubset[E any](part, whole []E) bool {
 // access returns a caller's destinations and external services in the changed namespaces. For a gateway, it also
 // returns the services that the gateway forwards, and its policy for requests from outside the mesh.
 func (s *scope) access(ix *policy.Index, caller spec.Ref) (out []any) {
-	for _, d := range ix.Destinations(caller) {
-		if s.namespaces[d.Service.Namespace] {
-			out = append(out, d)
+	if s.changesOthers { // Blocks change no destination
+		for _, namespace := range slices.Sorted(maps.Keys(s.namespaces)) {
+			out = append(out, ix.DestinationsIn(caller, namespace))
 		}
 	}
 	for _, e := range ix.ShadowExternals(caller) {

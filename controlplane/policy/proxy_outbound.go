@@ -45,6 +45,23 @@ func (ix *Index) Destinations(caller spec.Ref) []Destination {
 	return ix.destinationsAmong(p, ix.grantedNames(p))
 }
 
+// DestinationsIn returns the part of Destinations that is in a namespace. Its cost does not grow with the other namespaces.
+func (ix *Index) DestinationsIn(caller spec.Ref, namespace string) []Destination {
+	p := ix.principalOf(caller)
+	if !ix.declared(p) {
+		return nil
+	}
+	return ix.destinationsAmong(p, ix.namesFrom(p, func(g *grant) []spec.Ref {
+		switch {
+		case !g.wide():
+			return slices.DeleteFunc(slices.Clone(ix.namesOf(g)), func(ref spec.Ref) bool { return ref.Namespace != namespace })
+		case g.all || slices.Contains(g.namespaces, namespace):
+			return ix.namesIn(false, []string{namespace})
+		}
+		return nil
+	}))
+}
+
 // destinationsAmong returns the ports that a declared caller may call under the given names, which must be sorted.
 func (ix *Index) destinationsAmong(p principal, reached []grantedName) []Destination {
 	if len(reached) == 0 {
@@ -166,12 +183,19 @@ func (ix *Index) grantedNames(p principal) []grantedName {
 
 // namesGrantedBy is like grantedNames, but considers only the selected grants.
 func (ix *Index) namesGrantedBy(p principal, selected func(*grant) bool) []grantedName {
+	return ix.namesFrom(p, func(g *grant) []spec.Ref {
+		if !selected(g) {
+			return nil
+		}
+		return ix.namesOf(g)
+	})
+}
+
+// namesFrom is like grantedNames, but a function chooses the names of each grant.
+func (ix *Index) namesFrom(p principal, names func(*grant) []spec.Ref) []grantedName {
 	out := make([]grantedName, 0, 16)
 	ix.grantsFrom(p, func(g *grant) {
-		if !selected(g) {
-			return
-		}
-		for _, ref := range ix.namesOf(g) {
+		for _, ref := range names(g) {
 			out = append(out, grantedName{ref, g})
 		}
 	})
@@ -181,34 +205,40 @@ func (ix *Index) namesGrantedBy(p principal, selected func(*grant) bool) []grant
 
 // namesOf returns the services that a grant targets, plus their members.
 func (ix *Index) namesOf(g *grant) []spec.Ref {
-	var out []spec.Ref
 	if g.wide() {
-		add := func(w *Workload) bool {
-			if len(w.Ports) > 0 {
-				out = append(out, w.Ref)
-				walk(ix.memberships, key(w.Ref), func(s *service) bool {
-					out = append(out, s.ref)
-					return true
-				})
-			}
-			return true
-		}
-		if g.all {
-			walk(ix.workloads, nil, add)
-		}
-		for _, ns := range g.namespaces {
-			walk(ix.workloads, []byte(ns+"\x00"), add)
-		}
-		return sortedRefs(out)
+		return ix.namesIn(g.all, g.namespaces)
 	}
 	if ix.services.Len() == 0 {
 		return g.services
 	}
+	var out []spec.Ref
 	for _, ref := range g.services {
 		out = append(out, ref)
 		if s, ok := ix.serviceOf(ref); ok {
 			out = append(out, s.members...)
 		}
+	}
+	return sortedRefs(out)
+}
+
+// namesIn returns the workloads with ports and their Services, in all namespaces or in the given ones.
+func (ix *Index) namesIn(all bool, namespaces []string) []spec.Ref {
+	var out []spec.Ref
+	add := func(w *Workload) bool {
+		if len(w.Ports) > 0 {
+			out = append(out, w.Ref)
+			walk(ix.memberships, key(w.Ref), func(s *service) bool {
+				out = append(out, s.ref)
+				return true
+			})
+		}
+		return true
+	}
+	if all {
+		walk(ix.workloads, nil, add)
+	}
+	for _, ns := range namespaces {
+		walk(ix.workloads, []byte(ns+"\x00"), add)
 	}
 	return sortedRefs(out)
 }
