@@ -46,8 +46,15 @@ func (c *configuration) intern(pool *pool) {
 
 // setConfiguration sets the configuration of a workload. r.mu must be held.
 func (r *Reconciler) setConfiguration(ref spec.Ref, c *configuration) {
+	r.peers.release(ref, r.configs[ref], c)
 	r.configs[ref] = c
 	r.hadPermits = r.hadPermits || len(c.Permits) > 0
+}
+
+// dropConfiguration removes the configuration of a workload. r.mu must be held.
+func (r *Reconciler) dropConfiguration(ref spec.Ref) {
+	r.peers.release(ref, r.configs[ref], nil)
+	delete(r.configs, ref)
 }
 
 // boundListeners holds one proxy's listeners, bound to its addresses.

@@ -34,19 +34,23 @@ func (l *peerList) setClaims(s *servedState, d view.Directory, callee spec.Ref, 
 
 // updateClaims brings the further addresses in all lists up to date, and adds the lists that changed to a set. The
 // addresses parameter lists the proven addresses whose owners may have changed, because those take precedence.
-func (ls *peerLists) updateClaims(u *update, addresses []netip.Addr, changed map[*peerList]bool) {
+func (ls *peerLists) updateClaims(u *update, addresses []netip.Addr, changed listSet) {
 	if len(ls.shared) == 0 {
 		return
 	}
 	for callee := range u.claimsAffected() {
 		claims := view.Claims(u.next.state, u.next.index, callee)
-		for _, l := range ls.shared {
-			if _, calls := slices.BinarySearch(l.callees, callee.String()); calls && l.setClaims(u.next, ls.directory, callee, claims) {
+		name := callee.String()
+		for l := range ls.mayCall(slices.Values([]string{name})) {
+			if !l.calls(name) {
+				continue
+			}
+			if ls.claiming[l] = true; l.setClaims(u.next, ls.directory, callee, claims) {
 				changed[l] = true
 			}
 		}
 	}
-	for _, l := range ls.shared {
+	for l := range ls.claiming {
 		for n := 0; len(l.claims) > 0 && n < len(addresses); n++ {
 			if l.claims[addresses[n]] != nil && l.evaluate(u.next, ls.directory, addresses[n]) {
 				changed[l] = true

@@ -21,6 +21,8 @@ import (
 type peerLists struct {
 	directory view.Directory // nil until a proxy needs a list
 	shared    map[peerKey]*peerList
+	byCallee  map[string]listSet // see indexKeys
+	claiming  listSet            // the lists that have or have had claims
 
 	// Under a wide grant, the lists are long and much alike. These fields name the lists from which a new one may take its parts.
 	recent  map[string]*peerList // the last result of listFor in each namespace
@@ -41,6 +43,7 @@ type peerList struct {
 	*grantedPorts
 	key      peerKey
 	caller   view.Caller
+	users    map[spec.Ref]bool           // the workloads whose configuration has the list
 	peers    map[netip.Addr][]xds.Peer   // the slices are immutable
 	claims   map[netip.Addr][]view.Claim // the further addresses of the callees
 	claimed  map[spec.Ref][]netip.Addr   // the keys of claims, by callee
@@ -102,6 +105,7 @@ func (g *grantedPorts) differingCallees(other *grantedPorts) map[string]bool {
 func (ls *peerLists) listFor(s *servedState, ref spec.Ref, c *xds.Config, from *logv1.Instance, previous *peerList) *peerList {
 	if ls.directory == nil {
 		ls.directory, ls.shared, ls.recent = view.NewDirectory(s.state), map[peerKey]*peerList{}, map[string]*peerList{}
+		ls.byCallee, ls.claiming = map[string]listSet{}, listSet{}
 	}
 	similar := slices.DeleteFunc([]*peerList{previous, ls.recent[ref.Namespace], ls.last}, func(l *peerList) bool {
 		return l == nil || ls.shared[l.key] != l // only the shared lists are up to date
@@ -110,14 +114,14 @@ func (ls *peerLists) listFor(s *servedState, ref spec.Ref, c *xds.Config, from *
 	key := peerKey{ports.hash, c.Interception.Virtual, s.networks().NameOf(from), ref.Namespace, s.clusterOf(ref), fmt.Sprint(consent)}
 	l := ls.shared[key]
 	if l == nil {
-		l = &peerList{grantedPorts: ports, key: key}
+		l = &peerList{grantedPorts: ports, key: key, users: map[spec.Ref]bool{}}
 		l.caller = view.Caller{Namespace: key.namespace, Cluster: key.cluster, Consent: consent, Granted: func(workload string, port uint32) bool {
 			return ports.targets[workloadPort{workload, port}] != ""
 		}}.At(s.index, from)
 		l.deriveFrom(s, ls.directory, ls.modelFor(l, similar))
-		ls.shared[key] = l
+		ls.add(l)
 	}
-	ls.recent[ref.Namespace], ls.last = l, l
+	l.users[ref], ls.recent[ref.Namespace], ls.last = true, l, l
 	return l
 }
 
@@ -148,7 +152,7 @@ func (l *peerList) deriveFrom(s *servedState, d view.Directory, model *peerList)
 	for callee := range l.differingCallees(model.grantedPorts) {
 		owner, _ := spec.ParseRef(callee, "") // valid, because it comes from the index
 		var claims []view.Claim
-		if _, calls := slices.BinarySearch(l.callees, callee); calls {
+		if l.calls(callee) {
 			claims = view.Claims(s.state, s.index, owner)
 		}
 		l.setClaims(s, d, owner, claims)
@@ -264,9 +268,6 @@ func (r *Reconciler) updatePeers(u *update) {
 		r.peers = peerLists{}
 	}
 	addresses := r.peers.changedAddresses(u)
-	if len(addresses) > 0 || len(u.configs) > 0 {
-		r.dropUnusedLists()
-	}
 	changed := r.peers.reevaluate(u, addresses)
 	r.peers.updateClaims(u, addresses, changed)
 
@@ -277,14 +278,10 @@ func (r *Reconciler) updatePeers(u *update) {
 			r.buildResources(u, i, p, configOf(p))
 		}
 	}
-	if len(changed) > 0 {
-		for ref, c := range r.configs {
-			for _, l := range c.peers {
-				if changed[l] {
-					for i := range u.next.state.InstancesOf(ref.String()) {
-						rebuild(i)
-					}
-				}
+	for l := range changed {
+		for ref := range l.users {
+			for i := range u.next.state.InstancesOf(ref.String()) {
+				rebuild(i)
 			}
 		}
 	}
@@ -336,8 +333,8 @@ func (ls *peerLists) changedAddresses(u *update) (out []netip.Addr) {
 // reevaluate updates the peers at the given addresses, and returns the lists that changed. A list skips an address
 // unless one of its callees has or had an instance there. A large update would otherwise take time in proportion
 // to the number of instances times the number of lists.
-func (ls *peerLists) reevaluate(u *update, addresses []netip.Addr) (changed map[*peerList]bool) {
-	changed = map[*peerList]bool{}
+func (ls *peerLists) reevaluate(u *update, addresses []netip.Addr) (changed listSet) {
+	changed = listSet{}
 	if len(addresses) == 0 {
 		return changed
 	}
@@ -359,13 +356,10 @@ func (ls *peerLists) reevaluate(u *update, addresses []netip.Addr) (changed map[
 			add(i)
 		}
 	}
-	for _, l := range ls.shared {
+	for l := range ls.mayCall(maps.Keys(byWorkload)) {
 		callees := l.callees
 		if len(byWorkload) < len(callees)/16 { // searching is faster than visiting every callee
-			callees = slices.DeleteFunc(slices.Collect(maps.Keys(byWorkload)), func(workload string) bool {
-				_, calls := slices.BinarySearch(l.callees, workload)
-				return !calls
-			})
+			callees = slices.DeleteFunc(slices.Collect(maps.Keys(byWorkload)), func(workload string) bool { return !l.calls(workload) })
 		}
 		for _, callee := range callees {
 			for a := range byWorkload[callee] {
@@ -389,19 +383,4 @@ func (ls *peerLists) mayHaveNewNeighbors(u *update, addresses []netip.Addr) (out
 		out = append(out, ls.directory[a]...)
 	}
 	return out
-}
-
-// dropUnusedLists stops maintaining the lists that no configuration uses anymore.
-func (r *Reconciler) dropUnusedLists() {
-	if len(r.peers.shared) == 0 {
-		return
-	}
-	used := make(map[*peerList]bool, len(r.peers.shared))
-	for _, c := range r.configs {
-		for _, l := range c.peers {
-			used[l] = true
-		}
-	}
-	maps.DeleteFunc(r.peers.shared, func(_ peerKey, l *peerList) bool { return !used[l] })
-	maps.DeleteFunc(r.peers.recent, func(_ string, l *peerList) bool { return !used[l] })
 }

@@ -10,7 +10,8 @@ import (
 	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
 )
 
-// TestDerivedPeerLists checks under random changes that each proxy's list equals a list that is built without any other.
+// TestDerivedPeerLists checks under random changes that each proxy's list equals a list that is built without any other, and
+// that no list outlives its proxies.
 func TestDerivedPeerLists(t *testing.T) {
 	random := rand.New(rand.NewPCG(trial.Seed(t), 0))
 	pick := func(options ...string) string { return options[random.IntN(len(options))] }
@@ -18,6 +19,9 @@ func TestDerivedPeerLists(t *testing.T) {
 		m := newPeerLoop(t)
 		m.declare("Mesh", "mesh/mesh", "trustDomain: shop.example")
 		m.declare("Grant", "mesh/open", "from: {anyWorkload: true}, to: {allServices: true, ports: [db]}")
+		for n := range random.IntN(2) * (maxIndexedCallees - 6) { // the lists are near the limit of the index
+			m.declare("Workload", fmt.Sprint("idle/w", n), servesDB)
+		}
 		declare := func(ref string) {
 			m.declare("Workload", ref, pick(servesDB, servesDB, "serves: [{name: db, port: 5432, protocol: http}, {name: admin, port: 81, protocol: tcp}]",
 				"serves: [{name: admin, port: 5432, protocol: tcp}]")+pick("", "", ", addresses: [10.0.0.3, 10.0.0.100]")+
@@ -60,6 +64,9 @@ func TestDerivedPeerLists(t *testing.T) {
 			if connected < len(callers) && random.IntN(3) == 0 {
 				m.intercept(callers[connected])
 				connected++
+			} else if connected > 0 && random.IntN(8) == 0 {
+				connected--
+				m.loop.OnDisconnect(callers[connected])
 			}
 			for _, id := range callers[:connected] {
 				i, _ := m.st.Instance(id)
@@ -69,6 +76,12 @@ func TestDerivedPeerLists(t *testing.T) {
 					t.Fatalf("step %d: %s has the list %q, want %q", step, ref, got.Body.Value, want.Body.Value)
 				}
 			}
+		}
+		for _, id := range callers[:connected] {
+			m.loop.OnDisconnect(id)
+		}
+		if ls := m.loop.peers; len(ls.shared)+len(ls.byCallee)+len(ls.claiming)+len(ls.recent) > 0 {
+			t.Fatalf("no proxy is connected, but the server still maintains lists: %+v", ls)
 		}
 	}
 }

@@ -195,5 +195,5 @@ func (r *Reconciler) forget(id string) {
 			return
 		}
 	}
-	delete(r.configs, ref)
+	r.dropConfiguration(ref)
 }

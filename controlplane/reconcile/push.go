@@ -39,7 +39,9 @@ func (r *Reconciler) push(u *update) {
 		if old == nil || next == nil || !reflect.DeepEqual(shadowPolicies(old.Config), shadowPolicies(next.Config)) {
 			r.cfg.ForgetShadow(ref.String())
 		}
-		delete(r.configs, ref)
+		if next == nil {
+			r.dropConfiguration(ref)
+		}
 	}
 	for ref, c := range u.configs {
 		r.setConfiguration(ref, c)
