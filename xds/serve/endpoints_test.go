@@ -149,11 +149,10 @@ func TestEndpointChanges(t *testing.T) {
 		}
 		thorough.entries.share(nil)
 		thorough.subscribed.share(nil)
-		thorough.unshared = 1 << 20
 		for range 60 {
 			name := rapid.SampledFrom([]string{"c0", "c1", "c2", "foreign"}).Draw(t, "name")
 			port, action := rapid.Uint32Range(1, 3).Draw(t, "port"), rapid.IntRange(0, 16).Draw(t, "action")
-			thorough.settled = 0
+			thorough.settled, thorough.unshared = 0, len(thorough.names)
 			if got, want := skipping.act(action, name, port), thorough.act(action, name, port); got != want {
 				t.Fatalf("got %s, want %s", got, want)
 			}

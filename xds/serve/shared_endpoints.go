@@ -46,6 +46,7 @@ func (s *endpointSnapshots) add(snapshot *endpointSnapshot) {
 // shareEndpoints moves a watch for endpoints to another snapshot if it stores many differences. It changes no entry and no
 // subscription. Its cost is proportional to the changes since it last acted, even if the differences cannot be shared.
 func (w *watch) shareEndpoints(d desired) {
+	w.unshared = min(w.unshared, len(w.entries.overrides))
 	if len(w.entries.overrides) <= max(maxIndexedClusters, w.subscribed.len()/8, 2*w.unshared) {
 		return
 	}

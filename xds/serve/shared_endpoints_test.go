@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
+
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // TestSharedEndpoints checks that streams with many endpoints keep sharing them while all endpoints change, and that each stream
@@ -40,5 +42,21 @@ func TestSharedEndpoints(t *testing.T) {
 	first.updateSubscription(&discoveryv3.DeltaDiscoveryRequest{ResourceNamesUnsubscribe: first.names[3:]})
 	if first.exchange(); stored(first)+len(first.snapshot.byName) != 3 {
 		t.Errorf("a stream with 3 endpoints stores %d names and has a snapshot of %d", stored(first), len(first.snapshot.byName))
+	}
+}
+
+// TestSharingResumes checks that a stream shares its endpoints again after a time in which it could not.
+func TestSharingResumes(t *testing.T) {
+	w := newWideWatch(4 * maxIndexedClusters)
+	f, granted := w.stream.fleet, w.config().resources
+	f.SetResources(1, map[string]*xds.Resources{"a": {}})
+	w.entries.share(nil) // as after a reconnect
+	w.syncState(w.config())
+	w.updateSubscription(&discoveryv3.DeltaDiscoveryRequest{ResourceNamesUnsubscribe: w.names})
+	w.exchange()
+	f.SetResources(1, map[string]*xds.Resources{"a": granted})
+	w.updateSubscription(&discoveryv3.DeltaDiscoveryRequest{ResourceNamesSubscribe: w.names})
+	if sent := w.exchange(); len(sent) != len(w.names) || len(w.entries.overrides) > 0 {
+		t.Errorf("the stream sent %d of %d endpoints, and stores %d", len(sent), len(w.names), len(w.entries.overrides))
 	}
 }
