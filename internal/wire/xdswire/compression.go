@@ -3,6 +3,7 @@ package xdswire
 import (
 	"bytes"
 	"fmt"
+	"sync"
 
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	"github.com/klauspost/compress/s2"
@@ -21,6 +22,8 @@ const (
 	maxSize = 1 << 28
 )
 
+var compressBuffers = sync.Pool{New: func() any { return new([2][]byte) }}
+
 // Compress compresses a response in place if it is large. It never compresses secrets, because the resulting size would
 // depend on their content.
 func Compress(m *discoveryv3.DeltaDiscoveryResponse) {
@@ -31,8 +34,8 @@ func Compress(m *discoveryv3.DeltaDiscoveryResponse) {
 	if size < minSize || m.TypeUrl == xds.SecretType {
 		return
 	}
-	buffers := scratch.Get().(*[2][]byte)
-	defer scratch.Put(buffers)
+	buffers := compressBuffers.Get().(*[2][]byte)
+	defer compressBuffers.Put(buffers)
 	encoded, err := proto.MarshalOptions{}.MarshalAppend(buffers[0][:0], &discoveryv3.DeltaDiscoveryResponse{Resources: m.Resources})
 	if err != nil || len(encoded) > maxSize {
 		return // sending the response reports the same problem

@@ -153,8 +153,8 @@ func (e *Encoder) record(r, base *xds.Resource) []byte {
 	compute := func() []byte {
 		head, tail := r.Parts()
 		baseHead, _ := base.Parts()
-		buffers := scratch.Get().(*[2][]byte)
-		defer scratch.Put(buffers)
+		buffers := joinBuffers.Get().(*[2][]byte)
+		defer joinBuffers.Put(buffers)
 		patch := newPatch(join(&buffers[0], head), join(&buffers[1], baseHead), e.dictionary)
 		out := appendField(appendField(make([]byte, 1, len(r.Name)+len(r.Version)+len(patch)+8), r.Name), r.Version)
 		if r.Body.GetTypeUrl() != r.Type {
@@ -174,8 +174,7 @@ func (e *Encoder) record(r, base *xds.Resource) []byte {
 	return e.cache.records.get(recordKey{r.Name, r.Version, base.Version, e.dictionary}, compute)
 }
 
-// scratch holds pairs of buffers for intermediate results.
-var scratch = sync.Pool{New: func() any { return new([2][]byte) }}
+var joinBuffers = sync.Pool{New: func() any { return new([2][]byte) }}
 
 // join returns the bytes of all pieces, and copies them to the buffer if there are several.
 func join(buffer *[]byte, pieces [][]byte) []byte {
