@@ -113,7 +113,7 @@ func (s *sampler) server(ctx context.Context, server *fleet.Server) error {
 	if err != nil {
 		return err
 	}
-	const goroutinesEach = 4 // gRPC's reader, writer and keepalive, and a handler
+	const goroutinesEach = 4.5 // gRPC's reader, writer and keepalive, and a handler; an xDS stream has one more
 	s.excluded = map[series]float64{{server.Name, "descriptors"}: held, {server.Name, "goroutines"}: goroutinesEach * held}
 	return errors.Join(s.process(server.Name, server.PID()), s.pick(server.Name, listing,
 		"goroutines", "go_goroutines", "traffic edges", "zt_meter_edges", "traffic memory", "zt_meter_history_bytes"))
