@@ -95,13 +95,13 @@ func (o *openMesh) run(ctx context.Context) (err error) {
 	if err := o.measureCold(ctx, o.server, o.fleet, empty, o.report); err != nil {
 		return err
 	}
-	if err := o.step(ctx, "waiting for an idle server", o.prepare); err != nil {
-		return err
-	}
 	if o.load.connectFirst {
 		if err := o.step(ctx, opening, func(ctx context.Context) error { return o.measure(ctx, opening, 0) }); err != nil {
 			return err
 		}
+	}
+	if err := o.step(ctx, "waiting for an idle server", o.prepare); err != nil {
+		return err
 	}
 	for _, experiment := range openExperiments {
 		if !o.wants(experiment) {
@@ -329,7 +329,7 @@ func (o *openMesh) record(ctx context.Context, experiment string, m measure, rec
 		o.report.notef("%s, %s: %d simulated agents waited up to %s for the answer to a ping; real agents disconnect after %s",
 			experiment, o.server.name, late, brief(m.PingDelay), relayPingTimeout)
 	}
-	if o.real == nil {
+	if o.real == nil || experiment == opening { // the real proxies need the Grant to start
 		return nil
 	}
 	n, err := o.real.reconnected(ctx, since)
