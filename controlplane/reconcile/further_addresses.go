@@ -42,11 +42,11 @@ func (ls *peerLists) updateClaims(u *update, addresses []netip.Addr, changed lis
 		claims := view.Claims(u.next.state, u.next.index, callee)
 		name := callee.String()
 		for l := range ls.mayCall(slices.Values([]string{name})) {
-			if !l.calls(name) {
-				continue
-			}
-			if ls.claiming[l] = true; l.setClaims(u.next, ls.directory, callee, claims) {
+			if l.calls(name) && l.setClaims(u.next, ls.directory, callee, claims) {
 				changed[l] = true
+			}
+			if len(l.claims) > 0 {
+				ls.claiming[l] = true
 			}
 		}
 	}
