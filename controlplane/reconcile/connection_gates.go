@@ -248,14 +248,14 @@ func (g gates) expire(now time.Time) (changed []string) {
 }
 
 // The changed method compares two sets of connection gates and returns, in sorted order, the workloads whose
-// closed gates differ.
+// closed gates differ, even if only for a proxy that is catching up.
 func (g gates) changed(next gates) []string {
 	var out []string
 	for w := range g {
 		if len(g[w]) == len(next[w]) && &g[w][0] == &next[w][0] {
 			continue
 		}
-		if g.count(w) != next.count(w) || !slices.Equal(g.keys(w, false), next.keys(w, false)) {
+		if g.count(w) != next.count(w) || !slices.Equal(g.keys(w, false), next.keys(w, false)) || !slices.Equal(g.keys(w, true), next.keys(w, true)) {
 			out = append(out, w)
 		}
 	}
