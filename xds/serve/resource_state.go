@@ -176,7 +176,8 @@ func (h *entries) compact(acked map[string]*xds.Resource) {
 	h.shared, h.overrides = acked, overrides
 }
 
-// resembles reports whether the client has ACKed the given resources and has no others, with at most some exceptions to each.
+// resembles reports whether the entries are nearly the same as the given resources. The exceptions parameter limits both the
+// resources that the client has not ACKed and the entries that match no resource.
 func (h *entries) resembles(resources map[string]*xds.Resource, exceptions int) bool {
 	same, others := 0, 0
 	for name, e := range h.all() {
@@ -189,7 +190,7 @@ func (h *entries) resembles(resources map[string]*xds.Resource, exceptions int) 
 	return len(resources)-same <= exceptions
 }
 
-// share replaces h.shared with any map, and keeps only the overrides that it needs. It does not change any entry.
+// share stores the entries as their differences from the given map. The entries' values stay the same.
 func (h *entries) share(shared map[string]*xds.Resource) {
 	overrides := map[string]*entry{}
 	for name, e := range h.all() {
@@ -260,7 +261,7 @@ func (n *nameSet) remove(name string) {
 	}
 }
 
-// share replaces n.shared with any map. It does not change the set.
+// share stores the set as its differences from the given map. The set's members stay the same.
 func (n *nameSet) share(shared map[string]*xds.Resource) {
 	next := nameSet{shared: shared, size: n.size}
 	for name := range n.all() {

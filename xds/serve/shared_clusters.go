@@ -9,8 +9,8 @@ import (
 	"github.com/ztmesh/ztmesh/xds"
 )
 
-// sharedClusters hashes and compares long maps of clusters. Under a wide grant, many proxies have the very same map, so it does
-// that work once for all of them. The maps must be immutable. The zero value is ready for concurrent use.
+// sharedClusters hashes and compares large maps of clusters. Under a wide grant, many proxies share one map, so each result is
+// computed once and reused. The maps must be immutable. The zero value is ready for concurrent use.
 type sharedClusters struct {
 	order       nameOrder
 	digests     resultsByMaps[string]

@@ -43,8 +43,8 @@ func (s *endpointSnapshots) add(snapshot *endpointSnapshot) {
 	s.recent = slices.Concat([]weak.Pointer[endpointSnapshot]{weak.Make(snapshot)}, s.recent[:min(len(s.recent), maxSnapshots-1)])
 }
 
-// shareEndpoints moves a watch for endpoints to another snapshot if it stores many differences. It changes no entry and no
-// subscription. Its cost is proportional to the changes since it last acted, even if the differences cannot be shared.
+// shareEndpoints switches an endpoint watch to a closer snapshot once the watch has accumulated many overrides. Entries and
+// subscriptions stay the same. The threshold grows with the overrides that cannot be shared, which amortizes the cost.
 func (w *watch) shareEndpoints(d desired) {
 	w.unshared = min(w.unshared, len(w.entries.overrides))
 	if len(w.entries.overrides) <= max(maxIndexedClusters, w.subscribed.len()/8, 2*w.unshared) {

@@ -39,7 +39,7 @@ type watch struct {
 	settled uint64
 
 	snapshot *endpointSnapshot // holds entries.shared after shareEndpoints; may be nil
-	unshared int               // the smallest number of overrides since shareEndpoints last acted
+	unshared int               // the smallest number of overrides since the snapshot last changed
 
 	pending bool        // guarded by proxy.mu: the watch is in stream.pending
 	urgent  atomic.Bool // written under proxy.mu: the watch has a Block or a logout to send
