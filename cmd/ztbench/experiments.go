@@ -344,7 +344,7 @@ func (b *bench) measureCold(ctx context.Context, s subject, f *fleet, before usa
 	}
 	m.RSSPerProxy, m.PeakRSS = (at.rss-before.rss)/int64(b.load.total()), at.peak
 	r.add(s.kind(), cold, m)
-	if b.servers > 1 { // this memory does not shrink with more servers
+	if b.servers > 1 { // adding servers does not reduce this memory
 		r.notef("before the proxies connected, each server used %s", size(before.rss/int64(b.servers)))
 	}
 	return nil

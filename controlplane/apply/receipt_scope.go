@@ -204,7 +204,7 @@ func isSubset[E any](part, whole []E) bool {
 // access returns a caller's destinations and external services in the changed namespaces. For a gateway, it also
 // returns the services that the gateway forwards, and its policy for requests from outside the mesh.
 func (s *scope) access(ix *policy.Index, caller spec.Ref) (out []any) {
-	if s.changesOthers { // Blocks change no destination
+	if s.changesOthers { // Blocks do not change destinations
 		for _, namespace := range slices.Sorted(maps.Keys(s.namespaces)) {
 			out = append(out, ix.DestinationsIn(caller, namespace))
 		}

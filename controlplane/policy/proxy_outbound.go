@@ -45,7 +45,7 @@ func (ix *Index) Destinations(caller spec.Ref) []Destination {
 	return ix.destinationsAmong(p, ix.grantedNames(p))
 }
 
-// DestinationsIn returns the part of Destinations that is in a namespace. Its cost does not grow with the other namespaces.
+// DestinationsIn is like Destinations, but covers only one namespace. Its cost does not depend on the size of other namespaces.
 func (ix *Index) DestinationsIn(caller spec.Ref, namespace string) []Destination {
 	p := ix.principalOf(caller)
 	if !ix.declared(p) {

@@ -248,7 +248,7 @@ func (g gates) expire(now time.Time) (changed []string) {
 }
 
 // The changed method compares two sets of connection gates and returns, in sorted order, the workloads whose
-// closed gates differ, even if only for a proxy that is catching up.
+// closed gates differ. This includes differences that affect only proxies that are still catching up.
 func (g gates) changed(next gates) []string {
 	var out []string
 	for w := range g {

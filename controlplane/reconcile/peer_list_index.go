@@ -9,12 +9,12 @@ import (
 )
 
 // This file tracks which peerLists are in use and whom they call, so that an instance change visits only the lists that it
-// can affect. Every server processes every instance change in the mesh, however few of the proxies it serves.
+// can affect. Every server processes every instance change in the mesh, even if it serves only a few proxies.
 
 // maxIndexedCallees keeps the index from growing with the square of a mesh in which every workload may call every service.
 const maxIndexedCallees = 64
 
-// anyCallee is the key of the lists that have more than maxIndexedCallees.
+// anyCallee is the index key for lists whose number of callees exceeds maxIndexedCallees.
 const anyCallee = "*"
 
 type listSet map[*peerList]bool
@@ -41,7 +41,7 @@ func (ls *peerLists) add(l *peerList) {
 	}
 }
 
-// mayCall returns at least the lists that have one of the callees.
+// mayCall returns every list that contains one of the callees. The result also includes all lists that are too long to index.
 func (ls *peerLists) mayCall(callees iter.Seq[string]) listSet {
 	out := listSet{}
 	maps.Copy(out, ls.byCallee[anyCallee])
@@ -51,7 +51,7 @@ func (ls *peerLists) mayCall(callees iter.Seq[string]) listSet {
 	return out
 }
 
-// release records that a workload's configuration is replaced, and stops maintaining the lists that no other one uses. Either
+// release records that a workload's configuration is replaced, and stops maintaining the lists that are now unused. Either
 // configuration may be nil.
 func (ls *peerLists) release(ref spec.Ref, old, next *configuration) {
 	if old == nil {
@@ -77,7 +77,7 @@ func (ls *peerLists) release(ref spec.Ref, old, next *configuration) {
 	}
 }
 
-// calls reports whether a list has a callee.
+// calls reports whether the workload is one of the list's callees.
 func (l *peerList) calls(workload string) bool {
 	_, found := slices.BinarySearch(l.callees, workload)
 	return found

@@ -24,7 +24,7 @@ type endpointSnapshots struct {
 // maxSnapshots leaves room for the proxies of several zones and networks, which have different endpoints.
 const maxSnapshots = 16
 
-// find returns a snapshot from which a stream's entries differ in few names, or nil.
+// find returns a snapshot that nearly matches a stream's entries, or nil if there is none.
 func (s *endpointSnapshots) find(h *entries) *endpointSnapshot {
 	s.mu.Lock()
 	recent := s.recent
@@ -43,8 +43,9 @@ func (s *endpointSnapshots) add(snapshot *endpointSnapshot) {
 	s.recent = slices.Concat([]weak.Pointer[endpointSnapshot]{weak.Make(snapshot)}, s.recent[:min(len(s.recent), maxSnapshots-1)])
 }
 
-// shareEndpoints switches an endpoint watch to a closer snapshot once the watch has accumulated many overrides. Entries and
-// subscriptions stay the same. The threshold grows with the overrides that cannot be shared, which amortizes the cost.
+// shareEndpoints saves memory when an endpoint watch has many overrides, by switching to a snapshot that matches it better.
+// The watch's entries and subscriptions do not change. To amortize the cost, the threshold grows with the number of overrides
+// that cannot be shared.
 func (w *watch) shareEndpoints(d desired) {
 	w.unshared = min(w.unshared, len(w.entries.overrides))
 	if len(w.entries.overrides) <= max(maxIndexedClusters, w.subscribed.len()/8, 2*w.unshared) {
