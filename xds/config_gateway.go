@@ -83,8 +83,13 @@ type SiteRule struct {
 	Paths    []Path    `yaml:"paths,omitempty"`   // nil matches all
 	Methods  []string  `yaml:"methods,omitempty"` // nil matches all
 	Headers  []Header  `yaml:"headers,omitempty"`
+	Query    []Header  `yaml:"query,omitempty"`
 	Backends []Backend `yaml:"backends,omitempty"`
 	Redirect *Redirect `yaml:"redirect,omitempty"`
+	Rewrite  *Rewrite  `yaml:"rewrite,omitempty"`
+
+	Timeout time.Duration `yaml:"timeout,omitempty"` // zero selects the port's timeout
+	Retry   *Retry        `yaml:"retry,omitempty"`   // nil selects the default retry
 
 	RequestHeaders    HeaderChanges `yaml:"requestHeaders,omitempty"`
 	ResponseHeaders   HeaderChanges `yaml:"responseHeaders,omitempty"`
@@ -100,6 +105,14 @@ type Backend struct {
 	Weight  uint32 `yaml:"weight"`  // positive
 	// Anonymous is true if a grant may allow a request without a user. Otherwise, the gateway requires a valid token.
 	Anonymous bool `yaml:"anonymous,omitempty"`
+	// Subset selects some of the service's instances. If it is empty, the backend has those outside the route's subsets.
+	Subset string `yaml:"subset,omitempty"`
+}
+
+// Rewrite changes the path of a request. Exactly one field is set.
+type Rewrite struct {
+	Path   string `yaml:"path,omitempty"`   // replaces the whole path
+	Prefix string `yaml:"prefix,omitempty"` // replaces the segments before "/**" in the rule's matching path
 }
 
 // Redirect is a redirect to an https URL.

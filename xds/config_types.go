@@ -398,6 +398,8 @@ type Destination struct {
 	Floating bool `yaml:"floating,omitempty"`
 	// Temporary is true if only temporary grants allow calls to the port. See PreloadListName.
 	Temporary bool `yaml:"temporary,omitempty"`
+	// Subset is set if the destination has only the instances of that subset. Only routes lead to such a destination.
+	Subset string `yaml:"subset,omitempty"`
 
 	Limits `yaml:",inline"`
 }

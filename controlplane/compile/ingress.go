@@ -44,9 +44,10 @@ func site(s *policy.Site) xds.Site {
 			Paths: paths(r.Paths), Methods: r.Methods, Headers: headers(r.Headers), Redirect: (*xds.Redirect)(r.Redirect),
 			RequestHeaders: xds.HeaderChanges(r.RequestHeaders), ResponseHeaders: xds.HeaderChanges(r.ResponseHeaders),
 			RequestsPerMinute: r.RequestsPerMinute, MaxBodyBytes: r.MaxBodyBytes,
+			Query: headers(r.Query), Rewrite: (*xds.Rewrite)(r.Rewrite), Timeout: r.Timeout, Retry: (*xds.Retry)(r.Retry),
 		}
 		for _, b := range r.Backends {
-			rule.Backends = append(rule.Backends, xds.Backend{Service: b.Service.String(), Port: b.Port, Weight: b.Weight, Anonymous: b.Anonymous})
+			rule.Backends = append(rule.Backends, xds.Backend{Service: b.Service.String(), Port: b.Port, Weight: b.Weight, Anonymous: b.Anonymous, Subset: b.Subset})
 		}
 		out.Rules = append(out.Rules, rule)
 	}

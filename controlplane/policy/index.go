@@ -44,6 +44,9 @@ type Index struct {
 	routesByHost    *radix.Tree[*route] // by hostKey and route
 	routesByService *radix.Tree[*route] // by backend and route
 
+	serviceRoutes  *radix.Tree[*ServiceRoute] //
+	routedServices *radix.Tree[*ServiceRoute] // by service and route
+
 	defaultRouting string   // see WithDefaultRouting
 	workloadIDs    []string // the ID of each element of workloads, sorted
 
@@ -84,6 +87,9 @@ func New(trustDomain string, docs []*spec.Document) *Index {
 		routesByGateway: radix.New[*route](),
 		routesByHost:    radix.New[*route](),
 		routesByService: radix.New[*route](),
+
+		serviceRoutes:  radix.New[*ServiceRoute](),
+		routedServices: radix.New[*ServiceRoute](),
 	}
 	return empty.With(docs, nil)
 }
@@ -164,6 +170,8 @@ type change struct {
 	timed        *radix.Txn[timedDocument]
 
 	routes, routesByGateway, routesByHost, routesByService *radix.Txn[*route]
+
+	serviceRoutes, routedServices *radix.Txn[*ServiceRoute]
 }
 
 func (ix *Index) change() *change {
@@ -173,6 +181,7 @@ func (ix *Index) change() *change {
 		ix.byService.Txn(), ix.wide.Txn(), ix.shadows.Txn(), ix.learners.Txn(), ix.byCaller.Txn(),
 		ix.byProvider.Txn(), ix.memberships.Txn(), ix.tcpCallers.Txn(), ix.byAlias.Txn(), ix.byHost.Txn(), ix.byCredential.Txn(), ix.byGateway.Txn(),
 		ix.bySubject.Txn(), ix.timed.Txn(), ix.routes.Txn(), ix.routesByGateway.Txn(), ix.routesByHost.Txn(), ix.routesByService.Txn(),
+		ix.serviceRoutes.Txn(), ix.routedServices.Txn(),
 	}
 }
 
@@ -182,7 +191,8 @@ func (c *change) commit() *Index {
 		c.providers.Commit(), c.segments.Commit(), c.exceptions.Commit(), c.credentials.Commit(), c.gateways.Commit(),
 		c.byService.Commit(), c.wide.Commit(), c.shadows.Commit(), c.learners.Commit(), c.byCaller.Commit(),
 		c.byProvider.Commit(), c.memberships.Commit(), c.tcpCallers.Commit(), c.byAlias.Commit(), c.byHost.Commit(), c.byCredential.Commit(), c.byGateway.Commit(),
-		c.bySubject.Commit(), c.timed.Commit(), c.routes.Commit(), c.routesByGateway.Commit(), c.routesByHost.Commit(), c.routesByService.Commit(), "", nil, nil,
+		c.bySubject.Commit(), c.timed.Commit(), c.routes.Commit(), c.routesByGateway.Commit(), c.routesByHost.Commit(), c.routesByService.Commit(),
+		c.serviceRoutes.Commit(), c.routedServices.Commit(), "", nil, nil,
 	}
 }
 

@@ -29,8 +29,13 @@ type RouteRule struct {
 	Paths    []Path   // sorted; nil matches all
 	Methods  []string // sorted; nil matches all
 	Headers  []HeaderValues
+	Query    []HeaderValues // the query parameters, sorted by name
 	Backends []RouteBackend // sorted
 	Redirect *Redirect
+	Rewrite  *Rewrite
+
+	Timeout time.Duration // 0 selects the port's timeout
+	Retry   *Retry        // nil selects the default retry
 
 	RequestHeaders, ResponseHeaders HeaderChanges
 	RequestsPerMinute               uint32 // 0 selects the Site's limit
@@ -43,6 +48,13 @@ type RouteBackend struct {
 	Port      string // missingPort if the service has no port that fits
 	Weight    uint32 // positive
 	Anonymous bool   // a grant may allow a request without a user
+	Subset    string // empty selects the instances outside the route's subsets
+}
+
+// Rewrite changes the path of a request. Exactly one field is set.
+type Rewrite struct {
+	Path   string // replaces the whole path
+	Prefix string // replaces the segments before "/**" in the rule's matching path
 }
 
 // missingPort is the port of a backend that cannot receive requests. The backend stays in its rule, so that its requests
@@ -141,6 +153,10 @@ func newRouteRule(namespace string, d *ztv1.RouteRule) RouteRule {
 		Paths: newPaths(d.GetPaths()), Methods: sortedSet(d.GetMethods()), Headers: headerValues(d.GetHeaders()),
 		RequestHeaders: newHeaderChanges(d.GetRequestHeaders()), ResponseHeaders: newHeaderChanges(d.GetResponseHeaders()),
 		RequestsPerMinute: d.GetRequestsPerMinute(), MaxBodyBytes: d.GetMaxBodyBytes(), Backends: newBackends(namespace, d, false),
+		Query: headerValues(d.GetQuery()), Timeout: d.GetTimeout().AsDuration(), Retry: newRetry(d.GetRetry()),
+	}
+	if to := d.GetRewrite(); to != nil {
+		rule.Rewrite = &Rewrite{Path: to.GetPath(), Prefix: to.GetPrefix()}
 	}
 	if to := d.GetRedirect(); to != nil {
 		host, port, _ := spec.RedirectTarget(to)
@@ -153,7 +169,7 @@ func newRouteRule(namespace string, d *ztv1.RouteRule) RouteRule {
 func newBackends(namespace string, d *ztv1.RouteRule, idle bool) (out []RouteBackend) {
 	for _, b := range d.GetTo() {
 		if ref, err := spec.ParseRef(b.GetService(), namespace); err == nil && ref.Namespace == namespace && (spec.BackendWeight(b) == 0) == idle {
-			out = append(out, RouteBackend{Service: ref, Port: b.GetPort(), Weight: spec.BackendWeight(b)})
+			out = append(out, RouteBackend{Service: ref, Port: b.GetPort(), Weight: spec.BackendWeight(b), Subset: b.GetSubset()})
 		}
 	}
 	return out
@@ -349,13 +365,15 @@ func (ix *Index) resolveRule(rule RouteRule, anonymous func(servicePort) bool) R
 			}
 		}
 		b.Port, b.Anonymous = name, ok && anonymous(servicePort{b.Service, name})
-		if i := slices.IndexFunc(rule.Backends, func(o RouteBackend) bool { return o.Service == b.Service && o.Port == b.Port }); i >= 0 {
+		if i := slices.IndexFunc(rule.Backends, func(o RouteBackend) bool { return o.Service == b.Service && o.Port == b.Port && o.Subset == b.Subset }); i >= 0 {
 			rule.Backends[i].Weight += b.Weight
 		} else {
 			rule.Backends = append(rule.Backends, b)
 		}
 	}
-	slices.SortFunc(rule.Backends, func(a, b RouteBackend) int { return cmp.Or(a.Service.Compare(b.Service), cmp.Compare(a.Port, b.Port)) })
+	slices.SortFunc(rule.Backends, func(a, b RouteBackend) int {
+		return cmp.Or(a.Service.Compare(b.Service), cmp.Compare(a.Port, b.Port), cmp.Compare(a.Subset, b.Subset))
+	})
 	return rule
 }
 

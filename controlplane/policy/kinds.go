@@ -56,6 +56,9 @@ var kinds = map[string]kindFuncs{
 		add: (*change).addRoute, remove: (*change).removeRoute, affected: (*delta).route,
 		lint: func(l *linter, ref spec.Ref) { walk(l.ix.routes, key(ref), l.route) },
 	},
+	spec.KindServiceRoute: {
+		add: (*change).addServiceRoute, remove: (*change).removeServiceRoute, affected: (*delta).serviceRoute,
+	},
 	// Assertions are not indexed, because they test the policy and are not part of it. RunTests receives them
 	// as an argument.
 	spec.KindAssertion: {add: addNothing, remove: removeNothing, affected: func(*delta, spec.Ref) {}},

@@ -59,10 +59,12 @@ func (routeKind) dependents(_ Key, _, after *Document) ([]Mention, []Key) {
 }
 
 // The canonicalize method keeps the order of the rules, because the first matching rule handles a request.
-func (routeKind) canonicalize(d *ztv1.Document) {
-	for _, rule := range d.GetEdgeRoute().GetRules() {
+func (routeKind) canonicalize(d *ztv1.Document) { sortBackends(d.GetEdgeRoute().GetRules()) }
+
+func sortBackends(rules []*ztv1.RouteRule) {
+	for _, rule := range rules {
 		slices.SortStableFunc(rule.GetTo(), func(a, b *ztv1.RouteBackend) int {
-			return cmp.Or(cmp.Compare(a.GetService(), b.GetService()), cmp.Compare(a.GetPort(), b.GetPort()))
+			return cmp.Or(cmp.Compare(a.GetService(), b.GetService()), cmp.Compare(a.GetPort(), b.GetPort()), cmp.Compare(a.GetSubset(), b.GetSubset()))
 		})
 	}
 }
@@ -376,8 +378,8 @@ func (r *documentChecker) checkHTTPMethods(at string, list []string) {
 
 func (r *documentChecker) checkBackends(at string, list []*ztv1.RouteBackend) {
 	type target struct {
-		service Ref
-		port    string
+		service      Ref
+		port, subset string
 	}
 	seen := map[target]bool{}
 	for i, b := range list {
@@ -390,10 +392,10 @@ func (r *documentChecker) checkBackends(at string, list []*ztv1.RouteBackend) {
 			r.report(codeReference, path+".service", "", "%v", err)
 		case ref.Namespace != r.namespace:
 			r.report(codeRouteBackend, path+".service", "Move the route to namespace "+ref.Namespace+".", "service %s must be in the same namespace as the route", ref)
-		case seen[target{ref, b.GetPort()}]:
+		case seen[target{ref, b.GetPort(), b.GetSubset()}]:
 			r.report(codeRouteBackend, path+".service", "List the service once, and add up the weights.", "service %s is listed twice", ref)
 		}
-		seen[target{ref, b.GetPort()}] = true
+		seen[target{ref, b.GetPort(), b.GetSubset()}] = true
 		if b.GetPort() != "" && !isLabel(b.GetPort()) {
 			r.report(codeReference, path+".port", hintOf(codeNoPort), "%s is not a valid port name", quote(b.GetPort()))
 		}

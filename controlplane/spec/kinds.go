@@ -25,6 +25,7 @@ const (
 	KindCredential       = "Credential"
 	KindEdgeGateway      = "EdgeGateway"
 	KindEdgeRoute        = "EdgeRoute"
+	KindServiceRoute     = "ServiceRoute"
 )
 
 // kinds is the table of document kinds, in the order in which hints list them.
@@ -42,6 +43,7 @@ var kinds = []Kind{
 	{Name: KindCredential, Short: "cred", scope: anyNamespace, MentionedAs: MentionName, NeedsExceptions: true, rules: credentialKind{}},
 	{Name: KindEdgeGateway, Short: "egw", scope: outsideMesh, MentionedAs: MentionName, NeedsExceptions: true, rules: gatewayKind{}},
 	{Name: KindEdgeRoute, Short: "route", scope: outsideMesh, rules: routeKind{}},
+	{Name: KindServiceRoute, Short: "sr", scope: outsideMesh, rules: serviceRouteKind{}},
 }
 
 // Kind describes one kind of document.

@@ -1397,7 +1397,7 @@ spec:
                         nullable: true
                         type: string
                       host:
-                        description: A DNS name, or a name that starts with "*." and matches one more label. An exact name takes precedence over a wildcard.
+                        description: A DNS name or a wildcard. "*.corp.example" matches one more label, "**.corp.example" matches one or more, and "*" matches every host. The most specific listener serves a host.
                         maxLength: 253
                         minLength: 1
                         nullable: true
@@ -1417,7 +1417,7 @@ spec:
                         nullable: true
                         type: array
                       port:
-                        description: 'The port on which the gateway listens. Default: 443.'
+                        description: 'The port on which the gateway listens. Default: 443, or 80 if `scheme` is "http".'
                         maximum: 65535
                         nullable: true
                         type: integer
@@ -1430,6 +1430,14 @@ spec:
                         maximum: 65535
                         nullable: true
                         type: integer
+                      scheme:
+                        description: 'Either "https", or "http" for requests without TLS. Such requests never have a user, so only anonymous Grants can allow them. They reach only the routes that list "http" in `schemes`. Default: https.'
+                        enum:
+                          - ""
+                          - http
+                          - https
+                        nullable: true
+                        type: string
                       trustedHops:
                         description: The number of HTTP load balancers in front of the gateway that append to X-Forwarded-For. Listeners that share a port must have the same value. By default, the gateway ignores that header.
                         maximum: 8
@@ -1670,7 +1678,7 @@ spec:
                   nullable: true
                   type: array
                 hosts:
-                  description: The exact DNS names that the route serves. On each gateway, a host belongs to one route, and a listener that admits the route's namespace must match the host.
+                  description: The DNS names and wildcards that the route serves, in the syntax of a listener's `host`. On each gateway, a host belongs to one namespace, and a listener that admits that namespace must match the host.
                   items:
                     type: string
                   maxItems: 256
@@ -1720,6 +1728,18 @@ spec:
                         maxItems: 64
                         nullable: true
                         type: array
+                      query:
+                        additionalProperties:
+                          items:
+                            type: string
+                          maxItems: 1024
+                          minItems: 1
+                          nullable: true
+                          type: array
+                        description: The query parameters to match, keyed by name. The first occurrence of each parameter must equal one of the values listed for it.
+                        maxProperties: 16
+                        nullable: true
+                        type: object
                       redirect:
                         description: Responds with a redirect.
                         nullable: true
@@ -1732,6 +1752,19 @@ spec:
                           path:
                             description: 'The new path. Default: the request''s path.'
                             maxLength: 2048
+                            nullable: true
+                            type: string
+                          prefix:
+                            description: Replaces the part of the path that comes before "/**" in the rule's `paths`. It cannot be combined with `path`.
+                            maxLength: 2048
+                            nullable: true
+                            type: string
+                          scheme:
+                            description: 'The scheme of the new URL: "https" or "http". Default: https.'
+                            enum:
+                              - ""
+                              - http
+                              - https
                             nullable: true
                             type: string
                           status:
@@ -1803,19 +1836,98 @@ spec:
                             type: object
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
+                      retry:
+                        description: Retries failed requests. By default, a request is retried once, and only after a connection failure.
+                        nullable: true
+                        properties:
+                          attemptTimeout:
+                            description: 'How long each attempt may wait for the start of its response. Default: no limit.'
+                            maxLength: 32
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                              - message: must be from 1ms to 168h
+                                rule: duration(self) >= duration('1ms') && duration(self) <= duration('168h')
+                          attempts:
+                            description: 'The maximum number of retries after the first attempt. The value 0 disables all retries. Default: 2.'
+                            maximum: 10
+                            nullable: true
+                            type: integer
+                          backoff:
+                            description: 'The longest pause before the first retry. Each pause is random, and its limit grows with each retry. Default: 25ms.'
+                            maxLength: 32
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                              - message: must be from 1ms to 1m
+                                rule: duration(self) >= duration('1ms') && duration(self) <= duration('1m')
+                          budgetPercent:
+                            description: 'Limits the retries that each proxy sends to a backend, as a percentage of its requests to that backend. Default: 20.'
+                            maximum: 100
+                            nullable: true
+                            type: integer
+                          grpcStatuses:
+                            description: 'The gRPC statuses that cause a retry, such as "unavailable" or "resource-exhausted". Default: unavailable.'
+                            items:
+                              type: string
+                            maxItems: 8
+                            nullable: true
+                            type: array
+                          nonIdempotent:
+                            description: If true, requests that are not idempotent, such as POST requests and gRPC calls, are retried even if the application may have received them. By default, they are retried only if they were never sent.
+                            nullable: true
+                            type: boolean
+                          statuses:
+                            description: 'The HTTP statuses that cause a retry, in addition to connection failures. Default: 502, 503 and 504.'
+                            items:
+                              type: integer
+                            maxItems: 16
+                            nullable: true
+                            type: array
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      rewrite:
+                        description: Changes the path before the gateway forwards the request. Grants apply to the new path.
+                        nullable: true
+                        properties:
+                          path:
+                            description: Replaces the whole path.
+                            maxLength: 2048
+                            nullable: true
+                            type: string
+                          prefix:
+                            description: Replaces the part of the path that comes before "/**" in the rule's `paths`. The value "/" removes that part.
+                            maxLength: 2048
+                            nullable: true
+                            type: string
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      timeout:
+                        description: 'The maximum time from the end of a request to the last byte of its response, including all retries. When it expires, the client receives status 504. The port''s own `timeout` still applies. Default: the port''s `timeout`.'
+                        maxLength: 32
+                        nullable: true
+                        type: string
+                        x-kubernetes-validations:
+                          - message: must be from 1ms to 168h
+                            rule: duration(self) >= duration('1ms') && duration(self) <= duration('168h')
                       to:
-                        description: The services that receive the requests. The path is not changed.
+                        description: The services that receive the requests. In a ServiceRoute, the default is the route's own service.
                         items:
                           properties:
                             port:
-                              description: The name of the port. Required if the service has several ports that are not TCP ports.
+                              description: The name of the port. Required if the service has several ports that are not TCP ports. Not supported in a ServiceRoute, which keeps the port.
                               maxLength: 63
                               nullable: true
                               type: string
                             service:
-                              description: The name of a Service or a Workload in the route's namespace. An external service needs exactly one exact host, which the gateway's `destinations` must cover.
+                              description: The name of a Service or a Workload in the route's namespace. An external service needs exactly one exact host, which the gateway's `destinations` must cover. In a ServiceRoute, it is the route's service or one of its workloads.
                               maxLength: 127
                               minLength: 1
+                              nullable: true
+                              type: string
+                            subset:
+                              description: Selects only the instances that run with `ztagent run --subset` and this name, and the pods that the Kubernetes Service of this name selects. By default, the backend has the service's instances that are in none of the subsets that the route names.
+                              maxLength: 63
                               nullable: true
                               type: string
                             weight:
@@ -1834,6 +1946,16 @@ spec:
                     x-kubernetes-preserve-unknown-fields: true
                   maxItems: 1024
                   minItems: 1
+                  nullable: true
+                  type: array
+                schemes:
+                  description: 'The listeners that serve the route: "https", "http" or both. Default: https.'
+                  items:
+                    enum:
+                      - http
+                      - https
+                    type: string
+                  maxItems: 2
                   nullable: true
                   type: array
               required:
@@ -4089,6 +4211,376 @@ spec:
                   maxItems: 64
                   nullable: true
                   type: array
+              type: object
+              x-kubernetes-preserve-unknown-fields: true
+            status:
+              default:
+                observedGeneration: -1
+              properties:
+                conditions:
+                  description: The Accepted, Enforced, Ready, and Stalled conditions of this document.
+                  items:
+                    properties:
+                      lastTransitionTime:
+                        format: date-time
+                        type: string
+                      message:
+                        type: string
+                      observedGeneration:
+                        type: integer
+                      reason:
+                        type: string
+                      status:
+                        type: string
+                      type:
+                        type: string
+                    type: object
+                  type: array
+                observedGeneration:
+                  default: -1
+                  description: The generation that the servers last accepted or rejected, or -1.
+                  type: integer
+                proxies:
+                  description: How many of the affected proxies enforce this revision.
+                  type: string
+                revision:
+                  description: The mesh revision that last changed this document.
+                  type: integer
+              type: object
+          required:
+            - spec
+          type: object
+          x-kubernetes-preserve-unknown-fields: true
+      served: true
+      storage: true
+      subresources:
+        status: {}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  name: serviceroutes.ztmesh.dev
+spec:
+  group: ztmesh.dev
+  names:
+    categories:
+      - ztmesh
+    kind: ServiceRoute
+    plural: serviceroutes
+    shortNames:
+      - ztserviceroutes
+    singular: serviceroute
+  scope: Namespaced
+  versions:
+    - additionalPrinterColumns:
+        - jsonPath: .status.conditions[?(@.type=="Accepted")].status
+          name: Accepted
+          priority: 0
+          type: string
+        - jsonPath: .status.conditions[?(@.type=="Enforced")].status
+          name: Enforced
+          priority: 0
+          type: string
+        - jsonPath: .status.proxies
+          name: Proxies
+          priority: 0
+          type: string
+        - jsonPath: .status.revision
+          name: Revision
+          priority: 0
+          type: integer
+        - jsonPath: .metadata.creationTimestamp
+          name: Age
+          priority: 0
+          type: date
+        - jsonPath: .status.conditions[?(@.type=="Accepted")].message
+          name: Problems
+          priority: 1
+          type: string
+      name: v1alpha1
+      schema:
+        openAPIV3Schema:
+          description: ServiceRoute distributes the calls to a service in the route's namespace among the service's workloads, or among subsets of their instances. A route never allows a request. Callers need a Grant for the service, as they do without a route.
+          properties:
+            spec:
+              properties:
+                kubernetesService:
+                  description: The name of a Kubernetes Service that selects the service's pods. If set, the route applies only to calls to that Kubernetes Service. By default, the route applies to the service's names in the mesh, and to the Kubernetes Service that has the same name as the service.
+                  maxLength: 63
+                  nullable: true
+                  type: string
+                ports:
+                  description: 'The names of the ports whose calls are routed. A port can have only one route. Default: all ports that are not TCP ports.'
+                  items:
+                    type: string
+                  maxItems: 32
+                  nullable: true
+                  type: array
+                rules:
+                  description: The first rule that matches a request handles it. A request that matches no rule goes to the service's instances that are in none of the subsets that the rules name.
+                  items:
+                    properties:
+                      headers:
+                        additionalProperties:
+                          items:
+                            type: string
+                          maxItems: 1024
+                          minItems: 1
+                          nullable: true
+                          type: array
+                        description: The request headers to match, keyed by lowercase name. Each header must equal one of the values listed for it. If a request repeats a custom header, one matching line is enough.
+                        maxProperties: 16
+                        nullable: true
+                        type: object
+                      maxBodyBytes:
+                        description: A size limit for this rule that replaces the route's `maxBodyBytes`.
+                        nullable: true
+                        type: integer
+                      methods:
+                        description: 'The HTTP methods to match. Default: all methods.'
+                        items:
+                          type: string
+                        maxItems: 16
+                        nullable: true
+                        type: array
+                      paths:
+                        description: 'The paths to match, in the syntax of a grant''s `paths`. A gRPC method has the path /pkg.Service/Method. Default: all paths.'
+                        items:
+                          type: string
+                        maxItems: 64
+                        nullable: true
+                        type: array
+                      query:
+                        additionalProperties:
+                          items:
+                            type: string
+                          maxItems: 1024
+                          minItems: 1
+                          nullable: true
+                          type: array
+                        description: The query parameters to match, keyed by name. The first occurrence of each parameter must equal one of the values listed for it.
+                        maxProperties: 16
+                        nullable: true
+                        type: object
+                      redirect:
+                        description: Responds with a redirect.
+                        nullable: true
+                        properties:
+                          host:
+                            description: 'The new host, optionally with a port. Default: the request''s host.'
+                            maxLength: 259
+                            nullable: true
+                            type: string
+                          path:
+                            description: 'The new path. Default: the request''s path.'
+                            maxLength: 2048
+                            nullable: true
+                            type: string
+                          prefix:
+                            description: Replaces the part of the path that comes before "/**" in the rule's `paths`. It cannot be combined with `path`.
+                            maxLength: 2048
+                            nullable: true
+                            type: string
+                          scheme:
+                            description: 'The scheme of the new URL: "https" or "http". Default: https.'
+                            enum:
+                              - ""
+                              - http
+                              - https
+                            nullable: true
+                            type: string
+                          status:
+                            description: 'The status code: 301, 302, 303, 307 or 308. Default: 302.'
+                            nullable: true
+                            type: integer
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      requestHeaders:
+                        description: The changes to a request before the gateway forwards it.
+                        nullable: true
+                        properties:
+                          add:
+                            additionalProperties:
+                              nullable: true
+                              type: string
+                            description: The headers to add. Existing headers of the same name are kept.
+                            maxProperties: 32
+                            nullable: true
+                            type: object
+                          remove:
+                            description: The headers to remove.
+                            items:
+                              type: string
+                            maxItems: 32
+                            nullable: true
+                            type: array
+                          set:
+                            additionalProperties:
+                              nullable: true
+                              type: string
+                            description: The headers to set. They replace existing headers of the same name.
+                            maxProperties: 32
+                            nullable: true
+                            type: object
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      requestsPerMinute:
+                        description: A rate limit for this rule that replaces the route's `requestsPerMinute`.
+                        maximum: 100000000
+                        nullable: true
+                        type: integer
+                      responseHeaders:
+                        description: The changes to a response.
+                        nullable: true
+                        properties:
+                          add:
+                            additionalProperties:
+                              nullable: true
+                              type: string
+                            description: The headers to add. Existing headers of the same name are kept.
+                            maxProperties: 32
+                            nullable: true
+                            type: object
+                          remove:
+                            description: The headers to remove.
+                            items:
+                              type: string
+                            maxItems: 32
+                            nullable: true
+                            type: array
+                          set:
+                            additionalProperties:
+                              nullable: true
+                              type: string
+                            description: The headers to set. They replace existing headers of the same name.
+                            maxProperties: 32
+                            nullable: true
+                            type: object
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      retry:
+                        description: Retries failed requests. By default, a request is retried once, and only after a connection failure.
+                        nullable: true
+                        properties:
+                          attemptTimeout:
+                            description: 'How long each attempt may wait for the start of its response. Default: no limit.'
+                            maxLength: 32
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                              - message: must be from 1ms to 168h
+                                rule: duration(self) >= duration('1ms') && duration(self) <= duration('168h')
+                          attempts:
+                            description: 'The maximum number of retries after the first attempt. The value 0 disables all retries. Default: 2.'
+                            maximum: 10
+                            nullable: true
+                            type: integer
+                          backoff:
+                            description: 'The longest pause before the first retry. Each pause is random, and its limit grows with each retry. Default: 25ms.'
+                            maxLength: 32
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                              - message: must be from 1ms to 1m
+                                rule: duration(self) >= duration('1ms') && duration(self) <= duration('1m')
+                          budgetPercent:
+                            description: 'Limits the retries that each proxy sends to a backend, as a percentage of its requests to that backend. Default: 20.'
+                            maximum: 100
+                            nullable: true
+                            type: integer
+                          grpcStatuses:
+                            description: 'The gRPC statuses that cause a retry, such as "unavailable" or "resource-exhausted". Default: unavailable.'
+                            items:
+                              type: string
+                            maxItems: 8
+                            nullable: true
+                            type: array
+                          nonIdempotent:
+                            description: If true, requests that are not idempotent, such as POST requests and gRPC calls, are retried even if the application may have received them. By default, they are retried only if they were never sent.
+                            nullable: true
+                            type: boolean
+                          statuses:
+                            description: 'The HTTP statuses that cause a retry, in addition to connection failures. Default: 502, 503 and 504.'
+                            items:
+                              type: integer
+                            maxItems: 16
+                            nullable: true
+                            type: array
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      rewrite:
+                        description: Changes the path before the gateway forwards the request. Grants apply to the new path.
+                        nullable: true
+                        properties:
+                          path:
+                            description: Replaces the whole path.
+                            maxLength: 2048
+                            nullable: true
+                            type: string
+                          prefix:
+                            description: Replaces the part of the path that comes before "/**" in the rule's `paths`. The value "/" removes that part.
+                            maxLength: 2048
+                            nullable: true
+                            type: string
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      timeout:
+                        description: 'The maximum time from the end of a request to the last byte of its response, including all retries. When it expires, the client receives status 504. The port''s own `timeout` still applies. Default: the port''s `timeout`.'
+                        maxLength: 32
+                        nullable: true
+                        type: string
+                        x-kubernetes-validations:
+                          - message: must be from 1ms to 168h
+                            rule: duration(self) >= duration('1ms') && duration(self) <= duration('168h')
+                      to:
+                        description: The services that receive the requests. In a ServiceRoute, the default is the route's own service.
+                        items:
+                          properties:
+                            port:
+                              description: The name of the port. Required if the service has several ports that are not TCP ports. Not supported in a ServiceRoute, which keeps the port.
+                              maxLength: 63
+                              nullable: true
+                              type: string
+                            service:
+                              description: The name of a Service or a Workload in the route's namespace. An external service needs exactly one exact host, which the gateway's `destinations` must cover. In a ServiceRoute, it is the route's service or one of its workloads.
+                              maxLength: 127
+                              minLength: 1
+                              nullable: true
+                              type: string
+                            subset:
+                              description: Selects only the instances that run with `ztagent run --subset` and this name, and the pods that the Kubernetes Service of this name selects. By default, the backend has the service's instances that are in none of the subsets that the route names.
+                              maxLength: 63
+                              nullable: true
+                              type: string
+                            weight:
+                              description: 'The backend''s share of the requests, relative to the weights of the rule''s other backends. A backend with the weight 0 receives no requests. Default: 1.'
+                              maximum: 1000000
+                              nullable: true
+                              type: integer
+                          required:
+                            - service
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        maxItems: 16
+                        nullable: true
+                        type: array
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  maxItems: 64
+                  minItems: 1
+                  nullable: true
+                  type: array
+                service:
+                  description: The name of the Service or Workload whose calls are routed.
+                  maxLength: 127
+                  minLength: 1
+                  nullable: true
+                  type: string
+              required:
+                - service
+                - rules
               type: object
               x-kubernetes-preserve-unknown-fields: true
             status:

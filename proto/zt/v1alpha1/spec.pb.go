@@ -36,7 +36,7 @@ type Document struct {
 	// The API version of the document. Must be "ztmesh.dev/v1alpha1".
 	ApiVersion string `protobuf:"bytes,1,opt,name=api_version,json=apiVersion,proto3" json:"api_version,omitempty"`
 	// The kind of the document: Mesh, Workload, Service, Grant, Block, IdentityProvider, Segment, Assertion,
-	// Exception, Credential, EdgeGateway or EdgeRoute.
+	// Exception, Credential, EdgeGateway, EdgeRoute or ServiceRoute.
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The document's namespace, name, labels and annotations.
 	Metadata *Metadata `protobuf:"bytes,3,opt,name=metadata,proto3" json:"metadata,omitempty"`
@@ -56,6 +56,7 @@ type Document struct {
 	//	*Document_Credential
 	//	*Document_EdgeGateway
 	//	*Document_EdgeRoute
+	//	*Document_ServiceRoute
 	Spec          isDocument_Spec `protobuf_oneof:"spec"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -227,6 +228,15 @@ func (x *Document) GetEdgeRoute() *EdgeRoute {
 	return nil
 }
 
+func (x *Document) GetServiceRoute() *ServiceRoute {
+	if x != nil {
+		if x, ok := x.Spec.(*Document_ServiceRoute); ok {
+			return x.ServiceRoute
+		}
+	}
+	return nil
+}
+
 type isDocument_Spec interface {
 	isDocument_Spec()
 }
@@ -279,6 +289,10 @@ type Document_EdgeRoute struct {
 	EdgeRoute *EdgeRoute `protobuf:"bytes,21,opt,name=edge_route,json=edgeRoute,proto3,oneof"`
 }
 
+type Document_ServiceRoute struct {
+	ServiceRoute *ServiceRoute `protobuf:"bytes,22,opt,name=service_route,json=serviceRoute,proto3,oneof"`
+}
+
 func (*Document_Mesh) isDocument_Spec() {}
 
 func (*Document_Workload) isDocument_Spec() {}
@@ -302,6 +316,8 @@ func (*Document_Credential) isDocument_Spec() {}
 func (*Document_EdgeGateway) isDocument_Spec() {}
 
 func (*Document_EdgeRoute) isDocument_Spec() {}
+
+func (*Document_ServiceRoute) isDocument_Spec() {}
 
 // Strings is a list of alternative values, used as the value of a map entry. In YAML, write it as a plain
 // list, such as `[a, b]`. The list must not be empty.
@@ -4117,13 +4133,13 @@ func (x *GatewayDestination) GetNamespaces() []string {
 	return nil
 }
 
-// GatewayListener accepts HTTPS requests for a host. Set exactly one of `certificate` and `acme`.
+// GatewayListener accepts requests for a host. An HTTPS listener must set exactly one of `certificate` and `acme`.
 type GatewayListener struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A DNS name, or a name that starts with "*." and matches one more label. An exact name takes precedence over a
-	// wildcard.
+	// A DNS name or a wildcard. "*.corp.example" matches one more label, "**.corp.example" matches one or more, and "*"
+	// matches every host. The most specific listener serves a host.
 	Host string `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
-	// The port on which the gateway listens. Default: 443.
+	// The port on which the gateway listens. Default: 443, or 80 if `scheme` is "http".
 	Port uint32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
 	// The namespaces whose EdgeRoutes may use the host, or "*" for all namespaces. The gateway's own namespace may
 	// always use it.
@@ -4146,8 +4162,11 @@ type GatewayListener struct {
 	// connections from any other address. Listeners that share a port must have the same ranges. By default, anyone who
 	// can connect to the port can state a client's address.
 	LoadBalancerCidrs []string `protobuf:"bytes,9,rep,name=load_balancer_cidrs,json=loadBalancerCIDRs,proto3" json:"load_balancer_cidrs,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Either "https", or "http" for requests without TLS. Such requests never have a user, so only anonymous Grants can
+	// allow them. They reach only the routes that list "http" in `schemes`. Default: https.
+	Scheme        string `protobuf:"bytes,10,opt,name=scheme,proto3" json:"scheme,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GatewayListener) Reset() {
@@ -4241,6 +4260,13 @@ func (x *GatewayListener) GetLoadBalancerCidrs() []string {
 		return x.LoadBalancerCidrs
 	}
 	return nil
+}
+
+func (x *GatewayListener) GetScheme() string {
+	if x != nil {
+		return x.Scheme
+	}
+	return ""
 }
 
 // ACME selects a certificate authority that implements RFC 8555. Setting it accepts the authority's terms of
@@ -4436,8 +4462,8 @@ type EdgeRoute struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The EdgeGateways that serve the route, each written as name or namespace/name.
 	Gateways []string `protobuf:"bytes,1,rep,name=gateways,proto3" json:"gateways,omitempty"`
-	// The exact DNS names that the route serves. On each gateway, a host belongs to one route, and a listener that
-	// admits the route's namespace must match the host.
+	// The DNS names and wildcards that the route serves, in the syntax of a listener's `host`. On each gateway, a host
+	// belongs to one namespace, and a listener that admits that namespace must match the host.
 	Hosts []string `protobuf:"bytes,2,rep,name=hosts,proto3" json:"hosts,omitempty"`
 	// The first rule that matches a request handles it. A request that matches no rule gets status 404.
 	Rules []*RouteRule `protobuf:"bytes,3,rep,name=rules,proto3" json:"rules,omitempty"`
@@ -4452,7 +4478,9 @@ type EdgeRoute struct {
 	// The hosts of other namespaces that this route's pages call with the user's login. A login on the page then also
 	// covers such a host, if the host's route lists the page's origin in `cors.origins` and sets `cors.credentials`.
 	// The hosts of the route's own namespace need no entry.
-	ApiHosts      []string `protobuf:"bytes,7,rep,name=api_hosts,json=apiHosts,proto3" json:"api_hosts,omitempty"`
+	ApiHosts []string `protobuf:"bytes,7,rep,name=api_hosts,json=apiHosts,proto3" json:"api_hosts,omitempty"`
+	// The listeners that serve the route: "https", "http" or both. Default: https.
+	Schemes       []string `protobuf:"bytes,8,rep,name=schemes,proto3" json:"schemes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4536,8 +4564,95 @@ func (x *EdgeRoute) GetApiHosts() []string {
 	return nil
 }
 
-// RouteRule handles the requests that match all of its `paths`, `methods` and `headers` fields. Set exactly one of
-// `to` and `redirect`.
+func (x *EdgeRoute) GetSchemes() []string {
+	if x != nil {
+		return x.Schemes
+	}
+	return nil
+}
+
+// ServiceRoute distributes the calls to a service in the route's namespace among the service's workloads, or among
+// subsets of their instances. A route never allows a request. Callers need a Grant for the service, as they do without
+// a route.
+type ServiceRoute struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the Service or Workload whose calls are routed.
+	Service string `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// The names of the ports whose calls are routed. A port can have only one route. Default: all ports that are not TCP
+	// ports.
+	Ports []string `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
+	// The name of a Kubernetes Service that selects the service's pods. If set, the route applies only to calls to that
+	// Kubernetes Service. By default, the route applies to the service's names in the mesh, and to the Kubernetes Service
+	// that has the same name as the service.
+	KubernetesService string `protobuf:"bytes,3,opt,name=kubernetes_service,json=kubernetesService,proto3" json:"kubernetes_service,omitempty"`
+	// The first rule that matches a request handles it. A request that matches no rule goes to the service's instances
+	// that are in none of the subsets that the rules name.
+	Rules         []*RouteRule `protobuf:"bytes,4,rep,name=rules,proto3" json:"rules,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServiceRoute) Reset() {
+	*x = ServiceRoute{}
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServiceRoute) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServiceRoute) ProtoMessage() {}
+
+func (x *ServiceRoute) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServiceRoute.ProtoReflect.Descriptor instead.
+func (*ServiceRoute) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *ServiceRoute) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *ServiceRoute) GetPorts() []string {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *ServiceRoute) GetKubernetesService() string {
+	if x != nil {
+		return x.KubernetesService
+	}
+	return ""
+}
+
+func (x *ServiceRoute) GetRules() []*RouteRule {
+	if x != nil {
+		return x.Rules
+	}
+	return nil
+}
+
+// RouteRule handles the requests that match all of its `paths`, `methods`, `headers` and `query` fields. In an
+// EdgeRoute, set exactly one of `to` and `redirect`. A ServiceRoute supports only the fields for matching, `to`,
+// `timeout`, `retry` and `responseHeaders`.
 type RouteRule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The paths to match, in the syntax of a grant's `paths`. A gRPC method has the path /pkg.Service/Method.
@@ -4548,7 +4663,7 @@ type RouteRule struct {
 	// The request headers to match, keyed by lowercase name. Each header must equal one of the values listed for it.
 	// If a request repeats a custom header, one matching line is enough.
 	Headers map[string]*Strings `protobuf:"bytes,3,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The services that receive the requests. The path is not changed.
+	// The services that receive the requests. In a ServiceRoute, the default is the route's own service.
 	To []*RouteBackend `protobuf:"bytes,4,rep,name=to,proto3" json:"to,omitempty"`
 	// Responds with a redirect.
 	Redirect *RouteRedirect `protobuf:"bytes,5,opt,name=redirect,proto3" json:"redirect,omitempty"`
@@ -4559,14 +4674,24 @@ type RouteRule struct {
 	// A rate limit for this rule that replaces the route's `requestsPerMinute`.
 	RequestsPerMinute uint32 `protobuf:"varint,8,opt,name=requests_per_minute,json=requestsPerMinute,proto3" json:"requests_per_minute,omitempty"`
 	// A size limit for this rule that replaces the route's `maxBodyBytes`.
-	MaxBodyBytes  uint32 `protobuf:"varint,9,opt,name=max_body_bytes,json=maxBodyBytes,proto3" json:"max_body_bytes,omitempty"`
+	MaxBodyBytes uint32 `protobuf:"varint,9,opt,name=max_body_bytes,json=maxBodyBytes,proto3" json:"max_body_bytes,omitempty"`
+	// The query parameters to match, keyed by name. The first occurrence of each parameter must equal one of the values
+	// listed for it.
+	Query map[string]*Strings `protobuf:"bytes,10,rep,name=query,proto3" json:"query,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Changes the path before the gateway forwards the request. Grants apply to the new path.
+	Rewrite *RouteRewrite `protobuf:"bytes,11,opt,name=rewrite,proto3" json:"rewrite,omitempty"`
+	// The maximum time from the end of a request to the last byte of its response, including all retries. When it
+	// expires, the client receives status 504. The port's own `timeout` still applies. Default: the port's `timeout`.
+	Timeout *durationpb.Duration `protobuf:"bytes,12,opt,name=timeout,proto3" json:"timeout,omitempty"`
+	// Retries failed requests. By default, a request is retried once, and only after a connection failure.
+	Retry         *RouteRetry `protobuf:"bytes,13,opt,name=retry,proto3" json:"retry,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RouteRule) Reset() {
 	*x = RouteRule{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4578,7 +4703,7 @@ func (x *RouteRule) String() string {
 func (*RouteRule) ProtoMessage() {}
 
 func (x *RouteRule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4591,7 +4716,7 @@ func (x *RouteRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRule.ProtoReflect.Descriptor instead.
 func (*RouteRule) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{50}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RouteRule) GetPaths() []string {
@@ -4657,24 +4782,214 @@ func (x *RouteRule) GetMaxBodyBytes() uint32 {
 	return 0
 }
 
+func (x *RouteRule) GetQuery() map[string]*Strings {
+	if x != nil {
+		return x.Query
+	}
+	return nil
+}
+
+func (x *RouteRule) GetRewrite() *RouteRewrite {
+	if x != nil {
+		return x.Rewrite
+	}
+	return nil
+}
+
+func (x *RouteRule) GetTimeout() *durationpb.Duration {
+	if x != nil {
+		return x.Timeout
+	}
+	return nil
+}
+
+func (x *RouteRule) GetRetry() *RouteRetry {
+	if x != nil {
+		return x.Retry
+	}
+	return nil
+}
+
+// RouteRewrite changes the path of a request and keeps its query. Set exactly one of `path` and `prefix`.
+type RouteRewrite struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Replaces the whole path.
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// Replaces the part of the path that comes before "/**" in the rule's `paths`. The value "/" removes that part.
+	Prefix        string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RouteRewrite) Reset() {
+	*x = RouteRewrite{}
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RouteRewrite) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RouteRewrite) ProtoMessage() {}
+
+func (x *RouteRewrite) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RouteRewrite.ProtoReflect.Descriptor instead.
+func (*RouteRewrite) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *RouteRewrite) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *RouteRewrite) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+// RouteRetry configures the retries of a rule. A retry goes to the same backend, and prefers another instance. A request
+// that a proxy has denied is never retried.
+type RouteRetry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The maximum number of retries after the first attempt. The value 0 disables all retries. Default: 2.
+	Attempts *uint32 `protobuf:"varint,1,opt,name=attempts,proto3,oneof" json:"attempts,omitempty"`
+	// The HTTP statuses that cause a retry, in addition to connection failures. Default: 502, 503 and 504.
+	Statuses []uint32 `protobuf:"varint,2,rep,packed,name=statuses,proto3" json:"statuses,omitempty"`
+	// The gRPC statuses that cause a retry, such as "unavailable" or "resource-exhausted". Default: unavailable.
+	GrpcStatuses []string `protobuf:"bytes,3,rep,name=grpc_statuses,json=grpcStatuses,proto3" json:"grpc_statuses,omitempty"`
+	// How long each attempt may wait for the start of its response. Default: no limit.
+	AttemptTimeout *durationpb.Duration `protobuf:"bytes,4,opt,name=attempt_timeout,json=attemptTimeout,proto3" json:"attempt_timeout,omitempty"`
+	// The longest pause before the first retry. Each pause is random, and its limit grows with each retry. Default: 25ms.
+	Backoff *durationpb.Duration `protobuf:"bytes,5,opt,name=backoff,proto3" json:"backoff,omitempty"`
+	// If true, requests that are not idempotent, such as POST requests and gRPC calls, are retried even if the
+	// application may have received them. By default, they are retried only if they were never sent.
+	NonIdempotent bool `protobuf:"varint,6,opt,name=non_idempotent,json=nonIdempotent,proto3" json:"non_idempotent,omitempty"`
+	// Limits the retries that each proxy sends to a backend, as a percentage of its requests to that backend. Default: 20.
+	BudgetPercent uint32 `protobuf:"varint,7,opt,name=budget_percent,json=budgetPercent,proto3" json:"budget_percent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RouteRetry) Reset() {
+	*x = RouteRetry{}
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RouteRetry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RouteRetry) ProtoMessage() {}
+
+func (x *RouteRetry) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RouteRetry.ProtoReflect.Descriptor instead.
+func (*RouteRetry) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *RouteRetry) GetAttempts() uint32 {
+	if x != nil && x.Attempts != nil {
+		return *x.Attempts
+	}
+	return 0
+}
+
+func (x *RouteRetry) GetStatuses() []uint32 {
+	if x != nil {
+		return x.Statuses
+	}
+	return nil
+}
+
+func (x *RouteRetry) GetGrpcStatuses() []string {
+	if x != nil {
+		return x.GrpcStatuses
+	}
+	return nil
+}
+
+func (x *RouteRetry) GetAttemptTimeout() *durationpb.Duration {
+	if x != nil {
+		return x.AttemptTimeout
+	}
+	return nil
+}
+
+func (x *RouteRetry) GetBackoff() *durationpb.Duration {
+	if x != nil {
+		return x.Backoff
+	}
+	return nil
+}
+
+func (x *RouteRetry) GetNonIdempotent() bool {
+	if x != nil {
+		return x.NonIdempotent
+	}
+	return false
+}
+
+func (x *RouteRetry) GetBudgetPercent() uint32 {
+	if x != nil {
+		return x.BudgetPercent
+	}
+	return 0
+}
+
 // RouteBackend is a service that receives some or all of a rule's requests.
 type RouteBackend struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of a Service or a Workload in the route's namespace. An external service needs exactly one exact host,
-	// which the gateway's `destinations` must cover.
+	// which the gateway's `destinations` must cover. In a ServiceRoute, it is the route's service or one of its workloads.
 	Service string `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// The name of the port. Required if the service has several ports that are not TCP ports.
+	// The name of the port. Required if the service has several ports that are not TCP ports. Not supported in a
+	// ServiceRoute, which keeps the port.
 	Port string `protobuf:"bytes,2,opt,name=port,proto3" json:"port,omitempty"`
 	// The backend's share of the requests, relative to the weights of the rule's other backends. A backend with the
 	// weight 0 receives no requests. Default: 1.
-	Weight        *uint32 `protobuf:"varint,3,opt,name=weight,proto3,oneof" json:"weight,omitempty"`
+	Weight *uint32 `protobuf:"varint,3,opt,name=weight,proto3,oneof" json:"weight,omitempty"`
+	// Selects only the instances that run with `ztagent run --subset` and this name, and the pods that the Kubernetes
+	// Service of this name selects. By default, the backend has the service's instances that are in none of the subsets
+	// that the route names.
+	Subset        string `protobuf:"bytes,4,opt,name=subset,proto3" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RouteBackend) Reset() {
 	*x = RouteBackend{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4686,7 +5001,7 @@ func (x *RouteBackend) String() string {
 func (*RouteBackend) ProtoMessage() {}
 
 func (x *RouteBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4699,7 +5014,7 @@ func (x *RouteBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteBackend.ProtoReflect.Descriptor instead.
 func (*RouteBackend) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{51}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RouteBackend) GetService() string {
@@ -4723,7 +5038,14 @@ func (x *RouteBackend) GetWeight() uint32 {
 	return 0
 }
 
-// RouteRedirect describes a redirect to an https URL. Set `host`, `path` or both. The query is kept.
+func (x *RouteBackend) GetSubset() string {
+	if x != nil {
+		return x.Subset
+	}
+	return ""
+}
+
+// RouteRedirect describes a redirect. It must change the scheme, the host or the path. The query is kept.
 type RouteRedirect struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The new host, optionally with a port. Default: the request's host.
@@ -4731,14 +5053,18 @@ type RouteRedirect struct {
 	// The new path. Default: the request's path.
 	Path string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	// The status code: 301, 302, 303, 307 or 308. Default: 302.
-	Status        uint32 `protobuf:"varint,3,opt,name=status,proto3" json:"status,omitempty"`
+	Status uint32 `protobuf:"varint,3,opt,name=status,proto3" json:"status,omitempty"`
+	// Replaces the part of the path that comes before "/**" in the rule's `paths`. It cannot be combined with `path`.
+	Prefix string `protobuf:"bytes,4,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The scheme of the new URL: "https" or "http". Default: https.
+	Scheme        string `protobuf:"bytes,5,opt,name=scheme,proto3" json:"scheme,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RouteRedirect) Reset() {
 	*x = RouteRedirect{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4750,7 +5076,7 @@ func (x *RouteRedirect) String() string {
 func (*RouteRedirect) ProtoMessage() {}
 
 func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4763,7 +5089,7 @@ func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRedirect.ProtoReflect.Descriptor instead.
 func (*RouteRedirect) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{52}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RouteRedirect) GetHost() string {
@@ -4787,6 +5113,20 @@ func (x *RouteRedirect) GetStatus() uint32 {
 	return 0
 }
 
+func (x *RouteRedirect) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *RouteRedirect) GetScheme() string {
+	if x != nil {
+		return x.Scheme
+	}
+	return ""
+}
+
 // HeaderChanges lists changes to HTTP headers, by lowercase name. The values are literal text.
 type HeaderChanges struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4802,7 +5142,7 @@ type HeaderChanges struct {
 
 func (x *HeaderChanges) Reset() {
 	*x = HeaderChanges{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4814,7 +5154,7 @@ func (x *HeaderChanges) String() string {
 func (*HeaderChanges) ProtoMessage() {}
 
 func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4827,7 +5167,7 @@ func (x *HeaderChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeaderChanges.ProtoReflect.Descriptor instead.
 func (*HeaderChanges) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{53}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *HeaderChanges) GetSet() map[string]string {
@@ -4874,7 +5214,7 @@ type CORS struct {
 
 func (x *CORS) Reset() {
 	*x = CORS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4886,7 +5226,7 @@ func (x *CORS) String() string {
 func (*CORS) ProtoMessage() {}
 
 func (x *CORS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4899,7 +5239,7 @@ func (x *CORS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CORS.ProtoReflect.Descriptor instead.
 func (*CORS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{54}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *CORS) GetOrigins() []string {
@@ -4958,7 +5298,7 @@ type GatewayEgress struct {
 
 func (x *GatewayEgress) Reset() {
 	*x = GatewayEgress{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4970,7 +5310,7 @@ func (x *GatewayEgress) String() string {
 func (*GatewayEgress) ProtoMessage() {}
 
 func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4983,7 +5323,7 @@ func (x *GatewayEgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayEgress.ProtoReflect.Descriptor instead.
 func (*GatewayEgress) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{55}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GatewayEgress) GetNamespaces() []string {
@@ -5014,7 +5354,7 @@ type TCPCall struct {
 
 func (x *TCPCall) Reset() {
 	*x = TCPCall{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5026,7 +5366,7 @@ func (x *TCPCall) String() string {
 func (*TCPCall) ProtoMessage() {}
 
 func (x *TCPCall) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5039,7 +5379,7 @@ func (x *TCPCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPCall.ProtoReflect.Descriptor instead.
 func (*TCPCall) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{56}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *TCPCall) GetService() string {
@@ -5091,7 +5431,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5103,7 +5443,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5116,7 +5456,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{57}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Grant) GetFrom() *Caller {
@@ -5202,7 +5542,7 @@ type OnRequest struct {
 
 func (x *OnRequest) Reset() {
 	*x = OnRequest{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5214,7 +5554,7 @@ func (x *OnRequest) String() string {
 func (*OnRequest) ProtoMessage() {}
 
 func (x *OnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5227,7 +5567,7 @@ func (x *OnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OnRequest.ProtoReflect.Descriptor instead.
 func (*OnRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{58}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *OnRequest) GetApprovers() *Users {
@@ -5259,7 +5599,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5271,7 +5611,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5284,7 +5624,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{59}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Approval) GetGrant() string {
@@ -5339,7 +5679,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5351,7 +5691,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5364,7 +5704,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{60}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Caller) GetWorkloads() []string {
@@ -5449,7 +5789,7 @@ type Users struct {
 
 func (x *Users) Reset() {
 	*x = Users{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5461,7 +5801,7 @@ func (x *Users) String() string {
 func (*Users) ProtoMessage() {}
 
 func (x *Users) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5474,7 +5814,7 @@ func (x *Users) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Users.ProtoReflect.Descriptor instead.
 func (*Users) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{61}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Users) GetProvider() string {
@@ -5543,7 +5883,7 @@ type When struct {
 
 func (x *When) Reset() {
 	*x = When{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5555,7 +5895,7 @@ func (x *When) String() string {
 func (*When) ProtoMessage() {}
 
 func (x *When) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5568,7 +5908,7 @@ func (x *When) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use When.ProtoReflect.Descriptor instead.
 func (*When) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{62}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *When) GetHeaders() map[string]*Strings {
@@ -5617,7 +5957,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5629,7 +5969,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5642,7 +5982,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{63}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Window) GetZone() string {
@@ -5712,7 +6052,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5724,7 +6064,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5737,7 +6077,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{64}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Target) GetServices() []string {
@@ -5821,7 +6161,7 @@ type Except struct {
 
 func (x *Except) Reset() {
 	*x = Except{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5833,7 +6173,7 @@ func (x *Except) String() string {
 func (*Except) ProtoMessage() {}
 
 func (x *Except) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5846,7 +6186,7 @@ func (x *Except) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Except.ProtoReflect.Descriptor instead.
 func (*Except) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{65}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Except) GetMethods() []string {
@@ -5893,7 +6233,7 @@ type Block struct {
 
 func (x *Block) Reset() {
 	*x = Block{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5905,7 +6245,7 @@ func (x *Block) String() string {
 func (*Block) ProtoMessage() {}
 
 func (x *Block) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5918,7 +6258,7 @@ func (x *Block) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Block.ProtoReflect.Descriptor instead.
 func (*Block) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{66}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Block) GetWorkloads() []string {
@@ -5990,7 +6330,7 @@ type BlockedUsers struct {
 
 func (x *BlockedUsers) Reset() {
 	*x = BlockedUsers{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6002,7 +6342,7 @@ func (x *BlockedUsers) String() string {
 func (*BlockedUsers) ProtoMessage() {}
 
 func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6015,7 +6355,7 @@ func (x *BlockedUsers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedUsers.ProtoReflect.Descriptor instead.
 func (*BlockedUsers) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{67}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *BlockedUsers) GetProvider() string {
@@ -6073,7 +6413,7 @@ type IdentityProvider struct {
 
 func (x *IdentityProvider) Reset() {
 	*x = IdentityProvider{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6085,7 +6425,7 @@ func (x *IdentityProvider) String() string {
 func (*IdentityProvider) ProtoMessage() {}
 
 func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6098,7 +6438,7 @@ func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityProvider.ProtoReflect.Descriptor instead.
 func (*IdentityProvider) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{68}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *IdentityProvider) GetIssuer() string {
@@ -6195,7 +6535,7 @@ type JWKS struct {
 
 func (x *JWKS) Reset() {
 	*x = JWKS{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6207,7 +6547,7 @@ func (x *JWKS) String() string {
 func (*JWKS) ProtoMessage() {}
 
 func (x *JWKS) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6220,7 +6560,7 @@ func (x *JWKS) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JWKS.ProtoReflect.Descriptor instead.
 func (*JWKS) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{69}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *JWKS) GetUri() string {
@@ -6263,7 +6603,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6275,7 +6615,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6288,7 +6628,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{70}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Claim) GetName() string {
@@ -6333,7 +6673,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6345,7 +6685,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6358,7 +6698,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{71}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Forward) GetToken() bool {
@@ -6419,7 +6759,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6431,7 +6771,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6444,7 +6784,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{72}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Segment) GetNamespaces() []string {
@@ -6528,7 +6868,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6540,7 +6880,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6553,7 +6893,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{73}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Exception) GetFinding() string {
@@ -6618,7 +6958,7 @@ type Assertion struct {
 
 func (x *Assertion) Reset() {
 	*x = Assertion{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6630,7 +6970,7 @@ func (x *Assertion) String() string {
 func (*Assertion) ProtoMessage() {}
 
 func (x *Assertion) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6643,7 +6983,7 @@ func (x *Assertion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assertion.ProtoReflect.Descriptor instead.
 func (*Assertion) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{74}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Assertion) GetTests() []*Test {
@@ -6682,7 +7022,7 @@ type Statement struct {
 
 func (x *Statement) Reset() {
 	*x = Statement{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6694,7 +7034,7 @@ func (x *Statement) String() string {
 func (*Statement) ProtoMessage() {}
 
 func (x *Statement) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6707,7 +7047,7 @@ func (x *Statement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Statement.ProtoReflect.Descriptor instead.
 func (*Statement) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{75}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Statement) GetFrom() *Caller {
@@ -6752,7 +7092,7 @@ type Test struct {
 
 func (x *Test) Reset() {
 	*x = Test{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6764,7 +7104,7 @@ func (x *Test) String() string {
 func (*Test) ProtoMessage() {}
 
 func (x *Test) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6777,7 +7117,7 @@ func (x *Test) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Test.ProtoReflect.Descriptor instead.
 func (*Test) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{76}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Test) GetAs() *Subject {
@@ -6846,7 +7186,7 @@ type Subject struct {
 
 func (x *Subject) Reset() {
 	*x = Subject{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6858,7 +7198,7 @@ func (x *Subject) String() string {
 func (*Subject) ProtoMessage() {}
 
 func (x *Subject) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6871,7 +7211,7 @@ func (x *Subject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subject.ProtoReflect.Descriptor instead.
 func (*Subject) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{77}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Subject) GetWorkload() string {
@@ -6923,7 +7263,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6935,7 +7275,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_spec_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_spec_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6948,7 +7288,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{78}
+	return file_zt_v1alpha1_spec_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *User) GetProvider() string {
@@ -7018,7 +7358,7 @@ var File_zt_v1alpha1_spec_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\n" +
-	"\x16zt/v1alpha1/spec.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a google/protobuf/descriptor.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9f\x06\n" +
+	"\x16zt/v1alpha1/spec.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a google/protobuf/descriptor.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe7\x06\n" +
 	"\bDocument\x12\x1f\n" +
 	"\vapi_version\x18\x01 \x01(\tR\n" +
 	"apiVersion\x12\x12\n" +
@@ -7039,7 +7379,8 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"credential\x12C\n" +
 	"\fedge_gateway\x18\x14 \x01(\v2\x18.zt.v1alpha1.EdgeGatewayB\x04\xa8\xa0&\x05H\x00R\vedgeGateway\x12=\n" +
 	"\n" +
-	"edge_route\x18\x15 \x01(\v2\x16.zt.v1alpha1.EdgeRouteB\x04\xa8\xa0&\x05H\x00R\tedgeRouteB\x06\n" +
+	"edge_route\x18\x15 \x01(\v2\x16.zt.v1alpha1.EdgeRouteB\x04\xa8\xa0&\x05H\x00R\tedgeRoute\x12F\n" +
+	"\rservice_route\x18\x16 \x01(\v2\x19.zt.v1alpha1.ServiceRouteB\x04\xa8\xa0&\x06H\x00R\fserviceRouteB\x06\n" +
 	"\x04spec\".\n" +
 	"\aStrings\x12#\n" +
 	"\x06values\x18\x01 \x03(\tB\v\xbaH\b\x92\x01\x05\b\x01\x10\x80\bR\x06values\"\xa8\x03\n" +
@@ -7368,7 +7709,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x05ports\x18\x03 \x03(\rB\x18\xbaH\x11\x92\x01\x0e\b\x01\x10@\"\b*\x06\x18\xff\xff\x03(\x01\xa8\xa0&\x06R\x05ports\x12-\n" +
 	"\n" +
 	"namespaces\x18\x04 \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80\b\xa8\xa0&\x06R\n" +
-	"namespaces\"\x9c\x03\n" +
+	"namespaces\"\xce\x03\n" +
 	"\x0fGatewayListener\x12\"\n" +
 	"\x04host\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\xfd\x01\xa8\xa0&\x05R\x04host\x12!\n" +
 	"\x04port\x18\x02 \x01(\rB\r\xbaH\x06*\x04\x18\xff\xff\x03\xa8\xa0&\x05R\x04port\x12-\n" +
@@ -7381,7 +7722,9 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\ftrusted_hops\x18\a \x01(\rB\v\xbaH\x04*\x02\x18\b\xa8\xa0&\x05R\vtrustedHops\x12.\n" +
 	"\vpublic_port\x18\b \x01(\rB\r\xbaH\x06*\x04\x18\xff\xff\x03\xa8\xa0&\x05R\n" +
 	"publicPort\x12=\n" +
-	"\x13load_balancer_cidrs\x18\t \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\x06R\x11loadBalancerCIDRs\"w\n" +
+	"\x13load_balancer_cidrs\x18\t \x03(\tB\r\xbaH\x06\x92\x01\x03\x10\x80\x02\xa8\xa0&\x06R\x11loadBalancerCIDRs\x120\n" +
+	"\x06scheme\x18\n" +
+	" \x01(\tB\x18\xbaH\x11r\x0fR\x00R\x04httpR\x05https\xa8\xa0&\x06R\x06scheme\"w\n" +
 	"\x04ACME\x12,\n" +
 	"\tdirectory\x18\x01 \x01(\tB\x0e\xbaH\ar\x05\x10\x01\x18\x80\x10\xa8\xa0&\x05R\tdirectory\x12\"\n" +
 	"\x05email\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\xfe\x01\xa8\xa0&\x05R\x05email\x12\x1d\n" +
@@ -7400,7 +7743,7 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x06scopes\x18\a \x03(\tB\f\xbaH\x05\x92\x01\x02\x10 \xa8\xa0&\x05R\x06scopes\x12T\n" +
 	"\rmax_unchecked\x18\b \x01(\v2\x19.google.protobuf.DurationB\x14\xbaH\r\xaa\x01\n" +
 	"\"\x04\b\x80\xf5$2\x02\b\x05\xa8\xa0&\x06R\fmaxUnchecked\x12-\n" +
-	"\x0fallow_unchecked\x18\t \x01(\bB\x04\xa8\xa0&\x06R\x0eallowUnchecked\"\xe1\x02\n" +
+	"\x0fallow_unchecked\x18\t \x01(\bB\x04\xa8\xa0&\x06R\x0eallowUnchecked\"\x9a\x03\n" +
 	"\tEdgeRoute\x12*\n" +
 	"\bgateways\x18\x01 \x03(\tB\x0e\xbaH\a\x92\x01\x04\b\x01\x10\x10\xa8\xa0&\x05R\bgateways\x12%\n" +
 	"\x05hosts\x18\x02 \x03(\tB\x0f\xbaH\b\x92\x01\x05\b\x01\x10\x80\x02\xa8\xa0&\x05R\x05hosts\x12=\n" +
@@ -7408,7 +7751,13 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x13requests_per_minute\x18\x04 \x01(\rB\x0e\xbaH\a*\x05\x18\x80\xc2\xd7/\xa8\xa0&\x05R\x11requestsPerMinute\x12*\n" +
 	"\x0emax_body_bytes\x18\x05 \x01(\rB\x04\xa8\xa0&\x05R\fmaxBodyBytes\x12+\n" +
 	"\x04cors\x18\x06 \x01(\v2\x11.zt.v1alpha1.CORSB\x04\xa8\xa0&\x05R\x04cors\x12)\n" +
-	"\tapi_hosts\x18\a \x03(\tB\f\xbaH\x05\x92\x01\x02\x10\x10\xa8\xa0&\x06R\bapiHosts\"\xf1\x04\n" +
+	"\tapi_hosts\x18\a \x03(\tB\f\xbaH\x05\x92\x01\x02\x10\x10\xa8\xa0&\x06R\bapiHosts\x127\n" +
+	"\aschemes\x18\b \x03(\tB\x1d\xbaH\x16\x92\x01\x13\x10\x02\"\x0fr\rR\x04httpR\x05https\xa8\xa0&\x06R\aschemes\"\xd5\x01\n" +
+	"\fServiceRoute\x12'\n" +
+	"\aservice\x18\x01 \x01(\tB\r\xbaH\x06r\x04\x10\x01\x18\x7f\xa8\xa0&\x06R\aservice\x12\"\n" +
+	"\x05ports\x18\x02 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10 \xa8\xa0&\x06R\x05ports\x12:\n" +
+	"\x12kubernetes_service\x18\x03 \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x06R\x11kubernetesService\x12<\n" +
+	"\x05rules\x18\x04 \x03(\v2\x16.zt.v1alpha1.RouteRuleB\x0e\xbaH\a\x92\x01\x04\b\x01\x10@\xa8\xa0&\x06R\x05rules\"\xc5\a\n" +
 	"\tRouteRule\x12\"\n" +
 	"\x05paths\x18\x01 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10@\xa8\xa0&\x05R\x05paths\x12&\n" +
 	"\amethods\x18\x02 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10\x10\xa8\xa0&\x05R\amethods\x12K\n" +
@@ -7418,19 +7767,46 @@ const file_zt_v1alpha1_spec_proto_rawDesc = "" +
 	"\x0frequest_headers\x18\x06 \x01(\v2\x1a.zt.v1alpha1.HeaderChangesB\x04\xa8\xa0&\x05R\x0erequestHeaders\x12K\n" +
 	"\x10response_headers\x18\a \x01(\v2\x1a.zt.v1alpha1.HeaderChangesB\x04\xa8\xa0&\x05R\x0fresponseHeaders\x12>\n" +
 	"\x13requests_per_minute\x18\b \x01(\rB\x0e\xbaH\a*\x05\x18\x80\xc2\xd7/\xa8\xa0&\x05R\x11requestsPerMinute\x12*\n" +
-	"\x0emax_body_bytes\x18\t \x01(\rB\x04\xa8\xa0&\x05R\fmaxBodyBytes\x1aP\n" +
+	"\x0emax_body_bytes\x18\t \x01(\rB\x04\xa8\xa0&\x05R\fmaxBodyBytes\x12E\n" +
+	"\x05query\x18\n" +
+	" \x03(\v2!.zt.v1alpha1.RouteRule.QueryEntryB\f\xbaH\x05\x9a\x01\x02\x10\x10\xa8\xa0&\x06R\x05query\x129\n" +
+	"\arewrite\x18\v \x01(\v2\x19.zt.v1alpha1.RouteRewriteB\x04\xa8\xa0&\x06R\arewrite\x12K\n" +
+	"\atimeout\x18\f \x01(\v2\x19.google.protobuf.DurationB\x16\xbaH\x0f\xaa\x01\f\"\x04\b\x80\xf5$2\x04\x10\xc0\x84=\xa8\xa0&\x06R\atimeout\x123\n" +
+	"\x05retry\x18\r \x01(\v2\x17.zt.v1alpha1.RouteRetryB\x04\xa8\xa0&\x06R\x05retry\x1aP\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
-	"\x05value\x18\x02 \x01(\v2\x14.zt.v1alpha1.StringsR\x05value:\x028\x01\"\x8f\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x14.zt.v1alpha1.StringsR\x05value:\x028\x01\x1aN\n" +
+	"\n" +
+	"QueryEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
+	"\x05value\x18\x02 \x01(\v2\x14.zt.v1alpha1.StringsR\x05value:\x028\x01\"V\n" +
+	"\fRouteRewrite\x12 \n" +
+	"\x04path\x18\x01 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x10\xa8\xa0&\x06R\x04path\x12$\n" +
+	"\x06prefix\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x10\xa8\xa0&\x06R\x06prefix\"\xac\x03\n" +
+	"\n" +
+	"RouteRetry\x12,\n" +
+	"\battempts\x18\x01 \x01(\rB\v\xbaH\x04*\x02\x18\n" +
+	"\xa8\xa0&\x06H\x00R\battempts\x88\x01\x01\x12(\n" +
+	"\bstatuses\x18\x02 \x03(\rB\f\xbaH\x05\x92\x01\x02\x10\x10\xa8\xa0&\x06R\bstatuses\x121\n" +
+	"\rgrpc_statuses\x18\x03 \x03(\tB\f\xbaH\x05\x92\x01\x02\x10\b\xa8\xa0&\x06R\fgrpcStatuses\x12Z\n" +
+	"\x0fattempt_timeout\x18\x04 \x01(\v2\x19.google.protobuf.DurationB\x16\xbaH\x0f\xaa\x01\f\"\x04\b\x80\xf5$2\x04\x10\xc0\x84=\xa8\xa0&\x06R\x0eattemptTimeout\x12I\n" +
+	"\abackoff\x18\x05 \x01(\v2\x19.google.protobuf.DurationB\x14\xbaH\r\xaa\x01\n" +
+	"\"\x02\b<2\x04\x10\xc0\x84=\xa8\xa0&\x06R\abackoff\x12+\n" +
+	"\x0enon_idempotent\x18\x06 \x01(\bB\x04\xa8\xa0&\x06R\rnonIdempotent\x122\n" +
+	"\x0ebudget_percent\x18\a \x01(\rB\v\xbaH\x04*\x02\x18d\xa8\xa0&\x06R\rbudgetPercentB\v\n" +
+	"\t_attempts\"\xb4\x01\n" +
 	"\fRouteBackend\x12'\n" +
 	"\aservice\x18\x01 \x01(\tB\r\xbaH\x06r\x04\x10\x01\x18\x7f\xa8\xa0&\x05R\aservice\x12\x1f\n" +
 	"\x04port\x18\x02 \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x05R\x04port\x12*\n" +
-	"\x06weight\x18\x03 \x01(\rB\r\xbaH\x06*\x04\x18\xc0\x84=\xa8\xa0&\x05H\x00R\x06weight\x88\x01\x01B\t\n" +
-	"\a_weight\"q\n" +
+	"\x06weight\x18\x03 \x01(\rB\r\xbaH\x06*\x04\x18\xc0\x84=\xa8\xa0&\x05H\x00R\x06weight\x88\x01\x01\x12#\n" +
+	"\x06subset\x18\x04 \x01(\tB\v\xbaH\x04r\x02\x18?\xa8\xa0&\x06R\x06subsetB\t\n" +
+	"\a_weight\"\xc9\x01\n" +
 	"\rRouteRedirect\x12 \n" +
 	"\x04host\x18\x01 \x01(\tB\f\xbaH\x05r\x03\x18\x83\x02\xa8\xa0&\x05R\x04host\x12 \n" +
 	"\x04path\x18\x02 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x10\xa8\xa0&\x05R\x04path\x12\x1c\n" +
-	"\x06status\x18\x03 \x01(\rB\x04\xa8\xa0&\x05R\x06status\"\xaf\x02\n" +
+	"\x06status\x18\x03 \x01(\rB\x04\xa8\xa0&\x05R\x06status\x12$\n" +
+	"\x06prefix\x18\x04 \x01(\tB\f\xbaH\x05r\x03\x18\x80\x10\xa8\xa0&\x06R\x06prefix\x120\n" +
+	"\x06scheme\x18\x05 \x01(\tB\x18\xbaH\x11r\x0fR\x00R\x04httpR\x05https\xa8\xa0&\x06R\x06scheme\"\xaf\x02\n" +
 	"\rHeaderChanges\x12C\n" +
 	"\x03set\x18\x01 \x03(\v2#.zt.v1alpha1.HeaderChanges.SetEntryB\f\xbaH\x05\x9a\x01\x02\x10 \xa8\xa0&\x05R\x03set\x12C\n" +
 	"\x03add\x18\x02 \x03(\v2#.zt.v1alpha1.HeaderChanges.AddEntryB\f\xbaH\x05\x9a\x01\x02\x10 \xa8\xa0&\x05R\x03add\x12$\n" +
@@ -7652,7 +8028,7 @@ func file_zt_v1alpha1_spec_proto_rawDescGZIP() []byte {
 	return file_zt_v1alpha1_spec_proto_rawDescData
 }
 
-var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 91)
+var file_zt_v1alpha1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_zt_v1alpha1_spec_proto_goTypes = []any{
 	(*Document)(nil),                    // 0: zt.v1alpha1.Document
 	(*Strings)(nil),                     // 1: zt.v1alpha1.Strings
@@ -7704,190 +8080,203 @@ var file_zt_v1alpha1_spec_proto_goTypes = []any{
 	(*ACME)(nil),                        // 47: zt.v1alpha1.ACME
 	(*GatewayLogin)(nil),                // 48: zt.v1alpha1.GatewayLogin
 	(*EdgeRoute)(nil),                   // 49: zt.v1alpha1.EdgeRoute
-	(*RouteRule)(nil),                   // 50: zt.v1alpha1.RouteRule
-	(*RouteBackend)(nil),                // 51: zt.v1alpha1.RouteBackend
-	(*RouteRedirect)(nil),               // 52: zt.v1alpha1.RouteRedirect
-	(*HeaderChanges)(nil),               // 53: zt.v1alpha1.HeaderChanges
-	(*CORS)(nil),                        // 54: zt.v1alpha1.CORS
-	(*GatewayEgress)(nil),               // 55: zt.v1alpha1.GatewayEgress
-	(*TCPCall)(nil),                     // 56: zt.v1alpha1.TCPCall
-	(*Grant)(nil),                       // 57: zt.v1alpha1.Grant
-	(*OnRequest)(nil),                   // 58: zt.v1alpha1.OnRequest
-	(*Approval)(nil),                    // 59: zt.v1alpha1.Approval
-	(*Caller)(nil),                      // 60: zt.v1alpha1.Caller
-	(*Users)(nil),                       // 61: zt.v1alpha1.Users
-	(*When)(nil),                        // 62: zt.v1alpha1.When
-	(*Window)(nil),                      // 63: zt.v1alpha1.Window
-	(*Target)(nil),                      // 64: zt.v1alpha1.Target
-	(*Except)(nil),                      // 65: zt.v1alpha1.Except
-	(*Block)(nil),                       // 66: zt.v1alpha1.Block
-	(*BlockedUsers)(nil),                // 67: zt.v1alpha1.BlockedUsers
-	(*IdentityProvider)(nil),            // 68: zt.v1alpha1.IdentityProvider
-	(*JWKS)(nil),                        // 69: zt.v1alpha1.JWKS
-	(*Claim)(nil),                       // 70: zt.v1alpha1.Claim
-	(*Forward)(nil),                     // 71: zt.v1alpha1.Forward
-	(*Segment)(nil),                     // 72: zt.v1alpha1.Segment
-	(*Exception)(nil),                   // 73: zt.v1alpha1.Exception
-	(*Assertion)(nil),                   // 74: zt.v1alpha1.Assertion
-	(*Statement)(nil),                   // 75: zt.v1alpha1.Statement
-	(*Test)(nil),                        // 76: zt.v1alpha1.Test
-	(*Subject)(nil),                     // 77: zt.v1alpha1.Subject
-	(*User)(nil),                        // 78: zt.v1alpha1.User
-	nil,                                 // 79: zt.v1alpha1.Metadata.LabelsEntry
-	nil,                                 // 80: zt.v1alpha1.Metadata.AnnotationsEntry
-	nil,                                 // 81: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	nil,                                 // 82: zt.v1alpha1.OAuthCredential.ParametersEntry
-	nil,                                 // 83: zt.v1alpha1.RouteRule.HeadersEntry
-	nil,                                 // 84: zt.v1alpha1.HeaderChanges.SetEntry
-	nil,                                 // 85: zt.v1alpha1.HeaderChanges.AddEntry
-	nil,                                 // 86: zt.v1alpha1.Users.ClaimsEntry
-	nil,                                 // 87: zt.v1alpha1.When.HeadersEntry
-	nil,                                 // 88: zt.v1alpha1.Forward.HeadersEntry
-	nil,                                 // 89: zt.v1alpha1.Test.HeadersEntry
-	nil,                                 // 90: zt.v1alpha1.User.ClaimsEntry
-	(*durationpb.Duration)(nil),         // 91: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),       // 92: google.protobuf.Timestamp
-	(*descriptorpb.FieldOptions)(nil),   // 93: google.protobuf.FieldOptions
+	(*ServiceRoute)(nil),                // 50: zt.v1alpha1.ServiceRoute
+	(*RouteRule)(nil),                   // 51: zt.v1alpha1.RouteRule
+	(*RouteRewrite)(nil),                // 52: zt.v1alpha1.RouteRewrite
+	(*RouteRetry)(nil),                  // 53: zt.v1alpha1.RouteRetry
+	(*RouteBackend)(nil),                // 54: zt.v1alpha1.RouteBackend
+	(*RouteRedirect)(nil),               // 55: zt.v1alpha1.RouteRedirect
+	(*HeaderChanges)(nil),               // 56: zt.v1alpha1.HeaderChanges
+	(*CORS)(nil),                        // 57: zt.v1alpha1.CORS
+	(*GatewayEgress)(nil),               // 58: zt.v1alpha1.GatewayEgress
+	(*TCPCall)(nil),                     // 59: zt.v1alpha1.TCPCall
+	(*Grant)(nil),                       // 60: zt.v1alpha1.Grant
+	(*OnRequest)(nil),                   // 61: zt.v1alpha1.OnRequest
+	(*Approval)(nil),                    // 62: zt.v1alpha1.Approval
+	(*Caller)(nil),                      // 63: zt.v1alpha1.Caller
+	(*Users)(nil),                       // 64: zt.v1alpha1.Users
+	(*When)(nil),                        // 65: zt.v1alpha1.When
+	(*Window)(nil),                      // 66: zt.v1alpha1.Window
+	(*Target)(nil),                      // 67: zt.v1alpha1.Target
+	(*Except)(nil),                      // 68: zt.v1alpha1.Except
+	(*Block)(nil),                       // 69: zt.v1alpha1.Block
+	(*BlockedUsers)(nil),                // 70: zt.v1alpha1.BlockedUsers
+	(*IdentityProvider)(nil),            // 71: zt.v1alpha1.IdentityProvider
+	(*JWKS)(nil),                        // 72: zt.v1alpha1.JWKS
+	(*Claim)(nil),                       // 73: zt.v1alpha1.Claim
+	(*Forward)(nil),                     // 74: zt.v1alpha1.Forward
+	(*Segment)(nil),                     // 75: zt.v1alpha1.Segment
+	(*Exception)(nil),                   // 76: zt.v1alpha1.Exception
+	(*Assertion)(nil),                   // 77: zt.v1alpha1.Assertion
+	(*Statement)(nil),                   // 78: zt.v1alpha1.Statement
+	(*Test)(nil),                        // 79: zt.v1alpha1.Test
+	(*Subject)(nil),                     // 80: zt.v1alpha1.Subject
+	(*User)(nil),                        // 81: zt.v1alpha1.User
+	nil,                                 // 82: zt.v1alpha1.Metadata.LabelsEntry
+	nil,                                 // 83: zt.v1alpha1.Metadata.AnnotationsEntry
+	nil,                                 // 84: zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	nil,                                 // 85: zt.v1alpha1.OAuthCredential.ParametersEntry
+	nil,                                 // 86: zt.v1alpha1.RouteRule.HeadersEntry
+	nil,                                 // 87: zt.v1alpha1.RouteRule.QueryEntry
+	nil,                                 // 88: zt.v1alpha1.HeaderChanges.SetEntry
+	nil,                                 // 89: zt.v1alpha1.HeaderChanges.AddEntry
+	nil,                                 // 90: zt.v1alpha1.Users.ClaimsEntry
+	nil,                                 // 91: zt.v1alpha1.When.HeadersEntry
+	nil,                                 // 92: zt.v1alpha1.Forward.HeadersEntry
+	nil,                                 // 93: zt.v1alpha1.Test.HeadersEntry
+	nil,                                 // 94: zt.v1alpha1.User.ClaimsEntry
+	(*durationpb.Duration)(nil),         // 95: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),       // 96: google.protobuf.Timestamp
+	(*descriptorpb.FieldOptions)(nil),   // 97: google.protobuf.FieldOptions
 }
 var file_zt_v1alpha1_spec_proto_depIdxs = []int32{
 	2,   // 0: zt.v1alpha1.Document.metadata:type_name -> zt.v1alpha1.Metadata
 	3,   // 1: zt.v1alpha1.Document.mesh:type_name -> zt.v1alpha1.Mesh
 	19,  // 2: zt.v1alpha1.Document.workload:type_name -> zt.v1alpha1.Workload
-	57,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
-	74,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
+	60,  // 3: zt.v1alpha1.Document.grant:type_name -> zt.v1alpha1.Grant
+	77,  // 4: zt.v1alpha1.Document.assertion:type_name -> zt.v1alpha1.Assertion
 	31,  // 5: zt.v1alpha1.Document.service:type_name -> zt.v1alpha1.Service
-	66,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
-	68,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
-	72,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
-	73,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
+	69,  // 6: zt.v1alpha1.Document.block:type_name -> zt.v1alpha1.Block
+	71,  // 7: zt.v1alpha1.Document.identity_provider:type_name -> zt.v1alpha1.IdentityProvider
+	75,  // 8: zt.v1alpha1.Document.segment:type_name -> zt.v1alpha1.Segment
+	76,  // 9: zt.v1alpha1.Document.exception:type_name -> zt.v1alpha1.Exception
 	34,  // 10: zt.v1alpha1.Document.credential:type_name -> zt.v1alpha1.Credential
 	44,  // 11: zt.v1alpha1.Document.edge_gateway:type_name -> zt.v1alpha1.EdgeGateway
 	49,  // 12: zt.v1alpha1.Document.edge_route:type_name -> zt.v1alpha1.EdgeRoute
-	79,  // 13: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
-	80,  // 14: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
-	91,  // 15: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
-	91,  // 16: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
-	17,  // 17: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
-	16,  // 18: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
-	13,  // 19: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
-	15,  // 20: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
-	91,  // 21: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
-	91,  // 22: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
-	91,  // 23: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
-	12,  // 24: zt.v1alpha1.Mesh.kubernetes:type_name -> zt.v1alpha1.KubernetesCluster
-	11,  // 25: zt.v1alpha1.Mesh.decisions:type_name -> zt.v1alpha1.Decisions
-	10,  // 26: zt.v1alpha1.Mesh.quotas:type_name -> zt.v1alpha1.Quota
-	9,   // 27: zt.v1alpha1.Mesh.tracing:type_name -> zt.v1alpha1.Tracing
-	6,   // 28: zt.v1alpha1.Mesh.forward_proxy:type_name -> zt.v1alpha1.ForwardProxy
-	8,   // 29: zt.v1alpha1.Mesh.vault_paths:type_name -> zt.v1alpha1.VaultPath
-	21,  // 30: zt.v1alpha1.Mesh.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
-	4,   // 31: zt.v1alpha1.Mesh.networks:type_name -> zt.v1alpha1.Network
-	5,   // 32: zt.v1alpha1.Network.gateway:type_name -> zt.v1alpha1.NetworkGateway
-	22,  // 33: zt.v1alpha1.NetworkGateway.attest:type_name -> zt.v1alpha1.Attest
-	7,   // 34: zt.v1alpha1.ForwardProxy.holders:type_name -> zt.v1alpha1.ForwardProxyHolders
-	38,  // 35: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
-	39,  // 36: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	40,  // 37: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
-	81,  // 38: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
-	14,  // 39: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
-	61,  // 40: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
-	91,  // 41: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
-	18,  // 42: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
-	29,  // 43: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
-	56,  // 44: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
-	28,  // 45: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
-	22,  // 46: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
-	21,  // 47: zt.v1alpha1.Workload.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
-	20,  // 48: zt.v1alpha1.Workload.instance_ca:type_name -> zt.v1alpha1.InstanceCA
-	24,  // 49: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
-	25,  // 50: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
-	26,  // 51: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
-	27,  // 52: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
-	23,  // 53: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
-	61,  // 54: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
-	91,  // 55: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
-	91,  // 56: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
-	91,  // 57: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
-	30,  // 58: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
-	32,  // 59: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
-	33,  // 60: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
-	91,  // 61: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
-	91,  // 62: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
-	38,  // 63: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
-	39,  // 64: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
-	40,  // 65: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
-	41,  // 66: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
-	91,  // 67: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
-	35,  // 68: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
-	37,  // 69: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
-	36,  // 70: zt.v1alpha1.Credential.client_certificate:type_name -> zt.v1alpha1.ClientCertificateCredential
-	82,  // 71: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
-	42,  // 72: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
-	43,  // 73: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
-	55,  // 74: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
-	22,  // 75: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
-	46,  // 76: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
-	47,  // 77: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
-	48,  // 78: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
-	45,  // 79: zt.v1alpha1.EdgeGateway.destinations:type_name -> zt.v1alpha1.GatewayDestination
-	91,  // 80: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
-	91,  // 81: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
-	91,  // 82: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
-	50,  // 83: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
-	54,  // 84: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
-	83,  // 85: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
-	51,  // 86: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
-	52,  // 87: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
-	53,  // 88: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
-	53,  // 89: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
-	84,  // 90: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
-	85,  // 91: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
-	91,  // 92: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
-	60,  // 93: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
-	64,  // 94: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
-	62,  // 95: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
-	92,  // 96: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
-	58,  // 97: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
-	59,  // 98: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
-	61,  // 99: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
-	91,  // 100: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
-	61,  // 101: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
-	86,  // 102: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
-	91,  // 103: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
-	87,  // 104: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
-	63,  // 105: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
-	65,  // 106: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
-	67,  // 107: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
-	92,  // 108: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
-	69,  // 109: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
-	91,  // 110: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
-	70,  // 111: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
-	71,  // 112: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
-	88,  // 113: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
-	91,  // 114: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
-	91,  // 115: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
-	92,  // 116: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
-	76,  // 117: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
-	75,  // 118: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
-	75,  // 119: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
-	60,  // 120: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
-	64,  // 121: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
-	77,  // 122: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
-	92,  // 123: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
-	89,  // 124: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
-	78,  // 125: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
-	90,  // 126: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
-	92,  // 127: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
-	1,   // 128: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 129: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 130: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
-	1,   // 131: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
-	93,  // 132: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
-	133, // [133:133] is the sub-list for method output_type
-	133, // [133:133] is the sub-list for method input_type
-	133, // [133:133] is the sub-list for extension type_name
-	132, // [132:133] is the sub-list for extension extendee
-	0,   // [0:132] is the sub-list for field type_name
+	50,  // 13: zt.v1alpha1.Document.service_route:type_name -> zt.v1alpha1.ServiceRoute
+	82,  // 14: zt.v1alpha1.Metadata.labels:type_name -> zt.v1alpha1.Metadata.LabelsEntry
+	83,  // 15: zt.v1alpha1.Metadata.annotations:type_name -> zt.v1alpha1.Metadata.AnnotationsEntry
+	95,  // 16: zt.v1alpha1.Mesh.svid_ttl:type_name -> google.protobuf.Duration
+	95,  // 17: zt.v1alpha1.Mesh.max_connection_age:type_name -> google.protobuf.Duration
+	17,  // 18: zt.v1alpha1.Mesh.federation:type_name -> zt.v1alpha1.FederatedTrustDomain
+	16,  // 19: zt.v1alpha1.Mesh.dns_suffixes:type_name -> zt.v1alpha1.DNSSuffix
+	13,  // 20: zt.v1alpha1.Mesh.spire:type_name -> zt.v1alpha1.SPIRE
+	15,  // 21: zt.v1alpha1.Mesh.admin_logins:type_name -> zt.v1alpha1.AdminLogin
+	95,  // 22: zt.v1alpha1.Mesh.jwt_ttl:type_name -> google.protobuf.Duration
+	95,  // 23: zt.v1alpha1.Mesh.return_within:type_name -> google.protobuf.Duration
+	95,  // 24: zt.v1alpha1.Mesh.outage_target:type_name -> google.protobuf.Duration
+	12,  // 25: zt.v1alpha1.Mesh.kubernetes:type_name -> zt.v1alpha1.KubernetesCluster
+	11,  // 26: zt.v1alpha1.Mesh.decisions:type_name -> zt.v1alpha1.Decisions
+	10,  // 27: zt.v1alpha1.Mesh.quotas:type_name -> zt.v1alpha1.Quota
+	9,   // 28: zt.v1alpha1.Mesh.tracing:type_name -> zt.v1alpha1.Tracing
+	6,   // 29: zt.v1alpha1.Mesh.forward_proxy:type_name -> zt.v1alpha1.ForwardProxy
+	8,   // 30: zt.v1alpha1.Mesh.vault_paths:type_name -> zt.v1alpha1.VaultPath
+	21,  // 31: zt.v1alpha1.Mesh.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
+	4,   // 32: zt.v1alpha1.Mesh.networks:type_name -> zt.v1alpha1.Network
+	5,   // 33: zt.v1alpha1.Network.gateway:type_name -> zt.v1alpha1.NetworkGateway
+	22,  // 34: zt.v1alpha1.NetworkGateway.attest:type_name -> zt.v1alpha1.Attest
+	7,   // 35: zt.v1alpha1.ForwardProxy.holders:type_name -> zt.v1alpha1.ForwardProxyHolders
+	38,  // 36: zt.v1alpha1.VaultPath.header:type_name -> zt.v1alpha1.HeaderCredential
+	39,  // 37: zt.v1alpha1.VaultPath.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	40,  // 38: zt.v1alpha1.VaultPath.aws:type_name -> zt.v1alpha1.AWSCredential
+	84,  // 39: zt.v1alpha1.KubernetesCluster.pods_belong_to:type_name -> zt.v1alpha1.KubernetesCluster.PodsBelongToEntry
+	14,  // 40: zt.v1alpha1.SPIRE.parents:type_name -> zt.v1alpha1.SPIREParents
+	64,  // 41: zt.v1alpha1.AdminLogin.users:type_name -> zt.v1alpha1.Users
+	95,  // 42: zt.v1alpha1.AdminLogin.lifetime:type_name -> google.protobuf.Duration
+	18,  // 43: zt.v1alpha1.FederatedTrustDomain.endpoint:type_name -> zt.v1alpha1.BundleEndpoint
+	29,  // 44: zt.v1alpha1.Workload.serves:type_name -> zt.v1alpha1.Port
+	59,  // 45: zt.v1alpha1.Workload.tcp_calls:type_name -> zt.v1alpha1.TCPCall
+	28,  // 46: zt.v1alpha1.Workload.external_authorizer:type_name -> zt.v1alpha1.ExternalAuthorizer
+	22,  // 47: zt.v1alpha1.Workload.attest:type_name -> zt.v1alpha1.Attest
+	21,  // 48: zt.v1alpha1.Workload.accept_addresses:type_name -> zt.v1alpha1.AcceptedAddresses
+	20,  // 49: zt.v1alpha1.Workload.instance_ca:type_name -> zt.v1alpha1.InstanceCA
+	24,  // 50: zt.v1alpha1.Attest.x509:type_name -> zt.v1alpha1.CertificateEvidence
+	25,  // 51: zt.v1alpha1.Attest.tokens:type_name -> zt.v1alpha1.TokenEvidence
+	26,  // 52: zt.v1alpha1.Attest.aws:type_name -> zt.v1alpha1.AWSEvidence
+	27,  // 53: zt.v1alpha1.Attest.spire:type_name -> zt.v1alpha1.SPIREEvidence
+	23,  // 54: zt.v1alpha1.Attest.kubernetes:type_name -> zt.v1alpha1.KubernetesEvidence
+	64,  // 55: zt.v1alpha1.TokenEvidence.users:type_name -> zt.v1alpha1.Users
+	95,  // 56: zt.v1alpha1.ExternalAuthorizer.timeout:type_name -> google.protobuf.Duration
+	95,  // 57: zt.v1alpha1.Port.timeout:type_name -> google.protobuf.Duration
+	95,  // 58: zt.v1alpha1.Port.idle_timeout:type_name -> google.protobuf.Duration
+	30,  // 59: zt.v1alpha1.Port.affinity:type_name -> zt.v1alpha1.Affinity
+	32,  // 60: zt.v1alpha1.Service.external:type_name -> zt.v1alpha1.External
+	33,  // 61: zt.v1alpha1.External.tls:type_name -> zt.v1alpha1.ExternalTLS
+	95,  // 62: zt.v1alpha1.External.timeout:type_name -> google.protobuf.Duration
+	95,  // 63: zt.v1alpha1.External.idle_timeout:type_name -> google.protobuf.Duration
+	38,  // 64: zt.v1alpha1.Credential.header:type_name -> zt.v1alpha1.HeaderCredential
+	39,  // 65: zt.v1alpha1.Credential.oauth:type_name -> zt.v1alpha1.OAuthCredential
+	40,  // 66: zt.v1alpha1.Credential.aws:type_name -> zt.v1alpha1.AWSCredential
+	41,  // 67: zt.v1alpha1.Credential.source:type_name -> zt.v1alpha1.CredentialSource
+	95,  // 68: zt.v1alpha1.Credential.rotate_after:type_name -> google.protobuf.Duration
+	35,  // 69: zt.v1alpha1.Credential.certificate:type_name -> zt.v1alpha1.CertificateCredential
+	37,  // 70: zt.v1alpha1.Credential.login_client:type_name -> zt.v1alpha1.LoginClientCredential
+	36,  // 71: zt.v1alpha1.Credential.client_certificate:type_name -> zt.v1alpha1.ClientCertificateCredential
+	85,  // 72: zt.v1alpha1.OAuthCredential.parameters:type_name -> zt.v1alpha1.OAuthCredential.ParametersEntry
+	42,  // 73: zt.v1alpha1.CredentialSource.vault:type_name -> zt.v1alpha1.VaultSecret
+	43,  // 74: zt.v1alpha1.CredentialSource.kubernetes:type_name -> zt.v1alpha1.KubernetesSecret
+	58,  // 75: zt.v1alpha1.EdgeGateway.egress:type_name -> zt.v1alpha1.GatewayEgress
+	22,  // 76: zt.v1alpha1.EdgeGateway.attest:type_name -> zt.v1alpha1.Attest
+	46,  // 77: zt.v1alpha1.EdgeGateway.listeners:type_name -> zt.v1alpha1.GatewayListener
+	47,  // 78: zt.v1alpha1.EdgeGateway.acme:type_name -> zt.v1alpha1.ACME
+	48,  // 79: zt.v1alpha1.EdgeGateway.login:type_name -> zt.v1alpha1.GatewayLogin
+	45,  // 80: zt.v1alpha1.EdgeGateway.destinations:type_name -> zt.v1alpha1.GatewayDestination
+	95,  // 81: zt.v1alpha1.GatewayLogin.lifetime:type_name -> google.protobuf.Duration
+	95,  // 82: zt.v1alpha1.GatewayLogin.recheck:type_name -> google.protobuf.Duration
+	95,  // 83: zt.v1alpha1.GatewayLogin.max_unchecked:type_name -> google.protobuf.Duration
+	51,  // 84: zt.v1alpha1.EdgeRoute.rules:type_name -> zt.v1alpha1.RouteRule
+	57,  // 85: zt.v1alpha1.EdgeRoute.cors:type_name -> zt.v1alpha1.CORS
+	51,  // 86: zt.v1alpha1.ServiceRoute.rules:type_name -> zt.v1alpha1.RouteRule
+	86,  // 87: zt.v1alpha1.RouteRule.headers:type_name -> zt.v1alpha1.RouteRule.HeadersEntry
+	54,  // 88: zt.v1alpha1.RouteRule.to:type_name -> zt.v1alpha1.RouteBackend
+	55,  // 89: zt.v1alpha1.RouteRule.redirect:type_name -> zt.v1alpha1.RouteRedirect
+	56,  // 90: zt.v1alpha1.RouteRule.request_headers:type_name -> zt.v1alpha1.HeaderChanges
+	56,  // 91: zt.v1alpha1.RouteRule.response_headers:type_name -> zt.v1alpha1.HeaderChanges
+	87,  // 92: zt.v1alpha1.RouteRule.query:type_name -> zt.v1alpha1.RouteRule.QueryEntry
+	52,  // 93: zt.v1alpha1.RouteRule.rewrite:type_name -> zt.v1alpha1.RouteRewrite
+	95,  // 94: zt.v1alpha1.RouteRule.timeout:type_name -> google.protobuf.Duration
+	53,  // 95: zt.v1alpha1.RouteRule.retry:type_name -> zt.v1alpha1.RouteRetry
+	95,  // 96: zt.v1alpha1.RouteRetry.attempt_timeout:type_name -> google.protobuf.Duration
+	95,  // 97: zt.v1alpha1.RouteRetry.backoff:type_name -> google.protobuf.Duration
+	88,  // 98: zt.v1alpha1.HeaderChanges.set:type_name -> zt.v1alpha1.HeaderChanges.SetEntry
+	89,  // 99: zt.v1alpha1.HeaderChanges.add:type_name -> zt.v1alpha1.HeaderChanges.AddEntry
+	95,  // 100: zt.v1alpha1.CORS.max_age:type_name -> google.protobuf.Duration
+	63,  // 101: zt.v1alpha1.Grant.from:type_name -> zt.v1alpha1.Caller
+	67,  // 102: zt.v1alpha1.Grant.to:type_name -> zt.v1alpha1.Target
+	65,  // 103: zt.v1alpha1.Grant.when:type_name -> zt.v1alpha1.When
+	96,  // 104: zt.v1alpha1.Grant.until:type_name -> google.protobuf.Timestamp
+	61,  // 105: zt.v1alpha1.Grant.on_request:type_name -> zt.v1alpha1.OnRequest
+	62,  // 106: zt.v1alpha1.Grant.approval:type_name -> zt.v1alpha1.Approval
+	64,  // 107: zt.v1alpha1.OnRequest.approvers:type_name -> zt.v1alpha1.Users
+	95,  // 108: zt.v1alpha1.OnRequest.max_duration:type_name -> google.protobuf.Duration
+	64,  // 109: zt.v1alpha1.Caller.users:type_name -> zt.v1alpha1.Users
+	90,  // 110: zt.v1alpha1.Users.claims:type_name -> zt.v1alpha1.Users.ClaimsEntry
+	95,  // 111: zt.v1alpha1.Users.max_age:type_name -> google.protobuf.Duration
+	91,  // 112: zt.v1alpha1.When.headers:type_name -> zt.v1alpha1.When.HeadersEntry
+	66,  // 113: zt.v1alpha1.When.windows:type_name -> zt.v1alpha1.Window
+	68,  // 114: zt.v1alpha1.Target.except:type_name -> zt.v1alpha1.Except
+	70,  // 115: zt.v1alpha1.Block.users:type_name -> zt.v1alpha1.BlockedUsers
+	96,  // 116: zt.v1alpha1.Block.until:type_name -> google.protobuf.Timestamp
+	72,  // 117: zt.v1alpha1.IdentityProvider.jwks:type_name -> zt.v1alpha1.JWKS
+	95,  // 118: zt.v1alpha1.IdentityProvider.clock_skew:type_name -> google.protobuf.Duration
+	73,  // 119: zt.v1alpha1.IdentityProvider.claims:type_name -> zt.v1alpha1.Claim
+	74,  // 120: zt.v1alpha1.IdentityProvider.forward:type_name -> zt.v1alpha1.Forward
+	92,  // 121: zt.v1alpha1.Forward.headers:type_name -> zt.v1alpha1.Forward.HeadersEntry
+	95,  // 122: zt.v1alpha1.Segment.svid_ttl:type_name -> google.protobuf.Duration
+	95,  // 123: zt.v1alpha1.Segment.max_connection_age:type_name -> google.protobuf.Duration
+	96,  // 124: zt.v1alpha1.Exception.until:type_name -> google.protobuf.Timestamp
+	79,  // 125: zt.v1alpha1.Assertion.tests:type_name -> zt.v1alpha1.Test
+	78,  // 126: zt.v1alpha1.Assertion.never:type_name -> zt.v1alpha1.Statement
+	78,  // 127: zt.v1alpha1.Assertion.always:type_name -> zt.v1alpha1.Statement
+	63,  // 128: zt.v1alpha1.Statement.from:type_name -> zt.v1alpha1.Caller
+	67,  // 129: zt.v1alpha1.Statement.to:type_name -> zt.v1alpha1.Target
+	80,  // 130: zt.v1alpha1.Test.as:type_name -> zt.v1alpha1.Subject
+	96,  // 131: zt.v1alpha1.Test.at:type_name -> google.protobuf.Timestamp
+	93,  // 132: zt.v1alpha1.Test.headers:type_name -> zt.v1alpha1.Test.HeadersEntry
+	81,  // 133: zt.v1alpha1.Subject.user:type_name -> zt.v1alpha1.User
+	94,  // 134: zt.v1alpha1.User.claims:type_name -> zt.v1alpha1.User.ClaimsEntry
+	96,  // 135: zt.v1alpha1.User.auth_time:type_name -> google.protobuf.Timestamp
+	1,   // 136: zt.v1alpha1.RouteRule.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 137: zt.v1alpha1.RouteRule.QueryEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 138: zt.v1alpha1.Users.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 139: zt.v1alpha1.When.HeadersEntry.value:type_name -> zt.v1alpha1.Strings
+	1,   // 140: zt.v1alpha1.User.ClaimsEntry.value:type_name -> zt.v1alpha1.Strings
+	97,  // 141: zt.v1alpha1.since_format:extendee -> google.protobuf.FieldOptions
+	142, // [142:142] is the sub-list for method output_type
+	142, // [142:142] is the sub-list for method input_type
+	142, // [142:142] is the sub-list for extension type_name
+	141, // [141:142] is the sub-list for extension extendee
+	0,   // [0:141] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_spec_proto_init() }
@@ -7908,17 +8297,19 @@ func file_zt_v1alpha1_spec_proto_init() {
 		(*Document_Credential)(nil),
 		(*Document_EdgeGateway)(nil),
 		(*Document_EdgeRoute)(nil),
+		(*Document_ServiceRoute)(nil),
 	}
 	file_zt_v1alpha1_spec_proto_msgTypes[9].OneofWrappers = []any{}
 	file_zt_v1alpha1_spec_proto_msgTypes[44].OneofWrappers = []any{}
-	file_zt_v1alpha1_spec_proto_msgTypes[51].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[53].OneofWrappers = []any{}
+	file_zt_v1alpha1_spec_proto_msgTypes[54].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_spec_proto_rawDesc), len(file_zt_v1alpha1_spec_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   91,
+			NumMessages:   95,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

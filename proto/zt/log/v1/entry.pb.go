@@ -3722,7 +3722,10 @@ type Instance struct {
 	FormerAddress string `protobuf:"bytes,31,opt,name=former_address,json=formerAddress,proto3" json:"former_address,omitempty"`
 	// The name by which people select the instance, usually its host name. The agent claims the name, so it is neither
 	// proven nor unique. Empty for a pod, which has the name in `pod`. Since format 6.
-	Name          string `protobuf:"bytes,32,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,32,opt,name=name,proto3" json:"name,omitempty"`
+	// The subset by which routes can select the instance. A pod is also in the subsets that `pod.services` names. Since
+	// format 6.
+	Subset        string `protobuf:"bytes,33,opt,name=subset,proto3" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3970,6 +3973,13 @@ func (x *Instance) GetFormerAddress() string {
 func (x *Instance) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *Instance) GetSubset() string {
+	if x != nil {
+		return x.Subset
 	}
 	return ""
 }
@@ -5564,7 +5574,7 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\vsecret_hash\x18\x02 \x01(\fR\n" +
 	"secretHash\x12/\n" +
 	"\binstance\x18\x03 \x01(\v2\x13.zt.log.v1.InstanceR\binstance\x12)\n" +
-	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\x80\t\n" +
+	"\x06server\x18\x04 \x01(\v2\x11.zt.log.v1.ServerR\x06server\"\x98\t\n" +
 	"\bInstance\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -5600,7 +5610,8 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"drained_at\x18\x1d \x01(\v2\x1a.google.protobuf.TimestampR\tdrainedAt\x12%\n" +
 	"\x0eformer_network\x18\x1e \x01(\tR\rformerNetwork\x12%\n" +
 	"\x0eformer_address\x18\x1f \x01(\tR\rformerAddress\x12\x12\n" +
-	"\x04name\x18  \x01(\tR\x04name\"M\n" +
+	"\x04name\x18  \x01(\tR\x04name\x12\x16\n" +
+	"\x06subset\x18! \x01(\tR\x06subset\"M\n" +
 	"\x0eFurtherAddress\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12!\n" +
 	"\fclosed_ports\x18\x02 \x03(\rR\vclosedPorts\"K\n" +
