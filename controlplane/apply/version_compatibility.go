@@ -21,6 +21,9 @@ func (a *Applier) formatOf(next *policy.Index, puts []put) (format uint32, err e
 		if needs < externalUpgradesFormat && upgradesExternal(next, d.Document) {
 			needs, path = externalUpgradesFormat, "spec.to.upgrades"
 		}
+		if needs < sharedHostsFormat && d.GetEdgeRoute() != nil && next.SharesHosts(d.Ref()) {
+			needs, path = sharedHostsFormat, "spec.hosts"
+		}
 		if path == "" {
 			continue
 		}
@@ -40,6 +43,10 @@ func (a *Applier) formatOf(next *policy.Index, puts []put) (format uint32, err e
 	}
 	return format, nil
 }
+
+// sharedHostsFormat is the log format of the first release whose routes can share a host. An older server would serve the host
+// with none of them.
+const sharedHostsFormat = 6
 
 // externalUpgradesFormat is the log format of the first release whose Grants can allow WebSockets to an external service.
 // The proxies of an older server would deny them.

@@ -66,7 +66,8 @@ func (t *routeTester) follow(gateway spec.Ref, public PublicRequest, r Request) 
 	ix := t.withIdle[served]
 	out := trip{Visit: ix.VisitWith(gateway, public, r)}
 	for _, b := range out.Backends {
-		out.changes = served.rules[out.Rule].RequestHeaders
+		written, _ := ix.routes.Get(key(out.Route))
+		out.changes = written.rules[out.Rule].RequestHeaders
 		workloads := ix.workloadsOf(b.RouteBackend)
 		if named := (servicePort{b.Service, b.Port}); workloads == nil || ix.reachesOnlyMembers(gateway, named) {
 			workloads = []servicePort{named}
@@ -86,15 +87,18 @@ func (ix *Index) withIdleBackends(r *route) *Index {
 	if r == nil || len(slices.Concat(r.idle...)) == 0 {
 		return ix
 	}
-	all := *r
-	all.rules = slices.Clone(r.rules)
-	for i := range all.rules {
-		all.rules[i].Backends = r.listedBackends(i)
-	}
 	c, next := ix.change(), *ix
-	c.insertRoute(&all)
+	for _, written := range r.written() {
+		all := *written
+		all.rules = slices.Clone(written.rules)
+		for i := range all.rules {
+			all.rules[i].Backends = written.listedBackends(i)
+		}
+		c.insertRoute(&all)
+	}
 	next.routes, next.routesByGateway = c.routes.Commit(), c.routesByGateway.Commit()
 	next.routesByHost, next.routesByService = c.routesByHost.Commit(), c.routesByService.Commit()
+	next.merged = ix.merged.updated(&next, map[string]bool{r.ref.Namespace: true})
 	return &next
 }
 
@@ -208,7 +212,7 @@ func (t *routeTester) testNotes(namespace string, test *ztv1.Test, left *effort)
 			return nil, err
 		}
 		for i, r := range all {
-			if i == 0 || r.Route != all[i-1].Route {
+			if i == 0 || r.Hosts[0] != all[i-1].Hosts[0] {
 				hosts = append(hosts, r.Hosts...)
 			}
 		}

@@ -79,6 +79,7 @@ type refinement struct {
 	*outcome
 	side    *routeSide
 	slashes bool
+	against *route // the outcome.route of the other side, on which the cross-site requests depend
 }
 
 // refine returns an outcome whose access sets are exact for a comparison. The last parameter is that of withoutLogin.

@@ -167,12 +167,12 @@ func (g *gatewayDiff) hostGroups(allowing int) (out []*hostGroup) {
 	if a.gateway == nil {
 		return nil
 	}
-	walk(a.routesByGateway, key(a.ref), func(r *route) bool {
+	a.walkServing(a.gateway, func(r *route, hosts []string) bool {
 		if g.onlyGrants && !g.leadsToCause(a, r) {
 			return true
 		}
 		byKey := map[string]*hostGroup{}
-		for _, host := range a.servedHosts(a.gateway, r) {
+		for _, host := range hosts {
 			for _, h := range g.groupsOf(host, a.site(r), b) {
 				key := fmt.Sprintf("%p %v %v %v", h.b, h.ports, h.byPort, b.listensFor(host))
 				if own := func(origin string) bool { return isOriginOf(origin, host) }; slices.ContainsFunc(h.a.origins, own) || slices.ContainsFunc(h.b.origins, own) {
@@ -298,6 +298,7 @@ func (h *hostGroup) compareRule(rule *listedRule) error {
 	earlier, others := before(h.a.rules().overlapping(rule, h.budget), rule), h.b.rules().overlapping(rule, h.budget)
 	for i, other := range others {
 		twin, theirs := h.a.rules().byKey[other.key], h.b.outcomes[other.index]
+		h.stricter = h.b.of(theirs).stricterThan(h.a.of(own), h.hosts[0])
 		if taken := twin != nil && twin.index < rule.index; !taken && (own.key != theirs.key || h.stricter != nil) {
 			first := slices.Concat(common(earlier, h.a.rules().overlapping(other, h.budget)), common(others[:i], h.b.rules().overlapping(other, h.budget)))
 			if err := h.compareOutcomes(own, theirs, rule.match.and(other.match), first); err != nil {
@@ -337,7 +338,7 @@ type region struct {
 
 func (h *hostGroup) compareOutcomes(own, theirs *outcome, match Match, earlier []*listedRule) error {
 	slashes := slices.ContainsFunc(own.each, func(a *access) bool { return a.slashes })
-	own, theirs = h.refine(refinement{own, h.a, slashes}, nil), h.refine(refinement{theirs, h.b, slashes}, h.stricter)
+	own, theirs = h.refine(refinement{own, h.a, slashes, nil}, nil), h.refine(refinement{theirs, h.b, slashes, own.route}, h.stricter)
 	in, every := region{outcome: own, match: match, earlier: earlier, unrouted: theirs.unrouted}, own.all(h.budget)
 	if own.backends == nil {
 		every = &access{allowances: every.allowances} // a preflight with an encoded slash is not worth a set of its own
@@ -373,7 +374,7 @@ func (a *access) beyond(other *access) (out []*allowance) {
 // subtract records the requests of a region that a allows, that b denies, and that none of the listed allowances contains.
 func (h *hostGroup) subtract(in region, a, b *access, listed []*allowance) error {
 	forwarded := *a
-	forwarded.badToken = slices.Concat(a.badToken, h.a.unforwarded())
+	forwarded.badToken = slices.Concat(a.badToken, h.a.of(in.outcome).unforwarded())
 	s, changed := h.newSubtraction(&forwarded, b, b.deniesBeyond(a, b.stricterThan(a, nil)))
 	s.many, s.host = true, h.hosts[0]
 	h.budget.Spend(stepsOfJoin + len(a.allowances) + len(b.allowances) + len(in.earlier))
@@ -467,7 +468,7 @@ func (h *hostGroup) splitByCause(s *subtraction, in region, al *allowance, liste
 func (h *hostGroup) newChange(s *subtraction, in region, f finding, by []string) Change {
 	h.budget.Spend(stepsOfJoin * (1 + len(f.Where) + len(f.Except)))
 	p := &Public{
-		Gateway: h.a.ref, Route: h.a.route.ref, Backends: stringsOf(in.backends, servicePort.String), Partial: in.partial, Unrouted: in.unrouted,
+		Gateway: h.a.ref, Route: h.a.of(in.outcome).route.ref, Backends: stringsOf(in.backends, servicePort.String), Partial: in.partial, Unrouted: in.unrouted,
 		Example: PublicRequest{Host: h.hosts[0]}, listening: h.ports,
 	}
 	if h.byPort {

@@ -27,7 +27,8 @@ type Reach struct {
 }
 
 // Reaching returns the requests that a gateway can send to a port of a workload, sorted by route and rule. A backend with
-// the weight 0 counts, because its weight can change at any time. It returns an error if the routes are too large.
+// the weight 0 counts, because its weight can change at any time. It returns an error if the routes are too large. On a shared
+// host, a rule can have several sets, which are in the order in which the gateway tries them.
 func (ix *Index) Reaching(gateway, workload spec.Ref, port string) ([]Reach, error) {
 	g, ok := ix.Gateway(gateway)
 	if !ok {
@@ -36,16 +37,17 @@ func (ix *Index) Reaching(gateway, workload spec.Ref, port string) ([]Reach, err
 	var out []Reach
 	budget := new(mdd.Budget(maxPortSteps))
 	leadsThere := func(b RouteBackend) bool { return slices.Contains(ix.workloadsOf(b), servicePort{workload, port}) }
-	walk(ix.routesByGateway, key(gateway), func(r *route) bool {
+	ix.walkServing(g, func(r *route, hosts []string) bool {
 		if r.ref.Namespace != workload.Namespace {
 			return true
 		}
-		hosts, rules := ix.servedHosts(g, r), newRuleList(r)
+		rules := newRuleList(r)
 		for _, rule := range rules.all {
-			if hosts == nil || rule.index < 0 || !slices.ContainsFunc(r.listedBackends(rule.index), leadsThere) {
+			if rule.index < 0 || !slices.ContainsFunc(r.listedBackends(rule.index), leadsThere) {
 				continue
 			}
-			reach := Reach{Route: r.ref, Rule: rule.index, Hosts: hosts, Requests: Requests{Where: rule.match}, Changes: r.rules[rule.index].RequestHeaders}
+			written, position := r.origin(rule.index)
+			reach := Reach{Route: written.ref, Rule: position, Hosts: hosts, Requests: Requests{Where: rule.match}, Changes: r.rules[rule.index].RequestHeaders}
 			for _, earlier := range before(rules.overlapping(rule, budget), rule) {
 				reach.Except = append(reach.Except, earlier.match)
 			}
@@ -97,6 +99,7 @@ func newRuleList(r *route) *ruleList {
 
 // conditions returns the clauses for the methods and headers of a rule.
 func (rule *RouteRule) conditions() (m Match) {
+	m = rule.Merged.clauses()
 	if rule.Methods != nil {
 		m = append(m, stringClause(FieldMethod, rule.Methods...))
 	}
@@ -132,7 +135,10 @@ func (rule *listedRule) covers(other *listedRule) bool {
 	lacks := func(c Clause) bool {
 		return !slices.ContainsFunc(other.conditions, func(o Clause) bool { return o.Field == c.Field && o.key() == c.key() })
 	}
-	narrower := rule.match.of(FieldCleanPath) == nil && other.match.of(FieldCleanPath) != nil
+	isClean := func(r *listedRule) bool {
+		return len(r.match.of(FieldCleanPath)) > len(r.conditions.of(FieldCleanPath))
+	}
+	narrower := !isClean(rule) && isClean(other)
 	outside := func(o Path) bool {
 		return !slices.ContainsFunc(rule.paths, func(p Path) bool {
 			return p == Path{"/", Rest} || !narrower && (p == o || p.Kind == Rest && strings.HasPrefix(o.Pattern, p.Pattern+"/"))

@@ -57,6 +57,7 @@ type outcome struct {
 	key       string    // equal for outcomes that allow the same requests
 	unrouted  string    // see Public.Unrouted
 	every     *access   // the cache of the all method
+	route     *route    // the written route of a merged route's rule; otherwise nil
 }
 
 // nothing is the outcome of the requests that reach no backend.
@@ -64,7 +65,8 @@ func nothing(reason string) *outcome { return &outcome{unrouted: reason, every: 
 
 // isLike reports whether two outcomes of a route forward the same requests to the same backends, with the same changes.
 func (o *outcome) isLike(other *outcome) bool {
-	return o.key == other.key && slices.Equal(o.backends, other.backends) && o.changes.equal(other.changes)
+	return o.key == other.key && slices.Equal(o.backends, other.backends) && o.changes.equal(other.changes) &&
+		o.route == other.route && o.unrouted == other.unrouted
 }
 
 func (g *gatewaySide) listensFor(host string) bool {
@@ -85,12 +87,17 @@ func (g *gatewaySide) site(r *route) *routeSide {
 	}
 	seen := map[servicePort]bool{}
 	for i := range r.rules {
-		s.outcomes[i] = g.outcome(&r.rules[i])
+		s.outcomes[i] = g.outcomeIn(r, i)
 		s.origins = append(s.origins, originsIn(r.rules[i].conditions())...)
 		for _, p := range s.outcomes[i].workloads {
 			if !seen[p] {
 				seen[p], s.origins = true, append(s.origins, g.backend(p).origins...)
 			}
+		}
+	}
+	for _, member := range r.members {
+		if member.cors != nil {
+			s.origins = append(s.origins, member.cors.Origins...)
 		}
 	}
 	s.origins = sortedSet(s.origins)

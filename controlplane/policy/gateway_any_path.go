@@ -47,12 +47,16 @@ func (p *Port) refusesSlash(path, decoded string) bool { return decoded != path 
 
 // anyPathHosts returns the Entrance.AnyPathHosts of a gateway at an HTTP port.
 func (ix *Index) anyPathHosts(gateway spec.Ref, c *callee, p *Port) []string {
-	return ix.hostsOfRoutes(gateway, c, p, func(r *route) []servicePort {
+	hosts := ix.hostsOfRoutes(gateway, c, p, func(r *route) []servicePort {
 		if !r.ignoresPath() {
 			return nil
 		}
 		return append(ix.backendPorts(r), ix.idlePorts(r)...)
 	})
+	if g, _ := ix.Gateway(gateway); len(ix.merged) > 0 { // another route on the host may have paths
+		hosts = sortedSet(slices.DeleteFunc(hosts, func(host string) bool { return !ix.routeOf(g, host).ignoresPath() }))
+	}
+	return hosts
 }
 
 // hostsForPath returns the hosts with which a port leaves a gateway's request to the rules that ignore the path. The raw path

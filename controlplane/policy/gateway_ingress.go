@@ -48,6 +48,8 @@ type Ingress struct {
 	Sites        []Site   // sorted by route
 	Tunnels      []Tunnel // sorted by service and port name
 	Targets      []Target // the external services among the tunnels and the backends; sorted
+	// Shared has a site for each set of routes that share hosts. Those hosts are also in the routes' own Sites. See Served.
+	Shared []Site
 	// LoginProvider and LoginHost are zero if the gateway has no login.
 	LoginProvider string
 	LoginHost     PublicHost
@@ -327,12 +329,19 @@ func (ix *Index) ingress(ref spec.Ref) (*Ingress, []Provider) {
 		}
 	}
 	apiHosts := ix.apiHostFinder(g)
-	walk(ix.routesByGateway, key(ref), func(r *route) bool {
-		if site := ix.site(g, r, anonymous); site.Hosts != nil {
+	siteOf := func(r *route) Site {
+		site := ix.site(g, r, anonymous)
+		if site.Hosts != nil {
 			site.APIHosts, site.Forwarded = apiHosts(r), ix.forwardedClaims(ref, r)
+		}
+		return site
+	}
+	walk(ix.routesByGateway, key(ref), func(r *route) bool {
+		if site := siteOf(r); site.Hosts != nil {
 			in.Sites = append(in.Sites, site)
 		}
 		return true
 	})
+	in.Shared = ix.sharedSites(g, siteOf)
 	return in, ix.verifiers(enforced)
 }

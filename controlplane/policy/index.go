@@ -51,6 +51,8 @@ type Index struct {
 	workloadIDs    []string // the ID of each element of workloads, sorted
 
 	knownClaims *ztv1.PersonClaims // see WithKnownClaims
+
+	merged mergedRoutes // derived from routes
 }
 
 // New returns an index of docs. If two documents have the same key, the later document wins. spec.Check
@@ -111,6 +113,7 @@ func (ix *Index) With(puts []*spec.Document, deletes []spec.Key) *Index {
 	}
 	next := c.commit()
 	next.defaultRouting, next.workloadIDs = ix.defaultRouting, ix.workloadIDsAfter(next, puts, deletes)
+	next.merged = ix.mergedAfter(next, puts, deletes)
 	next.mesh = newMesh(ix.trustDomain, spec.Ref{}, nil)
 	if _, m, ok := next.meshes.Root().Minimum(); ok {
 		next.mesh = m
@@ -192,7 +195,7 @@ func (c *change) commit() *Index {
 		c.byService.Commit(), c.wide.Commit(), c.shadows.Commit(), c.learners.Commit(), c.byCaller.Commit(),
 		c.byProvider.Commit(), c.memberships.Commit(), c.tcpCallers.Commit(), c.byAlias.Commit(), c.byHost.Commit(), c.byCredential.Commit(), c.byGateway.Commit(),
 		c.bySubject.Commit(), c.timed.Commit(), c.routes.Commit(), c.routesByGateway.Commit(), c.routesByHost.Commit(), c.routesByService.Commit(),
-		c.serviceRoutes.Commit(), c.routedServices.Commit(), "", nil, nil,
+		c.serviceRoutes.Commit(), c.routedServices.Commit(), "", nil, nil, nil,
 	}
 }
 

@@ -22,6 +22,8 @@ type Site struct {
 	APIHosts map[string][]string
 	// Forwarded has the claims of a login that the backends receive, as sorted results of logintoken.ListKey.
 	Forwarded []string
+	// Routes is set only in Ingress.Shared. It has the routes that share the hosts, sorted. Route is the first of them.
+	Routes []Site
 }
 
 // RouteRule handles the requests that match it. Exactly one of Backends and Redirect is set.
@@ -40,6 +42,8 @@ type RouteRule struct {
 	RequestHeaders, ResponseHeaders HeaderChanges
 	RequestsPerMinute               uint32 // 0 selects the Site's limit
 	MaxBodyBytes                    uint32 // includes the route's default; 0 means no limit
+
+	Merged *MergedRule // set only on a host that several routes share
 }
 
 // RouteBackend is the port of a service that receives a share of a rule's requests.
@@ -99,6 +103,7 @@ type route struct {
 	requestsPerMinute uint32
 	cors              *CORS
 	apiHosts          []string // sorted
+	members           []*route // set only in a merged route; see route_shared.go
 }
 
 // servicePort names one port of a workload or a Service.
@@ -292,20 +297,18 @@ func (ix *Index) claimants(g *Gateway, host string) []*route {
 	return others
 }
 
-// routeOf returns the route that serves a host of a gateway, or nil. Two routes can have equal claims after a listener
-// admits a namespace again. Neither of them then gets the host, because either could be the wrong recipient.
+// routeOf returns the route that serves a host of a gateway, or nil. That is a merged route if several routes share the
+// host. Two namespaces can have equal claims after a listener admits a namespace again. Neither of them then gets the host,
+// because either could be the wrong recipient.
 func (ix *Index) routeOf(g *Gateway, host string) *route {
-	if all := ix.claimants(g, host); len(all) == 1 {
-		return all[0]
-	}
-	return nil
+	return ix.merged.of(ix.claimants(g, host))
 }
 
 // servedHosts returns the hosts that a gateway serves with a route, sorted.
 func (ix *Index) servedHosts(g *Gateway, r *route) []string {
 	var out []string
 	for _, host := range r.hosts {
-		if ix.routeOf(g, host) == r {
+		if ix.routeOf(g, host).includes(r) {
 			out = append(out, host)
 		}
 	}
@@ -422,16 +425,23 @@ func (ix *Index) Route(gateway spec.Ref, r Request) (Routed, error) {
 	}
 	for i, rule := range served.rules {
 		if rule.matches(&r, path) {
+			if rule.answersPreflights() {
+				break
+			}
+			written, position := served.origin(i)
 			anonymous := func(p servicePort) bool {
 				return ix.reaches(gateway, p) && allowsAnonymous(ix.rulesThrough(gateway, p.service, p.port))
 			}
-			return Routed{served.ref, i, ix.resolveRule(rule, anonymous)}, nil
+			return Routed{written.ref, position, ix.resolveRule(rule, anonymous)}, nil
 		}
 	}
-	return Routed{}, fmt.Errorf("no rule of EdgeRoute %s matches %s %s", served.ref, r.Method, path)
+	return Routed{}, fmt.Errorf("no rule of %s matches %s %s", served.name(), r.Method, path)
 }
 
 func (rule *RouteRule) matches(r *Request, path string) bool {
+	if !rule.Merged.matches(r, path) {
+		return false
+	}
 	if rule.matchesCleanPath() {
 		path = cleanPath(path)
 	}

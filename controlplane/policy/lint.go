@@ -69,7 +69,8 @@ type linter struct {
 	out   []Warning
 	hosts map[string][]*service // non-TCP external services, by host; nil until first use
 
-	certificates map[domainUse]int // see certificatesIn
+	certificates map[domainUse]int    // see certificatesIn
+	merged       map[*route]*ruleList // see mergedList
 }
 
 func (l *linter) add(code, kind string, ref spec.Ref, path, message, hint string) {

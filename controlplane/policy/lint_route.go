@@ -14,6 +14,9 @@ func (l *linter) route(r *route) bool {
 	warn := func(path, message, hint string) {
 		l.add(spec.WarnRoute, spec.KindEdgeRoute, r.ref, path, message, hint)
 	}
+	for i := range r.rules {
+		l.ruleTimeout(spec.KindEdgeRoute, r.ref, i, r.rules[i].Timeout, r.listedBackends(i))
+	}
 	for _, ref := range r.gateways {
 		g, ok := l.ix.Gateway(ref)
 		if !ok {
@@ -40,6 +43,7 @@ func (l *linter) route(r *route) bool {
 		}
 		if served != nil {
 			l.routeGrants(r, ref)
+			l.shadowedRules(r, g)
 			l.routeCertificates(r, g, served)
 			l.routeAPIHosts(r, g, served)
 		}
@@ -196,7 +200,10 @@ func (ix *Index) whyNotServed(g *Gateway, r *route, host string) (why, hint stri
 	case !g.listeners.AdmitAt(host, r.ref.Namespace):
 		return "the host's listener does not admit namespace " + r.ref.Namespace, "Ask the gateway's owners to add the namespace to the listener, or remove the host."
 	}
-	others := slices.DeleteFunc(ix.claimants(g, host), func(o *route) bool { return o == r })
+	others := slices.DeleteFunc(ix.claimants(g, host), func(o *route) bool { return o.ref.Namespace == r.ref.Namespace })
+	if len(others) == 0 {
+		return "the routes that share the host are too large", "Remove rules, or move some routes to another host."
+	}
 	return fmt.Sprintf("EdgeRoute %s has the same host", others[0].ref), "Remove the host from one of the routes."
 }
 

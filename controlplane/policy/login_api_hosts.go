@@ -22,10 +22,11 @@ func (g *Gateway) origin(host string) string {
 	return "https://" + host
 }
 
-// acceptsPage reports whether the route of an API's host lets the pages of another host call it with a login.
+// acceptsPage reports whether a route of an API's host lets the pages of another host call it with a login.
 func (ix *Index) acceptsPage(g *Gateway, api, page string) bool {
 	r := ix.routeOf(g, api) // the login host's token can also approve requests
-	return r != nil && r.rules != nil && api != page && api != g.login.Host && slices.Contains(r.cors.trustedOrigins(), g.origin(page))
+	return r != nil && r.rules != nil && api != page && api != g.login.Host &&
+		slices.ContainsFunc(r.written(), func(r *route) bool { return slices.Contains(r.cors.trustedOrigins(), g.origin(page)) })
 }
 
 // apiHostFinder returns a function that returns the API hosts of each host of a route, or nil if there are none.
@@ -51,7 +52,7 @@ func (ix *Index) apiHostFinder(g *Gateway) func(*route) map[string][]string {
 			return nil
 		}
 		for _, page := range ix.servedHosts(g, r) {
-			for _, api := range slices.Concat(r.apiHosts, offered[caller{r.ref.Namespace, g.origin(page)}]) {
+			for _, api := range slices.Concat(ix.routeOf(g, page).apiHosts, offered[caller{r.ref.Namespace, g.origin(page)}]) {
 				if len(out[page]) == maxAPIHosts || slices.Contains(out[page], api) || !ix.acceptsPage(g, api, page) {
 					continue
 				}

@@ -71,6 +71,9 @@ func (l *linter) newAPIHosts(old *Index, g *Gateway, changed []spec.Key) {
 		route spec.Ref
 		path  string
 	}
+	editedOf := func(r *route) spec.Ref { // returns any of the written routes if none was edited
+		return r.written()[max(0, slices.IndexFunc(r.written(), func(r *route) bool { return edited[r.ref] }))].ref
+	}
 	pages := map[field][]string{}
 	walk(l.ix.routesByGateway, key(g.Ref), func(r *route) bool {
 		former, existed := old.routes.Get(key(r.ref))
@@ -80,9 +83,9 @@ func (l *linter) newAPIHosts(old *Index, g *Gateway, changed []spec.Key) {
 		had := before(former)
 		for page, hosts := range after(r) {
 			for _, api := range hosts {
-				at := field{l.ix.routeOf(g, api).ref, "spec.cors"}
+				at := field{editedOf(l.ix.routeOf(g, api)), "spec.cors"}
 				if !edited[at.route] {
-					at = field{r.ref, "spec.apiHosts"}
+					at = field{editedOf(l.ix.routeOf(g, page)), "spec.apiHosts"}
 				}
 				if edited[at.route] && old.routeOf(was, page) != nil && !slices.Contains(had[page], api) {
 					pages[at] = append(pages[at], page)

@@ -298,8 +298,10 @@ func (s *chainSearch) visitorHosts(g *grant, gateway spec.Ref, c *callee, p *Por
 	gw, _ := s.ix.Gateway(gateway)
 	for _, name := range c.names {
 		walk(s.ix.routesByService, key(name), func(r *route) bool {
-			if served := s.ix.servedHosts(gw, r); served != nil && s.routesAny(r, servicePort{name, p.Name}, s.ruleWithoutCallers(g, c, p), goal) {
-				hosts = append(hosts, served...)
+			for r, served := range s.ix.serving(gw, r) {
+				if s.routesAny(r, servicePort{name, p.Name}, s.ruleWithoutCallers(g, c, p), goal) {
+					hosts = append(hosts, served...)
+				}
 			}
 			return true
 		})

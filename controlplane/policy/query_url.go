@@ -120,14 +120,15 @@ func (ix *Index) VisitWith(gateway spec.Ref, public PublicRequest, r Request) Vi
 		return v
 	}
 	served := ix.routeOf(g, public.Host)
-	if served != nil && served.cors != nil && r.isPreflight() {
-		return Visit{Route: served.ref, Decision: served.cors.preflight(&r)}
+	if answering := served.preflightRoute(&r); answering != nil {
+		return Visit{Route: answering.ref, Decision: answering.cors.preflight(&r)}
 	}
 	routed, err := ix.Route(gateway, r)
 	if err != nil {
 		return Visit{Status: 404, Decision: *deny(ReasonRoute, err.Error(), ix.routeRemedy(g, public.Host))}
 	}
 	v := Visit{Route: routed.Route, Rule: routed.Index}
+	served, _ = ix.routes.Get(key(routed.Route)) // the rule's own route has the CORS policy
 	anonymous := func(b RouteBackend) bool { return allowsAnonymous(ix.rulesThrough(gateway, b.Service, b.Port)) }
 	switch crossSite := isCrossSite(&r, served.cors); {
 	case routed.Redirect != nil:
@@ -175,7 +176,7 @@ func (ix *Index) answerAtListener(g *Gateway, public PublicRequest, sent string)
 // routeRemedy returns the change that would make a gateway route a request for a host.
 func (ix *Index) routeRemedy(g *Gateway, host string) string {
 	if r := ix.routeOf(g, host); r != nil {
-		return "add a rule to EdgeRoute " + r.ref.String()
+		return "add a rule to " + r.name()
 	}
 	remedy := fmt.Sprintf("add an EdgeRoute with \"gateways: [%s]\" and \"hosts: [%s]\" to the service's namespace", g.Ref, host)
 	walk(ix.routesByHost, hostKey(g.Ref, host), func(r *route) bool {

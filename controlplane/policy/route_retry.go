@@ -2,9 +2,12 @@ package policy
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
@@ -45,4 +48,37 @@ func newRetry(d *ztv1.RouteRetry) *Retry {
 		r.GRPCStatuses = sortedSet(d.GetGrpcStatuses())
 	}
 	return r
+}
+
+// String returns a text such as "up to 2 retries (after 502, 503, 504; backoff 25ms; budget 20%)".
+func (r *Retry) String() string {
+	if r.Attempts == 0 {
+		return "no retries"
+	}
+	causes := stringsOf(r.Statuses, func(status uint32) string { return fmt.Sprint(status) })
+	text := fmt.Sprintf("up to %d retries", r.Attempts)
+	if r.Attempts == 1 {
+		text = "1 retry"
+	}
+	if r.NonIdempotent {
+		text, causes = text+" of any request", append(causes, r.GRPCStatuses...)
+	}
+	if r.AttemptTimeout > 0 {
+		causes = append(causes, spec.FormatDuration(r.AttemptTimeout))
+	}
+	return fmt.Sprintf("%s (after %s; backoff %s; budget %d%%)", text, strings.Join(causes, ", "), spec.FormatDuration(r.Backoff), r.BudgetPercent)
+}
+
+// ruleTimeout warns if the timeout of a route's rule cannot take effect, because a backend's port has a shorter one.
+func (l *linter) ruleTimeout(kind string, route spec.Ref, rule int, timeout time.Duration, backends []RouteBackend) {
+	for i := 0; i < len(backends) && timeout > 0; i++ {
+		for _, at := range l.ix.workloadsOf(backends[i]) {
+			if _, p := l.ix.enteredPort(at.service, at.port); p != nil && p.Timeout > 0 && p.Timeout < timeout {
+				l.add(spec.WarnRouteTimeout, kind, route, fmt.Sprintf("spec.rules[%d].timeout", rule),
+					fmt.Sprintf("the timeout of %s has no effect at %s, whose own timeout is %s", spec.FormatDuration(timeout), at, spec.FormatDuration(p.Timeout)),
+					"Raise the port's timeout, or shorten the rule's.")
+				return
+			}
+		}
+	}
 }

@@ -82,6 +82,7 @@ type setChecker struct {
 	routes            map[gatewayShare][]*Document
 	routeHosts        map[string][]*Document  // by routeHostName
 	routeExcess       map[gatewayShare]string // the results of excessOf
+	sharedHosts       map[gatewayShare]*sharedHosts
 
 	issuers    map[string]*Document
 	forwarded  map[string]*Document   // providers, by the header in which they forward a claim
@@ -105,6 +106,7 @@ func newSetChecker(trustDomain string) *setChecker {
 		resolved: map[Ref]*resolvedService{},
 		gateways: map[Ref]*Document{}, listeners: map[Ref]Listeners{}, destinations: map[Ref]*Destinations{}, gatewayNamespaces: map[string]bool{},
 		routes: map[gatewayShare][]*Document{}, routeHosts: map[string][]*Document{}, routeExcess: map[gatewayShare]string{},
+		sharedHosts: map[gatewayShare]*sharedHosts{},
 	}
 }
 

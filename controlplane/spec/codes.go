@@ -259,6 +259,13 @@ const (
 	codeRouteLimit      = "ZT2859"
 )
 
+// Problems with the retries of a rule, reported by Parse and Check (kind_route_retry.go).
+const (
+	codeRetryStatus = "ZT2867"
+	codeRetryLimits = "ZT2868"
+	codeRetryPort   = "ZT2869"
+)
+
 // Problems with SPIRE settings, reported by Parse and Check (spire.go).
 const (
 	codeNoSPIRE         = "ZT2101"
@@ -305,6 +312,8 @@ const (
 	WarnGatewayGrant = "ZT3014"
 	WarnRouteHeader  = "ZT3015"
 	WarnRouteSplit   = "ZT3016"
+	WarnRouteTimeout = "ZT3054"
+	WarnRuleShadowed = "ZT3055"
 
 	WarnLoginAudience  = "ZT3017"
 	WarnNotHolder      = "ZT3024"
@@ -584,7 +593,7 @@ var codeGroups = []codeGroup{
 		{codeNoDestination, "The destinations of the EdgeGateway do not cover an external service", "Ask the gateway's owners to add the service's hosts or addresses, its ports and its namespace to destinations."},
 	}},
 	{"EdgeRoute", "", []codeInfo{
-		{codeRouteHostTwice, "Two routes have the same host on one gateway", "Use another host, or put all rules for the host in one EdgeRoute."},
+		{codeRouteHostTwice, "Two namespaces route the same host on one gateway, or two routes have the same match on a host", "Use another host, or move the route to the namespace that has the host."},
 		{codeRuleOne, "A rule must set exactly one of to and redirect", "Set either to or redirect, but not both."},
 		{codeRouteBackend, "The backend is not one HTTP or gRPC port of a service in the route's namespace", "Use a Workload or a Service in the route's namespace. Set port if the service has several ports."},
 		{codeRouteWeights, "All backends of a rule have the weight 0", "Give at least one backend a positive weight, or remove the rule."},
@@ -593,6 +602,9 @@ var codeGroups = []codeGroup{
 		{codeRedirectLoop, "A redirect leads back to its own rule", "Narrow the rule's paths, or add an earlier rule for the target. To redirect one host to another, put the two hosts in separate routes."},
 		{codeOrigin, "The value is not a valid CORS origin", "Use the form https://host or https://host:port, with a lowercase host and no wildcard, or use \"*\" alone."},
 		{codeRouteLimit, "The routes of one namespace exceed a limit on a gateway", "Combine paths with \"*\" and \"**\", remove hosts or rules, use a wildcard certificate, or move some routes to another gateway."},
+		{codeRetryStatus, "A status cannot be retried", "List only the statuses of temporary failures, such as 503 or the gRPC status unavailable."},
+		{codeRetryLimits, "The limits of a rule leave no room for a retry", "Make attemptTimeout shorter than timeout, and use a budgetPercent from 1 to 100."},
+		{codeRetryPort, "A rule retries the requests to a port with perConnection", "Remove retry, or set its attempts to 0. The port keeps each client on one connection to one instance, which a retry would leave."},
 	}},
 	{"Warnings", "`ztctl lint` and `ztctl apply`", []codeInfo{
 		{WarnLinear, "More than 100 grants differ only in their conditions, so the proxy must evaluate them one at a time", "Combine the values in one grant, or distinguish the grants by caller, method, path or a string claim."},
@@ -610,6 +622,8 @@ var codeGroups = []codeGroup{
 		{WarnGatewayGrant, "A grant cannot work as written through one of its gateways", "Restore the gateway's settings, or change the grant."},
 		{WarnRouteHeader, "A route sets, adds or removes a header that a Grant of its backend tests", "If the Grant is meant to test what the client sent, remove the header from requestHeaders or test another header."},
 		{WarnRouteSplit, "The workloads that share a rule's requests have different Grants", "Give the workloads the same Grants for the gateway, for example by listing all of them in to.services."},
+		{WarnRouteTimeout, "A rule's timeout is longer than the timeout of a backend's port", "Raise the port's timeout, or shorten the rule's."},
+		{WarnRuleShadowed, "Another route on the same host gets all requests of a rule", "Make the rule more specific than the other route's rule, or remove it."},
 		{WarnLoginAudience, "A gateway's login client is one of its provider's audiences", "Register a separate client for the gateway, or remove the client from the provider's audiences."},
 		{WarnNotHolder, "A workload or gateway has a destination behind the forward proxy, but may not hold its Credential", "Send the calls through a listed gateway, or add the caller to the Mesh's forwardProxy.holders."},
 		{WarnNoConsent, "An Exception for reserved addresses has no effect until another namespace agrees", "Ask the namespace that the warning names to add an Exception for the same subject. For an ACME server, that namespace is \"mesh\"."},

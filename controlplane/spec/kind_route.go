@@ -51,11 +51,15 @@ func (routeKind) mentions(m *mentions, d *Document) {
 	}
 }
 
-func (routeKind) dependents(_ Key, _, after *Document) ([]Mention, []Key) {
-	if after == nil {
-		return nil, nil
+// The dependents method returns the other routes for the same hosts. A route of the gateway's own namespace takes the host
+// from them, and the requests that a route gives up can form a redirect loop among them.
+func (routeKind) dependents(_ Key, before, after *Document) (out []Mention, _ []Key) {
+	for _, d := range []*Document{before, after} {
+		if d != nil {
+			out = append(out, routeHostMentions(d)...)
+		}
 	}
-	return routeHostMentions(after), nil // a route of the gateway's own namespace takes the host from other routes
+	return out, nil
 }
 
 // The canonicalize method keeps the order of the rules, because the first matching rule handles a request.
@@ -146,7 +150,9 @@ func (c *setChecker) checkRoute(d *Document, route *ztv1.EdgeRoute) {
 	for i, rule := range route.GetRules() {
 		path := itemPath(rulesPath, i)
 		for j, b := range rule.GetTo() {
-			c.checkBackend(d, itemPath(path+".to", j), b)
+			if service, port := c.checkBackend(d, itemPath(path+".to", j), b); port != nil {
+				c.checkRetriedPort(d, path, rule, service, port)
+			}
 		}
 		for _, name := range sortedKeys(rule.GetHeaders()) {
 			c.rejectForwarded(d, keyPath(path+".headers", name), name)
@@ -186,12 +192,12 @@ func (c *setChecker) checkRouteHosts(d *Document, gateway Ref, listeners Listene
 	}
 }
 
-// holderOf returns another route that takes precedence over d for a host, or nil. The gateway's own namespace always
+// holderOf returns a route of another namespace that takes precedence over d for a host, or nil. The gateway's own namespace always
 // takes precedence, so that no other namespace can keep a host from the gateway's owners.
 func (c *setChecker) holderOf(d *Document, gateway Ref, host string, listeners Listeners) (holder *Document) {
 	owns := func(route *Document) bool { return route.Ref().Namespace == gateway.Namespace }
 	for _, other := range c.routeHosts[routeHostName(gateway, host)] {
-		if other == d || !listeners.AdmitAt(host, other.Ref().Namespace) {
+		if other.Ref().Namespace == d.Ref().Namespace || !listeners.AdmitAt(host, other.Ref().Namespace) {
 			continue
 		}
 		yields := owns(other)
@@ -206,14 +212,15 @@ func (c *setChecker) holderOf(d *Document, gateway Ref, host string, listeners L
 	return holder
 }
 
-func (c *setChecker) checkBackend(d *Document, path string, b *ztv1.RouteBackend) {
+// checkBackend returns the service and the port that a backend selects. The port is nil if there is none.
+func (c *setChecker) checkBackend(d *Document, path string, b *ztv1.RouteBackend) (Ref, *ztv1.Port) {
 	ref, err := ParseRef(b.GetService(), d.Ref().Namespace)
 	if err != nil || ref.Namespace != d.Ref().Namespace {
-		return
+		return ref, nil
 	}
 	s, known := c.findService(d, path+".service", ref)
 	if !known {
-		return
+		return ref, nil
 	}
 	const useTunnel = "A TCP port needs no route. Add a Grant with from.gateways, and connect with `ztctl connect`."
 	usable := slices.DeleteFunc(slices.Clone(s.ports), func(p *ztv1.Port) bool { return p.GetProtocol() == "tcp" })
@@ -231,7 +238,9 @@ func (c *setChecker) checkBackend(d *Document, path string, b *ztv1.RouteBackend
 		for _, gateway := range routeGateways(d) {
 			c.checkDestination(d, path+".service", gateway, ref)
 		}
+		return ref, cmp.Or(p, usable[0])
 	}
+	return ref, nil
 }
 
 // gatewayShare identifies the routes of one namespace on one gateway.
@@ -240,11 +249,15 @@ type gatewayShare struct {
 	namespace string
 }
 
-// checkGatewayShare reports a namespace whose routes exceed a limit on a gateway.
+// checkGatewayShare reports a namespace whose routes conflict with each other or exceed a limit on a gateway.
 func (c *setChecker) checkGatewayShare(d *Document, path string, share gatewayShare, listeners Listeners) {
+	shared := c.sharedHostsOf(share)
+	for _, p := range shared.problems[d] {
+		c.add(d, p)
+	}
 	excess, known := c.routeExcess[share]
 	if !known {
-		excess = excessOf(c.routes[share], listeners)
+		excess = cmp.Or(shared.excess, excessOf(c.routes[share], listeners, shared))
 		c.routeExcess[share] = excess
 	}
 	if excess != "" {
@@ -253,19 +266,19 @@ func (c *setChecker) checkGatewayShare(d *Document, path string, share gatewaySh
 }
 
 // excessOf describes the first limit that a namespace's routes exceed, or returns "".
-func excessOf(routes []*Document, listeners Listeners) string {
-	entries, bytes, certificates := 0, 0, 0
+func excessOf(routes []*Document, listeners Listeners, shared *sharedHosts) string {
+	entries, bytes, certificates := shared.entries, shared.bytes, map[string]bool{}
 	for _, d := range routes {
 		route := d.GetEdgeRoute()
 		hosts, cors := len(route.GetHosts()), proto.Size(route.GetCors())
 		for _, rule := range route.GetRules() {
 			n := hosts * max(1, len(rule.GetPaths()))
-			copies := max(1, len(rule.GetTo())) // each backend has its own copy of the rule
+			copies := ruleCopies(rule) // each backend has its own copy of the rule
 			entries, bytes = entries+n, bytes+copies*(n*(proto.Size(rule)+cors)+expressionBytes(rule))
 		}
 		for _, host := range route.GetHosts() {
 			if l := listeners.For(host); l.GetAcme() && IsWildcard(l.GetHost()) {
-				certificates++
+				certificates[host] = true
 			}
 		}
 	}
@@ -274,8 +287,8 @@ func excessOf(routes []*Document, listeners Listeners) string {
 		return fmt.Sprintf("%d combinations of a host and a path; the limit is %d", entries, maxRouteEntries)
 	case bytes > maxRouteBytes:
 		return fmt.Sprintf("%d bytes of settings, counted once for each host, path and backend; the limit is %d MiB", bytes, maxRouteBytes>>20)
-	case certificates > maxACMEHosts:
-		return fmt.Sprintf("%d hosts that need their own ACME certificate; the limit is %d", certificates, maxACMEHosts)
+	case len(certificates) > maxACMEHosts:
+		return fmt.Sprintf("%d hosts that need their own ACME certificate; the limit is %d", len(certificates), maxACMEHosts)
 	}
 	return ""
 }
@@ -357,6 +370,7 @@ func (r *documentChecker) checkRouteRule(path string, rule *ztv1.RouteRule) {
 		}
 	}
 	r.checkHeaderChanges(path+".responseHeaders", rule.GetResponseHeaders())
+	r.checkTimeoutAndRetry(path, rule)
 	r.rejectZero(path+".requestsPerMinute", rule.GetRequestsPerMinute())
 	r.rejectZero(path+".maxBodyBytes", rule.GetMaxBodyBytes())
 }

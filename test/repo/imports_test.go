@@ -209,8 +209,9 @@ var table = map[string]row{
 	"controlplane/internal/oidcclient": {imports: []string{
 		"internal/net/retryafter", "internal/secret", "internal/util/phrase", "internal/util/wait",
 	}},
-	"controlplane/internal/quota":   {pure: true, imports: []string{"controlplane/spec", "store/state"}},
-	"controlplane/internal/sockets": {pure: true, imports: []string{"controlplane/policy"}},
+	"controlplane/internal/quota":      {pure: true, imports: []string{"controlplane/spec", "store/state"}},
+	"controlplane/internal/routemerge": {pure: true},
+	"controlplane/internal/sockets":    {pure: true, imports: []string{"controlplane/policy"}},
 	"controlplane/internal/sources": {imports: []string{
 		"controlplane/internal/vault", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/util/wait",
 		"store/state",
@@ -237,7 +238,7 @@ var table = map[string]row{
 		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "internal/util/phrase",
 	}},
 	"controlplane/policy": {pure: true, imports: []string{
-		"controlplane/internal/calimits", "controlplane/internal/mdd", "controlplane/spec", "identity/names", "internal/certcheck", "internal/net/egressaddr",
+		"controlplane/internal/calimits", "controlplane/internal/mdd", "controlplane/internal/routemerge", "controlplane/spec", "identity/names", "internal/certcheck", "internal/net/egressaddr",
 		"internal/net/jwtscan", "internal/net/wellknown", "internal/util/phrase", "internal/util/radix", "internal/wire/logintoken",
 	}},
 	"controlplane/proxies": {imports: []string{
@@ -258,7 +259,7 @@ var table = map[string]row{
 	"controlplane/refusals": {imports: []string{"internal/disk/journal"}},
 	"controlplane/resolve":  {imports: []string{"controlplane/spec", "internal/net/egressaddr", "xds"}},
 	"controlplane/spec": {pure: true, imports: []string{
-		"identity/names", "internal/certcheck", "internal/net/egressaddr", "internal/net/wellknown", "internal/util/phrase",
+		"controlplane/internal/routemerge", "identity/names", "internal/certcheck", "internal/net/egressaddr", "internal/net/wellknown", "internal/util/phrase",
 		"internal/util/typo", "internal/wire/logintoken",
 	}},
 	"controlplane/spire": {imports: []string{

@@ -1,0 +1,173 @@
+package policy
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/ztmesh/ztmesh/controlplane/internal/mdd"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+)
+
+// This file compares the routes that share a host.
+
+// outcomeIn returns the outcome of one of a route's rules.
+func (g *gatewaySide) outcomeIn(r *route, rule int) (o *outcome) {
+	written, _ := r.origin(rule)
+	switch {
+	case !r.rules[rule].answersPreflights():
+		o = g.outcome(&r.rules[rule])
+	case written.cors != nil:
+		o = preflightOutcome(written.cors)
+	default:
+		o = nothing(ReasonRoute)
+	}
+	if written != r {
+		o.route = written
+	}
+	return o
+}
+
+// of returns a side that has only the name and the CORS policy that apply to one of the outcomes of s.
+func (s *routeSide) of(o *outcome) *routeSide {
+	if o.route == nil {
+		return s
+	}
+	return &routeSide{gatewaySide: s.gatewaySide, route: o.route}
+}
+
+// shadowedRules warns about the rules of a route that obviously receive no request on a host, because of the other routes there.
+func (l *linter) shadowedRules(written *route, g *Gateway) {
+	for r, hosts := range l.ix.serving(g, written) {
+		if r == written {
+			continue
+		}
+		rules, budget := l.mergedList(r), new(mdd.Budget(maxPortSteps))
+		taker, reached := map[int]*listedRule{}, map[int]bool{}
+		for _, rule := range rules.all {
+			own, position := r.origin(rule.index)
+			if own != written || reached[position] || r.rules[rule.index].answersPreflights() {
+				continue
+			}
+			earlier := before(rules.overlapping(rule, budget), rule)
+			i := slices.IndexFunc(earlier, func(o *listedRule) bool { return o.covers(rule) })
+			if reached[position] = i < 0 || budget.Err() != nil; !reached[position] {
+				if other, _ := r.origin(earlier[i].index); other != written {
+					taker[position] = earlier[i]
+				}
+			}
+		}
+		for position, by := range taker {
+			if other, rule := r.origin(by.index); !reached[position] {
+				l.add(spec.WarnRuleShadowed, spec.KindEdgeRoute, written.ref, fmt.Sprintf("spec.rules[%d]", position),
+					fmt.Sprintf("the rule receives no requests for %s on EdgeGateway %s, because rule %d of EdgeRoute %s takes precedence", hosts[0], g.Ref, rule+1, other.ref),
+					"Make the rule more specific than the other rule, or remove it. Of two equally specific rules, that of the route whose name sorts first wins.")
+			}
+		}
+	}
+}
+
+// mergedList returns the rules of a merged route, which all of its members need.
+func (l *linter) mergedList(r *route) *ruleList {
+	if l.merged == nil {
+		l.merged = map[*route]*ruleList{}
+	}
+	if l.merged[r] == nil {
+		l.merged[r] = newRuleList(r)
+	}
+	return l.merged[r]
+}
+
+// Move is a set of requests that another route handles after a change.
+type Move struct {
+	Gateway spec.Ref
+	Hosts   []string // sorted
+	Requests
+	From, To         spec.Ref
+	FromRule, ToRule int // the positions of the rules in their routes, starting at 0
+}
+
+// Moves returns the requests that change their route on the hosts that several routes share, in this index or the old one.
+// It omits the preflights to which a gateway responds itself. If some hosts were too large to compare, it lists them too.
+func (ix *Index) Moves(old *Index) (moves []Move, skipped []string) {
+	if len(ix.merged)+len(old.merged) == 0 {
+		return nil, nil
+	}
+	ix.Gateways(func(g *Gateway) bool {
+		was, existed := old.Gateway(g.Ref)
+		if !existed {
+			return true
+		}
+		ix.walkServing(g, func(to *route, hosts []string) bool {
+			for len(hosts) > 0 {
+				from := old.routeOf(was, hosts[0])
+				elsewhere := func(host string) bool { return old.routeOf(was, host) != from }
+				alike := slices.DeleteFunc(slices.Clone(hosts), elsewhere)
+				hosts = slices.DeleteFunc(hosts, func(host string) bool { return !elsewhere(host) })
+				if from == nil || from.members == nil && to.members == nil || equal(from, to) {
+					continue
+				}
+				found, complete := movesBetween(from, to)
+				for _, m := range found {
+					m.Gateway, m.Hosts = g.Ref, alike
+					moves = append(moves, m)
+				}
+				if !complete {
+					skipped = append(skipped, alike...)
+				}
+			}
+			return true
+		})
+		return true
+	})
+	return moves, sortedSet(skipped)
+}
+
+// movesBetween returns the moves between two versions of a host's routes, sorted by the rules that receive the requests.
+func movesBetween(from, to *route) (moves []Move, complete bool) {
+	budget := new(mdd.Budget(maxPortSteps))
+	was, is := forwardingRules(from), forwardingRules(to)
+	for _, rule := range is.all {
+		others := was.overlapping(rule, budget)
+		for i, other := range others {
+			loser, fromRule := from.origin(other.index)
+			winner, toRule := to.origin(rule.index)
+			if twin := is.byKey[other.key]; loser.ref != winner.ref && (twin == nil || twin.index >= rule.index) {
+				first := slices.Concat(common(before(is.overlapping(rule, budget), rule), is.overlapping(other, budget)), common(others[:i], was.overlapping(other, budget)))
+				for _, f := range remainderOf(rule.match.and(other.match), first, budget) {
+					moves = append(moves, Move{Requests: f.Requests, From: loser.ref, To: winner.ref, FromRule: fromRule, ToRule: toRule})
+				}
+			}
+			if budget.Err() != nil {
+				return nil, false
+			} else if other.covers(rule) {
+				break
+			}
+		}
+	}
+	slices.SortStableFunc(moves, func(a, b Move) int { return cmp.Or(a.To.Compare(b.To), a.ToRule-b.ToRule) })
+	return moves, true
+}
+
+// remainderOf returns the requests of a match that none of the rules matches. It can fail only by exhausting the budget.
+func remainderOf(m Match, rules []*listedRule, budget *mdd.Budget) []finding {
+	s, _ := (&differ{budget: budget, limits: defaultDiffLimits}).newSubtraction(&access{}, &access{}, nil)
+	listed := make([]*allowance, len(rules))
+	for i, rule := range rules {
+		listed[i] = &allowance{Requests: Requests{Where: rule.match}}
+	}
+	s.many = true
+	found, _ := s.remainder(&allowance{Requests: Requests{Where: m}, id: "moved"}, listed)
+	return found
+}
+
+// forwardingRules returns the rules of a route without the gateway's responses to preflights.
+func forwardingRules(r *route) *ruleList {
+	out := newRuleList(nil)
+	for _, rule := range newRuleList(r).all {
+		if rule.index >= 0 && !r.rules[rule.index].answersPreflights() {
+			out.insert(rule)
+		}
+	}
+	return out
+}
