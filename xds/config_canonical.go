@@ -375,7 +375,7 @@ func equalEach[T any](a, b []T, equal func(a, b *T) bool) bool {
 func (d *Destination) equal(o *Destination) bool {
 	return d.Service == o.Service && d.Port == o.Port && d.ID == o.ID && d.Protocol == o.Protocol && d.Host == o.Host &&
 		d.Number == o.Number && d.BesideTCP == o.BesideTCP && d.PortNumber == o.PortNumber && d.ServerFirst == o.ServerFirst &&
-		d.PerConnection == o.PerConnection && d.Affinity == o.Affinity && d.Forwarded == o.Forwarded && d.Limits == o.Limits &&
+		d.RetryBudget == o.RetryBudget && d.PerConnection == o.PerConnection && d.Affinity == o.Affinity && d.Forwarded == o.Forwarded && d.Limits == o.Limits &&
 		slices.Equal(d.Aliases, o.Aliases) && slices.Equal(d.IDs, o.IDs) && slices.Equal(d.Upgrades, o.Upgrades) && d.Temporary == o.Temporary &&
 		d.Further == o.Further && d.Floating == o.Floating && slices.Equal(d.Ungranted, o.Ungranted) && slices.Equal(d.ServiceNames, o.ServiceNames)
 }

@@ -389,6 +389,9 @@ type Destination struct {
 
 	PerConnection bool     `yaml:"perConnection,omitempty"` // see Inbound
 	Affinity      Affinity `yaml:"affinity,omitempty"`
+	// RetryBudget is the lowest Retry.BudgetPercent of the rules that retry requests to the destination, or 0 if there are none.
+	// Build derives it for the backends of a gateway.
+	RetryBudget uint32 `yaml:"retryBudget,omitempty"`
 	// Forwarded is true if the proxy forwards intercepted connections without parsing their requests. This requires
 	// PerConnection and Config.ByAddress, because the Host header can neither select the service nor be replaced.
 	Forwarded bool `yaml:"forwarded,omitempty"`

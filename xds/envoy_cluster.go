@@ -54,6 +54,7 @@ func (b *builder) destinationCluster(d *Destination) *clusterv3.Cluster {
 		c.UpstreamConnectionOptions.TcpKeepalive = lostHostKeepalive()
 	}
 	b.useAffinity(c, d)
+	b.prepareRetries(c, d)
 	side := SideCaller
 	if !d.Protocol.IsHTTP() {
 		side = SideTunnel

@@ -100,6 +100,7 @@ func hashCookie(cookie *routev3.RouteAction_HashPolicy_Cookie) *routev3.RouteAct
 
 // destinationRoutes returns the routes that forward all requests for a destination to the action's cluster.
 func (b *builder) destinationRoutes(d *Destination, action *routev3.RouteAction) []*routev3.Route {
+	b.keepDefaultRetry(action, d)
 	routes := clusterRoutes(action.GetCluster(), d.Protocol, action)
 	for _, r := range routes {
 		if d.PerConnection {

@@ -386,7 +386,9 @@ func (b *builder) missingHostRoutes(d *Destination, cluster, host string) []*rou
 	match.Headers = []*routev3.HeaderMatcher{{Name: ":authority", HeaderMatchSpecifier: &routev3.HeaderMatcher_StringMatch{
 		StringMatch: &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Exact{Exact: missingHost}},
 	}}}
-	return []*routev3.Route{{Name: cluster, Match: match, Action: &routev3.Route_Route{Route: d.actionWithHost(cluster, host)}}}
+	action := d.actionWithHost(cluster, host)
+	b.keepDefaultRetry(action, d)
+	return []*routev3.Route{{Name: cluster, Match: match, Action: &routev3.Route_Route{Route: action}}}
 }
 
 // addVirtualTargets adds the filter state values that map virtual addresses to targets. The last match wins:

@@ -40,12 +40,13 @@ type hostShape struct {
 	upgrades      string
 	limits        Limits
 	perConnection bool
+	retriesByRule bool
 	cookie        string
 }
 
 func (d *Destination) hostShape(kind string) hostShape {
 	s := hostShape{kind: kind, protocol: d.Protocol, upgrades: strings.Join(d.Upgrades, " "), limits: d.Limits, perConnection: d.PerConnection}
-	if d.hashesName() {
+	if s.retriesByRule = d.retriesByRule(); d.hashesName() {
 		s.cookie = d.sessionCookie()
 	}
 	return s

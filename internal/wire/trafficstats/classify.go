@@ -74,7 +74,8 @@ func request(c *xds.Counted) (Key, bool) {
 		k.Denied, k.Reason = true, reason
 		return k, true
 	}
-	unreachable := c.HasFlag("UF", "UH", "UO", "NC")
+	// Envoy also sets UO on an application's response that the retry budget has kept from being retried.
+	unreachable := c.HasFlag("UF", "UH", "NC") || c.HasFlag("UO") && c.Details != "via_upstream"
 	// The end of a WebSocket often looks like a reset.
 	k.Failed = unreachable || c.Uncounted != "" || c.HasFlag("UC", "UR", "UPE", "UT", "LR") && k.Status != http.StatusSwitchingProtocols
 
