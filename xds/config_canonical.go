@@ -300,9 +300,18 @@ func (in *GatewayIngress) canonical() *GatewayIngress {
 		return cmp.Or(strings.Compare(a.Service, b.Service), strings.Compare(a.Port, b.Port))
 	})
 	out.Targets = canonicalTargets(in.Targets)
-	out.Sites = slices.SortedFunc(slices.Values(in.Sites), func(a, b Site) int { return strings.Compare(a.Route, b.Route) })
-	for i := range out.Sites {
-		s := &out.Sites[i]
+	out.Sites = canonicalSites(sortedBy(in.Sites, func(a, b Site) int {
+		return cmp.Or(strings.Compare(a.Route, b.Route), strings.Compare(a.firstHost(), b.firstHost()))
+	}))
+	return &out
+}
+
+// canonicalSites returns a canonical copy of each site.
+func canonicalSites(sites []Site) []Site {
+	out := slices.Clone(sites)
+	for i := range out {
+		s := &out[i]
+		s.Routes = canonicalSites(s.Routes)
 		s.Hosts = sortedSetBy(s.Hosts, func(a, b PublicHost) int { return strings.Compare(a.Host, b.Host) })
 		s.Rules = slices.Clone(s.Rules)
 		for j := range s.Rules {
@@ -314,7 +323,7 @@ func (in *GatewayIngress) canonical() *GatewayIngress {
 			s.CORS = &c
 		}
 	}
-	return &out
+	return out
 }
 
 func (r SiteRule) canonical() SiteRule {

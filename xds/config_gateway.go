@@ -76,6 +76,9 @@ type Site struct {
 	APIHosts map[string][]string `yaml:"apiHosts,omitempty"`
 	// Forwarded has the claims of a login that the backends receive, as sorted results of logintoken.ListKey.
 	Forwarded []string `yaml:"forwarded,omitempty"`
+	// Routes is set if several routes share the hosts. It has their written rules, rate limits and CORS policies. The site
+	// then has neither a rate limit nor a CORS policy, and Route is the name of the first one.
+	Routes []Site `yaml:"routes,omitempty"`
 }
 
 // SiteRule handles the requests that match it. Exactly one of Backends and Redirect is set.
@@ -95,6 +98,8 @@ type SiteRule struct {
 	ResponseHeaders   HeaderChanges `yaml:"responseHeaders,omitempty"`
 	RequestsPerMinute uint32        `yaml:"requestsPerMinute,omitempty"` // zero selects the Site's limit
 	MaxBodyBytes      uint32        `yaml:"maxBodyBytes,omitempty"`      // zero means no limit
+
+	Merged *MergedRule `yaml:"merged,omitempty"` // set if the site has Routes
 }
 
 // Backend is the port of a service that receives a share of a rule's requests. If Config.Destinations lacks the port,
@@ -224,7 +229,7 @@ func (v *validation) edgeGateway(c *Config) {
 		v.checkText(isRef(t.Service) && names.Label(t.Port), "tunnel to %q has an invalid service or port", t.Service)
 	}
 	served := map[string]bool{}
-	v.distinct(len(in.Sites), func(i int) string { return in.Sites[i].Route })
+	v.distinct(len(in.Sites), func(i int) string { return in.Sites[i].Route + in.Sites[i].firstHost() })
 	for i := range in.Sites {
 		s := &in.Sites[i]
 		v.location = location{"route", s.Route, ""}
@@ -235,6 +240,7 @@ func (v *validation) edgeGateway(c *Config) {
 		}
 		for j := range s.Rules {
 			v.siteRule(&s.Rules[j])
+			v.mergedRule(s, s.Rules[j].Merged)
 		}
 	}
 	v.location = location{}
@@ -242,7 +248,7 @@ func (v *validation) edgeGateway(c *Config) {
 }
 
 func (v *validation) siteRule(r *SiteRule) {
-	v.check((len(r.Backends) > 0) != (r.Redirect != nil), "a rule must have either backends or a redirect")
+	v.check((len(r.Backends) > 0) != (r.Redirect != nil) || r.Redirect == nil && r.Merged != nil && r.Merged.Preflight, "a rule must have either backends or a redirect")
 	for _, p := range r.Paths {
 		v.checkText(p.valid(), "path %q is not a canonical path of kind %q", p.Value, string(p.Kind))
 	}

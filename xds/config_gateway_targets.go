@@ -18,6 +18,8 @@ type Target struct {
 	Issuers []string `yaml:"issuers,omitempty"`
 	// Excluded is like ForwardedService.Excluded.
 	Excluded []Egress `yaml:"excluded,omitempty"`
+
+	retryBudget uint32 // see Destination.RetryBudget
 }
 
 const targetPortSuffix = "/target"

@@ -22,6 +22,45 @@ func (b *builder) backendCluster() {
 	}
 }
 
+// retryBudgets returns the RetryBudget of each port that a rule with retries leads to, by the result of ClusterName.
+func (in *GatewayIngress) retryBudgets() map[string]uint32 {
+	budgets := map[string]uint32{}
+	for i := range in.Sites {
+		for j := range in.Sites[i].Rules {
+			if rule := &in.Sites[i].Rules[j]; rule.Retry != nil {
+				for _, to := range rule.Backends {
+					name := ClusterName(to.Service, to.Port)
+					budgets[name] = lowestBudget(budgets[name], rule.Retry)
+				}
+			}
+		}
+	}
+	return budgets
+}
+
+// budgetedDestinations returns a gateway's destinations with their retry budgets.
+func (in *GatewayIngress) budgetedDestinations(list []Destination) []Destination {
+	if budgets := in.retryBudgets(); len(budgets) > 0 {
+		list = slices.Clone(list)
+		for i := range list {
+			list[i].RetryBudget = budgets[ClusterName(list[i].Service, list[i].Port)]
+		}
+	}
+	return list
+}
+
+// budgetedTargets returns the Targets with their retry budgets. The receiver may be nil.
+func (in *GatewayIngress) budgetedTargets() []Target {
+	if in == nil || len(in.Targets) == 0 {
+		return nil
+	}
+	budgets, list := in.retryBudgets(), slices.Clone(in.Targets)
+	for i := range list {
+		list[i].retryBudget = budgets[ClusterName(list[i].Service, ExternalPort)]
+	}
+	return list
+}
+
 // destination returns the destination of a cluster in a canonical configuration, or nil if no grant allows calling it.
 func (c *Config) destination(cluster string) *Destination {
 	i, ok := slices.BinarySearchFunc(c.Destinations, cluster, func(d Destination, name string) int {

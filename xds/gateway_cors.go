@@ -23,38 +23,10 @@ func (b *builder) allowOrigins(host *routev3.VirtualHost, c *CORS, groups []rout
 	if c == nil {
 		return groups
 	}
-	anyOrigin := slices.Contains(c.Origins, "*")
-	credentials := c.Credentials && !anyOrigin
-	host.TypedPerFilterConfig = map[string]*anypb.Any{corsFilter: b.any(&corsv3.CorsPolicy{
-		AllowOriginStringMatch: exactMatchers(c.Origins...),
-		AllowMethods:           strings.Join(c.Methods, ", "),
-		AllowHeaders:           strings.Join(c.Headers, ", "),
-		ExposeHeaders:          strings.Join(c.ExposeHeaders, ", "),
-		MaxAge:                 strconv.Itoa(int(c.MaxAge / time.Second)),
-		AllowCredentials:       wrapperspb.Bool(credentials),
-
-		ForwardNotMatchingPreflights: wrapperspb.Bool(false),
-	})}
-	host.ResponseHeadersToAdd = HeaderChanges{Add: map[string]string{"vary": "Origin"}}.options()
-	origins := &structpb.Struct{Fields: map[string]*structpb.Value{}}
-	for _, origin := range c.Origins {
-		origins.Fields[origin] = structpb.NewBoolValue(credentials)
-	}
-	host.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{luaMetadata: {
-		Fields: map[string]*structpb.Value{"origins": structpb.NewStructValue(origins)},
-	}}}
-
-	const origin = "request.headers['origin']"
-	allowed := "%CEL(" + origin + " in xds.virtual_host_metadata.filter_metadata['" + luaMetadata + "']['origins'] ? " + origin + " : '')%"
-	if anyOrigin {
-		allowed = "%REQ(ORIGIN)%"
-	}
-	headers := []*corev3.HeaderValueOption{ // Envoy omits the empty ones
-		setHeader("access-control-allow-origin", allowed), setHeader("access-control-expose-headers", literal(strings.Join(c.ExposeHeaders, ", "))),
-	}
-	if credentials {
-		headers = append(headers, setHeader("access-control-allow-credentials", "true"))
-	}
+	host.TypedPerFilterConfig = map[string]*anypb.Any{corsFilter: b.any(c.policy())}
+	host.ResponseHeadersToAdd = varyByOrigin()
+	listOrigins(host, "origins", c)
+	headers := c.responseHeaders("origins")
 	for _, g := range groups {
 		for _, r := range g.routes {
 			if r.GetRoute() == nil {
@@ -62,10 +34,60 @@ func (b *builder) allowOrigins(host *routev3.VirtualHost, c *CORS, groups []rout
 			}
 		}
 	}
-
 	preflight := deadEnd("preflight")
-	preflight.Match.Headers = []*routev3.HeaderMatcher{
-		headerEquals(":method", "OPTIONS"), headerPresent("origin", true), headerPresent("access-control-request-method", true),
-	}
+	preflight.Match.Headers = append([]*routev3.HeaderMatcher{headerEquals(":method", "OPTIONS")}, preflightHeaders()...)
 	return slices.Insert(groups, 0, everywhere(preflight))
+}
+
+// preflightHeaders returns the matchers for the headers of a preflight.
+func preflightHeaders() []*routev3.HeaderMatcher {
+	return []*routev3.HeaderMatcher{headerPresent("origin", true), headerPresent("access-control-request-method", true)}
+}
+
+// trustsOrigins reports whether the origins may send credentials.
+func (c *CORS) trustsOrigins() bool { return c.Credentials && !slices.Contains(c.Origins, "*") }
+
+func (c *CORS) policy() *corsv3.CorsPolicy {
+	return &corsv3.CorsPolicy{
+		AllowOriginStringMatch: exactMatchers(c.Origins...),
+		AllowMethods:           strings.Join(c.Methods, ", "),
+		AllowHeaders:           strings.Join(c.Headers, ", "),
+		ExposeHeaders:          strings.Join(c.ExposeHeaders, ", "),
+		MaxAge:                 strconv.Itoa(int(c.MaxAge / time.Second)),
+		AllowCredentials:       wrapperspb.Bool(c.trustsOrigins()),
+
+		ForwardNotMatchingPreflights: wrapperspb.Bool(false),
+	}
+}
+
+func varyByOrigin() []*corev3.HeaderValueOption {
+	return HeaderChanges{Add: map[string]string{"vary": "Origin"}}.options()
+}
+
+// listOrigins stores the origins of a policy under a key in a virtual host's metadata.
+func listOrigins(host *routev3.VirtualHost, key string, c *CORS) {
+	origins := &structpb.Struct{Fields: map[string]*structpb.Value{}}
+	for _, origin := range c.Origins {
+		origins.Fields[origin] = structpb.NewBoolValue(c.trustsOrigins())
+	}
+	if host.Metadata == nil {
+		host.Metadata = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{luaMetadata: {Fields: map[string]*structpb.Value{}}}}
+	}
+	host.Metadata.FilterMetadata[luaMetadata].Fields[key] = structpb.NewStructValue(origins)
+}
+
+// responseHeaders returns the headers of a route that redirects or responds, given the key that was passed to listOrigins.
+func (c *CORS) responseHeaders(key string) []*corev3.HeaderValueOption {
+	const origin = "request.headers['origin']"
+	allowed := "%CEL(" + origin + " in xds.virtual_host_metadata.filter_metadata['" + luaMetadata + "']['" + key + "'] ? " + origin + " : '')%"
+	if slices.Contains(c.Origins, "*") {
+		allowed = "%REQ(ORIGIN)%"
+	}
+	headers := []*corev3.HeaderValueOption{ // Envoy omits the empty ones
+		setHeader("access-control-allow-origin", allowed), setHeader("access-control-expose-headers", literal(strings.Join(c.ExposeHeaders, ", "))),
+	}
+	if c.trustsOrigins() {
+		headers = append(headers, setHeader("access-control-allow-credentials", "true"))
+	}
+	return headers
 }

@@ -107,7 +107,7 @@ func (b *builder) addRuleFilters(r *routev3.Route, filters []*corev3.TypedExtens
 // connection for another certificate. Each filter chain has its own buckets, so a client could otherwise multiply its
 // limit by the number of certificates. Browsers repeat such a request on a new connection.
 func (b *builder) misdirected(p PublicPort, s *Site, certificates map[string]string) []*routev3.Route {
-	limited := s.RequestsPerMinute > 0 || slices.ContainsFunc(s.Rules, func(r SiteRule) bool { return r.RequestsPerMinute > 0 })
+	limited := s.RequestsPerMinute > 0 || slices.ContainsFunc(s.Rules, func(r SiteRule) bool { return r.RequestsPerMinute+s.routeOf(&r).RequestsPerMinute > 0 })
 	if !limited || p.TrustedHops > 0 { // a load balancer chooses the certificate itself
 		return nil
 	}
@@ -185,6 +185,9 @@ type ruleLimits struct {
 }
 
 func (s *Site) limitsOf(rule *SiteRule) ruleLimits {
+	if m := rule.Merged; m != nil { // the buckets stay the same when the route starts or stops sharing a host
+		s, rule = s.routeOf(rule), &s.Routes[m.Route].Rules[m.Rule]
+	}
 	if rule.RequestsPerMinute == 0 {
 		return ruleLimits{s.Route, s.RequestsPerMinute, rule.MaxBodyBytes}
 	}
@@ -262,13 +265,13 @@ func (b *builder) spellingCopies(s *Site, room int) (copies [][]routeGroup, fits
 	copies = make([][]routeGroup, len(s.Rules))
 	var earlier []limitedRule
 	for i := range s.Rules {
-		if s.Rules[i].Redirect != nil {
+		if len(s.Rules[i].Backends) == 0 {
 			continue
 		}
 		rule := newLimitedRule(s, &s.Rules[i])
 		for _, other := range earlier {
 			limits := rule.limits.tightenedBy(other.limits)
-			if limits == rule.limits {
+			if limits == rule.limits || !other.guards(rule.SiteRule) {
 				continue
 			}
 			if room -= len(rule.starts) * len(other.starts) / 16; rule.mayShare(other) {
@@ -308,7 +311,7 @@ func (b *builder) oddPathCopies(s *Site) [][]routeGroup {
 	var strictest ruleLimits
 	for i := range s.Rules {
 		rule := &s.Rules[i]
-		if rule.Redirect != nil {
+		if len(rule.Backends) == 0 {
 			continue
 		}
 		own := s.limitsOf(rule)

@@ -41,7 +41,7 @@ func edgeParts(c *Config, common Config) []part {
 	filters := with(common, GatewayIngress{Login: in.Login, Certificates: in.Certificates})
 	common.Providers, common.LoginKeys = nil, ""
 	routes := with(common, *in)
-	routes.Destinations, routes.Gateway.Ingress.Targets = c.Destinations, withoutPolicies(in.Targets)
+	routes.Destinations, routes.Gateway.Ingress.Targets = in.budgetedDestinations(c.Destinations), withoutPolicies(in.budgetedTargets())
 	all := []part{
 		{"public listeners", with(common, GatewayIngress{
 			Ports: in.Ports, HTTPPort: in.HTTPPort, AllAddresses: in.AllAddresses, Certificates: in.Certificates, LoadBalancers: in.LoadBalancers,
@@ -51,7 +51,7 @@ func edgeParts(c *Config, common Config) []part {
 	}
 	for i := range c.Destinations {
 		one := common
-		one.Destinations = c.Destinations[i : i+1]
+		one.Destinations = routes.Destinations[i : i+1]
 		all = append(all, part{"backend " + one.Destinations[0].Cluster(), &one, (*builder).backendCluster})
 	}
 	return all

@@ -72,6 +72,7 @@ func (b *builder) publicRoutes(p PublicPort) *routev3.RouteConfiguration {
 		}
 		groups = b.allowOrigins(host, s.CORS, append(append(groups, b.siteRoutes(s)...), everywhere(notFound())))
 		listNeeds(host, s)
+		listSharedOrigins(host, s)
 		b.setRoutes(host, slices.Insert(groups, 0, portal))
 		rc.VirtualHosts = append(rc.VirtualHosts, host)
 	}
@@ -138,14 +139,20 @@ func notFound() *routev3.Route {
 
 // ruleRoutes returns the routes of one rule, with the given limits.
 func (b *builder) ruleRoutes(s *Site, rule *SiteRule, limits ruleLimits) []routeGroup {
+	if len(rule.Backends) == 0 && rule.Redirect == nil {
+		return b.mergedRoutes(s, rule, []*routev3.Route{preflightAction(s.routeOf(rule))})
+	}
 	actions := b.ruleActions(rule, limits.bodyBytes)
 	for _, r := range actions {
-		r.Name = s.Route
+		r.Name = s.routeOf(rule).Route
 		r.RequestHeadersToAdd, r.RequestHeadersToRemove = append(r.RequestHeadersToAdd, rule.RequestHeaders.options()...), rule.RequestHeaders.Remove
 		r.ResponseHeadersToAdd, r.ResponseHeadersToRemove = rule.ResponseHeaders.options(), rule.ResponseHeaders.Remove
 		if limits.perMinute > 0 {
 			b.limitRate(r, limits.bucket, limits.perMinute)
 		}
+	}
+	if rule.Merged != nil {
+		return b.mergedRoutes(s, rule, actions)
 	}
 	return b.matchRule(rule, actions)
 }
@@ -168,21 +175,22 @@ func (b *builder) ruleActions(rule *SiteRule, maxBodyBytes uint32) (out []*route
 	}
 	for _, to := range rule.Backends {
 		sum += uint64(to.Weight)
-		r := b.backendRoute(to, filters)
-		b.admit(r, to.Service, to.Port, to.Anonymous)
-		if sum < total {
-			r.Match.RuntimeFraction = &corev3.RuntimeFractionalPercent{DefaultValue: &typev3.FractionalPercent{
-				Numerator: uint32(sum * 1e6 / total), Denominator: typev3.FractionalPercent_MILLION,
-			}}
+		for _, r := range b.backendRoutes(rule, to, filters) {
+			b.admit(r, to.Service, to.Port, to.Anonymous)
+			if sum < total {
+				r.Match.RuntimeFraction = &corev3.RuntimeFractionalPercent{DefaultValue: &typev3.FractionalPercent{
+					Numerator: uint32(sum * 1e6 / total), Denominator: typev3.FractionalPercent_MILLION,
+				}}
+			}
+			out = append(out, r)
 		}
-		out = append(out, r)
 	}
 	return out
 }
 
-// backendRoute returns a route that runs the given filters and forwards every request to a backend. If no grant names
-// the gateway, the route denies every request.
-func (b *builder) backendRoute(to Backend, filters []*corev3.TypedExtensionConfig) *routev3.Route {
+// backendRoutes returns the routes that run the given filters and forward every request to one of a rule's backends. If no
+// grant names the gateway, they deny every request.
+func (b *builder) backendRoutes(rule *SiteRule, to Backend, filters []*corev3.TypedExtensionConfig) []*routev3.Route {
 	d := b.c.destination(ClusterName(to.Service, to.Port))
 	t := b.target(to.Service)
 	if t != nil && to.Port == ExternalPort {
@@ -193,7 +201,7 @@ func (b *builder) backendRoute(to Backend, filters []*corev3.TypedExtensionConfi
 		b.addRuleFilters(r, []*corev3.TypedExtensionConfig{b.filterConfig("rbac", &httprbacv3.RBAC{
 			Matcher: asMatcher(b.action(ActionDefault, rbacv3.RBAC_DENY)), RulesStatPrefix: RBACStatPrefix,
 		})})
-		return r
+		return []*routev3.Route{r}
 	}
 	action := d.routeAction(d.Cluster())
 	if len(d.Upgrades) == 0 {
@@ -205,7 +213,7 @@ func (b *builder) backendRoute(to Backend, filters []*corev3.TypedExtensionConfi
 	if t != nil {
 		nameServer(r, t.Hosts[0], t.Port)
 	}
-	return r
+	return b.applyTimeoutAndRetry([]*routev3.Route{r}, d, rule.Timeout, rule.Retry)
 }
 
 func (r *Redirect) action() *routev3.RedirectAction {

@@ -39,7 +39,7 @@ func (b *builder) reachesTargets() bool { return b.host.ReachesTargets && b.leas
 
 // targetParts returns the parts for a gateway's targets. The common parameter holds the settings that all parts share.
 func targetParts(c *Config, common Config) (all []part) {
-	for _, t := range c.Targets() {
+	for _, t := range c.Ingress().budgetedTargets() {
 		callee := t.asCallee(common)
 		callee.Gateway = &Gateway{Ingress: &GatewayIngress{Targets: []Target{t}}}
 		all = append(all, part{"target " + t.Service, callee, (*builder).targetResources})
@@ -60,7 +60,7 @@ func targetParts(c *Config, common Config) (all []part) {
 // withoutPolicies returns the targets without the fields that change with their grants.
 func withoutPolicies(targets []Target) (out []Target) {
 	for i := range targets {
-		out = append(out, Target{Egress: targets[i].Egress})
+		out = append(out, Target{Egress: targets[i].Egress, retryBudget: targets[i].retryBudget})
 	}
 	return out
 }
@@ -79,7 +79,7 @@ func (b *builder) target(service string) *Target {
 func (b *builder) targetDestination(t *Target) *Destination {
 	return &Destination{
 		Service: t.Service, Port: ExternalPort, ID: b.c.ID, Protocol: t.Protocol, Host: TunnelHost(t.Service), PortNumber: t.Port,
-		Upgrades: t.upgrades(), Limits: t.Limits,
+		Upgrades: t.upgrades(), Limits: t.Limits, RetryBudget: t.retryBudget,
 	}
 }
 

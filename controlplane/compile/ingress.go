@@ -21,8 +21,8 @@ func ingress(in *policy.Ingress) *xds.GatewayIngress {
 	for _, c := range in.Certificates {
 		out.Certificates = append(out.Certificates, xds.PublicCertificate{Name: c.Name(), Port: c.Port, Hosts: c.Hosts})
 	}
-	for i := range in.Sites {
-		out.Sites = append(out.Sites, site(&in.Sites[i]))
+	for _, s := range in.Served() {
+		out.Sites = append(out.Sites, site(&s))
 	}
 	for _, t := range in.Tunnels {
 		out.Tunnels = append(out.Tunnels, xds.Tunnel{Service: t.Service.String(), Port: t.Port, Anonymous: t.Anonymous})
@@ -49,7 +49,23 @@ func site(s *policy.Site) xds.Site {
 		for _, b := range r.Backends {
 			rule.Backends = append(rule.Backends, xds.Backend{Service: b.Service.String(), Port: b.Port, Weight: b.Weight, Anonymous: b.Anonymous, Subset: b.Subset})
 		}
+		rule.Merged = mergedRule(r.Merged)
 		out.Rules = append(out.Rules, rule)
+	}
+	for i := range s.Routes {
+		out.Routes = append(out.Routes, site(&s.Routes[i]))
+	}
+	return out
+}
+
+// mergedRule translates m, which may be nil.
+func mergedRule(m *policy.MergedRule) *xds.MergedRule {
+	if m == nil {
+		return nil
+	}
+	out := &xds.MergedRule{Route: m.Route, Rule: m.Rule, Partial: m.Partial, WithinClean: m.WithinClean, Preflight: m.Preflight}
+	if m.Within != nil {
+		out.Within = &paths([]policy.Path{*m.Within})[0]
 	}
 	return out
 }

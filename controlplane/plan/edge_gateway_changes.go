@@ -46,11 +46,13 @@ type edgePart struct{ gateway, host, part string }
 type edge struct {
 	parts     map[edgePart][]string
 	anonymous map[edgePart]bool
+	shared    map[edgePart]bool // see sharedHosts
 }
 
 // edgeChanges returns the differences between the listeners, logins and routes of two versions of a spec.
 func edgeChanges(before, after version) []EdgeChange {
-	was, is := before.edge(), after.edge()
+	shared := sharedHosts(before, after)
+	was, is := before.edge(shared), after.edge(shared)
 	keys := slices.AppendSeq(slices.Collect(maps.Keys(was.parts)), maps.Keys(is.parts))
 	slices.SortFunc(keys, func(a, b edgePart) int {
 		return cmp.Or(strings.Compare(a.gateway, b.gateway), strings.Compare(a.host, b.host), slices.Index(partOrder, a.part)-slices.Index(partOrder, b.part))
@@ -84,8 +86,8 @@ func except(list, other []string) (out []string) {
 	return out
 }
 
-func (v version) edge() edge {
-	e := edge{map[edgePart][]string{}, map[edgePart]bool{}}
+func (v version) edge(shared map[edgePart]bool) edge {
+	e := edge{map[edgePart][]string{}, map[edgePart]bool{}, shared}
 	v.Gateways(func(g *policy.Gateway) bool {
 		if g.HasListeners() {
 			v.addGateway(e, g.Ref)
@@ -126,15 +128,16 @@ func (v version) addGateway(e edge, ref spec.Ref) {
 		}
 		for _, h := range site.Hosts {
 			k := edgePart{name, h.Host, PartHost}
-			e.parts[k], e.anonymous[k] = rules, anonymous
+			e.add(k, &site, rules...)
+			e.anonymous[k] = e.anonymous[k] || anonymous
 			if site.CORS != nil {
-				e.parts[edgePart{name, h.Host, PartCORS}] = describeCORS(site.CORS)
+				e.add(edgePart{name, h.Host, PartCORS}, &site, describeCORS(site.CORS)...)
 			}
 			if hosts := site.APIHosts[h.Host]; hosts != nil {
 				e.parts[edgePart{name, h.Host, PartAPIHosts}] = hosts
 			}
 			if site.RequestsPerMinute > 0 {
-				e.parts[edgePart{name, h.Host, PartLimits}] = []string{fmt.Sprint(site.RequestsPerMinute, " requests per minute")}
+				e.add(edgePart{name, h.Host, PartLimits}, &site, fmt.Sprint(site.RequestsPerMinute, " requests per minute"))
 			}
 		}
 	}
@@ -190,6 +193,12 @@ func describeRule(r policy.RouteRule) string {
 	}
 	if r.MaxBodyBytes > 0 {
 		text += fmt.Sprintf(", at most %d bytes", r.MaxBodyBytes)
+	}
+	if r.Timeout > 0 {
+		text += ", timeout " + spec.FormatDuration(r.Timeout)
+	}
+	if r.Retry != nil {
+		text += ", " + r.Retry.String()
 	}
 	return text + describeHeaders("request", r.RequestHeaders) + describeHeaders("response", r.ResponseHeaders)
 }

@@ -196,7 +196,7 @@ func Make(c Change, ended func() error) (*Plan, error) {
 	for _, ref := range touched {
 		p.Workloads = append(p.Workloads, ref.String())
 	}
-	p.Rerouted, p.Edge = reroutes(was, is, changed, touched), edgeChanges(was, is)
+	p.Rerouted, p.Edge = append(reroutes(was, is, changed, touched), movedRequests(was, is)...), edgeChanges(was, is)
 	p.RouteWarnings = routeWarnings(was, is, changed, slices.Concat(touched, after.TouchedTargets(before, touched, nil)), c.Namespaces())
 	for _, w := range after.ExistingLoginWarnings(before, changed) {
 		p.LoginWarnings = append(p.LoginWarnings, Warning{Code: w.Code, Message: w.Message, Hint: w.Hint})

@@ -93,7 +93,7 @@ func (r Requests) PublishedNote() string {
 }
 
 // RouteWarning reports a rule that changes a header that a Grant tests, or whose backends have different Grants. It also
-// reports a route through which ambiguous paths start or stop passing.
+// reports a route through which ambiguous paths start or stop passing, and a rule or a timeout that has no effect.
 type RouteWarning struct {
 	Warning
 	Route string `json:"route"`
@@ -109,7 +109,7 @@ func routeWarnings(before, after version, changed []spec.Key, touched []spec.Ref
 	slices.SortFunc(routes, spec.Key.Compare)
 	routes = slices.Compact(routes)
 	for _, w := range slices.Concat(after.LintOf(routes), after.AnyPathChanges(before.Index, routes)) {
-		if w.Code == spec.WarnRouteHeader || w.Code == spec.WarnRouteSplit || w.Code == spec.WarnRoutePaths {
+		if w.Code == spec.WarnRouteHeader || w.Code == spec.WarnRouteSplit || w.Code == spec.WarnRoutePaths || w.Code == spec.WarnRouteTimeout || w.Code == spec.WarnRuleShadowed {
 			out = append(out, RouteWarning{Warning{Code: w.Code, Message: w.Message, Hint: w.Hint}, w.Key.Namespace + "/" + w.Key.Name, w.Path})
 		}
 	}

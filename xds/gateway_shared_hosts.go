@@ -1,0 +1,99 @@
+package xds
+
+import (
+	"slices"
+	"strconv"
+
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	filterchainv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/filter_chain/v3"
+
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
+)
+
+// This file builds the routes of the hosts that several EdgeRoutes share. The CORS policy of a virtual host would apply to all
+// of them, so each Envoy route carries the policy of its own EdgeRoute.
+
+// wildcardBeforeQueryExpr is like wildcardExpr, for a :path that may have a query.
+const wildcardBeforeQueryExpr = `(?:[^/;%?]|%[^/3?]|%3[^/bB?])[^/?]*`
+
+// mergedRoutes is like matchRule for a rule of a shared host.
+func (b *builder) mergedRoutes(s *Site, rule *SiteRule, actions []*routev3.Route) []routeGroup {
+	m, within := rule.Merged, exactSpelling
+	if m.WithinClean {
+		within = cleanSpelling
+	}
+	within.wildcard = wildcardBeforeQueryExpr
+	for _, r := range actions {
+		if m.Within != nil {
+			r.Match.Headers = append(r.Match.Headers, headerMatches(":path", within.expr(*m.Within)+queryExpr))
+		}
+		if m.Preflight {
+			r.Match.Headers = append(r.Match.Headers, preflightHeaders()...)
+		}
+	}
+	if c := s.routeOf(rule).CORS; c != nil {
+		actions = b.withCORS(actions, c, originsKey(m.Route), len(rule.Backends) > 0)
+	}
+	groups := b.matchRule(rule, actions)
+	for i := 0; i < len(groups) && m.Within != nil; i++ { // Within is the more specific path
+		groups[i].prefixes, groups[i].irregular = []string{literalPrefix(*m.Within)}, within.irregular
+	}
+	return groups
+}
+
+// preflightAction returns the route with which the gateway responds to the preflights for an EdgeRoute.
+func preflightAction(route *Site) *routev3.Route {
+	if route.CORS == nil {
+		return notFound()
+	}
+	return deadEnd("preflight")
+}
+
+// originsKey returns the key in the virtual host's metadata that lists the origins of one of a site's Routes.
+func originsKey(route int) string { return "origins." + strconv.Itoa(route) }
+
+// listSharedOrigins adds the origins of a site's Routes to its virtual host.
+func listSharedOrigins(host *routev3.VirtualHost, s *Site) {
+	for i := range s.Routes {
+		if c := s.Routes[i].CORS; c != nil {
+			listOrigins(host, originsKey(i), c)
+		}
+	}
+}
+
+// withCORS returns the routes of a rule with a CORS policy.
+//
+// The script that marks cross-site requests trusts no origin on a shared host. The routes that forward requests therefore get
+// copies for the trusted origins, which remove the mark directly after the script.
+func (b *builder) withCORS(routes []*routev3.Route, c *CORS, key string, forwards bool) []*routev3.Route {
+	for _, r := range routes {
+		setRouteFilter(r, corsFilter, b.any(c.policy()))
+		if r.ResponseHeadersToAdd = append(r.ResponseHeadersToAdd, varyByOrigin()...); r.GetRoute() == nil {
+			r.ResponseHeadersToAdd = append(r.ResponseHeadersToAdd, c.responseHeaders(key)...)
+		}
+	}
+	if !forwards || !c.trustsOrigins() {
+		return routes
+	}
+	trusted := narrowed([]routeGroup{{routes: routes}}, b.headerIn("origin", c.Origins))
+	for _, r := range trusted {
+		setRouteFilter(r, EndedLoginsName, b.any(&filterchainv3.FilterChainConfigPerRoute{FilterChain: &filterchainv3.FilterChain{
+			Filters: []*corev3.TypedExtensionConfig{b.filterConfig("trusted", removeHeaders(logintoken.CrossSiteHeader))},
+		}}))
+	}
+	return slices.Concat(trusted, routes)
+}
+
+// guards reports whether the limits of a rule apply to the other spellings of its paths that a later rule handles. Within one
+// route, the written order decides. A partial rule does not guard against another route, which may get its path's exact spelling.
+func (r *SiteRule) guards(later *SiteRule) bool {
+	switch m := r.Merged; {
+	case m == nil:
+		return true
+	case m.Route == later.Merged.Route:
+		return m.Rule < later.Merged.Rule
+	default:
+		return !m.Partial
+	}
+}
