@@ -300,28 +300,34 @@ func (in *GatewayIngress) canonical() *GatewayIngress {
 		return cmp.Or(strings.Compare(a.Service, b.Service), strings.Compare(a.Port, b.Port))
 	})
 	out.Targets = canonicalTargets(in.Targets)
-	out.Sites = canonicalSites(sortedBy(in.Sites, func(a, b Site) int {
+	out.Sites = sortedBy(in.Sites, func(a, b Site) int {
 		return cmp.Or(strings.Compare(a.Route, b.Route), strings.Compare(a.firstHost(), b.firstHost()))
-	}))
+	})
+	for i := range out.Sites {
+		s := &out.Sites[i]
+		s.Hosts = sortedSetBy(s.Hosts, func(a, b PublicHost) int { return strings.Compare(a.Host, b.Host) })
+		s.Rules, s.CORS, s.Routes = canonicalSiteRules(s.Rules), s.CORS.canonical(), slices.Clone(s.Routes)
+		for j, r := range s.Routes {
+			s.Routes[j].Rules, s.Routes[j].CORS = canonicalSiteRules(r.Rules), r.CORS.canonical()
+		}
+	}
 	return &out
 }
 
-// canonicalSites returns a canonical copy of each site.
-func canonicalSites(sites []Site) []Site {
-	out := slices.Clone(sites)
+// canonical returns a copy of c with its lists sorted. The receiver may be nil.
+func (c *CORS) canonical() *CORS {
+	if c == nil {
+		return nil
+	}
+	out := *c
+	out.Origins, out.Methods, out.Headers, out.ExposeHeaders = sortedSet(c.Origins), sortedSet(c.Methods), sortedSet(c.Headers), sortedSet(c.ExposeHeaders)
+	return &out
+}
+
+func canonicalSiteRules(rules []SiteRule) []SiteRule {
+	out := slices.Clone(rules)
 	for i := range out {
-		s := &out[i]
-		s.Routes = canonicalSites(s.Routes)
-		s.Hosts = sortedSetBy(s.Hosts, func(a, b PublicHost) int { return strings.Compare(a.Host, b.Host) })
-		s.Rules = slices.Clone(s.Rules)
-		for j := range s.Rules {
-			s.Rules[j] = s.Rules[j].canonical()
-		}
-		if s.CORS != nil {
-			c := *s.CORS
-			c.Origins, c.Methods, c.Headers, c.ExposeHeaders = sortedSet(c.Origins), sortedSet(c.Methods), sortedSet(c.Headers), sortedSet(c.ExposeHeaders)
-			s.CORS = &c
-		}
+		out[i] = out[i].canonical()
 	}
 	return out
 }

@@ -76,9 +76,9 @@ type Site struct {
 	APIHosts map[string][]string `yaml:"apiHosts,omitempty"`
 	// Forwarded has the claims of a login that the backends receive, as sorted results of logintoken.ListKey.
 	Forwarded []string `yaml:"forwarded,omitempty"`
-	// Routes is set if several routes share the hosts. It has their written rules, rate limits and CORS policies. The site
-	// then has neither a rate limit nor a CORS policy, and Route is the name of the first one.
-	Routes []Site `yaml:"routes,omitempty"`
+	// Routes is set if several routes share the hosts. The site then has neither a rate limit nor a CORS policy, and
+	// Route is the name of the first one.
+	Routes []SiteRoute `yaml:"routes,omitempty"`
 }
 
 // SiteRule handles the requests that match it. Exactly one of Backends and Redirect is set.

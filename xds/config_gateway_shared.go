@@ -7,6 +7,14 @@ import (
 
 // This file declares the sites whose hosts several routes share.
 
+// SiteRoute is one of the routes that share the hosts of a Site. Its fields are those of the Site that it would have alone.
+type SiteRoute struct {
+	Route             string     `yaml:"route"`
+	Rules             []SiteRule `yaml:"rules"`
+	RequestsPerMinute uint32     `yaml:"requestsPerMinute,omitempty"`
+	CORS              *CORS      `yaml:"cors,omitempty"`
+}
+
 // MergedRule holds the fields that only the rules of a Site with Routes have. Such a rule has at most one path. If it has
 // neither backends nor a redirect, the gateway responds with the CORS policy of the rule's route, or with 404 if that has none.
 type MergedRule struct {
@@ -21,11 +29,11 @@ type MergedRule struct {
 }
 
 // routeOf returns the route that one of a site's rules belongs to.
-func (s *Site) routeOf(rule *SiteRule) *Site {
+func (s *Site) routeOf(rule *SiteRule) SiteRoute {
 	if rule.Merged == nil {
-		return s
+		return SiteRoute{s.Route, s.Rules, s.RequestsPerMinute, s.CORS}
 	}
-	return &s.Routes[rule.Merged.Route]
+	return s.Routes[rule.Merged.Route]
 }
 
 // firstHost tells apart the sites that have the same Route.

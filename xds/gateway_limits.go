@@ -186,7 +186,8 @@ type ruleLimits struct {
 
 func (s *Site) limitsOf(rule *SiteRule) ruleLimits {
 	if m := rule.Merged; m != nil { // the buckets stay the same when the route starts or stops sharing a host
-		s, rule = s.routeOf(rule), &s.Routes[m.Route].Rules[m.Rule]
+		route := s.routeOf(rule)
+		s, rule = &Site{Route: route.Route, RequestsPerMinute: route.RequestsPerMinute}, &route.Rules[m.Rule]
 	}
 	if rule.RequestsPerMinute == 0 {
 		return ruleLimits{s.Route, s.RequestsPerMinute, rule.MaxBodyBytes}

@@ -51,6 +51,7 @@ func (b *builder) matchRule(r *SiteRule, routes []*routev3.Route) []routeGroup {
 
 // ruleConditions returns the matchers for a rule's methods and headers.
 func (b *builder) ruleConditions(r *SiteRule) (out []*routev3.HeaderMatcher) {
+	out = r.Merged.conditions()
 	if len(r.Methods) > 0 {
 		out = append(out, b.headerIn(":method", r.Methods))
 	}

@@ -140,7 +140,7 @@ func notFound() *routev3.Route {
 // ruleRoutes returns the routes of one rule, with the given limits.
 func (b *builder) ruleRoutes(s *Site, rule *SiteRule, limits ruleLimits) []routeGroup {
 	if len(rule.Backends) == 0 && rule.Redirect == nil {
-		return b.mergedRoutes(s, rule, []*routev3.Route{preflightAction(s.routeOf(rule))})
+		return b.onSharedHost(s, rule, b.matchRule(rule, []*routev3.Route{preflightAction(s.routeOf(rule))}))
 	}
 	actions := b.ruleActions(rule, limits.bodyBytes)
 	for _, r := range actions {
@@ -151,10 +151,7 @@ func (b *builder) ruleRoutes(s *Site, rule *SiteRule, limits ruleLimits) []route
 			b.limitRate(r, limits.bucket, limits.perMinute)
 		}
 	}
-	if rule.Merged != nil {
-		return b.mergedRoutes(s, rule, actions)
-	}
-	return b.matchRule(rule, actions)
+	return b.onSharedHost(s, rule, b.matchRule(rule, actions))
 }
 
 // ruleActions returns the routes for the requests that match a rule.

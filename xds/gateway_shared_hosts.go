@@ -17,33 +17,43 @@ import (
 // wildcardBeforeQueryExpr is like wildcardExpr, for a :path that may have a query.
 const wildcardBeforeQueryExpr = `(?:[^/;%?]|%[^/3?]|%3[^/bB?])[^/?]*`
 
-// mergedRoutes is like matchRule for a rule of a shared host.
-func (b *builder) mergedRoutes(s *Site, rule *SiteRule, actions []*routev3.Route) []routeGroup {
-	m, within := rule.Merged, exactSpelling
+func (m *MergedRule) spelling() spelling {
 	if m.WithinClean {
-		within = cleanSpelling
+		return cleanSpelling
 	}
-	within.wildcard = wildcardBeforeQueryExpr
-	for _, r := range actions {
-		if m.Within != nil {
-			r.Match.Headers = append(r.Match.Headers, headerMatches(":path", within.expr(*m.Within)+queryExpr))
+	return exactSpelling
+}
+
+// conditions returns the matchers that a rule of a shared host needs in addition to its own. m may be nil.
+func (m *MergedRule) conditions() (out []*routev3.HeaderMatcher) {
+	if m != nil && m.Within != nil {
+		within := m.spelling()
+		within.wildcard = wildcardBeforeQueryExpr
+		out = append(out, headerMatches(":path", within.expr(*m.Within)+queryExpr))
+	}
+	if m != nil && m.Preflight {
+		out = append(out, preflightHeaders()...)
+	}
+	return out
+}
+
+// onSharedHost completes the routes of a rule if it belongs to a shared host.
+func (b *builder) onSharedHost(s *Site, rule *SiteRule, groups []routeGroup) []routeGroup {
+	m := rule.Merged
+	for i := 0; m != nil && i < len(groups); i++ {
+		g := &groups[i]
+		if c := s.Routes[m.Route].CORS; c != nil {
+			g.routes = b.withCORS(g.routes, c, originsKey(m.Route), len(rule.Backends) > 0)
 		}
-		if m.Preflight {
-			r.Match.Headers = append(r.Match.Headers, preflightHeaders()...)
+		if m.Within != nil { // it is the more specific path
+			g.prefixes, g.irregular = []string{literalPrefix(*m.Within)}, m.spelling().irregular
 		}
-	}
-	if c := s.routeOf(rule).CORS; c != nil {
-		actions = b.withCORS(actions, c, originsKey(m.Route), len(rule.Backends) > 0)
-	}
-	groups := b.matchRule(rule, actions)
-	for i := 0; i < len(groups) && m.Within != nil; i++ { // Within is the more specific path
-		groups[i].prefixes, groups[i].irregular = []string{literalPrefix(*m.Within)}, within.irregular
 	}
 	return groups
 }
 
 // preflightAction returns the route with which the gateway responds to the preflights for an EdgeRoute.
-func preflightAction(route *Site) *routev3.Route {
+func preflightAction(route SiteRoute) *routev3.Route {
 	if route.CORS == nil {
 		return notFound()
 	}

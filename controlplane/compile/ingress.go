@@ -53,7 +53,8 @@ func site(s *policy.Site) xds.Site {
 		out.Rules = append(out.Rules, rule)
 	}
 	for i := range s.Routes {
-		out.Routes = append(out.Routes, site(&s.Routes[i]))
+		r := site(&s.Routes[i])
+		out.Routes = append(out.Routes, xds.SiteRoute{Route: r.Route, Rules: r.Rules, RequestsPerMinute: r.RequestsPerMinute, CORS: r.CORS})
 	}
 	return out
 }
