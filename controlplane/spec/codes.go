@@ -257,6 +257,9 @@ const (
 	codeRedirectLoop    = "ZT2857"
 	codeOrigin          = "ZT2858"
 	codeRouteLimit      = "ZT2859"
+	codeQuery           = "ZT2860"
+	codeRewrite         = "ZT2861"
+	codeRewritePrefix   = "ZT2862"
 )
 
 // Problems with the retries of a rule, reported by Parse and Check (kind_route_retry.go).
@@ -598,10 +601,13 @@ var codeGroups = []codeGroup{
 		{codeRouteBackend, "The backend is not one HTTP or gRPC port of a service in the route's namespace", "Use a Workload or a Service in the route's namespace. Set port if the service has several ports."},
 		{codeRouteWeights, "All backends of a rule have the weight 0", "Give at least one backend a positive weight, or remove the rule."},
 		{codeRuleUnreachable, "A rule or a path never matches a request", "The first matching rule handles a request. Move the narrower rule before the wider rule, or remove it."},
-		{codeRedirect, "The redirect's host, path or status is invalid", "Set host, path or both, and optionally one of the statuses 301, 302, 303, 307 and 308."},
+		{codeRedirect, "The redirect's host, path or status is invalid", "Set host, path or prefix, and optionally one of the statuses 301, 302, 303, 307 and 308."},
 		{codeRedirectLoop, "A redirect leads back to its own rule", "Narrow the rule's paths, or add an earlier rule for the target. To redirect one host to another, put the two hosts in separate routes."},
 		{codeOrigin, "The value is not a valid CORS origin", "Use the form https://host or https://host:port, with a lowercase host and no wildcard, or use \"*\" alone."},
 		{codeRouteLimit, "The routes of one namespace exceed a limit on a gateway", "Combine paths with \"*\" and \"**\", remove hosts or rules, use a wildcard certificate, or move some routes to another gateway."},
+		{codeQuery, "The name or the values of a query parameter are invalid", "Write the name and the values without percent-encoding. A name can have 256 bytes, and its values 1,024 bytes in total."},
+		{codeRewrite, "The new path or prefix is invalid", "Use one literal path that starts with \"/\", without a query, percent-encoding, or empty or dot segments."},
+		{codeRewritePrefix, "The paths of a rule have no single prefix to replace", "Write each path as a literal prefix followed by \"/**\", such as /api/**. To replace the whole path, set path instead of prefix."},
 		{codeRetryStatus, "A status cannot be retried", "List only the statuses of temporary failures, such as 503 or the gRPC status unavailable."},
 		{codeRetryLimits, "The limits of a rule leave no room for a retry", "Make attemptTimeout shorter than timeout, and use a budgetPercent from 1 to 100."},
 		{codeRetryPort, "A rule retries the requests to a port with perConnection", "Remove retry, or set its attempts to 0. The port keeps each client on one connection to one instance, which a retry would leave."},

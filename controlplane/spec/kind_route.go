@@ -303,7 +303,7 @@ func expressionBytes(rule *ztv1.RouteRule) (n int) {
 		separators := headerSeparators(h.name)
 		n += separators * (len(h.name) + perCharacter*separators)
 	}
-	return n
+	return n + rewriteBytes(rule)
 }
 
 const rulesPath = "spec.rules"
@@ -353,6 +353,8 @@ func (r *documentChecker) checkRouteRule(path string, rule *ztv1.RouteRule) {
 	}
 	r.checkHTTPMethods(path+".methods", rule.GetMethods())
 	r.checkHeaderMatches(path+".headers", rule.GetHeaders())
+	r.checkQueryMatches(path+".query", rule.GetQuery())
+	r.checkPathChanges(path, rule)
 	if !r.document.hasProblemNear(path+".to") && !r.document.hasProblemNear(path+".redirect") {
 		r.requireOne(codeRuleOne, path, false, field{"to", len(rule.GetTo()) > 0}, field{"redirect", rule.GetRedirect() != nil})
 	}
@@ -420,8 +422,8 @@ func (r *documentChecker) checkBackends(at string, list []*ztv1.RouteBackend) {
 }
 
 func (r *documentChecker) checkRedirect(path string, redirect *ztv1.RouteRedirect) {
-	if redirect.GetHost() == "" && redirect.GetPath() == "" && !r.document.hasProblemNear(path) {
-		r.report(codeRedirect, path, "Set host, path or both. The gateway already redirects HTTP to HTTPS.", "the redirect changes neither the host nor the path")
+	if redirect.GetHost() == "" && redirectedPath(redirect) == "" && !r.document.hasProblemNear(path) {
+		r.report(codeRedirect, path, "Set host, path or prefix. The gateway already redirects HTTP to HTTPS.", "the redirect changes neither the host nor the path")
 	}
 	if _, _, ok := RedirectTarget(redirect); !ok && redirect.GetHost() != "" {
 		r.report(codeRedirect, path+".host", "Use a lowercase DNS name, optionally with a port, and without a scheme or path.", "%s is not a valid host", quote(redirect.GetHost()))
@@ -435,12 +437,12 @@ func (r *documentChecker) checkRedirect(path string, redirect *ztv1.RouteRedirec
 }
 
 // checkRuleOrder reports rules that never match, because earlier rules match all of their requests. It compares a rule
-// only with the earlier rules that have the same methods and headers or that have neither, which takes linear time.
+// only with the earlier rules that have the same methods, headers and query or that have none, which takes linear time.
 func (r *documentChecker) checkRuleOrder(rules []*ztv1.RouteRule) {
 	type match struct{ conditions, path string }
 	first := map[match]int{}
 	for i, rule := range rules {
-		own := &ztv1.RouteRule{Methods: slices.Clone(rule.GetMethods()), Headers: rule.GetHeaders()}
+		own := &ztv1.RouteRule{Methods: slices.Clone(rule.GetMethods()), Headers: rule.GetHeaders(), Query: rule.GetQuery()}
 		slices.Sort(own.Methods)
 		conditions := string(marshal(own))
 		earlier := func(path string) (int, bool) {
@@ -513,11 +515,13 @@ func (r *documentChecker) checkRedirectLoops(route *ztv1.EdgeRoute) {
 		}
 		for j, other := range rules {
 			samePath := j == i
-			if redirect.GetPath() != "" {
-				samePath = slices.ContainsFunc(patterns[j], func(p string) bool { return patternMatches(p, redirect.GetPath()) })
+			if target := redirectedPath(redirect); target != "" {
+				samePath = slices.ContainsFunc(patterns[j], func(p string) bool { return patternMatches(p, target) }) && keepsQueryMatch(rule, other)
 			}
 			if samePath && (len(other.GetMethods()) == 0 || slices.Contains(other.GetMethods(), method)) && (j == i || len(other.GetHeaders()) == 0) {
-				next[i] = j
+				if staysTypical(rule, other) {
+					next[i] = j
+				}
 				break
 			}
 		}

@@ -123,6 +123,13 @@ const PrefixLookalikeExpr = `[^?]*(?i:(?:\.|%(?:25)*2e)(?:z|%(?:25)*[57]a)(?:t|%
 // origin sent the request. It only explains a denial, and does not reach the application.
 const CrossSiteHeader = "x-ztmesh-cross-site"
 
+// OriginalPathHeader holds the client's path and query in a request whose path a gateway has rewritten. It does not reach the
+// application, because Envoy removes this header from every request that it receives.
+const OriginalPathHeader = "x-envoy-original-path"
+
+// ReservedPaths returns the paths at and below which proxies and agents respond themselves. No rewrite may lead there.
+func ReservedPaths() []string { return []string{"/.well-known/ztmesh", "/.ztmesh"} }
+
 // ClientHeader holds the client's IP address in the requests that a gateway sends to its agent.
 const ClientHeader = "x-ztmesh-client"
 
