@@ -335,6 +335,7 @@ func canonicalSiteRules(rules []SiteRule) []SiteRule {
 func (r SiteRule) canonical() SiteRule {
 	match := Rule{Paths: r.Paths, Methods: r.Methods, Conditions: Conditions{Headers: r.Headers}}.canonical()
 	r.Paths, r.Methods, r.Headers = match.Paths, match.Methods, match.Headers
+	r.Query = Conditions{Headers: r.Query}.canonical().Headers
 	r.Backends = slices.SortedFunc(slices.Values(r.Backends), func(a, b Backend) int {
 		return cmp.Or(strings.Compare(a.Service, b.Service), strings.Compare(a.Port, b.Port), cmp.Compare(a.Weight, b.Weight))
 	})

@@ -114,10 +114,11 @@ type Backend struct {
 	Subset string `yaml:"subset,omitempty"`
 }
 
-// Rewrite changes the path of a request. Exactly one field is set.
+// Rewrite changes the path of a request, or the path to which a rule redirects. Exactly one of Path and Prefix is set.
 type Rewrite struct {
-	Path   string `yaml:"path,omitempty"`   // replaces the whole path
-	Prefix string `yaml:"prefix,omitempty"` // replaces the segments before "/**" in the rule's matching path
+	Path   string   `yaml:"path,omitempty"`   // replaces the whole path
+	Prefix string   `yaml:"prefix,omitempty"` // replaces the element of From with which the path starts
+	From   []string `yaml:"from,omitempty"`   // sorted prefixes without a final slash; each path of the rule starts with one
 }
 
 // Redirect is a redirect to an https URL.
@@ -257,6 +258,13 @@ func (v *validation) siteRule(r *SiteRule) {
 	}
 	for _, h := range r.Headers {
 		v.checkText(names.Token(h.Name) && len(h.Values) > 0, "header %q needs a valid name and a value", h.Name)
+	}
+	for _, p := range r.Query {
+		v.checkText(p.Name != "" && len(p.Values) > 0, "query parameter %q needs a name and a value", p.Name)
+	}
+	if w := r.Rewrite; w != nil {
+		v.checkText((w.Path == "") != (w.Prefix == "") && (w.Prefix == "") == (len(w.From) == 0) && Path{Value: w.Path + w.Prefix, Kind: Exact}.valid(),
+			"the rewrite to %q needs either a canonical path, or a canonical prefix and the prefixes that it replaces", w.Path+w.Prefix)
 	}
 	for _, to := range r.Backends {
 		v.checkText(isRef(to.Service) && names.Label(to.Port) && to.Weight > 0, "backend %q needs a valid service, port and weight", to.Service)

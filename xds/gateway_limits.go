@@ -193,7 +193,11 @@ func (s *Site) limitsOf(rule *SiteRule) ruleLimits {
 		return ruleLimits{s.Route, s.RequestsPerMinute, rule.MaxBodyBytes}
 	}
 	// Unlike its position, the rule's match survives changes to other rules.
-	bucket := s.Route + "/" + version(fmt.Appendf(nil, "%q %q %q", rule.Paths, rule.Methods, rule.Headers))
+	match := fmt.Appendf(nil, "%q %q %q", rule.Paths, rule.Methods, rule.Headers)
+	for _, p := range rule.Query {
+		match = fmt.Appendf(match, " %q", p)
+	}
+	bucket := s.Route + "/" + version(match)
 	return ruleLimits{bucket, rule.RequestsPerMinute, rule.MaxBodyBytes}
 }
 
@@ -283,16 +287,19 @@ func (b *builder) spellingCopies(s *Site, room int) (copies [][]routeGroup, fits
 				return nil, false
 			}
 		}
-		if len(rule.Paths) > 0 {
+		if len(rule.Paths)+len(rule.Query) > 0 {
 			earlier = append(earlier, rule)
 		}
 	}
 	return copies, true
 }
 
-// respelled returns copies of the routes that match only the spellings of a rule's paths, and the rule's conditions.
+// respelled returns copies of the routes that match only the spellings of a rule's paths and query, and its other conditions.
 func (b *builder) respelled(rule *SiteRule, of []routeGroup) []routeGroup {
-	paths := slices.Clone(rule.Paths)
+	paths, others := slices.Clone(rule.Paths), *rule
+	if others.Query = nil; len(paths) == 0 {
+		paths = []Path{{Value: "/", Kind: Rest}}
+	}
 	for i := range paths {
 		if paths[i].Kind == Exact || paths[i].Kind == Pattern {
 			paths[i].Value = strings.TrimSuffix(paths[i].Value, "/")
@@ -300,7 +307,7 @@ func (b *builder) respelled(rule *SiteRule, of []routeGroup) []routeGroup {
 	}
 	exprs, out := looseSpelling.join(paths)
 	for i, expr := range exprs {
-		out[i].routes = narrowed(of, append(b.ruleConditions(rule), headerMatches(":path", expr))...)
+		out[i].routes = narrowed(of, append(slices.Concat(b.ruleConditions(&others), looseQueryMatches(rule.Query)), headerMatches(":path", expr))...)
 	}
 	return out
 }

@@ -38,9 +38,14 @@ local function has_bad_path(request, reason)
   return path:find("[%%\\\128-\255]") or path:find("/.", 1, true)
 end
 
+-- Returns the path and the query that the client sent, which a route may have rewritten since.
+local function client_path(request)
+  return request:get("x-envoy-original-path") or request:get(":path")
+end
+
 -- Returns a paragraph with a link to the login, because a grant for users may allow a path that no anonymous grant does.
 local function login_link(request)
-  local target = request:get(":path"):gsub("[\"&'<>]", function(c) return "&#" .. c:byte() .. ";" end)
+  local target = client_path(request):gsub("[\"&'<>]", function(c) return "&#" .. c:byte() .. ";" end)
   return '</p><p>If you have an account, the URL may work after you <a href="/.ztmesh/login?' .. target .. '">log in</a>.'
 end
 
@@ -77,7 +82,7 @@ local function explain(handle, headers, reason)
   headers:replace("content-type", "text/plain")
   if may_log_in and not bad_path then
     headers:replace(":status", "302")
-    headers:replace("location", (status == "401" and "/.ztmesh/login" or "/.ztmesh/denied/" .. id) .. "?" .. request:get(":path"))
+    headers:replace("location", (status == "401" and "/.ztmesh/login" or "/.ztmesh/denied/" .. id) .. "?" .. client_path(request))
     return title .. ".\n"
   end
   headers:replace(":status", status)

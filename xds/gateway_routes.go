@@ -151,7 +151,7 @@ func (b *builder) ruleRoutes(s *Site, rule *SiteRule, limits ruleLimits) []route
 			b.limitRate(r, limits.bucket, limits.perMinute)
 		}
 	}
-	return b.onSharedHost(s, rule, b.matchRule(rule, actions))
+	return b.onSharedHost(s, rule, b.matchAndRewrite(rule, actions))
 }
 
 // ruleActions returns the routes for the requests that match a rule.

@@ -49,7 +49,7 @@ func (b *builder) matchRule(r *SiteRule, routes []*routev3.Route) []routeGroup {
 	return out
 }
 
-// ruleConditions returns the matchers for a rule's methods and headers.
+// ruleConditions returns the matchers for a rule's methods, headers and query.
 func (b *builder) ruleConditions(r *SiteRule) (out []*routev3.HeaderMatcher) {
 	out = r.Merged.conditions()
 	if len(r.Methods) > 0 {
@@ -58,7 +58,7 @@ func (b *builder) ruleConditions(r *SiteRule) (out []*routev3.HeaderMatcher) {
 	for _, h := range r.Headers {
 		out = append(out, b.headerIn(h.Name, h.Values))
 	}
-	return out
+	return append(out, queryMatches(r.Query)...)
 }
 
 func pathMatches(expr string) *routev3.RouteMatch {

@@ -3,6 +3,7 @@ package decisions
 import (
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/data/accesslog/v3"
 
+	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/people"
 	"github.com/ztmesh/ztmesh/xds"
@@ -22,19 +23,24 @@ func (r *Receiver) recordAtIngress(who Reporter, entry *accesslogv3.TCPAccessLog
 		return true
 	}
 	method, request := xds.LoggedMethod(e), e.GetRequest()
+	path := request.GetPath()
+	if gateway, err := spec.ParseRef(who.Workload, ""); err == nil && r.cfg.Index != nil && r.cfg.Index() != nil && reason != xds.ActionForm {
+		// The gateway denies a request before it rewrites the path, but every record has the path that grants apply to.
+		path = r.cfg.Index().PathAtBackend(gateway, policy.Request{Service: service, Port: at.Port, Method: method, Authority: request.GetAuthority(), Path: path})
+	}
 	// A missing login is routine, and would crowd the gateway's other denials out of the list.
 	if reason != xds.ActionToken {
 		d := Denial{Service: service.String(), Port: at.Port, Caller: who.ID, Host: request.GetAuthority(), Reason: reason}
 		d.user = people.ID{Provider: at.Provider, Subject: at.Subject}
 		if method != "CONNECT" { // a tunnel is listed as a connection
-			d.Method, d.Path = method, request.GetPath()
+			d.Method, d.Path = method, path
 		}
 		r.addDenial(who, d, 1)
 	}
 	logged := xds.ReadLogged(e)
 	if p, ok := r.newReport(who, e.GetCommonProperties()); ok && p.readVerdict(e, logged.ID) {
 		p.byCaller(service.String(), truncate(at.Port, MaxText))
-		p.Method, p.Host, p.Path, p.Upgrade = method, request.GetAuthority(), request.GetPath(), logged.Upgrade
+		p.Method, p.Host, p.Path, p.Upgrade = method, request.GetAuthority(), path, logged.Upgrade
 		p.Source, p.Provider, p.Subject = at.Client, at.Provider, at.Subject
 		if p.Tcp = method == "CONNECT"; p.Tcp {
 			p.Method, p.Path = "", ""

@@ -187,7 +187,13 @@ func describeRule(r policy.RouteRule) string {
 	for _, h := range r.Headers {
 		text += " with " + h.Name + "=" + strings.Join(h.Values, "|")
 	}
+	for _, p := range r.Query {
+		text += " with ?" + p.Name + "=" + strings.Join(p.Values, "|")
+	}
 	text += " " + describeAction(r)
+	if r.Rewrite != nil && r.Redirect == nil {
+		text += " as " + r.Rewrite.Target()
+	}
 	if r.RequestsPerMinute > 0 {
 		text += fmt.Sprintf(", at most %d requests per minute", r.RequestsPerMinute)
 	}
@@ -209,7 +215,7 @@ func describeAction(r policy.RouteRule) string {
 		if to.Port != 0 {
 			host += fmt.Sprint(":", to.Port)
 		}
-		return fmt.Sprintf("redirected to %s%s (%d)", host, to.Path, to.Status)
+		return fmt.Sprintf("redirected to %s%s (%d)", host, to.Path+r.Rewrite.Target(), to.Status)
 	}
 	total := 0.0
 	for _, b := range r.Backends {

@@ -19,6 +19,9 @@ type Public struct {
 	Backends []string `json:"backends"`           // as namespace/name:port; empty if the gateway responds itself
 	Partial  bool     `json:"partial,omitempty"`  // only some of the backends' workloads allow, or allowed, the requests
 	Unrouted string   `json:"unrouted,omitempty"` // listener, route or redirect, if the other spec sends the requests to no backend
+	// RewriteBefore and RewriteAfter describe how the rule of each spec rewrites the requests, as in "/api/** to /v2/**".
+	RewriteBefore string `json:"rewriteBefore,omitempty"`
+	RewriteAfter  string `json:"rewriteAfter,omitempty"`
 
 	allowed bool
 }
@@ -31,6 +34,7 @@ func newPublic(c policy.Change) *Public {
 	return &Public{
 		Gateway: p.Gateway.String(), Route: p.Route.String(), Hosts: p.Hosts, Ports: p.Ports, Backends: append([]string{}, p.Backends...),
 		Partial: p.Partial, Unrouted: p.Unrouted, allowed: c.Allowed,
+		RewriteBefore: p.RewriteBefore, RewriteAfter: p.RewriteAfter,
 	}
 }
 
@@ -63,6 +67,16 @@ func (p *Public) Lines(quote func(string) string) []string {
 		route += "; " + texts[0]
 	} else if ok {
 		route += "; " + texts[1]
+	}
+	switch before, after := p.RewriteBefore, p.RewriteAfter; {
+	case before == after && after != "":
+		route += "; the route rewrites " + quote(after)
+	case before != "" && after != "":
+		route += "; the route now rewrites " + quote(after) + " instead of " + quote(before)
+	case after != "":
+		route += "; the route now rewrites " + quote(after)
+	case before != "":
+		route += "; the route no longer rewrites " + quote(before)
 	}
 	if p.Partial {
 		return []string{route, "only at some of the workloads behind " + quote(phrase.List(p.Backends, maxInLine)) + ", because the others deny them"}

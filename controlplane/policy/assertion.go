@@ -133,6 +133,9 @@ func (run *testRun) statements() bool {
 		for _, text := range caveats {
 			notes = append(notes, note{code: caveatCode, message: text})
 		}
+		if r.List == "never" {
+			notes = append(notes, run.followRewrites(namespace, st, &failure)...)
+		}
 		if r.List == "never" && failure.code == "" {
 			notes = append(notes, run.gatewayNotes(namespace, st, run.leftForNotes)...)
 		}

@@ -13,7 +13,7 @@ import (
 
 // This file follows the requests of Assertions through routes. A test of a URL passes or fails by the result. The other
 // tests and the statements are about the request that the callee receives, so a route only adds notes to them. A "never"
-// statement needs no note, because it already holds for all headers, and a route changes nothing else.
+// statement already holds for all headers, so only rewrites add to it (see assertion_route_rewrite.go).
 
 const (
 	// maxNoteEffort limits the work on one namespace's notes. It is separate from maxEffort, so that the notes cannot make
@@ -33,6 +33,7 @@ type routeTester struct {
 	now      time.Time
 	withIdle map[*route]*Index
 	reach    map[entry][]Reach
+	rewrites *bool
 }
 
 // An entry is a port of a workload, as one gateway reaches it.
@@ -105,6 +106,9 @@ func (ix *Index) withIdleBackends(r *route) *Index {
 // forwarding describes how a request gets to a workload.
 func (p trip) forwarding(d delivery) string {
 	text := fmt.Sprintf("rule %d of EdgeRoute %s ", p.Rule+1, p.Route)
+	if p.Rewritten != "" {
+		text += "rewrites the path to " + p.Rewritten + ", and "
+	}
 	if !p.changes.empty() {
 		text += p.changes.describe() + ", and "
 	}
@@ -206,11 +210,13 @@ func (t *routeTester) testNotes(namespace string, test *ztv1.Test, left *effort)
 		return nil, nil
 	}
 	var hosts []string
+	var reaches []Reach
 	for _, at := range targets {
 		all, err := t.reaching(entry{gateway, at}, left)
 		if err != nil {
 			return nil, err
 		}
+		reaches = append(reaches, all...)
 		for i, r := range all {
 			if i == 0 || r.Hosts[0] != all[i-1].Hosts[0] {
 				hosts = append(hosts, r.Hosts...)
@@ -218,15 +224,17 @@ func (t *routeTester) testNotes(namespace string, test *ztv1.Test, left *effort)
 		}
 	}
 	forwarded, instead, noted := false, "", map[spec.Ref]bool{}
-	for _, host := range sortedSet(hosts) {
-		public := PublicRequest{Method: strings.Fields(test.GetRequest())[0], Host: host, Path: sent.Path}
-		p := t.follow(gateway, public, sent)
+	for public := range clientURLs(strings.Fields(test.GetRequest())[0], sortedSet(hosts), clientPaths(reaches, sent.Path)) {
+		r := sent
+		r.Path = public.Path
+		p := t.follow(gateway, public, r)
 		if !left.spend(effortOfTest * (1 + len(p.deliveries))) {
 			return notes, errEffort
 		}
 		instead = cmp.Or(instead, fmt.Sprintf("; for %s, %s", public, p.outcome()))
 		for _, d := range p.deliveries {
-			if !slices.Contains(targets, d.at) {
+			// A request that arrives with another path matters only if it has the path that the test wants to be denied.
+			if other := cmp.Or(p.Rewritten, public.Path) != sent.Path; !slices.Contains(targets, d.at) || other && (test.GetWant() == "allow" || public.Path != sent.Path) {
 				continue
 			}
 			if forwarded = true; !noted[p.Route] && testFailure(test, namespace, d.Decision, "") != "" {
@@ -286,9 +294,9 @@ func (t *routeTester) unforwarded(s *statement, e entry, at evaluatedPort, left 
 	if err != nil {
 		return "", err
 	}
-	routed := make([]Requests, len(all))
-	for i, r := range all {
-		routed[i] = r.Requests
+	var routed []Requests
+	for _, r := range all {
+		routed = append(routed, r.received()...)
 	}
 	var missing *Request
 	some := false

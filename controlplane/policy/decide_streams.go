@@ -8,6 +8,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/ztmesh/ztmesh/controlplane/spec"
+	"github.com/ztmesh/ztmesh/internal/wire/logintoken"
 )
 
 // maxHandovers limits how often DecideOpen lets one grant take over from another. Grants with alternating time windows
@@ -88,12 +89,16 @@ func (d Decision) BlockedBy() (string, bool) { return strings.CutPrefix(d.Reason
 // Forwards reports whether a gateway can send a request to the service and port in r. Unlike Route, it takes the request
 // as the callee receives it, which is after the rule's header changes. The original values of those headers are unknown,
 // so a condition on them neither excludes the rule nor lets an earlier rule take the request. If r names no
-// service, any backend counts.
+// service, any backend and any rewrite count. A request that the gateway has rewritten must have the header with the client's path.
 func (ix *Index) Forwards(gateway spec.Ref, r Request) bool {
 	host, _ := hostAndPort(r.Authority)
 	g, ok := ix.Gateway(gateway)
 	if !ok {
 		return false
+	}
+	received := r.sentPath()
+	if sent, rewritten := r.header(logintoken.OriginalPathHeader); rewritten {
+		r.Path = sent
 	}
 	served := ix.routeOf(g, host)
 	path, valid := served.readPath(r.sentPath())
@@ -105,7 +110,7 @@ func (ix *Index) Forwards(gateway spec.Ref, r Request) bool {
 		return r.Service == spec.Ref{} || ok && b.Service == r.Service && port == r.Port
 	}
 	for i, rule := range served.rules {
-		if !slices.ContainsFunc(rule.Backends, leadsThere) {
+		if !slices.ContainsFunc(rule.Backends, leadsThere) || r.Service != (spec.Ref{}) && rule.Rewrite.apply(r.sentPath()) != received {
 			continue
 		}
 		unknown := func(h HeaderValues) bool { return rule.RequestHeaders.changes(h.Name) }

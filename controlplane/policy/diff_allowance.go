@@ -245,7 +245,7 @@ func (c Clause) excludes(o Clause) bool {
 		return !some(c, func(a netip.Prefix) bool { return some(o, a.Overlaps) })
 	case c.Field == FieldClaim && (c.claim.hasSeveral() || c.claim.Kind != o.claim.Kind || !slices.Equal(c.claim.Path, o.claim.Path)):
 		return false
-	case c.Field == FieldMethod, c.Field == FieldHeader, c.Field == FieldUser, c.Field == FieldIssuer, c.Field == FieldClaim:
+	case c.Field == FieldMethod, c.Field == FieldHeader, c.Field == FieldQuery, c.Field == FieldUser, c.Field == FieldIssuer, c.Field == FieldClaim:
 		return intersection(c.Values, o.Values) == nil
 	}
 	return false

@@ -14,20 +14,21 @@ import (
 // Clause is a predicate on a request. It is true if a field of the request has one of the listed values.
 type Clause struct {
 	Field  Field    `json:"field"`
-	Name   string   `json:"name,omitempty"`   // the header or claim name
+	Name   string   `json:"name,omitempty"`   // the name of the header, query parameter or claim
 	Values []string `json:"values,omitempty"` // sorted
 	Not    bool     `json:"not,omitempty"`    // negates the clause
 	// Side identifies which spec's definition of a provider, claim, or authorizer the clause uses. It is
 	// "before" for the spec before the change and "after" for the spec after it. It is empty if the change
 	// leaves the definition as it was.
 	Side string `json:"side,omitempty"`
-	// AfterRoute is set if the clause tests the request after a route has changed its headers, as in "sets header
-	// x-tier to gold".
+	// AfterRoute is set if the clause tests the request after a route has changed its headers or its path, as in "sets
+	// header x-tier to gold".
 	AfterRoute string `json:"afterRoute,omitempty"`
 
 	parsed  []any          // parsed form of Values, in the same order
 	claim   Claim          // set for FieldClaim
 	changes *HeaderChanges // the changes that AfterRoute describes
+	rewrite *Rewrite       // the rewrite that AfterRoute describes
 }
 
 // Field identifies the part of a request that a Clause tests.
@@ -53,6 +54,7 @@ const (
 	FieldLoginWithin   Field = "loginWithin"     //
 	FieldHeader        Field = "header"          //
 	FieldHeaderIfSent  Field = "headerIfSent"    // the header is absent, or has one of the values
+	FieldQuery         Field = "query"           // the first value of the query parameter, decoded
 	FieldOtherOrigin   Field = "otherOrigin"     // the Origin header names neither the request's host nor one of the values
 	FieldSource        Field = "source"          //
 	FieldWindow        Field = "window"          //
@@ -67,8 +69,8 @@ const (
 
 var fieldOrder = []Field{
 	FieldUpgrade, FieldMethod, FieldMethodAnyCase, FieldPath, FieldRoutePath, FieldCleanPath, FieldPathAnyCase, FieldOddPath, FieldEncodedSlash,
-	FieldHost, FieldPreflight, FieldUser, FieldBadToken, FieldIssuer, FieldClaim, FieldLoginWithin, FieldHeader, FieldHeaderIfSent, FieldOtherOrigin,
-	FieldSource, FieldWindow, FieldBefore, FieldInstance, FieldIntercepting, FieldCEL, FieldAuthorizer, FieldApproval, FieldPort,
+	FieldHost, FieldPreflight, FieldUser, FieldBadToken, FieldIssuer, FieldClaim, FieldLoginWithin, FieldHeader, FieldHeaderIfSent, FieldQuery,
+	FieldOtherOrigin, FieldSource, FieldWindow, FieldBefore, FieldInstance, FieldIntercepting, FieldCEL, FieldAuthorizer, FieldApproval, FieldPort,
 }
 
 // newClause returns a clause with a list of values.
@@ -122,7 +124,7 @@ func (c Clause) negated() Clause {
 // matches.
 func (c Clause) isList() bool {
 	return slices.Contains([]Field{
-		FieldMethod, FieldMethodAnyCase, FieldPath, FieldRoutePath, FieldCleanPath, FieldPathAnyCase, FieldHost, FieldClaim, FieldHeader, FieldSource, FieldWindow,
+		FieldMethod, FieldMethodAnyCase, FieldPath, FieldRoutePath, FieldCleanPath, FieldPathAnyCase, FieldHost, FieldClaim, FieldHeader, FieldQuery, FieldSource, FieldWindow,
 	}, c.Field)
 }
 
@@ -152,8 +154,9 @@ func claimKey(c Claim) string { return "\x02" + string(c.Kind) + "\x00" + string
 // userPath is a Path together with the claims that it refers to.
 type userPath struct {
 	Path
-	claims    []Claim // one for each element of ClaimSegments
-	redefined bool    // the other spec declares one of the claims differently
+	claims    []Claim      // one for each element of ClaimSegments
+	fixed     []fixedClaim // the claims whose segments a rewrite has written
+	redefined bool         // the other spec declares one of the claims differently
 }
 
 // pathClaims returns the claims that the paths of c refer to.
@@ -162,6 +165,9 @@ func (c Clause) pathClaims() []Claim {
 	for _, v := range c.parsed {
 		if p, is := v.(userPath); is {
 			out = append(out, p.claims...)
+			for _, f := range p.fixed {
+				out = append(out, f.Claim)
+			}
 		}
 	}
 	return out
@@ -183,6 +189,10 @@ func (c Clause) matches(p *probe) bool {
 		received := *p
 		received.Headers, p = c.changes.apply(p.Headers), &received
 	}
+	if c.rewrite != nil {
+		received := *p
+		received.Path, p = c.rewrite.apply(p.Path), &received // only expressions have a rewrite
+	}
 	switch c.Field {
 	case FieldUpgrade:
 		return p.Upgrade != ""
@@ -192,7 +202,7 @@ func (c Clause) matches(p *probe) bool {
 		return Except{Methods: c.Values}.method(p.Method)
 	case FieldPath:
 		has := func(path string) bool {
-			return some(c, func(v userPath) bool { return v.matchesFor(path, v.claims, p.Token) })
+			return some(c, func(v userPath) bool { return v.matchesUser(path, p.Token) })
 		}
 		return has(p.path) && (p.decoded == p.path || has(p.decoded))
 	case FieldRoutePath:
@@ -228,6 +238,8 @@ func (c Clause) matches(p *probe) bool {
 	case FieldHeaderIfSent:
 		got, present := p.header(c.Name)
 		return !present || slices.Contains(c.Values, got)
+	case FieldQuery:
+		return p.hasParameter(HeaderValues{Name: c.Name, Values: c.Values})
 	case FieldOtherOrigin:
 		return p.hasOtherOrigin(c.Values)
 	case FieldSource:
@@ -303,6 +315,7 @@ var phrases = map[Field][2]string{
 	FieldLoginWithin:   {"the user logged in within the last %[2]s", "the user did not log in within the last %[2]s"},
 	FieldHeader:        {"header %[1]s is %[2]s", "header %[1]s is not %[2]s"},
 	FieldHeaderIfSent:  {"header %[1]s is absent or is %[2]s", "header %[1]s is present and is not %[2]s"},
+	FieldQuery:         {"query parameter %[1]s is %[2]s", "query parameter %[1]s is not %[2]s"},
 	FieldOtherOrigin:   {"the request comes from another origin than its host or %[2]s", "the request comes from no other origin than its host or %[2]s"},
 	FieldSource:        {"the source address is in %[2]s", "the source address is not in %[2]s"},
 	FieldWindow:        {"the time is within %[2]s", "the time is outside %[2]s"},
@@ -333,6 +346,9 @@ func (c Clause) String() string {
 	}
 	if c.AfterRoute != "" {
 		phrase += " after the route " + strings.ReplaceAll(c.AfterRoute, "%", "%%")
+	}
+	if len(c.Values) > 0 && c.Values[0] == "" {
+		c.Values = append([]string{`""`}, c.Values[1:]...)
 	}
 	return fmt.Sprintf(phrase+"%.0[1]s", c.Name, joinOr(c.Values)) + c.SideNote()
 }

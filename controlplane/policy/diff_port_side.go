@@ -199,7 +199,7 @@ func (t treatment) appendKey(key []byte) []byte {
 type access struct {
 	allowances []*allowance // broadest first
 	denials    []Match      // from Blocks, more specific external services, the external authorizer, and the expiration of an Exception
-	badToken   []Match      // at most one element
+	badToken   []Match      // at most one element, plus the paths that a rewrite would turn into reserved ones
 	slashes    bool         // paths may contain encoded slashes
 	anyPath    bool         // even without slashes, the allowances that ignore the path allow encoded slashes; see withSlashes
 	hosts      []string     // see hostPatterns; nil for TCP ports

@@ -25,6 +25,8 @@ type Public struct {
 	// Unrouted is ReasonListener, ReasonRoute or ReasonRedirect if that is why the requests reach no backend in the other spec.
 	Unrouted string
 	Example  PublicRequest // the URL of the Change's Witness
+	// RewriteBefore and RewriteAfter are the results of Rewrite.String for the rule that forwards the requests in each spec.
+	RewriteBefore, RewriteAfter string
 
 	listening []uint32 // the ports that a URL in the set can name
 }
@@ -334,12 +336,13 @@ type region struct {
 	earlier  []*listedRule // the rules that take some of the matching requests
 	unrouted string        // see Public.Unrouted
 	partial  bool          // see Public.Partial
+	other    *Rewrite      // the rewrite on side b
 }
 
 func (h *hostGroup) compareOutcomes(own, theirs *outcome, match Match, earlier []*listedRule) error {
 	slashes := slices.ContainsFunc(own.each, func(a *access) bool { return a.slashes })
 	own, theirs = h.refine(refinement{own, h.a, slashes, nil}, nil), h.refine(refinement{theirs, h.b, slashes, own.route}, h.stricter)
-	in, every := region{outcome: own, match: match, earlier: earlier, unrouted: theirs.unrouted}, own.all(h.budget)
+	in, every := region{outcome: own, match: match, earlier: earlier, unrouted: theirs.unrouted, other: theirs.rewrite}, own.all(h.budget)
 	if own.backends == nil {
 		every = &access{allowances: every.allowances} // a preflight with an encoded slash is not worth a set of its own
 	}
@@ -450,7 +453,7 @@ func (h *hostGroup) splitByCause(s *subtraction, in region, al *allowance, liste
 			if cause.Allowed != h.allowed || !h.budget.Spend(stepsOfClause) || cause.Overlaps && intersection(cause.By, sortedSet(strings.Fields(al.reason))) == nil {
 				continue
 			}
-			sent, ok := in.changes.undo(cause.Requests)
+			sent, ok := undoChanges(in.changes, in.rewrite, cause.Requests)
 			if !ok || !mayOverlap(al.Where, sent.Where, h.budget) {
 				continue
 			}
@@ -471,6 +474,9 @@ func (h *hostGroup) newChange(s *subtraction, in region, f finding, by []string)
 		Gateway: h.a.ref, Route: h.a.of(in.outcome).route.ref, Backends: stringsOf(in.backends, servicePort.String), Partial: in.partial, Unrouted: in.unrouted,
 		Example: PublicRequest{Host: h.hosts[0]}, listening: h.ports,
 	}
+	if p.RewriteBefore, p.RewriteAfter = in.rewrite.String(), in.other.String(); h.allowed {
+		p.RewriteBefore, p.RewriteAfter = p.RewriteAfter, p.RewriteBefore
+	}
 	if h.byPort {
 		p.Ports = slices.Sorted(slices.Values(h.ports))
 	}
@@ -488,6 +494,7 @@ func (h *hostGroup) newChange(s *subtraction, in region, f finding, by []string)
 		}
 	}
 	c.rest = c.keyWithoutWhere() + fmt.Sprint(p.Route, p.Ports, p.listening, p.Backends, p.Partial, p.Unrouted)
+	c.rest += "\x00" + p.RewriteBefore + "\x00" + p.RewriteAfter
 	return c
 }
 

@@ -24,6 +24,7 @@ type Reach struct {
 	// Requests describes the requests as clients send them. It can be empty if earlier rules match all of them.
 	Requests
 	Changes HeaderChanges
+	Rewrite *Rewrite
 }
 
 // Reaching returns the requests that a gateway can send to a port of a workload, sorted by route and rule. A backend with
@@ -48,6 +49,7 @@ func (ix *Index) Reaching(gateway, workload spec.Ref, port string) ([]Reach, err
 			}
 			written, position := r.origin(rule.index)
 			reach := Reach{Route: written.ref, Rule: position, Hosts: hosts, Requests: Requests{Where: rule.match}, Changes: r.rules[rule.index].RequestHeaders}
+			reach.Rewrite = r.rules[rule.index].Rewrite
 			for _, earlier := range before(rules.overlapping(rule, budget), rule) {
 				reach.Except = append(reach.Except, earlier.match)
 			}
@@ -97,7 +99,7 @@ func newRuleList(r *route) *ruleList {
 	return l
 }
 
-// conditions returns the clauses for the methods and headers of a rule.
+// conditions returns the clauses for the methods, headers and query of a rule.
 func (rule *RouteRule) conditions() (m Match) {
 	m = rule.Merged.clauses()
 	if rule.Methods != nil {
@@ -105,6 +107,9 @@ func (rule *RouteRule) conditions() (m Match) {
 	}
 	for _, h := range rule.Headers {
 		m = append(m, headerClause(FieldHeader, h.Name, h.Values))
+	}
+	for _, p := range rule.Query {
+		m = append(m, headerClause(FieldQuery, p.Name, p.Values))
 	}
 	return m
 }
@@ -248,20 +253,25 @@ func headerClause(f Field, name string, values []string) Clause {
 // The undo method returns the requests that are in the given set once the changes are made. It returns false if there are
 // obviously none.
 func (c HeaderChanges) undo(received Requests) (sent Requests, ok bool) {
-	if sent.Where, ok = c.undoMatch(received.Where); !ok {
+	return undoClauses(received, func(clause Clause) (Clause, bool, bool) { return c.only(clause.headersRead()).undoClause(clause) })
+}
+
+// undoClauses translates each clause of a set with a function such as HeaderChanges.undoClause.
+func undoClauses(received Requests, undo func(Clause) (sent Clause, fixed, matches bool)) (sent Requests, ok bool) {
+	if sent.Where, ok = undoMatch(received.Where, undo); !ok {
 		return sent, false
 	}
 	for _, x := range received.Except {
-		if m, possible := c.undoMatch(x); possible {
+		if m, possible := undoMatch(x, undo); possible {
 			sent.Except = append(sent.Except, m)
 		}
 	}
 	return sent, true
 }
 
-func (c HeaderChanges) undoMatch(received Match) (sent Match, possible bool) {
+func undoMatch(received Match, undo func(Clause) (sent Clause, fixed, matches bool)) (sent Match, possible bool) {
 	for _, clause := range received {
-		undone, fixed, matches := c.only(clause.headersRead()).undoClause(clause)
+		undone, fixed, matches := undo(clause)
 		if !fixed {
 			undone.Not = clause.Not
 			sent = append(sent, undone)
@@ -293,7 +303,7 @@ func (c HeaderChanges) undoClause(received Clause) (sent Clause, fixed, matches 
 		}
 		return headerClause(FieldHeader, received.Name, values), values == nil, false
 	case received.Field == FieldCEL && len(c.Set)+len(c.Remove) == len(received.headersRead()):
-		if matches, fixed = decideByHeaders(received.parsed[0].(*spec.Expr), changed.variables()[celHeaders]); fixed {
+		if matches, fixed = decideBy(received.parsed[0].(*spec.Expr), celHeaders, changed.variables()[celHeaders]); fixed {
 			return sent, true, matches
 		}
 	}
@@ -304,11 +314,13 @@ func (c HeaderChanges) undoClause(received Clause) (sent Clause, fixed, matches 
 // celHeaders is the CEL variable for a request's headers.
 const celHeaders = "request.headers"
 
-// decideByHeaders evaluates an expression with only the headers. An expression fails if its result depends on a missing
-// variable, so a result holds for every request with these headers.
-func decideByHeaders(e *spec.Expr, headers any) (holds, decided bool) {
-	holds, err := e.Eval(map[string]any{celHeaders: headers})
-	readsMore := slices.ContainsFunc(spec.CELVariables(), func(name string) bool { return name != celHeaders && e.Reads(name) })
+// decideBy evaluates an expression with only one variable. An expression fails if its result depends on a missing
+// variable, so a result holds for every request with this value.
+func decideBy(e *spec.Expr, variable string, value any) (holds, decided bool) {
+	holds, err := e.Eval(map[string]any{variable: value})
+	readsMore := slices.ContainsFunc(spec.CELVariables(), func(name string) bool {
+		return name != variable && (e.Reads(name) || name == celHeaders && e.Headers() != nil)
+	})
 	return holds && err == nil, err == nil || !readsMore
 }
 

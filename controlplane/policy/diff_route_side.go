@@ -30,7 +30,7 @@ type backendAccess struct {
 	*access
 	headers []string             // the headers that its grants test; sorted
 	origins []string             // the values that they list for the Origin header
-	undone  map[string]*numbered // by the description of the changes to those headers
+	undone  map[string]*numbered // by the description of the changes to those headers and to the path
 }
 
 // numbered is an access set with a number that only equal sets share.
@@ -53,6 +53,7 @@ type outcome struct {
 	backends  []servicePort // as the rule names them; nil if the gateway responds itself
 	workloads []servicePort
 	changes   HeaderChanges
+	rewrite   *Rewrite
 	each      []*access // the distinct access sets of the workloads
 	key       string    // equal for outcomes that allow the same requests
 	unrouted  string    // see Public.Unrouted
@@ -66,7 +67,7 @@ func nothing(reason string) *outcome { return &outcome{unrouted: reason, every: 
 // isLike reports whether two outcomes of a route forward the same requests to the same backends, with the same changes.
 func (o *outcome) isLike(other *outcome) bool {
 	return o.key == other.key && slices.Equal(o.backends, other.backends) && o.changes.equal(other.changes) &&
-		o.route == other.route && o.unrouted == other.unrouted
+		o.route == other.route && o.unrouted == other.unrouted && o.rewrite.String() == other.rewrite.String()
 }
 
 func (g *gatewaySide) listensFor(host string) bool {
@@ -128,7 +129,7 @@ func (g *gatewaySide) outcome(rule *RouteRule) *outcome {
 	if rule.Redirect != nil {
 		return nothing(ReasonRedirect)
 	}
-	o := &outcome{changes: rule.RequestHeaders}
+	o := &outcome{changes: rule.RequestHeaders, rewrite: rule.Rewrite}
 	var ids []int
 	for _, b := range g.resolveRule(*rule, func(servicePort) bool { return false }).Backends {
 		named, workloads := servicePort{b.Service, b.Port}, g.workloadsOf(b)
@@ -138,7 +139,7 @@ func (g *gatewaySide) outcome(rule *RouteRule) *outcome {
 		o.backends, o.workloads = append(o.backends, named), append(o.workloads, workloads...)
 	}
 	for _, p := range o.workloads {
-		if a := g.sentTo(g.backend(p), o.changes); !slices.Contains(ids, a.id) {
+		if a := g.sentTo(g.backend(p), o.changes, o.rewrite); !slices.Contains(ids, a.id) {
 			ids, o.each = append(ids, a.id), append(o.each, a.access)
 		}
 	}
@@ -168,16 +169,18 @@ func (g *gatewaySide) backend(at servicePort) *backendAccess {
 	return b
 }
 
-// sentTo returns the requests that a backend allows once a route has changed their headers.
-func (g *gatewaySide) sentTo(b *backendAccess, changes HeaderChanges) *numbered {
+// sentTo returns the requests that a backend allows once a route has changed their headers and their path.
+func (g *gatewaySide) sentTo(b *backendAccess, changes HeaderChanges, rewrite *Rewrite) *numbered {
 	changes = changes.only(b.headers)
-	if n := b.undone[changes.describe()]; n != nil {
+	described := changes.describe() + rewrite.String()
+	if n := b.undone[described]; n != nil {
 		return n
 	}
 	a := *b.access
 	a.allowances = nil
+	rewrite.adapt(&a)
 	for _, al := range b.allowances {
-		if sent, ok := changes.undo(al.Requests); ok {
+		if sent, ok := undoChanges(changes, rewrite, al.Requests); ok {
 			a.allowances = append(a.allowances, &allowance{sent, al.reason, sent.key()})
 		}
 	}
@@ -189,7 +192,7 @@ func (g *gatewaySide) sentTo(b *backendAccess, changes HeaderChanges) *numbered 
 		g.ids[key] = len(g.ids)
 	}
 	n := &numbered{&a, g.ids[key]}
-	b.undone[changes.describe()] = n
+	b.undone[described] = n
 	return n
 }
 

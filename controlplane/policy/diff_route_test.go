@@ -32,18 +32,19 @@ func (g routedSpecs) sometimes(n int, options ...string) string {
 }
 
 func (g routedSpecs) paths() string {
-	return g.pick("", "", "paths: [/a], ", "paths: [/a/**], ", "paths: [/a/b, /c/**], ", "paths: [/*/b], ", "paths: [/c/**], ", "paths: [/], ", "paths: [/a/*], ")
+	return g.pick("", "", "paths: [/a], ", "paths: [/a/**], ", "paths: [/a/b, /c/**], ", "paths: [/*/b], ", "paths: [/c/**], ", "paths: [/], ", "paths: [/a/*], ",
+		"paths: [/c/**, /z/b/**], ")
 }
 
 func (g routedSpecs) rule(services ...string) string {
 	text := g.paths() + g.sometimes(4, "methods: [GET], ", "methods: [GET, POST], ", "methods: [DELETE, OPTIONS], ") +
 		g.sometimes(4, "headers: {x-tier: [gold]}, ", "headers: {x-tier: [gold, tin]}, ", "headers: {x-team: [red]}, ")
-	if g.IntN(5) == 0 {
+	if text += g.query(); g.IntN(5) == 0 {
 		return "{" + text + "redirect: {host: elsewhere.example}}"
 	}
 	text += g.sometimes(3, "requestHeaders: {set: {x-tier: gold}}, ", "requestHeaders: {add: {x-tier: gold}}, ", "requestHeaders: {remove: [x-tier]}, ",
 		"requestHeaders: {set: {x-tier: tin}, add: {x-team: red}}, ", "requestHeaders: {remove: [access-control-request-method]}, ")
-	return "{" + text + "to: [" + g.pick(services...) + "]}"
+	return "{" + text + g.rewrite(text) + "to: [" + g.pick(services...) + "]}"
 }
 
 func (g routedSpecs) shopRule() string {
@@ -57,10 +58,14 @@ func (g routedSpecs) grant(name, services string) string {
 	if services == "v1" && g.IntN(4) == 0 {
 		to = g.paths() + "upgrades: [websocket], "
 	}
+	if strings.HasPrefix(from, "users") {
+		to += g.sometimes(3, "userPaths: ['/c/{sub}/**'], ", "userPaths: ['/{sub}', '/*/{sub}/b'], ")
+	}
 	when := g.sometimes(3, "when: {headers: {x-tier: [gold]}}", "when: {headers: {x-tier: [gold, 'tin,gold']}}", "when: {headers: {x-team: [red], x-tier: [tin]}}",
 		"when: {headers: {origin: ['https://one.corp.example']}}", "until: 2031-01-01T00:00:00Z")
 	if g.cel && g.IntN(2) == 0 {
-		when = "when: {cel: " + g.pick(`'request.headers["x-tier"] == "gold"'`, `'!("x-tier" in request.headers)'`,
+		when = "when: {cel: " + g.pick(`'request.url_path == "/a/b"'`, `'request.url_path == "/a" || request.headers["x-tier"] == "gold"'`,
+			`'request.headers["x-tier"] == "gold"'`, `'!("x-tier" in request.headers)'`,
 			`'request.headers["x-tier"] == "gold" || request.method == "POST"'`, `'request.headers["x-tier"] != request.headers["x-team"]'`) + "}"
 	}
 	return fmt.Sprintf("Grant %s {from: {gateways: [%s], %s}, to: {%sservices: [%s]}, %s}", name, g.pick("edge/a", "edge/a, edge/b"), from, to, services, when)
@@ -232,6 +237,7 @@ func (g routedSpecs) request(near []policy.Change) clientRequest {
 		func() {
 			r.Path = g.pick("/", "/a", "/a/", "/a/b", "/A/b", "/a/b/c", "/a/z", "/c", "/c/b", "/c/z", "/z", "/z/b", "/a%2Fb", "/c/a%2Fb", "/a/z%2Fz", "/a//b", "/.ztmesh",
 				"//", "/;x", "//a", "/a;x", "/a/;x", "/a//", "/a;x/b", "/a/b;x", "/;x/c/z", "/z;x//b", "/a;x%2Fb", "/a/b%3B")
+			r.Path = g.respelled(r.Path)
 		},
 		header("x-tier", "gold", "tin", "tin,gold", "lead"), header("x-team", "red", "blue"), header("access-control-request-method", "GET", "POST"),
 		header("origin", "https://app.example", "https://one.corp.example", "https://two.corp.example", "https://evil.example"),
@@ -268,7 +274,7 @@ func publicChanges(changes []policy.Change) (out []policy.Change) {
 func TestDiffWithRoutes(t *testing.T) {
 	random := rand.New(rand.NewPCG(trial.Seed(t), 0))
 	counts := map[string]int{}
-	rounds, kinds := trial.Length(t, "ZT_ROUTE_SPECS", 100, 1000), []string{"flipped", "partial", "published", "by a route", "by port", "by the gateway", "may"}
+	rounds, kinds := trial.Length(t, "ZT_ROUTE_SPECS", 100, 1000), []string{"flipped", "partial", "published", "by a route", "by port", "by the gateway", "may", "rewritten"}
 	for round := 0; round < rounds || slices.ContainsFunc(kinds, func(kind string) bool { return counts[kind] == 0 }); round++ {
 		if round > rounds+1000 {
 			t.Fatalf("the random specs had the cases %v, want some of each of %q", counts, kinds)
@@ -298,7 +304,7 @@ func TestDiffWithRoutes(t *testing.T) {
 func checkExamples(before, after *policy.Index, changes []policy.Change, counts map[string]int) string {
 	for _, c := range publicChanges(changes) {
 		r := clientRequest{c.Public.Gateway, c.Witness}
-		opaque := strings.Contains(fmt.Sprint(c.Where, c.Except), "request.headers")
+		opaque := strings.Contains(fmt.Sprint(c.Where, c.Except), "request.")
 		switch flips := r.visit(before).Allowed != c.Allowed && r.visit(after).Allowed == c.Allowed; {
 		case c.May != (opaque || c.Public.Partial):
 			return fmt.Sprintf("May is %v for the example %+v, want it only for expressions and partial sets", c.May, r)
@@ -307,7 +313,7 @@ func checkExamples(before, after *policy.Index, changes []policy.Change, counts 
 		case !opaque && (!c.Contains(c.Witness) || flips == c.Public.Partial):
 			return fmt.Sprintf("the example %+v is %+v and then %+v, want it to match its set", r, c.Before, c.After)
 		}
-		for kind, is := range map[string]bool{"by port": c.Public.Ports != nil, "by the gateway": len(c.Public.Backends) == 0, "may": opaque} {
+		for kind, is := range map[string]bool{"by port": c.Public.Ports != nil, "by the gateway": len(c.Public.Backends) == 0, "may": opaque, "rewritten": c.Public.RewriteBefore != c.Public.RewriteAfter} {
 			if is {
 				counts[kind]++
 			}

@@ -335,13 +335,18 @@ func samplePaths(byField map[Field][]Clause, of scope, budget *mdd.Budget) (*pat
 	}
 	slices.SortFunc(s.samples, func(a, b pathSample) int {
 		return cmp.Or(
-			compareBool(strings.HasPrefix(a.path, portalRoot), strings.HasPrefix(b.path, portalRoot)),
+			compareBool(isConfusing(a.path), isConfusing(b.path)),
 			compareBool(isOdd(a.path), isOdd(b.path)), compareBool(a.path != a.decoded, b.path != b.decoded),
 			strings.Compare(strings.ToLower(a.path), strings.ToLower(b.path)), strings.Compare(b.path, a.path), // lowercase first
 		)
 	})
 	s.owned = sortedSet(s.owned)
 	return s, nil
+}
+
+// isConfusing reports whether a path is a poor example, because it resembles the paths that proxies and agents serve.
+func isConfusing(path string) bool {
+	return strings.HasPrefix(path, portalRoot) || strings.Contains(path[1:], "/.")
 }
 
 // stepsOfPath returns the cost of examining one path.
@@ -374,7 +379,8 @@ func newPathSampler(byField map[Field][]Clause, slashes bool) *pathSampler {
 	for _, p := range parsedOf[userPath](byField[FieldCleanPath]) {
 		patterns[";"+p.String()], s.cleans = sampledPattern{segments: p.segments(), clean: true}, true
 	}
-	named := valuesOf(byField[FieldClaim])
+	s.owned = fixedValues(byField[FieldPath])
+	named := slices.Concat(valuesOf(byField[FieldClaim]), s.owned)
 	for _, text := range slices.Sorted(maps.Keys(patterns)) {
 		s.patterns, named = append(s.patterns, patterns[text]), append(named, patterns[text].segments...)
 	}
@@ -424,7 +430,7 @@ func (s *pathSampler) findOwnable(byField map[Field][]Clause, named []string) {
 		named = append(named, fresh)
 		s.ownable = append(append(s.ownable, fresh, fresh+"%20"), s.literals(s.everyPattern(), place)...)
 	}
-	s.ownable = sortedSet(append(s.ownable, s.fresh+";"))
+	s.ownable = sortedSet(slices.Concat(s.ownable, s.owned, []string{s.fresh + ";"}))
 }
 
 func (s *pathSampler) everyPattern() []int {

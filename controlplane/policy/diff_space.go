@@ -80,6 +80,7 @@ func newSpace(matches []Match, of scope, budget *mdd.Budget) (*space, error) {
 	addVariable(s, "time", s.times.samples, func(p *probe, v time.Time) { p.Time = v })
 	addVariable(s, "source", sampleSources(byField[FieldSource]), func(p *probe, v netip.Addr) { p.Source = v })
 	s.addHeaders(byField)
+	s.addParameters(byField[FieldQuery])
 	s.addUser(byField, paths.owned)
 	// Add the Boolean variables last, in order of use, to keep the decision diagrams small.
 	for _, m := range matches {
@@ -318,6 +319,9 @@ func (s *space) userPaths(c Clause, decoded bool) mdd.Set {
 			}
 			set = s.Intersect(set, s.sets[key])
 		}
+		for _, f := range pattern.fixed {
+			set = s.Intersect(set, s.sampled([]string{claimKey(f.Claim)}, func(p *probe) bool { return f.holds(p.Token) }))
+		}
 		all = s.Union(all, set)
 	}
 	return all
@@ -347,6 +351,8 @@ func (c Clause) reads() []string {
 		return []string{"login"}
 	case FieldHeader, FieldHeaderIfSent:
 		return []string{"header " + c.Name}
+	case FieldQuery:
+		return []string{"query " + c.Name}
 	case FieldOtherOrigin:
 		return []string{"header " + originHeader}
 	case FieldPreflight:
@@ -370,7 +376,7 @@ func (s *space) sampled(names []string, holds func(*probe) bool) mdd.Set {
 	p := &probe{Request: Request{Time: s.now, Authority: s.host, Token: Token{Claims: map[string]any{}}}}
 	return s.Where(variables, func(values []int) bool {
 		s.Spend(stepsOfSample)
-		p.Headers = p.Headers[:0]
+		p.Path, p.Headers = "", p.Headers[:0]
 		clear(p.Token.Claims)
 		for i, v := range values {
 			s.variables[variables[i]][v](p)

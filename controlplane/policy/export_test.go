@@ -35,7 +35,10 @@ func DiffWithRoutesAsIfMany(before, after *Index, changed []spec.Key, now time.T
 }
 
 // Has reports whether a request with a canonical path is in the set.
-func (r Reach) Has(request Request) bool { return r.holds(&probe{request, request.Path, request.Path}) }
+func (r Reach) Has(request Request) bool {
+	path, _, _ := readPath(request.Path)
+	return r.holds(&probe{request, path, path})
+}
 
 // IgnoresBearer reports whether a port takes the bearer token of a request for the application's own.
 func (ix *Index) IgnoresBearer(r Request) bool {

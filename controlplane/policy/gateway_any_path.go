@@ -15,7 +15,7 @@ import (
 // authorizer, and no part of the grant that allows the request. The same applies to an encoded slash, unless the port's
 // encodedSlashes field decides. This file mirrors authz_gateway_any_path.go in package xds.
 
-const anyPathHint = "through a gateway, such a path needs a route without paths, and a grant that opens every path and has no CEL condition; " +
+const anyPathHint = "through a gateway, such a path needs a route without paths or rewrites, and a grant that opens every path and has no CEL condition; " +
 	"otherwise, change the client"
 
 var portalLookalike = regexp.MustCompile("^" + logintoken.PrefixLookalikeExpr)
@@ -30,9 +30,10 @@ func (rule *Rule) ignoresPath() bool {
 	return coversEveryPath(rule.Paths) && rule.CEL == nil && !rule.exceptsPaths()
 }
 
-// ignoresPath reports whether all paths get the same rule, and with it the same backends, redirect and limits. r may be nil.
+// ignoresPath reports whether all paths get the same rule, and with it the same backends, redirect and limits. A rewrite
+// depends on the path too, because an ambiguous path could leave the new prefix. r may be nil.
 func (r *route) ignoresPath() bool {
-	return r != nil && !slices.ContainsFunc(r.rules, func(rule RouteRule) bool { return !coversEveryPath(rule.Paths) })
+	return r != nil && !slices.ContainsFunc(r.rules, func(rule RouteRule) bool { return !coversEveryPath(rule.Paths) || rule.Rewrite != nil })
 }
 
 // The readPath method returns the path that a route's rules match, or false if the route's backends reject the path. r may
@@ -119,7 +120,7 @@ func (ix *Index) AnyPathChanges(old *Index, routes []spec.Key) (out []Warning) {
 		}
 		for _, allowed := range []bool{false, true} {
 			allowing, denying, verb := old, ix, "denied"
-			hint := "If the application needs such URLs, give it a host whose route has no paths, and do not set \"encodedSlashes: refuse\"."
+			hint := "If the application needs such URLs, give it a host whose route has no paths or rewrites, and do not set \"encodedSlashes: refuse\"."
 			if allowed {
 				allowing, denying, verb = ix, old, "allowed"
 				hint = "To keep denying them, add when: {cel: \"true\"} to the Grants that open every path."

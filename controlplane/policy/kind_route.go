@@ -34,7 +34,7 @@ type RouteRule struct {
 	Query    []HeaderValues // the query parameters, sorted by name
 	Backends []RouteBackend // sorted
 	Redirect *Redirect
-	Rewrite  *Rewrite
+	Rewrite  *Rewrite // with a Redirect, it changes the path of the new URL
 
 	Timeout time.Duration // 0 selects the port's timeout
 	Retry   *Retry        // nil selects the default retry
@@ -55,10 +55,11 @@ type RouteBackend struct {
 	Subset    string // empty selects the instances outside the route's subsets
 }
 
-// Rewrite changes the path of a request. Exactly one field is set.
+// Rewrite changes the path of a request. Exactly one of Path and Prefix is set.
 type Rewrite struct {
-	Path   string // replaces the whole path
-	Prefix string // replaces the segments before "/**" in the rule's matching path
+	Path   string   // replaces the whole path
+	Prefix string   // replaces the element of From with which the path starts
+	From   []string // the rule's paths without their "/**"; none is below another
 }
 
 // missingPort is the port of a backend that cannot receive requests. The backend stays in its rule, so that its requests
@@ -160,9 +161,7 @@ func newRouteRule(namespace string, d *ztv1.RouteRule) RouteRule {
 		RequestsPerMinute: d.GetRequestsPerMinute(), MaxBodyBytes: d.GetMaxBodyBytes(), Backends: newBackends(namespace, d, false),
 		Query: headerValues(d.GetQuery()), Timeout: d.GetTimeout().AsDuration(), Retry: newRetry(d.GetRetry()),
 	}
-	if to := d.GetRewrite(); to != nil {
-		rule.Rewrite = &Rewrite{Path: to.GetPath(), Prefix: to.GetPrefix()}
-	}
+	rule.Rewrite = newRewrite(d, rule.Paths)
 	if to := d.GetRedirect(); to != nil {
 		host, port, _ := spec.RedirectTarget(to)
 		rule.Redirect = &Redirect{Host: host, Port: port, Path: to.GetPath(), Status: cmp.Or(to.GetStatus(), spec.DefaultRedirectStatus)}
@@ -446,7 +445,8 @@ func (rule *RouteRule) matches(r *Request, path string) bool {
 		path = cleanPath(path)
 	}
 	return (rule.Methods == nil || slices.Contains(rule.Methods, r.Method)) && rule.matchesPath(path) &&
-		!slices.ContainsFunc(rule.Headers, func(want HeaderValues) bool { return !r.hasHeaderLine(want) })
+		!slices.ContainsFunc(rule.Headers, func(want HeaderValues) bool { return !r.hasHeaderLine(want) }) &&
+		!slices.ContainsFunc(rule.Query, func(want HeaderValues) bool { return !r.hasParameter(want) })
 }
 
 func (rule *RouteRule) matchesCleanPath() bool {

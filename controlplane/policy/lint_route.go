@@ -161,7 +161,7 @@ func (l *routeLinter) split(rule int, workloads []servicePort) {
 	match := l.rules[rule].conditions().with(pathClause(anyPath(l.rules[rule].Paths), nil))
 	relevant := func(at servicePort) string {
 		return allowancesKey(slices.DeleteFunc(slices.Clone(l.granted(at).allowances), func(al *allowance) bool {
-			sent, ok := l.rules[rule].RequestHeaders.undo(al.Requests)
+			sent, ok := l.rules[rule].undo(al.Requests)
 			return !ok || !sent.Where.mayOverlap(match) || l.takenEarlier(rule, sent.Where)
 		}))
 	}

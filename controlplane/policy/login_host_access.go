@@ -20,7 +20,8 @@ type HostAccess struct {
 // the result covers all requests to the host.
 func (ix *Index) HostAccess(gateway spec.Ref, r Request) (a HostAccess) {
 	var weak StepUp
-	path, decoded, _ := readPath(r.Path)
+	routed, _ := ix.Route(gateway, r) // without a rule, there is no rewrite
+	path, decoded, _ := readPath(routed.Rewrite.apply(r.Path))
 	for _, rule := range ix.rulesAtHost(gateway, r) {
 		if !rule.admitsSource(&r) || rule.Users != nil && !rule.Users.names(r.Token) || r.Path != "" && !rule.allows(&r, path, decoded) {
 			continue

@@ -174,6 +174,9 @@ func (q *reach) request(served *route, r Request) HostAccess {
 	if r.knowsSource() {
 		r.Headers = append(slices.Clip(r.Headers), Header{logintoken.RealIPHeader, r.source().String()})
 	}
+	if r.Path, valid = served.rules[i].Rewrite.forward(r.Path); !valid {
+		return HostAccess{}
+	}
 	r.Headers = served.rules[i].RequestHeaders.apply(r.Headers)
 	return q.evaluate(r, q.rulesBehind(&served.rules[i]))
 }
@@ -232,9 +235,9 @@ func (q *reach) samples(served *route) (out []sampleRequest) {
 			if out == nil {
 				out = []sampleRequest{{method: "GET", path: "/", isPage: true}}
 			}
-			paths := firstPaths(anyPath(routed.Paths))
+			paths := routed.Rewrite.entryPaths(firstPaths(anyPath(routed.Paths)))
 			if rule.Users != nil {
-				paths = slices.Concat(paths, firstPaths(rule.Paths))
+				paths = slices.Concat(paths, firstPaths(routed.Rewrite.sentPaths(rule.Paths)))
 			}
 			for _, p := range paths {
 				s := q.sample(&rule, routed, p)

@@ -54,6 +54,7 @@ func (ix *Index) StepUp(r Request) (best StepUp, ok bool) {
 // the route's rules that match headers, and assumes that the client sent the headers that a grant requires.
 func (ix *Index) StepUpForPage(gateway spec.Ref, r Request) (best StepUp, ok bool) {
 	routed, _ := ix.Route(gateway, r) // without a rule, there are no backends
+	r.Path = routed.Rewrite.apply(r.Path)
 	for _, b := range routed.Backends {
 		r.Service, r.Port = b.Service, b.Port
 		ix.stepUps(r, func(rule *Rule) (sent []Header) {

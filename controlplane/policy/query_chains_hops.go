@@ -338,7 +338,7 @@ func (s *chainSearch) routesAny(r *route, to servicePort, rule Rule, goal *chain
 		if listed.index < 0 || !slices.ContainsFunc(r.rules[listed.index].Backends, leadsThere) {
 			continue
 		}
-		sent, possible := r.rules[listed.index].RequestHeaders.undo(allowed)
+		sent, possible := r.rules[listed.index].undo(allowed)
 		if !possible {
 			continue
 		}

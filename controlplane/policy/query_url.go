@@ -85,6 +85,8 @@ type Visit struct {
 	Route    spec.Ref // zero if no rule matches
 	Rule     int      // the position of the rule in the route, starting at 0
 	Backends []BackendVisit
+	// Rewritten is the path and query that the backends receive. It is empty unless the rule has a rewrite.
+	Rewritten string
 }
 
 // BackendVisit is the decision of one backend of a route.
@@ -130,14 +132,20 @@ func (ix *Index) VisitWith(gateway spec.Ref, public PublicRequest, r Request) Vi
 	v := Visit{Route: routed.Route, Rule: routed.Index}
 	served, _ = ix.routes.Get(key(routed.Route)) // the rule's own route has the CORS policy
 	anonymous := func(b RouteBackend) bool { return allowsAnonymous(ix.rulesThrough(gateway, b.Service, b.Port)) }
+	received, forwarded := routed.Rewrite.forward(r.Path)
 	switch crossSite := isCrossSite(&r, served.cors); {
 	case routed.Redirect != nil:
-		v.Reason, v.Status, v.Location = ReasonRedirect, routed.Redirect.Status, routed.Redirect.location(public, r.Path)
+		v.Reason, v.Status, v.Location = ReasonRedirect, routed.Redirect.Status, routed.Redirect.location(public, received)
 	case crossSite && !slices.ContainsFunc(routed.Backends, anonymous):
 		v.Status, v.Decision = 403, *deny(ReasonCrossSite,
 			fmt.Sprintf("the request has a login and comes from another origin; list the origin in the cors field of EdgeRoute %s, and set cors.credentials", served.ref),
 			withoutLoginHint)
+	case !forwarded:
+		v.Status, v.Decision = 403, denyReserved(received)
 	default:
+		if r.Path = received; routed.Rewrite != nil {
+			v.Rewritten = received
+		}
 		if r.Headers = routed.RequestHeaders.apply(r.Headers); crossSite {
 			r = r.withoutLogin()
 		}

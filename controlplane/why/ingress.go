@@ -77,6 +77,8 @@ func (w *trace) enterByURL(g *policy.Gateway) (paths []path, err error) {
 		w.add("route", note, "run the command again with that URL", "the gateway redirects the request to %s with status %d", v.Location, v.Status)
 	case v.Reason == policy.ReasonGateway:
 		w.add("route", ok, "", "the gateway responds to the request itself")
+	case v.Rewritten != "":
+		w.add("route", ok, "", "rule %d of EdgeRoute %s rewrites the path to %s", v.Rule+1, v.Route, v.Rewritten)
 	case v.Backends == nil:
 		w.addDenial("route", v.Hints)
 	}

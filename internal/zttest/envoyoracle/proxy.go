@@ -84,6 +84,11 @@ func (p *Proxy) configure(conf *xds.Config, trust map[string][]byte) error {
 	if p.address, p.release, err = mesh.ClaimLoopback(); err != nil {
 		return err
 	}
+	return p.update(conf, trust)
+}
+
+// update is like configure, but keeps the proxy's address.
+func (p *Proxy) update(conf *xds.Config, trust map[string][]byte) error {
 	r, err := xds.Build(conf, xds.Instance{ID: p.id, Address: p.address, Egress: p.address, Secrets: xds.FromADS, Features: xds.Features{OptimizesEdge: true}})
 	if err != nil {
 		return err

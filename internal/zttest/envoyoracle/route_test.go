@@ -108,6 +108,7 @@ func compareRoutes(t *testing.T, p *Proxy, s *Spec, gateway spec.Ref, random *ra
 	defer c.close()
 	for range requestsPerGateway {
 		r, ok := g.To(random.IntN, spec.Ref{})
+		r = g.AsClient(random.IntN, r)
 		// The callee rejects these paths, wherever the gateway sends them.
 		if !ok || r.TCP || policy.CanonicalPaths(r.Path) == nil || !strings.Contains(" GET POST DELETE PUT OPTIONS ", " "+r.Method+" ") || r.Path == policy.HealthPath {
 			continue
@@ -149,13 +150,22 @@ func revealRules(in *xds.GatewayIngress) {
 		}
 		for j, r := range s.Rules {
 			to := &xds.Redirect{Path: fmt.Sprintf("/%s/%d", s.Route, j), Status: 302, MatchesCleanPath: r.Redirect != nil && r.Redirect.MatchesCleanPath}
-			s.Rules[j] = xds.SiteRule{Paths: r.Paths, Methods: r.Methods, Headers: r.Headers, Redirect: to}
+			s.Rules[j] = xds.SiteRule{Paths: r.Paths, Methods: r.Methods, Headers: r.Headers, Query: r.Query, Redirect: to}
 		}
 	}
 }
 
 // selectedRule sends a request, and returns the path to which it is redirected or else the status.
 func selectedRule(p *Proxy, c *client, r policy.Request) string {
+	resp := askGateway(p, c, r)
+	location, _, _ := strings.Cut(resp.Header.Get("Location"), "?")
+	to, err := url.Parse(location)
+	p.harness.check(err)
+	return cmp.Or(to.Path, fmt.Sprint(resp.StatusCode))
+}
+
+// askGateway sends a request to a gateway, and returns the response without its body.
+func askGateway(p *Proxy, c *client, r policy.Request) *http.Response {
 	if c.conn == nil {
 		dialer := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true, ServerName: publicName}} // other tests verify the certificate
 		conn, err := dialer.DialContext(p.harness.t.Context(), "tcp", p.at(publicPort))
@@ -175,8 +185,5 @@ func selectedRule(p *Proxy, c *client, r policy.Request) string {
 	if resp.Close {
 		c.close()
 	}
-	location, _, _ := strings.Cut(resp.Header.Get("Location"), "?")
-	to, err := url.Parse(location)
-	p.harness.check(err)
-	return cmp.Or(to.Path, fmt.Sprint(resp.StatusCode))
+	return resp
 }

@@ -37,6 +37,7 @@ func (m *maker) addRoute(service spec.Ref, port string) {
 		rule.RequestHeaders, rule.ResponseHeaders = m.headerChanges(), m.headerChanges()
 		r.Rules = append(r.Rules, rule)
 	}
+	r.Rules = append(r.Rules, m.rewritingRules(func() []*ztv1.RouteBackend { return m.backends(service, own) })...)
 	if m.oneIn(4) {
 		r.Rules = append(r.Rules, &ztv1.RouteRule{Paths: []string{"/b/**"}, Redirect: &ztv1.RouteRedirect{
 			Host: m.pick([]string{"", "elsewhere.test:8443"}), Path: "/a", Status: rapid.SampledFrom([]uint32{0, 301, 308}).Draw(m.t, "status"),

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -88,6 +89,11 @@ func (s *snapshot) routesOf(gateway spec.Ref, sites []policy.Site, now time.Time
 		}
 		for _, r := range site.Rules {
 			rule := &consolev1.GatewayRule{Match: describeMatch(r), Redirect: describeRedirect(r.Redirect)}
+			if r.Rewrite != nil && r.Redirect != nil {
+				rule.Redirect += r.Rewrite.Target()
+			} else if r.Rewrite != nil {
+				rule.Match = cmp.Or(rule.Match, "/**") + ", rewritten to " + r.Rewrite.Target()
+			}
 			for _, b := range r.Backends {
 				backend := s.backend(gateway, b.Service, b.Port, now)
 				backend.Weight, rule.Backends = b.Weight, append(rule.Backends, backend)
@@ -135,6 +141,9 @@ func describeMatch(r policy.RouteRule) string {
 	text := strings.Join(r.Methods, ", ") + " " + strings.Join(paths, ", ")
 	for _, h := range r.Headers {
 		text = fmt.Sprintf("%s with %s: %s", strings.TrimSpace(text), h.Name, strings.Join(h.Values, " or "))
+	}
+	for _, p := range r.Query {
+		text = fmt.Sprintf("%s with ?%s=%s", strings.TrimSpace(text), p.Name, strings.Join(p.Values, " or "))
 	}
 	return strings.TrimSpace(text)
 }

@@ -147,6 +147,9 @@ func headerSecrets(d *ztv1.Document) (out []string) {
 		for name, values := range rule.Headers {
 			add(name, values.GetValues()...)
 		}
+		for name, values := range rule.Query {
+			add(name, values.GetValues()...)
+		}
 		for _, changes := range []*ztv1.HeaderChanges{rule.RequestHeaders, rule.ResponseHeaders} {
 			for _, headers := range []map[string]string{changes.GetSet(), changes.GetAdd()} {
 				for name, value := range headers {

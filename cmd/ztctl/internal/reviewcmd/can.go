@@ -253,6 +253,8 @@ type visitOutput struct {
 	Status   uint32          `json:"status,omitempty"` // of the gateway's own response
 	Location string          `json:"location,omitempty"`
 	Backends []backendOutput `json:"backends"`
+	// Rewritten is the path that the backends receive, if the rule has a rewrite.
+	Rewritten string `json:"rewritten,omitempty"`
 }
 
 type backendOutput struct {
@@ -330,6 +332,7 @@ func headerLines(flags []string) (out []policy.Header) {
 
 func newVisitOutput(gateway spec.Ref, v policy.Visit) *visitOutput {
 	out := &visitOutput{verdictOutput: newVerdictOutput(v.Decision), Gateway: gateway.String(), Status: v.Status, Location: v.Location, Backends: []backendOutput{}}
+	out.Rewritten = v.Rewritten
 	if v.Route != (spec.Ref{}) {
 		out.Route = v.Route.String()
 		if v.Backends != nil || v.Status != 0 { // no rule handles a CORS preflight
@@ -357,6 +360,8 @@ func (a runner) printVisit(v *visitOutput, as *ztv1.Subject, request string) {
 		fmt.Fprintf(a.Out, "  %s redirects to %s with status %d\n", cmp.Or(by, "the gateway"), app.Printable(v.Location), v.Status)
 	case v.Status != 0:
 		fmt.Fprintf(a.Out, "  the gateway responds with status %d\n", v.Status)
+	case v.Rewritten != "":
+		fmt.Fprintf(a.Out, "  %s rewrites the path to %s\n", by, app.Printable(v.Rewritten))
 	case v.Reason == policy.ReasonGateway:
 		fmt.Fprintln(a.Out, "  the gateway responds to the request itself")
 	}
