@@ -78,6 +78,8 @@ spec:
   cors: {origins: ["https://app.example"], methods: [PUT], headers: [x-app], exposeHeaders: [x-page], credentials: true, maxAge: 11m}
   rules:
   - {paths: [/old], redirect: {host: docs.example, path: /new, status: 301}}
+  - {paths: [/former/**], redirect: {prefix: /moved}}
+  - {paths: [/api/**], query: {version: [beta]}, rewrite: {prefix: /inner}, to: [{service: wiki, port: http}]}
   - paths: [/upload]
     methods: [POST]
     headers: {x-beta: [enabled]}
@@ -163,6 +165,11 @@ var ingressEdits = map[protoreflect.FullName]edit{
 	"RouteRule.paths":               {"[/upload]", "[/upload, /files/**]", false},
 	"RouteRule.methods":             {"[POST]", "[POST, PATCH]", false},
 	"RouteRule.headers":             {"x-beta:", "x-canary:", false},
+	"RouteRule.query":               {"version: [beta]", "version: [gamma]", false},
+	"RouteRule.rewrite":             {"rewrite: {prefix: /inner}, ", "", false},
+	"RouteRewrite.path":             {"prefix: /inner", "path: /inner", false},
+	"RouteRewrite.prefix":           {"prefix: /inner", "prefix: /", false},
+	"RouteRedirect.prefix":          {"prefix: /moved", "prefix: /gone", false},
 	"RouteRule.to":                  {", {service: next}", "", false},
 	"RouteRule.redirect":            {"redirect: {host: docs.example, path: /new, status: 301}", "to: [{service: next}]", false},
 	"RouteRule.request_headers":     {"  requestHeaders:", "  # requestHeaders:", false},

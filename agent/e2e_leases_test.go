@@ -64,7 +64,7 @@ func TestLeases(t *testing.T) {
 	t.Parallel()
 	w := newLeaseWorld(t, leaseDocuments)
 	bystanders := w.openAll(w.token("ben", time.Hour))
-	for _, step := range []func(){w.checkStaleToken, w.checkBlock, w.checkLogout, w.checkGrantsAndRoutes, w.checkContinuous, w.checkClientAddress, w.checkOutage} {
+	for _, step := range []func(){w.checkRewrites, w.checkStaleToken, w.checkBlock, w.checkLogout, w.checkGrantsAndRoutes, w.checkContinuous, w.checkClientAddress, w.checkOutage} {
 		step()
 		if stream.WantOpen(w.t, bystanders...); t.Failed() {
 			return

@@ -101,7 +101,7 @@ func (w *Rewrite) undoPattern(p userPath, anyCase bool) (out []userPath) {
 		}
 	}
 	rest := strings.Join(append([]string{""}, want...), "/")
-	if rest == "/"+anyRest || w.Path != "" && rest == "" {
+	if all := rest == "/"+anyRest; all && p.fixed == nil || w.Path != "" && (all || rest == "") {
 		add("/" + anyRest)
 		return out
 	}

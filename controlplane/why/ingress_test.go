@@ -45,6 +45,9 @@ func TestIngress(t *testing.T) {
 		{"https://shop.example:8443/", "", nil, "listener", "wrong", "at port 443, not 8443"},
 		{"https://shop.example/a", "", nil, "route", "wrong", "add a rule to EdgeRoute shop/r"},
 		{"https://shop.example/old?a", "", nil, "route", "note", "redirects the request to https://shop.example/orders?a"},
+		{"https://shop.example/api/7?a", "ada", func(f *fleet) {
+			f.put("EdgeRoute", "r", strings.Replace(route, "paths: [/orders/**]", "paths: [/api/**], rewrite: {prefix: /orders}", 1))
+		}, "route", "ok", "rewrites the path to /orders/7?a"},
 		{"http://shop.example/a", "", nil, "route", "note", "https://shop.example/a with status 308"},
 		{url, "ada", func(*fleet) { certificate.NotAfter = nil }, "certificate", "wrong", "no certificate for shop.example"},
 		{url, "ada", func(*fleet) { certificate.NotAfter = timestamppb.New(now) }, "certificate", "wrong", "expired"},

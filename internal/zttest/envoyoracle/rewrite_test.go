@@ -45,8 +45,8 @@ func newSite(t *testing.T) *site {
 }
 
 // siteDocuments returns a spec with the given rules and grants. Only v2 accepts encoded slashes. A constant grant keeps the
-// gateway's clusters and the provider in use.
-func siteDocuments(rules, grants []string) ([]*spec.Document, spec.Problems) {
+// gateway's clusters and the provider in use. Each of the other rules gets its own route for the same host.
+func siteDocuments(rules, grants []string, others ...string) ([]*spec.Document, spec.Problems) {
 	all := zttest.Documents{
 		"IdentityProvider mesh/corp": `{issuer: "https://id.test", audiences: [shop], jwks: {uri: "https://id.test/keys"}}`,
 		"EdgeGateway shop/public":    fmt.Sprintf(`{listeners: [{host: %s, port: %d, acme: true}], acme: {directory: "https://ca.test/"}}`, publicName, publicPort),
@@ -54,6 +54,9 @@ func siteDocuments(rules, grants []string) ([]*spec.Document, spec.Problems) {
 		"Workload shop/v2":           "{serves: [{name: http, port: 8080, protocol: http, encodedSlashes: allow}]}",
 		"Grant shop/constant":        "{from: {gateways: [public], users: {provider: corp}}, to: {services: [v1, v2], paths: [/constant]}}",
 		"EdgeRoute shop/site":        "{gateways: [public], hosts: [" + publicName + "], rules: [" + strings.Join(rules, ", ") + "]}",
+	}
+	for i, rule := range others {
+		all[fmt.Sprint("EdgeRoute shop/other", i)] = "{gateways: [public], hosts: [" + publicName + "], rules: [" + rule + "]}"
 	}
 	for i, grant := range grants {
 		all[fmt.Sprint("Grant shop/g", i)] = grant
@@ -128,9 +131,10 @@ func (s *site) observe(r policy.Request, counts map[string]int) (o observation, 
 			return o, fmt.Sprintf("the application received the headers %v", got.Headers)
 		}
 	}
+	routed, _ := s.Index.Route(siteGateway, r) // without a rule, there is no query match
 	for kind, is := range map[string]bool{
 		"requests": true, "rewritten": o.any && v.Rewritten != "", "redirected": v.Location != "", "split": o.all != o.any,
-		"by query": o.any && len(s.Docs[slices.IndexFunc(s.Docs, isRoute)].GetEdgeRoute().GetRules()[v.Rule].GetQuery()) > 0,
+		"by query": o.any && routed.Query != nil,
 	} {
 		if is {
 			counts[kind]++
@@ -141,8 +145,6 @@ func (s *site) observe(r policy.Request, counts map[string]int) (o observation, 
 	}
 	return o, ""
 }
-
-func isRoute(d *spec.Document) bool { return d.GetEdgeRoute() != nil }
 
 // siteSpecs makes small specs in which routes and grants use the same few paths.
 type siteSpecs struct{ *rand.Rand }
@@ -172,14 +174,15 @@ func (g siteSpecs) grant() string {
 func (g siteSpecs) pair() (docs [2][]*spec.Document, changed []spec.Key) {
 	for {
 		rules, grants := []string{g.rule(), g.rule(), g.rule()}[:1+g.IntN(3)], []string{g.grant(), g.grant()}
-		before, problems := siteDocuments(rules, grants)
+		others := []string{g.rule()}[:g.IntN(3)/2]
+		before, problems := siteDocuments(rules, grants, others...)
 		key := spec.Key{Kind: spec.KindEdgeRoute, Namespace: "shop", Name: "site"}
 		if g.IntN(4) == 0 {
 			grants[0], key = g.grant(), spec.Key{Kind: spec.KindGrant, Namespace: "shop", Name: "g0"}
 		} else {
 			rules[g.IntN(len(rules))] = g.rule()
 		}
-		if after, more := siteDocuments(rules, grants); problems == nil && more == nil {
+		if after, more := siteDocuments(rules, grants, others...); problems == nil && more == nil {
 			return [2][]*spec.Document{before, after}, []spec.Key{key}
 		}
 	}
