@@ -36,46 +36,63 @@ func (s *routeSide) of(o *outcome) *routeSide {
 	return &routeSide{gatewaySide: s.gatewaySide, route: o.route}
 }
 
-// shadowedRules warns about the rules of a route that obviously receive no request on a host, because of the other routes there.
+// shadowedRules warns about the rules of a route that receive no request on a host, because of the other routes there.
 func (l *linter) shadowedRules(written *route, g *Gateway) {
 	for r, hosts := range l.ix.serving(g, written) {
 		if r == written {
 			continue
 		}
-		rules, budget := l.mergedList(r), new(mdd.Budget(maxPortSteps))
-		taker, reached := map[int]*listedRule{}, map[int]bool{}
-		for _, rule := range rules.all {
-			own, position := r.origin(rule.index)
-			if own != written || reached[position] || r.rules[rule.index].answersPreflights() {
-				continue
-			}
-			earlier := before(rules.overlapping(rule, budget), rule)
-			i := slices.IndexFunc(earlier, func(o *listedRule) bool { return o.covers(rule) })
-			if reached[position] = i < 0 || budget.Err() != nil; !reached[position] {
-				if other, _ := r.origin(earlier[i].index); other != written {
-					taker[position] = earlier[i]
-				}
-			}
+		if l.shadowed == nil {
+			l.shadowed = map[*route]map[writtenRule]writtenRule{}
 		}
-		for position, by := range taker {
-			if other, rule := r.origin(by.index); !reached[position] {
-				l.add(spec.WarnRuleShadowed, spec.KindEdgeRoute, written.ref, fmt.Sprintf("spec.rules[%d]", position),
-					fmt.Sprintf("the rule receives no requests for %s on EdgeGateway %s, because rule %d of EdgeRoute %s takes precedence", hosts[0], g.Ref, rule+1, other.ref),
+		if l.shadowed[r] == nil {
+			l.shadowed[r] = r.shadowed()
+		}
+		for i := range written.rules {
+			if by, ok := l.shadowed[r][writtenRule{written, i}]; ok {
+				l.add(spec.WarnRuleShadowed, spec.KindEdgeRoute, written.ref, fmt.Sprintf("spec.rules[%d]", i),
+					fmt.Sprintf("the rule receives no requests for %s on EdgeGateway %s, because rule %d of EdgeRoute %s takes precedence", hosts[0], g.Ref, by.position+1, by.route.ref),
 					"Make the rule more specific than the other rule, or remove it. Of two equally specific rules, that of the route whose name sorts first wins.")
 			}
 		}
 	}
 }
 
-// mergedList returns the rules of a merged route, which all of its members need.
-func (l *linter) mergedList(r *route) *ruleList {
-	if l.merged == nil {
-		l.merged = map[*route]*ruleList{}
+// writtenRule identifies a rule of a written route.
+type writtenRule struct {
+	route    *route
+	position int
+}
+
+// shadowed returns the written rules of a merged route that receive no request, each with a rule of another route that takes
+// some of its requests. It omits the rules that are too expensive to compare.
+func (r *route) shadowed() map[writtenRule]writtenRule {
+	writtenAs := func(rule *listedRule) (w writtenRule) {
+		w.route, w.position = r.origin(rule.index)
+		return w
 	}
-	if l.merged[r] == nil {
-		l.merged[r] = newRuleList(r)
+	rules, budget := forwardingRules(r), new(mdd.Budget(defaultDiffLimits.minimalSteps))
+	takers, reached := map[writtenRule]writtenRule{}, map[writtenRule]bool{}
+	for _, rule := range rules.all {
+		own := writtenAs(rule)
+		if reached[own] {
+			continue
+		}
+		var earlier []Requests
+		for _, other := range before(rules.overlapping(rule, budget), rule) {
+			if earlier = append(earlier, Requests{Where: other.match}); writtenAs(other).route != own.route {
+				takers[own] = writtenAs(other)
+			}
+		}
+		if reached[own] = earlier == nil || budget.Err() != nil; !reached[own] {
+			_, found, err := search{budget: budget, atOnce: defaultDiffLimits.manyGrants}.outside(Requests{Where: rule.match}, earlier)
+			reached[own] = found || err != nil
+		}
+		if reached[own] {
+			delete(takers, own)
+		}
 	}
-	return l.merged[r]
+	return takers
 }
 
 // Move is a set of requests that another route handles after a change.

@@ -69,8 +69,8 @@ type linter struct {
 	out   []Warning
 	hosts map[string][]*service // non-TCP external services, by host; nil until first use
 
-	certificates map[domainUse]int    // see certificatesIn
-	merged       map[*route]*ruleList // see mergedList
+	certificates map[domainUse]int                      // see certificatesIn
+	shadowed     map[*route]map[writtenRule]writtenRule // the results of route.shadowed
 }
 
 func (l *linter) add(code, kind string, ref spec.Ref, path, message, hint string) {

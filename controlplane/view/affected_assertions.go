@@ -47,7 +47,7 @@ func (v *View) Impact(next *View, c Change) *Impact {
 	}
 	touched := next.Index.TouchedUnless(v.Index, changed, c.Stop)
 	// A grant with onRequest counts for "never" statements, although it may change no proxy's configuration.
-	for _, ref := range slices.Concat(touched, next.Index.TouchedTargets(v.Index, touched, c.Stop), next.Index.OnRequestTargets(changed), t.addRoutes(v, changed)) {
+	for _, ref := range slices.Concat(touched, next.Index.TouchedTargets(v.Index, touched, c.Stop), next.Index.OnRequestTargets(changed), t.addRoutes(v, withSharingRoutes(v, next, changed))) {
 		t.name(ref)
 		for _, side := range []*View{v, next} {
 			for d := range side.mentioned(spec.Mention{What: spec.MentionName, Name: ref.String()}) {
@@ -78,6 +78,29 @@ func (t *Impact) addRoutes(old *View, changed []spec.Key) (workloads []spec.Ref)
 	}
 	slices.SortFunc(workloads, spec.Ref.Compare)
 	return slices.Compact(workloads)
+}
+
+// withSharingRoutes adds the routes that share a host with a changed route, because they can gain or lose its requests.
+func withSharingRoutes(old, next *View, changed []spec.Key) []spec.Key {
+	out, seen := slices.Clone(changed), map[spec.Mention]bool{}
+	for _, k := range changed {
+		for _, side := range []*View{old, next} {
+			d, ok := side.Document(k)
+			if !ok || d.GetEdgeRoute() == nil || !side.Index.SharesHosts(d.Ref()) {
+				continue
+			}
+			for _, m := range spec.Mentions(d) {
+				if m.What == spec.MentionRouteHost && !seen[m] {
+					seen[m] = true
+					for other := range next.mentioned(m) {
+						out = append(out, other.Key())
+					}
+				}
+			}
+		}
+	}
+	slices.SortFunc(out, spec.Key.Compare)
+	return slices.Compact(out)
 }
 
 // addURLs adds the hosts of the routes that have an affected backend. A test of a URL names its gateway, but no backend.

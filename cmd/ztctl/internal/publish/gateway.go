@@ -44,7 +44,9 @@ func (p *planner) chooseGateway() (err error) {
 			ref, _ := spec.ParseRef(name, d.Ref().Namespace)
 			return ref == p.Gateway
 		}) {
-			return cli.WithHint(fmt.Errorf("%s already publishes %s", locate(d), p.Host), "to change the application's access, edit its Grants; otherwise, choose another host")
+			return cli.WithHint(fmt.Errorf("%s already publishes %s", locate(d), p.Host),
+				"to change the application's access, edit its Grants; to send some paths to another service of its namespace, add an EdgeRoute with those paths; "+
+					"otherwise, choose another host")
 		}
 	}
 	return nil
