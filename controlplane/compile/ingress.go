@@ -52,8 +52,8 @@ func site(s *policy.Site) xds.Site {
 		rule.Merged = mergedRule(r.Merged)
 		out.Rules = append(out.Rules, rule)
 	}
-	for i := range s.Routes {
-		r := site(&s.Routes[i])
+	for _, member := range s.Routes {
+		r := site(&policy.Site{Route: member.Route, Rules: member.Rules, RequestsPerMinute: member.RequestsPerMinute, CORS: member.CORS})
 		out.Routes = append(out.Routes, xds.SiteRoute{Route: r.Route, Rules: r.Rules, RequestsPerMinute: r.RequestsPerMinute, CORS: r.CORS})
 	}
 	return out

@@ -23,7 +23,7 @@ type Site struct {
 	// Forwarded has the claims of a login that the backends receive, as sorted results of logintoken.ListKey.
 	Forwarded []string
 	// Routes is set only in Ingress.Shared. It has the routes that share the hosts, sorted. Route is the first of them.
-	Routes []Site
+	Routes []SiteRoute
 }
 
 // RouteRule handles the requests that match it. Exactly one of Backends and Redirect is set.

@@ -15,6 +15,14 @@ import (
 // the first matching rule handles a request, as in any other route. Index.routeOf returns the merged route for a shared host.
 // A merged route has neither a rate limit nor a CORS policy, because each of its rules keeps those of its own route.
 
+// SiteRoute is one of the routes that share the hosts of a Site. Its fields are those of the route's own Site.
+type SiteRoute struct {
+	Route             spec.Ref
+	Rules             []RouteRule
+	RequestsPerMinute uint32
+	CORS              *CORS
+}
+
 // MergedRule holds the fields that only the rules of a merged route have. Such a rule has at most one path. If it has neither
 // backends nor a redirect, the gateway responds with the CORS policy of the rule's route, or with 404 if that has none.
 type MergedRule struct {
@@ -364,7 +372,7 @@ func (ix *Index) sharedSites(g *Gateway, site func(*route) Site) (out []Site) {
 	if len(ix.merged) == 0 {
 		return nil
 	}
-	members := map[*route]Site{}
+	members := map[*route]SiteRoute{}
 	ix.walkServing(g, func(r *route, _ []string) bool {
 		if r.members == nil {
 			return true
@@ -373,7 +381,7 @@ func (ix *Index) sharedSites(g *Gateway, site func(*route) Site) (out []Site) {
 		for _, m := range r.members {
 			if _, known := members[m]; !known {
 				whole := site(m)
-				members[m] = Site{Route: whole.Route, Rules: whole.Rules, RequestsPerMinute: whole.RequestsPerMinute, CORS: whole.CORS}
+				members[m] = SiteRoute{Route: whole.Route, Rules: whole.Rules, RequestsPerMinute: whole.RequestsPerMinute, CORS: whole.CORS}
 			}
 			s.Routes = append(s.Routes, members[m])
 		}
