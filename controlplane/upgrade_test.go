@@ -77,6 +77,25 @@ func TestNewFieldsWaitForAllServers(t *testing.T) {
 	c.WaitJoined()
 }
 
+// TestSharedHostsWaitForAllServers checks that routes cannot share a host while a server would serve it with none of them.
+func TestSharedHostsWaitForAllServers(t *testing.T) {
+	t.Parallel()
+	c, upgrade := newOlderCluster(t, 5)
+	route := func(name string) string {
+		return document("EdgeRoute", "shop", name, "{gateways: [public], hosts: [shop.example], rules: [{paths: [/"+name+"], to: [{service: orders}]}]}")
+	}
+	one := shop + route("a") + document("EdgeGateway", "shop", "public", `{listeners: [{host: shop.example, certificate: site}]}`) +
+		document("Credential", "shop", "site", "{hosts: [shop.example], certificate: {}}")
+	c.Submit(one)
+	two := &ztv1.ApplyRequest{Files: []*ztv1.File{{Name: "shop.yaml", Content: []byte(one + route("b"))}}}
+	_, err := c.Leader().Admin().Apply(c.ctx(), two)
+	if problems := problemsOf(err); len(problems) == 0 || problems[0].Code != "ZT4004" || problems[0].Path != "spec.hosts" {
+		t.Errorf("applying a second route: got %v, want ZT4004 at spec.hosts", err)
+	}
+	upgrade(c.Servers[0])
+	mesh.Retry(c.Mesh, "a second route", func() (*ztv1.ApplyResponse, error) { return c.Leader().Admin().Apply(c.ctx(), two) })
+}
+
 // TestReleasedDataDirectory starts a server from a data directory that a released version of ztd (commit
 // 8df4afc) wrote. The directory contains a snapshot and later log entries. Never regenerate the archive.
 func TestReleasedDataDirectory(t *testing.T) {

@@ -85,6 +85,7 @@ func (g routedSpecs) parts() map[string]string {
 		"block": g.sometimes(3, "Block shop/b {users: {provider: corp, subjects: [eve]}, services: [v1], reason: left}",
 			"Block shop/b {users: {provider: partner, subjects: [eve]}, services: [v1, v2], reason: left}", "Block shop/b {services: [v2], reason: broken}"),
 	}
+	parts["sharing route"] = g.sharingRoute()
 	for i := range 4 {
 		if parts[fmt.Sprint("rule ", i)] = g.shopRule(); i > 0 && g.IntN(3) == 0 {
 			parts[fmt.Sprint("rule ", i)] = ""
@@ -104,11 +105,13 @@ func (g routedSpecs) edited(parts map[string]string) map[string]string {
 	slices.Sort(names)
 	for range 1 + g.IntN(3) {
 		a, b := fmt.Sprint("rule ", g.IntN(4)), fmt.Sprint("rule ", g.IntN(4))
-		switch name := g.pick(names...); g.IntN(6) {
+		switch name := g.pick(names...); g.IntN(7) {
 		case 0:
 			out[a], out[b] = out[b], out[a]
 		case 1:
 			out[a] = other[a]
+		case 2:
+			out["sharing route"] = other["sharing route"]
 		default:
 			out[name] = other[name]
 		}
@@ -137,7 +140,7 @@ func routedDocuments(parts map[string]string) ([]*spec.Document, spec.Problems) 
 		"Service shop/both {workloads: ["+parts["members"]+"]}",
 		"EdgeRoute shop/r {gateways: ["+parts["gateways"]+"], hosts: ["+hosts("hosts")+"], "+parts["cors"]+"rules: ["+strings.Join(rules, ", ")+"]}",
 		"EdgeRoute bank/r {gateways: [edge/a], hosts: ["+hosts("bank hosts")+"], rules: ["+parts["bank rule"]+"]}",
-		parts["segment"], parts["block"], parts["bank grant"], parts["grant 0"], parts["grant 1"], parts["grant 2"], parts["grant 3"],
+		parts["sharing route"], parts["segment"], parts["block"], parts["bank grant"], parts["grant 0"], parts["grant 1"], parts["grant 2"], parts["grant 3"],
 	)
 }
 
@@ -384,7 +387,7 @@ func TestReaching(t *testing.T) {
 			}
 			all, err := ix.Reaching(r.gateway, v2, "http")
 			for _, reach := range all {
-				if host, _, _ := strings.Cut(r.Authority, ":"); slices.Contains(reach.Hosts, host) && reach.Has(r.Request) {
+				if host, _, _ := strings.Cut(r.Authority, ":"); reach.Route == route.Ref() && slices.Contains(reach.Hosts, host) && reach.Has(r.Request) {
 					got = append(got, reach.Rule)
 				}
 			}

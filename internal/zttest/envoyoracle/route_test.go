@@ -51,7 +51,7 @@ func TestRoutes(t *testing.T) {
 }
 
 // TestRouteSpellings compares the gateway with Index.Route for every short path that consists of unusual segments. The
-// second route has enough rules for an index.
+// second route has enough rules for an index. The other hosts are shared, and their less specific rules come first.
 func TestRouteSpellings(t *testing.T) {
 	const redirect, forward = "redirect: {host: elsewhere.test}}, ", "to: [{service: web}]}, "
 	rules := "{paths: [/a, /b/, /], " + redirect + "{paths: [/a/*], " + forward + "{paths: [/*/b], " + redirect + "{paths: [/b/a/**], " + redirect
@@ -62,10 +62,16 @@ func TestRouteSpellings(t *testing.T) {
 	route := func(name, rules string) string {
 		return "{gateways: [public], hosts: [" + name + ".pub.test], rules: [" + rules + "{to: [{service: web}]}]}"
 	}
+	mixed := "{paths: [/*/b], " + redirect + "{paths: [/*/*/a], " + forward + "{paths: [/b/*/**], " + redirect + "{paths: [/a/*, /a/*/*], " + forward
+	sharing := func(name string) string {
+		return "{gateways: [public], hosts: [" + name + ".pub.test], rules: [{paths: [/a/**, /b/a], " + forward + "{paths: [/b], redirect: {host: elsewhere.test}}]}"
+	}
 	docs, problems := spec.Parse([]spec.File{{Name: "spec.yaml", Content: []byte(zttest.Documents{
 		"EdgeGateway shop/public": `{listeners: [{host: "*.pub.test", acme: true}], acme: {directory: "https://ca.test/"}}`,
 		"Workload shop/web":       "{serves: [{name: http, port: 8080, protocol: http}]}",
 		"EdgeRoute shop/few":      route("few", rules), "EdgeRoute shop/many": route("many", many+rules),
+		"EdgeRoute shop/mixed": route("mixed", mixed), "EdgeRoute shop/mixed-in": sharing("mixed"),
+		"EdgeRoute shop/large": route("large", many+mixed), "EdgeRoute shop/large-in": sharing("large"),
 	}.YAML())}})
 	if problems != nil {
 		t.Fatal(problems)
@@ -77,7 +83,7 @@ func TestRouteSpellings(t *testing.T) {
 	for paths := []string{""}; strings.Count(paths[0], "/") < 3; paths = paths[1:] {
 		for _, segment := range []string{"", "a", "b", "A", "%61;x", "b%3Bx", ";x", "%3b", "a%2Fb", "%2eztmesh"} {
 			paths = append(paths, paths[0]+"/"+segment)
-			for _, host := range []string{"few.pub.test", "many.pub.test"} {
+			for _, host := range []string{"few.pub.test", "many.pub.test", "mixed.pub.test", "large.pub.test"} {
 				r, want := policy.Request{Method: "GET", Authority: host, Path: paths[len(paths)-1] + "?q=//;"}, "503" // no agent serves the portal
 				if rule, err := s.Index.Route(gateway, r); err == nil {
 					want = fmt.Sprintf("/%s/%d", rule.Route, rule.Index)
@@ -145,12 +151,20 @@ func revealRules(in *xds.GatewayIngress) {
 	for i := range in.Sites {
 		s := &in.Sites[i]
 		s.CORS, s.RequestsPerMinute = nil, 0
+		for j := range s.Routes {
+			s.Routes[j].CORS, s.Routes[j].RequestsPerMinute = nil, 0
+		}
 		for j := range s.Hosts {
 			s.Hosts[j].Port = publicPort
 		}
 		for j, r := range s.Rules {
 			to := &xds.Redirect{Path: fmt.Sprintf("/%s/%d", s.Route, j), Status: 302, MatchesCleanPath: r.Redirect != nil && r.Redirect.MatchesCleanPath}
 			s.Rules[j] = xds.SiteRule{Paths: r.Paths, Methods: r.Methods, Headers: r.Headers, Query: r.Query, Redirect: to}
+			if m := r.Merged; m != nil {
+				if to.Path, s.Rules[j].Merged = fmt.Sprintf("/%s/%d", s.Routes[m.Route].Route, m.Rule), m; r.Backends == nil && r.Redirect == nil {
+					s.Rules[j].Redirect = nil // the response to a preflight
+				}
+			}
 		}
 	}
 }

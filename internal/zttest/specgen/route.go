@@ -57,6 +57,7 @@ func (m *maker) addRoute(service spec.Ref, port string) {
 		r.RequestsPerMinute, r.MaxBodyBytes, r.Cors, r.ApiHosts = 2_000_000, 8192, m.cors(), portHosts[:1:1]
 	}
 	m.add(spec.KindEdgeRoute, ref, &ztv1.Document{Spec: &ztv1.Document_EdgeRoute{EdgeRoute: r}})
+	m.addSharingRoutes(ref, r, service, own)
 }
 
 // backends returns a copy of a backend, and sometimes a second backend with another service of the namespace.
