@@ -39,11 +39,6 @@ func (b *builder) allowOrigins(host *routev3.VirtualHost, c *CORS, groups []rout
 	return slices.Insert(groups, 0, everywhere(preflight))
 }
 
-// preflightHeaders returns the matchers for the headers of a preflight.
-func preflightHeaders() []*routev3.HeaderMatcher {
-	return []*routev3.HeaderMatcher{headerPresent("origin", true), headerPresent("access-control-request-method", true)}
-}
-
 // trustsOrigins reports whether the origins may send credentials.
 func (c *CORS) trustsOrigins() bool { return c.Credentials && !slices.Contains(c.Origins, "*") }
 

@@ -166,7 +166,6 @@ const maxSpellingGrowth = 6
 
 const (
 	anySlashExpr = `(?:/|\\|%(?i:2f|5c))` // a port can accept encoded slashes
-	queryExpr    = `(?:\?\C*)?`
 	// oddPathExpr matches a :path with a repeated slash, an encoded slash or a parameter.
 	oddPathExpr = `[^?]*(?://|;|\\|%(?i:2f|5c|3b))\C*`
 )

@@ -14,29 +14,6 @@ import (
 // This file builds the routes of the hosts that several EdgeRoutes share. The CORS policy of a virtual host would apply to all
 // of them, so each Envoy route carries the policy of its own EdgeRoute.
 
-// wildcardBeforeQueryExpr is like wildcardExpr, for a :path that may have a query.
-const wildcardBeforeQueryExpr = `(?:[^/;%?]|%[^/3?]|%3[^/bB?])[^/?]*`
-
-func (m *MergedRule) spelling() spelling {
-	if m.WithinClean {
-		return cleanSpelling
-	}
-	return exactSpelling
-}
-
-// conditions returns the matchers that a rule of a shared host needs in addition to its own. m may be nil.
-func (m *MergedRule) conditions() (out []*routev3.HeaderMatcher) {
-	if m != nil && m.Within != nil {
-		within := m.spelling()
-		within.wildcard = wildcardBeforeQueryExpr
-		out = append(out, headerMatches(":path", within.expr(*m.Within)+queryExpr))
-	}
-	if m != nil && m.Preflight {
-		out = append(out, preflightHeaders()...)
-	}
-	return out
-}
-
 // onSharedHost completes the routes of a rule if it belongs to a shared host.
 func (b *builder) onSharedHost(s *Site, rule *SiteRule, groups []routeGroup) []routeGroup {
 	m := rule.Merged
