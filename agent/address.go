@@ -43,9 +43,9 @@ const (
 // errOldServer is returned when a server ignores an instance's new address.
 var errOldServer = errors.New("the servers are too old to support address changes; upgrade them")
 
-// errIgnored is returned when a server ignores an instance's interception setting, proxyless setting or egress
+// errIgnored is returned when a server ignores an instance's interception setting, proxyless setting, subset or egress
 // address.
-var errIgnored = errors.New("the servers are too old to record a change of the interception setting, proxyless mode or egress address")
+var errIgnored = errors.New("the servers are too old to record a change of the interception setting, proxyless mode, subset or egress address")
 
 // The configured method returns a copy of record r, updated with the addresses, zone and other placement
 // settings from the agent's configuration. If the configuration omits a setting, the copy keeps the value
@@ -65,7 +65,7 @@ func (a *Agent) configured(r datadir.Record) datadir.Record {
 	// Peers deny the plaintext calls of a host that intercepts, so a running application needs the rules to be loaded first.
 	r.Intercepts = a.features().Intercepts && (r.Intercepts || a.isReady() && !a.interceptionIsPending()) || a.cfg.inPod()
 	r.Joining = r.Joining && a.features().Intercepts && !a.cfg.inPod() && !a.joined.Load()
-	r.Proxyless = a.cfg.Proxyless
+	r.Proxyless, r.Subset = a.cfg.Proxyless, a.cfg.Subset
 	return r
 }
 
@@ -94,6 +94,7 @@ func (a *Agent) syncPlacement(ctx context.Context) error {
 		err := a.updatePlacement(ctx, a.now().Sub(ignored) >= ignoredRetry)
 		if errors.Is(err, errIgnored) {
 			a.log.Warn("the servers are too old for this instance: upgrade them", "error", err, "retry_in", ignoredRetry)
+			a.logIgnoredSubset()
 			ignored, err = a.now(), nil
 		}
 		switch {
@@ -140,7 +141,7 @@ func (a *Agent) updatePlacement(ctx context.Context, all bool) error {
 		return &missingAddressError{p.Address}
 	}
 	if !all {
-		p.Intercepts, p.Proxyless, egress = in.Intercepts, in.Proxyless, in.EgressAddress
+		p.Intercepts, p.Proxyless, p.Subset, egress = in.Intercepts, in.Proxyless, in.Subset, in.EgressAddress
 	}
 	disputed := a.claim.disputed.Swap(false)
 	if !disputed && in.Requested == nil && p.Registered() == in.Registered() && egress == in.EgressAddress {
@@ -176,12 +177,13 @@ func (a *Agent) register(ctx context.Context, p datadir.Placement, egress string
 	next.ServerList = in.Updated(resp)
 	next.Placement, next.Requested = p, nil
 	next.Intercepts, next.Proxyless, next.EgressAddress = resp.Intercepts, resp.Proxyless, cmp.Or(resp.EgressAddress, in.EgressAddress)
+	next.Subset = resp.Subset
 	a.log.Info("placed", "address", cmp.Or(p.DialAddress, p.Address), "zone", p.Zone, "weight", p.Weight, "intercepts", resp.Intercepts,
-		"egress_address", next.EgressAddress)
+		"egress_address", next.EgressAddress, "subset", next.Subset)
 	if err := a.replace(&next); err != nil {
 		return err
 	}
-	if p.Intercepts != resp.Intercepts || p.Proxyless != resp.Proxyless || egress != next.EgressAddress {
+	if p.Intercepts != resp.Intercepts || p.Proxyless != resp.Proxyless || egress != next.EgressAddress || p.Subset != resp.Subset {
 		return errIgnored
 	}
 	return nil
@@ -204,6 +206,7 @@ func (a *Agent) saveRequested(p datadir.Placement) {
 // changed, because older servers do not support the address fields.
 func (a *Agent) callPlace(ctx context.Context, in *datadir.Instance, p datadir.Placement, egress string, moved bool) (*ztv1.PlaceResponse, error) {
 	req := &ztv1.PlaceRequest{Zone: p.Zone, Weight: p.Weight, Intercepts: &p.Intercepts, Proxyless: &p.Proxyless, EgressAddress: egress, Joining: p.Joining}
+	req.Subset = &p.Subset
 	if moved {
 		req.Address, req.DialAddress = p.Address, p.DialAddress
 	}

@@ -161,9 +161,9 @@ func New(cfg Config) (*Agent, error) {
 // Run enrolls the instance if this is its first start. It then serves the certificates, runs Envoy and renews
 // the certificates until ctx is canceled. Cancellation is not an error.
 //
-// Only the first start waits for a server. Later starts use the state on disk. Envoy has exited by the time
-// Run returns, unless Config.Envoy.Adopt is set and Run has failed or was ended by Detach. Run must not be called
-// more than once.
+// Only the first start, and a start in a new subset, wait for a server. Other starts use the state on disk.
+// Envoy has exited by the time Run returns, unless Config.Envoy.Adopt is set and Run has failed or was ended
+// by Detach. Run must not be called more than once.
 func (a *Agent) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -210,7 +210,10 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 	defer stopResolver()
 	err = a.loadOrEnroll(ctx)
-	if loaded(); err != nil {
+	if loaded(); err == nil {
+		err = a.enterSubset(ctx)
+	}
+	if err != nil {
 		if ctx.Err() != nil {
 			return nil
 		}

@@ -56,6 +56,9 @@ type Config struct {
 	// instance keeps its previous zone or weight.
 	Zone   string
 	Weight uint32
+	// Subset is the DNS label by which routes select the instance, such as "canary". If Subset is empty, the instance
+	// leaves its previous subset.
+	Subset string
 	// Name is the DNS name by which people select the instance through a gateway. If Name is empty, the instance keeps
 	// its previous name. A pod always has the name of the pod.
 	Name string
@@ -199,6 +202,7 @@ func (c Config) Problems() []Problem {
 	}
 	c.Attest.check(c, check)
 	check(identity.IsZone(c.Zone), "zone", "zone %q is not a valid DNS label", c.Zone)
+	check(c.Subset == "" || names.Label(c.Subset), "subset", "subset %q is not a lowercase DNS label, such as canary or v2", c.Subset)
 	check(c.Name == "" || names.Host(c.Name), "name", "name %q is not a lowercase DNS name, such as web-1", c.Name)
 	check(c.Weight <= identity.MaxWeight, "weight", "weight %d exceeds the maximum of %d", c.Weight, identity.MaxWeight)
 	check(c.SPIRESocket == "" || filepath.IsAbs(c.SPIRESocket), "spire-socket", "SPIRE socket %q must be an absolute path", c.SPIRESocket)

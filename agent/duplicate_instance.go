@@ -120,7 +120,8 @@ func (a *Agent) compareRegistration(headers metadata.MD) error {
 	in := a.instance.Load()
 	if theirs.Address == "" || theirs.Address == in.Address && cmp.Or(theirs.DialAddress, theirs.Address) == cmp.Or(in.DialAddress, in.Address) &&
 		theirs.Zone == in.Zone && theirs.Weight == in.Weight && theirs.EgressAddress == in.EgressAddress &&
-		theirs.GetIntercepts() == in.Intercepts && theirs.GetProxyless() == in.Proxyless && (!theirs.Joining || in.Joining) {
+		theirs.GetIntercepts() == in.Intercepts && theirs.GetProxyless() == in.Proxyless && (!theirs.Joining || in.Joining) &&
+		theirs.GetSubset() == in.Subset {
 		return nil
 	}
 	a.claim.disputed.Store(true)

@@ -114,7 +114,7 @@ func (a *Agent) enroll(ctx context.Context, token identity.Token, nodeKey identi
 		Instance: nodeclient.Instance{ID: r.Instance, Key: nodeKey}, SVIDKey: svidKey,
 		Workload: r.Workload, TrustDomain: r.TrustDomain,
 		Address: r.Address, DialAddress: r.DialAddress, EgressAddress: r.EgressAddress, Zone: r.Zone, Weight: r.Weight,
-		Intercepts: r.Intercepts, Joining: r.Joining, Name: a.cfg.Name,
+		Intercepts: r.Intercepts, Joining: r.Joining, Name: a.cfg.Name, Subset: r.Subset,
 		Now:     a.now,
 		OnRetry: a.warnUnreachable,
 	}
@@ -133,6 +133,7 @@ func (a *Agent) enroll(ctx context.Context, token identity.Token, nodeKey identi
 	if enrolled.Warning != "" {
 		a.log.Warn("the instance is registered with an address that peers cannot dial", "reason", enrolled.Warning)
 	}
+	r.Subset = enrolled.Subset
 	r.Proxyless = false // registered later, as part of the placement
 	failpoint.Hit("agent.enrol.answered")
 	if err := a.replace(&datadir.Instance{Record: r, Certificates: enrolled.Certificates}); err != nil {

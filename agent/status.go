@@ -29,11 +29,14 @@ type Status struct {
 	Servers       []string          `json:"servers"`
 	Zone          string            `json:"zone,omitempty"`
 	Weight        uint32            `json:"weight,omitempty"` // omitted for the default of 100
+	Subset        string            `json:"subset,omitempty"` // as registered with the servers
 	Running       bool              `json:"running"`          // an agent is using the directory
 	SVID          CertificateStatus `json:"svid"`
 	Node          CertificateStatus `json:"node"`
 	Bootstrap     string            `json:"bootstrap"`   // path of Envoy's bootstrap configuration
 	AdminSocket   string            `json:"adminSocket"` // path of Envoy's admin socket
+	// PendingSubset is the configured subset of a running agent, if the servers have not registered it.
+	PendingSubset string `json:"pendingSubset,omitempty"`
 	// Configuration describes the source of Envoy's configuration. It is nil if no agent is running.
 	Configuration *relay.Status `json:"configuration,omitempty"`
 	// Outage describes how long the instance would keep serving if a control plane outage started now. It is
@@ -110,7 +113,7 @@ func ReadStatus(dataDir string, now time.Time) (*Status, error) {
 			return nil, err
 		}
 		out = statusOf(in, runtime, now)
-		out.DirectConnections = live.DirectConnections
+		out.DirectConnections, out.PendingSubset = live.DirectConnections, live.PendingSubset
 		out.Ports, out.ExternalHosts = live.Ports, live.ExternalHosts
 		out.Credentials, out.InstanceCA, out.Envoy = live.Credentials, live.InstanceCA, live.Envoy
 	}
@@ -140,7 +143,7 @@ func startsUntil(stored, svid, node time.Time) time.Time {
 func statusOf(in *datadir.Instance, runtime *datadir.RuntimeFiles, now time.Time) *Status {
 	return &Status{
 		Instance: in.Instance, Workload: in.Workload, ID: in.Subject().WorkloadID(), TrustDomain: in.TrustDomain,
-		Address: in.Address, EgressAddress: in.EgressAddress, Servers: in.Servers, Zone: in.Zone, Weight: in.Weight,
+		Address: in.Address, EgressAddress: in.EgressAddress, Servers: in.Servers, Zone: in.Zone, Weight: in.Weight, Subset: in.Subset,
 		SVID: certificateStatus(in.SVID, now), Node: certificateStatus(in.Node, now),
 		Bootstrap: runtime.Path(datadir.BootstrapName), AdminSocket: runtime.Path(datadir.AdminSocket),
 	}
@@ -150,7 +153,7 @@ func statusOf(in *datadir.Instance, runtime *datadir.RuntimeFiles, now time.Time
 func (a *Agent) serveStatus(w http.ResponseWriter, r *http.Request) {
 	out := statusOf(a.instance.Load(), a.runtime, a.now())
 	out.Disk, out.Credentials = a.dir.Status(), a.credentialStatus()
-	out.DirectConnections = a.directConnections()
+	out.DirectConnections, out.PendingSubset = a.directConnections(), a.pendingSubset()
 	out.Ports, out.ExternalHosts = a.applicationStates(r.Context()), a.externalHostStatus()
 	out.Envoy, out.InstanceCA = a.envoyStatus(), (*InstanceCAStatus)(a.secrets.instanceCA.Status())
 	if since, err := a.relay.StoreFailure(); err != nil {

@@ -46,6 +46,7 @@ type Request struct {
 	Zone          string
 	Name          string // DNS name by which people select the instance; may be empty
 	Weight        uint32 // relative load balancing weight; 0 means 100
+	Subset        string // the subset by which routes select the instance; may be empty
 	Intercepts    bool   // the agent redirects connections through Envoy
 	Joining       bool   // the agent will intercept, but has never been ready
 
@@ -58,6 +59,7 @@ type Enrolled struct {
 	TrustDomain, Address, EgressAddress string
 	Intercepts                          bool   // as registered; older servers always report false
 	Joining                             bool   // as registered
+	Subset                              string // as registered; older servers always report none
 	Warning                             string // a problem with Address that the user must see; may be empty
 	ServerList
 	Certificates
@@ -140,6 +142,7 @@ func (r Request) message() (*ztv1.EnrolRequest, error) {
 		Workload: r.Workload, Instance: r.Instance.ID,
 		Address: r.Address, DialAddress: r.DialAddress, EgressAddress: r.EgressAddress,
 		NodeCsr: nodeCSR, SvidCsr: svidCSR, Name: r.Name, Zone: r.Zone, Weight: r.Weight, Intercepts: r.Intercepts, Joining: r.Joining,
+		Subset: r.Subset,
 	}
 	if r.Evidence == nil {
 		req.Token = r.Token.Reveal()
@@ -186,6 +189,7 @@ func (r Request) accept(resp *ztv1.EnrolResponse, pin identity.Pin) (*Enrolled, 
 	return &Enrolled{
 		TrustDomain: resp.TrustDomain, Address: resp.Address, EgressAddress: resp.EgressAddress, Intercepts: resp.Intercepts,
 		ServerList: ServerList{Servers: r.Servers}.Updated(resp), Certificates: certificates, Joining: resp.Joining, Warning: resp.Warning,
+		Subset: resp.Subset,
 	}, nil
 }
 

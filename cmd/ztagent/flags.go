@@ -41,6 +41,7 @@ type config struct {
 	Zone             string
 	Name             string
 	Weight           uint32
+	Subset           string
 	Intercept        []string
 	Interfaces       []string
 	Subnets          []string
@@ -96,6 +97,7 @@ func keys(c *config) *pflag.FlagSet {
 	f.StringVar(&c.Name, "name", "", "DNS `NAME` by which people select this instance through a gateway, as for SSH (default: the host name)")
 	f.StringVar(&c.Zone, "zone", "", "`ZONE` of this host, such as a data center; callers prefer instances in their own zone (default: the previous value)")
 	f.Uint32Var(&c.Weight, "weight", 0, "load balancing weight relative to the workload's other instances, from 1 to 1000 (default: the previous value, or 100)")
+	f.StringVar(&c.Subset, "subset", "", "`NAME` of the subset by which routes select this instance, such as canary (default: none)")
 	f.StringSliceVar(&c.Intercept, "intercept", nil, "Unix `USER` that the application runs as; redirects the user's outbound connections through "+
 		"Envoy, as well as all inbound connections to the workload's ports; repeatable")
 	f.StringSliceVar(&c.Interfaces, "intercept-interface", nil, "bridge `INTERFACE` of the application's containers, such as br-shop; "+
@@ -197,7 +199,8 @@ func (c config) agentConfig() agent.Config {
 		Cluster:     c.Cluster,
 		SPIRESocket: strings.TrimPrefix(c.SPIRESocket, "unix://"),
 		Address:     c.Address, Advertise: c.Advertise, EgressAddress: c.EgressAddress, PublicRoots: c.PublicRoots, TrustDir: c.TrustDir,
-		Name: cmp.Or(c.Name, hostName()), Zone: c.Zone, Weight: c.Weight, Intercept: c.Intercept, InterceptInterfaces: c.Interfaces, InterceptSubnets: c.Subnets,
+		Name: cmp.Or(c.Name, hostName()), Zone: c.Zone, Weight: c.Weight, Subset: c.Subset,
+		Intercept: c.Intercept, InterceptInterfaces: c.Interfaces, InterceptSubnets: c.Subnets,
 		WorkloadAPI: strings.TrimPrefix(c.WorkloadAPI, "unix://"), User: c.User, Proxyless: c.Proxyless, OnDemand: c.OnDemand != "never",
 		MetricsListen: c.MetricsListen, MetricsTokenFile: c.MetricsTokenFile,
 		Envoy:        agent.Envoy{Path: c.Envoy, Concurrency: c.EnvoyConcurrency, MaxHeap: uint64(c.EnvoyMemory) << 20, LogLevel: c.EnvoyLogLevel, Grace: cmp.Or(c.EnvoyGrace, 1)},

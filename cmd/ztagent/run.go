@@ -61,7 +61,7 @@ With --no-envoy, start Envoy yourself as the same Unix user as the agent:
 	}
 	withConfig(cmd, "data-dir", "workload", "server", "token-file", "cluster", "attest", "attest-cert", "attest-key", "attest-audience", "attest-client-id", "metadata-url", "kubernetes", "probes",
 		"address", "advertise", "egress-address", "intercept", "intercept-interface", "intercept-subnet",
-		"workload-api", "user", "proxyless", "on-demand", "name", "zone", "weight", "public-roots", "trust-dir", "spire-socket", "metrics-listen", "metrics-token-file",
+		"workload-api", "user", "proxyless", "on-demand", "name", "zone", "weight", "subset", "public-roots", "trust-dir", "spire-socket", "metrics-listen", "metrics-token-file",
 		"envoy", "no-envoy", "envoy-concurrency", "envoy-memory", "envoy-log-level", "envoy-grace", "envoy-upgrade-timeout", "drain-timeout",
 		"lost-host-timeout", "deregister-on-exit", "log-level")
 	return cmd

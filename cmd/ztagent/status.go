@@ -94,6 +94,11 @@ func (p *program) printStatus(s *agent.Status) error {
 	} {
 		fmt.Fprintf(w, "%s:\t%s\n", row[0], row[1])
 	}
+	if s.PendingSubset != "" {
+		fmt.Fprintf(w, "subset:\t%s; the servers have not registered %s, see the agent's log\n", cmp.Or(s.Subset, "none"), s.PendingSubset)
+	} else if s.Subset != "" {
+		fmt.Fprintf(w, "subset:\t%s\n", s.Subset)
+	}
 	if p := s.Parent; p != nil {
 		printParent(w, p)
 	}

@@ -97,7 +97,10 @@ func (s *Server) proxy(i *logv1.Instance) *ztv1.Proxy {
 	p.Instance, p.Workload, p.Address, p.Withdrawn = i.Id, i.Workload, state.DialAddress(i), !state.Serving(i)
 	p.Zone, p.Weight, p.Intercepts = i.Zone, cmp.Or(i.Weight, 100), i.Intercepts
 	p.Proxyless, p.Network = i.Proxyless, s.networks().NameOf(i)
-	p.FurtherAddresses = nil
+	p.FurtherAddresses, p.Subsets = nil, nil
+	if i.Subset != "" {
+		p.Subsets = []string{i.Subset}
+	}
 	for _, a := range i.FurtherAddresses {
 		p.FurtherAddresses = append(p.FurtherAddresses, a.Address)
 	}

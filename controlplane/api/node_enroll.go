@@ -55,7 +55,7 @@ func (s *Server) Enrol(ctx context.Context, req *ztv1.EnrolRequest) (*ztv1.Enrol
 	instance := &logv1.Instance{
 		Id: req.Instance, Workload: workload.String(), EgressAddress: egress,
 		Agent: len(req.SvidCsr) > 0, KeyHash: keyHash, Enrolled: timestamppb.New(s.cfg.Now()),
-		Zone: req.Zone, Weight: req.Weight, Root: s.cfg.Log.State().SigningRoot(),
+		Zone: req.Zone, Weight: req.Weight, Subset: req.Subset, Root: s.cfg.Log.State().SigningRoot(),
 	}
 	if !instance.Agent && s.cfg.Cluster.Readable(state.InstanceKeys) == nil {
 		instance.RenewedKeyHash = keyHash // from now on, only this key is accepted
@@ -71,6 +71,11 @@ func (s *Server) Enrol(ctx context.Context, req *ztv1.EnrolRequest) (*ztv1.Enrol
 	}
 	if req.Zone != "" || req.Weight != 0 {
 		if err := s.cfg.Cluster.Readable(state.Places); err != nil {
+			return nil, err
+		}
+	}
+	if req.Subset != "" { // without its subset, the instance would receive the requests for the other instances
+		if err := s.cfg.Cluster.Readable(state.Subsets); err != nil {
 			return nil, err
 		}
 	}
@@ -116,7 +121,7 @@ func (s *Server) Enrol(ctx context.Context, req *ztv1.EnrolRequest) (*ztv1.Enrol
 	return &ztv1.EnrolResponse{
 		Instance: instance.Id, TrustDomain: s.cfg.Issuer.TrustDomain(), Certificates: issued,
 		Address: instance.Address, EgressAddress: instance.EgressAddress, Servers: servers, Near: near, Intercepts: instance.Intercepts,
-		Joining: instance.Joining, Warning: warning, Gateways: s.gatewaysFor(instance),
+		Joining: instance.Joining, Warning: warning, Gateways: s.gatewaysFor(instance), Subset: instance.Subset,
 	}, nil
 }
 
@@ -130,18 +135,18 @@ func (s *Server) mayJoin(i *logv1.Instance, workload spec.Ref) bool {
 	return ok && v.Index.HasPlaintextPort(w)
 }
 
-// resumeEnrollment returns the existing registration for a retried enrollment. If the machine's addresses have
-// changed since the attempt whose response was lost, resumeEnrollment registers the new addresses.
+// resumeEnrollment returns the existing registration for a retried enrollment. If the machine's addresses or
+// subset have changed since the attempt whose response was lost, resumeEnrollment registers the new values.
 func (s *Server) resumeEnrollment(ctx context.Context, retried *logv1.Instance) (*logv1.Instance, error) {
 	had, ok := s.cfg.Log.State().Instance(retried.Id)
 	if !ok || had.Agent != retried.Agent || isWatched(had) && had.Address != retried.Address {
 		return nil, state.ErrTokenInvalid
 	}
-	if sameAddresses(had, retried) {
-		return had, nil
-	}
 	next := proto.CloneOf(had)
-	next.Address, next.DialAddress, next.ProvenAddress, next.Network = retried.Address, retried.DialAddress, retried.ProvenAddress, retried.Network
+	next.Subset = retried.Subset
+	if !sameAddresses(had, retried) {
+		next.Address, next.DialAddress, next.ProvenAddress, next.Network = retried.Address, retried.DialAddress, retried.ProvenAddress, retried.Network
+	}
 	return next, s.move(ctx, had, next)
 }
 

@@ -50,6 +50,7 @@ func (s *Server) Place(ctx context.Context, req *ztv1.PlaceRequest) (*ztv1.Place
 	return &ztv1.PlaceResponse{
 		Servers: servers, Near: near, Address: next.Address, Intercepts: next.Intercepts, Proxyless: next.Proxyless, EgressAddress: next.EgressAddress,
 		RecordsFurtherAddresses: s.cfg.Cluster.Readable(state.FurtherAddresses) == nil, Gateways: s.gatewaysFor(next), Name: next.Name,
+		Subset: next.Subset,
 	}, nil
 }
 
@@ -94,6 +95,9 @@ func (s *Server) requested(ctx context.Context, i *logv1.Instance, req *ztv1.Pla
 	}
 	if req.GetName() != "" && next.Pod == nil && s.cfg.Cluster.Readable(state.InstanceNames) == nil {
 		next.Name = req.GetName()
+	}
+	if req.Subset != nil && s.cfg.Cluster.Readable(state.Subsets) == nil {
+		next.Subset = req.GetSubset()
 	}
 	if req.EgressAddress != "" && s.cfg.Cluster.Readable(state.EgressAddresses) == nil {
 		next.EgressAddress, err = egressAddress(req.EgressAddress)
@@ -152,7 +156,7 @@ func placementOf(i *logv1.Instance) *ztv1.PlaceRequest {
 	}
 	req := &ztv1.PlaceRequest{
 		Zone: i.Zone, Weight: i.Weight, Address: i.Address, DialAddress: i.DialAddress, EgressAddress: i.EgressAddress,
-		Intercepts: proto.Bool(i.Intercepts), Proxyless: proto.Bool(i.Proxyless), Joining: i.Joining,
+		Intercepts: proto.Bool(i.Intercepts), Proxyless: proto.Bool(i.Proxyless), Joining: i.Joining, Subset: proto.String(i.Subset),
 	}
 	if i.Pod == nil {
 		req.Name = proto.String(i.Name)
@@ -160,7 +164,7 @@ func placementOf(i *logv1.Instance) *ztv1.PlaceRequest {
 	return req
 }
 
-// move records a change to an instance's addresses, zone, weight or mode. It does nothing if nothing differs.
+// move records a change to an instance's addresses, zone, weight, subset or mode. It does nothing if nothing differs.
 func (s *Server) move(ctx context.Context, from, to *logv1.Instance) error {
 	if proto.Equal(from, to) {
 		return nil
@@ -194,6 +198,10 @@ func (s *Server) move(ctx context.Context, from, to *logv1.Instance) error {
 	if from.Name != to.Name {
 		place.Name = to.Name
 		needs = state.InstanceNames
+	}
+	if from.Subset != to.Subset {
+		place.Subset = &to.Subset
+		needs = state.Subsets
 	}
 	if from.Network != to.Network { // a Mesh with networks already requires format 6
 		place.Network = &to.Network

@@ -256,6 +256,9 @@ func (a *about) addInstances(before *State, e *logv1.Entry) {
 		in, _ := before.Instance(op.Place.GetInstance())
 		a.of("Instance", in.GetWorkload(), op.Place.GetInstance())
 		a.detail = fmt.Sprintf("zone %q, weight %d", op.Place.GetZone(), op.Place.GetWeight())
+		if op.Place.Subset != nil {
+			a.detail += fmt.Sprintf(", subset %q", op.Place.GetSubset())
+		}
 		if op.Place.Intercepts != nil {
 			a.detail += fmt.Sprintf(", intercepts %v", op.Place.GetIntercepts())
 		}

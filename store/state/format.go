@@ -21,7 +21,7 @@ import (
 //   - Format 5 adds, among other data, credential values and the state of edge gateways. See
 //     docs/development/formats.md for the complete list.
 //   - Format 6 adds documents with newer fields, the OAuth clients that have received refresh tokens, the further
-//     addresses, networks and confirmed ports of instances, and the nodes, external addresses and IPv6 addresses in Kubernetes clusters.
+//     addresses, networks, subsets and confirmed ports of instances, and the nodes, external addresses and IPv6 addresses in Kubernetes clusters.
 //
 // Formats 1 to 5 are released and cannot be extended. Anything new in the log belongs to format 6.
 const Format = 6
@@ -122,7 +122,7 @@ func formatOfOperation(e *logv1.Entry) uint32 {
 			return 6
 		}
 	case *logv1.Entry_Place:
-		if op.Place.GetFurtherAddresses() != nil || op.Place.GetJoined() || op.Place.Network != nil || op.Place.GetName() != "" {
+		if op.Place.GetFurtherAddresses() != nil || op.Place.GetJoined() || op.Place.Network != nil || op.Place.GetName() != "" || op.Place.Subset != nil {
 			return 6
 		}
 		if op.Place.GetProvenAddress() != "" || op.Place.GetEgressAddress() != "" {
@@ -237,7 +237,7 @@ func formatOfInstance(in *logv1.Instance) uint32 {
 	switch {
 	case len(in.GetFurtherAddresses()) > 0, in.GetJoining(), in.GetPod().GetNode() != "", in.GetPod().GetSecondAddress() != "",
 		in.GetNetwork() != "", in.GetFormerNetwork() != "", in.GetFormerAddress() != "", len(in.GetConfirmedPorts()) > 0, in.GetDrainedAt() != nil,
-		in.GetName() != "":
+		in.GetName() != "", in.GetSubset() != "":
 		return 6
 	case in.GetProvenAddress() != "":
 		return 5

@@ -61,6 +61,7 @@ const (
 	FurtherAddresses Feature = "the further addresses of instances"
 	JoiningInstances Feature = "recording that an instance is joining"
 	InstanceNames    Feature = "the names of instances"
+	Subsets          Feature = "the subsets of instances"
 	ServiceAddresses Feature = "the external addresses, node ports, traffic policies and IPv6 addresses of Kubernetes Services"
 )
 
@@ -77,7 +78,7 @@ func (f Feature) Format() uint32 {
 	case NewerFields, ReleasedAddresses, AdminOrigins, ProvenAddresses, ScopedEvidence, ScopedKeys, EgressAddresses, DefaultRouting, ServiceEndpoints,
 		CredentialValues, EdgeState, ReplacedEvidence:
 		return 5
-	case Format6Fields, RefreshClients, VerifiedNames, FirstIssues, FurtherAddresses, JoiningInstances, InstanceNames, ServiceAddresses:
+	case Format6Fields, RefreshClients, VerifiedNames, FirstIssues, FurtherAddresses, JoiningInstances, InstanceNames, Subsets, ServiceAddresses:
 		return 6
 	}
 	return Format + 1 // No server supports an unknown feature.

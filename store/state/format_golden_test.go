@@ -41,6 +41,7 @@ func TestGoldenEntries(t *testing.T) {
 		"format-6-former":      sampleFormerNetwork(t),
 		"format-6-joining":     sampleJoining(t),
 		"format-6-hostnames":   sampleInstanceNames(t),
+		"format-6-subsets":     sampleSubsets(t),
 		"format-6-services":    sampleServiceAddresses(t),
 	} {
 		file := filepath.Join("testdata", name+".entries")

@@ -375,6 +375,40 @@ func TestInstanceNames(t *testing.T) {
 	}
 }
 
+// sampleSubsets returns a cluster with instances that enrolled in a subset, and then kept, changed or left it.
+func sampleSubsets(t testing.TB) *cluster {
+	c := sampleCluster4(t)
+	for _, id := range []string{"kept", "changed", "left"} {
+		c.must(c.token(id, "shop/web"))
+		e := redeem(id, id, "shop/web")
+		e.GetRedeem().Instance.Subset = "canary"
+		c.must(e)
+	}
+	for _, place := range []*logv1.Place{{Instance: "kept", Zone: "north"}, {Instance: "changed", Subset: new("blue")}, {Instance: "left", Subset: new("")}} {
+		c.must(&logv1.Entry{Op: &logv1.Entry_Place{Place: place}})
+	}
+	return c
+}
+
+func TestSubsets(t *testing.T) {
+	c := sampleSubsets(t)
+	instances := map[string]*logv1.Instance{"pod": {Pod: &logv1.Pod{Services: []string{"blue", "canary"}}}}
+	for _, id := range []string{"kept", "changed", "left"} {
+		instances[id], _ = c.s.Instance(id)
+	}
+	for id, want := range map[string]string{"kept": "[canary]", "changed": "[blue]", "left": "", "pod": "[blue][canary]"} {
+		got := ""
+		for _, subset := range []string{"", "blue", "canary"} {
+			if state.InSubset(instances[id], subset) {
+				got += "[" + subset + "]"
+			}
+		}
+		if got != want {
+			t.Errorf("instance %s: got the subsets %q, want %q", id, got, want)
+		}
+	}
+}
+
 // meshWithGateways returns a Mesh that has a network with a gateway for each name.
 func meshWithGateways(t testing.TB, c *cluster, names ...string) *logv1.Entry {
 	m := &ztv1.Mesh{TrustDomain: "shop.example"}

@@ -71,6 +71,12 @@ func Selectable(in *logv1.Instance) bool {
 // InstanceName returns the name of an instance's pod, or else the name that its agent has claimed, which may be empty.
 func InstanceName(in *logv1.Instance) string { return cmp.Or(in.GetPod().GetName(), in.GetName()) }
 
+// InSubset reports whether an instance is in the named subset. An instance is in the subset that its agent has
+// registered, and a pod is also in one subset for each Kubernetes Service that selects it.
+func InSubset(in *logv1.Instance, name string) bool {
+	return name != "" && (in.GetSubset() == name || slices.Contains(in.GetPod().GetServices(), name))
+}
+
 // DialAddress returns the address that peers dial to reach an instance.
 func DialAddress(in *logv1.Instance) string { return cmp.Or(in.GetDialAddress(), in.GetAddress()) }
 
@@ -155,6 +161,9 @@ func (s *State) applyPlace(op *logv1.Place) Result {
 	next.ProvenAddress = cmp.Or(op.GetProvenAddress(), in.GetProvenAddress())
 	next.EgressAddress = cmp.Or(op.GetEgressAddress(), in.GetEgressAddress())
 	next.Name = cmp.Or(op.GetName(), in.GetName())
+	if op.Subset != nil {
+		next.Subset = op.GetSubset()
+	}
 	if further := op.GetFurtherAddresses(); further != nil {
 		next.FurtherAddresses = further.GetAddresses()
 	}

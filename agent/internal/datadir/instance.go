@@ -49,6 +49,7 @@ type Placement struct {
 	Intercepts  bool   `json:"intercepts"`        // the agent redirects connections through Envoy
 	Proxyless   bool   `json:"proxyless"`         // the application has no proxy
 	Joining     bool   `json:"joining,omitempty"` // callers may still dial the application directly
+	Subset      string `json:"subset,omitempty"`  // the subset by which routes select the instance
 }
 
 // Registered returns the part of p that the control plane stores.

@@ -61,6 +61,12 @@ func (m *Mesh) EnrolIn(workload, zone string, weight uint32) *Instance {
 	return m.enroll(workload, m.Loopback(), false, func(r *ztv1.EnrolRequest) { r.Zone, r.Weight = zone, weight })
 }
 
+// EnrolInSubset enrolls an instance without an agent in a subset.
+func (m *Mesh) EnrolInSubset(workload, subset string) *Instance {
+	m.t.Helper()
+	return m.enroll(workload, m.Loopback(), false, func(r *ztv1.EnrolRequest) { r.Subset = subset })
+}
+
 // Place changes the zone and the weight of the instance.
 func (in *Instance) Place(zone string, weight uint32) {
 	in.m.t.Helper()

@@ -2877,7 +2877,10 @@ type Proxy struct {
 	// Whether the instance's agent is new enough to intercept calls to the port ranges of external services.
 	PortRanges bool `protobuf:"varint,45,opt,name=port_ranges,json=portRanges,proto3" json:"port_ranges,omitempty"`
 	// The version that the connected Envoy reports, such as "1.40.2". Empty if it is unknown.
-	EnvoyVersion  string `protobuf:"bytes,46,opt,name=envoy_version,json=envoyVersion,proto3" json:"envoy_version,omitempty"`
+	EnvoyVersion string `protobuf:"bytes,46,opt,name=envoy_version,json=envoyVersion,proto3" json:"envoy_version,omitempty"`
+	// The instance's subsets, sorted. They are the subset that its agent has registered, and those Kubernetes Services of
+	// its pod that a route names as subsets.
+	Subsets       []string `protobuf:"bytes,47,rep,name=subsets,proto3" json:"subsets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3148,6 +3151,13 @@ func (x *Proxy) GetEnvoyVersion() string {
 		return x.EnvoyVersion
 	}
 	return ""
+}
+
+func (x *Proxy) GetSubsets() []string {
+	if x != nil {
+		return x.Subsets
+	}
+	return nil
 }
 
 // Nack describes one resource that Envoy rejected. Envoy keeps using the previous version of the resource.
@@ -10330,7 +10340,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x19\n" +
 	"\bnamed_by\x18\x02 \x03(\tR\anamedBy\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xc6\t\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xe0\t\n" +
 	"\x05Proxy\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
@@ -10370,7 +10380,8 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x0eterminates_tls\x18, \x01(\bR\rterminatesTls\x12\x1f\n" +
 	"\vport_ranges\x18- \x01(\bR\n" +
 	"portRanges\x12#\n" +
-	"\renvoy_version\x18. \x01(\tR\fenvoyVersion\"\xa1\x01\n" +
+	"\renvoy_version\x18. \x01(\tR\fenvoyVersion\x12\x18\n" +
+	"\asubsets\x18/ \x03(\tR\asubsets\"\xa1\x01\n" +
 	"\x04Nack\x12\x19\n" +
 	"\btype_url\x18\x01 \x01(\tR\atypeUrl\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x18\n" +

@@ -62,7 +62,9 @@ type EnrolRequest struct {
 	// sent if `address` is empty, so that the server can tell whether a NAT or a load balancer has replaced the source.
 	HostAddresses []string `protobuf:"bytes,14,rep,name=host_addresses,json=hostAddresses,proto3" json:"host_addresses,omitempty"`
 	// The DNS name by which people select the instance, usually its host name. It is optional, and ignored for a pod.
-	Name          string `protobuf:"bytes,15,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,15,opt,name=name,proto3" json:"name,omitempty"`
+	// The subset by which routes select the instance, as a DNS label. It is optional.
+	Subset        string `protobuf:"bytes,16,opt,name=subset,proto3" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -198,6 +200,13 @@ func (x *EnrolRequest) GetHostAddresses() []string {
 func (x *EnrolRequest) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *EnrolRequest) GetSubset() string {
+	if x != nil {
+		return x.Subset
 	}
 	return ""
 }
@@ -660,7 +669,9 @@ type EnrolResponse struct {
 	// A problem with the registered address that the agent must log. Empty if there is none.
 	Warning string `protobuf:"bytes,10,opt,name=warning,proto3" json:"warning,omitempty"`
 	// See RenewResponse.
-	Gateways      []string `protobuf:"bytes,11,rep,name=gateways,proto3" json:"gateways,omitempty"`
+	Gateways []string `protobuf:"bytes,11,rep,name=gateways,proto3" json:"gateways,omitempty"`
+	// The registered subset. Empty if the server runs an older version that ignores the subset in the request.
+	Subset        string `protobuf:"bytes,12,opt,name=subset,proto3" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -770,6 +781,13 @@ func (x *EnrolResponse) GetGateways() []string {
 		return x.Gateways
 	}
 	return nil
+}
+
+func (x *EnrolResponse) GetSubset() string {
+	if x != nil {
+		return x.Subset
+	}
+	return ""
 }
 
 // Issued holds the certificates that a server issued, and the roots to trust.
@@ -1615,7 +1633,10 @@ type PlaceRequest struct {
 	// set. An instance cannot return to the state.
 	Joining bool `protobuf:"varint,9,opt,name=joining,proto3" json:"joining,omitempty"`
 	// The instance's name, as in EnrolRequest. If this field is unset or empty, the name does not change.
-	Name          *string `protobuf:"bytes,10,opt,name=name,proto3,oneof" json:"name,omitempty"`
+	Name *string `protobuf:"bytes,10,opt,name=name,proto3,oneof" json:"name,omitempty"`
+	// The instance's subset, as in EnrolRequest. If this field is unset, the subset does not change. An empty value
+	// removes the instance from its subset.
+	Subset        *string `protobuf:"bytes,11,opt,name=subset,proto3,oneof" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1716,6 +1737,13 @@ func (x *PlaceRequest) GetJoining() bool {
 func (x *PlaceRequest) GetName() string {
 	if x != nil && x.Name != nil {
 		return *x.Name
+	}
+	return ""
+}
+
+func (x *PlaceRequest) GetSubset() string {
+	if x != nil && x.Subset != nil {
+		return *x.Subset
 	}
 	return ""
 }
@@ -1840,7 +1868,9 @@ type PlaceResponse struct {
 	// See RenewResponse.
 	Gateways []string `protobuf:"bytes,8,rep,name=gateways,proto3" json:"gateways,omitempty"`
 	// The registered name. The servers record no names while any of them runs a version that does not.
-	Name          string `protobuf:"bytes,9,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,9,opt,name=name,proto3" json:"name,omitempty"`
+	// The registered subset. The servers record no subsets while any of them runs a version that does not.
+	Subset        string `protobuf:"bytes,10,opt,name=subset,proto3" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1934,6 +1964,13 @@ func (x *PlaceResponse) GetGateways() []string {
 func (x *PlaceResponse) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *PlaceResponse) GetSubset() string {
+	if x != nil {
+		return x.Subset
 	}
 	return ""
 }
@@ -3271,7 +3308,7 @@ var File_zt_v1alpha1_node_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x16zt/v1alpha1/node.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x1bzt/v1alpha1/diagnosis.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x19zt/v1alpha1/traffic.proto\"\xcc\x05\n" +
+	"\x16zt/v1alpha1/node.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1dzt/v1alpha1/credentials.proto\x1a\x1bzt/v1alpha1/decisions.proto\x1a\x1bzt/v1alpha1/diagnosis.proto\x1a\x18zt/v1alpha1/direct.proto\x1a\x17zt/v1alpha1/hosts.proto\x1a\x19zt/v1alpha1/traffic.proto\"\x94\x06\n" +
 	"\fEnrolRequest\x12\x1e\n" +
 	"\x05token\x18\x01 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x04R\x05token\x12%\n" +
 	"\bworkload\x18\x02 \x01(\tB\t\xbaH\x06r\x04\x10\x01\x18\x7fR\bworkload\x12!\n" +
@@ -3291,7 +3328,8 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\bevidence\x18\f \x01(\v2\x15.zt.v1alpha1.EvidenceR\bevidence\x12\x18\n" +
 	"\ajoining\x18\r \x01(\bR\ajoining\x126\n" +
 	"\x0ehost_addresses\x18\x0e \x03(\tB\x0f\xbaH\f\x92\x01\t\x10\x80\x02\"\x04r\x02\x18-R\rhostAddresses\x12l\n" +
-	"\x04name\x18\x0f \x01(\tBX\xbaHUrS\x18\xfd\x012N^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)*)?$R\x04name\"\x87\x02\n" +
+	"\x04name\x18\x0f \x01(\tBX\xbaHUrS\x18\xfd\x012N^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)*)?$R\x04name\x12F\n" +
+	"\x06subset\x18\x10 \x01(\tB.\xbaH+r)2'^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)?$R\x06subset\"\x87\x02\n" +
 	"\bEvidence\x12\x1b\n" +
 	"\x04user\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18 R\x04user\x12+\n" +
 	"\x04x509\x18\x02 \x01(\v2\x15.zt.v1alpha1.KeyProofH\x00R\x04x509\x12!\n" +
@@ -3318,7 +3356,7 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\bKeyProof\x12\x1e\n" +
 	"\x05chain\x18\x01 \x03(\fB\b\xbaH\x05\x92\x01\x02\x10\bR\x05chain\x127\n" +
 	"\tsigned_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bsignedAt\x12&\n" +
-	"\tsignature\x18\x03 \x01(\fB\b\xbaH\x05z\x03\x18\x80\bR\tsignature\"\xe6\x02\n" +
+	"\tsignature\x18\x03 \x01(\fB\b\xbaH\x05z\x03\x18\x80\bR\tsignature\"\xfe\x02\n" +
 	"\rEnrolResponse\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12!\n" +
 	"\ftrust_domain\x18\x02 \x01(\tR\vtrustDomain\x127\n" +
@@ -3333,7 +3371,8 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\ajoining\x18\t \x01(\bR\ajoining\x12\x18\n" +
 	"\awarning\x18\n" +
 	" \x01(\tR\awarning\x12\x1a\n" +
-	"\bgateways\x18\v \x03(\tR\bgateways\"\xe0\x01\n" +
+	"\bgateways\x18\v \x03(\tR\bgateways\x12\x16\n" +
+	"\x06subset\x18\f \x01(\tR\x06subset\"\xe0\x01\n" +
 	"\x06Issued\x12\x1d\n" +
 	"\n" +
 	"node_chain\x18\x01 \x03(\fR\tnodeChain\x12@\n" +
@@ -3395,7 +3434,7 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
 	"\aheaders\x18\x04 \x03(\tR\aheaders\x12\x14\n" +
-	"\x05timed\x18\x05 \x01(\bR\x05timed\"\xba\x04\n" +
+	"\x05timed\x18\x05 \x01(\bR\x05timed\"\x92\x05\n" +
 	"\fPlaceRequest\x12B\n" +
 	"\x04zone\x18\x01 \x01(\tB.\xbaH+r)2'^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)?$R\x04zone\x12 \n" +
 	"\x06weight\x18\x02 \x01(\rB\b\xbaH\x05*\x03\x18\xe8\aR\x06weight\x12!\n" +
@@ -3409,16 +3448,18 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x11further_addresses\x18\b \x01(\v2\x1d.zt.v1alpha1.FurtherAddressesR\x10furtherAddresses\x12\x18\n" +
 	"\ajoining\x18\t \x01(\bR\ajoining\x12q\n" +
 	"\x04name\x18\n" +
-	" \x01(\tBX\xbaHUrS\x18\xfd\x012N^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)*)?$H\x02R\x04name\x88\x01\x01B\r\n" +
+	" \x01(\tBX\xbaHUrS\x18\xfd\x012N^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)*)?$H\x02R\x04name\x88\x01\x01\x12K\n" +
+	"\x06subset\x18\v \x01(\tB.\xbaH+r)2'^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)?$H\x03R\x06subset\x88\x01\x01B\r\n" +
 	"\v_interceptsB\f\n" +
 	"\n" +
 	"_proxylessB\a\n" +
-	"\x05_name\"W\n" +
+	"\x05_nameB\t\n" +
+	"\a_subset\"W\n" +
 	"\x10FurtherAddresses\x12C\n" +
 	"\taddresses\x18\x01 \x03(\v2\x1b.zt.v1alpha1.FurtherAddressB\b\xbaH\x05\x92\x01\x02\x10@R\taddresses\"j\n" +
 	"\x0eFurtherAddress\x12!\n" +
 	"\aaddress\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x18-R\aaddress\x125\n" +
-	"\fclosed_ports\x18\x02 \x03(\rB\x12\xbaH\x0f\x92\x01\f\x10 \"\b*\x06\x18\xff\xff\x03(\x01R\vclosedPorts\"\xa8\x02\n" +
+	"\fclosed_ports\x18\x02 \x03(\rB\x12\xbaH\x0f\x92\x01\f\x10 \"\b*\x06\x18\xff\xff\x03(\x01R\vclosedPorts\"\xc0\x02\n" +
 	"\rPlaceResponse\x12\x18\n" +
 	"\aservers\x18\x01 \x03(\tR\aservers\x12\x12\n" +
 	"\x04near\x18\x02 \x01(\rR\x04near\x12\x18\n" +
@@ -3430,7 +3471,9 @@ const file_zt_v1alpha1_node_proto_rawDesc = "" +
 	"\x0eegress_address\x18\x06 \x01(\tR\regressAddress\x12:\n" +
 	"\x19records_further_addresses\x18\a \x01(\bR\x17recordsFurtherAddresses\x12\x1a\n" +
 	"\bgateways\x18\b \x03(\tR\bgateways\x12\x12\n" +
-	"\x04name\x18\t \x01(\tR\x04name\"5\n" +
+	"\x04name\x18\t \x01(\tR\x04name\x12\x16\n" +
+	"\x06subset\x18\n" +
+	" \x01(\tR\x06subset\"5\n" +
 	"\fLeaveRequest\x12%\n" +
 	"\x0eannounce_drain\x18\x01 \x01(\bR\rannounceDrain\"6\n" +
 	"\rLeaveResponse\x12%\n" +

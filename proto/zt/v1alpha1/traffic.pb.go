@@ -33,6 +33,7 @@ const (
 	TrafficLabel_TRAFFIC_LABEL_SERVICE     TrafficLabel = 2
 	TrafficLabel_TRAFFIC_LABEL_PORT        TrafficLabel = 3
 	TrafficLabel_TRAFFIC_LABEL_GRANT       TrafficLabel = 4
+	TrafficLabel_TRAFFIC_LABEL_SUBSET      TrafficLabel = 5
 )
 
 // Enum value maps for TrafficLabel.
@@ -43,6 +44,7 @@ var (
 		2: "TRAFFIC_LABEL_SERVICE",
 		3: "TRAFFIC_LABEL_PORT",
 		4: "TRAFFIC_LABEL_GRANT",
+		5: "TRAFFIC_LABEL_SUBSET",
 	}
 	TrafficLabel_value = map[string]int32{
 		"TRAFFIC_LABEL_UNSPECIFIED": 0,
@@ -50,6 +52,7 @@ var (
 		"TRAFFIC_LABEL_SERVICE":     2,
 		"TRAFFIC_LABEL_PORT":        3,
 		"TRAFFIC_LABEL_GRANT":       4,
+		"TRAFFIC_LABEL_SUBSET":      5,
 	}
 )
 
@@ -97,7 +100,10 @@ type TrafficQuery struct {
 	// Select only traffic that this grant allowed, given as namespace/name.
 	Grant string `protobuf:"bytes,6,opt,name=grant,proto3" json:"grant,omitempty"`
 	// If set, each row also has a time series with points that are at least this far apart.
-	Step          *durationpb.Duration `protobuf:"bytes,7,opt,name=step,proto3" json:"step,omitempty"`
+	Step *durationpb.Duration `protobuf:"bytes,7,opt,name=step,proto3" json:"step,omitempty"`
+	// Select only traffic to this subset, in the form of TrafficRow.subset. An empty value selects the traffic to the
+	// instances outside the subsets. Older servers ignore this field, but reject TRAFFIC_LABEL_SUBSET in `group_by`.
+	Subset        *string `protobuf:"bytes,8,opt,name=subset,proto3,oneof" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -179,6 +185,13 @@ func (x *TrafficQuery) GetStep() *durationpb.Duration {
 		return x.Step
 	}
 	return nil
+}
+
+func (x *TrafficQuery) GetSubset() string {
+	if x != nil && x.Subset != nil {
+		return *x.Subset
+	}
+	return ""
 }
 
 type GetTrafficRequest struct {
@@ -371,7 +384,10 @@ type TrafficRow struct {
 	// The sum for the whole period.
 	Counts *TrafficCounts `protobuf:"bytes,5,opt,name=counts,proto3" json:"counts,omitempty"`
 	// The time series, oldest first. Points without traffic are omitted.
-	Points        []*TrafficPoint `protobuf:"bytes,6,rep,name=points,proto3" json:"points,omitempty"`
+	Points []*TrafficPoint `protobuf:"bytes,6,rep,name=points,proto3" json:"points,omitempty"`
+	// The subset of the service's instances that received the traffic, or that the caller tried to reach. Empty unless a
+	// route names the subset.
+	Subset        string `protobuf:"bytes,7,opt,name=subset,proto3" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -446,6 +462,13 @@ func (x *TrafficRow) GetPoints() []*TrafficPoint {
 		return x.Points
 	}
 	return nil
+}
+
+func (x *TrafficRow) GetSubset() string {
+	if x != nil {
+		return x.Subset
+	}
+	return ""
 }
 
 // TrafficPoint is the traffic of one step of a time series.
@@ -779,7 +802,8 @@ type TrafficSample struct {
 	// counts, such as calls to external services and calls that fail before they reach the service's proxy.
 	Outbound bool `protobuf:"varint,1,opt,name=outbound,proto3" json:"outbound,omitempty"`
 	// For inbound traffic, the caller's SPIFFE ID, which is empty for a plaintext caller. For outbound traffic,
-	// the service as namespace/name, which is empty if the proxy does not know the destination.
+	// the service as namespace/name, which is empty if the proxy does not know the destination. If a route has chosen a
+	// subset, the service is followed by "#" and the name of the subset.
 	Peer string `protobuf:"bytes,2,opt,name=peer,proto3" json:"peer,omitempty"`
 	// The name of the port.
 	Port string `protobuf:"bytes,3,opt,name=port,proto3" json:"port,omitempty"`
@@ -1081,7 +1105,9 @@ type ReadTrafficRequest struct {
 	Restricted bool     `protobuf:"varint,4,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	Namespaces []string `protobuf:"bytes,5,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
 	// If not empty, only these services are read, instead of the service in the query.
-	Services      []string `protobuf:"bytes,6,rep,name=services,proto3" json:"services,omitempty"`
+	Services []string `protobuf:"bytes,6,rep,name=services,proto3" json:"services,omitempty"`
+	// Whether subsets distinguish rows. This field replaces TRAFFIC_LABEL_SUBSET, which older servers would reject.
+	BySubset      bool `protobuf:"varint,7,opt,name=by_subset,json=bySubset,proto3" json:"by_subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1158,6 +1184,13 @@ func (x *ReadTrafficRequest) GetServices() []string {
 	return nil
 }
 
+func (x *ReadTrafficRequest) GetBySubset() bool {
+	if x != nil {
+		return x.BySubset
+	}
+	return false
+}
+
 type ReadTrafficResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rows          []*TrafficRow          `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
@@ -1214,19 +1247,21 @@ var File_zt_v1alpha1_traffic_proto protoreflect.FileDescriptor
 
 const file_zt_v1alpha1_traffic_proto_rawDesc = "" +
 	"\n" +
-	"\x19zt/v1alpha1/traffic.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe9\x02\n" +
+	"\x19zt/v1alpha1/traffic.proto\x12\vzt.v1alpha1\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc1\x03\n" +
 	"\fTrafficQuery\x12C\n" +
 	"\x06window\x18\x01 \x01(\v2\x19.google.protobuf.DurationB\x10\xbaH\r\xaa\x01\n" +
 	"\"\x04\b\x80\xa3\x052\x02\b\n" +
 	"R\x06window\x12G\n" +
-	"\bgroup_by\x18\x02 \x03(\x0e2\x19.zt.v1alpha1.TrafficLabelB\x11\xbaH\x0e\x92\x01\v\x10\x04\"\a\x82\x01\x04\x10\x01 \x00R\agroupBy\x12%\n" +
+	"\bgroup_by\x18\x02 \x03(\x0e2\x19.zt.v1alpha1.TrafficLabelB\x11\xbaH\x0e\x92\x01\v\x10\x05\"\a\x82\x01\x04\x10\x01 \x00R\agroupBy\x12%\n" +
 	"\tnamespace\x18\x03 \x01(\tB\a\xbaH\x04r\x02\x18?R\tnamespace\x12!\n" +
 	"\aservice\x18\x04 \x01(\tB\a\xbaH\x04r\x02\x18\x7fR\aservice\x12 \n" +
 	"\x06caller\x18\x05 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x10R\x06caller\x12\x1e\n" +
 	"\x05grant\x18\x06 \x01(\tB\b\xbaH\x05r\x03\x18\x80\x04R\x05grant\x12?\n" +
 	"\x04step\x18\a \x01(\v2\x19.google.protobuf.DurationB\x10\xbaH\r\xaa\x01\n" +
 	"\"\x04\b\x80\xa3\x052\x02\b\n" +
-	"R\x04step\"{\n" +
+	"R\x04step\x12K\n" +
+	"\x06subset\x18\b \x01(\tB.\xbaH+r)2'^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)?$H\x00R\x06subset\x88\x01\x01B\t\n" +
+	"\a_subset\"{\n" +
 	"\x11GetTrafficRequest\x12/\n" +
 	"\x05query\x18\x01 \x01(\v2\x19.zt.v1alpha1.TrafficQueryR\x05query\x12\x1f\n" +
 	"\x05limit\x18\x02 \x01(\rB\t\xbaH\x06*\x04\x18І\x03R\x05limit\x12\x14\n" +
@@ -1239,7 +1274,7 @@ const file_zt_v1alpha1_traffic_proto_rawDesc = "" +
 	"\x04step\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04step\x124\n" +
 	"\x16latency_bounds_seconds\x18\x06 \x03(\x01R\x14latencyBoundsSeconds\x12\x18\n" +
 	"\aservers\x18\a \x03(\tR\aservers\x12+\n" +
-	"\x04gaps\x18\b \x03(\v2\x17.zt.v1alpha1.TrafficGapR\x04gaps\"\xcf\x01\n" +
+	"\x04gaps\x18\b \x03(\v2\x17.zt.v1alpha1.TrafficGapR\x04gaps\"\xe7\x01\n" +
 	"\n" +
 	"TrafficRow\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x18\n" +
@@ -1247,7 +1282,8 @@ const file_zt_v1alpha1_traffic_proto_rawDesc = "" +
 	"\x04port\x18\x03 \x01(\tR\x04port\x12\x14\n" +
 	"\x05grant\x18\x04 \x01(\tR\x05grant\x122\n" +
 	"\x06counts\x18\x05 \x01(\v2\x1a.zt.v1alpha1.TrafficCountsR\x06counts\x121\n" +
-	"\x06points\x18\x06 \x03(\v2\x19.zt.v1alpha1.TrafficPointR\x06points\"r\n" +
+	"\x06points\x18\x06 \x03(\v2\x19.zt.v1alpha1.TrafficPointR\x06points\x12\x16\n" +
+	"\x06subset\x18\a \x01(\tR\x06subset\"r\n" +
 	"\fTrafficPoint\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x122\n" +
 	"\x06counts\x18\x02 \x01(\v2\x1a.zt.v1alpha1.TrafficCountsR\x06counts\"\xb3\x04\n" +
@@ -1305,7 +1341,7 @@ const file_zt_v1alpha1_traffic_proto_rawDesc = "" +
 	"\adropped\x18\x05 \x01(\x04R\adropped\"j\n" +
 	"\x15ReportTrafficResponse\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x125\n" +
-	"\binterval\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\binterval\"\x83\x02\n" +
+	"\binterval\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\binterval\"\xa0\x02\n" +
 	"\x12ReadTrafficRequest\x12/\n" +
 	"\x05query\x18\x01 \x01(\v2\x19.zt.v1alpha1.TrafficQueryR\x05query\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x120\n" +
@@ -1316,16 +1352,18 @@ const file_zt_v1alpha1_traffic_proto_rawDesc = "" +
 	"\n" +
 	"namespaces\x18\x05 \x03(\tR\n" +
 	"namespaces\x12\x1a\n" +
-	"\bservices\x18\x06 \x03(\tR\bservices\"o\n" +
+	"\bservices\x18\x06 \x03(\tR\bservices\x12\x1b\n" +
+	"\tby_subset\x18\a \x01(\bR\bbySubset\"o\n" +
 	"\x13ReadTrafficResponse\x12+\n" +
 	"\x04rows\x18\x01 \x03(\v2\x17.zt.v1alpha1.TrafficRowR\x04rows\x12+\n" +
-	"\x04gaps\x18\x02 \x03(\v2\x17.zt.v1alpha1.TrafficGapR\x04gaps*\x93\x01\n" +
+	"\x04gaps\x18\x02 \x03(\v2\x17.zt.v1alpha1.TrafficGapR\x04gaps*\xad\x01\n" +
 	"\fTrafficLabel\x12\x1d\n" +
 	"\x19TRAFFIC_LABEL_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14TRAFFIC_LABEL_CALLER\x10\x01\x12\x19\n" +
 	"\x15TRAFFIC_LABEL_SERVICE\x10\x02\x12\x16\n" +
 	"\x12TRAFFIC_LABEL_PORT\x10\x03\x12\x17\n" +
-	"\x13TRAFFIC_LABEL_GRANT\x10\x04B7Z5github.com/ztmesh/ztmesh/proto/zt/v1alpha1;ztv1alpha1b\x06proto3"
+	"\x13TRAFFIC_LABEL_GRANT\x10\x04\x12\x18\n" +
+	"\x14TRAFFIC_LABEL_SUBSET\x10\x05B7Z5github.com/ztmesh/ztmesh/proto/zt/v1alpha1;ztv1alpha1b\x06proto3"
 
 var (
 	file_zt_v1alpha1_traffic_proto_rawDescOnce sync.Once
@@ -1394,6 +1432,7 @@ func file_zt_v1alpha1_traffic_proto_init() {
 	if File_zt_v1alpha1_traffic_proto != nil {
 		return
 	}
+	file_zt_v1alpha1_traffic_proto_msgTypes[0].OneofWrappers = []any{}
 	file_zt_v1alpha1_traffic_proto_msgTypes[7].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -1304,6 +1304,7 @@ export interface components {
             grants?: components["schemas"]["v1GatewayGrant"][];
             blocks?: components["schemas"]["v1ActiveBlock"][];
             blocked?: boolean;
+            subset?: string;
         };
         v1GatewayGrant: {
             name?: string;
@@ -1388,6 +1389,7 @@ export interface components {
             coverage?: components["schemas"]["v1Coverage"];
             staleness?: components["schemas"]["v1alpha1Staleness"];
             external?: components["schemas"]["v1ExternalRoute"];
+            splits?: components["schemas"]["v1Split"][];
         };
         v1GetSessionResponse: {
             user?: string;
@@ -1518,6 +1520,22 @@ export interface components {
             port?: number;
             protocol?: string;
             hosts?: string[];
+        };
+        v1Split: {
+            kind?: string;
+            name?: string;
+            backends?: components["schemas"]["v1SplitBackend"][];
+        };
+        v1SplitBackend: {
+            service?: string;
+            subset?: string;
+            weights?: components["schemas"]["v1SplitWeight"][];
+            ready?: number;
+            rates?: components["schemas"]["v1Rates"];
+        };
+        v1SplitWeight: {
+            match?: string;
+            share?: number;
         };
         v1alpha1Access: {
             reason?: string;
@@ -1698,6 +1716,7 @@ export interface components {
             trustedHops?: number;
             publicPort?: number;
             loadBalancerCIDRs?: string[];
+            scheme?: string;
         };
         v1alpha1GetPersonResponse: {
             person?: components["schemas"]["v1alpha1PersonName"];
@@ -1815,6 +1834,7 @@ export interface components {
             terminatesTls?: boolean;
             portRanges?: boolean;
             envoyVersion?: string;
+            subsets?: string[];
         };
         v1alpha1ProxyReceipt: {
             instance?: string;
@@ -2304,6 +2324,7 @@ export interface components {
             credential?: components["schemas"]["v1alpha1Credential"];
             edgeGateway?: components["schemas"]["v1alpha1EdgeGateway"];
             edgeRoute?: components["schemas"]["v1alpha1EdgeRoute"];
+            serviceRoute?: components["schemas"]["v1alpha1ServiceRoute"];
         };
         v1alpha1DropKeyResponse: {
             servers?: components["schemas"]["v1alpha1ServerKeys"][];
@@ -2327,6 +2348,7 @@ export interface components {
             maxBodyBytes?: number;
             cors?: components["schemas"]["v1alpha1CORS"];
             apiHosts?: string[];
+            schemes?: string[];
         };
         v1alpha1EndSessionsRequest: {
             gateway?: string;
@@ -2992,11 +3014,27 @@ export interface components {
             service?: string;
             port?: string;
             weight?: number;
+            subset?: string;
         };
         v1alpha1RouteRedirect: {
             host?: string;
             path?: string;
             status?: number;
+            prefix?: string;
+            scheme?: string;
+        };
+        v1alpha1RouteRetry: {
+            attempts?: number;
+            statuses?: number[];
+            grpcStatuses?: string[];
+            attemptTimeout?: string;
+            backoff?: string;
+            nonIdempotent?: boolean;
+            budgetPercent?: number;
+        };
+        v1alpha1RouteRewrite: {
+            path?: string;
+            prefix?: string;
         };
         v1alpha1RouteRule: {
             paths?: string[];
@@ -3010,6 +3048,12 @@ export interface components {
             responseHeaders?: components["schemas"]["v1alpha1HeaderChanges"];
             requestsPerMinute?: number;
             maxBodyBytes?: number;
+            query?: {
+                [key: string]: components["schemas"]["v1alpha1Strings"];
+            };
+            rewrite?: components["schemas"]["v1alpha1RouteRewrite"];
+            timeout?: string;
+            retry?: components["schemas"]["v1alpha1RouteRetry"];
         };
         v1alpha1SPIRE: {
             server?: string;
@@ -3057,6 +3101,12 @@ export interface components {
             workloads?: string[];
             external?: components["schemas"]["v1alpha1External"];
             aliases?: string[];
+        };
+        v1alpha1ServiceRoute: {
+            service?: string;
+            ports?: string[];
+            kubernetesService?: string;
+            rules?: components["schemas"]["v1alpha1RouteRule"][];
         };
         v1alpha1Session: {
             id?: string;
@@ -3172,7 +3222,7 @@ export interface components {
             p90Seconds?: number;
             p99Seconds?: number;
         };
-        v1alpha1TrafficLabel: "TRAFFIC_LABEL_UNSPECIFIED" | "TRAFFIC_LABEL_CALLER" | "TRAFFIC_LABEL_SERVICE" | "TRAFFIC_LABEL_PORT" | "TRAFFIC_LABEL_GRANT";
+        v1alpha1TrafficLabel: "TRAFFIC_LABEL_UNSPECIFIED" | "TRAFFIC_LABEL_CALLER" | "TRAFFIC_LABEL_SERVICE" | "TRAFFIC_LABEL_PORT" | "TRAFFIC_LABEL_GRANT" | "TRAFFIC_LABEL_SUBSET";
         v1alpha1TrafficPoint: {
             time?: string;
             counts?: components["schemas"]["v1alpha1TrafficCounts"];
@@ -3185,6 +3235,7 @@ export interface components {
             caller?: string;
             grant?: string;
             step?: string;
+            subset?: string;
         };
         v1alpha1TrafficRow: {
             caller?: string;
@@ -3193,6 +3244,7 @@ export interface components {
             grant?: string;
             counts?: components["schemas"]["v1alpha1TrafficCounts"];
             points?: components["schemas"]["v1alpha1TrafficPoint"][];
+            subset?: string;
         };
         v1alpha1TransferLeadershipResponse: Record<string, never>;
         v1alpha1UnblockResponse: {
@@ -5565,12 +5617,13 @@ export interface operations {
         parameters: {
             query?: {
                 "query.window"?: string;
-                "query.groupBy"?: ("TRAFFIC_LABEL_UNSPECIFIED" | "TRAFFIC_LABEL_CALLER" | "TRAFFIC_LABEL_SERVICE" | "TRAFFIC_LABEL_PORT" | "TRAFFIC_LABEL_GRANT")[];
+                "query.groupBy"?: ("TRAFFIC_LABEL_UNSPECIFIED" | "TRAFFIC_LABEL_CALLER" | "TRAFFIC_LABEL_SERVICE" | "TRAFFIC_LABEL_PORT" | "TRAFFIC_LABEL_GRANT" | "TRAFFIC_LABEL_SUBSET")[];
                 "query.namespace"?: string;
                 "query.service"?: string;
                 "query.caller"?: string;
                 "query.grant"?: string;
                 "query.step"?: string;
+                "query.subset"?: string;
                 limit?: number;
                 stale?: boolean;
             };

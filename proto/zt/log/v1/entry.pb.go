@@ -4496,7 +4496,9 @@ type Place struct {
 	// The new value of Instance.network. If unset, the value is unchanged. Since format 6.
 	Network *string `protobuf:"bytes,13,opt,name=network,proto3,oneof" json:"network,omitempty"`
 	// The new value of Instance.name. If empty, the value is unchanged. Since format 6.
-	Name          string `protobuf:"bytes,14,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,14,opt,name=name,proto3" json:"name,omitempty"`
+	// The new value of Instance.subset. If unset, the value is unchanged. Since format 6.
+	Subset        *string `protobuf:"bytes,15,opt,name=subset,proto3,oneof" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4618,6 +4620,13 @@ func (x *Place) GetNetwork() string {
 func (x *Place) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *Place) GetSubset() string {
+	if x != nil && x.Subset != nil {
+		return *x.Subset
 	}
 	return ""
 }
@@ -5643,7 +5652,7 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\n" +
 	"Deregister\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12G\n" +
-	"\x11certificate_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x10certificateUntil\"\xe0\x03\n" +
+	"\x11certificate_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x10certificateUntil\"\x88\x04\n" +
 	"\x05Place\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x16\n" +
@@ -5660,12 +5669,14 @@ const file_zt_log_v1_entry_proto_rawDesc = "" +
 	"\x11further_addresses\x18\v \x01(\v2\x1b.zt.log.v1.FurtherAddressesR\x10furtherAddresses\x12\x16\n" +
 	"\x06joined\x18\f \x01(\bR\x06joined\x12\x1d\n" +
 	"\anetwork\x18\r \x01(\tH\x02R\anetwork\x88\x01\x01\x12\x12\n" +
-	"\x04name\x18\x0e \x01(\tR\x04nameB\r\n" +
+	"\x04name\x18\x0e \x01(\tR\x04name\x12\x1b\n" +
+	"\x06subset\x18\x0f \x01(\tH\x03R\x06subset\x88\x01\x01B\r\n" +
 	"\v_interceptsB\f\n" +
 	"\n" +
 	"_proxylessB\n" +
 	"\n" +
-	"\b_network\"\xe9\x02\n" +
+	"\b_networkB\t\n" +
+	"\a_subset\"\xe9\x02\n" +
 	"\x05Admin\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\x12\x1e\n" +

@@ -218,6 +218,7 @@ type Names struct {
 	Service       string                 `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
 	Port          string                 `protobuf:"bytes,3,opt,name=port,proto3" json:"port,omitempty"`
 	Grant         string                 `protobuf:"bytes,4,opt,name=grant,proto3" json:"grant,omitempty"`
+	Subset        string                 `protobuf:"bytes,5,opt,name=subset,proto3" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -276,6 +277,13 @@ func (x *Names) GetPort() string {
 func (x *Names) GetGrant() string {
 	if x != nil {
 		return x.Grant
+	}
+	return ""
+}
+
+func (x *Names) GetSubset() string {
+	if x != nil {
+		return x.Subset
 	}
 	return ""
 }
@@ -736,12 +744,13 @@ const file_zt_meter_v1_meter_proto_rawDesc = "" +
 	"\amembers\x18\v \x03(\v2\x1f.zt.meter.v1.Frame.MembersEntryR\amembers\x1a:\n" +
 	"\fMembersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"c\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"{\n" +
 	"\x05Names\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x12\n" +
 	"\x04port\x18\x03 \x01(\tR\x04port\x12\x14\n" +
-	"\x05grant\x18\x04 \x01(\tR\x05grant\"\xb9\x01\n" +
+	"\x05grant\x18\x04 \x01(\tR\x05grant\x12\x16\n" +
+	"\x06subset\x18\x05 \x01(\tR\x06subset\"\xb9\x01\n" +
 	"\x04Edge\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12(\n" +
 	"\x05names\x18\x02 \x01(\v2\x12.zt.meter.v1.NamesR\x05names\x12\x1b\n" +

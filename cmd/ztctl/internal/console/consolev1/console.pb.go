@@ -1778,7 +1778,9 @@ type GetServiceResponse struct {
 	Coverage  *Coverage           `protobuf:"bytes,10,opt,name=coverage,proto3" json:"coverage,omitempty"`
 	Staleness *v1alpha1.Staleness `protobuf:"bytes,11,opt,name=staleness,proto3" json:"staleness,omitempty"`
 	// Set only for an external service.
-	External      *ExternalRoute `protobuf:"bytes,12,opt,name=external,proto3" json:"external,omitempty"`
+	External *ExternalRoute `protobuf:"bytes,12,opt,name=external,proto3" json:"external,omitempty"`
+	// The routes that divide requests among several backends or name a subset, if the node is involved in them.
+	Splits        []*Split `protobuf:"bytes,13,rep,name=splits,proto3" json:"splits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1897,6 +1899,211 @@ func (x *GetServiceResponse) GetExternal() *ExternalRoute {
 	return nil
 }
 
+func (x *GetServiceResponse) GetSplits() []*Split {
+	if x != nil {
+		return x.Splits
+	}
+	return nil
+}
+
+// Split compares the backends of a ServiceRoute or an EdgeRoute.
+type Split struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The route, as namespace/name.
+	Name          string          `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Backends      []*SplitBackend `protobuf:"bytes,3,rep,name=backends,proto3" json:"backends,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Split) Reset() {
+	*x = Split{}
+	mi := &file_zt_console_v1_console_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Split) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Split) ProtoMessage() {}
+
+func (x *Split) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_console_v1_console_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Split.ProtoReflect.Descriptor instead.
+func (*Split) Descriptor() ([]byte, []int) {
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *Split) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Split) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Split) GetBackends() []*SplitBackend {
+	if x != nil {
+		return x.Backends
+	}
+	return nil
+}
+
+type SplitBackend struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The workload or Service, as namespace/name.
+	Service string `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// Empty for the instances outside the route's subsets.
+	Subset string `protobuf:"bytes,2,opt,name=subset,proto3" json:"subset,omitempty"`
+	// The backend's weight in each rule that lists it.
+	Weights []*SplitWeight `protobuf:"bytes,3,rep,name=weights,proto3" json:"weights,omitempty"`
+	// The number of instances that are ready for requests. Unset if it is unknown.
+	Ready *uint32 `protobuf:"varint,4,opt,name=ready,proto3,oneof" json:"ready,omitempty"`
+	// The traffic that the backend's instances received in the window, including any that bypassed the route. Unset if
+	// there was none.
+	Rates         *Rates `protobuf:"bytes,5,opt,name=rates,proto3" json:"rates,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SplitBackend) Reset() {
+	*x = SplitBackend{}
+	mi := &file_zt_console_v1_console_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SplitBackend) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SplitBackend) ProtoMessage() {}
+
+func (x *SplitBackend) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_console_v1_console_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SplitBackend.ProtoReflect.Descriptor instead.
+func (*SplitBackend) Descriptor() ([]byte, []int) {
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *SplitBackend) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *SplitBackend) GetSubset() string {
+	if x != nil {
+		return x.Subset
+	}
+	return ""
+}
+
+func (x *SplitBackend) GetWeights() []*SplitWeight {
+	if x != nil {
+		return x.Weights
+	}
+	return nil
+}
+
+func (x *SplitBackend) GetReady() uint32 {
+	if x != nil && x.Ready != nil {
+		return *x.Ready
+	}
+	return 0
+}
+
+func (x *SplitBackend) GetRates() *Rates {
+	if x != nil {
+		return x.Rates
+	}
+	return nil
+}
+
+type SplitWeight struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// See GatewayRule.match.
+	Match string `protobuf:"bytes,1,opt,name=match,proto3" json:"match,omitempty"`
+	// The backend's share of the rule's requests, from 0 to 1.
+	Share         float64 `protobuf:"fixed64,2,opt,name=share,proto3" json:"share,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SplitWeight) Reset() {
+	*x = SplitWeight{}
+	mi := &file_zt_console_v1_console_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SplitWeight) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SplitWeight) ProtoMessage() {}
+
+func (x *SplitWeight) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_console_v1_console_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SplitWeight.ProtoReflect.Descriptor instead.
+func (*SplitWeight) Descriptor() ([]byte, []int) {
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *SplitWeight) GetMatch() string {
+	if x != nil {
+		return x.Match
+	}
+	return ""
+}
+
+func (x *SplitWeight) GetShare() float64 {
+	if x != nil {
+		return x.Share
+	}
+	return 0
+}
+
 // ExternalRoute describes how calls reach an external service.
 type ExternalRoute struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1918,7 +2125,7 @@ type ExternalRoute struct {
 
 func (x *ExternalRoute) Reset() {
 	*x = ExternalRoute{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[21]
+	mi := &file_zt_console_v1_console_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1930,7 +2137,7 @@ func (x *ExternalRoute) String() string {
 func (*ExternalRoute) ProtoMessage() {}
 
 func (x *ExternalRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[21]
+	mi := &file_zt_console_v1_console_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1943,7 +2150,7 @@ func (x *ExternalRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalRoute.ProtoReflect.Descriptor instead.
 func (*ExternalRoute) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{21}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ExternalRoute) GetDestinations() []string {
@@ -2003,7 +2210,7 @@ type ServicePort struct {
 
 func (x *ServicePort) Reset() {
 	*x = ServicePort{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[22]
+	mi := &file_zt_console_v1_console_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2015,7 +2222,7 @@ func (x *ServicePort) String() string {
 func (*ServicePort) ProtoMessage() {}
 
 func (x *ServicePort) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[22]
+	mi := &file_zt_console_v1_console_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2028,7 +2235,7 @@ func (x *ServicePort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
 func (*ServicePort) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{22}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ServicePort) GetName() string {
@@ -2084,7 +2291,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[23]
+	mi := &file_zt_console_v1_console_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2096,7 +2303,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[23]
+	mi := &file_zt_console_v1_console_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2109,7 +2316,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{23}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Instance) GetProxy() *v1alpha1.Proxy {
@@ -2157,7 +2364,7 @@ type GetGatewayRequest struct {
 
 func (x *GetGatewayRequest) Reset() {
 	*x = GetGatewayRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[24]
+	mi := &file_zt_console_v1_console_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2169,7 +2376,7 @@ func (x *GetGatewayRequest) String() string {
 func (*GetGatewayRequest) ProtoMessage() {}
 
 func (x *GetGatewayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[24]
+	mi := &file_zt_console_v1_console_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2182,7 +2389,7 @@ func (x *GetGatewayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGatewayRequest.ProtoReflect.Descriptor instead.
 func (*GetGatewayRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{24}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetGatewayRequest) GetName() string {
@@ -2219,7 +2426,7 @@ type GetGatewayResponse struct {
 
 func (x *GetGatewayResponse) Reset() {
 	*x = GetGatewayResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[25]
+	mi := &file_zt_console_v1_console_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2231,7 +2438,7 @@ func (x *GetGatewayResponse) String() string {
 func (*GetGatewayResponse) ProtoMessage() {}
 
 func (x *GetGatewayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[25]
+	mi := &file_zt_console_v1_console_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2244,7 +2451,7 @@ func (x *GetGatewayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGatewayResponse.ProtoReflect.Descriptor instead.
 func (*GetGatewayResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{25}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetGatewayResponse) GetNames() []string {
@@ -2348,7 +2555,7 @@ type GatewayRoute struct {
 
 func (x *GatewayRoute) Reset() {
 	*x = GatewayRoute{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[26]
+	mi := &file_zt_console_v1_console_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2360,7 +2567,7 @@ func (x *GatewayRoute) String() string {
 func (*GatewayRoute) ProtoMessage() {}
 
 func (x *GatewayRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[26]
+	mi := &file_zt_console_v1_console_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2373,7 +2580,7 @@ func (x *GatewayRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayRoute.ProtoReflect.Descriptor instead.
 func (*GatewayRoute) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{26}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GatewayRoute) GetName() string {
@@ -2424,7 +2631,7 @@ type GatewayRule struct {
 
 func (x *GatewayRule) Reset() {
 	*x = GatewayRule{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[27]
+	mi := &file_zt_console_v1_console_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2436,7 +2643,7 @@ func (x *GatewayRule) String() string {
 func (*GatewayRule) ProtoMessage() {}
 
 func (x *GatewayRule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[27]
+	mi := &file_zt_console_v1_console_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2449,7 +2656,7 @@ func (x *GatewayRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayRule.ProtoReflect.Descriptor instead.
 func (*GatewayRule) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{27}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GatewayRule) GetMatch() string {
@@ -2486,14 +2693,16 @@ type GatewayBackend struct {
 	// The Blocks that deny all or some of the requests that the grants allow.
 	Blocks []*ActiveBlock `protobuf:"bytes,5,rep,name=blocks,proto3" json:"blocks,omitempty"`
 	// Whether the Blocks deny all of those requests.
-	Blocked       bool `protobuf:"varint,6,opt,name=blocked,proto3" json:"blocked,omitempty"`
+	Blocked bool `protobuf:"varint,6,opt,name=blocked,proto3" json:"blocked,omitempty"`
+	// The subset of the service's instances, if the rule names one.
+	Subset        string `protobuf:"bytes,7,opt,name=subset,proto3" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GatewayBackend) Reset() {
 	*x = GatewayBackend{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[28]
+	mi := &file_zt_console_v1_console_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2505,7 +2714,7 @@ func (x *GatewayBackend) String() string {
 func (*GatewayBackend) ProtoMessage() {}
 
 func (x *GatewayBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[28]
+	mi := &file_zt_console_v1_console_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2518,7 +2727,7 @@ func (x *GatewayBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayBackend.ProtoReflect.Descriptor instead.
 func (*GatewayBackend) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{28}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GatewayBackend) GetService() string {
@@ -2563,6 +2772,13 @@ func (x *GatewayBackend) GetBlocked() bool {
 	return false
 }
 
+func (x *GatewayBackend) GetSubset() string {
+	if x != nil {
+		return x.Subset
+	}
+	return ""
+}
+
 type GatewayGrant struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Grant, as namespace/name.
@@ -2579,7 +2795,7 @@ type GatewayGrant struct {
 
 func (x *GatewayGrant) Reset() {
 	*x = GatewayGrant{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[29]
+	mi := &file_zt_console_v1_console_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2591,7 +2807,7 @@ func (x *GatewayGrant) String() string {
 func (*GatewayGrant) ProtoMessage() {}
 
 func (x *GatewayGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[29]
+	mi := &file_zt_console_v1_console_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2604,7 +2820,7 @@ func (x *GatewayGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayGrant.ProtoReflect.Descriptor instead.
 func (*GatewayGrant) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{29}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GatewayGrant) GetName() string {
@@ -2650,7 +2866,7 @@ type ListPeopleRequest struct {
 
 func (x *ListPeopleRequest) Reset() {
 	*x = ListPeopleRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[30]
+	mi := &file_zt_console_v1_console_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2662,7 +2878,7 @@ func (x *ListPeopleRequest) String() string {
 func (*ListPeopleRequest) ProtoMessage() {}
 
 func (x *ListPeopleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[30]
+	mi := &file_zt_console_v1_console_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2675,7 +2891,7 @@ func (x *ListPeopleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPeopleRequest.ProtoReflect.Descriptor instead.
 func (*ListPeopleRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{30}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{33}
 }
 
 type ListPeopleResponse struct {
@@ -2690,7 +2906,7 @@ type ListPeopleResponse struct {
 
 func (x *ListPeopleResponse) Reset() {
 	*x = ListPeopleResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[31]
+	mi := &file_zt_console_v1_console_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2702,7 +2918,7 @@ func (x *ListPeopleResponse) String() string {
 func (*ListPeopleResponse) ProtoMessage() {}
 
 func (x *ListPeopleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[31]
+	mi := &file_zt_console_v1_console_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2715,7 +2931,7 @@ func (x *ListPeopleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPeopleResponse.ProtoReflect.Descriptor instead.
 func (*ListPeopleResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{31}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListPeopleResponse) GetPeople() []*v1alpha1.PersonName {
@@ -2746,7 +2962,7 @@ type DescribePersonRequest struct {
 
 func (x *DescribePersonRequest) Reset() {
 	*x = DescribePersonRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[32]
+	mi := &file_zt_console_v1_console_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2758,7 +2974,7 @@ func (x *DescribePersonRequest) String() string {
 func (*DescribePersonRequest) ProtoMessage() {}
 
 func (x *DescribePersonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[32]
+	mi := &file_zt_console_v1_console_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2771,7 +2987,7 @@ func (x *DescribePersonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribePersonRequest.ProtoReflect.Descriptor instead.
 func (*DescribePersonRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{32}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DescribePersonRequest) GetName() string {
@@ -2821,7 +3037,7 @@ type DescribePersonResponse struct {
 
 func (x *DescribePersonResponse) Reset() {
 	*x = DescribePersonResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[33]
+	mi := &file_zt_console_v1_console_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2833,7 +3049,7 @@ func (x *DescribePersonResponse) String() string {
 func (*DescribePersonResponse) ProtoMessage() {}
 
 func (x *DescribePersonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[33]
+	mi := &file_zt_console_v1_console_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2846,7 +3062,7 @@ func (x *DescribePersonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribePersonResponse.ProtoReflect.Descriptor instead.
 func (*DescribePersonResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{33}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DescribePersonResponse) GetFound() *v1alpha1.GetPersonResponse {
@@ -2904,7 +3120,7 @@ type PersonDenial struct {
 
 func (x *PersonDenial) Reset() {
 	*x = PersonDenial{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[34]
+	mi := &file_zt_console_v1_console_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2916,7 +3132,7 @@ func (x *PersonDenial) String() string {
 func (*PersonDenial) ProtoMessage() {}
 
 func (x *PersonDenial) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[34]
+	mi := &file_zt_console_v1_console_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2929,7 +3145,7 @@ func (x *PersonDenial) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PersonDenial.ProtoReflect.Descriptor instead.
 func (*PersonDenial) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{34}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PersonDenial) GetRecord() *v1alpha1.DecisionRecord {
@@ -2962,7 +3178,7 @@ type ListRequestsRequest struct {
 
 func (x *ListRequestsRequest) Reset() {
 	*x = ListRequestsRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[35]
+	mi := &file_zt_console_v1_console_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2974,7 +3190,7 @@ func (x *ListRequestsRequest) String() string {
 func (*ListRequestsRequest) ProtoMessage() {}
 
 func (x *ListRequestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[35]
+	mi := &file_zt_console_v1_console_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2987,7 +3203,7 @@ func (x *ListRequestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequestsRequest.ProtoReflect.Descriptor instead.
 func (*ListRequestsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{35}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListRequestsRequest) GetCaller() string {
@@ -3039,7 +3255,7 @@ type ListRequestsResponse struct {
 
 func (x *ListRequestsResponse) Reset() {
 	*x = ListRequestsResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[36]
+	mi := &file_zt_console_v1_console_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3051,7 +3267,7 @@ func (x *ListRequestsResponse) String() string {
 func (*ListRequestsResponse) ProtoMessage() {}
 
 func (x *ListRequestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[36]
+	mi := &file_zt_console_v1_console_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3064,7 +3280,7 @@ func (x *ListRequestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequestsResponse.ProtoReflect.Descriptor instead.
 func (*ListRequestsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{36}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListRequestsResponse) GetRecords() []*v1alpha1.DecisionRecord {
@@ -3110,7 +3326,7 @@ type ExplainDenialRequest struct {
 
 func (x *ExplainDenialRequest) Reset() {
 	*x = ExplainDenialRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[37]
+	mi := &file_zt_console_v1_console_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3122,7 +3338,7 @@ func (x *ExplainDenialRequest) String() string {
 func (*ExplainDenialRequest) ProtoMessage() {}
 
 func (x *ExplainDenialRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[37]
+	mi := &file_zt_console_v1_console_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3135,7 +3351,7 @@ func (x *ExplainDenialRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainDenialRequest.ProtoReflect.Descriptor instead.
 func (*ExplainDenialRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{37}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ExplainDenialRequest) GetCaller() string {
@@ -3244,7 +3460,7 @@ type ExplainDenialResponse struct {
 
 func (x *ExplainDenialResponse) Reset() {
 	*x = ExplainDenialResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[38]
+	mi := &file_zt_console_v1_console_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3256,7 +3472,7 @@ func (x *ExplainDenialResponse) String() string {
 func (*ExplainDenialResponse) ProtoMessage() {}
 
 func (x *ExplainDenialResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[38]
+	mi := &file_zt_console_v1_console_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3269,7 +3485,7 @@ func (x *ExplainDenialResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainDenialResponse.ProtoReflect.Descriptor instead.
 func (*ExplainDenialResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{38}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ExplainDenialResponse) GetRecord() *v1alpha1.DecisionRecord {
@@ -3360,7 +3576,7 @@ type NearGrant struct {
 
 func (x *NearGrant) Reset() {
 	*x = NearGrant{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[39]
+	mi := &file_zt_console_v1_console_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3372,7 +3588,7 @@ func (x *NearGrant) String() string {
 func (*NearGrant) ProtoMessage() {}
 
 func (x *NearGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[39]
+	mi := &file_zt_console_v1_console_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3385,7 +3601,7 @@ func (x *NearGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NearGrant.ProtoReflect.Descriptor instead.
 func (*NearGrant) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{39}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *NearGrant) GetGrant() string {
@@ -3419,7 +3635,7 @@ type FailedField struct {
 
 func (x *FailedField) Reset() {
 	*x = FailedField{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[40]
+	mi := &file_zt_console_v1_console_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3431,7 +3647,7 @@ func (x *FailedField) String() string {
 func (*FailedField) ProtoMessage() {}
 
 func (x *FailedField) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[40]
+	mi := &file_zt_console_v1_console_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3444,7 +3660,7 @@ func (x *FailedField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedField.ProtoReflect.Descriptor instead.
 func (*FailedField) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{40}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *FailedField) GetField() string {
@@ -3483,7 +3699,7 @@ type ListNamesRequest struct {
 
 func (x *ListNamesRequest) Reset() {
 	*x = ListNamesRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[41]
+	mi := &file_zt_console_v1_console_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3495,7 +3711,7 @@ func (x *ListNamesRequest) String() string {
 func (*ListNamesRequest) ProtoMessage() {}
 
 func (x *ListNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[41]
+	mi := &file_zt_console_v1_console_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3508,7 +3724,7 @@ func (x *ListNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamesRequest.ProtoReflect.Descriptor instead.
 func (*ListNamesRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{41}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{44}
 }
 
 type ListNamesResponse struct {
@@ -3529,7 +3745,7 @@ type ListNamesResponse struct {
 
 func (x *ListNamesResponse) Reset() {
 	*x = ListNamesResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[42]
+	mi := &file_zt_console_v1_console_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3541,7 +3757,7 @@ func (x *ListNamesResponse) String() string {
 func (*ListNamesResponse) ProtoMessage() {}
 
 func (x *ListNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[42]
+	mi := &file_zt_console_v1_console_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3554,7 +3770,7 @@ func (x *ListNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamesResponse.ProtoReflect.Descriptor instead.
 func (*ListNamesResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{42}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListNamesResponse) GetNamespaces() []string {
@@ -3610,7 +3826,7 @@ type Callee struct {
 
 func (x *Callee) Reset() {
 	*x = Callee{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[43]
+	mi := &file_zt_console_v1_console_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3622,7 +3838,7 @@ func (x *Callee) String() string {
 func (*Callee) ProtoMessage() {}
 
 func (x *Callee) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[43]
+	mi := &file_zt_console_v1_console_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3635,7 +3851,7 @@ func (x *Callee) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Callee.ProtoReflect.Descriptor instead.
 func (*Callee) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{43}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Callee) GetName() string {
@@ -3672,7 +3888,7 @@ type CheckAccessRequest struct {
 
 func (x *CheckAccessRequest) Reset() {
 	*x = CheckAccessRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[44]
+	mi := &file_zt_console_v1_console_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3684,7 +3900,7 @@ func (x *CheckAccessRequest) String() string {
 func (*CheckAccessRequest) ProtoMessage() {}
 
 func (x *CheckAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[44]
+	mi := &file_zt_console_v1_console_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3697,7 +3913,7 @@ func (x *CheckAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAccessRequest.ProtoReflect.Descriptor instead.
 func (*CheckAccessRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{44}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *CheckAccessRequest) GetQuestion() string {
@@ -3762,7 +3978,7 @@ type CheckAccessResponse struct {
 
 func (x *CheckAccessResponse) Reset() {
 	*x = CheckAccessResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[45]
+	mi := &file_zt_console_v1_console_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3774,7 +3990,7 @@ func (x *CheckAccessResponse) String() string {
 func (*CheckAccessResponse) ProtoMessage() {}
 
 func (x *CheckAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[45]
+	mi := &file_zt_console_v1_console_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3787,7 +4003,7 @@ func (x *CheckAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAccessResponse.ProtoReflect.Descriptor instead.
 func (*CheckAccessResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{45}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *CheckAccessResponse) GetCan() *v1alpha1.CanResponse {
@@ -3855,7 +4071,7 @@ type GetChangeRequest struct {
 
 func (x *GetChangeRequest) Reset() {
 	*x = GetChangeRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[46]
+	mi := &file_zt_console_v1_console_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3867,7 +4083,7 @@ func (x *GetChangeRequest) String() string {
 func (*GetChangeRequest) ProtoMessage() {}
 
 func (x *GetChangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[46]
+	mi := &file_zt_console_v1_console_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3880,7 +4096,7 @@ func (x *GetChangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangeRequest.ProtoReflect.Descriptor instead.
 func (*GetChangeRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{46}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GetChangeRequest) GetRevision() uint64 {
@@ -3915,7 +4131,7 @@ type GetChangeResponse struct {
 
 func (x *GetChangeResponse) Reset() {
 	*x = GetChangeResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[47]
+	mi := &file_zt_console_v1_console_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3927,7 +4143,7 @@ func (x *GetChangeResponse) String() string {
 func (*GetChangeResponse) ProtoMessage() {}
 
 func (x *GetChangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[47]
+	mi := &file_zt_console_v1_console_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3940,7 +4156,7 @@ func (x *GetChangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangeResponse.ProtoReflect.Descriptor instead.
 func (*GetChangeResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{47}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GetChangeResponse) GetRevision() uint64 {
@@ -4042,7 +4258,7 @@ type DocumentDiff struct {
 
 func (x *DocumentDiff) Reset() {
 	*x = DocumentDiff{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[48]
+	mi := &file_zt_console_v1_console_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4054,7 +4270,7 @@ func (x *DocumentDiff) String() string {
 func (*DocumentDiff) ProtoMessage() {}
 
 func (x *DocumentDiff) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[48]
+	mi := &file_zt_console_v1_console_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4067,7 +4283,7 @@ func (x *DocumentDiff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DocumentDiff.ProtoReflect.Descriptor instead.
 func (*DocumentDiff) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{48}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DocumentDiff) GetAction() string {
@@ -4116,7 +4332,7 @@ type DiffLine struct {
 
 func (x *DiffLine) Reset() {
 	*x = DiffLine{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[49]
+	mi := &file_zt_console_v1_console_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4128,7 +4344,7 @@ func (x *DiffLine) String() string {
 func (*DiffLine) ProtoMessage() {}
 
 func (x *DiffLine) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[49]
+	mi := &file_zt_console_v1_console_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4141,7 +4357,7 @@ func (x *DiffLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffLine.ProtoReflect.Descriptor instead.
 func (*DiffLine) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{49}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DiffLine) GetOp() string {
@@ -4178,7 +4394,7 @@ type AccessChange struct {
 
 func (x *AccessChange) Reset() {
 	*x = AccessChange{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[50]
+	mi := &file_zt_console_v1_console_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4190,7 +4406,7 @@ func (x *AccessChange) String() string {
 func (*AccessChange) ProtoMessage() {}
 
 func (x *AccessChange) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[50]
+	mi := &file_zt_console_v1_console_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4203,7 +4419,7 @@ func (x *AccessChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessChange.ProtoReflect.Descriptor instead.
 func (*AccessChange) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{50}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *AccessChange) GetCallers() []string {
@@ -4263,7 +4479,7 @@ type ListFindingsRequest struct {
 
 func (x *ListFindingsRequest) Reset() {
 	*x = ListFindingsRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[51]
+	mi := &file_zt_console_v1_console_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4275,7 +4491,7 @@ func (x *ListFindingsRequest) String() string {
 func (*ListFindingsRequest) ProtoMessage() {}
 
 func (x *ListFindingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[51]
+	mi := &file_zt_console_v1_console_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4288,7 +4504,7 @@ func (x *ListFindingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFindingsRequest.ProtoReflect.Descriptor instead.
 func (*ListFindingsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{51}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{54}
 }
 
 type ListFindingsResponse struct {
@@ -4309,7 +4525,7 @@ type ListFindingsResponse struct {
 
 func (x *ListFindingsResponse) Reset() {
 	*x = ListFindingsResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[52]
+	mi := &file_zt_console_v1_console_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4321,7 +4537,7 @@ func (x *ListFindingsResponse) String() string {
 func (*ListFindingsResponse) ProtoMessage() {}
 
 func (x *ListFindingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[52]
+	mi := &file_zt_console_v1_console_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4334,7 +4550,7 @@ func (x *ListFindingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFindingsResponse.ProtoReflect.Descriptor instead.
 func (*ListFindingsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{52}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListFindingsResponse) GetRules() []*Rule {
@@ -4399,7 +4615,7 @@ type Rule struct {
 
 func (x *Rule) Reset() {
 	*x = Rule{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[53]
+	mi := &file_zt_console_v1_console_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4411,7 +4627,7 @@ func (x *Rule) String() string {
 func (*Rule) ProtoMessage() {}
 
 func (x *Rule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[53]
+	mi := &file_zt_console_v1_console_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4424,7 +4640,7 @@ func (x *Rule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rule.ProtoReflect.Descriptor instead.
 func (*Rule) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{53}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Rule) GetId() string {
@@ -4495,7 +4711,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[54]
+	mi := &file_zt_console_v1_console_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4507,7 +4723,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[54]
+	mi := &file_zt_console_v1_console_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4520,7 +4736,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{54}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Finding) GetFingerprint() string {
@@ -4583,7 +4799,7 @@ type NotChecked struct {
 
 func (x *NotChecked) Reset() {
 	*x = NotChecked{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[55]
+	mi := &file_zt_console_v1_console_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4595,7 +4811,7 @@ func (x *NotChecked) String() string {
 func (*NotChecked) ProtoMessage() {}
 
 func (x *NotChecked) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[55]
+	mi := &file_zt_console_v1_console_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4608,7 +4824,7 @@ func (x *NotChecked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotChecked.ProtoReflect.Descriptor instead.
 func (*NotChecked) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{55}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *NotChecked) GetRules() []string {
@@ -4771,7 +4987,7 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	"\x11GetServiceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\x06window\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06window\x12\x12\n" +
-	"\x04port\x18\x03 \x01(\tR\x04port\"\xb0\x04\n" +
+	"\x04port\x18\x03 \x01(\tR\x04port\"\xde\x04\n" +
 	"\x12GetServiceResponse\x12'\n" +
 	"\x04node\x18\x01 \x01(\v2\x13.zt.console.v1.NodeR\x04node\x12\x1c\n" +
 	"\tworkloads\x18\x02 \x03(\tR\tworkloads\x120\n" +
@@ -4785,7 +5001,22 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	"\bcoverage\x18\n" +
 	" \x01(\v2\x17.zt.console.v1.CoverageR\bcoverage\x124\n" +
 	"\tstaleness\x18\v \x01(\v2\x16.zt.v1alpha1.StalenessR\tstaleness\x128\n" +
-	"\bexternal\x18\f \x01(\v2\x1c.zt.console.v1.ExternalRouteR\bexternal\"\xd5\x01\n" +
+	"\bexternal\x18\f \x01(\v2\x1c.zt.console.v1.ExternalRouteR\bexternal\x12,\n" +
+	"\x06splits\x18\r \x03(\v2\x14.zt.console.v1.SplitR\x06splits\"h\n" +
+	"\x05Split\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x127\n" +
+	"\bbackends\x18\x03 \x03(\v2\x1b.zt.console.v1.SplitBackendR\bbackends\"\xc7\x01\n" +
+	"\fSplitBackend\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
+	"\x06subset\x18\x02 \x01(\tR\x06subset\x124\n" +
+	"\aweights\x18\x03 \x03(\v2\x1a.zt.console.v1.SplitWeightR\aweights\x12\x19\n" +
+	"\x05ready\x18\x04 \x01(\rH\x00R\x05ready\x88\x01\x01\x12*\n" +
+	"\x05rates\x18\x05 \x01(\v2\x14.zt.console.v1.RatesR\x05ratesB\b\n" +
+	"\x06_ready\"9\n" +
+	"\vSplitWeight\x12\x14\n" +
+	"\x05match\x18\x01 \x01(\tR\x05match\x12\x14\n" +
+	"\x05share\x18\x02 \x01(\x01R\x05share\"\xd5\x01\n" +
 	"\rExternalRoute\x12\"\n" +
 	"\fdestinations\x18\x01 \x03(\tR\fdestinations\x12\x14\n" +
 	"\x05ports\x18\x02 \x03(\rR\x05ports\x12\x10\n" +
@@ -4833,14 +5064,15 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	"\vGatewayRule\x12\x14\n" +
 	"\x05match\x18\x01 \x01(\tR\x05match\x12\x1a\n" +
 	"\bredirect\x18\x02 \x01(\tR\bredirect\x129\n" +
-	"\bbackends\x18\x03 \x03(\v2\x1d.zt.console.v1.GatewayBackendR\bbackends\"\xd9\x01\n" +
+	"\bbackends\x18\x03 \x03(\v2\x1d.zt.console.v1.GatewayBackendR\bbackends\"\xf1\x01\n" +
 	"\x0eGatewayBackend\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\tR\x04port\x12\x16\n" +
 	"\x06weight\x18\x03 \x01(\rR\x06weight\x123\n" +
 	"\x06grants\x18\x04 \x03(\v2\x1b.zt.console.v1.GatewayGrantR\x06grants\x122\n" +
 	"\x06blocks\x18\x05 \x03(\v2\x1a.zt.console.v1.ActiveBlockR\x06blocks\x12\x18\n" +
-	"\ablocked\x18\x06 \x01(\bR\ablocked\"\x95\x01\n" +
+	"\ablocked\x18\x06 \x01(\bR\ablocked\x12\x16\n" +
+	"\x06subset\x18\a \x01(\tR\x06subset\"\x95\x01\n" +
 	"\fGatewayGrant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\asummary\x18\x02 \x01(\tR\asummary\x12\x1c\n" +
@@ -5045,7 +5277,7 @@ func file_zt_console_v1_console_proto_rawDescGZIP() []byte {
 	return file_zt_console_v1_console_proto_rawDescData
 }
 
-var file_zt_console_v1_console_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
+var file_zt_console_v1_console_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
 var file_zt_console_v1_console_proto_goTypes = []any{
 	(*Error)(nil),                         // 0: zt.console.v1.Error
 	(*GetSessionRequest)(nil),             // 1: zt.console.v1.GetSessionRequest
@@ -5068,193 +5300,200 @@ var file_zt_console_v1_console_proto_goTypes = []any{
 	(*Fix)(nil),                           // 18: zt.console.v1.Fix
 	(*GetServiceRequest)(nil),             // 19: zt.console.v1.GetServiceRequest
 	(*GetServiceResponse)(nil),            // 20: zt.console.v1.GetServiceResponse
-	(*ExternalRoute)(nil),                 // 21: zt.console.v1.ExternalRoute
-	(*ServicePort)(nil),                   // 22: zt.console.v1.ServicePort
-	(*Instance)(nil),                      // 23: zt.console.v1.Instance
-	(*GetGatewayRequest)(nil),             // 24: zt.console.v1.GetGatewayRequest
-	(*GetGatewayResponse)(nil),            // 25: zt.console.v1.GetGatewayResponse
-	(*GatewayRoute)(nil),                  // 26: zt.console.v1.GatewayRoute
-	(*GatewayRule)(nil),                   // 27: zt.console.v1.GatewayRule
-	(*GatewayBackend)(nil),                // 28: zt.console.v1.GatewayBackend
-	(*GatewayGrant)(nil),                  // 29: zt.console.v1.GatewayGrant
-	(*ListPeopleRequest)(nil),             // 30: zt.console.v1.ListPeopleRequest
-	(*ListPeopleResponse)(nil),            // 31: zt.console.v1.ListPeopleResponse
-	(*DescribePersonRequest)(nil),         // 32: zt.console.v1.DescribePersonRequest
-	(*DescribePersonResponse)(nil),        // 33: zt.console.v1.DescribePersonResponse
-	(*PersonDenial)(nil),                  // 34: zt.console.v1.PersonDenial
-	(*ListRequestsRequest)(nil),           // 35: zt.console.v1.ListRequestsRequest
-	(*ListRequestsResponse)(nil),          // 36: zt.console.v1.ListRequestsResponse
-	(*ExplainDenialRequest)(nil),          // 37: zt.console.v1.ExplainDenialRequest
-	(*ExplainDenialResponse)(nil),         // 38: zt.console.v1.ExplainDenialResponse
-	(*NearGrant)(nil),                     // 39: zt.console.v1.NearGrant
-	(*FailedField)(nil),                   // 40: zt.console.v1.FailedField
-	(*ListNamesRequest)(nil),              // 41: zt.console.v1.ListNamesRequest
-	(*ListNamesResponse)(nil),             // 42: zt.console.v1.ListNamesResponse
-	(*Callee)(nil),                        // 43: zt.console.v1.Callee
-	(*CheckAccessRequest)(nil),            // 44: zt.console.v1.CheckAccessRequest
-	(*CheckAccessResponse)(nil),           // 45: zt.console.v1.CheckAccessResponse
-	(*GetChangeRequest)(nil),              // 46: zt.console.v1.GetChangeRequest
-	(*GetChangeResponse)(nil),             // 47: zt.console.v1.GetChangeResponse
-	(*DocumentDiff)(nil),                  // 48: zt.console.v1.DocumentDiff
-	(*DiffLine)(nil),                      // 49: zt.console.v1.DiffLine
-	(*AccessChange)(nil),                  // 50: zt.console.v1.AccessChange
-	(*ListFindingsRequest)(nil),           // 51: zt.console.v1.ListFindingsRequest
-	(*ListFindingsResponse)(nil),          // 52: zt.console.v1.ListFindingsResponse
-	(*Rule)(nil),                          // 53: zt.console.v1.Rule
-	(*Finding)(nil),                       // 54: zt.console.v1.Finding
-	(*NotChecked)(nil),                    // 55: zt.console.v1.NotChecked
-	nil,                                   // 56: zt.console.v1.CheckAccessRequest.HeadersEntry
-	(*timestamppb.Timestamp)(nil),         // 57: google.protobuf.Timestamp
-	(*v1alpha1.Staleness)(nil),            // 58: zt.v1alpha1.Staleness
-	(*durationpb.Duration)(nil),           // 59: google.protobuf.Duration
-	(*v1alpha1.TrafficGap)(nil),           // 60: zt.v1alpha1.TrafficGap
-	(*v1alpha1.Denial)(nil),               // 61: zt.v1alpha1.Denial
-	(*v1alpha1.CredentialStatus)(nil),     // 62: zt.v1alpha1.CredentialStatus
-	(*v1alpha1.Proxy)(nil),                // 63: zt.v1alpha1.Proxy
-	(*v1alpha1.GatewayListener)(nil),      // 64: zt.v1alpha1.GatewayListener
-	(*v1alpha1.GatewayCertificate)(nil),   // 65: zt.v1alpha1.GatewayCertificate
-	(*v1alpha1.PersonName)(nil),           // 66: zt.v1alpha1.PersonName
-	(*v1alpha1.GetPersonResponse)(nil),    // 67: zt.v1alpha1.GetPersonResponse
-	(*v1alpha1.DecisionRecord)(nil),       // 68: zt.v1alpha1.DecisionRecord
-	(v1alpha1.Verdict)(0),                 // 69: zt.v1alpha1.Verdict
-	(*v1alpha1.PersonClaims)(nil),         // 70: zt.v1alpha1.PersonClaims
-	(*v1alpha1.User)(nil),                 // 71: zt.v1alpha1.User
-	(*v1alpha1.CanResponse)(nil),          // 72: zt.v1alpha1.CanResponse
-	(*v1alpha1.WhoCanResponse)(nil),       // 73: zt.v1alpha1.WhoCanResponse
-	(*v1alpha1.WhatCanResponse)(nil),      // 74: zt.v1alpha1.WhatCanResponse
-	(*v1alpha1.WhyResponse)(nil),          // 75: zt.v1alpha1.WhyResponse
-	(*v1alpha1.WatchReceiptResponse)(nil), // 76: zt.v1alpha1.WatchReceiptResponse
+	(*Split)(nil),                         // 21: zt.console.v1.Split
+	(*SplitBackend)(nil),                  // 22: zt.console.v1.SplitBackend
+	(*SplitWeight)(nil),                   // 23: zt.console.v1.SplitWeight
+	(*ExternalRoute)(nil),                 // 24: zt.console.v1.ExternalRoute
+	(*ServicePort)(nil),                   // 25: zt.console.v1.ServicePort
+	(*Instance)(nil),                      // 26: zt.console.v1.Instance
+	(*GetGatewayRequest)(nil),             // 27: zt.console.v1.GetGatewayRequest
+	(*GetGatewayResponse)(nil),            // 28: zt.console.v1.GetGatewayResponse
+	(*GatewayRoute)(nil),                  // 29: zt.console.v1.GatewayRoute
+	(*GatewayRule)(nil),                   // 30: zt.console.v1.GatewayRule
+	(*GatewayBackend)(nil),                // 31: zt.console.v1.GatewayBackend
+	(*GatewayGrant)(nil),                  // 32: zt.console.v1.GatewayGrant
+	(*ListPeopleRequest)(nil),             // 33: zt.console.v1.ListPeopleRequest
+	(*ListPeopleResponse)(nil),            // 34: zt.console.v1.ListPeopleResponse
+	(*DescribePersonRequest)(nil),         // 35: zt.console.v1.DescribePersonRequest
+	(*DescribePersonResponse)(nil),        // 36: zt.console.v1.DescribePersonResponse
+	(*PersonDenial)(nil),                  // 37: zt.console.v1.PersonDenial
+	(*ListRequestsRequest)(nil),           // 38: zt.console.v1.ListRequestsRequest
+	(*ListRequestsResponse)(nil),          // 39: zt.console.v1.ListRequestsResponse
+	(*ExplainDenialRequest)(nil),          // 40: zt.console.v1.ExplainDenialRequest
+	(*ExplainDenialResponse)(nil),         // 41: zt.console.v1.ExplainDenialResponse
+	(*NearGrant)(nil),                     // 42: zt.console.v1.NearGrant
+	(*FailedField)(nil),                   // 43: zt.console.v1.FailedField
+	(*ListNamesRequest)(nil),              // 44: zt.console.v1.ListNamesRequest
+	(*ListNamesResponse)(nil),             // 45: zt.console.v1.ListNamesResponse
+	(*Callee)(nil),                        // 46: zt.console.v1.Callee
+	(*CheckAccessRequest)(nil),            // 47: zt.console.v1.CheckAccessRequest
+	(*CheckAccessResponse)(nil),           // 48: zt.console.v1.CheckAccessResponse
+	(*GetChangeRequest)(nil),              // 49: zt.console.v1.GetChangeRequest
+	(*GetChangeResponse)(nil),             // 50: zt.console.v1.GetChangeResponse
+	(*DocumentDiff)(nil),                  // 51: zt.console.v1.DocumentDiff
+	(*DiffLine)(nil),                      // 52: zt.console.v1.DiffLine
+	(*AccessChange)(nil),                  // 53: zt.console.v1.AccessChange
+	(*ListFindingsRequest)(nil),           // 54: zt.console.v1.ListFindingsRequest
+	(*ListFindingsResponse)(nil),          // 55: zt.console.v1.ListFindingsResponse
+	(*Rule)(nil),                          // 56: zt.console.v1.Rule
+	(*Finding)(nil),                       // 57: zt.console.v1.Finding
+	(*NotChecked)(nil),                    // 58: zt.console.v1.NotChecked
+	nil,                                   // 59: zt.console.v1.CheckAccessRequest.HeadersEntry
+	(*timestamppb.Timestamp)(nil),         // 60: google.protobuf.Timestamp
+	(*v1alpha1.Staleness)(nil),            // 61: zt.v1alpha1.Staleness
+	(*durationpb.Duration)(nil),           // 62: google.protobuf.Duration
+	(*v1alpha1.TrafficGap)(nil),           // 63: zt.v1alpha1.TrafficGap
+	(*v1alpha1.Denial)(nil),               // 64: zt.v1alpha1.Denial
+	(*v1alpha1.CredentialStatus)(nil),     // 65: zt.v1alpha1.CredentialStatus
+	(*v1alpha1.Proxy)(nil),                // 66: zt.v1alpha1.Proxy
+	(*v1alpha1.GatewayListener)(nil),      // 67: zt.v1alpha1.GatewayListener
+	(*v1alpha1.GatewayCertificate)(nil),   // 68: zt.v1alpha1.GatewayCertificate
+	(*v1alpha1.PersonName)(nil),           // 69: zt.v1alpha1.PersonName
+	(*v1alpha1.GetPersonResponse)(nil),    // 70: zt.v1alpha1.GetPersonResponse
+	(*v1alpha1.DecisionRecord)(nil),       // 71: zt.v1alpha1.DecisionRecord
+	(v1alpha1.Verdict)(0),                 // 72: zt.v1alpha1.Verdict
+	(*v1alpha1.PersonClaims)(nil),         // 73: zt.v1alpha1.PersonClaims
+	(*v1alpha1.User)(nil),                 // 74: zt.v1alpha1.User
+	(*v1alpha1.CanResponse)(nil),          // 75: zt.v1alpha1.CanResponse
+	(*v1alpha1.WhoCanResponse)(nil),       // 76: zt.v1alpha1.WhoCanResponse
+	(*v1alpha1.WhatCanResponse)(nil),      // 77: zt.v1alpha1.WhatCanResponse
+	(*v1alpha1.WhyResponse)(nil),          // 78: zt.v1alpha1.WhyResponse
+	(*v1alpha1.WatchReceiptResponse)(nil), // 79: zt.v1alpha1.WatchReceiptResponse
 }
 var file_zt_console_v1_console_proto_depIdxs = []int32{
-	57,  // 0: zt.console.v1.GetSessionResponse.expires:type_name -> google.protobuf.Timestamp
-	58,  // 1: zt.console.v1.GetSessionResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	59,  // 2: zt.console.v1.GetMapRequest.window:type_name -> google.protobuf.Duration
+	60,  // 0: zt.console.v1.GetSessionResponse.expires:type_name -> google.protobuf.Timestamp
+	61,  // 1: zt.console.v1.GetSessionResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	62,  // 2: zt.console.v1.GetMapRequest.window:type_name -> google.protobuf.Duration
 	6,   // 3: zt.console.v1.GetMapResponse.nodes:type_name -> zt.console.v1.Node
 	8,   // 4: zt.console.v1.GetMapResponse.edges:type_name -> zt.console.v1.Edge
 	5,   // 5: zt.console.v1.GetMapResponse.coverage:type_name -> zt.console.v1.Coverage
-	58,  // 6: zt.console.v1.GetMapResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	57,  // 7: zt.console.v1.Coverage.from:type_name -> google.protobuf.Timestamp
-	57,  // 8: zt.console.v1.Coverage.until:type_name -> google.protobuf.Timestamp
-	57,  // 9: zt.console.v1.Coverage.usage_since:type_name -> google.protobuf.Timestamp
-	60,  // 10: zt.console.v1.Coverage.gaps:type_name -> zt.v1alpha1.TrafficGap
+	61,  // 6: zt.console.v1.GetMapResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	60,  // 7: zt.console.v1.Coverage.from:type_name -> google.protobuf.Timestamp
+	60,  // 8: zt.console.v1.Coverage.until:type_name -> google.protobuf.Timestamp
+	60,  // 9: zt.console.v1.Coverage.usage_since:type_name -> google.protobuf.Timestamp
+	63,  // 10: zt.console.v1.Coverage.gaps:type_name -> zt.v1alpha1.TrafficGap
 	9,   // 11: zt.console.v1.Node.rates:type_name -> zt.console.v1.Rates
 	7,   // 12: zt.console.v1.Node.blocks:type_name -> zt.console.v1.ActiveBlock
-	57,  // 13: zt.console.v1.ActiveBlock.until:type_name -> google.protobuf.Timestamp
+	60,  // 13: zt.console.v1.ActiveBlock.until:type_name -> google.protobuf.Timestamp
 	9,   // 14: zt.console.v1.Edge.rates:type_name -> zt.console.v1.Rates
 	7,   // 15: zt.console.v1.Edge.blocks:type_name -> zt.console.v1.ActiveBlock
 	13,  // 16: zt.console.v1.GetReachResponse.chains:type_name -> zt.console.v1.ReachChain
 	12,  // 17: zt.console.v1.GetReachResponse.edges:type_name -> zt.console.v1.ReachEdge
-	58,  // 18: zt.console.v1.GetReachResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	61,  // 18: zt.console.v1.GetReachResponse.staleness:type_name -> zt.v1alpha1.Staleness
 	14,  // 19: zt.console.v1.ReachChain.hops:type_name -> zt.console.v1.ReachHop
-	59,  // 20: zt.console.v1.GetEdgeRequest.window:type_name -> google.protobuf.Duration
+	62,  // 20: zt.console.v1.GetEdgeRequest.window:type_name -> google.protobuf.Duration
 	8,   // 21: zt.console.v1.GetEdgeResponse.edge:type_name -> zt.console.v1.Edge
 	17,  // 22: zt.console.v1.GetEdgeResponse.permissions:type_name -> zt.console.v1.Permission
-	61,  // 23: zt.console.v1.GetEdgeResponse.denials:type_name -> zt.v1alpha1.Denial
+	64,  // 23: zt.console.v1.GetEdgeResponse.denials:type_name -> zt.v1alpha1.Denial
 	5,   // 24: zt.console.v1.GetEdgeResponse.coverage:type_name -> zt.console.v1.Coverage
-	58,  // 25: zt.console.v1.GetEdgeResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	57,  // 26: zt.console.v1.Permission.until:type_name -> google.protobuf.Timestamp
+	61,  // 25: zt.console.v1.GetEdgeResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	60,  // 26: zt.console.v1.Permission.until:type_name -> google.protobuf.Timestamp
 	18,  // 27: zt.console.v1.Permission.removal:type_name -> zt.console.v1.Fix
-	59,  // 28: zt.console.v1.GetServiceRequest.window:type_name -> google.protobuf.Duration
+	62,  // 28: zt.console.v1.GetServiceRequest.window:type_name -> google.protobuf.Duration
 	6,   // 29: zt.console.v1.GetServiceResponse.node:type_name -> zt.console.v1.Node
-	22,  // 30: zt.console.v1.GetServiceResponse.ports:type_name -> zt.console.v1.ServicePort
+	25,  // 30: zt.console.v1.GetServiceResponse.ports:type_name -> zt.console.v1.ServicePort
 	8,   // 31: zt.console.v1.GetServiceResponse.callers:type_name -> zt.console.v1.Edge
 	8,   // 32: zt.console.v1.GetServiceResponse.calls:type_name -> zt.console.v1.Edge
 	17,  // 33: zt.console.v1.GetServiceResponse.permissions:type_name -> zt.console.v1.Permission
-	23,  // 34: zt.console.v1.GetServiceResponse.instances:type_name -> zt.console.v1.Instance
+	26,  // 34: zt.console.v1.GetServiceResponse.instances:type_name -> zt.console.v1.Instance
 	5,   // 35: zt.console.v1.GetServiceResponse.coverage:type_name -> zt.console.v1.Coverage
-	58,  // 36: zt.console.v1.GetServiceResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	21,  // 37: zt.console.v1.GetServiceResponse.external:type_name -> zt.console.v1.ExternalRoute
-	62,  // 38: zt.console.v1.ExternalRoute.credential:type_name -> zt.v1alpha1.CredentialStatus
-	63,  // 39: zt.console.v1.Instance.proxy:type_name -> zt.v1alpha1.Proxy
-	57,  // 40: zt.console.v1.Instance.certificate_expires:type_name -> google.protobuf.Timestamp
-	6,   // 41: zt.console.v1.GetGatewayResponse.node:type_name -> zt.console.v1.Node
-	64,  // 42: zt.console.v1.GetGatewayResponse.listeners:type_name -> zt.v1alpha1.GatewayListener
-	26,  // 43: zt.console.v1.GetGatewayResponse.routes:type_name -> zt.console.v1.GatewayRoute
-	28,  // 44: zt.console.v1.GetGatewayResponse.tunnels:type_name -> zt.console.v1.GatewayBackend
-	65,  // 45: zt.console.v1.GetGatewayResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
-	58,  // 46: zt.console.v1.GetGatewayResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	27,  // 47: zt.console.v1.GatewayRoute.rules:type_name -> zt.console.v1.GatewayRule
-	28,  // 48: zt.console.v1.GatewayRule.backends:type_name -> zt.console.v1.GatewayBackend
-	29,  // 49: zt.console.v1.GatewayBackend.grants:type_name -> zt.console.v1.GatewayGrant
-	7,   // 50: zt.console.v1.GatewayBackend.blocks:type_name -> zt.console.v1.ActiveBlock
-	66,  // 51: zt.console.v1.ListPeopleResponse.people:type_name -> zt.v1alpha1.PersonName
-	57,  // 52: zt.console.v1.DescribePersonRequest.since:type_name -> google.protobuf.Timestamp
-	57,  // 53: zt.console.v1.DescribePersonRequest.until:type_name -> google.protobuf.Timestamp
-	67,  // 54: zt.console.v1.DescribePersonResponse.found:type_name -> zt.v1alpha1.GetPersonResponse
-	68,  // 55: zt.console.v1.DescribePersonResponse.use:type_name -> zt.v1alpha1.DecisionRecord
-	68,  // 56: zt.console.v1.DescribePersonResponse.connections:type_name -> zt.v1alpha1.DecisionRecord
-	68,  // 57: zt.console.v1.DescribePersonResponse.logins:type_name -> zt.v1alpha1.DecisionRecord
-	34,  // 58: zt.console.v1.DescribePersonResponse.denials:type_name -> zt.console.v1.PersonDenial
-	68,  // 59: zt.console.v1.PersonDenial.record:type_name -> zt.v1alpha1.DecisionRecord
-	69,  // 60: zt.console.v1.ListRequestsRequest.verdict:type_name -> zt.v1alpha1.Verdict
-	59,  // 61: zt.console.v1.ListRequestsRequest.window:type_name -> google.protobuf.Duration
-	68,  // 62: zt.console.v1.ListRequestsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
-	68,  // 63: zt.console.v1.ExplainDenialResponse.record:type_name -> zt.v1alpha1.DecisionRecord
-	39,  // 64: zt.console.v1.ExplainDenialResponse.nearest:type_name -> zt.console.v1.NearGrant
-	18,  // 65: zt.console.v1.ExplainDenialResponse.fix:type_name -> zt.console.v1.Fix
-	44,  // 66: zt.console.v1.ExplainDenialResponse.check:type_name -> zt.console.v1.CheckAccessRequest
-	58,  // 67: zt.console.v1.ExplainDenialResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	66,  // 68: zt.console.v1.ExplainDenialResponse.person:type_name -> zt.v1alpha1.PersonName
-	70,  // 69: zt.console.v1.ExplainDenialResponse.claims:type_name -> zt.v1alpha1.PersonClaims
-	40,  // 70: zt.console.v1.NearGrant.failed:type_name -> zt.console.v1.FailedField
-	43,  // 71: zt.console.v1.ListNamesResponse.services:type_name -> zt.console.v1.Callee
-	58,  // 72: zt.console.v1.ListNamesResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	22,  // 73: zt.console.v1.Callee.ports:type_name -> zt.console.v1.ServicePort
-	71,  // 74: zt.console.v1.CheckAccessRequest.user:type_name -> zt.v1alpha1.User
-	56,  // 75: zt.console.v1.CheckAccessRequest.headers:type_name -> zt.console.v1.CheckAccessRequest.HeadersEntry
-	72,  // 76: zt.console.v1.CheckAccessResponse.can:type_name -> zt.v1alpha1.CanResponse
-	73,  // 77: zt.console.v1.CheckAccessResponse.who_can:type_name -> zt.v1alpha1.WhoCanResponse
-	74,  // 78: zt.console.v1.CheckAccessResponse.what_can:type_name -> zt.v1alpha1.WhatCanResponse
-	75,  // 79: zt.console.v1.CheckAccessResponse.why:type_name -> zt.v1alpha1.WhyResponse
-	18,  // 80: zt.console.v1.CheckAccessResponse.fix:type_name -> zt.console.v1.Fix
-	58,  // 81: zt.console.v1.CheckAccessResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	57,  // 82: zt.console.v1.GetChangeResponse.when:type_name -> google.protobuf.Timestamp
-	48,  // 83: zt.console.v1.GetChangeResponse.documents:type_name -> zt.console.v1.DocumentDiff
-	50,  // 84: zt.console.v1.GetChangeResponse.gained:type_name -> zt.console.v1.AccessChange
-	50,  // 85: zt.console.v1.GetChangeResponse.lost:type_name -> zt.console.v1.AccessChange
-	76,  // 86: zt.console.v1.GetChangeResponse.rollout:type_name -> zt.v1alpha1.WatchReceiptResponse
-	18,  // 87: zt.console.v1.GetChangeResponse.undo:type_name -> zt.console.v1.Fix
-	58,  // 88: zt.console.v1.GetChangeResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	49,  // 89: zt.console.v1.DocumentDiff.lines:type_name -> zt.console.v1.DiffLine
-	53,  // 90: zt.console.v1.ListFindingsResponse.rules:type_name -> zt.console.v1.Rule
-	55,  // 91: zt.console.v1.ListFindingsResponse.not_checked:type_name -> zt.console.v1.NotChecked
-	57,  // 92: zt.console.v1.ListFindingsResponse.audited:type_name -> google.protobuf.Timestamp
-	58,  // 93: zt.console.v1.ListFindingsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	54,  // 94: zt.console.v1.Rule.findings:type_name -> zt.console.v1.Finding
-	18,  // 95: zt.console.v1.Finding.fix:type_name -> zt.console.v1.Fix
-	1,   // 96: zt.console.v1.ConsoleService.GetSession:input_type -> zt.console.v1.GetSessionRequest
-	3,   // 97: zt.console.v1.ConsoleService.GetMap:input_type -> zt.console.v1.GetMapRequest
-	15,  // 98: zt.console.v1.ConsoleService.GetEdge:input_type -> zt.console.v1.GetEdgeRequest
-	10,  // 99: zt.console.v1.ConsoleService.GetReach:input_type -> zt.console.v1.GetReachRequest
-	19,  // 100: zt.console.v1.ConsoleService.GetService:input_type -> zt.console.v1.GetServiceRequest
-	24,  // 101: zt.console.v1.ConsoleService.GetGateway:input_type -> zt.console.v1.GetGatewayRequest
-	30,  // 102: zt.console.v1.ConsoleService.ListPeople:input_type -> zt.console.v1.ListPeopleRequest
-	32,  // 103: zt.console.v1.ConsoleService.DescribePerson:input_type -> zt.console.v1.DescribePersonRequest
-	35,  // 104: zt.console.v1.ConsoleService.ListRequests:input_type -> zt.console.v1.ListRequestsRequest
-	37,  // 105: zt.console.v1.ConsoleService.ExplainDenial:input_type -> zt.console.v1.ExplainDenialRequest
-	41,  // 106: zt.console.v1.ConsoleService.ListNames:input_type -> zt.console.v1.ListNamesRequest
-	44,  // 107: zt.console.v1.ConsoleService.CheckAccess:input_type -> zt.console.v1.CheckAccessRequest
-	46,  // 108: zt.console.v1.ConsoleService.GetChange:input_type -> zt.console.v1.GetChangeRequest
-	51,  // 109: zt.console.v1.ConsoleService.ListFindings:input_type -> zt.console.v1.ListFindingsRequest
-	2,   // 110: zt.console.v1.ConsoleService.GetSession:output_type -> zt.console.v1.GetSessionResponse
-	4,   // 111: zt.console.v1.ConsoleService.GetMap:output_type -> zt.console.v1.GetMapResponse
-	16,  // 112: zt.console.v1.ConsoleService.GetEdge:output_type -> zt.console.v1.GetEdgeResponse
-	11,  // 113: zt.console.v1.ConsoleService.GetReach:output_type -> zt.console.v1.GetReachResponse
-	20,  // 114: zt.console.v1.ConsoleService.GetService:output_type -> zt.console.v1.GetServiceResponse
-	25,  // 115: zt.console.v1.ConsoleService.GetGateway:output_type -> zt.console.v1.GetGatewayResponse
-	31,  // 116: zt.console.v1.ConsoleService.ListPeople:output_type -> zt.console.v1.ListPeopleResponse
-	33,  // 117: zt.console.v1.ConsoleService.DescribePerson:output_type -> zt.console.v1.DescribePersonResponse
-	36,  // 118: zt.console.v1.ConsoleService.ListRequests:output_type -> zt.console.v1.ListRequestsResponse
-	38,  // 119: zt.console.v1.ConsoleService.ExplainDenial:output_type -> zt.console.v1.ExplainDenialResponse
-	42,  // 120: zt.console.v1.ConsoleService.ListNames:output_type -> zt.console.v1.ListNamesResponse
-	45,  // 121: zt.console.v1.ConsoleService.CheckAccess:output_type -> zt.console.v1.CheckAccessResponse
-	47,  // 122: zt.console.v1.ConsoleService.GetChange:output_type -> zt.console.v1.GetChangeResponse
-	52,  // 123: zt.console.v1.ConsoleService.ListFindings:output_type -> zt.console.v1.ListFindingsResponse
-	110, // [110:124] is the sub-list for method output_type
-	96,  // [96:110] is the sub-list for method input_type
-	96,  // [96:96] is the sub-list for extension type_name
-	96,  // [96:96] is the sub-list for extension extendee
-	0,   // [0:96] is the sub-list for field type_name
+	61,  // 36: zt.console.v1.GetServiceResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	24,  // 37: zt.console.v1.GetServiceResponse.external:type_name -> zt.console.v1.ExternalRoute
+	21,  // 38: zt.console.v1.GetServiceResponse.splits:type_name -> zt.console.v1.Split
+	22,  // 39: zt.console.v1.Split.backends:type_name -> zt.console.v1.SplitBackend
+	23,  // 40: zt.console.v1.SplitBackend.weights:type_name -> zt.console.v1.SplitWeight
+	9,   // 41: zt.console.v1.SplitBackend.rates:type_name -> zt.console.v1.Rates
+	65,  // 42: zt.console.v1.ExternalRoute.credential:type_name -> zt.v1alpha1.CredentialStatus
+	66,  // 43: zt.console.v1.Instance.proxy:type_name -> zt.v1alpha1.Proxy
+	60,  // 44: zt.console.v1.Instance.certificate_expires:type_name -> google.protobuf.Timestamp
+	6,   // 45: zt.console.v1.GetGatewayResponse.node:type_name -> zt.console.v1.Node
+	67,  // 46: zt.console.v1.GetGatewayResponse.listeners:type_name -> zt.v1alpha1.GatewayListener
+	29,  // 47: zt.console.v1.GetGatewayResponse.routes:type_name -> zt.console.v1.GatewayRoute
+	31,  // 48: zt.console.v1.GetGatewayResponse.tunnels:type_name -> zt.console.v1.GatewayBackend
+	68,  // 49: zt.console.v1.GetGatewayResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
+	61,  // 50: zt.console.v1.GetGatewayResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	30,  // 51: zt.console.v1.GatewayRoute.rules:type_name -> zt.console.v1.GatewayRule
+	31,  // 52: zt.console.v1.GatewayRule.backends:type_name -> zt.console.v1.GatewayBackend
+	32,  // 53: zt.console.v1.GatewayBackend.grants:type_name -> zt.console.v1.GatewayGrant
+	7,   // 54: zt.console.v1.GatewayBackend.blocks:type_name -> zt.console.v1.ActiveBlock
+	69,  // 55: zt.console.v1.ListPeopleResponse.people:type_name -> zt.v1alpha1.PersonName
+	60,  // 56: zt.console.v1.DescribePersonRequest.since:type_name -> google.protobuf.Timestamp
+	60,  // 57: zt.console.v1.DescribePersonRequest.until:type_name -> google.protobuf.Timestamp
+	70,  // 58: zt.console.v1.DescribePersonResponse.found:type_name -> zt.v1alpha1.GetPersonResponse
+	71,  // 59: zt.console.v1.DescribePersonResponse.use:type_name -> zt.v1alpha1.DecisionRecord
+	71,  // 60: zt.console.v1.DescribePersonResponse.connections:type_name -> zt.v1alpha1.DecisionRecord
+	71,  // 61: zt.console.v1.DescribePersonResponse.logins:type_name -> zt.v1alpha1.DecisionRecord
+	37,  // 62: zt.console.v1.DescribePersonResponse.denials:type_name -> zt.console.v1.PersonDenial
+	71,  // 63: zt.console.v1.PersonDenial.record:type_name -> zt.v1alpha1.DecisionRecord
+	72,  // 64: zt.console.v1.ListRequestsRequest.verdict:type_name -> zt.v1alpha1.Verdict
+	62,  // 65: zt.console.v1.ListRequestsRequest.window:type_name -> google.protobuf.Duration
+	71,  // 66: zt.console.v1.ListRequestsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
+	71,  // 67: zt.console.v1.ExplainDenialResponse.record:type_name -> zt.v1alpha1.DecisionRecord
+	42,  // 68: zt.console.v1.ExplainDenialResponse.nearest:type_name -> zt.console.v1.NearGrant
+	18,  // 69: zt.console.v1.ExplainDenialResponse.fix:type_name -> zt.console.v1.Fix
+	47,  // 70: zt.console.v1.ExplainDenialResponse.check:type_name -> zt.console.v1.CheckAccessRequest
+	61,  // 71: zt.console.v1.ExplainDenialResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	69,  // 72: zt.console.v1.ExplainDenialResponse.person:type_name -> zt.v1alpha1.PersonName
+	73,  // 73: zt.console.v1.ExplainDenialResponse.claims:type_name -> zt.v1alpha1.PersonClaims
+	43,  // 74: zt.console.v1.NearGrant.failed:type_name -> zt.console.v1.FailedField
+	46,  // 75: zt.console.v1.ListNamesResponse.services:type_name -> zt.console.v1.Callee
+	61,  // 76: zt.console.v1.ListNamesResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	25,  // 77: zt.console.v1.Callee.ports:type_name -> zt.console.v1.ServicePort
+	74,  // 78: zt.console.v1.CheckAccessRequest.user:type_name -> zt.v1alpha1.User
+	59,  // 79: zt.console.v1.CheckAccessRequest.headers:type_name -> zt.console.v1.CheckAccessRequest.HeadersEntry
+	75,  // 80: zt.console.v1.CheckAccessResponse.can:type_name -> zt.v1alpha1.CanResponse
+	76,  // 81: zt.console.v1.CheckAccessResponse.who_can:type_name -> zt.v1alpha1.WhoCanResponse
+	77,  // 82: zt.console.v1.CheckAccessResponse.what_can:type_name -> zt.v1alpha1.WhatCanResponse
+	78,  // 83: zt.console.v1.CheckAccessResponse.why:type_name -> zt.v1alpha1.WhyResponse
+	18,  // 84: zt.console.v1.CheckAccessResponse.fix:type_name -> zt.console.v1.Fix
+	61,  // 85: zt.console.v1.CheckAccessResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	60,  // 86: zt.console.v1.GetChangeResponse.when:type_name -> google.protobuf.Timestamp
+	51,  // 87: zt.console.v1.GetChangeResponse.documents:type_name -> zt.console.v1.DocumentDiff
+	53,  // 88: zt.console.v1.GetChangeResponse.gained:type_name -> zt.console.v1.AccessChange
+	53,  // 89: zt.console.v1.GetChangeResponse.lost:type_name -> zt.console.v1.AccessChange
+	79,  // 90: zt.console.v1.GetChangeResponse.rollout:type_name -> zt.v1alpha1.WatchReceiptResponse
+	18,  // 91: zt.console.v1.GetChangeResponse.undo:type_name -> zt.console.v1.Fix
+	61,  // 92: zt.console.v1.GetChangeResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	52,  // 93: zt.console.v1.DocumentDiff.lines:type_name -> zt.console.v1.DiffLine
+	56,  // 94: zt.console.v1.ListFindingsResponse.rules:type_name -> zt.console.v1.Rule
+	58,  // 95: zt.console.v1.ListFindingsResponse.not_checked:type_name -> zt.console.v1.NotChecked
+	60,  // 96: zt.console.v1.ListFindingsResponse.audited:type_name -> google.protobuf.Timestamp
+	61,  // 97: zt.console.v1.ListFindingsResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	57,  // 98: zt.console.v1.Rule.findings:type_name -> zt.console.v1.Finding
+	18,  // 99: zt.console.v1.Finding.fix:type_name -> zt.console.v1.Fix
+	1,   // 100: zt.console.v1.ConsoleService.GetSession:input_type -> zt.console.v1.GetSessionRequest
+	3,   // 101: zt.console.v1.ConsoleService.GetMap:input_type -> zt.console.v1.GetMapRequest
+	15,  // 102: zt.console.v1.ConsoleService.GetEdge:input_type -> zt.console.v1.GetEdgeRequest
+	10,  // 103: zt.console.v1.ConsoleService.GetReach:input_type -> zt.console.v1.GetReachRequest
+	19,  // 104: zt.console.v1.ConsoleService.GetService:input_type -> zt.console.v1.GetServiceRequest
+	27,  // 105: zt.console.v1.ConsoleService.GetGateway:input_type -> zt.console.v1.GetGatewayRequest
+	33,  // 106: zt.console.v1.ConsoleService.ListPeople:input_type -> zt.console.v1.ListPeopleRequest
+	35,  // 107: zt.console.v1.ConsoleService.DescribePerson:input_type -> zt.console.v1.DescribePersonRequest
+	38,  // 108: zt.console.v1.ConsoleService.ListRequests:input_type -> zt.console.v1.ListRequestsRequest
+	40,  // 109: zt.console.v1.ConsoleService.ExplainDenial:input_type -> zt.console.v1.ExplainDenialRequest
+	44,  // 110: zt.console.v1.ConsoleService.ListNames:input_type -> zt.console.v1.ListNamesRequest
+	47,  // 111: zt.console.v1.ConsoleService.CheckAccess:input_type -> zt.console.v1.CheckAccessRequest
+	49,  // 112: zt.console.v1.ConsoleService.GetChange:input_type -> zt.console.v1.GetChangeRequest
+	54,  // 113: zt.console.v1.ConsoleService.ListFindings:input_type -> zt.console.v1.ListFindingsRequest
+	2,   // 114: zt.console.v1.ConsoleService.GetSession:output_type -> zt.console.v1.GetSessionResponse
+	4,   // 115: zt.console.v1.ConsoleService.GetMap:output_type -> zt.console.v1.GetMapResponse
+	16,  // 116: zt.console.v1.ConsoleService.GetEdge:output_type -> zt.console.v1.GetEdgeResponse
+	11,  // 117: zt.console.v1.ConsoleService.GetReach:output_type -> zt.console.v1.GetReachResponse
+	20,  // 118: zt.console.v1.ConsoleService.GetService:output_type -> zt.console.v1.GetServiceResponse
+	28,  // 119: zt.console.v1.ConsoleService.GetGateway:output_type -> zt.console.v1.GetGatewayResponse
+	34,  // 120: zt.console.v1.ConsoleService.ListPeople:output_type -> zt.console.v1.ListPeopleResponse
+	36,  // 121: zt.console.v1.ConsoleService.DescribePerson:output_type -> zt.console.v1.DescribePersonResponse
+	39,  // 122: zt.console.v1.ConsoleService.ListRequests:output_type -> zt.console.v1.ListRequestsResponse
+	41,  // 123: zt.console.v1.ConsoleService.ExplainDenial:output_type -> zt.console.v1.ExplainDenialResponse
+	45,  // 124: zt.console.v1.ConsoleService.ListNames:output_type -> zt.console.v1.ListNamesResponse
+	48,  // 125: zt.console.v1.ConsoleService.CheckAccess:output_type -> zt.console.v1.CheckAccessResponse
+	50,  // 126: zt.console.v1.ConsoleService.GetChange:output_type -> zt.console.v1.GetChangeResponse
+	55,  // 127: zt.console.v1.ConsoleService.ListFindings:output_type -> zt.console.v1.ListFindingsResponse
+	114, // [114:128] is the sub-list for method output_type
+	100, // [100:114] is the sub-list for method input_type
+	100, // [100:100] is the sub-list for extension type_name
+	100, // [100:100] is the sub-list for extension extendee
+	0,   // [0:100] is the sub-list for field type_name
 }
 
 func init() { file_zt_console_v1_console_proto_init() }
@@ -5262,13 +5501,14 @@ func file_zt_console_v1_console_proto_init() {
 	if File_zt_console_v1_console_proto != nil {
 		return
 	}
+	file_zt_console_v1_console_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_console_v1_console_proto_rawDesc), len(file_zt_console_v1_console_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   57,
+			NumMessages:   60,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
