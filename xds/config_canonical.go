@@ -336,9 +336,7 @@ func (r SiteRule) canonical() SiteRule {
 	match := Rule{Paths: r.Paths, Methods: r.Methods, Conditions: Conditions{Headers: r.Headers}}.canonical()
 	r.Paths, r.Methods, r.Headers = match.Paths, match.Methods, match.Headers
 	r.Query = Conditions{Headers: r.Query}.canonical().Headers
-	r.Backends = slices.SortedFunc(slices.Values(r.Backends), func(a, b Backend) int {
-		return cmp.Or(strings.Compare(a.Service, b.Service), strings.Compare(a.Port, b.Port), cmp.Compare(a.Weight, b.Weight))
-	})
+	r.Backends, r.Idle = sortedBy(r.Backends, compareBackends), sortedBy(r.Idle, compareBackends)
 	r.RequestHeaders.Remove, r.ResponseHeaders.Remove = sortedSet(r.RequestHeaders.Remove), sortedSet(r.ResponseHeaders.Remove)
 	return r
 }
@@ -393,7 +391,8 @@ func (d *Destination) equal(o *Destination) bool {
 		d.Number == o.Number && d.BesideTCP == o.BesideTCP && d.PortNumber == o.PortNumber && d.ServerFirst == o.ServerFirst &&
 		d.RetryBudget == o.RetryBudget && d.PerConnection == o.PerConnection && d.Affinity == o.Affinity && d.Forwarded == o.Forwarded && d.Limits == o.Limits &&
 		slices.Equal(d.Aliases, o.Aliases) && slices.Equal(d.IDs, o.IDs) && slices.Equal(d.Upgrades, o.Upgrades) && d.Temporary == o.Temporary &&
-		d.Further == o.Further && d.Floating == o.Floating && slices.Equal(d.Ungranted, o.Ungranted) && slices.Equal(d.ServiceNames, o.ServiceNames)
+		d.Further == o.Further && d.Floating == o.Floating && slices.Equal(d.Ungranted, o.Ungranted) && slices.Equal(d.ServiceNames, o.ServiceNames) &&
+		d.Subset == o.Subset && equalEach(d.Routes, o.Routes, (*ServiceRoute).equal)
 }
 
 func (c *KubernetesCall) equal(o *KubernetesCall) bool {

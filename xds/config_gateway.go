@@ -88,6 +88,7 @@ type SiteRule struct {
 	Headers  []Header  `yaml:"headers,omitempty"`
 	Query    []Header  `yaml:"query,omitempty"`
 	Backends []Backend `yaml:"backends,omitempty"`
+	Idle     []Backend `yaml:"idle,omitempty"` // a gateway's backends with the weight 0, whose clusters stay loaded
 	Redirect *Redirect `yaml:"redirect,omitempty"`
 	Rewrite  *Rewrite  `yaml:"rewrite,omitempty"`
 
@@ -112,6 +113,8 @@ type Backend struct {
 	Anonymous bool `yaml:"anonymous,omitempty"`
 	// Subset selects some of the service's instances. If it is empty, the backend has those outside the route's subsets.
 	Subset string `yaml:"subset,omitempty"`
+	// Without names those subsets, sorted and separated by commas. It is empty if Subset is set.
+	Without string `yaml:"without,omitempty"`
 }
 
 // Rewrite changes the path of a request, or the path to which a rule redirects. Exactly one of Path and Prefix is set.
@@ -268,6 +271,9 @@ func (v *validation) siteRule(r *SiteRule) {
 	}
 	for _, to := range r.Backends {
 		v.checkText(isRef(to.Service) && names.Label(to.Port) && to.Weight > 0, "backend %q needs a valid service, port and weight", to.Service)
+	}
+	for _, to := range slices.Concat(r.Backends, r.Idle) {
+		v.selection(to)
 	}
 	if r.Redirect != nil {
 		_, known := redirectCodes[r.Redirect.Status]

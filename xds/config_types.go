@@ -403,6 +403,8 @@ type Destination struct {
 	Temporary bool `yaml:"temporary,omitempty"`
 	// Subset is set if the destination has only the instances of that subset. Only routes lead to such a destination.
 	Subset string `yaml:"subset,omitempty"`
+	// Routes has at most one route without a KubernetesService. The order is significant.
+	Routes []ServiceRoute `yaml:"routes,omitempty"`
 
 	Limits `yaml:",inline"`
 }

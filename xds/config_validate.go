@@ -204,6 +204,7 @@ func (v *validation) destinations(ds []Destination) {
 		}
 		v.upgrades(d.Upgrades, d.Protocol)
 		v.sessions(d)
+		v.serviceRoutes(d)
 		v.check(!d.ServerFirst || d.Protocol == TCP, "only a TCP port can be server-first")
 		v.checkText(d.Protocol.IsHTTP() || d.Protocol == TCP, "unknown protocol %q", string(d.Protocol))
 		v.check(d.PortNumber > 0 && d.PortNumber < 65536, "port number is out of range")

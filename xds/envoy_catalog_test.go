@@ -38,6 +38,16 @@ func memberPorts(count int) (ports []xds.Destination) {
 	return ports
 }
 
+// splitOffCanary gives a destination a route with a subset.
+func splitOffCanary(d *xds.Destination, weight uint32) {
+	d.Routes = []xds.ServiceRoute{{
+		Endpoints: d.Cluster(), Service: d.Service, Host: d.Host, Workloads: []xds.RoutedWorkload{{Name: d.Service, ID: d.ID}}, Without: "canary",
+		Rules: []xds.SiteRule{{Backends: []xds.Backend{
+			{Service: d.Service, Port: d.Port, Weight: 1, Without: "canary"}, {Service: d.Service, Port: d.Port, Weight: weight, Subset: "canary"},
+		}}},
+	}}
+}
+
 // TestCatalogsAcrossChanges checks that the workloads of several namespaces, which share the catalogs of services and tables,
 // have the results of an ordinary build after each change to a long list.
 func TestCatalogsAcrossChanges(t *testing.T) {
@@ -65,6 +75,8 @@ func TestCatalogsAcrossChanges(t *testing.T) {
 		func(d *xds.Destination) { d.Timeout++ },
 		func(d *xds.Destination) { d.Temporary = true },
 		func(d *xds.Destination) { d.Further = true },
+		func(d *xds.Destination) { splitOffCanary(d, 0) },
+		func(d *xds.Destination) { splitOffCanary(d, 1) },
 		func(d *xds.Destination) { d.Ungranted = []uint32{81} },
 		func(d *xds.Destination) { d.ID = id("other/workload") },
 		func(d *xds.Destination) { d.Aliases = []string{memberPort(0).Host} }, // usually a duplicate

@@ -241,7 +241,7 @@ func (in *Inbound) standIn(h *holes) *Inbound {
 // fields that select among the ports of a service.
 func (d *Destination) standIn(h *holes) Destination {
 	out := d.withoutSelectors()
-	h.unfit = h.unfit || d.hashesName()
+	h.unfit = h.unfit || d.hashesName() || d.route() != nil
 	out.Service, out.Port, out.ID, out.IDs, out.Host = h.of(d.Service), h.of(d.Port), h.of(d.ID), h.ofEach(d.IDs), h.of(d.Host)
 	return out
 }
@@ -249,9 +249,11 @@ func (d *Destination) standIn(h *holes) Destination {
 // hashesName reports whether the resources for a destination may contain a hash of its name (see sessionCookie).
 func (d *Destination) hashesName() bool { return d.Affinity.Cookie != "" && !d.Affinity.Opaque }
 
-// withoutSelectors returns a copy of d without the fields by which a caller selects it. No cluster depends on them.
+// withoutSelectors returns a copy of d without its routes and the fields by which a caller selects it.
+// No cluster depends on them.
 func (d *Destination) withoutSelectors() Destination {
 	out := *d
 	out.Aliases, out.ServiceNames, out.Ungranted, out.Number, out.PortNumber, out.BesideTCP, out.Temporary = nil, nil, nil, 0, 0, false, false
+	out.Routes = nil
 	return out
 }

@@ -28,7 +28,7 @@ func (in *GatewayIngress) retryBudgets() map[string]uint32 {
 	for i := range in.Sites {
 		for j := range in.Sites[i].Rules {
 			if rule := &in.Sites[i].Rules[j]; rule.Retry != nil {
-				for _, to := range rule.Backends {
+				for _, to := range slices.Concat(rule.Backends, rule.Idle) {
 					name := ClusterName(to.Service, to.Port)
 					budgets[name] = lowestBudget(budgets[name], rule.Retry)
 				}

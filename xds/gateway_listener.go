@@ -54,7 +54,7 @@ func edgeParts(c *Config, common Config) []part {
 		one.Destinations = routes.Destinations[i : i+1]
 		all = append(all, part{"backend " + one.Destinations[0].Cluster(), &one, (*builder).backendCluster})
 	}
-	return all
+	return append(all, subsetParts(routes, common)...)
 }
 
 // publicListeners builds the listeners for clients outside the mesh.

@@ -166,6 +166,9 @@ func (b *builder) ruleActions(rule *SiteRule, maxBodyBytes uint32) (out []*route
 	if changed := rule.RequestHeaders.names(); lookalikeHeaders(changed) != "" {
 		filters = append(filters, b.filterConfig("headers", removeLookalikeHeaders(changed)))
 	}
+	if d := b.sessionDestination(rule); d != nil {
+		return b.splitSessions(rule, d, filters)
+	}
 	var total, sum uint64
 	for _, to := range rule.Backends {
 		total += uint64(to.Weight)
@@ -201,6 +204,9 @@ func (b *builder) backendRoutes(rule *SiteRule, to Backend, filters []*corev3.Ty
 		return []*routev3.Route{r}
 	}
 	action := d.routeAction(d.Cluster())
+	if t == nil {
+		action = d.routeAction(to.Cluster())
+	}
 	if len(d.Upgrades) == 0 {
 		action.UpgradeConfigs = noWebSockets()
 	}

@@ -17,15 +17,18 @@ type plannedCluster struct {
 	to        *Destination
 	host      string // see markOnDemand
 	byAddress bool   // connects to the dialed address instead of endpoints
+
+	backend *plannedBackend // nil unless only a ServiceRoute leads to the cluster
 }
 
 // destinationClusters returns the clusters for some of Config.Destinations.
 func (b *builder) destinationClusters(list []Destination) (out []plannedCluster) {
 	for i := range list {
 		d := &list[i]
-		out = append(out, plannedCluster{d.Cluster(), d, d.Host, false})
+		p := plannedCluster{name: d.Cluster(), to: d, host: d.Host}
+		out = append(append(out, p), p.backendClusters()...)
 		if b.routesDialed() && d.ID != "" { // see PeerTarget
-			out = append(out, plannedCluster{d.peerCluster(), d, d.Host, true})
+			out = append(out, plannedCluster{name: d.peerCluster(), to: d, host: d.Host, byAddress: true})
 		}
 	}
 	return out
@@ -35,8 +38,10 @@ func (b *builder) destinationClusters(list []Destination) (out []plannedCluster)
 func (b *builder) kubernetesClusters() (out []plannedCluster) {
 	calls := b.intercepted().Calls
 	for i := range calls {
-		if c := &calls[i]; c.Via != ViaDestination {
-			out = append(out, plannedCluster{c.Name, &c.To, c.Host, c.Via == ViaAddress})
+		c := &calls[i]
+		p := plannedCluster{name: c.cluster(), to: &c.To, host: c.Host, byAddress: c.Via == ViaAddress}
+		if out = append(out, p.backendClusters()...); c.Via != ViaDestination {
+			out = append(out, p)
 		}
 	}
 	return append(out, b.exposedClusters()...)
@@ -59,13 +64,16 @@ func (b *builder) plannedCluster(p plannedCluster) (c *clusterv3.Cluster) {
 		b.allowPlainPods(c, p.to)
 		b.allowTunnels(c, p.to)
 	}
-	b.markOnDemand(c, p.to, p.host)
+	if b.markOnDemand(c, p.to, p.host); p.backend != nil {
+		p.backend.describe(c, p.to)
+	}
 	return c
 }
 
 // standIn returns a copy of p that has holes for its names.
 func (p plannedCluster) standIn(h *holes) plannedCluster {
 	out := plannedCluster{to: new(p.to.standIn(h)), host: h.of(p.host), byAddress: p.byAddress}
+	h.unfit = h.unfit || p.backend != nil
 	switch rest, ofService := strings.CutPrefix(p.name, kubernetesPrefix); {
 	case p.name == p.to.peerCluster():
 		out.name = out.to.peerCluster()

@@ -52,10 +52,11 @@ func (p *ExposedPort) target(onNode bool) string {
 func (b *builder) exposedClusters() (out []plannedCluster) {
 	for _, p := range b.exposed() {
 		if p.Endpoints != "" && (len(p.Addresses) > 0 || !p.ViaNode) {
-			out = append(out, plannedCluster{p.Endpoints, &p.Call.To, p.Call.Host, false})
+			own := plannedCluster{name: p.Endpoints, to: &p.Call.To, host: p.Call.Host}
+			out = append(append(out, own), own.backendClusters()...)
 		}
 		if p.ViaNode {
-			out = append(out, plannedCluster{p.cluster(true), &p.Call.To, p.Call.Host, true})
+			out = append(out, plannedCluster{name: p.cluster(true), to: &p.Call.To, host: p.Call.Host, byAddress: true})
 		}
 	}
 	return out

@@ -3,6 +3,7 @@ package xds
 import (
 	"bytes"
 	"cmp"
+	"strings"
 
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -24,6 +25,8 @@ const (
 	onDemandMetadata = "ztmesh.on_demand"
 	// clusterHost is the format of the host name in the metadata of a request's cluster.
 	clusterHost = "%CLUSTER_METADATA(" + onDemandMetadata + ":host)%"
+	// groupKey is the field of the mark that holds the result of OnDemandGroup.
+	groupKey = "group"
 )
 
 // onDemandFilters returns the filter that holds a request until the cluster of its route is loaded. The filter does
@@ -77,4 +80,15 @@ func ReadOnDemand(cluster *anypb.Any) (endpoints string, onDemand bool) {
 		return "", true
 	}
 	return cmp.Or(c.EdsClusterConfig.ServiceName, c.Name), true
+}
+
+// OnDemandGroup returns the cluster that receives a destination's calls without a ServiceRoute, given the name and the encoding
+// of a marked cluster for one of the route's backends. It returns "" for any other cluster. Envoy should get all clusters of a
+// group as soon as it has one of them, so that no change of the route makes a request wait for a cluster.
+func OnDemandGroup(name string, cluster *anypb.Any) string {
+	var c clusterv3.Cluster
+	if !strings.HasPrefix(name, BackendPrefix) || proto.Unmarshal(cluster.GetValue(), &c) != nil {
+		return ""
+	}
+	return c.GetMetadata().GetFilterMetadata()[onDemandMetadata].GetFields()[groupKey].GetStringValue()
 }

@@ -357,7 +357,7 @@ func (b *builder) hostsTo(d *Destination, cluster, host string, named, others []
 			return out
 		}}
 	}
-	unchanged := func(b *builder) []*routev3.Route { return b.destinationRoutes(d, d.routeAction(cluster)) }
+	unchanged := func(b *builder) []*routev3.Route { return b.callRoutes(d, d.routeAction(cluster)) }
 	if b.c.ByAddress {
 		return []plannedHost{plan("any", slices.Concat(named, others), func(b *builder) []*routev3.Route {
 			return append(b.missingHostRoutes(d, cluster, host), unchanged(b)...)
@@ -366,7 +366,7 @@ func (b *builder) hostsTo(d *Destination, cluster, host string, named, others []
 	return []plannedHost{plan("known", named, unchanged), plan("other", others, func(b *builder) []*routev3.Route {
 		rewritten := d.actionWithHost(cluster, host)
 		rewritten.AppendXForwardedHost = true
-		return append(b.missingHostRoutes(d, cluster, host), b.destinationRoutes(d, rewritten)...)
+		return append(b.missingHostRoutes(d, cluster, host), b.callRoutes(d, rewritten)...)
 	})}
 }
 
@@ -387,6 +387,9 @@ func (b *builder) missingHostRoutes(d *Destination, cluster, host string) []*rou
 		StringMatch: &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Exact{Exact: missingHost}},
 	}}}
 	action := d.actionWithHost(cluster, host)
+	if d.route() != nil {
+		return onlyIf(b.callRoutes(d, action), match.Headers[0])
+	}
 	b.keepDefaultRetry(action, d)
 	return []*routev3.Route{{Name: cluster, Match: match, Action: &routev3.Route_Route{Route: action}}}
 }

@@ -303,14 +303,19 @@ func (b *builder) requestRoutes(h *namedHost) (routes []*routev3.Route) {
 		routes = append(routes, onlyIf(b.numberedRoutes(d), h.hasNumber(len(h.tcp)+i))...)
 		if b.host.InternalListeners {
 			all := b.numberedRoutes(d)
-			r, port := all[len(all)-1], &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Exact{Exact: d.Port}}
-			r.Match.FilterState = []*typematcherv3.FilterStateMatcher{{Key: tunnelPortKey, Matcher: &typematcherv3.FilterStateMatcher_StringMatch{StringMatch: port}}}
-			inTunnels = append(inTunnels, r)
+			if d.route() == nil {
+				all = all[len(all)-1:]
+			}
+			port := &typematcherv3.StringMatcher{MatchPattern: &typematcherv3.StringMatcher_Exact{Exact: d.Port}}
+			for _, r := range all {
+				r.Match.FilterState = []*typematcherv3.FilterStateMatcher{{Key: tunnelPortKey, Matcher: &typematcherv3.FilterStateMatcher_StringMatch{StringMatch: port}}}
+			}
+			inTunnels = append(inTunnels, all...)
 		}
 	}
 	routes = append(routes, inTunnels...)
 	if d := h.byDefault; d != nil {
-		return append(routes, b.destinationRoutes(d, d.routeAction(d.Cluster()))...)
+		return append(routes, b.callRoutes(d, d.routeAction(d.Cluster()))...)
 	}
 	return append(routes, b.recordedNoGrant())
 }
@@ -327,11 +332,11 @@ func (b *builder) recordedNoGrant() *routev3.Route {
 // callee accepts only the port's own name as the Host.
 func (b *builder) numberedRoutes(d *Destination) []*routev3.Route {
 	if b.c.ByAddress {
-		return b.destinationRoutes(d, d.routeAction(d.Cluster()))
+		return b.callRoutes(d, d.routeAction(d.Cluster()))
 	}
 	action := d.actionWithHost(d.Cluster(), d.Host)
 	action.AppendXForwardedHost = true
-	return b.destinationRoutes(d, action)
+	return b.callRoutes(d, action)
 }
 
 // connectRoutes returns the routes for CONNECT requests. Clients that set http_proxy to this proxy send them to open

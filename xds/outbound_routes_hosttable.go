@@ -42,12 +42,16 @@ type hostShape struct {
 	perConnection bool
 	retriesByRule bool
 	cookie        string
+	routed        string // the ServiceRoute.Endpoints of a destination with a route, which shares its virtual hosts with no other
 }
 
 func (d *Destination) hostShape(kind string) hostShape {
 	s := hostShape{kind: kind, protocol: d.Protocol, upgrades: strings.Join(d.Upgrades, " "), limits: d.Limits, perConnection: d.PerConnection}
 	if s.retriesByRule = d.retriesByRule(); d.hashesName() {
 		s.cookie = d.sessionCookie()
+	}
+	if r := d.route(); r != nil {
+		s.routed = r.Endpoints
 	}
 	return s
 }
@@ -108,7 +112,7 @@ func (s servicePorts) standIn(h *holes) servicePorts {
 	out := servicePorts{Ports: slices.Clone(s.Ports)}
 	for i := range out.Ports {
 		d := &out.Ports[i]
-		h.unfit = h.unfit || d.hashesName()
+		h.unfit, d.Routes = h.unfit || d.hashesName() || d.route() != nil, nil
 		d.Service, d.Port, d.Host = h.ofLabels(d.Service, "/"), h.ofLabels(d.Port, "."), h.ofLabels(d.Host, ".")
 		d.Aliases, d.ServiceNames, d.IDs, d.Number = hosts(d.Aliases), hosts(d.ServiceNames), nil, 0
 		if d.ID != "" {

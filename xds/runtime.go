@@ -1,6 +1,7 @@
 package xds
 
 import (
+	"hash/crc32"
 	"math"
 	"strings"
 
@@ -96,6 +97,18 @@ func (c *Config) WithSettings(layer *Resource) *Resource {
 		}})
 		fields["tracing.opentelemetry.min_flush_spans"] = structpb.NewNumberValue(exportBatch)
 		fields["tracing.opentelemetry.flush_interval_ms"] = structpb.NewNumberValue(float64(exportInterval.Milliseconds()))
+	}
+	return mustResource(layer.Name, m)
+}
+
+// WithCallerRank adds an instance's rank to a result of Runtime. All proxies of a workload have the same routes, so a route
+// that divides callers compares its weights with that rank.
+func WithCallerRank(layer *Resource, instance string) *Resource {
+	m, rank := decodeLayer(layer), int(crc32.ChecksumIEEE([]byte(instance))%callerRanks)
+	for n := 1; n < callerRanks; n++ {
+		if m.Layer.Fields[rankKey(n)] = structpb.NewNumberValue(0); rank < n {
+			m.Layer.Fields[rankKey(n)] = structpb.NewNumberValue(100)
+		}
 	}
 	return mustResource(layer.Name, m)
 }

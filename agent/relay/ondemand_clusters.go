@@ -31,6 +31,7 @@ type demand struct {
 	ports     map[string]bool            // the marked clusters that use EDS, which are the ones that Envoy health-checks
 	listed    map[string]bool            // the content of xds.PreloadListName; nil if there is no such list
 	clusters  map[string]optionalCluster // the clusters that this stream has withheld, even if Envoy has loaded them since
+	groups    map[string]string          // the results of xds.OnDemandGroup that are not empty, by cluster
 	loaded    map[string]bool            // the clusters that Envoy has or waits for; true if it has subscribed to the name
 	started   bool                       // Envoy has sent its first request for clusters
 	complete  bool                       // the clusters field lacks no cluster
@@ -57,6 +58,7 @@ func newDemand(ctx context.Context, c *envoyCall, s *store, cfg Config) *demand 
 	d := &demand{
 		call: c, store: s, log: cfg.Logger, preload: cfg.Preload, incoming: make(chan received), wake: make(chan struct{}, 1),
 		ports: map[string]bool{}, clusters: map[string]optionalCluster{}, loaded: map[string]bool{}, endpoints: newEndpointCache(),
+		groups: map[string]string{},
 	}
 	go func() {
 		defer close(d.incoming)
@@ -167,7 +169,7 @@ func (d *demand) handleClusters(m *discoveryv3.DeltaDiscoveryRequest) {
 			missing = append(missing, name)
 		}
 	}
-	d.respond(m.TypeUrl, found, missing)
+	d.respond(m.TypeUrl, append(found, d.loadGroups()...), missing)
 }
 
 // The resume method restores the withheld clusters when Envoy reconnects. It adds them to the versions that Envoy
@@ -192,6 +194,7 @@ func (d *demand) update(changed []*discoveryv3.Resource, removed []string, prelo
 	for _, name := range removed {
 		delete(d.clusters, name)
 		delete(d.ports, name)
+		delete(d.groups, name)
 	}
 	var added []optionalCluster
 	for _, r := range changed {
@@ -202,6 +205,9 @@ func (d *demand) update(changed []*discoveryv3.Resource, removed []string, prelo
 		delete(d.ports, r.Name)
 		if endpoints != "" {
 			d.ports[r.Name] = true
+		}
+		if group := xds.OnDemandGroup(r.Name, r.Resource); group != "" {
+			d.groups[r.Name] = group
 		}
 		_, known := d.clusters[r.Name]
 		switch _, loaded := d.loaded[r.Name]; {
@@ -276,6 +282,26 @@ func (d *demand) filterClusters(m *discoveryv3.DeltaDiscoveryResponse) (out []*d
 			out = append(out, c.resource)
 		}
 	}
+	return append(out, d.loadGroups()...)
+}
+
+// loadGroups returns the withheld clusters whose group has a cluster that Envoy has or waits for. It records them as loaded.
+func (d *demand) loadGroups() (out []*discoveryv3.Resource) {
+	used := map[string]bool{}
+	for backend, group := range d.groups {
+		_, hasBackend := d.loaded[backend]
+		if _, hasGroup := d.loaded[group]; hasBackend || hasGroup {
+			used[group] = true
+		}
+	}
+	for backend, group := range d.groups {
+		for _, name := range []string{backend, group} {
+			c, withheld := d.clusters[name]
+			if _, loaded := d.loaded[name]; used[group] && withheld && !loaded {
+				d.loaded[name], out = false, append(out, c.resource)
+			}
+		}
+	}
 	return out
 }
 
@@ -335,7 +361,7 @@ func (r *Relay) Load(cluster string) bool {
 		return false
 	}
 	d.loaded[cluster] = false
-	d.respond(xds.ClusterType, []*discoveryv3.Resource{c.resource}, nil)
+	d.respond(xds.ClusterType, append(d.loadGroups(), c.resource), nil)
 	return true
 }
 

@@ -115,6 +115,10 @@ func (l logLine) addTarget(e *Entry) {
 	}
 	// For a tunnel to a selected instance, the cluster's name has a suffix, and its name in statistics has a prefix.
 	cluster := strings.TrimPrefix(strings.TrimSuffix(l.cluster, "/_instances"), "instances/")
+	if backend, routed := strings.CutPrefix(cluster, "backend/"); routed { // such as "backend/shop/orders/http+subset=canary"
+		backend, _, _ = strings.Cut(backend, "+")
+		cluster = "svc/" + backend
+	}
 	if parts := fourParts(cluster, "/"); parts != nil && (parts[0] == "svc" || parts[0] == "ext") {
 		e.Service = spec.Ref{Namespace: parts[1], Name: parts[2]}
 		if parts[0] == "svc" {

@@ -105,7 +105,8 @@ func TestFormats(t *testing.T) {
 		`{"start_time":"` + at + `","method":"GET","path":"/a","authority":"x","response_code":200,"upstream_cluster":"outbound|8080|v1|orders.shop.svc.cluster.local"}`:   "any GET orders:http /a allowed",
 		`{"@timestamp":1772452800123,"Request-Method":"GET",":path":"/a",":authority":"orders.shop.mesh","status":"-"}`:                                                    "any GET orders:http /a",
 
-		`{"log":"ztmesh.access.tcp","listener":"edge","caller":null,"upstream":"instances/svc/shop/orders/sql"}`: "any orders:sql allowed",
+		`{"log":"ztmesh.access.tcp","listener":"edge","caller":null,"upstream":"instances/svc/shop/orders/sql"}`:                     "any orders:sql allowed",
+		`{"log":"ztmesh.access.tcp","listener":"edge","caller":null,"upstream":"backend/shop/orders/sql+subset=a+via=svc/shop/b/c"}`: "any orders:sql allowed",
 
 		`{"log":"ztmesh.access.tcp","listener":"out/tcp/5432","caller":null,"upstream":"svc/shop/orders/sql"}`: "any orders:sql allowed",
 		alsEntry: "web PUT orders:admin /a allowed",

@@ -165,7 +165,10 @@ func (c *consistency) visit(m proto.Message) {
 	case *extauthzv3.ExtAuthz:
 		c.refer(xds.ClusterType, m.GetGrpcService().GetEnvoyGrpc().GetClusterName())
 	case *routev3.RouteAction:
-		if m.GetClusterSpecifierPlugin() != "" { // a script selects the cluster
+		for _, weighted := range m.GetWeightedClusters().GetClusters() {
+			c.refer(xds.ClusterType, weighted.GetName())
+		}
+		if m.GetClusterSpecifierPlugin() != "" || m.GetWeightedClusters() != nil { // a script or a weight selects the cluster
 			return
 		}
 		if m.GetCluster() == "" {
@@ -275,7 +278,7 @@ func isSocket(s *corev3.ConfigSource, cluster string, kind corev3.ApiConfigSourc
 // hasEndpoints reports whether a cluster with this name gets its endpoints by EDS.
 func hasEndpoints(cluster string) bool {
 	return strings.HasPrefix(cluster, "svc/") || strings.HasPrefix(cluster, "ext/") || strings.HasPrefix(cluster, "jwks/") || strings.HasPrefix(cluster, "kubernetes/") ||
-		strings.HasPrefix(cluster, xds.CollectorCluster("")) || strings.HasPrefix(cluster, xds.ForwardProxyPrefix)
+		strings.HasPrefix(cluster, xds.CollectorCluster("")) || strings.HasPrefix(cluster, xds.ForwardProxyPrefix) || strings.HasPrefix(cluster, xds.BackendPrefix)
 }
 
 // version returns the version that a resource should have.
