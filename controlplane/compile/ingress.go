@@ -46,9 +46,7 @@ func site(s *policy.Site) xds.Site {
 			RequestsPerMinute: r.RequestsPerMinute, MaxBodyBytes: r.MaxBodyBytes,
 			Query: headers(r.Query), Rewrite: (*xds.Rewrite)(r.Rewrite), Timeout: r.Timeout, Retry: (*xds.Retry)(r.Retry),
 		}
-		for _, b := range r.Backends {
-			rule.Backends = append(rule.Backends, xds.Backend{Service: b.Service.String(), Port: b.Port, Weight: b.Weight, Anonymous: b.Anonymous, Subset: b.Subset})
-		}
+		rule.Backends, rule.Idle = backends(r.Backends), backends(r.Idle)
 		rule.Merged = mergedRule(r.Merged)
 		out.Rules = append(out.Rules, rule)
 	}

@@ -305,6 +305,7 @@ func (k *kubernetes) addPort(s *logv1.KubernetesService, p *logv1.KubernetesPort
 			call.To.IDs = append(call.To.IDs, policy.ID(k.TrustDomain, ref))
 		}
 	}
+	k.routeCall(&call, s, to)
 	k.Kubernetes.Calls = append(k.Kubernetes.Calls, call)
 }
 
@@ -339,6 +340,7 @@ func (k *kubernetes) addHeadless(s *logv1.KubernetesService, own bool) {
 
 func newCall(name string, s *logv1.KubernetesService, to xds.Destination, via xds.Via) xds.KubernetesCall {
 	hosts := hostsOf(s)
+	to.Routes = nil // see routeCall
 	return xds.KubernetesCall{Name: name, To: to, Via: via, Host: hosts[0], Hosts: slices.Concat(hosts, []string{to.Host}, to.Aliases)}
 }
 

@@ -90,7 +90,7 @@ func (k *kubernetes) exposedPorts(cluster string, services iter.Seq[*logv1.Kuber
 			default:
 				denied++
 			}
-			if port.Call != nil {
+			if routeExposedPort(&port.ExposedPort); port.Call != nil {
 				granted = append(granted, port)
 			} else {
 				rest = append(rest, port)

@@ -36,7 +36,7 @@ func (k *kubernetes) standingOf(ix *policy.Index, s *logv1.KubernetesService, a 
 	address, _ := netip.ParseAddr(a.Address)   // the servers have validated the address
 	caller, _ := spec.ParseRef(k.Workload, "") // valid, because it comes from the index
 	accepted := true
-	for owner := range workloadsBehind(s) {
+	for owner := range WorkloadsBehind(s) {
 		accepted = accepted && ix.AcceptsAddress(caller.Namespace, ix.ConsentOf(caller), owner, address)
 	}
 	switch {
@@ -76,8 +76,8 @@ func (k *kubernetes) claimExternalAddresses(ix *policy.Index, ports []exposedPor
 	}
 }
 
-// workloadsBehind yields the workloads that may receive a Service's calls, possibly more than once.
-func workloadsBehind(s *logv1.KubernetesService) iter.Seq[spec.Ref] {
+// WorkloadsBehind yields the workloads that may receive a Service's calls, possibly more than once.
+func WorkloadsBehind(s *logv1.KubernetesService) iter.Seq[spec.Ref] {
 	return func(yield func(spec.Ref) bool) {
 		next := func(workload string) bool {
 			ref, _ := spec.ParseRef(workload, "") // valid, because it comes from a document

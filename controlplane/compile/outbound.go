@@ -23,6 +23,7 @@ func (c *compiler) destinations(caller spec.Ref, reached []policy.Destination, o
 			Host: d.Hosts[0], PortNumber: d.Port.Number, Upgrades: upgrades(d.Port), ServerFirst: d.Port.ServerFirst,
 			BesideTCP: d.BesideTCP, Ungranted: d.Ungranted, PerConnection: d.Port.PerConnection, Affinity: xds.Affinity(d.Port.Affinity), Limits: xds.Limits(d.Port.Limits),
 			Forwarded: d.Port.PerConnection && c.ix.RoutesByAddress(), Temporary: d.Temporary,
+			Routes: serviceRoutes(c.ix.TrustDomain(), d.Port.Name, d.Routes),
 		}
 		if d.ID != "" {
 			accepted := c.ix.AcceptedAddresses(caller, d.Service)

@@ -33,6 +33,7 @@ type RouteRule struct {
 	Headers  []HeaderValues
 	Query    []HeaderValues // the query parameters, sorted by name
 	Backends []RouteBackend // sorted
+	Idle     []RouteBackend // an EdgeRoute's backends with the weight 0, if the route has subsets or the rule has retries
 	Redirect *Redirect
 	Rewrite  *Rewrite // with a Redirect, it changes the path of the new URL
 
@@ -53,6 +54,7 @@ type RouteBackend struct {
 	Weight    uint32 // positive
 	Anonymous bool   // a grant may allow a request without a user
 	Subset    string // empty selects the instances outside the route's subsets
+	Without   string // if Subset is empty, the route's subsets; sorted and separated by commas
 }
 
 // Rewrite changes the path of a request. Exactly one of Path and Prefix is set.
@@ -132,6 +134,7 @@ func newRoute(ref spec.Ref, d *ztv1.EdgeRoute) *route {
 		}
 	}
 	r.services = sortedRefs(r.services)
+	r.selectInstances()
 	r.widenRedirects()
 	return r
 }
@@ -358,7 +361,7 @@ func (ix *Index) idlePorts(r *route) (out []servicePort) {
 // resolveRule returns a rule with the ports of its backends filled in.
 func (ix *Index) resolveRule(rule RouteRule, anonymous func(servicePort) bool) RouteRule {
 	written := rule.Backends
-	rule.Backends = nil
+	rule.Backends, rule.Idle = nil, ix.resolveIdle(rule.Idle)
 	for _, b := range written {
 		name, ok := ix.backendPort(b)
 		if !ok {

@@ -45,7 +45,7 @@ func (d *delta) serviceRoute(ref spec.Ref) {
 	for _, side := range d.sides() {
 		if r, ok := side.serviceRoutes.Get(key(ref)); ok {
 			d.service(r.Service)
-			d.workload(r.Service)
+			d.callee(r.Service)
 		}
 	}
 }

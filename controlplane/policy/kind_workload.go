@@ -50,6 +50,7 @@ type Workload struct {
 
 	oauth2Proxy, oauth2Provider string // the OAuth2ProxyHeaders and the OAuth2ProxyProvider of all HTTP ports
 
+	inPods    bool                // the instances are pods, so Kubernetes Services can select them
 	otherUDP  string              // empty means the cluster's default
 	accessLog string              // empty means the Mesh default
 	accepted  []string            // the acceptExternal field; sorted
@@ -124,6 +125,7 @@ func newWorkload(trustDomain string, ref spec.Ref, w *ztv1.Workload) *Workload {
 	out.accessLog, out.InstanceCA = w.GetAccessLog(), newInstanceCA(ref.Namespace, w)
 	out.Addresses, out.consent = hostAddresses(w.GetAddresses()), newConsent(w.GetAcceptAddresses())
 	out.otherUDP, out.UDPDestinations = w.GetOtherUdp(), sortedSet(w.GetUdpDestinations())
+	out.inPods = w.GetAttest().GetKubernetes() != nil
 	if e := w.GetAttest().GetSpire(); e != nil {
 		out.entry = &Entry{Parent: e.GetParent(), Selectors: sortedSet(e.GetSelectors())}
 	}

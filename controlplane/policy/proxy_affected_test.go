@@ -89,6 +89,10 @@ func edited(t *rapid.T, d *spec.Document) *spec.Document {
 		c.GetEdgeRoute().Hosts = other.GetEdgeRoute().Hosts
 	case c.GetEdgeRoute() != nil && part == 1:
 		c.GetEdgeRoute().Rules = other.GetEdgeRoute().Rules
+	case c.GetServiceRoute() != nil && part < 2:
+		c.GetServiceRoute().Rules = other.GetServiceRoute().Rules
+	case c.GetServiceRoute() != nil && part == 2:
+		c.GetServiceRoute().Service = other.GetServiceRoute().Service
 	case c.GetMesh() != nil:
 		c.GetMesh().MaxConnectionAge = other.GetMesh().MaxConnectionAge
 	default:

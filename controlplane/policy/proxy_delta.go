@@ -141,11 +141,12 @@ func (d *delta) workload(ref spec.Ref) {
 	}
 	var ports [2][]Port
 	var aliases, accepted [2][]string
-	var declared, oauth2Proxy [2]bool
+	var declared, oauth2Proxy, inPods [2]bool
 	for i, side := range d.sides() {
 		if w, ok := side.caller(ref); ok {
 			declared[i], ports[i], aliases[i], accepted[i] = true, w.forPeers, w.Aliases, w.accepted
 			oauth2Proxy[i] = w.oauth2Proxy != "" // see grant.readsOAuth2Proxy
+			inPods[i] = w.inPods                 // see Index.routesOf
 		}
 	}
 	readdressed := d.now.AddressesDiffer(d.old, ref)
@@ -156,7 +157,7 @@ func (d *delta) workload(ref spec.Ref) {
 		}
 	}
 	if declared[0] == declared[1] && slices.Equal(ports[0], ports[1]) && slices.Equal(aliases[0], aliases[1]) && !readdressed &&
-		oauth2Proxy[0] == oauth2Proxy[1] {
+		oauth2Proxy[0] == oauth2Proxy[1] && inPods[0] == inPods[1] {
 		return
 	}
 	d.callee(ref)

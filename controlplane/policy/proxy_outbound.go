@@ -29,6 +29,9 @@ type Destination struct {
 	// caller may call. It is set for only one of those ports, which also gets the short names and aliases. These names
 	// select a port only together with its number.
 	ServiceHost string
+	// Routes has the ServiceRoutes for the port's names in the mesh, and for the Kubernetes Services that may lead to the port.
+	// If several have the same KubernetesService, the first one applies. A gateway has none.
+	Routes []PortRoute
 	// These fields hold the short names and aliases that the service could have. Some of the names may be
 	// unusable because they conflict with the names of other destinations or external hosts. OtherNames
 	// returns only the usable names.
@@ -139,6 +142,9 @@ func (ix *Index) destinations(out []Destination, p principal, at *callee, reache
 		d.BesideTCP, d.Ungranted = besideTCP, ungranted
 		if !p.gateway { // no application on a gateway's host calls by name
 			d.shortNames, d.aliases = ix.otherNames(p.workload.Namespace, d)
+		}
+		if !p.gateway && ix.HasServiceRoutes() {
+			d.Routes = ix.routesOf(d)
 		}
 	}
 	if len(out) > before+1 {

@@ -151,7 +151,7 @@ func (r *Reconciler) connect(id string, built *prebuilt) error {
 		}
 	}
 	status, _ := r.cfg.Fleet.StatusOf(id)
-	p := &proxy{workload: ref, hasAgent: i.Agent, features: status.Features, checksSocket: status.ChecksSocket}
+	p := &proxy{id: id, workload: ref, hasAgent: i.Agent, features: status.Features, checksSocket: status.ChecksSocket}
 	var resources *xds.Resources
 	if resources, p.listeners, err = c.resources(i, p.features, boundListeners{}, r.pool); err != nil {
 		return err

@@ -26,7 +26,7 @@ func (r *Reconciler) push(u *update) {
 	r.latest.Store(u.next)
 	r.nextChange, _ = u.next.nextChange()
 	for ref, next := range u.configs {
-		if old := r.configs[ref]; old != nil && !old.SameSettings(next.Config) {
+		if old := r.configs[ref]; old != nil && (!old.SameSettings(next.Config) || u.old.ranksCallers(old) != u.next.ranksCallers(next)) {
 			changedRuntime = append(changedRuntime, ref.String())
 		}
 	}
@@ -51,7 +51,9 @@ func (r *Reconciler) push(u *update) {
 	for _, id := range slices.AppendSeq(slices.Clone(u.instances), maps.Keys(u.resources)) {
 		r.pushFilter(id)
 	}
-	r.cfg.Fleet.SetEndpoints(u.endpoints())
+	endpoints := u.endpoints()
+	removed := takeRemovedBackends(endpoints)
+	r.cfg.Fleet.SetEndpoints(endpoints)
 	r.cfg.Hosts.NeedServers(u.next.hasDynamicHosts())
 	r.cfg.Hosts.SetHosts(u.next.hosts(), serverHosts(u.next.state))
 	for _, workload := range changedRuntime {
@@ -59,7 +61,9 @@ func (r *Reconciler) push(u *update) {
 	}
 	r.pushTrust(u)
 	r.pushCredentials(u)
-	r.sendStaged(u.resources)
+	if r.sendStaged(u.resources); removed != nil {
+		r.cfg.Fleet.SetEndpoints(removed)
+	}
 }
 
 // pushInstances passes the zones of changed instances to the xDS server (serve.Fleet), and disconnects the
@@ -172,6 +176,7 @@ func (u *update) endpoints() map[string]*xds.Assignment {
 	if u.changesOnlyGrants() && len(u.next.index.PlaintextPorts(u.old.at)) == 0 {
 		return out // the remaining endpoints depend only on ports, Services and instances
 	}
+	u.addBackendEndpoints(out, names)
 	for name := range names {
 		for _, b := range u.next.index.Backends(name) {
 			cluster := xds.ClusterName(name.String(), b.Port)
@@ -189,11 +194,15 @@ func (u *update) changesOnlyGrants() bool {
 
 // assignment returns the endpoints for one port of a mesh service, under the given cluster name.
 func (s *servedState) assignment(cluster string, b policy.Backend) *xds.Assignment {
+	return xds.NewAssignment(cluster, s.serviceEndpoints(b))
+}
+
+func (s *servedState) serviceEndpoints(b policy.Backend) []xds.Endpoint {
 	eps := s.plainEndpoints(b)
 	for _, i := range callable(s.state, b.Workloads) {
 		eps = append(eps, s.instanceEndpoint(i, b.Number))
 	}
-	return xds.NewAssignment(cluster, eps)
+	return eps
 }
 
 // callable returns the instances of the given workloads that should receive traffic. These are normally the
@@ -206,7 +215,7 @@ func callable(st *state.State, workloads []spec.Ref) []*logv1.Instance {
 			switch {
 			case state.Serving(i):
 				serving = append(serving, i)
-			case i.State == logv1.InstanceState_INSTANCE_STATE_LEAVING && !i.Withdrawn:
+			case isLeaving(i):
 				leaving = append(leaving, i)
 			}
 		}
@@ -215,6 +224,11 @@ func callable(st *state.State, workloads []spec.Ref) []*logv1.Instance {
 		return serving
 	}
 	return leaving
+}
+
+// isLeaving reports whether an instance is shutting down, but still responds.
+func isLeaving(i *logv1.Instance) bool {
+	return i.State == logv1.InstanceState_INSTANCE_STATE_LEAVING && !i.Withdrawn
 }
 
 // pushGates sends the closed gates of a workload to its connected proxies.
@@ -233,7 +247,9 @@ func (r *Reconciler) gatesOf(workload string, p *proxy) *xds.Resource {
 	percent := r.served.index.Settings(p.workload).SamplePercent
 	layer := xds.WithPermits(r.pool.runtimeLayer(r.gates.keys(workload, !p.catchingUp.IsZero()), percent), p.permits)
 	if c := r.configs[p.workload]; c != nil {
-		layer = c.WithSettings(layer)
+		if layer = c.WithSettings(layer); r.served.ranksCallers(c) {
+			layer = xds.WithCallerRank(layer, p.id)
+		}
 	}
 	return r.pool.intern(layer)
 }

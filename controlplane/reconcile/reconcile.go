@@ -99,6 +99,7 @@ type Config struct {
 
 // proxy is a connected instance.
 type proxy struct {
+	id           string
 	workload     spec.Ref
 	listeners    boundListeners // the proxy's current listeners
 	features     xds.Features

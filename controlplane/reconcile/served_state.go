@@ -39,6 +39,10 @@ type servedState struct {
 		once     sync.Once
 		services []*logv1.KubernetesService
 	}
+	namedServices struct { // caches the results of kubernetesServicesNamed
+		once   sync.Once
+		byName map[string][]*logv1.KubernetesService
+	}
 
 	// These functions cache externalHosts and index.HasDynamicHosts, which every connecting proxy needs.
 	hosts           func() map[string]resolve.Host

@@ -1,0 +1,189 @@
+package reconcile
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/prometheus/client_golang/prometheus"
+
+	logv1 "github.com/ztmesh/ztmesh/proto/zt/log/v1"
+	"github.com/ztmesh/ztmesh/xds"
+)
+
+const routedCaller = "192.0.2.1"
+
+// splitOrders applies a route with a plain backend and the subset orders-canary.
+func (m *podLoop) splitOrders(percent int) {
+	m.put("ServiceRoute", "orders", fmt.Sprintf(
+		"spec: {service: orders, ports: [old], rules: [{to: [{service: orders, weight: %d}, {service: orders, subset: orders-canary, weight: %d}]}]}", 100-percent, percent))
+}
+
+// selectPod sets the readiness of a pod and the Kubernetes Services that select it.
+func (m *podLoop) selectPod(id string, ready bool, services ...string) {
+	m.observe(&logv1.KubernetesFacts{Pods: []*logv1.PodFacts{{Instance: id, Ready: ready, Services: services}}})
+}
+
+// expectBackends checks the endpoints of each backend that a call to a Kubernetes Service has. It also compares the proxies'
+// resources and the backends' endpoints with those of a new server.
+func (m *podLoop) expectBackends(step, call string, want ...string) {
+	m.t.Helper()
+	m.advance()
+	p := m.loop.connected[routedCaller]
+	c := m.loop.configs[p.workload]
+	i, _ := m.st.Instance(routedCaller)
+	at := slices.IndexFunc(c.Kubernetes.Calls, func(k xds.KubernetesCall) bool { return k.Name == call })
+	if at < 0 {
+		m.t.Fatalf("%s: there is no call %s", step, call)
+	}
+	var got []string
+	for _, route := range c.Kubernetes.Calls[at].To.Routes {
+		for _, to := range route.Rules[0].Backends {
+			name := route.Cluster(to)
+			if name == "" {
+				name = call
+			}
+			if m.assignments[name] == nil {
+				m.t.Fatalf("%s: the endpoints of %s are missing", step, name)
+			}
+			filter, _ := m.assignments[name].Relevant(c.filterFor(i, p.features))
+			got = append(got, strings.Join(addressesIn(m.t, m.assignments[name].Filtered(filter).ForZone("")), ", "))
+		}
+	}
+	if !slices.Equal(got, want) {
+		m.t.Errorf("%s: the backends have the endpoints %q, want %q", step, got, want)
+	}
+
+	fresh := &podLoop{testLoop: newTestLoop(m.t, prometheus.NewRegistry()), assignments: map[string]*xds.Assignment{}}
+	fresh.st = m.st
+	fresh.advance()
+	fresh.loop.OnConnect(routedCaller)
+	if diff := cmp.Diff(fresh.backendVersions(), m.backendVersions()); diff != "" {
+		m.t.Errorf("%s: the endpoints differ from those of a new server (-want +got):\n%s", step, diff)
+	}
+	if other := fresh.loop.configs[p.workload]; !cmp.Equal(other.Kubernetes.Calls, c.Kubernetes.Calls) {
+		m.t.Errorf("%s: got the calls %+v, but a new server has %+v", step, c.Kubernetes.Calls, other.Kubernetes.Calls)
+	}
+}
+
+func (m *podLoop) backendVersions() map[string]string {
+	out := map[string]string{}
+	for name, a := range m.assignments {
+		if a != nil && strings.HasPrefix(name, xds.BackendPrefix) {
+			out[name] = a.ForZone("").Version
+		}
+	}
+	return out
+}
+
+func canaryService(s *logv1.KubernetesService) { s.Name, s.Address = "orders-canary", "203.0.113.2" }
+
+func TestSubsetsOfPods(t *testing.T) {
+	const old, next = "192.0.2.10", "192.0.2.11"
+	m := newPodLoop(t)
+	m.addPod("orders", next)
+	m.putService(nil)
+	m.putService(canaryService)
+	m.splitOrders(0)
+	m.expectBackends("an empty subset", clusterIPSet, old+":8080, "+next+":8080", "")
+	m.selectPod(next, true, "orders", "orders-canary")
+	m.expectBackends("a canary", clusterIPSet, old+":8080", next+":8080")
+	m.expectBackends("a call to the canary's Service", "kubernetes/east/shop/orders-canary/80")
+	m.selectPod(next, true, "orders-canary")
+	m.expectBackends("a canary outside the dialed Service", clusterIPSet, old+":8080", next+":8080")
+	m.selectPod(next, true)
+	m.expectBackends("a pod in neither Service", clusterIPSet, old+":8080", "")
+
+	m.selectPod(old, true, "orders", "orders-canary")
+	m.expectBackends("only pods in the subset", clusterIPSet, old+":8080", old+":8080")
+	m.selectPod(next, true, "orders", "orders-canary")
+	m.selectPod(old, true, "orders")
+	m.putService(func(s *logv1.KubernetesService) { canaryService(s); s.Ports[0].Target = 8081 })
+	m.expectBackends("another target port", clusterIPSet, old+":8080", next+":8081")
+	m.putService(canaryService)
+	m.selectPod(old, false, "orders", "orders-canary")
+	m.expectBackends("a pod that is not ready", clusterIPSet, next+":8080", next+":8080")
+
+	m.put("ServiceRoute", "orders", "spec: {service: orders, ports: [old], rules: [{timeout: 1s}]}")
+	m.expectBackends("a route without subsets", clusterIPSet, next+":8080")
+	if left := m.backendVersions(); len(left) > 0 {
+		t.Errorf("the endpoints of %v remain", slices.Sorted(maps.Keys(left)))
+	}
+}
+
+// TestRouteWithPartialGrant checks that a caller keeps working if it may call only one workload behind a Kubernetes Service.
+func TestRouteWithPartialGrant(t *testing.T) {
+	m := newPodLoop(t)
+	m.put("Workload", "v2", "spec: {attest: {kubernetes: {cluster: east}}, serves: [{name: old, port: 8080, protocol: http}]}")
+	m.put("Workload", "orders", "spec: {attest: {kubernetes: {cluster: east}}, serves: [{name: old, port: 8080, protocol: http}]}")
+	m.put("Service", "all", "spec: {workloads: [orders, v2]}")
+	m.addPod("v2", "192.0.2.11")
+	m.selectPod("192.0.2.11", true, "orders")
+	m.putService(func(s *logv1.KubernetesService) {
+		s.Backends = append(s.Backends, &logv1.KubernetesBackend{Workload: "shop/v2"})
+	}, &logv1.KubernetesEndpoint{Address: "192.0.2.11", Target: 8080, Workload: "shop/v2"})
+	m.put("ServiceRoute", "all", "spec: {service: all, kubernetesService: orders, rules: [{to: [{service: orders, weight: 0}, {service: v2}]}]}")
+	m.expectBackends("a grant for one workload", clusterIPSet, "192.0.2.10:8080", "192.0.2.10:8080")
+	m.put("Grant", "v2", "spec: {from: {workloads: [web]}, to: {services: [v2]}}")
+	m.expectBackends("grants for both workloads", clusterIPSet, "192.0.2.11:8080", "192.0.2.10:8080")
+}
+
+// TestWeightStep checks that new weights change only route configurations, and rebuild only the callers.
+func TestWeightStep(t *testing.T) {
+	m := newPodLoop(t)
+	m.putService(nil)
+	m.splitOrders(0)
+	m.loop.OnConnect("192.0.2.10")
+	m.advance()
+	versions := func() map[string]string {
+		out := m.backendVersions()
+		for _, r := range m.loop.outbox.outlets[routedCaller].parts.Resources.All() {
+			out[r.Type+" "+r.Name] = r.Version
+		}
+		return out
+	}
+	callee := m.loop.connected["192.0.2.10"].workload
+	for _, percent := range []int{10, 100, 0} {
+		before, calleeConfig, changed := versions(), m.loop.configs[callee], 0
+		m.splitOrders(percent)
+		m.advance()
+		after := versions()
+		for name, version := range after {
+			if before[name] == version {
+				continue
+			}
+			if changed++; !strings.Contains(name, ".route.") {
+				t.Errorf("the step to %d%% changes %s", percent, name)
+			}
+		}
+		if changed == 0 || len(after) != len(before) || m.loop.configs[callee] != calleeConfig {
+			t.Errorf("the step to %d%% changes %d resources, removes one, or rebuilds the callee", percent, changed)
+		}
+	}
+}
+
+// BenchmarkWeightStep compares the cost of new weights with that of a new workload, in a mesh in which every workload may call
+// every service.
+func BenchmarkWeightStep(b *testing.B) {
+	const workloads, connected = 500, 100
+	for _, kind := range []string{"vm", "pod"} {
+		b.Run(kind, func(b *testing.B) {
+			for b.Loop() {
+				m := newFleet(b, workloads, 10, kind == "pod")
+				m.open()
+				for n := range connected {
+					m.connect(n)
+				}
+				m.add(workloads)
+				perProxy(b, "workload", connected, func() { m.updateAll(connected) })
+				for weight, step := range []string{"route", "first-weight", "weight"} {
+					m.declare("ServiceRoute", "team0/w0", fmt.Sprintf("service: w0, rules: [{to: [{service: w0, weight: 9}, {service: w0, subset: canary, weight: %d}]}]", weight))
+					perProxy(b, step, connected, func() { m.updateAll(connected - 1) })
+				}
+			}
+		})
+	}
+}
