@@ -34,6 +34,7 @@ type networkWorld struct {
 	reached  atomic.Int64 // the number of requests and connections that an application has received without a grant
 	slow     chan struct{}
 	apiPort  string // of the external service api
+	shop     string // the documents of that namespace
 
 	web     *running
 	orders  [2]*running // the second has three times the weight of the first
@@ -121,7 +122,8 @@ func newNetworkWorld(t *testing.T) *networkWorld {
 		fmt.Fprint(c, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")
 	}), ":")
 	_, dbPort, _ := strings.Cut(greeter, ":")
-	w.Apply(fmt.Sprintf(networkSpec, app, w.NewTCPApp(), greeter, time.Now().Add(time.Hour).UTC().Format(time.RFC3339), dbPort, w.apiPort))
+	w.shop = fmt.Sprintf(networkSpec, app, w.NewTCPApp(), greeter, time.Now().Add(time.Hour).UTC().Format(time.RFC3339), dbPort, w.apiPort)
+	w.Apply(w.shop)
 	w.Apply(w.meshWith(w.gatewayField()))
 	return w
 }

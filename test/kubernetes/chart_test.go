@@ -32,6 +32,7 @@ func TestChart(t *testing.T) {
 			step{"names", calls},
 			step{"addresses", addresses},
 			step{"services", services},
+			step{"canary", canary},
 			step{"closed", closed},
 			step{"outside callers", outsideCallers},
 			step{"migration", migration},
