@@ -84,6 +84,10 @@ type setChecker struct {
 	routeExcess       map[gatewayShare]string // the results of excessOf
 	sharedHosts       map[gatewayShare]*sharedHosts
 
+	serviceRoutes   map[routedCalls][]*Document
+	namespaceRoutes map[string][]*Document // ServiceRoutes, by namespace
+	namespaceExcess map[string]string      // the results of excessOfServiceRoutes
+
 	issuers    map[string]*Document
 	forwarded  map[string]*Document   // providers, by the header in which they forward a claim
 	hosts      map[string][]*Document // owners of external hosts, address ranges and aliases, by "namespace/host"
@@ -103,7 +107,8 @@ func newSetChecker(trustDomain string) *setChecker {
 		providers: map[string]*Document{}, segments: newSegmentIndex(), exceptions: map[exceptionKey][]*Document{},
 		issuers: map[string]*Document{}, forwarded: map[string]*Document{}, hosts: map[string][]*Document{}, machines: map[string]*Document{}, entries: map[string]*Document{},
 		testCounts: map[string]int{}, credentials: map[Ref]*Document{},
-		resolved: map[Ref]*resolvedService{},
+		resolved:      map[Ref]*resolvedService{},
+		serviceRoutes: map[routedCalls][]*Document{}, namespaceRoutes: map[string][]*Document{}, namespaceExcess: map[string]string{},
 		gateways: map[Ref]*Document{}, listeners: map[Ref]Listeners{}, destinations: map[Ref]*Destinations{}, gatewayNamespaces: map[string]bool{},
 		routes: map[gatewayShare][]*Document{}, routeHosts: map[string][]*Document{}, routeExcess: map[gatewayShare]string{},
 		sharedHosts: map[gatewayShare]*sharedHosts{},

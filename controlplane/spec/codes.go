@@ -269,6 +269,17 @@ const (
 	codeRetryPort   = "ZT2869"
 )
 
+// Problems with ServiceRoute documents and with subsets, reported by Parse and Check (kind_service_route.go).
+const (
+	codeRoutedService     = "ZT2873"
+	codeRoutedPort        = "ZT2874"
+	codeRoutedTwice       = "ZT2875"
+	codeRoutedBackend     = "ZT2876"
+	codeRoutedField       = "ZT2877"
+	codeSubset            = "ZT2878"
+	codeServiceRouteLimit = "ZT2879"
+)
+
 // Problems with SPIRE settings, reported by Parse and Check (spire.go).
 const (
 	codeNoSPIRE         = "ZT2101"
@@ -317,6 +328,10 @@ const (
 	WarnRouteSplit   = "ZT3016"
 	WarnRouteTimeout = "ZT3054"
 	WarnRuleShadowed = "ZT3055"
+
+	WarnRoutedSplit     = "ZT3056"
+	WarnSharedCanary    = "ZT3057"
+	WarnUnfollowedRoute = "ZT3058"
 
 	WarnLoginAudience  = "ZT3017"
 	WarnNotHolder      = "ZT3024"
@@ -612,6 +627,15 @@ var codeGroups = []codeGroup{
 		{codeRetryLimits, "The limits of a rule leave no room for a retry", "Make attemptTimeout shorter than timeout, and use a budgetPercent from 1 to 100."},
 		{codeRetryPort, "A rule retries the requests to a port with perConnection", "Remove retry, or set its attempts to 0. The port keeps each client on one connection to one instance, which a retry would leave."},
 	}},
+	{"ServiceRoute", "", []codeInfo{
+		{codeRoutedService, "The routed service is external, or is in another namespace", "Name a Workload, or a Service with workloads, in the route's namespace."},
+		{codeRoutedPort, "The route applies to a TCP port or to a port with perConnection", "List only HTTP and gRPC ports without perConnection in ports."},
+		{codeRoutedTwice, "Two routes apply to the same calls", "Put all rules for the port in one ServiceRoute, or give the routes different ports."},
+		{codeRoutedBackend, "A backend is not one of the service's workloads, or does not serve a routed port", "Use the service itself, or one of its workloads that serves all routed ports. Remove a workload from the route before or together with removing it from the Service."},
+		{codeRoutedField, "The field is supported only in an EdgeRoute", "Remove the field."},
+		{codeSubset, "The name of a subset is invalid, or an external service has a subset", "Use a DNS label, and only for a Workload or a Service with workloads."},
+		{codeServiceRouteLimit, "A list of values, or the ServiceRoutes of one namespace, exceed a limit", "Combine paths with \"*\" and \"**\", remove rules or backends, or list only the ports that need the routes."},
+	}},
 	{"Warnings", "`ztctl lint` and `ztctl apply`", []codeInfo{
 		{WarnLinear, "More than 100 grants differ only in their conditions, so the proxy must evaluate them one at a time", "Combine the values in one grant, or distinguish the grants by caller, method, path or a string claim."},
 		{WarnWideGrant, "A grant allows calls to services in other namespaces", "Ask the owners of the services to write grants in their own namespaces."},
@@ -641,6 +665,9 @@ var codeGroups = []codeGroup{
 		{WarnUnnamedUsers, "The users of a provider can reach a workload with oauth2ProxyHeaders, but do not appear in those headers", "Check the Workload's oauth2ProxyProvider, or let the application read x-ztmesh-provider and x-ztmesh-subject."},
 		{WarnCertificateLimit, "The hosts of a domain need more certificates than Let's Encrypt issues in a week", "Give the listener a wildcard certificate, or add the hosts over several weeks."},
 		{WarnExistingLogins, "Existing logins do not get a forwarded claim or an API host at once", "Only a plan and an apply report this. Make the change before an application depends on it, or end the logins."},
+		{WarnRoutedSplit, "The workloads that share a ServiceRoute's requests have different Grants", "Give the workloads the same Grants, for example by naming the Service in to.services instead of its workloads."},
+		{WarnSharedCanary, "A workload that a ServiceRoute selects by a header also receives the other requests", "Add a last rule that says where the other requests go."},
+		{WarnUnfollowedRoute, "An EdgeRoute leads to a service with a ServiceRoute, which gateways do not follow", "Repeat the ServiceRoute's backends, timeout and retries in the EdgeRoute."},
 		{WarnAPIHost, "Only one of two routes agrees that a page's login covers an API host", "List the API's host in apiHosts of the page's route. List the page's origin in cors.origins of the API's route, and set cors.credentials."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{

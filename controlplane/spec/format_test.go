@@ -32,6 +32,8 @@ func TestFormat(t *testing.T) {
 		grant + "from: {gateways: [public], anonymous: true}}":                                          {6, "spec.when.sourceCIDRs"},
 		"apiVersion: ztmesh.dev/v1alpha1\nkind: EdgeRoute\nmetadata: {namespace: shop, name: a}\n" +
 			"spec: {gateways: [public], hosts: [a.example], apiHosts: [b.example], rules: [{to: [{service: web}]}]}": {6, "spec.apiHosts"},
+		"apiVersion: ztmesh.dev/v1alpha1\nkind: ServiceRoute\nmetadata: {namespace: shop, name: a}\n" +
+			"spec: {service: web, rules: [{to: [{service: web}]}]}": {6, "spec"},
 		mesh + "accessLog: off}": {5, "spec.accessLog"},
 		mesh + "tracing: {collector: https://otel.example, samplePercent: 0.5}}": {5, "spec.tracing"},
 	} {

@@ -225,6 +225,8 @@ func (c *setChecker) checkBackend(d *Document, path string, b *ztv1.RouteBackend
 	const useTunnel = "A TCP port needs no route. Add a Grant with from.gateways, and connect with `ztctl connect`."
 	usable := slices.DeleteFunc(slices.Clone(s.ports), func(p *ztv1.Port) bool { return p.GetProtocol() == "tcp" })
 	switch p := s.port(b.GetPort()); {
+	case b.GetSubset() != "" && s.external:
+		c.report(d, codeSubset, path+".subset", "Remove the field.", "%s is an external service, which has no instances to select", ref)
 	case b.GetPort() != "" && p == nil:
 		c.report(d, codeNoPort, path+".port", didYouMean(b.GetPort(), portNames(s.ports)), "service %s has no port %s", ref, quote(b.GetPort()))
 	case p.GetProtocol() == "tcp":
@@ -257,7 +259,7 @@ func (c *setChecker) checkGatewayShare(d *Document, path string, share gatewaySh
 	}
 	excess, known := c.routeExcess[share]
 	if !known {
-		excess = cmp.Or(shared.excess, excessOf(c.routes[share], listeners, shared))
+		excess = cmp.Or(shared.excess, excessOf(c.routes[share], listeners, shared), excessOfSubsets(c.routes[share]))
 		c.routeExcess[share] = excess
 	}
 	if excess != "" {
@@ -358,7 +360,7 @@ func (r *documentChecker) checkRouteRule(path string, rule *ztv1.RouteRule) {
 	if !r.document.hasProblemNear(path+".to") && !r.document.hasProblemNear(path+".redirect") {
 		r.requireOne(codeRuleOne, path, false, field{"to", len(rule.GetTo()) > 0}, field{"redirect", rule.GetRedirect() != nil})
 	}
-	r.checkBackends(path+".to", rule.GetTo())
+	r.checkBackends(path+".to", rule.GetTo(), "")
 	if redirect := rule.GetRedirect(); redirect != nil {
 		r.checkRedirect(path+".redirect", redirect)
 		if rule.GetRequestHeaders() != nil {
@@ -392,7 +394,9 @@ func (r *documentChecker) checkHTTPMethods(at string, list []string) {
 	}
 }
 
-func (r *documentChecker) checkBackends(at string, list []*ztv1.RouteBackend) {
+// checkBackends checks the backends of a rule. The last parameter is the hint for a backend in another namespace, or "" to
+// suggest moving the route there.
+func (r *documentChecker) checkBackends(at string, list []*ztv1.RouteBackend, elsewhere string) {
 	type target struct {
 		service      Ref
 		port, subset string
@@ -407,11 +411,12 @@ func (r *documentChecker) checkBackends(at string, list []*ztv1.RouteBackend) {
 		case err != nil:
 			r.report(codeReference, path+".service", "", "%v", err)
 		case ref.Namespace != r.namespace:
-			r.report(codeRouteBackend, path+".service", "Move the route to namespace "+ref.Namespace+".", "service %s must be in the same namespace as the route", ref)
+			r.report(codeRouteBackend, path+".service", cmp.Or(elsewhere, "Move the route to namespace "+ref.Namespace+"."), "service %s must be in the same namespace as the route", ref)
 		case seen[target{ref, b.GetPort(), b.GetSubset()}]:
 			r.report(codeRouteBackend, path+".service", "List the service once, and add up the weights.", "service %s is listed twice", ref)
 		}
 		seen[target{ref, b.GetPort(), b.GetSubset()}] = true
+		r.checkSubsetName(path+".subset", b.GetSubset())
 		if b.GetPort() != "" && !isLabel(b.GetPort()) {
 			r.report(codeReference, path+".port", hintOf(codeNoPort), "%s is not a valid port name", quote(b.GetPort()))
 		}
