@@ -31,11 +31,13 @@ func (s *Server) Can(ctx context.Context, req *ztv1.CanRequest) (*ztv1.CanRespon
 	if err != nil {
 		return nil, err
 	}
-	d, err := policy.Can(v.Index.WithKnownClaims(req.KnownClaims), cmp.Or(req.Namespace, namespaceOf(req.Caller)), test, s.cfg.Now())
+	ix, namespace, now := v.Index.WithKnownClaims(req.KnownClaims), cmp.Or(req.Namespace, namespaceOf(req.Caller)), s.cfg.Now()
+	d, err := policy.Can(ix, namespace, test, now)
 	if err != nil {
 		return nil, apierr.Errorf(codes.InvalidArgument, "%s", err)
 	}
 	resp := &ztv1.CanResponse{Allowed: d.Allowed, Reason: d.Reason, Revision: st.Revision(), Hints: d.Hints, Unknown: d.Undecided, Staleness: stale}
+	resp.Route = policy.CanRoute(ix, namespace, test, now)
 	if d.Asks != (spec.Ref{}) {
 		resp.Asks = d.Asks.String()
 	}

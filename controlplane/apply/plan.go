@@ -210,7 +210,7 @@ func (f parsedFiles) locate(v *view.View, warnings []policy.Warning) (out spec.P
 //   - the routes and the grants for the external services that a gateway serves differently
 //   - services that a changed grant targets
 func (p *plan) affectedKeys(v *view.View, namespaces map[string]bool) []spec.Key {
-	keys := slices.Concat(p.changed, v.Index.RoutesTo(slices.Concat(p.touched, p.targets)), v.Index.GatewayGrantsTo(p.targets))
+	keys := slices.Concat(p.changed, v.Index.RoutesTo(slices.Concat(p.touched, p.targets)), v.Index.GatewayGrantsTo(p.targets), v.Index.ServiceRoutesTo(p.touched))
 	for _, ref := range p.touched {
 		keys = append(keys, spec.Key{Kind: spec.KindWorkload, Namespace: ref.Namespace, Name: ref.Name})
 	}

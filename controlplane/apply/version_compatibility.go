@@ -31,8 +31,12 @@ func (a *Applier) formatOf(next *policy.Index, puts []put) (format uint32, err e
 		var old *state.FormatError
 		switch err := a.cfg.Readable(state.FieldsOf(needs)); {
 		case errors.As(err, &old):
+			what := "field"
+			if path == "spec" {
+				what = "kind"
+			}
 			problems = append(problems, problemAt(d.Document, path, spec.CodeNewField,
-				fmt.Sprintf("server %s (%s) does not support this field", old.Server, cmp.Or(old.Version, "unknown version")),
+				fmt.Sprintf("server %s (%s) does not support this %s", old.Server, cmp.Or(old.Version, "unknown version"), what),
 				"upgrade that server or remove it (see \"ztctl members\"), and then apply again"))
 		case err != nil:
 			return 0, err

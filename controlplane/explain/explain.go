@@ -198,11 +198,11 @@ func (x *Explanation) needsOnlyApproval() bool {
 	return false
 }
 
-// decide evaluates a request at each workload that backs the request's service. It returns the first denial,
+// decide evaluates a request at each workload that can receive it. It returns the first denial,
 // or the last decision if every workload allows the request. It also returns a copy of the request whose
 // Service field names the workload that produced that decision.
 func decide(ix *policy.Index, r policy.Request) (policy.Decision, policy.Request) {
-	for _, r.Service = range ix.Resolve(r.Service) {
+	for _, r.Service = range ix.Receivers(r, "") {
 		if d := ix.Decide(r); !d.Allowed {
 			return d, r
 		}

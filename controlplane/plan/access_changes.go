@@ -31,6 +31,8 @@ type Requests struct {
 	Witness  Witness `json:"witness"`
 	// Public is set if the set describes requests as clients send them to a gateway, before a route changes them.
 	Public *Public `json:"public,omitempty"`
+	// Moved is set if the set describes calls to a Service that a ServiceRoute sends to other workloads.
+	Moved *Moved `json:"moved,omitempty"`
 	// Published lists the requests to public URLs whose verdict changes with this set's. It is nil unless the set describes
 	// what an HTTP port allows from gateways.
 	Published []Requests `json:"published,omitzero"`
@@ -63,7 +65,7 @@ func (p *Plan) addRequests(changes []policy.Change, before, after *census, fixed
 			continue
 		}
 		p.Denied = appendSet(p.Denied, newRequests(c, before, now))
-		if name := c.Service.String() + ":" + c.Port; !closed[name] && c.Public == nil {
+		if name := c.Service.String() + ":" + c.Port; !closed[name] && c.Public == nil && c.Moved == nil {
 			closed[name] = true
 			if hasPort(after.Index, c.Service, c.Port) && !after.HasCallers(c.Service, c.Port, p.At) {
 				p.Uncalled = append(p.Uncalled, name)
@@ -104,6 +106,7 @@ func newRequests(c policy.Change, of *census, now time.Time) Requests {
 		Requests: c.Requests, By: c.By, May: c.May, Overlaps: c.Overlaps, Witness: newWitness(c, of.Index, now), Public: newPublic(c),
 		Gateway: c.Gateway, Anonymous: c.Anonymous(), OnRequest: c.NeedsApproval(), PublishedIncomplete: c.PublishedIncomplete,
 	}
+	r.Moved = newMoved(c.Moved)
 	for _, id := range c.Callers {
 		r.Callers = append(r.Callers, of.caller(id).name)
 	}

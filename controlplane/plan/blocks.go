@@ -60,6 +60,9 @@ func (v version) blocksOf(c policy.Change) []Block {
 		if c.Public != nil {
 			decision = v.VisitWith(c.Public.Gateway, c.Public.Example, r).Decision
 		}
+		if c.Moved != nil {
+			decision = v.DecideCall(r, c.Moved.KubernetesService)
+		}
 		for _, ref := range decision.Blocks {
 			callers[ref] = append(callers[ref], callerName(v.Index, id))
 		}

@@ -22,9 +22,10 @@ const (
 	PartCORS         = "cors"         // the origins that may call a host
 	PartAPIHosts     = "apiHosts"     // the other hosts that a login on a host covers
 	PartLimits       = "limits"       // the rate limit of a host
+	PartSubsets      = "subsets"      // the subsets that the routes of a host name, even with the weight 0
 )
 
-var partOrder = []string{PartLogin, PartDestinations, PartListener, PartHost, PartCORS, PartAPIHosts, PartLimits}
+var partOrder = []string{PartLogin, PartDestinations, PartListener, PartHost, PartCORS, PartAPIHosts, PartLimits, PartSubsets}
 
 // EdgeChange describes a change to the way in which a gateway serves clients outside the mesh.
 type EdgeChange struct {
@@ -94,6 +95,7 @@ func (v version) edge(shared map[edgePart]bool) edge {
 		}
 		return true
 	})
+	v.addSubsets(e)
 	return e
 }
 
@@ -223,7 +225,7 @@ func describeAction(r policy.RouteRule) string {
 	}
 	var backends []string
 	for _, b := range r.Backends {
-		text := b.Service.String() + ":" + b.Port
+		text := describeBackend(b)
 		if len(r.Backends) > 1 {
 			text += fmt.Sprintf(" (%.4g%%)", 100*float64(b.Weight)/total)
 		}
@@ -268,6 +270,7 @@ func (p *Plan) EdgeLines(quote func(string) string) (out []string) {
 			PartLogin: "The login", PartDestinations: "The list of destinations",
 			PartListener: "The listener for " + host, PartHost: "The routing of " + host,
 			PartCORS: "The CORS policy of " + host, PartAPIHosts: "The list of API hosts of " + host, PartLimits: "The rate limit of " + host,
+			PartSubsets: "The list of subsets of " + host,
 		}[c.Part] + " on " + gateway
 		var line string
 		switch {

@@ -67,6 +67,9 @@ func newWitness(c policy.Change, ix *policy.Index, now time.Time) Witness {
 	}
 	note(r.Plaintext, "without TLS")
 	note(c.Public == nil && names(c.Requests, policy.FieldHost), "for the host "+r.Authority)
+	if c.Moved != nil {
+		note(c.Moved.KubernetesService != "", "through the Kubernetes Service "+c.Moved.KubernetesService)
+	}
 	note(r.Token.State == policy.TokenInvalid, "with an invalid token")
 	for _, name := range ix.ListedWords(r.Token) {
 		w.Notes = append(w.Notes, "with the claim "+name+" as a list")

@@ -127,6 +127,8 @@ type Plan struct {
 	Edge        []EdgeChange       `json:"edge"`
 	Taken       []Warning          `json:"taken,omitempty"` // namespaces that Kubernetes clusters lose
 	Lifted      []Lifted           `json:"lifted,omitempty"`
+	// ServiceRoutes lists the edits of ServiceRoutes. The calls whose verdict they change are in Allowed and Denied.
+	ServiceRoutes []ServiceRouteChange `json:"serviceRoutes,omitempty"`
 	// RouteWarnings is about the routes that the change edits, and the routes whose backends it affects.
 	RouteWarnings []RouteWarning `json:"routeWarnings,omitempty"`
 	// LoginWarnings is about the people who are already logged in at a gateway.
@@ -197,6 +199,7 @@ func Make(c Change, ended func() error) (*Plan, error) {
 		p.Workloads = append(p.Workloads, ref.String())
 	}
 	p.Rerouted, p.Edge = append(reroutes(was, is, changed, touched), movedRequests(was, is)...), edgeChanges(was, is)
+	p.ServiceRoutes = serviceRouteChanges(was, is, p.Documents)
 	p.RouteWarnings = routeWarnings(was, is, changed, slices.Concat(touched, after.TouchedTargets(before, touched, nil)), c.Namespaces())
 	for _, w := range after.ExistingLoginWarnings(before, changed) {
 		p.LoginWarnings = append(p.LoginWarnings, Warning{Code: w.Code, Message: w.Message, Hint: w.Hint})

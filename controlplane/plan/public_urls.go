@@ -108,23 +108,27 @@ func (r Requests) PublishedNote() string {
 
 // RouteWarning reports a rule that changes a header that a Grant tests, or whose backends have different Grants. It also
 // reports a route through which ambiguous paths start or stop passing, and a rule or a timeout that has no effect.
+// For a ServiceRoute, it reports everything that lint finds.
 type RouteWarning struct {
 	Warning
 	Route string `json:"route"`
 	Path  string `json:"path"` // the field in the route
+	Kind  string `json:"kind"` // EdgeRoute or ServiceRoute
 }
 
 // routeWarnings returns the warnings that an apply of the same change gives about the Grants behind routes, and the
 // warnings about ambiguous paths.
 func routeWarnings(before, after version, changed []spec.Key, touched []spec.Ref, namespaces map[string]bool) (out []RouteWarning) {
-	routes := slices.DeleteFunc(slices.Concat(changed, after.RoutesTo(touched)), func(k spec.Key) bool {
-		return k.Kind != spec.KindEdgeRoute || !namespaces[k.Namespace]
+	routes := slices.DeleteFunc(slices.Concat(changed, after.RoutesTo(touched), after.ServiceRoutesTo(touched)), func(k spec.Key) bool {
+		return k.Kind != spec.KindEdgeRoute && k.Kind != spec.KindServiceRoute || !namespaces[k.Namespace]
 	})
 	slices.SortFunc(routes, spec.Key.Compare)
 	routes = slices.Compact(routes)
-	for _, w := range slices.Concat(after.LintOf(routes), after.AnyPathChanges(before.Index, routes)) {
-		if w.Code == spec.WarnRouteHeader || w.Code == spec.WarnRouteSplit || w.Code == spec.WarnRoutePaths || w.Code == spec.WarnRouteTimeout || w.Code == spec.WarnRuleShadowed {
-			out = append(out, RouteWarning{Warning{Code: w.Code, Message: w.Message, Hint: w.Hint}, w.Key.Namespace + "/" + w.Key.Name, w.Path})
+	edge := slices.DeleteFunc(slices.Clone(routes), func(k spec.Key) bool { return k.Kind != spec.KindEdgeRoute })
+	for _, w := range slices.Concat(after.LintOf(routes), after.AnyPathChanges(before.Index, edge)) {
+		if w.Code == spec.WarnRouteHeader || w.Code == spec.WarnRouteSplit || w.Code == spec.WarnRoutePaths || w.Code == spec.WarnRouteTimeout || w.Code == spec.WarnRuleShadowed ||
+			w.Code == spec.WarnUnfollowedRoute || w.Key.Kind == spec.KindServiceRoute {
+			out = append(out, RouteWarning{Warning{Code: w.Code, Message: w.Message, Hint: w.Hint}, w.Key.Namespace + "/" + w.Key.Name, w.Path, w.Key.Kind})
 		}
 	}
 	return out
@@ -133,7 +137,7 @@ func routeWarnings(before, after version, changed []spec.Key, touched []spec.Ref
 // RouteWarningLines describes the RouteWarnings. The quote parameter formats text from the spec.
 func (p *Plan) RouteWarningLines(quote func(string) string) (out []string) {
 	for _, w := range p.RouteWarnings {
-		out = append(out, fmt.Sprintf("%s at %s of EdgeRoute %s: %s. %s", w.Code, quote(w.Path), quote(w.Route), quote(w.Message), w.Hint))
+		out = append(out, fmt.Sprintf("%s at %s of %s %s: %s. %s", w.Code, quote(w.Path), w.Kind, quote(w.Route), quote(w.Message), w.Hint))
 	}
 	return out
 }

@@ -26,6 +26,8 @@ type Saved struct {
 	Source      string   `json:"source"` // same as in ApplyRequest
 	Merge       bool     `json:"merge,omitempty"`
 	Emptied     []string `json:"emptied,omitempty"`
+	// Unweighted replaces Base and Result if the spec has routes that the apply leaves as they are. Older versions ignore it.
+	Unweighted *Digests `json:"unweighted,omitempty"`
 }
 
 // File is a spec file.
@@ -37,6 +39,9 @@ type File struct {
 // Save converts a change to a saved plan, which includes the spec files that the change came from.
 func Save(c Change, files []spec.File, source string) *Saved {
 	s := &Saved{Format: savedFormat, Base: Digest(c.Stored), Result: c.resultDigest(), Source: source, Merge: c.Merge, Emptied: c.Emptied}
+	if c, found := c.withoutWeights(); found {
+		s.Unweighted = &Digests{Digest(c.Stored), c.resultDigest()}
+	}
 	for _, f := range files {
 		s.Files = append(s.Files, File{f.Name, string(f.Content)})
 	}
@@ -79,14 +84,19 @@ var (
 // Verify checks that c matches the change that was planned. c must be the change that applying the saved
 // files produces.
 func (s *Saved) Verify(c Change) error {
+	want := Digests{s.Base, s.Result}
+	if s.Unweighted != nil {
+		want = *s.Unweighted
+		c, _ = c.withoutWeights()
+	}
 	switch stored := Digest(c.Stored); {
 	case s.TrustDomain != "" && s.TrustDomain != c.TrustDomain:
 		return fmt.Errorf("the plan was created for trust domain %s, but the cluster's trust domain is %s", s.TrustDomain, c.TrustDomain)
-	case stored != s.Base && Digest(withoutTimedBlocks(c.Stored)) == s.Result:
+	case stored != want.Base && Digest(withoutTimedBlocks(c.Stored)) == want.Result:
 		return ErrApplied
-	case stored != s.Base:
+	case stored != want.Base:
 		return ErrMoved
-	case c.resultDigest() != s.Result:
+	case c.resultDigest() != want.Result:
 		return ErrEdited
 	case s.TrustDomain == "" && c.DefaultRouting == spec.RoutingAddress && c.dependsOnDefaultRouting():
 		return errors.New(`the plan was computed from files and assumes "routing: name", but this cluster routes by address by default; ` +

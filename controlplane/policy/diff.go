@@ -38,6 +38,9 @@ type Change struct {
 
 	// Public is set if the set describes requests as clients send them to a gateway. Only DiffWithRoutes returns such sets.
 	Public *Public
+	// Moved is set if the set describes calls to a Service, which is then the Change's Service. Only DiffWithRoutes returns
+	// such sets.
+	Moved *Moved
 	// Published lists the requests to public URLs whose verdict changes together with this set's. See DiffWithRoutes.
 	Published []Change
 	// PublishedIncomplete is true if Published omits the URLs of an unchanged route that was too large to compare.
@@ -196,9 +199,11 @@ func (d *differ) services(changed []spec.Key) []spec.Ref {
 	return sortedRefs(out)
 }
 
-// onlyGrants reports whether only Grants and Assertions changed.
+// onlyGrants reports whether only Grants changed, apart from the documents that no workload's decisions depend on.
 func onlyGrants(changed []spec.Key) bool {
-	return !slices.ContainsFunc(changed, func(k spec.Key) bool { return k.Kind != spec.KindGrant && k.Kind != spec.KindAssertion })
+	return !slices.ContainsFunc(changed, func(k spec.Key) bool {
+		return k.Kind != spec.KindGrant && k.Kind != spec.KindAssertion && k.Kind != spec.KindServiceRoute
+	})
 }
 
 func (d *differ) sharesHost(host string) bool { return d.sharedHosts[host] }

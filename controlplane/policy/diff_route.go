@@ -59,6 +59,9 @@ func (e *RouteError) Unwrap() error { return e.Err }
 // omit a logged-in user's request if the spec that allows it treats it as cross-site. Such a request has the same verdict as
 // one without a user.
 //
+// The last Changes have the field Moved. They hold the calls that DecideCall decides differently because a ServiceRoute sends
+// them to other workloads.
+//
 // The work for the hosts of a route is limited like that for a port. If they need more, the error is a RouteError,
 // unless the Changes of the backends already cover them (see Change.PublishedIncomplete).
 func DiffWithRoutes(before, after *Index, changed []spec.Key, now time.Time, ended func() error) ([]Change, error) {
@@ -84,7 +87,11 @@ func (d *differ) diffWithRoutes(changed []spec.Key) ([]Change, error) {
 		}
 		public = append(public, more...)
 	}
-	return append(changes, public...), nil
+	moved, err := d.movedCalls()
+	if err != nil {
+		return nil, err
+	}
+	return slices.Concat(changes, public, moved), nil
 }
 
 // reachesSameServices reports whether reachesOnlyMembers is unchanged for the backends of a gateway's routes. A grant that

@@ -6,6 +6,7 @@
 //	Inbound        the policy that a workload's proxies enforce on incoming calls
 //	Destinations   the services that a workload's proxies can call
 //	Route          the rule with which a gateway handles a request
+//	RouteOfCall    the rule of a ServiceRoute that handles a call
 //	Visit          the outcome of a request for a public URL
 //	Touched        the workloads whose proxy configuration a change affects
 //	Closed         the open connections that a change terminates

@@ -58,6 +58,7 @@ var kinds = map[string]kindFuncs{
 	},
 	spec.KindServiceRoute: {
 		add: (*change).addServiceRoute, remove: (*change).removeServiceRoute, affected: (*delta).serviceRoute,
+		lint: func(l *linter, ref spec.Ref) { walk(l.ix.serviceRoutes, key(ref), l.serviceRoute) },
 	},
 	// Assertions are not indexed, because they test the policy and are not part of it. RunTests receives them
 	// as an argument.

@@ -38,6 +38,7 @@ func (ix *Index) Lint() []Warning {
 	walk(ix.grants, nil, l.grant)
 	walk(ix.exceptionByRef, nil, l.exception)
 	walk(ix.routes, nil, l.route)
+	walk(ix.serviceRoutes, nil, l.serviceRoute)
 	ix.Gateways(l.gateway)
 	walk(ix.providers, nil, func(p *Provider) bool {
 		l.provider(spec.Ref{Namespace: spec.MeshNamespace, Name: p.Name})
@@ -71,6 +72,7 @@ type linter struct {
 
 	certificates map[domainUse]int                      // see certificatesIn
 	shadowed     map[*route]map[writtenRule]writtenRule // the results of route.shadowed
+	edgeRoutes   map[*route]bool                        // the routes that unfollowedRoutes has checked
 }
 
 func (l *linter) add(code, kind string, ref spec.Ref, path, message, hint string) {

@@ -17,6 +17,7 @@ func (l *linter) route(r *route) bool {
 	for i := range r.rules {
 		l.ruleTimeout(spec.KindEdgeRoute, r.ref, i, r.rules[i].Timeout, r.listedBackends(i))
 	}
+	l.unfollowedRoutes(r)
 	for _, ref := range r.gateways {
 		g, ok := l.ix.Gateway(ref)
 		if !ok {
@@ -181,13 +182,19 @@ func (l *routeLinter) split(rule int, workloads []servicePort) {
 
 // takenEarlier reports whether one of the rules that precede a rule obviously receives all requests of a match.
 func (l *routeLinter) takenEarlier(rule int, m Match) bool {
+	requests := matchAsRule(m)
+	l.compared += rule
+	return slices.ContainsFunc(before(l.listed.all, &listedRule{index: rule}), func(earlier *listedRule) bool { return earlier.covers(requests) })
+}
+
+// matchAsRule returns a match in the form that listedRule.covers compares.
+func matchAsRule(m Match) *listedRule {
 	requests := &listedRule{conditions: m}
 	for _, p := range parsedOf[userPath](slices.DeleteFunc(m.of(FieldPath), func(c Clause) bool { return c.Not })) {
 		requests.paths = append(requests.paths, p.Path)
 	}
 	requests.paths = anyPath(requests.paths)
-	l.compared += rule
-	return slices.ContainsFunc(before(l.listed.all, &listedRule{index: rule}), func(earlier *listedRule) bool { return earlier.covers(requests) })
+	return requests
 }
 
 func (ix *Index) whyNotServed(g *Gateway, r *route, host string) (why, hint string) {

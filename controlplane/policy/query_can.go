@@ -18,19 +18,14 @@ import (
 
 // Can evaluates a request that is written as an Assertion test. It ignores the test's "want" and "by" fields.
 // The namespace parameter is the default for unqualified names, and the time parameter is the default request
-// time. A request to a Service is evaluated at each member workload, and if any member denies it, Can returns
-// the first denial. Can returns an error only if the test is invalid.
+// time. A request to a Service is evaluated at each member workload that can receive it (see Receivers), and if any
+// of them denies it, Can returns the first denial. Can returns an error only if the test is invalid.
 func Can(ix *Index, namespace string, t *ztv1.Test, now time.Time) (Decision, error) {
-	decisions, err := ix.decideTest(namespace, t, now)
+	r, err := ix.testRequest(namespace, t, now)
 	if err != nil {
 		return Decision{}, err
 	}
-	for _, d := range decisions {
-		if !d.Allowed {
-			return d.Decision, nil
-		}
-	}
-	return decisions[0].Decision, nil
+	return ix.DecideCall(r, ""), nil
 }
 
 // SubjectNamed returns the subject of a test for a caller that is a SPIFFE ID, or the namespace/name of a workload or a
@@ -52,20 +47,25 @@ type placedDecision struct {
 }
 
 // decideTest evaluates a test's request at its target. If the target is a Service, it returns one decision
-// for each member workload.
+// for each member workload that counts; see testedWorkloads.
 func (ix *Index) decideTest(namespace string, t *ztv1.Test, now time.Time) ([]placedDecision, error) {
 	r, err := ix.testRequest(namespace, t, now)
 	if err != nil {
 		return nil, err
 	}
-	refs := ix.Resolve(r.Service)
+	refs := ix.testedWorkloads(t, r)
 	if refs == nil {
 		refs = []spec.Ref{r.Service} // Decide reports that the service is not declared
 	}
 	var out []placedDecision
 	for _, ref := range refs {
-		r.Service = ref
-		out = append(out, placedDecision{ref, ix.Decide(r)})
+		at := r
+		at.Service = ref
+		d := ix.Decide(at)
+		if verdict(d) != t.GetWant() {
+			d.Hints = append(ix.routedHints(t, r, ref), d.Hints...)
+		}
+		out = append(out, placedDecision{ref, d})
 	}
 	return out, nil
 }

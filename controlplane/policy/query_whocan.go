@@ -20,7 +20,8 @@ import (
 //
 // WhoCan is consistent with the Can function. If Can allows a caller's request, WhoCan lists that caller with
 // the All field set. Conversely, if WhoCan lists a caller with the All field set and no conditions, Can
-// allows the request.
+// allows the request. For a Service with a ServiceRoute, the All field considers only the workloads that receive each
+// request, but the grants of all workloads are listed, because callers can also call them directly.
 //
 // WhoCan takes about a second in a large mesh. To make it cancelable, pass a function such as a context's Err
 // method as the last argument. WhoCan calls that function periodically and stops if it returns an error.
@@ -51,7 +52,7 @@ func WhoCan(ix *Index, namespace, request string, now time.Time, ended func() er
 		if err := ended(); err != nil {
 			return nil, err
 		}
-		a, err := c.access(q, ports)
+		a, err := c.access(ix, q, ports)
 		if err != nil {
 			return nil, err
 		}
@@ -72,10 +73,11 @@ func WhoCan(ix *Index, namespace, request string, now time.Time, ended func() er
 // query is the set of requests passed to WhoCan.
 type query struct {
 	spec.Request
-	anyRequest    bool           // every request to the service
-	pattern       bool           // the path contains a wildcard
-	path, decoded string         // see matchedPath
-	gaps          map[string]gap // cached by port and rules
+	anyRequest    bool                         // every request to the service
+	pattern       bool                         // the path contains a wildcard
+	path, decoded string                       // see matchedPath
+	gaps          map[string]gap               // cached by port and rules
+	routes        map[servicePort]*routedQuery // the cache of the routed method
 }
 
 // gap is an example request that matches a query but is not allowed by a set of rules. The found field is
@@ -267,6 +269,7 @@ type way struct {
 
 type callerWays struct {
 	ways    []way
+	caller  *principal // nil for plaintext callers
 	gateway bool
 }
 
@@ -297,7 +300,7 @@ func (ix *Index) addCallersAt(q *query, at guardedPort, port int, callers map[st
 			return
 		}
 		if callers[name] == nil {
-			callers[name] = &callerWays{gateway: p != nil && p.gateway}
+			callers[name] = &callerWays{caller: p, gateway: p != nil && p.gateway}
 		}
 		if callers[name].gateway {
 			a = proto.CloneOf(a)
@@ -346,7 +349,7 @@ func (ix *Index) addCallersAt(q *query, at guardedPort, port int, callers map[st
 }
 
 // access summarizes the requests that a caller may send.
-func (c *callerWays) access(q *query, ports []guardedPort) (*ztv1.CallerAccess, error) {
+func (c *callerWays) access(ix *Index, q *query, ports []guardedPort) (*ztv1.CallerAccess, error) {
 	out := &ztv1.CallerAccess{All: true, Gateway: c.gateway}
 	for i := range ports {
 		at := &ports[i]
@@ -365,15 +368,19 @@ func (c *callerWays) access(q *query, ports []guardedPort) (*ztv1.CallerAccess, 
 				rules, named = append(rules, w.rule), fmt.Appendf(named, " %p", w.access)
 			}
 		}
+		routed := ix.routedTo(q, c.caller, at)
+		if routed.isEmpty() {
+			continue
+		}
 		out.Conditional = out.Conditional || bound && !free
 		if all || !out.All {
 			continue
 		}
-		g, err := q.gap(at.evaluatedPort, rules, string(named))
+		g, byHeader, err := routed.gapOf(q, at.evaluatedPort, rules, string(named))
 		if err != nil {
 			return nil, at.named(err)
 		}
-		if g.found {
+		if out.Conditional = out.Conditional || byHeader; g.found {
 			out.All, out.Except = false, g.request()
 		}
 	}

@@ -66,7 +66,7 @@ func (v *View) Impact(next *View, c Change) *Impact {
 func (t *Impact) addRoutes(old *View, changed []spec.Key) (workloads []spec.Ref) {
 	for _, k := range changed {
 		for _, side := range []*View{old, t.next} {
-			if d, ok := side.Document(k); ok && d.GetEdgeRoute() != nil {
+			if d, ok := side.Document(k); ok && (d.GetEdgeRoute() != nil || d.GetServiceRoute() != nil) {
 				t.addHosts(d)
 				for _, m := range spec.Mentions(d) {
 					if ref, err := spec.ParseRef(m.Name, ""); err == nil && m.What == spec.MentionName {

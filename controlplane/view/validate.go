@@ -106,6 +106,9 @@ func (s *dependencies) addOf(d *spec.Document) {
 	if d.GetAssertion() != nil || d.GetEdgeRoute() != nil { // size limits apply to all of them in a namespace combined
 		s.addKind(d.GetKind(), d.Ref().Namespace)
 	}
+	if d.GetServiceRoute() != nil {
+		s.addServiceRoutes(d.Ref().Namespace)
+	}
 	if kind, _ := spec.LookupKind(d.GetKind()); kind.NeedsExceptions {
 		for e := range s.view.mentioned(spec.Mention{What: spec.MentionName, Name: d.Ref().String()}) {
 			if e.GetException() != nil {
@@ -121,6 +124,19 @@ func (s *dependencies) addKind(kind, namespace string) {
 		s.kinds[k] = true
 		for d := range s.view.of(kind, namespace) {
 			s.add(d)
+		}
+	}
+}
+
+// addServiceRoutes adds the ServiceRoutes of a namespace and their services, whose ports count toward the namespace's limits.
+func (s *dependencies) addServiceRoutes(namespace string) {
+	if s.kinds[spec.Key{Kind: spec.KindServiceRoute, Namespace: namespace}] {
+		return
+	}
+	s.addKind(spec.KindServiceRoute, namespace)
+	for d := range s.view.of(spec.KindServiceRoute, namespace) {
+		for _, m := range spec.Mentions(d) {
+			s.name(m.Name, true)
 		}
 	}
 }

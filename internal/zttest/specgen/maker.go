@@ -47,6 +47,7 @@ var generators = []struct {
 	{1, (*maker).addGateway},
 	{1, func(m *maker) { m.addIngress(rapid.SampledFrom(ingressRefs()).Draw(m.t, "gateway")) }},
 	{1, func(m *maker) { m.addRoute(m.ref(names), m.pick(portNames)) }},
+	{1, func(m *maker) { m.addServiceRoute(m.ref(append(names[:2:2], "all"))) }},
 	{3, (*maker).addGatewayGrant},
 	{1, func(m *maker) { m.addCredential(m.pick(namespaces)) }},
 	{2, (*maker).addBlock},

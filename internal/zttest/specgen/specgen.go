@@ -89,6 +89,7 @@ func Any(t *rapid.T) []*spec.Document {
 	for range rapid.SampledFrom([]int{0, 0, 1, 1, 2}).Draw(t, "blocks") {
 		m.addBlock()
 	}
+	m.addServiceRoutes()
 	return distinct(m.docs)
 }
 
@@ -184,7 +185,7 @@ func shuffleLists(t *rapid.T, m protoreflect.Message) {
 					shuffleLists(t, items[i].Message())
 				}
 			}
-			if len(items) > 1 && fd.FullName() != "zt.v1alpha1.Claim.path" && fd.FullName() != "zt.v1alpha1.EdgeRoute.rules" {
+			if len(items) > 1 && fd.FullName() != "zt.v1alpha1.Claim.path" && fd.FullName() != "zt.v1alpha1.EdgeRoute.rules" && fd.FullName() != "zt.v1alpha1.ServiceRoute.rules" {
 				for i, v := range rapid.Permutation(items).Draw(t, "order") {
 					list.Set(i, v)
 				}

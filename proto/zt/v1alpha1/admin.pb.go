@@ -3949,7 +3949,9 @@ type CanResponse struct {
 	// How old the data may be. Set only if the server responded from its local state.
 	Staleness *Staleness `protobuf:"bytes,7,opt,name=staleness,proto3" json:"staleness,omitempty"`
 	// Whether a grant may allow the request after all, because it depends on a claim that is missing from `known_claims`.
-	Unknown       bool `protobuf:"varint,8,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	Unknown bool `protobuf:"varint,8,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	// Set only if the caller's proxy applies a ServiceRoute to the request.
+	Route         *CallRoute `protobuf:"bytes,9,opt,name=route,proto3,oneof" json:"route,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4040,6 +4042,157 @@ func (x *CanResponse) GetUnknown() bool {
 	return false
 }
 
+func (x *CanResponse) GetRoute() *CallRoute {
+	if x != nil {
+		return x.Route
+	}
+	return nil
+}
+
+// CallRoute describes where a ServiceRoute sends a request.
+type CallRoute struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ServiceRoute, as namespace/name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The position of the matching rule, starting at 1. It is 0 if no rule matches.
+	Rule uint32 `protobuf:"varint,2,opt,name=rule,proto3" json:"rule,omitempty"`
+	// The backends that have a positive weight.
+	Backends      []*CallBackend `protobuf:"bytes,3,rep,name=backends,proto3" json:"backends,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallRoute) Reset() {
+	*x = CallRoute{}
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallRoute) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallRoute) ProtoMessage() {}
+
+func (x *CallRoute) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallRoute.ProtoReflect.Descriptor instead.
+func (*CallRoute) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *CallRoute) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CallRoute) GetRule() uint32 {
+	if x != nil {
+		return x.Rule
+	}
+	return 0
+}
+
+func (x *CallRoute) GetBackends() []*CallBackend {
+	if x != nil {
+		return x.Backends
+	}
+	return nil
+}
+
+// CallBackend is a service, or a subset of its instances, that receives a share of the requests.
+type CallBackend struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The Service or Workload, as namespace/name.
+	Service string  `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Subset  string  `protobuf:"bytes,2,opt,name=subset,proto3" json:"subset,omitempty"`
+	Percent float64 `protobuf:"fixed64,3,opt,name=percent,proto3" json:"percent,omitempty"`
+	// Whether all of the backend's workloads allow the request.
+	Allowed bool `protobuf:"varint,4,opt,name=allowed,proto3" json:"allowed,omitempty"`
+	// The reason for the backend's verdict, as in CanResponse.
+	Reason        string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallBackend) Reset() {
+	*x = CallBackend{}
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallBackend) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallBackend) ProtoMessage() {}
+
+func (x *CallBackend) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallBackend.ProtoReflect.Descriptor instead.
+func (*CallBackend) Descriptor() ([]byte, []int) {
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *CallBackend) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *CallBackend) GetSubset() string {
+	if x != nil {
+		return x.Subset
+	}
+	return ""
+}
+
+func (x *CallBackend) GetPercent() float64 {
+	if x != nil {
+		return x.Percent
+	}
+	return 0
+}
+
+func (x *CallBackend) GetAllowed() bool {
+	if x != nil {
+		return x.Allowed
+	}
+	return false
+}
+
+func (x *CallBackend) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 type WhyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The caller, in one of three forms: a plain name, namespace/name, or a SPIFFE ID. A plain name is resolved
@@ -4064,7 +4217,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4076,7 +4229,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[46]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4089,7 +4242,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{46}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *WhyRequest) GetCaller() string {
@@ -4166,7 +4319,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4178,7 +4331,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[47]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4191,7 +4344,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{47}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *WhyResponse) GetOk() bool {
@@ -4252,7 +4405,7 @@ type WayCheck struct {
 
 func (x *WayCheck) Reset() {
 	*x = WayCheck{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4264,7 +4417,7 @@ func (x *WayCheck) String() string {
 func (*WayCheck) ProtoMessage() {}
 
 func (x *WayCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[48]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4277,7 +4430,7 @@ func (x *WayCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WayCheck.ProtoReflect.Descriptor instead.
 func (*WayCheck) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{48}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *WayCheck) GetPart() string {
@@ -4338,7 +4491,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4350,7 +4503,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[49]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4363,7 +4516,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{49}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CheckRequest) GetNamespace() string {
@@ -4422,7 +4575,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4434,7 +4587,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[50]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4447,7 +4600,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{50}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CheckResponse) GetOk() bool {
@@ -4538,7 +4691,7 @@ type GetProxyConfigRequest struct {
 
 func (x *GetProxyConfigRequest) Reset() {
 	*x = GetProxyConfigRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4550,7 +4703,7 @@ func (x *GetProxyConfigRequest) String() string {
 func (*GetProxyConfigRequest) ProtoMessage() {}
 
 func (x *GetProxyConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[51]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4563,7 +4716,7 @@ func (x *GetProxyConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProxyConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetProxyConfigRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{51}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetProxyConfigRequest) GetInstance() string {
@@ -4590,7 +4743,7 @@ type GetProxyConfigResponse struct {
 
 func (x *GetProxyConfigResponse) Reset() {
 	*x = GetProxyConfigResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4602,7 +4755,7 @@ func (x *GetProxyConfigResponse) String() string {
 func (*GetProxyConfigResponse) ProtoMessage() {}
 
 func (x *GetProxyConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[52]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4615,7 +4768,7 @@ func (x *GetProxyConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProxyConfigResponse.ProtoReflect.Descriptor instead.
 func (*GetProxyConfigResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{52}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetProxyConfigResponse) GetConfig() []byte {
@@ -4643,7 +4796,7 @@ type WayProxy struct {
 
 func (x *WayProxy) Reset() {
 	*x = WayProxy{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4655,7 +4808,7 @@ func (x *WayProxy) String() string {
 func (*WayProxy) ProtoMessage() {}
 
 func (x *WayProxy) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[53]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4668,7 +4821,7 @@ func (x *WayProxy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WayProxy.ProtoReflect.Descriptor instead.
 func (*WayProxy) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{53}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *WayProxy) GetInstance() string {
@@ -4715,7 +4868,7 @@ type WhoCanRequest struct {
 
 func (x *WhoCanRequest) Reset() {
 	*x = WhoCanRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4727,7 +4880,7 @@ func (x *WhoCanRequest) String() string {
 func (*WhoCanRequest) ProtoMessage() {}
 
 func (x *WhoCanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[54]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4740,7 +4893,7 @@ func (x *WhoCanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoCanRequest.ProtoReflect.Descriptor instead.
 func (*WhoCanRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{54}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *WhoCanRequest) GetRequest() string {
@@ -4788,7 +4941,7 @@ type WhoCanResponse struct {
 
 func (x *WhoCanResponse) Reset() {
 	*x = WhoCanResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4800,7 +4953,7 @@ func (x *WhoCanResponse) String() string {
 func (*WhoCanResponse) ProtoMessage() {}
 
 func (x *WhoCanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[55]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4813,7 +4966,7 @@ func (x *WhoCanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoCanResponse.ProtoReflect.Descriptor instead.
 func (*WhoCanResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{55}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *WhoCanResponse) GetCallers() []*CallerAccess {
@@ -4874,7 +5027,7 @@ type CallerAccess struct {
 
 func (x *CallerAccess) Reset() {
 	*x = CallerAccess{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4886,7 +5039,7 @@ func (x *CallerAccess) String() string {
 func (*CallerAccess) ProtoMessage() {}
 
 func (x *CallerAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[56]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4899,7 +5052,7 @@ func (x *CallerAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerAccess.ProtoReflect.Descriptor instead.
 func (*CallerAccess) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{56}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *CallerAccess) GetCaller() string {
@@ -4983,7 +5136,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4995,7 +5148,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[57]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5008,7 +5161,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{57}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Access) GetReason() string {
@@ -5126,7 +5279,7 @@ type BlockedAccess struct {
 
 func (x *BlockedAccess) Reset() {
 	*x = BlockedAccess{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5138,7 +5291,7 @@ func (x *BlockedAccess) String() string {
 func (*BlockedAccess) ProtoMessage() {}
 
 func (x *BlockedAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[58]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5151,7 +5304,7 @@ func (x *BlockedAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedAccess.ProtoReflect.Descriptor instead.
 func (*BlockedAccess) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{58}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *BlockedAccess) GetCaller() string {
@@ -5209,7 +5362,7 @@ type WhatCanRequest struct {
 
 func (x *WhatCanRequest) Reset() {
 	*x = WhatCanRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5221,7 +5374,7 @@ func (x *WhatCanRequest) String() string {
 func (*WhatCanRequest) ProtoMessage() {}
 
 func (x *WhatCanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[59]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5234,7 +5387,7 @@ func (x *WhatCanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatCanRequest.ProtoReflect.Descriptor instead.
 func (*WhatCanRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{59}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *WhatCanRequest) GetCaller() string {
@@ -5274,7 +5427,7 @@ type WhatCanResponse struct {
 
 func (x *WhatCanResponse) Reset() {
 	*x = WhatCanResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5286,7 +5439,7 @@ func (x *WhatCanResponse) String() string {
 func (*WhatCanResponse) ProtoMessage() {}
 
 func (x *WhatCanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[60]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5299,7 +5452,7 @@ func (x *WhatCanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatCanResponse.ProtoReflect.Descriptor instead.
 func (*WhatCanResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{60}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *WhatCanResponse) GetCaller() string {
@@ -5359,7 +5512,7 @@ type GetPersonRequest struct {
 
 func (x *GetPersonRequest) Reset() {
 	*x = GetPersonRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5371,7 +5524,7 @@ func (x *GetPersonRequest) String() string {
 func (*GetPersonRequest) ProtoMessage() {}
 
 func (x *GetPersonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[61]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5384,7 +5537,7 @@ func (x *GetPersonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPersonRequest.ProtoReflect.Descriptor instead.
 func (*GetPersonRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{61}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *GetPersonRequest) GetName() string {
@@ -5462,7 +5615,7 @@ type GetPersonResponse struct {
 
 func (x *GetPersonResponse) Reset() {
 	*x = GetPersonResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5474,7 +5627,7 @@ func (x *GetPersonResponse) String() string {
 func (*GetPersonResponse) ProtoMessage() {}
 
 func (x *GetPersonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[62]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5487,7 +5640,7 @@ func (x *GetPersonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPersonResponse.ProtoReflect.Descriptor instead.
 func (*GetPersonResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{62}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetPersonResponse) GetPerson() *PersonName {
@@ -5581,7 +5734,7 @@ type PersonAccess struct {
 
 func (x *PersonAccess) Reset() {
 	*x = PersonAccess{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5593,7 +5746,7 @@ func (x *PersonAccess) String() string {
 func (*PersonAccess) ProtoMessage() {}
 
 func (x *PersonAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[63]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5606,7 +5759,7 @@ func (x *PersonAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PersonAccess.ProtoReflect.Descriptor instead.
 func (*PersonAccess) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{63}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PersonAccess) GetGateway() string {
@@ -5666,7 +5819,7 @@ type BlockRequest struct {
 
 func (x *BlockRequest) Reset() {
 	*x = BlockRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5678,7 +5831,7 @@ func (x *BlockRequest) String() string {
 func (*BlockRequest) ProtoMessage() {}
 
 func (x *BlockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[64]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5691,7 +5844,7 @@ func (x *BlockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockRequest.ProtoReflect.Descriptor instead.
 func (*BlockRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{64}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *BlockRequest) GetNamespace() string {
@@ -5740,7 +5893,7 @@ type BlockResponse struct {
 
 func (x *BlockResponse) Reset() {
 	*x = BlockResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5752,7 +5905,7 @@ func (x *BlockResponse) String() string {
 func (*BlockResponse) ProtoMessage() {}
 
 func (x *BlockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[65]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5765,7 +5918,7 @@ func (x *BlockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockResponse.ProtoReflect.Descriptor instead.
 func (*BlockResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{65}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *BlockResponse) GetRevision() uint64 {
@@ -5793,7 +5946,7 @@ type UnblockRequest struct {
 
 func (x *UnblockRequest) Reset() {
 	*x = UnblockRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5805,7 +5958,7 @@ func (x *UnblockRequest) String() string {
 func (*UnblockRequest) ProtoMessage() {}
 
 func (x *UnblockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[66]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5818,7 +5971,7 @@ func (x *UnblockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnblockRequest.ProtoReflect.Descriptor instead.
 func (*UnblockRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{66}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *UnblockRequest) GetNamespace() string {
@@ -5852,7 +6005,7 @@ type UnblockResponse struct {
 
 func (x *UnblockResponse) Reset() {
 	*x = UnblockResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5864,7 +6017,7 @@ func (x *UnblockResponse) String() string {
 func (*UnblockResponse) ProtoMessage() {}
 
 func (x *UnblockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[67]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5877,7 +6030,7 @@ func (x *UnblockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnblockResponse.ProtoReflect.Descriptor instead.
 func (*UnblockResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{67}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *UnblockResponse) GetRevision() uint64 {
@@ -5909,7 +6062,7 @@ type GetShadowRequest struct {
 
 func (x *GetShadowRequest) Reset() {
 	*x = GetShadowRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5921,7 +6074,7 @@ func (x *GetShadowRequest) String() string {
 func (*GetShadowRequest) ProtoMessage() {}
 
 func (x *GetShadowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[68]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5934,7 +6087,7 @@ func (x *GetShadowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShadowRequest.ProtoReflect.Descriptor instead.
 func (*GetShadowRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{68}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GetShadowRequest) GetNamespace() string {
@@ -5975,7 +6128,7 @@ type GetShadowResponse struct {
 
 func (x *GetShadowResponse) Reset() {
 	*x = GetShadowResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5987,7 +6140,7 @@ func (x *GetShadowResponse) String() string {
 func (*GetShadowResponse) ProtoMessage() {}
 
 func (x *GetShadowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[69]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6000,7 +6153,7 @@ func (x *GetShadowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShadowResponse.ProtoReflect.Descriptor instead.
 func (*GetShadowResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{69}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *GetShadowResponse) GetProposals() []*Proposal {
@@ -6054,7 +6207,7 @@ type Proposal struct {
 
 func (x *Proposal) Reset() {
 	*x = Proposal{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6066,7 +6219,7 @@ func (x *Proposal) String() string {
 func (*Proposal) ProtoMessage() {}
 
 func (x *Proposal) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[70]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6079,7 +6232,7 @@ func (x *Proposal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proposal.ProtoReflect.Descriptor instead.
 func (*Proposal) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{70}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Proposal) GetNamespace() string {
@@ -6142,7 +6295,7 @@ type ShadowDifference struct {
 
 func (x *ShadowDifference) Reset() {
 	*x = ShadowDifference{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6154,7 +6307,7 @@ func (x *ShadowDifference) String() string {
 func (*ShadowDifference) ProtoMessage() {}
 
 func (x *ShadowDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[71]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6167,7 +6320,7 @@ func (x *ShadowDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShadowDifference.ProtoReflect.Descriptor instead.
 func (*ShadowDifference) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{71}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ShadowDifference) GetService() string {
@@ -6277,7 +6430,7 @@ type ListDeniedRequest struct {
 
 func (x *ListDeniedRequest) Reset() {
 	*x = ListDeniedRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6289,7 +6442,7 @@ func (x *ListDeniedRequest) String() string {
 func (*ListDeniedRequest) ProtoMessage() {}
 
 func (x *ListDeniedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[72]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6302,7 +6455,7 @@ func (x *ListDeniedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeniedRequest.ProtoReflect.Descriptor instead.
 func (*ListDeniedRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{72}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListDeniedRequest) GetNamespace() string {
@@ -6366,7 +6519,7 @@ type ListDeniedResponse struct {
 
 func (x *ListDeniedResponse) Reset() {
 	*x = ListDeniedResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6378,7 +6531,7 @@ func (x *ListDeniedResponse) String() string {
 func (*ListDeniedResponse) ProtoMessage() {}
 
 func (x *ListDeniedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[73]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6391,7 +6544,7 @@ func (x *ListDeniedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeniedResponse.ProtoReflect.Descriptor instead.
 func (*ListDeniedResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{73}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListDeniedResponse) GetDenied() []*Denial {
@@ -6471,7 +6624,7 @@ type Denial struct {
 
 func (x *Denial) Reset() {
 	*x = Denial{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6483,7 +6636,7 @@ func (x *Denial) String() string {
 func (*Denial) ProtoMessage() {}
 
 func (x *Denial) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[74]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6496,7 +6649,7 @@ func (x *Denial) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Denial.ProtoReflect.Descriptor instead.
 func (*Denial) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{74}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Denial) GetService() string {
@@ -6629,7 +6782,7 @@ type ListPlaintextRequest struct {
 
 func (x *ListPlaintextRequest) Reset() {
 	*x = ListPlaintextRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6641,7 +6794,7 @@ func (x *ListPlaintextRequest) String() string {
 func (*ListPlaintextRequest) ProtoMessage() {}
 
 func (x *ListPlaintextRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[75]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6654,7 +6807,7 @@ func (x *ListPlaintextRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlaintextRequest.ProtoReflect.Descriptor instead.
 func (*ListPlaintextRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{75}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListPlaintextRequest) GetNamespace() string {
@@ -6711,7 +6864,7 @@ type ListPlaintextResponse struct {
 
 func (x *ListPlaintextResponse) Reset() {
 	*x = ListPlaintextResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6723,7 +6876,7 @@ func (x *ListPlaintextResponse) String() string {
 func (*ListPlaintextResponse) ProtoMessage() {}
 
 func (x *ListPlaintextResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[76]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6736,7 +6889,7 @@ func (x *ListPlaintextResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlaintextResponse.ProtoReflect.Descriptor instead.
 func (*ListPlaintextResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{76}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListPlaintextResponse) GetPorts() []*PlaintextPort {
@@ -6804,7 +6957,7 @@ type PlaintextPort struct {
 
 func (x *PlaintextPort) Reset() {
 	*x = PlaintextPort{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6816,7 +6969,7 @@ func (x *PlaintextPort) String() string {
 func (*PlaintextPort) ProtoMessage() {}
 
 func (x *PlaintextPort) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[77]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6829,7 +6982,7 @@ func (x *PlaintextPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaintextPort.ProtoReflect.Descriptor instead.
 func (*PlaintextPort) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{77}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *PlaintextPort) GetWorkload() string {
@@ -6874,7 +7027,7 @@ type PlaintextException struct {
 
 func (x *PlaintextException) Reset() {
 	*x = PlaintextException{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6886,7 +7039,7 @@ func (x *PlaintextException) String() string {
 func (*PlaintextException) ProtoMessage() {}
 
 func (x *PlaintextException) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[78]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6899,7 +7052,7 @@ func (x *PlaintextException) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaintextException.ProtoReflect.Descriptor instead.
 func (*PlaintextException) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{78}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *PlaintextException) GetName() string {
@@ -6954,7 +7107,7 @@ type PlaintextCaller struct {
 
 func (x *PlaintextCaller) Reset() {
 	*x = PlaintextCaller{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6966,7 +7119,7 @@ func (x *PlaintextCaller) String() string {
 func (*PlaintextCaller) ProtoMessage() {}
 
 func (x *PlaintextCaller) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[79]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6979,7 +7132,7 @@ func (x *PlaintextCaller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaintextCaller.ProtoReflect.Descriptor instead.
 func (*PlaintextCaller) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{79}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *PlaintextCaller) GetAddress() string {
@@ -7050,7 +7203,7 @@ type EndShadowRequest struct {
 
 func (x *EndShadowRequest) Reset() {
 	*x = EndShadowRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7062,7 +7215,7 @@ func (x *EndShadowRequest) String() string {
 func (*EndShadowRequest) ProtoMessage() {}
 
 func (x *EndShadowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[80]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7075,7 +7228,7 @@ func (x *EndShadowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndShadowRequest.ProtoReflect.Descriptor instead.
 func (*EndShadowRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{80}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *EndShadowRequest) GetNamespace() string {
@@ -7100,7 +7253,7 @@ type EndShadowResponse struct {
 
 func (x *EndShadowResponse) Reset() {
 	*x = EndShadowResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7112,7 +7265,7 @@ func (x *EndShadowResponse) String() string {
 func (*EndShadowResponse) ProtoMessage() {}
 
 func (x *EndShadowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[81]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7125,7 +7278,7 @@ func (x *EndShadowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndShadowResponse.ProtoReflect.Descriptor instead.
 func (*EndShadowResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{81}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 type CreateTokenRequest struct {
@@ -7144,7 +7297,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7156,7 +7309,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[82]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7169,7 +7322,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{82}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *CreateTokenRequest) GetWorkload() string {
@@ -7212,7 +7365,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7224,7 +7377,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[83]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7237,7 +7390,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{83}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -7267,7 +7420,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7279,7 +7432,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[84]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7292,7 +7445,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{84}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -7340,7 +7493,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7352,7 +7505,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[85]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7365,7 +7518,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{85}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ListTokensRequest) GetStale() bool {
@@ -7386,7 +7539,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7398,7 +7551,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[86]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7411,7 +7564,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{86}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -7440,7 +7593,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7452,7 +7605,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[87]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7465,7 +7618,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{87}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DeleteTokenRequest) GetId() string {
@@ -7490,7 +7643,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7502,7 +7655,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[88]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7515,7 +7668,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{88}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 type DeregisterInstanceRequest struct {
@@ -7530,7 +7683,7 @@ type DeregisterInstanceRequest struct {
 
 func (x *DeregisterInstanceRequest) Reset() {
 	*x = DeregisterInstanceRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7542,7 +7695,7 @@ func (x *DeregisterInstanceRequest) String() string {
 func (*DeregisterInstanceRequest) ProtoMessage() {}
 
 func (x *DeregisterInstanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[89]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7555,7 +7708,7 @@ func (x *DeregisterInstanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeregisterInstanceRequest.ProtoReflect.Descriptor instead.
 func (*DeregisterInstanceRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{89}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *DeregisterInstanceRequest) GetInstance() string {
@@ -7580,7 +7733,7 @@ type DeregisterInstanceResponse struct {
 
 func (x *DeregisterInstanceResponse) Reset() {
 	*x = DeregisterInstanceResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7592,7 +7745,7 @@ func (x *DeregisterInstanceResponse) String() string {
 func (*DeregisterInstanceResponse) ProtoMessage() {}
 
 func (x *DeregisterInstanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[90]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7605,7 +7758,7 @@ func (x *DeregisterInstanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeregisterInstanceResponse.ProtoReflect.Descriptor instead.
 func (*DeregisterInstanceResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{90}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 type ListMembersRequest struct {
@@ -7619,7 +7772,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7631,7 +7784,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[91]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7644,7 +7797,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{91}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ListMembersRequest) GetStale() bool {
@@ -7665,7 +7818,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7677,7 +7830,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[92]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7690,7 +7843,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{92}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ListMembersResponse) GetMembers() []*Member {
@@ -7748,7 +7901,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7760,7 +7913,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[93]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7773,7 +7926,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{93}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Member) GetId() string {
@@ -7910,7 +8063,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7922,7 +8075,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[94]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7935,7 +8088,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{94}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *RemoveMemberRequest) GetId() string {
@@ -7967,7 +8120,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7979,7 +8132,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[95]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7992,7 +8145,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{95}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 type PromoteMemberRequest struct {
@@ -8006,7 +8159,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8018,7 +8171,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[96]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8031,7 +8184,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{96}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *PromoteMemberRequest) GetId() string {
@@ -8056,7 +8209,7 @@ type PromoteMemberResponse struct {
 
 func (x *PromoteMemberResponse) Reset() {
 	*x = PromoteMemberResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8068,7 +8221,7 @@ func (x *PromoteMemberResponse) String() string {
 func (*PromoteMemberResponse) ProtoMessage() {}
 
 func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[97]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8081,7 +8234,7 @@ func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*PromoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{97}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 type DemoteMemberRequest struct {
@@ -8095,7 +8248,7 @@ type DemoteMemberRequest struct {
 
 func (x *DemoteMemberRequest) Reset() {
 	*x = DemoteMemberRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8107,7 +8260,7 @@ func (x *DemoteMemberRequest) String() string {
 func (*DemoteMemberRequest) ProtoMessage() {}
 
 func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[98]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8120,7 +8273,7 @@ func (x *DemoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*DemoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{98}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *DemoteMemberRequest) GetId() string {
@@ -8145,7 +8298,7 @@ type DemoteMemberResponse struct {
 
 func (x *DemoteMemberResponse) Reset() {
 	*x = DemoteMemberResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8157,7 +8310,7 @@ func (x *DemoteMemberResponse) String() string {
 func (*DemoteMemberResponse) ProtoMessage() {}
 
 func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[99]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8170,7 +8323,7 @@ func (x *DemoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*DemoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{99}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 type TransferLeadershipRequest struct {
@@ -8183,7 +8336,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8195,7 +8348,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[100]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8208,7 +8361,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{100}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *TransferLeadershipRequest) GetId() string {
@@ -8226,7 +8379,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8238,7 +8391,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[101]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8251,7 +8404,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{101}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 type GetKeysRequest struct {
@@ -8262,7 +8415,7 @@ type GetKeysRequest struct {
 
 func (x *GetKeysRequest) Reset() {
 	*x = GetKeysRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8274,7 +8427,7 @@ func (x *GetKeysRequest) String() string {
 func (*GetKeysRequest) ProtoMessage() {}
 
 func (x *GetKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[102]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8287,7 +8440,7 @@ func (x *GetKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeysRequest.ProtoReflect.Descriptor instead.
 func (*GetKeysRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{102}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 type GetKeysResponse struct {
@@ -8304,7 +8457,7 @@ type GetKeysResponse struct {
 
 func (x *GetKeysResponse) Reset() {
 	*x = GetKeysResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8316,7 +8469,7 @@ func (x *GetKeysResponse) String() string {
 func (*GetKeysResponse) ProtoMessage() {}
 
 func (x *GetKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[103]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8329,7 +8482,7 @@ func (x *GetKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeysResponse.ProtoReflect.Descriptor instead.
 func (*GetKeysResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{103}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *GetKeysResponse) GetCurrent() string {
@@ -8383,7 +8536,7 @@ type ServerKeys struct {
 
 func (x *ServerKeys) Reset() {
 	*x = ServerKeys{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8395,7 +8548,7 @@ func (x *ServerKeys) String() string {
 func (*ServerKeys) ProtoMessage() {}
 
 func (x *ServerKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[104]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8408,7 +8561,7 @@ func (x *ServerKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerKeys.ProtoReflect.Descriptor instead.
 func (*ServerKeys) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{104}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ServerKeys) GetServer() string {
@@ -8494,7 +8647,7 @@ type RotateKeyRequest struct {
 
 func (x *RotateKeyRequest) Reset() {
 	*x = RotateKeyRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8506,7 +8659,7 @@ func (x *RotateKeyRequest) String() string {
 func (*RotateKeyRequest) ProtoMessage() {}
 
 func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[105]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8519,7 +8672,7 @@ func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{105}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *RotateKeyRequest) GetTo() string {
@@ -8556,7 +8709,7 @@ type RotateKeyResponse struct {
 
 func (x *RotateKeyResponse) Reset() {
 	*x = RotateKeyResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8568,7 +8721,7 @@ func (x *RotateKeyResponse) String() string {
 func (*RotateKeyResponse) ProtoMessage() {}
 
 func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[106]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8581,7 +8734,7 @@ func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateKeyResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{106}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *RotateKeyResponse) GetFrom() string {
@@ -8618,7 +8771,7 @@ type DropKeyRequest struct {
 
 func (x *DropKeyRequest) Reset() {
 	*x = DropKeyRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8630,7 +8783,7 @@ func (x *DropKeyRequest) String() string {
 func (*DropKeyRequest) ProtoMessage() {}
 
 func (x *DropKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[107]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8643,7 +8796,7 @@ func (x *DropKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyRequest.ProtoReflect.Descriptor instead.
 func (*DropKeyRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{107}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *DropKeyRequest) GetKeyId() string {
@@ -8679,7 +8832,7 @@ type DropKeyResponse struct {
 
 func (x *DropKeyResponse) Reset() {
 	*x = DropKeyResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8691,7 +8844,7 @@ func (x *DropKeyResponse) String() string {
 func (*DropKeyResponse) ProtoMessage() {}
 
 func (x *DropKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[108]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8704,7 +8857,7 @@ func (x *DropKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyResponse.ProtoReflect.Descriptor instead.
 func (*DropKeyResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{108}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *DropKeyResponse) GetServers() []*ServerKeys {
@@ -8724,7 +8877,7 @@ type ListAdminsRequest struct {
 
 func (x *ListAdminsRequest) Reset() {
 	*x = ListAdminsRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8736,7 +8889,7 @@ func (x *ListAdminsRequest) String() string {
 func (*ListAdminsRequest) ProtoMessage() {}
 
 func (x *ListAdminsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[109]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8749,7 +8902,7 @@ func (x *ListAdminsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAdminsRequest.ProtoReflect.Descriptor instead.
 func (*ListAdminsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{109}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ListAdminsRequest) GetStale() bool {
@@ -8770,7 +8923,7 @@ type ListAdminsResponse struct {
 
 func (x *ListAdminsResponse) Reset() {
 	*x = ListAdminsResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8782,7 +8935,7 @@ func (x *ListAdminsResponse) String() string {
 func (*ListAdminsResponse) ProtoMessage() {}
 
 func (x *ListAdminsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[110]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8795,7 +8948,7 @@ func (x *ListAdminsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAdminsResponse.ProtoReflect.Descriptor instead.
 func (*ListAdminsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{110}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ListAdminsResponse) GetAdmins() []*AdminInfo {
@@ -8841,7 +8994,7 @@ type AdminInfo struct {
 
 func (x *AdminInfo) Reset() {
 	*x = AdminInfo{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8853,7 +9006,7 @@ func (x *AdminInfo) String() string {
 func (*AdminInfo) ProtoMessage() {}
 
 func (x *AdminInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[111]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8866,7 +9019,7 @@ func (x *AdminInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminInfo.ProtoReflect.Descriptor instead.
 func (*AdminInfo) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{111}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *AdminInfo) GetName() string {
@@ -8950,7 +9103,7 @@ type AddAdminRequest struct {
 
 func (x *AddAdminRequest) Reset() {
 	*x = AddAdminRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8962,7 +9115,7 @@ func (x *AddAdminRequest) String() string {
 func (*AddAdminRequest) ProtoMessage() {}
 
 func (x *AddAdminRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[112]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8975,7 +9128,7 @@ func (x *AddAdminRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAdminRequest.ProtoReflect.Descriptor instead.
 func (*AddAdminRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{112}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *AddAdminRequest) GetName() string {
@@ -9026,7 +9179,7 @@ type AddAdminResponse struct {
 
 func (x *AddAdminResponse) Reset() {
 	*x = AddAdminResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9038,7 +9191,7 @@ func (x *AddAdminResponse) String() string {
 func (*AddAdminResponse) ProtoMessage() {}
 
 func (x *AddAdminResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[113]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9051,7 +9204,7 @@ func (x *AddAdminResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAdminResponse.ProtoReflect.Descriptor instead.
 func (*AddAdminResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{113}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *AddAdminResponse) GetChain() [][]byte {
@@ -9087,7 +9240,7 @@ type RemoveAdminRequest struct {
 
 func (x *RemoveAdminRequest) Reset() {
 	*x = RemoveAdminRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9099,7 +9252,7 @@ func (x *RemoveAdminRequest) String() string {
 func (*RemoveAdminRequest) ProtoMessage() {}
 
 func (x *RemoveAdminRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[114]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9112,7 +9265,7 @@ func (x *RemoveAdminRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAdminRequest.ProtoReflect.Descriptor instead.
 func (*RemoveAdminRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{114}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *RemoveAdminRequest) GetName() string {
@@ -9137,7 +9290,7 @@ type RemoveAdminResponse struct {
 
 func (x *RemoveAdminResponse) Reset() {
 	*x = RemoveAdminResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9149,7 +9302,7 @@ func (x *RemoveAdminResponse) String() string {
 func (*RemoveAdminResponse) ProtoMessage() {}
 
 func (x *RemoveAdminResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[115]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9162,7 +9315,7 @@ func (x *RemoveAdminResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAdminResponse.ProtoReflect.Descriptor instead.
 func (*RemoveAdminResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{115}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 type BackupRequest struct {
@@ -9173,7 +9326,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9185,7 +9338,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[116]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9198,7 +9351,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{116}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 type BackupResponse struct {
@@ -9214,7 +9367,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9226,7 +9379,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[117]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9239,7 +9392,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{117}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *BackupResponse) GetChunk() []byte {
@@ -9271,7 +9424,7 @@ type GetServerInfoRequest struct {
 
 func (x *GetServerInfoRequest) Reset() {
 	*x = GetServerInfoRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9283,7 +9436,7 @@ func (x *GetServerInfoRequest) String() string {
 func (*GetServerInfoRequest) ProtoMessage() {}
 
 func (x *GetServerInfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[118]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9296,7 +9449,7 @@ func (x *GetServerInfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerInfoRequest.ProtoReflect.Descriptor instead.
 func (*GetServerInfoRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{118}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 type GetServerInfoResponse struct {
@@ -9317,7 +9470,7 @@ type GetServerInfoResponse struct {
 
 func (x *GetServerInfoResponse) Reset() {
 	*x = GetServerInfoResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9329,7 +9482,7 @@ func (x *GetServerInfoResponse) String() string {
 func (*GetServerInfoResponse) ProtoMessage() {}
 
 func (x *GetServerInfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[119]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9342,7 +9495,7 @@ func (x *GetServerInfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerInfoResponse.ProtoReflect.Descriptor instead.
 func (*GetServerInfoResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{119}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *GetServerInfoResponse) GetVersion() string {
@@ -9414,7 +9567,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9426,7 +9579,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[120]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9439,7 +9592,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{120}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *ListAuditRequest) GetPageSize() uint32 {
@@ -9503,7 +9656,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9515,7 +9668,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[121]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9528,7 +9681,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{121}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ListAuditResponse) GetRecords() []*v1.AuditRecord {
@@ -9557,7 +9710,7 @@ type ReadAuditRequest struct {
 
 func (x *ReadAuditRequest) Reset() {
 	*x = ReadAuditRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9569,7 +9722,7 @@ func (x *ReadAuditRequest) String() string {
 func (*ReadAuditRequest) ProtoMessage() {}
 
 func (x *ReadAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[122]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9582,7 +9735,7 @@ func (x *ReadAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAuditRequest.ProtoReflect.Descriptor instead.
 func (*ReadAuditRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{122}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *ReadAuditRequest) GetFrom() uint64 {
@@ -9611,7 +9764,7 @@ type ReadAuditResponse struct {
 
 func (x *ReadAuditResponse) Reset() {
 	*x = ReadAuditResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9623,7 +9776,7 @@ func (x *ReadAuditResponse) String() string {
 func (*ReadAuditResponse) ProtoMessage() {}
 
 func (x *ReadAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[123]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9636,7 +9789,7 @@ func (x *ReadAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAuditResponse.ProtoReflect.Descriptor instead.
 func (*ReadAuditResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{123}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *ReadAuditResponse) GetStatus() *AuditStatus {
@@ -9671,7 +9824,7 @@ type AuditStatus struct {
 
 func (x *AuditStatus) Reset() {
 	*x = AuditStatus{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9683,7 +9836,7 @@ func (x *AuditStatus) String() string {
 func (*AuditStatus) ProtoMessage() {}
 
 func (x *AuditStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[124]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9696,7 +9849,7 @@ func (x *AuditStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditStatus.ProtoReflect.Descriptor instead.
 func (*AuditStatus) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{124}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *AuditStatus) GetServer() string {
@@ -9744,7 +9897,7 @@ type AuditRange struct {
 
 func (x *AuditRange) Reset() {
 	*x = AuditRange{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9756,7 +9909,7 @@ func (x *AuditRange) String() string {
 func (*AuditRange) ProtoMessage() {}
 
 func (x *AuditRange) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[125]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9769,7 +9922,7 @@ func (x *AuditRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRange.ProtoReflect.Descriptor instead.
 func (*AuditRange) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{125}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *AuditRange) GetFirst() uint64 {
@@ -9794,7 +9947,7 @@ type ReadJournalRequest struct {
 
 func (x *ReadJournalRequest) Reset() {
 	*x = ReadJournalRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9806,7 +9959,7 @@ func (x *ReadJournalRequest) String() string {
 func (*ReadJournalRequest) ProtoMessage() {}
 
 func (x *ReadJournalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[126]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9819,7 +9972,7 @@ func (x *ReadJournalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadJournalRequest.ProtoReflect.Descriptor instead.
 func (*ReadJournalRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{126}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 type ReadJournalResponse struct {
@@ -9841,7 +9994,7 @@ type ReadJournalResponse struct {
 
 func (x *ReadJournalResponse) Reset() {
 	*x = ReadJournalResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9853,7 +10006,7 @@ func (x *ReadJournalResponse) String() string {
 func (*ReadJournalResponse) ProtoMessage() {}
 
 func (x *ReadJournalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[127]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9866,7 +10019,7 @@ func (x *ReadJournalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadJournalResponse.ProtoReflect.Descriptor instead.
 func (*ReadJournalResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{127}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *ReadJournalResponse) GetAnchor() *v1.JournalAnchor {
@@ -9914,7 +10067,7 @@ type AcceptJournalRequest struct {
 
 func (x *AcceptJournalRequest) Reset() {
 	*x = AcceptJournalRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[128]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9926,7 +10079,7 @@ func (x *AcceptJournalRequest) String() string {
 func (*AcceptJournalRequest) ProtoMessage() {}
 
 func (x *AcceptJournalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[128]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9939,7 +10092,7 @@ func (x *AcceptJournalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptJournalRequest.ProtoReflect.Descriptor instead.
 func (*AcceptJournalRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{128}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *AcceptJournalRequest) GetServer() string {
@@ -9964,7 +10117,7 @@ type AcceptJournalResponse struct {
 
 func (x *AcceptJournalResponse) Reset() {
 	*x = AcceptJournalResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[129]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9976,7 +10129,7 @@ func (x *AcceptJournalResponse) String() string {
 func (*AcceptJournalResponse) ProtoMessage() {}
 
 func (x *AcceptJournalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[129]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9989,7 +10142,7 @@ func (x *AcceptJournalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptJournalResponse.ProtoReflect.Descriptor instead.
 func (*AcceptJournalResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{129}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 type ReadRefusalsRequest struct {
@@ -10000,7 +10153,7 @@ type ReadRefusalsRequest struct {
 
 func (x *ReadRefusalsRequest) Reset() {
 	*x = ReadRefusalsRequest{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[130]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10012,7 +10165,7 @@ func (x *ReadRefusalsRequest) String() string {
 func (*ReadRefusalsRequest) ProtoMessage() {}
 
 func (x *ReadRefusalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[130]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10025,7 +10178,7 @@ func (x *ReadRefusalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRefusalsRequest.ProtoReflect.Descriptor instead.
 func (*ReadRefusalsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{130}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 type ReadRefusalsResponse struct {
@@ -10045,7 +10198,7 @@ type ReadRefusalsResponse struct {
 
 func (x *ReadRefusalsResponse) Reset() {
 	*x = ReadRefusalsResponse{}
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[131]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10057,7 +10210,7 @@ func (x *ReadRefusalsResponse) String() string {
 func (*ReadRefusalsResponse) ProtoMessage() {}
 
 func (x *ReadRefusalsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_v1alpha1_admin_proto_msgTypes[131]
+	mi := &file_zt_v1alpha1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10070,7 +10223,7 @@ func (x *ReadRefusalsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRefusalsResponse.ProtoReflect.Descriptor instead.
 func (*ReadRefusalsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{131}
+	return file_zt_v1alpha1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *ReadRefusalsResponse) GetServer() string {
@@ -10449,7 +10602,7 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\fknown_claims\x18\t \x01(\v2\x19.zt.v1alpha1.PersonClaimsR\vknownClaims\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xed\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xaa\x02\n" +
 	"\vCanResponse\x12\x18\n" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +
@@ -10458,7 +10611,19 @@ const file_zt_v1alpha1_admin_proto_rawDesc = "" +
 	"\x05hints\x18\x05 \x03(\tR\x05hints\x12\x12\n" +
 	"\x04asks\x18\x06 \x01(\tR\x04asks\x124\n" +
 	"\tstaleness\x18\a \x01(\v2\x16.zt.v1alpha1.StalenessR\tstaleness\x12\x18\n" +
-	"\aunknown\x18\b \x01(\bR\aunknown\"\x90\x03\n" +
+	"\aunknown\x18\b \x01(\bR\aunknown\x121\n" +
+	"\x05route\x18\t \x01(\v2\x16.zt.v1alpha1.CallRouteH\x00R\x05route\x88\x01\x01B\b\n" +
+	"\x06_route\"i\n" +
+	"\tCallRoute\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04rule\x18\x02 \x01(\rR\x04rule\x124\n" +
+	"\bbackends\x18\x03 \x03(\v2\x18.zt.v1alpha1.CallBackendR\bbackends\"\x8b\x01\n" +
+	"\vCallBackend\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
+	"\x06subset\x18\x02 \x01(\tR\x06subset\x12\x18\n" +
+	"\apercent\x18\x03 \x01(\x01R\apercent\x12\x18\n" +
+	"\aallowed\x18\x04 \x01(\bR\aallowed\x12\x16\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"\x90\x03\n" +
 	"\n" +
 	"WhyRequest\x12\x1f\n" +
 	"\x06caller\x18\x01 \x01(\tB\a\xbaH\x04r\x02\x10\x01R\x06caller\x12!\n" +
@@ -11008,7 +11173,7 @@ func file_zt_v1alpha1_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_zt_v1alpha1_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_zt_v1alpha1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 142)
+var file_zt_v1alpha1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 144)
 var file_zt_v1alpha1_admin_proto_goTypes = []any{
 	(Detail)(0),                        // 0: zt.v1alpha1.Detail
 	(*File)(nil),                       // 1: zt.v1alpha1.File
@@ -11057,215 +11222,217 @@ var file_zt_v1alpha1_admin_proto_goTypes = []any{
 	(*ConnectionsCut)(nil),             // 44: zt.v1alpha1.ConnectionsCut
 	(*CanRequest)(nil),                 // 45: zt.v1alpha1.CanRequest
 	(*CanResponse)(nil),                // 46: zt.v1alpha1.CanResponse
-	(*WhyRequest)(nil),                 // 47: zt.v1alpha1.WhyRequest
-	(*WhyResponse)(nil),                // 48: zt.v1alpha1.WhyResponse
-	(*WayCheck)(nil),                   // 49: zt.v1alpha1.WayCheck
-	(*CheckRequest)(nil),               // 50: zt.v1alpha1.CheckRequest
-	(*CheckResponse)(nil),              // 51: zt.v1alpha1.CheckResponse
-	(*GetProxyConfigRequest)(nil),      // 52: zt.v1alpha1.GetProxyConfigRequest
-	(*GetProxyConfigResponse)(nil),     // 53: zt.v1alpha1.GetProxyConfigResponse
-	(*WayProxy)(nil),                   // 54: zt.v1alpha1.WayProxy
-	(*WhoCanRequest)(nil),              // 55: zt.v1alpha1.WhoCanRequest
-	(*WhoCanResponse)(nil),             // 56: zt.v1alpha1.WhoCanResponse
-	(*CallerAccess)(nil),               // 57: zt.v1alpha1.CallerAccess
-	(*Access)(nil),                     // 58: zt.v1alpha1.Access
-	(*BlockedAccess)(nil),              // 59: zt.v1alpha1.BlockedAccess
-	(*WhatCanRequest)(nil),             // 60: zt.v1alpha1.WhatCanRequest
-	(*WhatCanResponse)(nil),            // 61: zt.v1alpha1.WhatCanResponse
-	(*GetPersonRequest)(nil),           // 62: zt.v1alpha1.GetPersonRequest
-	(*GetPersonResponse)(nil),          // 63: zt.v1alpha1.GetPersonResponse
-	(*PersonAccess)(nil),               // 64: zt.v1alpha1.PersonAccess
-	(*BlockRequest)(nil),               // 65: zt.v1alpha1.BlockRequest
-	(*BlockResponse)(nil),              // 66: zt.v1alpha1.BlockResponse
-	(*UnblockRequest)(nil),             // 67: zt.v1alpha1.UnblockRequest
-	(*UnblockResponse)(nil),            // 68: zt.v1alpha1.UnblockResponse
-	(*GetShadowRequest)(nil),           // 69: zt.v1alpha1.GetShadowRequest
-	(*GetShadowResponse)(nil),          // 70: zt.v1alpha1.GetShadowResponse
-	(*Proposal)(nil),                   // 71: zt.v1alpha1.Proposal
-	(*ShadowDifference)(nil),           // 72: zt.v1alpha1.ShadowDifference
-	(*ListDeniedRequest)(nil),          // 73: zt.v1alpha1.ListDeniedRequest
-	(*ListDeniedResponse)(nil),         // 74: zt.v1alpha1.ListDeniedResponse
-	(*Denial)(nil),                     // 75: zt.v1alpha1.Denial
-	(*ListPlaintextRequest)(nil),       // 76: zt.v1alpha1.ListPlaintextRequest
-	(*ListPlaintextResponse)(nil),      // 77: zt.v1alpha1.ListPlaintextResponse
-	(*PlaintextPort)(nil),              // 78: zt.v1alpha1.PlaintextPort
-	(*PlaintextException)(nil),         // 79: zt.v1alpha1.PlaintextException
-	(*PlaintextCaller)(nil),            // 80: zt.v1alpha1.PlaintextCaller
-	(*EndShadowRequest)(nil),           // 81: zt.v1alpha1.EndShadowRequest
-	(*EndShadowResponse)(nil),          // 82: zt.v1alpha1.EndShadowResponse
-	(*CreateTokenRequest)(nil),         // 83: zt.v1alpha1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 84: zt.v1alpha1.CreateTokenResponse
-	(*TokenInfo)(nil),                  // 85: zt.v1alpha1.TokenInfo
-	(*ListTokensRequest)(nil),          // 86: zt.v1alpha1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 87: zt.v1alpha1.ListTokensResponse
-	(*DeleteTokenRequest)(nil),         // 88: zt.v1alpha1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),        // 89: zt.v1alpha1.DeleteTokenResponse
-	(*DeregisterInstanceRequest)(nil),  // 90: zt.v1alpha1.DeregisterInstanceRequest
-	(*DeregisterInstanceResponse)(nil), // 91: zt.v1alpha1.DeregisterInstanceResponse
-	(*ListMembersRequest)(nil),         // 92: zt.v1alpha1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 93: zt.v1alpha1.ListMembersResponse
-	(*Member)(nil),                     // 94: zt.v1alpha1.Member
-	(*RemoveMemberRequest)(nil),        // 95: zt.v1alpha1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 96: zt.v1alpha1.RemoveMemberResponse
-	(*PromoteMemberRequest)(nil),       // 97: zt.v1alpha1.PromoteMemberRequest
-	(*PromoteMemberResponse)(nil),      // 98: zt.v1alpha1.PromoteMemberResponse
-	(*DemoteMemberRequest)(nil),        // 99: zt.v1alpha1.DemoteMemberRequest
-	(*DemoteMemberResponse)(nil),       // 100: zt.v1alpha1.DemoteMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 101: zt.v1alpha1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 102: zt.v1alpha1.TransferLeadershipResponse
-	(*GetKeysRequest)(nil),             // 103: zt.v1alpha1.GetKeysRequest
-	(*GetKeysResponse)(nil),            // 104: zt.v1alpha1.GetKeysResponse
-	(*ServerKeys)(nil),                 // 105: zt.v1alpha1.ServerKeys
-	(*RotateKeyRequest)(nil),           // 106: zt.v1alpha1.RotateKeyRequest
-	(*RotateKeyResponse)(nil),          // 107: zt.v1alpha1.RotateKeyResponse
-	(*DropKeyRequest)(nil),             // 108: zt.v1alpha1.DropKeyRequest
-	(*DropKeyResponse)(nil),            // 109: zt.v1alpha1.DropKeyResponse
-	(*ListAdminsRequest)(nil),          // 110: zt.v1alpha1.ListAdminsRequest
-	(*ListAdminsResponse)(nil),         // 111: zt.v1alpha1.ListAdminsResponse
-	(*AdminInfo)(nil),                  // 112: zt.v1alpha1.AdminInfo
-	(*AddAdminRequest)(nil),            // 113: zt.v1alpha1.AddAdminRequest
-	(*AddAdminResponse)(nil),           // 114: zt.v1alpha1.AddAdminResponse
-	(*RemoveAdminRequest)(nil),         // 115: zt.v1alpha1.RemoveAdminRequest
-	(*RemoveAdminResponse)(nil),        // 116: zt.v1alpha1.RemoveAdminResponse
-	(*BackupRequest)(nil),              // 117: zt.v1alpha1.BackupRequest
-	(*BackupResponse)(nil),             // 118: zt.v1alpha1.BackupResponse
-	(*GetServerInfoRequest)(nil),       // 119: zt.v1alpha1.GetServerInfoRequest
-	(*GetServerInfoResponse)(nil),      // 120: zt.v1alpha1.GetServerInfoResponse
-	(*ListAuditRequest)(nil),           // 121: zt.v1alpha1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 122: zt.v1alpha1.ListAuditResponse
-	(*ReadAuditRequest)(nil),           // 123: zt.v1alpha1.ReadAuditRequest
-	(*ReadAuditResponse)(nil),          // 124: zt.v1alpha1.ReadAuditResponse
-	(*AuditStatus)(nil),                // 125: zt.v1alpha1.AuditStatus
-	(*AuditRange)(nil),                 // 126: zt.v1alpha1.AuditRange
-	(*ReadJournalRequest)(nil),         // 127: zt.v1alpha1.ReadJournalRequest
-	(*ReadJournalResponse)(nil),        // 128: zt.v1alpha1.ReadJournalResponse
-	(*AcceptJournalRequest)(nil),       // 129: zt.v1alpha1.AcceptJournalRequest
-	(*AcceptJournalResponse)(nil),      // 130: zt.v1alpha1.AcceptJournalResponse
-	(*ReadRefusalsRequest)(nil),        // 131: zt.v1alpha1.ReadRefusalsRequest
-	(*ReadRefusalsResponse)(nil),       // 132: zt.v1alpha1.ReadRefusalsResponse
-	nil,                                // 133: zt.v1alpha1.ApplyRequest.BasesEntry
-	nil,                                // 134: zt.v1alpha1.ApplyResponse.BasesEntry
-	nil,                                // 135: zt.v1alpha1.WorkloadBudget.CertificatesEntry
-	nil,                                // 136: zt.v1alpha1.StaleBase.CurrentEntry
-	nil,                                // 137: zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
-	nil,                                // 138: zt.v1alpha1.RollbackRequest.BasesEntry
-	nil,                                // 139: zt.v1alpha1.RollbackResponse.BasesEntry
-	nil,                                // 140: zt.v1alpha1.CanRequest.HeadersEntry
-	nil,                                // 141: zt.v1alpha1.WhyRequest.HeadersEntry
-	nil,                                // 142: zt.v1alpha1.CheckResponse.AgentVersionsEntry
-	(*timestamppb.Timestamp)(nil),      // 143: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),        // 144: google.protobuf.Duration
-	(*Document)(nil),                   // 145: zt.v1alpha1.Document
-	(*Warning)(nil),                    // 146: zt.v1alpha1.Warning
-	(*GatewayCertificate)(nil),         // 147: zt.v1alpha1.GatewayCertificate
-	(*Diagnosis)(nil),                  // 148: zt.v1alpha1.Diagnosis
-	(*User)(nil),                       // 149: zt.v1alpha1.User
-	(*PersonClaims)(nil),               // 150: zt.v1alpha1.PersonClaims
-	(*Except)(nil),                     // 151: zt.v1alpha1.Except
-	(*PersonName)(nil),                 // 152: zt.v1alpha1.PersonName
-	(*DeniedLogin)(nil),                // 153: zt.v1alpha1.DeniedLogin
-	(*Block)(nil),                      // 154: zt.v1alpha1.Block
-	(*DialedDestination)(nil),          // 155: zt.v1alpha1.DialedDestination
-	(*DirectConnection)(nil),           // 156: zt.v1alpha1.DirectConnection
-	(*v1.AuditRecord)(nil),             // 157: zt.log.v1.AuditRecord
-	(*v1.AuditHead)(nil),               // 158: zt.log.v1.AuditHead
-	(*v1.JournalAnchor)(nil),           // 159: zt.log.v1.JournalAnchor
-	(*ListLoginsRequest)(nil),          // 160: zt.v1alpha1.ListLoginsRequest
-	(*LoginRequest)(nil),               // 161: zt.v1alpha1.LoginRequest
-	(*LogoutRequest)(nil),              // 162: zt.v1alpha1.LogoutRequest
-	(*RenewAdminRequest)(nil),          // 163: zt.v1alpha1.RenewAdminRequest
-	(*GetCARequest)(nil),               // 164: zt.v1alpha1.GetCARequest
-	(*ChangeCARequest)(nil),            // 165: zt.v1alpha1.ChangeCARequest
-	(*RenewIntermediateRequest)(nil),   // 166: zt.v1alpha1.RenewIntermediateRequest
-	(*GetPublishedRequest)(nil),        // 167: zt.v1alpha1.GetPublishedRequest
-	(*ListExposedPortsRequest)(nil),    // 168: zt.v1alpha1.ListExposedPortsRequest
-	(*ListExpectedCallsRequest)(nil),   // 169: zt.v1alpha1.ListExpectedCallsRequest
-	(*SetCredentialRequest)(nil),       // 170: zt.v1alpha1.SetCredentialRequest
-	(*UnsetCredentialRequest)(nil),     // 171: zt.v1alpha1.UnsetCredentialRequest
-	(*RefreshCredentialRequest)(nil),   // 172: zt.v1alpha1.RefreshCredentialRequest
-	(*RenewCertificatesRequest)(nil),   // 173: zt.v1alpha1.RenewCertificatesRequest
-	(*ListCredentialsRequest)(nil),     // 174: zt.v1alpha1.ListCredentialsRequest
-	(*ListSessionsRequest)(nil),        // 175: zt.v1alpha1.ListSessionsRequest
-	(*EndSessionsRequest)(nil),         // 176: zt.v1alpha1.EndSessionsRequest
-	(*ListAccessRequestsRequest)(nil),  // 177: zt.v1alpha1.ListAccessRequestsRequest
-	(*RevokeAccessRequest)(nil),        // 178: zt.v1alpha1.RevokeAccessRequest
-	(*ListDecisionsRequest)(nil),       // 179: zt.v1alpha1.ListDecisionsRequest
-	(*CollectDecisionsRequest)(nil),    // 180: zt.v1alpha1.CollectDecisionsRequest
-	(*GetTrafficRequest)(nil),          // 181: zt.v1alpha1.GetTrafficRequest
-	(*ListLoginsResponse)(nil),         // 182: zt.v1alpha1.ListLoginsResponse
-	(*LoginResponse)(nil),              // 183: zt.v1alpha1.LoginResponse
-	(*LogoutResponse)(nil),             // 184: zt.v1alpha1.LogoutResponse
-	(*RenewAdminResponse)(nil),         // 185: zt.v1alpha1.RenewAdminResponse
-	(*GetCAResponse)(nil),              // 186: zt.v1alpha1.GetCAResponse
-	(*ChangeCAResponse)(nil),           // 187: zt.v1alpha1.ChangeCAResponse
-	(*RenewIntermediateResponse)(nil),  // 188: zt.v1alpha1.RenewIntermediateResponse
-	(*GetPublishedResponse)(nil),       // 189: zt.v1alpha1.GetPublishedResponse
-	(*ListExposedPortsResponse)(nil),   // 190: zt.v1alpha1.ListExposedPortsResponse
-	(*ListExpectedCallsResponse)(nil),  // 191: zt.v1alpha1.ListExpectedCallsResponse
-	(*SetCredentialResponse)(nil),      // 192: zt.v1alpha1.SetCredentialResponse
-	(*UnsetCredentialResponse)(nil),    // 193: zt.v1alpha1.UnsetCredentialResponse
-	(*RefreshCredentialResponse)(nil),  // 194: zt.v1alpha1.RefreshCredentialResponse
-	(*RenewCertificatesResponse)(nil),  // 195: zt.v1alpha1.RenewCertificatesResponse
-	(*ListCredentialsResponse)(nil),    // 196: zt.v1alpha1.ListCredentialsResponse
-	(*ListSessionsResponse)(nil),       // 197: zt.v1alpha1.ListSessionsResponse
-	(*EndSessionsResponse)(nil),        // 198: zt.v1alpha1.EndSessionsResponse
-	(*ListAccessRequestsResponse)(nil), // 199: zt.v1alpha1.ListAccessRequestsResponse
-	(*RevokeAccessResponse)(nil),       // 200: zt.v1alpha1.RevokeAccessResponse
-	(*ListDecisionsResponse)(nil),      // 201: zt.v1alpha1.ListDecisionsResponse
-	(*CollectDecisionsResponse)(nil),   // 202: zt.v1alpha1.CollectDecisionsResponse
-	(*GetTrafficResponse)(nil),         // 203: zt.v1alpha1.GetTrafficResponse
+	(*CallRoute)(nil),                  // 47: zt.v1alpha1.CallRoute
+	(*CallBackend)(nil),                // 48: zt.v1alpha1.CallBackend
+	(*WhyRequest)(nil),                 // 49: zt.v1alpha1.WhyRequest
+	(*WhyResponse)(nil),                // 50: zt.v1alpha1.WhyResponse
+	(*WayCheck)(nil),                   // 51: zt.v1alpha1.WayCheck
+	(*CheckRequest)(nil),               // 52: zt.v1alpha1.CheckRequest
+	(*CheckResponse)(nil),              // 53: zt.v1alpha1.CheckResponse
+	(*GetProxyConfigRequest)(nil),      // 54: zt.v1alpha1.GetProxyConfigRequest
+	(*GetProxyConfigResponse)(nil),     // 55: zt.v1alpha1.GetProxyConfigResponse
+	(*WayProxy)(nil),                   // 56: zt.v1alpha1.WayProxy
+	(*WhoCanRequest)(nil),              // 57: zt.v1alpha1.WhoCanRequest
+	(*WhoCanResponse)(nil),             // 58: zt.v1alpha1.WhoCanResponse
+	(*CallerAccess)(nil),               // 59: zt.v1alpha1.CallerAccess
+	(*Access)(nil),                     // 60: zt.v1alpha1.Access
+	(*BlockedAccess)(nil),              // 61: zt.v1alpha1.BlockedAccess
+	(*WhatCanRequest)(nil),             // 62: zt.v1alpha1.WhatCanRequest
+	(*WhatCanResponse)(nil),            // 63: zt.v1alpha1.WhatCanResponse
+	(*GetPersonRequest)(nil),           // 64: zt.v1alpha1.GetPersonRequest
+	(*GetPersonResponse)(nil),          // 65: zt.v1alpha1.GetPersonResponse
+	(*PersonAccess)(nil),               // 66: zt.v1alpha1.PersonAccess
+	(*BlockRequest)(nil),               // 67: zt.v1alpha1.BlockRequest
+	(*BlockResponse)(nil),              // 68: zt.v1alpha1.BlockResponse
+	(*UnblockRequest)(nil),             // 69: zt.v1alpha1.UnblockRequest
+	(*UnblockResponse)(nil),            // 70: zt.v1alpha1.UnblockResponse
+	(*GetShadowRequest)(nil),           // 71: zt.v1alpha1.GetShadowRequest
+	(*GetShadowResponse)(nil),          // 72: zt.v1alpha1.GetShadowResponse
+	(*Proposal)(nil),                   // 73: zt.v1alpha1.Proposal
+	(*ShadowDifference)(nil),           // 74: zt.v1alpha1.ShadowDifference
+	(*ListDeniedRequest)(nil),          // 75: zt.v1alpha1.ListDeniedRequest
+	(*ListDeniedResponse)(nil),         // 76: zt.v1alpha1.ListDeniedResponse
+	(*Denial)(nil),                     // 77: zt.v1alpha1.Denial
+	(*ListPlaintextRequest)(nil),       // 78: zt.v1alpha1.ListPlaintextRequest
+	(*ListPlaintextResponse)(nil),      // 79: zt.v1alpha1.ListPlaintextResponse
+	(*PlaintextPort)(nil),              // 80: zt.v1alpha1.PlaintextPort
+	(*PlaintextException)(nil),         // 81: zt.v1alpha1.PlaintextException
+	(*PlaintextCaller)(nil),            // 82: zt.v1alpha1.PlaintextCaller
+	(*EndShadowRequest)(nil),           // 83: zt.v1alpha1.EndShadowRequest
+	(*EndShadowResponse)(nil),          // 84: zt.v1alpha1.EndShadowResponse
+	(*CreateTokenRequest)(nil),         // 85: zt.v1alpha1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 86: zt.v1alpha1.CreateTokenResponse
+	(*TokenInfo)(nil),                  // 87: zt.v1alpha1.TokenInfo
+	(*ListTokensRequest)(nil),          // 88: zt.v1alpha1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 89: zt.v1alpha1.ListTokensResponse
+	(*DeleteTokenRequest)(nil),         // 90: zt.v1alpha1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),        // 91: zt.v1alpha1.DeleteTokenResponse
+	(*DeregisterInstanceRequest)(nil),  // 92: zt.v1alpha1.DeregisterInstanceRequest
+	(*DeregisterInstanceResponse)(nil), // 93: zt.v1alpha1.DeregisterInstanceResponse
+	(*ListMembersRequest)(nil),         // 94: zt.v1alpha1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 95: zt.v1alpha1.ListMembersResponse
+	(*Member)(nil),                     // 96: zt.v1alpha1.Member
+	(*RemoveMemberRequest)(nil),        // 97: zt.v1alpha1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 98: zt.v1alpha1.RemoveMemberResponse
+	(*PromoteMemberRequest)(nil),       // 99: zt.v1alpha1.PromoteMemberRequest
+	(*PromoteMemberResponse)(nil),      // 100: zt.v1alpha1.PromoteMemberResponse
+	(*DemoteMemberRequest)(nil),        // 101: zt.v1alpha1.DemoteMemberRequest
+	(*DemoteMemberResponse)(nil),       // 102: zt.v1alpha1.DemoteMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 103: zt.v1alpha1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 104: zt.v1alpha1.TransferLeadershipResponse
+	(*GetKeysRequest)(nil),             // 105: zt.v1alpha1.GetKeysRequest
+	(*GetKeysResponse)(nil),            // 106: zt.v1alpha1.GetKeysResponse
+	(*ServerKeys)(nil),                 // 107: zt.v1alpha1.ServerKeys
+	(*RotateKeyRequest)(nil),           // 108: zt.v1alpha1.RotateKeyRequest
+	(*RotateKeyResponse)(nil),          // 109: zt.v1alpha1.RotateKeyResponse
+	(*DropKeyRequest)(nil),             // 110: zt.v1alpha1.DropKeyRequest
+	(*DropKeyResponse)(nil),            // 111: zt.v1alpha1.DropKeyResponse
+	(*ListAdminsRequest)(nil),          // 112: zt.v1alpha1.ListAdminsRequest
+	(*ListAdminsResponse)(nil),         // 113: zt.v1alpha1.ListAdminsResponse
+	(*AdminInfo)(nil),                  // 114: zt.v1alpha1.AdminInfo
+	(*AddAdminRequest)(nil),            // 115: zt.v1alpha1.AddAdminRequest
+	(*AddAdminResponse)(nil),           // 116: zt.v1alpha1.AddAdminResponse
+	(*RemoveAdminRequest)(nil),         // 117: zt.v1alpha1.RemoveAdminRequest
+	(*RemoveAdminResponse)(nil),        // 118: zt.v1alpha1.RemoveAdminResponse
+	(*BackupRequest)(nil),              // 119: zt.v1alpha1.BackupRequest
+	(*BackupResponse)(nil),             // 120: zt.v1alpha1.BackupResponse
+	(*GetServerInfoRequest)(nil),       // 121: zt.v1alpha1.GetServerInfoRequest
+	(*GetServerInfoResponse)(nil),      // 122: zt.v1alpha1.GetServerInfoResponse
+	(*ListAuditRequest)(nil),           // 123: zt.v1alpha1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 124: zt.v1alpha1.ListAuditResponse
+	(*ReadAuditRequest)(nil),           // 125: zt.v1alpha1.ReadAuditRequest
+	(*ReadAuditResponse)(nil),          // 126: zt.v1alpha1.ReadAuditResponse
+	(*AuditStatus)(nil),                // 127: zt.v1alpha1.AuditStatus
+	(*AuditRange)(nil),                 // 128: zt.v1alpha1.AuditRange
+	(*ReadJournalRequest)(nil),         // 129: zt.v1alpha1.ReadJournalRequest
+	(*ReadJournalResponse)(nil),        // 130: zt.v1alpha1.ReadJournalResponse
+	(*AcceptJournalRequest)(nil),       // 131: zt.v1alpha1.AcceptJournalRequest
+	(*AcceptJournalResponse)(nil),      // 132: zt.v1alpha1.AcceptJournalResponse
+	(*ReadRefusalsRequest)(nil),        // 133: zt.v1alpha1.ReadRefusalsRequest
+	(*ReadRefusalsResponse)(nil),       // 134: zt.v1alpha1.ReadRefusalsResponse
+	nil,                                // 135: zt.v1alpha1.ApplyRequest.BasesEntry
+	nil,                                // 136: zt.v1alpha1.ApplyResponse.BasesEntry
+	nil,                                // 137: zt.v1alpha1.WorkloadBudget.CertificatesEntry
+	nil,                                // 138: zt.v1alpha1.StaleBase.CurrentEntry
+	nil,                                // 139: zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
+	nil,                                // 140: zt.v1alpha1.RollbackRequest.BasesEntry
+	nil,                                // 141: zt.v1alpha1.RollbackResponse.BasesEntry
+	nil,                                // 142: zt.v1alpha1.CanRequest.HeadersEntry
+	nil,                                // 143: zt.v1alpha1.WhyRequest.HeadersEntry
+	nil,                                // 144: zt.v1alpha1.CheckResponse.AgentVersionsEntry
+	(*timestamppb.Timestamp)(nil),      // 145: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),        // 146: google.protobuf.Duration
+	(*Document)(nil),                   // 147: zt.v1alpha1.Document
+	(*Warning)(nil),                    // 148: zt.v1alpha1.Warning
+	(*GatewayCertificate)(nil),         // 149: zt.v1alpha1.GatewayCertificate
+	(*Diagnosis)(nil),                  // 150: zt.v1alpha1.Diagnosis
+	(*User)(nil),                       // 151: zt.v1alpha1.User
+	(*PersonClaims)(nil),               // 152: zt.v1alpha1.PersonClaims
+	(*Except)(nil),                     // 153: zt.v1alpha1.Except
+	(*PersonName)(nil),                 // 154: zt.v1alpha1.PersonName
+	(*DeniedLogin)(nil),                // 155: zt.v1alpha1.DeniedLogin
+	(*Block)(nil),                      // 156: zt.v1alpha1.Block
+	(*DialedDestination)(nil),          // 157: zt.v1alpha1.DialedDestination
+	(*DirectConnection)(nil),           // 158: zt.v1alpha1.DirectConnection
+	(*v1.AuditRecord)(nil),             // 159: zt.log.v1.AuditRecord
+	(*v1.AuditHead)(nil),               // 160: zt.log.v1.AuditHead
+	(*v1.JournalAnchor)(nil),           // 161: zt.log.v1.JournalAnchor
+	(*ListLoginsRequest)(nil),          // 162: zt.v1alpha1.ListLoginsRequest
+	(*LoginRequest)(nil),               // 163: zt.v1alpha1.LoginRequest
+	(*LogoutRequest)(nil),              // 164: zt.v1alpha1.LogoutRequest
+	(*RenewAdminRequest)(nil),          // 165: zt.v1alpha1.RenewAdminRequest
+	(*GetCARequest)(nil),               // 166: zt.v1alpha1.GetCARequest
+	(*ChangeCARequest)(nil),            // 167: zt.v1alpha1.ChangeCARequest
+	(*RenewIntermediateRequest)(nil),   // 168: zt.v1alpha1.RenewIntermediateRequest
+	(*GetPublishedRequest)(nil),        // 169: zt.v1alpha1.GetPublishedRequest
+	(*ListExposedPortsRequest)(nil),    // 170: zt.v1alpha1.ListExposedPortsRequest
+	(*ListExpectedCallsRequest)(nil),   // 171: zt.v1alpha1.ListExpectedCallsRequest
+	(*SetCredentialRequest)(nil),       // 172: zt.v1alpha1.SetCredentialRequest
+	(*UnsetCredentialRequest)(nil),     // 173: zt.v1alpha1.UnsetCredentialRequest
+	(*RefreshCredentialRequest)(nil),   // 174: zt.v1alpha1.RefreshCredentialRequest
+	(*RenewCertificatesRequest)(nil),   // 175: zt.v1alpha1.RenewCertificatesRequest
+	(*ListCredentialsRequest)(nil),     // 176: zt.v1alpha1.ListCredentialsRequest
+	(*ListSessionsRequest)(nil),        // 177: zt.v1alpha1.ListSessionsRequest
+	(*EndSessionsRequest)(nil),         // 178: zt.v1alpha1.EndSessionsRequest
+	(*ListAccessRequestsRequest)(nil),  // 179: zt.v1alpha1.ListAccessRequestsRequest
+	(*RevokeAccessRequest)(nil),        // 180: zt.v1alpha1.RevokeAccessRequest
+	(*ListDecisionsRequest)(nil),       // 181: zt.v1alpha1.ListDecisionsRequest
+	(*CollectDecisionsRequest)(nil),    // 182: zt.v1alpha1.CollectDecisionsRequest
+	(*GetTrafficRequest)(nil),          // 183: zt.v1alpha1.GetTrafficRequest
+	(*ListLoginsResponse)(nil),         // 184: zt.v1alpha1.ListLoginsResponse
+	(*LoginResponse)(nil),              // 185: zt.v1alpha1.LoginResponse
+	(*LogoutResponse)(nil),             // 186: zt.v1alpha1.LogoutResponse
+	(*RenewAdminResponse)(nil),         // 187: zt.v1alpha1.RenewAdminResponse
+	(*GetCAResponse)(nil),              // 188: zt.v1alpha1.GetCAResponse
+	(*ChangeCAResponse)(nil),           // 189: zt.v1alpha1.ChangeCAResponse
+	(*RenewIntermediateResponse)(nil),  // 190: zt.v1alpha1.RenewIntermediateResponse
+	(*GetPublishedResponse)(nil),       // 191: zt.v1alpha1.GetPublishedResponse
+	(*ListExposedPortsResponse)(nil),   // 192: zt.v1alpha1.ListExposedPortsResponse
+	(*ListExpectedCallsResponse)(nil),  // 193: zt.v1alpha1.ListExpectedCallsResponse
+	(*SetCredentialResponse)(nil),      // 194: zt.v1alpha1.SetCredentialResponse
+	(*UnsetCredentialResponse)(nil),    // 195: zt.v1alpha1.UnsetCredentialResponse
+	(*RefreshCredentialResponse)(nil),  // 196: zt.v1alpha1.RefreshCredentialResponse
+	(*RenewCertificatesResponse)(nil),  // 197: zt.v1alpha1.RenewCertificatesResponse
+	(*ListCredentialsResponse)(nil),    // 198: zt.v1alpha1.ListCredentialsResponse
+	(*ListSessionsResponse)(nil),       // 199: zt.v1alpha1.ListSessionsResponse
+	(*EndSessionsResponse)(nil),        // 200: zt.v1alpha1.EndSessionsResponse
+	(*ListAccessRequestsResponse)(nil), // 201: zt.v1alpha1.ListAccessRequestsResponse
+	(*RevokeAccessResponse)(nil),       // 202: zt.v1alpha1.RevokeAccessResponse
+	(*ListDecisionsResponse)(nil),      // 203: zt.v1alpha1.ListDecisionsResponse
+	(*CollectDecisionsResponse)(nil),   // 204: zt.v1alpha1.CollectDecisionsResponse
+	(*GetTrafficResponse)(nil),         // 205: zt.v1alpha1.GetTrafficResponse
 }
 var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	1,   // 0: zt.v1alpha1.ApplyRequest.files:type_name -> zt.v1alpha1.File
-	133, // 1: zt.v1alpha1.ApplyRequest.bases:type_name -> zt.v1alpha1.ApplyRequest.BasesEntry
+	135, // 1: zt.v1alpha1.ApplyRequest.bases:type_name -> zt.v1alpha1.ApplyRequest.BasesEntry
 	0,   // 2: zt.v1alpha1.ApplyRequest.detail:type_name -> zt.v1alpha1.Detail
 	6,   // 3: zt.v1alpha1.ApplyResponse.changes:type_name -> zt.v1alpha1.Change
 	7,   // 4: zt.v1alpha1.ApplyResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	134, // 5: zt.v1alpha1.ApplyResponse.bases:type_name -> zt.v1alpha1.ApplyResponse.BasesEntry
+	136, // 5: zt.v1alpha1.ApplyResponse.bases:type_name -> zt.v1alpha1.ApplyResponse.BasesEntry
 	9,   // 6: zt.v1alpha1.ApplyResponse.warnings:type_name -> zt.v1alpha1.Problem
 	7,   // 7: zt.v1alpha1.ApplyResponse.resumed:type_name -> zt.v1alpha1.InstanceRef
 	8,   // 8: zt.v1alpha1.ApplyResponse.removed:type_name -> zt.v1alpha1.RemovedInstance
 	4,   // 9: zt.v1alpha1.ApplyResponse.losses:type_name -> zt.v1alpha1.Loss
 	5,   // 10: zt.v1alpha1.ApplyResponse.left_behind:type_name -> zt.v1alpha1.LeftBehind
-	143, // 11: zt.v1alpha1.RemovedInstance.resumes_until:type_name -> google.protobuf.Timestamp
+	145, // 11: zt.v1alpha1.RemovedInstance.resumes_until:type_name -> google.protobuf.Timestamp
 	9,   // 12: zt.v1alpha1.Problems.problems:type_name -> zt.v1alpha1.Problem
-	144, // 13: zt.v1alpha1.Staleness.age:type_name -> google.protobuf.Duration
-	144, // 14: zt.v1alpha1.GetBudgetRequest.target:type_name -> google.protobuf.Duration
-	144, // 15: zt.v1alpha1.GetBudgetResponse.target:type_name -> google.protobuf.Duration
+	146, // 13: zt.v1alpha1.Staleness.age:type_name -> google.protobuf.Duration
+	146, // 14: zt.v1alpha1.GetBudgetRequest.target:type_name -> google.protobuf.Duration
+	146, // 15: zt.v1alpha1.GetBudgetResponse.target:type_name -> google.protobuf.Duration
 	16,  // 16: zt.v1alpha1.GetBudgetResponse.workloads:type_name -> zt.v1alpha1.WorkloadBudget
 	13,  // 17: zt.v1alpha1.GetBudgetResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	144, // 18: zt.v1alpha1.WorkloadBudget.without_control_plane:type_name -> google.protobuf.Duration
-	143, // 19: zt.v1alpha1.WorkloadBudget.until:type_name -> google.protobuf.Timestamp
-	144, // 20: zt.v1alpha1.WorkloadBudget.after_restart:type_name -> google.protobuf.Duration
-	144, // 21: zt.v1alpha1.WorkloadBudget.at_least:type_name -> google.protobuf.Duration
-	144, // 22: zt.v1alpha1.WorkloadBudget.without_quorum:type_name -> google.protobuf.Duration
-	144, // 23: zt.v1alpha1.WorkloadBudget.without_ca:type_name -> google.protobuf.Duration
-	135, // 24: zt.v1alpha1.WorkloadBudget.certificates:type_name -> zt.v1alpha1.WorkloadBudget.CertificatesEntry
-	136, // 25: zt.v1alpha1.StaleBase.current:type_name -> zt.v1alpha1.StaleBase.CurrentEntry
+	146, // 18: zt.v1alpha1.WorkloadBudget.without_control_plane:type_name -> google.protobuf.Duration
+	145, // 19: zt.v1alpha1.WorkloadBudget.until:type_name -> google.protobuf.Timestamp
+	146, // 20: zt.v1alpha1.WorkloadBudget.after_restart:type_name -> google.protobuf.Duration
+	146, // 21: zt.v1alpha1.WorkloadBudget.at_least:type_name -> google.protobuf.Duration
+	146, // 22: zt.v1alpha1.WorkloadBudget.without_quorum:type_name -> google.protobuf.Duration
+	146, // 23: zt.v1alpha1.WorkloadBudget.without_ca:type_name -> google.protobuf.Duration
+	137, // 24: zt.v1alpha1.WorkloadBudget.certificates:type_name -> zt.v1alpha1.WorkloadBudget.CertificatesEntry
+	138, // 25: zt.v1alpha1.StaleBase.current:type_name -> zt.v1alpha1.StaleBase.CurrentEntry
 	20,  // 26: zt.v1alpha1.GetDocumentResponse.document:type_name -> zt.v1alpha1.StoredDocument
 	13,  // 27: zt.v1alpha1.GetDocumentResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	145, // 28: zt.v1alpha1.StoredDocument.document:type_name -> zt.v1alpha1.Document
+	147, // 28: zt.v1alpha1.StoredDocument.document:type_name -> zt.v1alpha1.Document
 	20,  // 29: zt.v1alpha1.ListDocumentsResponse.documents:type_name -> zt.v1alpha1.StoredDocument
-	137, // 30: zt.v1alpha1.ListDocumentsResponse.namespaces:type_name -> zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
+	139, // 30: zt.v1alpha1.ListDocumentsResponse.namespaces:type_name -> zt.v1alpha1.ListDocumentsResponse.NamespacesEntry
 	13,  // 31: zt.v1alpha1.ListDocumentsResponse.staleness:type_name -> zt.v1alpha1.Staleness
 	0,   // 32: zt.v1alpha1.WatchDocumentsRequest.detail:type_name -> zt.v1alpha1.Detail
 	25,  // 33: zt.v1alpha1.WatchDocumentsResponse.revision:type_name -> zt.v1alpha1.Revision
-	143, // 34: zt.v1alpha1.Revision.when:type_name -> google.protobuf.Timestamp
+	145, // 34: zt.v1alpha1.Revision.when:type_name -> google.protobuf.Timestamp
 	6,   // 35: zt.v1alpha1.Revision.changes:type_name -> zt.v1alpha1.Change
 	42,  // 36: zt.v1alpha1.Revision.receipt:type_name -> zt.v1alpha1.ReceiptCounts
 	0,   // 37: zt.v1alpha1.ListRevisionsRequest.detail:type_name -> zt.v1alpha1.Detail
 	25,  // 38: zt.v1alpha1.ListRevisionsResponse.revisions:type_name -> zt.v1alpha1.Revision
 	13,  // 39: zt.v1alpha1.ListRevisionsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	138, // 40: zt.v1alpha1.RollbackRequest.bases:type_name -> zt.v1alpha1.RollbackRequest.BasesEntry
+	140, // 40: zt.v1alpha1.RollbackRequest.bases:type_name -> zt.v1alpha1.RollbackRequest.BasesEntry
 	0,   // 41: zt.v1alpha1.RollbackRequest.detail:type_name -> zt.v1alpha1.Detail
 	6,   // 42: zt.v1alpha1.RollbackResponse.changes:type_name -> zt.v1alpha1.Change
 	7,   // 43: zt.v1alpha1.RollbackResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	139, // 44: zt.v1alpha1.RollbackResponse.bases:type_name -> zt.v1alpha1.RollbackResponse.BasesEntry
+	141, // 44: zt.v1alpha1.RollbackResponse.bases:type_name -> zt.v1alpha1.RollbackResponse.BasesEntry
 	9,   // 45: zt.v1alpha1.RollbackResponse.warnings:type_name -> zt.v1alpha1.Problem
 	7,   // 46: zt.v1alpha1.RollbackResponse.resumed:type_name -> zt.v1alpha1.InstanceRef
 	8,   // 47: zt.v1alpha1.RollbackResponse.removed:type_name -> zt.v1alpha1.RemovedInstance
 	4,   // 48: zt.v1alpha1.RollbackResponse.losses:type_name -> zt.v1alpha1.Loss
-	94,  // 49: zt.v1alpha1.GetStatusResponse.servers:type_name -> zt.v1alpha1.Member
+	96,  // 49: zt.v1alpha1.GetStatusResponse.servers:type_name -> zt.v1alpha1.Member
 	37,  // 50: zt.v1alpha1.GetStatusResponse.proxies:type_name -> zt.v1alpha1.Proxy
 	13,  // 51: zt.v1alpha1.GetStatusResponse.staleness:type_name -> zt.v1alpha1.Staleness
 	36,  // 52: zt.v1alpha1.GetStatusResponse.unresolved:type_name -> zt.v1alpha1.UnresolvedHost
@@ -11273,254 +11440,256 @@ var file_zt_v1alpha1_admin_proto_depIdxs = []int32{
 	33,  // 54: zt.v1alpha1.GetStatusResponse.spire:type_name -> zt.v1alpha1.SPIREStatus
 	35,  // 55: zt.v1alpha1.GetStatusResponse.bundles:type_name -> zt.v1alpha1.FollowedBundle
 	32,  // 56: zt.v1alpha1.GetStatusResponse.kubernetes:type_name -> zt.v1alpha1.KubernetesStatus
-	146, // 57: zt.v1alpha1.GetStatusResponse.warnings:type_name -> zt.v1alpha1.Warning
-	147, // 58: zt.v1alpha1.GetStatusResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
+	148, // 57: zt.v1alpha1.GetStatusResponse.warnings:type_name -> zt.v1alpha1.Warning
+	149, // 58: zt.v1alpha1.GetStatusResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
 	34,  // 59: zt.v1alpha1.SPIREStatus.problems:type_name -> zt.v1alpha1.SPIREProblem
-	143, // 60: zt.v1alpha1.FollowedBundle.fetched:type_name -> google.protobuf.Timestamp
+	145, // 60: zt.v1alpha1.FollowedBundle.fetched:type_name -> google.protobuf.Timestamp
 	38,  // 61: zt.v1alpha1.Proxy.nacks:type_name -> zt.v1alpha1.Nack
-	143, // 62: zt.v1alpha1.Proxy.connected_since:type_name -> google.protobuf.Timestamp
-	143, // 63: zt.v1alpha1.Proxy.acked_at:type_name -> google.protobuf.Timestamp
-	144, // 64: zt.v1alpha1.Proxy.tcp_connection_age:type_name -> google.protobuf.Duration
-	148, // 65: zt.v1alpha1.Proxy.problems:type_name -> zt.v1alpha1.Diagnosis
-	143, // 66: zt.v1alpha1.Nack.when:type_name -> google.protobuf.Timestamp
+	145, // 62: zt.v1alpha1.Proxy.connected_since:type_name -> google.protobuf.Timestamp
+	145, // 63: zt.v1alpha1.Proxy.acked_at:type_name -> google.protobuf.Timestamp
+	146, // 64: zt.v1alpha1.Proxy.tcp_connection_age:type_name -> google.protobuf.Duration
+	150, // 65: zt.v1alpha1.Proxy.problems:type_name -> zt.v1alpha1.Diagnosis
+	145, // 66: zt.v1alpha1.Nack.when:type_name -> google.protobuf.Timestamp
 	43,  // 67: zt.v1alpha1.WatchReceiptResponse.proxies:type_name -> zt.v1alpha1.ProxyReceipt
 	42,  // 68: zt.v1alpha1.WatchReceiptResponse.counts:type_name -> zt.v1alpha1.ReceiptCounts
-	143, // 69: zt.v1alpha1.WatchReceiptResponse.committed:type_name -> google.protobuf.Timestamp
-	143, // 70: zt.v1alpha1.WatchReceiptResponse.none_open_after:type_name -> google.protobuf.Timestamp
+	145, // 69: zt.v1alpha1.WatchReceiptResponse.committed:type_name -> google.protobuf.Timestamp
+	145, // 70: zt.v1alpha1.WatchReceiptResponse.none_open_after:type_name -> google.protobuf.Timestamp
 	41,  // 71: zt.v1alpha1.WatchReceiptResponse.blocks:type_name -> zt.v1alpha1.BlockReceipt
-	143, // 72: zt.v1alpha1.ProxyReceipt.when:type_name -> google.protobuf.Timestamp
+	145, // 72: zt.v1alpha1.ProxyReceipt.when:type_name -> google.protobuf.Timestamp
 	38,  // 73: zt.v1alpha1.ProxyReceipt.nacks:type_name -> zt.v1alpha1.Nack
-	143, // 74: zt.v1alpha1.ProxyReceipt.sent_at:type_name -> google.protobuf.Timestamp
-	143, // 75: zt.v1alpha1.ProxyReceipt.acked_at:type_name -> google.protobuf.Timestamp
-	143, // 76: zt.v1alpha1.ProxyReceipt.enforced_at:type_name -> google.protobuf.Timestamp
+	145, // 74: zt.v1alpha1.ProxyReceipt.sent_at:type_name -> google.protobuf.Timestamp
+	145, // 75: zt.v1alpha1.ProxyReceipt.acked_at:type_name -> google.protobuf.Timestamp
+	145, // 76: zt.v1alpha1.ProxyReceipt.enforced_at:type_name -> google.protobuf.Timestamp
 	44,  // 77: zt.v1alpha1.ProxyReceipt.cuts:type_name -> zt.v1alpha1.ConnectionsCut
-	143, // 78: zt.v1alpha1.ConnectionsCut.last_at:type_name -> google.protobuf.Timestamp
-	149, // 79: zt.v1alpha1.CanRequest.user:type_name -> zt.v1alpha1.User
-	143, // 80: zt.v1alpha1.CanRequest.at:type_name -> google.protobuf.Timestamp
-	140, // 81: zt.v1alpha1.CanRequest.headers:type_name -> zt.v1alpha1.CanRequest.HeadersEntry
-	150, // 82: zt.v1alpha1.CanRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
+	145, // 78: zt.v1alpha1.ConnectionsCut.last_at:type_name -> google.protobuf.Timestamp
+	151, // 79: zt.v1alpha1.CanRequest.user:type_name -> zt.v1alpha1.User
+	145, // 80: zt.v1alpha1.CanRequest.at:type_name -> google.protobuf.Timestamp
+	142, // 81: zt.v1alpha1.CanRequest.headers:type_name -> zt.v1alpha1.CanRequest.HeadersEntry
+	152, // 82: zt.v1alpha1.CanRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
 	13,  // 83: zt.v1alpha1.CanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	149, // 84: zt.v1alpha1.WhyRequest.user:type_name -> zt.v1alpha1.User
-	141, // 85: zt.v1alpha1.WhyRequest.headers:type_name -> zt.v1alpha1.WhyRequest.HeadersEntry
-	150, // 86: zt.v1alpha1.WhyRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
-	49,  // 87: zt.v1alpha1.WhyResponse.checks:type_name -> zt.v1alpha1.WayCheck
-	54,  // 88: zt.v1alpha1.WhyResponse.proxies:type_name -> zt.v1alpha1.WayProxy
-	13,  // 89: zt.v1alpha1.WhyResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	148, // 90: zt.v1alpha1.CheckResponse.problems:type_name -> zt.v1alpha1.Diagnosis
-	13,  // 91: zt.v1alpha1.CheckResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	31,  // 92: zt.v1alpha1.CheckResponse.status:type_name -> zt.v1alpha1.GetStatusResponse
-	142, // 93: zt.v1alpha1.CheckResponse.agent_versions:type_name -> zt.v1alpha1.CheckResponse.AgentVersionsEntry
-	143, // 94: zt.v1alpha1.WayProxy.reported:type_name -> google.protobuf.Timestamp
-	143, // 95: zt.v1alpha1.WhoCanRequest.at:type_name -> google.protobuf.Timestamp
-	57,  // 96: zt.v1alpha1.WhoCanResponse.callers:type_name -> zt.v1alpha1.CallerAccess
-	59,  // 97: zt.v1alpha1.WhoCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
-	13,  // 98: zt.v1alpha1.WhoCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	58,  // 99: zt.v1alpha1.CallerAccess.by:type_name -> zt.v1alpha1.Access
-	151, // 100: zt.v1alpha1.Access.except:type_name -> zt.v1alpha1.Except
-	143, // 101: zt.v1alpha1.BlockedAccess.until:type_name -> google.protobuf.Timestamp
-	143, // 102: zt.v1alpha1.WhatCanRequest.at:type_name -> google.protobuf.Timestamp
-	58,  // 103: zt.v1alpha1.WhatCanResponse.access:type_name -> zt.v1alpha1.Access
-	59,  // 104: zt.v1alpha1.WhatCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
-	13,  // 105: zt.v1alpha1.WhatCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	143, // 106: zt.v1alpha1.GetPersonRequest.at:type_name -> google.protobuf.Timestamp
-	143, // 107: zt.v1alpha1.GetPersonRequest.since:type_name -> google.protobuf.Timestamp
-	152, // 108: zt.v1alpha1.GetPersonResponse.person:type_name -> zt.v1alpha1.PersonName
-	152, // 109: zt.v1alpha1.GetPersonResponse.candidates:type_name -> zt.v1alpha1.PersonName
-	152, // 110: zt.v1alpha1.GetPersonResponse.others:type_name -> zt.v1alpha1.PersonName
-	150, // 111: zt.v1alpha1.GetPersonResponse.claims:type_name -> zt.v1alpha1.PersonClaims
-	64,  // 112: zt.v1alpha1.GetPersonResponse.access:type_name -> zt.v1alpha1.PersonAccess
-	153, // 113: zt.v1alpha1.GetPersonResponse.denials:type_name -> zt.v1alpha1.DeniedLogin
-	13,  // 114: zt.v1alpha1.GetPersonResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	58,  // 115: zt.v1alpha1.PersonAccess.access:type_name -> zt.v1alpha1.Access
-	59,  // 116: zt.v1alpha1.PersonAccess.block:type_name -> zt.v1alpha1.BlockedAccess
-	154, // 117: zt.v1alpha1.BlockRequest.block:type_name -> zt.v1alpha1.Block
-	7,   // 118: zt.v1alpha1.BlockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	7,   // 119: zt.v1alpha1.UnblockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
-	71,  // 120: zt.v1alpha1.GetShadowResponse.proposals:type_name -> zt.v1alpha1.Proposal
-	72,  // 121: zt.v1alpha1.GetShadowResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
-	13,  // 122: zt.v1alpha1.GetShadowResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	143, // 123: zt.v1alpha1.Proposal.when:type_name -> google.protobuf.Timestamp
-	145, // 124: zt.v1alpha1.Proposal.documents:type_name -> zt.v1alpha1.Document
-	143, // 125: zt.v1alpha1.ShadowDifference.first:type_name -> google.protobuf.Timestamp
-	143, // 126: zt.v1alpha1.ShadowDifference.last:type_name -> google.protobuf.Timestamp
-	143, // 127: zt.v1alpha1.ListDeniedRequest.since:type_name -> google.protobuf.Timestamp
-	75,  // 128: zt.v1alpha1.ListDeniedResponse.denied:type_name -> zt.v1alpha1.Denial
-	13,  // 129: zt.v1alpha1.ListDeniedResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	143, // 130: zt.v1alpha1.Denial.first:type_name -> google.protobuf.Timestamp
-	143, // 131: zt.v1alpha1.Denial.last:type_name -> google.protobuf.Timestamp
-	155, // 132: zt.v1alpha1.Denial.dialed:type_name -> zt.v1alpha1.DialedDestination
-	152, // 133: zt.v1alpha1.Denial.people:type_name -> zt.v1alpha1.PersonName
-	143, // 134: zt.v1alpha1.ListPlaintextRequest.since:type_name -> google.protobuf.Timestamp
-	78,  // 135: zt.v1alpha1.ListPlaintextResponse.ports:type_name -> zt.v1alpha1.PlaintextPort
-	143, // 136: zt.v1alpha1.ListPlaintextResponse.known_since:type_name -> google.protobuf.Timestamp
-	13,  // 137: zt.v1alpha1.ListPlaintextResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	156, // 138: zt.v1alpha1.ListPlaintextResponse.direct:type_name -> zt.v1alpha1.DirectConnection
-	79,  // 139: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
-	80,  // 140: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
-	143, // 141: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
-	143, // 142: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
-	143, // 143: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
-	144, // 144: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	85,  // 145: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
-	143, // 146: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
-	85,  // 147: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
-	13,  // 148: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	94,  // 149: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
-	13,  // 150: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	144, // 151: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
-	143, // 152: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
-	105, // 153: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	105, // 154: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	105, // 155: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
-	112, // 156: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
-	13,  // 157: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	143, // 158: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
-	143, // 159: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
-	112, // 160: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
-	143, // 161: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
-	157, // 162: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
-	125, // 163: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
-	158, // 164: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
-	126, // 165: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
-	159, // 166: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
-	143, // 167: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
-	2,   // 168: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
-	18,  // 169: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
-	21,  // 170: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
-	23,  // 171: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
-	26,  // 172: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
-	28,  // 173: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
-	30,  // 174: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
-	39,  // 175: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
-	45,  // 176: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
-	47,  // 177: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
-	50,  // 178: zt.v1alpha1.AdminService.Check:input_type -> zt.v1alpha1.CheckRequest
-	52,  // 179: zt.v1alpha1.AdminService.GetProxyConfig:input_type -> zt.v1alpha1.GetProxyConfigRequest
-	55,  // 180: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
-	60,  // 181: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
-	62,  // 182: zt.v1alpha1.AdminService.GetPerson:input_type -> zt.v1alpha1.GetPersonRequest
-	83,  // 183: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
-	86,  // 184: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
-	88,  // 185: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
-	90,  // 186: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
-	92,  // 187: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
-	95,  // 188: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
-	97,  // 189: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
-	99,  // 190: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
-	101, // 191: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
-	103, // 192: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
-	106, // 193: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
-	108, // 194: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
-	110, // 195: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
-	113, // 196: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
-	115, // 197: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
-	160, // 198: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
-	161, // 199: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
-	162, // 200: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
-	163, // 201: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
-	164, // 202: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
-	165, // 203: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
-	166, // 204: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
-	167, // 205: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
-	14,  // 206: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
-	168, // 207: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
-	169, // 208: zt.v1alpha1.AdminService.ListExpectedCalls:input_type -> zt.v1alpha1.ListExpectedCallsRequest
-	170, // 209: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
-	171, // 210: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
-	172, // 211: zt.v1alpha1.AdminService.RefreshCredential:input_type -> zt.v1alpha1.RefreshCredentialRequest
-	173, // 212: zt.v1alpha1.AdminService.RenewCertificates:input_type -> zt.v1alpha1.RenewCertificatesRequest
-	174, // 213: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
-	175, // 214: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
-	176, // 215: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
-	177, // 216: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
-	178, // 217: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
-	65,  // 218: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
-	67,  // 219: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
-	69,  // 220: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
-	73,  // 221: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
-	179, // 222: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
-	180, // 223: zt.v1alpha1.AdminService.CollectDecisions:input_type -> zt.v1alpha1.CollectDecisionsRequest
-	181, // 224: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
-	76,  // 225: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
-	81,  // 226: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
-	117, // 227: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
-	121, // 228: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
-	123, // 229: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
-	127, // 230: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
-	129, // 231: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
-	131, // 232: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
-	119, // 233: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
-	3,   // 234: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
-	19,  // 235: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
-	22,  // 236: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
-	24,  // 237: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
-	27,  // 238: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
-	29,  // 239: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
-	31,  // 240: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
-	40,  // 241: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
-	46,  // 242: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
-	48,  // 243: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
-	51,  // 244: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
-	53,  // 245: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
-	56,  // 246: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
-	61,  // 247: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
-	63,  // 248: zt.v1alpha1.AdminService.GetPerson:output_type -> zt.v1alpha1.GetPersonResponse
-	84,  // 249: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
-	87,  // 250: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
-	89,  // 251: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
-	91,  // 252: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
-	93,  // 253: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
-	96,  // 254: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
-	98,  // 255: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
-	100, // 256: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
-	102, // 257: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
-	104, // 258: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
-	107, // 259: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
-	109, // 260: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
-	111, // 261: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
-	114, // 262: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
-	116, // 263: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
-	182, // 264: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
-	183, // 265: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
-	184, // 266: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
-	185, // 267: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
-	186, // 268: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
-	187, // 269: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
-	188, // 270: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
-	189, // 271: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
-	15,  // 272: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
-	190, // 273: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
-	191, // 274: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
-	192, // 275: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
-	193, // 276: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
-	194, // 277: zt.v1alpha1.AdminService.RefreshCredential:output_type -> zt.v1alpha1.RefreshCredentialResponse
-	195, // 278: zt.v1alpha1.AdminService.RenewCertificates:output_type -> zt.v1alpha1.RenewCertificatesResponse
-	196, // 279: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
-	197, // 280: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
-	198, // 281: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
-	199, // 282: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
-	200, // 283: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
-	66,  // 284: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
-	68,  // 285: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
-	70,  // 286: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
-	74,  // 287: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
-	201, // 288: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
-	202, // 289: zt.v1alpha1.AdminService.CollectDecisions:output_type -> zt.v1alpha1.CollectDecisionsResponse
-	203, // 290: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
-	77,  // 291: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
-	82,  // 292: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
-	118, // 293: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
-	122, // 294: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
-	124, // 295: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
-	128, // 296: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
-	130, // 297: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
-	132, // 298: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
-	120, // 299: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
-	234, // [234:300] is the sub-list for method output_type
-	168, // [168:234] is the sub-list for method input_type
-	168, // [168:168] is the sub-list for extension type_name
-	168, // [168:168] is the sub-list for extension extendee
-	0,   // [0:168] is the sub-list for field type_name
+	47,  // 84: zt.v1alpha1.CanResponse.route:type_name -> zt.v1alpha1.CallRoute
+	48,  // 85: zt.v1alpha1.CallRoute.backends:type_name -> zt.v1alpha1.CallBackend
+	151, // 86: zt.v1alpha1.WhyRequest.user:type_name -> zt.v1alpha1.User
+	143, // 87: zt.v1alpha1.WhyRequest.headers:type_name -> zt.v1alpha1.WhyRequest.HeadersEntry
+	152, // 88: zt.v1alpha1.WhyRequest.known_claims:type_name -> zt.v1alpha1.PersonClaims
+	51,  // 89: zt.v1alpha1.WhyResponse.checks:type_name -> zt.v1alpha1.WayCheck
+	56,  // 90: zt.v1alpha1.WhyResponse.proxies:type_name -> zt.v1alpha1.WayProxy
+	13,  // 91: zt.v1alpha1.WhyResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	150, // 92: zt.v1alpha1.CheckResponse.problems:type_name -> zt.v1alpha1.Diagnosis
+	13,  // 93: zt.v1alpha1.CheckResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	31,  // 94: zt.v1alpha1.CheckResponse.status:type_name -> zt.v1alpha1.GetStatusResponse
+	144, // 95: zt.v1alpha1.CheckResponse.agent_versions:type_name -> zt.v1alpha1.CheckResponse.AgentVersionsEntry
+	145, // 96: zt.v1alpha1.WayProxy.reported:type_name -> google.protobuf.Timestamp
+	145, // 97: zt.v1alpha1.WhoCanRequest.at:type_name -> google.protobuf.Timestamp
+	59,  // 98: zt.v1alpha1.WhoCanResponse.callers:type_name -> zt.v1alpha1.CallerAccess
+	61,  // 99: zt.v1alpha1.WhoCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
+	13,  // 100: zt.v1alpha1.WhoCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	60,  // 101: zt.v1alpha1.CallerAccess.by:type_name -> zt.v1alpha1.Access
+	153, // 102: zt.v1alpha1.Access.except:type_name -> zt.v1alpha1.Except
+	145, // 103: zt.v1alpha1.BlockedAccess.until:type_name -> google.protobuf.Timestamp
+	145, // 104: zt.v1alpha1.WhatCanRequest.at:type_name -> google.protobuf.Timestamp
+	60,  // 105: zt.v1alpha1.WhatCanResponse.access:type_name -> zt.v1alpha1.Access
+	61,  // 106: zt.v1alpha1.WhatCanResponse.blocked:type_name -> zt.v1alpha1.BlockedAccess
+	13,  // 107: zt.v1alpha1.WhatCanResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	145, // 108: zt.v1alpha1.GetPersonRequest.at:type_name -> google.protobuf.Timestamp
+	145, // 109: zt.v1alpha1.GetPersonRequest.since:type_name -> google.protobuf.Timestamp
+	154, // 110: zt.v1alpha1.GetPersonResponse.person:type_name -> zt.v1alpha1.PersonName
+	154, // 111: zt.v1alpha1.GetPersonResponse.candidates:type_name -> zt.v1alpha1.PersonName
+	154, // 112: zt.v1alpha1.GetPersonResponse.others:type_name -> zt.v1alpha1.PersonName
+	152, // 113: zt.v1alpha1.GetPersonResponse.claims:type_name -> zt.v1alpha1.PersonClaims
+	66,  // 114: zt.v1alpha1.GetPersonResponse.access:type_name -> zt.v1alpha1.PersonAccess
+	155, // 115: zt.v1alpha1.GetPersonResponse.denials:type_name -> zt.v1alpha1.DeniedLogin
+	13,  // 116: zt.v1alpha1.GetPersonResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	60,  // 117: zt.v1alpha1.PersonAccess.access:type_name -> zt.v1alpha1.Access
+	61,  // 118: zt.v1alpha1.PersonAccess.block:type_name -> zt.v1alpha1.BlockedAccess
+	156, // 119: zt.v1alpha1.BlockRequest.block:type_name -> zt.v1alpha1.Block
+	7,   // 120: zt.v1alpha1.BlockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
+	7,   // 121: zt.v1alpha1.UnblockResponse.affected:type_name -> zt.v1alpha1.InstanceRef
+	73,  // 122: zt.v1alpha1.GetShadowResponse.proposals:type_name -> zt.v1alpha1.Proposal
+	74,  // 123: zt.v1alpha1.GetShadowResponse.differences:type_name -> zt.v1alpha1.ShadowDifference
+	13,  // 124: zt.v1alpha1.GetShadowResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	145, // 125: zt.v1alpha1.Proposal.when:type_name -> google.protobuf.Timestamp
+	147, // 126: zt.v1alpha1.Proposal.documents:type_name -> zt.v1alpha1.Document
+	145, // 127: zt.v1alpha1.ShadowDifference.first:type_name -> google.protobuf.Timestamp
+	145, // 128: zt.v1alpha1.ShadowDifference.last:type_name -> google.protobuf.Timestamp
+	145, // 129: zt.v1alpha1.ListDeniedRequest.since:type_name -> google.protobuf.Timestamp
+	77,  // 130: zt.v1alpha1.ListDeniedResponse.denied:type_name -> zt.v1alpha1.Denial
+	13,  // 131: zt.v1alpha1.ListDeniedResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	145, // 132: zt.v1alpha1.Denial.first:type_name -> google.protobuf.Timestamp
+	145, // 133: zt.v1alpha1.Denial.last:type_name -> google.protobuf.Timestamp
+	157, // 134: zt.v1alpha1.Denial.dialed:type_name -> zt.v1alpha1.DialedDestination
+	154, // 135: zt.v1alpha1.Denial.people:type_name -> zt.v1alpha1.PersonName
+	145, // 136: zt.v1alpha1.ListPlaintextRequest.since:type_name -> google.protobuf.Timestamp
+	80,  // 137: zt.v1alpha1.ListPlaintextResponse.ports:type_name -> zt.v1alpha1.PlaintextPort
+	145, // 138: zt.v1alpha1.ListPlaintextResponse.known_since:type_name -> google.protobuf.Timestamp
+	13,  // 139: zt.v1alpha1.ListPlaintextResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	158, // 140: zt.v1alpha1.ListPlaintextResponse.direct:type_name -> zt.v1alpha1.DirectConnection
+	81,  // 141: zt.v1alpha1.PlaintextPort.exceptions:type_name -> zt.v1alpha1.PlaintextException
+	82,  // 142: zt.v1alpha1.PlaintextPort.callers:type_name -> zt.v1alpha1.PlaintextCaller
+	145, // 143: zt.v1alpha1.PlaintextException.until:type_name -> google.protobuf.Timestamp
+	145, // 144: zt.v1alpha1.PlaintextCaller.first:type_name -> google.protobuf.Timestamp
+	145, // 145: zt.v1alpha1.PlaintextCaller.last:type_name -> google.protobuf.Timestamp
+	146, // 146: zt.v1alpha1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	87,  // 147: zt.v1alpha1.CreateTokenResponse.info:type_name -> zt.v1alpha1.TokenInfo
+	145, // 148: zt.v1alpha1.TokenInfo.expires:type_name -> google.protobuf.Timestamp
+	87,  // 149: zt.v1alpha1.ListTokensResponse.tokens:type_name -> zt.v1alpha1.TokenInfo
+	13,  // 150: zt.v1alpha1.ListTokensResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	96,  // 151: zt.v1alpha1.ListMembersResponse.members:type_name -> zt.v1alpha1.Member
+	13,  // 152: zt.v1alpha1.ListMembersResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	146, // 153: zt.v1alpha1.Member.clock_skew:type_name -> google.protobuf.Duration
+	145, // 154: zt.v1alpha1.Member.heard:type_name -> google.protobuf.Timestamp
+	107, // 155: zt.v1alpha1.GetKeysResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	107, // 156: zt.v1alpha1.RotateKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	107, // 157: zt.v1alpha1.DropKeyResponse.servers:type_name -> zt.v1alpha1.ServerKeys
+	114, // 158: zt.v1alpha1.ListAdminsResponse.admins:type_name -> zt.v1alpha1.AdminInfo
+	13,  // 159: zt.v1alpha1.ListAdminsResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	145, // 160: zt.v1alpha1.AdminInfo.expires:type_name -> google.protobuf.Timestamp
+	145, // 161: zt.v1alpha1.AddAdminResponse.not_after:type_name -> google.protobuf.Timestamp
+	114, // 162: zt.v1alpha1.GetServerInfoResponse.you:type_name -> zt.v1alpha1.AdminInfo
+	145, // 163: zt.v1alpha1.ListAuditRequest.since:type_name -> google.protobuf.Timestamp
+	159, // 164: zt.v1alpha1.ListAuditResponse.records:type_name -> zt.log.v1.AuditRecord
+	127, // 165: zt.v1alpha1.ReadAuditResponse.status:type_name -> zt.v1alpha1.AuditStatus
+	160, // 166: zt.v1alpha1.AuditStatus.head:type_name -> zt.log.v1.AuditHead
+	128, // 167: zt.v1alpha1.AuditStatus.missing:type_name -> zt.v1alpha1.AuditRange
+	161, // 168: zt.v1alpha1.ReadJournalResponse.anchor:type_name -> zt.log.v1.JournalAnchor
+	145, // 169: zt.v1alpha1.WorkloadBudget.CertificatesEntry.value:type_name -> google.protobuf.Timestamp
+	2,   // 170: zt.v1alpha1.AdminService.Apply:input_type -> zt.v1alpha1.ApplyRequest
+	18,  // 171: zt.v1alpha1.AdminService.GetDocument:input_type -> zt.v1alpha1.GetDocumentRequest
+	21,  // 172: zt.v1alpha1.AdminService.ListDocuments:input_type -> zt.v1alpha1.ListDocumentsRequest
+	23,  // 173: zt.v1alpha1.AdminService.WatchDocuments:input_type -> zt.v1alpha1.WatchDocumentsRequest
+	26,  // 174: zt.v1alpha1.AdminService.ListRevisions:input_type -> zt.v1alpha1.ListRevisionsRequest
+	28,  // 175: zt.v1alpha1.AdminService.Rollback:input_type -> zt.v1alpha1.RollbackRequest
+	30,  // 176: zt.v1alpha1.AdminService.GetStatus:input_type -> zt.v1alpha1.GetStatusRequest
+	39,  // 177: zt.v1alpha1.AdminService.WatchReceipt:input_type -> zt.v1alpha1.WatchReceiptRequest
+	45,  // 178: zt.v1alpha1.AdminService.Can:input_type -> zt.v1alpha1.CanRequest
+	49,  // 179: zt.v1alpha1.AdminService.Why:input_type -> zt.v1alpha1.WhyRequest
+	52,  // 180: zt.v1alpha1.AdminService.Check:input_type -> zt.v1alpha1.CheckRequest
+	54,  // 181: zt.v1alpha1.AdminService.GetProxyConfig:input_type -> zt.v1alpha1.GetProxyConfigRequest
+	57,  // 182: zt.v1alpha1.AdminService.WhoCan:input_type -> zt.v1alpha1.WhoCanRequest
+	62,  // 183: zt.v1alpha1.AdminService.WhatCan:input_type -> zt.v1alpha1.WhatCanRequest
+	64,  // 184: zt.v1alpha1.AdminService.GetPerson:input_type -> zt.v1alpha1.GetPersonRequest
+	85,  // 185: zt.v1alpha1.AdminService.CreateToken:input_type -> zt.v1alpha1.CreateTokenRequest
+	88,  // 186: zt.v1alpha1.AdminService.ListTokens:input_type -> zt.v1alpha1.ListTokensRequest
+	90,  // 187: zt.v1alpha1.AdminService.DeleteToken:input_type -> zt.v1alpha1.DeleteTokenRequest
+	92,  // 188: zt.v1alpha1.AdminService.DeregisterInstance:input_type -> zt.v1alpha1.DeregisterInstanceRequest
+	94,  // 189: zt.v1alpha1.AdminService.ListMembers:input_type -> zt.v1alpha1.ListMembersRequest
+	97,  // 190: zt.v1alpha1.AdminService.RemoveMember:input_type -> zt.v1alpha1.RemoveMemberRequest
+	99,  // 191: zt.v1alpha1.AdminService.PromoteMember:input_type -> zt.v1alpha1.PromoteMemberRequest
+	101, // 192: zt.v1alpha1.AdminService.DemoteMember:input_type -> zt.v1alpha1.DemoteMemberRequest
+	103, // 193: zt.v1alpha1.AdminService.TransferLeadership:input_type -> zt.v1alpha1.TransferLeadershipRequest
+	105, // 194: zt.v1alpha1.AdminService.GetKeys:input_type -> zt.v1alpha1.GetKeysRequest
+	108, // 195: zt.v1alpha1.AdminService.RotateKey:input_type -> zt.v1alpha1.RotateKeyRequest
+	110, // 196: zt.v1alpha1.AdminService.DropKey:input_type -> zt.v1alpha1.DropKeyRequest
+	112, // 197: zt.v1alpha1.AdminService.ListAdmins:input_type -> zt.v1alpha1.ListAdminsRequest
+	115, // 198: zt.v1alpha1.AdminService.AddAdmin:input_type -> zt.v1alpha1.AddAdminRequest
+	117, // 199: zt.v1alpha1.AdminService.RemoveAdmin:input_type -> zt.v1alpha1.RemoveAdminRequest
+	162, // 200: zt.v1alpha1.AdminService.ListLogins:input_type -> zt.v1alpha1.ListLoginsRequest
+	163, // 201: zt.v1alpha1.AdminService.Login:input_type -> zt.v1alpha1.LoginRequest
+	164, // 202: zt.v1alpha1.AdminService.Logout:input_type -> zt.v1alpha1.LogoutRequest
+	165, // 203: zt.v1alpha1.AdminService.RenewAdmin:input_type -> zt.v1alpha1.RenewAdminRequest
+	166, // 204: zt.v1alpha1.AdminService.GetCA:input_type -> zt.v1alpha1.GetCARequest
+	167, // 205: zt.v1alpha1.AdminService.ChangeCA:input_type -> zt.v1alpha1.ChangeCARequest
+	168, // 206: zt.v1alpha1.AdminService.RenewIntermediate:input_type -> zt.v1alpha1.RenewIntermediateRequest
+	169, // 207: zt.v1alpha1.AdminService.GetPublished:input_type -> zt.v1alpha1.GetPublishedRequest
+	14,  // 208: zt.v1alpha1.AdminService.GetBudget:input_type -> zt.v1alpha1.GetBudgetRequest
+	170, // 209: zt.v1alpha1.AdminService.ListExposedPorts:input_type -> zt.v1alpha1.ListExposedPortsRequest
+	171, // 210: zt.v1alpha1.AdminService.ListExpectedCalls:input_type -> zt.v1alpha1.ListExpectedCallsRequest
+	172, // 211: zt.v1alpha1.AdminService.SetCredential:input_type -> zt.v1alpha1.SetCredentialRequest
+	173, // 212: zt.v1alpha1.AdminService.UnsetCredential:input_type -> zt.v1alpha1.UnsetCredentialRequest
+	174, // 213: zt.v1alpha1.AdminService.RefreshCredential:input_type -> zt.v1alpha1.RefreshCredentialRequest
+	175, // 214: zt.v1alpha1.AdminService.RenewCertificates:input_type -> zt.v1alpha1.RenewCertificatesRequest
+	176, // 215: zt.v1alpha1.AdminService.ListCredentials:input_type -> zt.v1alpha1.ListCredentialsRequest
+	177, // 216: zt.v1alpha1.AdminService.ListSessions:input_type -> zt.v1alpha1.ListSessionsRequest
+	178, // 217: zt.v1alpha1.AdminService.EndSessions:input_type -> zt.v1alpha1.EndSessionsRequest
+	179, // 218: zt.v1alpha1.AdminService.ListAccessRequests:input_type -> zt.v1alpha1.ListAccessRequestsRequest
+	180, // 219: zt.v1alpha1.AdminService.RevokeAccess:input_type -> zt.v1alpha1.RevokeAccessRequest
+	67,  // 220: zt.v1alpha1.AdminService.Block:input_type -> zt.v1alpha1.BlockRequest
+	69,  // 221: zt.v1alpha1.AdminService.Unblock:input_type -> zt.v1alpha1.UnblockRequest
+	71,  // 222: zt.v1alpha1.AdminService.GetShadow:input_type -> zt.v1alpha1.GetShadowRequest
+	75,  // 223: zt.v1alpha1.AdminService.ListDenied:input_type -> zt.v1alpha1.ListDeniedRequest
+	181, // 224: zt.v1alpha1.AdminService.ListDecisions:input_type -> zt.v1alpha1.ListDecisionsRequest
+	182, // 225: zt.v1alpha1.AdminService.CollectDecisions:input_type -> zt.v1alpha1.CollectDecisionsRequest
+	183, // 226: zt.v1alpha1.AdminService.GetTraffic:input_type -> zt.v1alpha1.GetTrafficRequest
+	78,  // 227: zt.v1alpha1.AdminService.ListPlaintext:input_type -> zt.v1alpha1.ListPlaintextRequest
+	83,  // 228: zt.v1alpha1.AdminService.EndShadow:input_type -> zt.v1alpha1.EndShadowRequest
+	119, // 229: zt.v1alpha1.AdminService.Backup:input_type -> zt.v1alpha1.BackupRequest
+	123, // 230: zt.v1alpha1.AdminService.ListAudit:input_type -> zt.v1alpha1.ListAuditRequest
+	125, // 231: zt.v1alpha1.AdminService.ReadAudit:input_type -> zt.v1alpha1.ReadAuditRequest
+	129, // 232: zt.v1alpha1.AdminService.ReadJournal:input_type -> zt.v1alpha1.ReadJournalRequest
+	131, // 233: zt.v1alpha1.AdminService.AcceptJournal:input_type -> zt.v1alpha1.AcceptJournalRequest
+	133, // 234: zt.v1alpha1.AdminService.ReadRefusals:input_type -> zt.v1alpha1.ReadRefusalsRequest
+	121, // 235: zt.v1alpha1.AdminService.GetServerInfo:input_type -> zt.v1alpha1.GetServerInfoRequest
+	3,   // 236: zt.v1alpha1.AdminService.Apply:output_type -> zt.v1alpha1.ApplyResponse
+	19,  // 237: zt.v1alpha1.AdminService.GetDocument:output_type -> zt.v1alpha1.GetDocumentResponse
+	22,  // 238: zt.v1alpha1.AdminService.ListDocuments:output_type -> zt.v1alpha1.ListDocumentsResponse
+	24,  // 239: zt.v1alpha1.AdminService.WatchDocuments:output_type -> zt.v1alpha1.WatchDocumentsResponse
+	27,  // 240: zt.v1alpha1.AdminService.ListRevisions:output_type -> zt.v1alpha1.ListRevisionsResponse
+	29,  // 241: zt.v1alpha1.AdminService.Rollback:output_type -> zt.v1alpha1.RollbackResponse
+	31,  // 242: zt.v1alpha1.AdminService.GetStatus:output_type -> zt.v1alpha1.GetStatusResponse
+	40,  // 243: zt.v1alpha1.AdminService.WatchReceipt:output_type -> zt.v1alpha1.WatchReceiptResponse
+	46,  // 244: zt.v1alpha1.AdminService.Can:output_type -> zt.v1alpha1.CanResponse
+	50,  // 245: zt.v1alpha1.AdminService.Why:output_type -> zt.v1alpha1.WhyResponse
+	53,  // 246: zt.v1alpha1.AdminService.Check:output_type -> zt.v1alpha1.CheckResponse
+	55,  // 247: zt.v1alpha1.AdminService.GetProxyConfig:output_type -> zt.v1alpha1.GetProxyConfigResponse
+	58,  // 248: zt.v1alpha1.AdminService.WhoCan:output_type -> zt.v1alpha1.WhoCanResponse
+	63,  // 249: zt.v1alpha1.AdminService.WhatCan:output_type -> zt.v1alpha1.WhatCanResponse
+	65,  // 250: zt.v1alpha1.AdminService.GetPerson:output_type -> zt.v1alpha1.GetPersonResponse
+	86,  // 251: zt.v1alpha1.AdminService.CreateToken:output_type -> zt.v1alpha1.CreateTokenResponse
+	89,  // 252: zt.v1alpha1.AdminService.ListTokens:output_type -> zt.v1alpha1.ListTokensResponse
+	91,  // 253: zt.v1alpha1.AdminService.DeleteToken:output_type -> zt.v1alpha1.DeleteTokenResponse
+	93,  // 254: zt.v1alpha1.AdminService.DeregisterInstance:output_type -> zt.v1alpha1.DeregisterInstanceResponse
+	95,  // 255: zt.v1alpha1.AdminService.ListMembers:output_type -> zt.v1alpha1.ListMembersResponse
+	98,  // 256: zt.v1alpha1.AdminService.RemoveMember:output_type -> zt.v1alpha1.RemoveMemberResponse
+	100, // 257: zt.v1alpha1.AdminService.PromoteMember:output_type -> zt.v1alpha1.PromoteMemberResponse
+	102, // 258: zt.v1alpha1.AdminService.DemoteMember:output_type -> zt.v1alpha1.DemoteMemberResponse
+	104, // 259: zt.v1alpha1.AdminService.TransferLeadership:output_type -> zt.v1alpha1.TransferLeadershipResponse
+	106, // 260: zt.v1alpha1.AdminService.GetKeys:output_type -> zt.v1alpha1.GetKeysResponse
+	109, // 261: zt.v1alpha1.AdminService.RotateKey:output_type -> zt.v1alpha1.RotateKeyResponse
+	111, // 262: zt.v1alpha1.AdminService.DropKey:output_type -> zt.v1alpha1.DropKeyResponse
+	113, // 263: zt.v1alpha1.AdminService.ListAdmins:output_type -> zt.v1alpha1.ListAdminsResponse
+	116, // 264: zt.v1alpha1.AdminService.AddAdmin:output_type -> zt.v1alpha1.AddAdminResponse
+	118, // 265: zt.v1alpha1.AdminService.RemoveAdmin:output_type -> zt.v1alpha1.RemoveAdminResponse
+	184, // 266: zt.v1alpha1.AdminService.ListLogins:output_type -> zt.v1alpha1.ListLoginsResponse
+	185, // 267: zt.v1alpha1.AdminService.Login:output_type -> zt.v1alpha1.LoginResponse
+	186, // 268: zt.v1alpha1.AdminService.Logout:output_type -> zt.v1alpha1.LogoutResponse
+	187, // 269: zt.v1alpha1.AdminService.RenewAdmin:output_type -> zt.v1alpha1.RenewAdminResponse
+	188, // 270: zt.v1alpha1.AdminService.GetCA:output_type -> zt.v1alpha1.GetCAResponse
+	189, // 271: zt.v1alpha1.AdminService.ChangeCA:output_type -> zt.v1alpha1.ChangeCAResponse
+	190, // 272: zt.v1alpha1.AdminService.RenewIntermediate:output_type -> zt.v1alpha1.RenewIntermediateResponse
+	191, // 273: zt.v1alpha1.AdminService.GetPublished:output_type -> zt.v1alpha1.GetPublishedResponse
+	15,  // 274: zt.v1alpha1.AdminService.GetBudget:output_type -> zt.v1alpha1.GetBudgetResponse
+	192, // 275: zt.v1alpha1.AdminService.ListExposedPorts:output_type -> zt.v1alpha1.ListExposedPortsResponse
+	193, // 276: zt.v1alpha1.AdminService.ListExpectedCalls:output_type -> zt.v1alpha1.ListExpectedCallsResponse
+	194, // 277: zt.v1alpha1.AdminService.SetCredential:output_type -> zt.v1alpha1.SetCredentialResponse
+	195, // 278: zt.v1alpha1.AdminService.UnsetCredential:output_type -> zt.v1alpha1.UnsetCredentialResponse
+	196, // 279: zt.v1alpha1.AdminService.RefreshCredential:output_type -> zt.v1alpha1.RefreshCredentialResponse
+	197, // 280: zt.v1alpha1.AdminService.RenewCertificates:output_type -> zt.v1alpha1.RenewCertificatesResponse
+	198, // 281: zt.v1alpha1.AdminService.ListCredentials:output_type -> zt.v1alpha1.ListCredentialsResponse
+	199, // 282: zt.v1alpha1.AdminService.ListSessions:output_type -> zt.v1alpha1.ListSessionsResponse
+	200, // 283: zt.v1alpha1.AdminService.EndSessions:output_type -> zt.v1alpha1.EndSessionsResponse
+	201, // 284: zt.v1alpha1.AdminService.ListAccessRequests:output_type -> zt.v1alpha1.ListAccessRequestsResponse
+	202, // 285: zt.v1alpha1.AdminService.RevokeAccess:output_type -> zt.v1alpha1.RevokeAccessResponse
+	68,  // 286: zt.v1alpha1.AdminService.Block:output_type -> zt.v1alpha1.BlockResponse
+	70,  // 287: zt.v1alpha1.AdminService.Unblock:output_type -> zt.v1alpha1.UnblockResponse
+	72,  // 288: zt.v1alpha1.AdminService.GetShadow:output_type -> zt.v1alpha1.GetShadowResponse
+	76,  // 289: zt.v1alpha1.AdminService.ListDenied:output_type -> zt.v1alpha1.ListDeniedResponse
+	203, // 290: zt.v1alpha1.AdminService.ListDecisions:output_type -> zt.v1alpha1.ListDecisionsResponse
+	204, // 291: zt.v1alpha1.AdminService.CollectDecisions:output_type -> zt.v1alpha1.CollectDecisionsResponse
+	205, // 292: zt.v1alpha1.AdminService.GetTraffic:output_type -> zt.v1alpha1.GetTrafficResponse
+	79,  // 293: zt.v1alpha1.AdminService.ListPlaintext:output_type -> zt.v1alpha1.ListPlaintextResponse
+	84,  // 294: zt.v1alpha1.AdminService.EndShadow:output_type -> zt.v1alpha1.EndShadowResponse
+	120, // 295: zt.v1alpha1.AdminService.Backup:output_type -> zt.v1alpha1.BackupResponse
+	124, // 296: zt.v1alpha1.AdminService.ListAudit:output_type -> zt.v1alpha1.ListAuditResponse
+	126, // 297: zt.v1alpha1.AdminService.ReadAudit:output_type -> zt.v1alpha1.ReadAuditResponse
+	130, // 298: zt.v1alpha1.AdminService.ReadJournal:output_type -> zt.v1alpha1.ReadJournalResponse
+	132, // 299: zt.v1alpha1.AdminService.AcceptJournal:output_type -> zt.v1alpha1.AcceptJournalResponse
+	134, // 300: zt.v1alpha1.AdminService.ReadRefusals:output_type -> zt.v1alpha1.ReadRefusalsResponse
+	122, // 301: zt.v1alpha1.AdminService.GetServerInfo:output_type -> zt.v1alpha1.GetServerInfoResponse
+	236, // [236:302] is the sub-list for method output_type
+	170, // [170:236] is the sub-list for method input_type
+	170, // [170:170] is the sub-list for extension type_name
+	170, // [170:170] is the sub-list for extension extendee
+	0,   // [0:170] is the sub-list for field type_name
 }
 
 func init() { file_zt_v1alpha1_admin_proto_init() }
@@ -11540,14 +11709,15 @@ func file_zt_v1alpha1_admin_proto_init() {
 	file_zt_v1alpha1_spec_proto_init()
 	file_zt_v1alpha1_traffic_proto_init()
 	file_zt_v1alpha1_warning_proto_init()
-	file_zt_v1alpha1_admin_proto_msgTypes[93].OneofWrappers = []any{}
+	file_zt_v1alpha1_admin_proto_msgTypes[45].OneofWrappers = []any{}
+	file_zt_v1alpha1_admin_proto_msgTypes[95].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_v1alpha1_admin_proto_rawDesc), len(file_zt_v1alpha1_admin_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   142,
+			NumMessages:   144,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

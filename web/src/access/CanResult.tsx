@@ -4,8 +4,16 @@ import { describeReason } from "../lib/reasons";
 import { withParams } from "../lib/router";
 import { Button, Card, Facts, Name, Notes, Notice, Section, Text, Verdict } from "../ui";
 
+function describeRoute({ name, rule, backends = [] }: Api["CallRoute"]): string {
+  const shares = backends.map(({ service, subset, percent = 0, allowed }) => {
+    const backend = subset ? `${service} subset ${subset}` : service;
+    return `${Number(percent.toPrecision(4))}% to ${backend} (${allowed ? "allowed" : "denied"})`;
+  });
+  return `${name}, ${rule ? `rule ${rule}` : "no matching rule"}: ${shares.join(", ")}`;
+}
+
 export function CanResult({ result, params }: { result: Api["CanResponse"]; params: Params }) {
-  const { allowed, unknown, reason, grants = [], hints = [], asks, revision = "" } = result;
+  const { allowed, unknown, reason, grants = [], hints = [], asks, route, revision = "" } = result;
   return (
     <Card>
       {unknown ? (
@@ -27,6 +35,7 @@ export function CanResult({ result, params }: { result: Api["CanResponse"]; para
           Caller: <Name value={params.caller} />,
           Request: <Text value={params.request} mono />,
           "Matching grants": grants.length > 1 && <Text value={grants.join(", ")} />,
+          Route: route && <Text value={describeRoute(route)} />,
           Policy: <a href={links.change(revision)}>Revision {revision}</a>,
         }}
       />

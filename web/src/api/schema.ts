@@ -1188,6 +1188,12 @@ export interface components {
             reason?: string;
             until?: string;
         };
+        v1CallRouting: {
+            name?: string;
+            calls?: string;
+            rules?: string[];
+            yaml?: string;
+        };
         v1Callee: {
             name?: string;
             ports?: components["schemas"]["v1ServicePort"][];
@@ -1390,6 +1396,7 @@ export interface components {
             staleness?: components["schemas"]["v1alpha1Staleness"];
             external?: components["schemas"]["v1ExternalRoute"];
             splits?: components["schemas"]["v1Split"][];
+            routes?: components["schemas"]["v1CallRouting"][];
         };
         v1GetSessionResponse: {
             user?: string;
@@ -1565,6 +1572,18 @@ export interface components {
             reason?: string;
             until?: string;
         };
+        v1alpha1CallBackend: {
+            service?: string;
+            subset?: string;
+            percent?: number;
+            allowed?: boolean;
+            reason?: string;
+        };
+        v1alpha1CallRoute: {
+            name?: string;
+            rule?: number;
+            backends?: components["schemas"]["v1alpha1CallBackend"][];
+        };
         v1alpha1CallerAccess: {
             caller?: string;
             all?: boolean;
@@ -1582,6 +1601,7 @@ export interface components {
             asks?: string;
             staleness?: components["schemas"]["v1alpha1Staleness"];
             unknown?: boolean;
+            route?: components["schemas"]["v1alpha1CallRoute"];
         };
         v1alpha1ConnectionsCut: {
             caller?: string;

@@ -9,6 +9,7 @@ import { isGateway, type MeshNode, successRate, toEdge, toNode } from "../map/gr
 import { namespaceFocus } from "../map/scope";
 import { Button, Card, Code, Loaded, Name, Notice, Page, Segmented, Stat, Stats, Text } from "../ui";
 import { Callers, Calls } from "./Access";
+import { CallRoutes } from "./CallRoutes";
 import { ExternalRoute } from "./ExternalRoute";
 import { Gaps } from "./Gaps";
 import { Instances } from "./Instances";
@@ -108,6 +109,7 @@ function Sections({ service, node, period }: { service: Service; node: MeshNode;
           <Instances instances={instances} workload={workloads?.[0] ?? node.id} />
         </>
       )}
+      {!!service.routes?.length && <CallRoutes routes={service.routes} />}
       <Card title="Definition">
         <Code language="yaml" label={`Spec of ${node.id}`} text={service.yaml ?? ""} />
       </Card>

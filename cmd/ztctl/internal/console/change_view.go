@@ -61,7 +61,7 @@ func (v *views) GetChange(ctx context.Context, req *consolev1.GetChangeRequest) 
 	} else {
 		resp.Gained, resp.Lost = accessChanges(effect.Allowed), accessChanges(effect.Denied)
 		asIs := func(text string) string { return text }
-		others := slices.Concat(effect.RerouteLines(asIs), effect.CredentialLines(asIs))
+		others := slices.Concat(effect.RerouteLines(asIs), effect.ServiceRouteLines(asIs), effect.CredentialLines(asIs))
 		resp.Notes = append(resp.Notes, others[:min(len(others), maxListed)]...)
 		if n := len(effect.Allowed) + len(effect.Denied) - len(resp.Gained) - len(resp.Lost); n > 0 {
 			resp.Notes = append(resp.Notes, fmt.Sprintf("The lists omit %d more changes to access.", n))
@@ -117,6 +117,9 @@ func (v *views) effectOf(ctx context.Context, s state, r *ztv1.Revision) (*plan.
 		p.Allowed, p.Denied = p.Denied, p.Allowed
 		for i, r := range p.Rerouted {
 			p.Rerouted[i].Before, p.Rerouted[i].After = r.After, r.Before
+		}
+		for i, c := range p.ServiceRoutes {
+			p.ServiceRoutes[i] = c.Reversed()
 		}
 		for i, c := range p.Credentials {
 			p.Credentials[i] = plan.CredentialChange{Credential: c.Credential, Gained: c.Lost, Lost: c.Gained}
@@ -182,6 +185,8 @@ func accessChanges(sets []plan.Requests) (out []*consolev1.AccessChange) {
 			r.Service = r.Public.Gateway
 		} else if r.Public != nil && r.Public.Partial {
 			conditions = append(slices.Clip(conditions), "only at some of the route's backends")
+		} else if r.Moved != nil && r.Moved.Partial {
+			conditions = append(slices.Clip(conditions), "only at some of the service's workloads")
 		}
 		out = append(out, &consolev1.AccessChange{
 			Callers: r.Words.Callers, Service: r.Service, Port: r.Port, Requests: r.Words.Requests,

@@ -33,6 +33,7 @@ func (v *views) GetService(ctx context.Context, req *consolev1.GetServiceRequest
 	resp := &consolev1.GetServiceResponse{
 		Node: g.node(id), Ports: g.portsOf(d.Ref()), Yaml: spec.YAML(d), Revision: g.revision, Coverage: g.coverage(), Staleness: g.staleness,
 	}
+	resp.Routes = g.serviceRoutesTo(d.Ref())
 	if e, ok := g.index.External(d.Ref()); ok {
 		resp.External = v.external(ctx, e)
 	}

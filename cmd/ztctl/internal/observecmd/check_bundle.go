@@ -143,9 +143,11 @@ func headerSecrets(d *ztv1.Document) (out []string) {
 			add(expression, text)
 		}
 	}
-	for _, rule := range d.GetEdgeRoute().GetRules() {
-		for name, values := range rule.Headers {
-			add(name, values.GetValues()...)
+	for _, rule := range slices.Concat(d.GetEdgeRoute().GetRules(), d.GetServiceRoute().GetRules()) {
+		for _, matches := range []map[string]*ztv1.Strings{rule.Headers, rule.Query} {
+			for name, values := range matches {
+				add(name, values.GetValues()...)
+			}
 		}
 		for name, values := range rule.Query {
 			add(name, values.GetValues()...)

@@ -185,6 +185,11 @@ func (g *generator) namePorts(d *spec.Document) {
 			})
 		}
 	}
+	if r := d.GetServiceRoute(); r != nil && len(r.Ports) == 0 { // the route's rules and backends may not suit the new port
+		if before, after := g.portNames(r.Service, namespace, func(p *ztv1.Port) bool { return !isTCPPort(p) }); len(after) > len(before) {
+			r.Ports = before
+		}
+	}
 	for _, rule := range d.GetEdgeRoute().GetRules() {
 		for _, b := range rule.GetTo() {
 			if b.Port == "" {

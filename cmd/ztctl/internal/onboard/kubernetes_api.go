@@ -157,7 +157,7 @@ func ReadCluster(ctx context.Context, cluster Cluster, namespaces []string) (*Ob
 		want(useful, ns, "batch/v1", "cronjobs", "jobs")
 		want(optional, ns, "networking.k8s.io/v1", "ingresses", "networkpolicies")
 		want(optional, ns, "v1", "configmaps")
-		want(optional, ns, spec.APIVersion, "assertions", "edgeroutes")
+		want(optional, ns, spec.APIVersion, "assertions", "edgeroutes", "serviceroutes")
 		want(optional, ns, "policy.linkerd.io/v1beta3", "servers")
 		want(optional, ns, "consul.hashicorp.com/v1alpha1", "servicedefaults")
 		want(required, ns, spec.APIVersion, ownResources...)

@@ -158,7 +158,7 @@ func (o *Objects) ReadAccounts(ctx context.Context, cluster Cluster, wanted []st
 			}
 		}
 	}
-	resources := []string{"blocks", "services", "edgeroutes", "assertions"}
+	resources := []string{"blocks", "services", "edgeroutes", "serviceroutes", "assertions"}
 	if !o.live { // ReadCluster has read these
 		resources = append(resources, "workloads", "grants", "segments")
 	}

@@ -70,6 +70,9 @@ func (g *generator) callsByName(d *spec.Document, t target) bool {
 			}
 		}
 	}
+	if r := d.GetServiceRoute(); r != nil { // a route for the Workload would no longer apply to the pods
+		return isTarget(r.Service, "") && !isTCPPort(t.port) && (len(r.Ports) == 0 || slices.Contains(r.Ports, t.port.Name))
+	}
 	if from := d.GetGrant().GetFrom(); from != nil {
 		return g.active(d) && g.covers(d, t) && (len(from.Gateways) > 0 || slices.ContainsFunc(from.Workloads, func(name string) bool {
 			ref, _ := spec.ParseRef(name, namespace)

@@ -40,6 +40,9 @@ If you omit the service's namespace, it defaults to the value of -n. Without -n,
 it defaults to the caller's namespace. CALLER is a workload or a SPIFFE ID. If
 you omit the caller's namespace, all namespaces are searched for that workload.
 
+If a ServiceRoute applies, can names the matching rule and its backends, and
+evaluates the request only at the workloads that have a positive weight.
+
 For a client outside the mesh, CALLER is an EdgeGateway, and the request is
 anonymous unless you pass --user. You can also give a public URL, with or without
 the gateway. can then follows the gateway's route and evaluates the request at
@@ -98,6 +101,7 @@ func (a runner) can(ctx context.Context, q resolve.Query) error {
 		a.PrintStaleness(resp.Staleness)
 		fmt.Fprintf(a.Out, "%s   %s   %s   %s\n", a.verdictWord(resp.Allowed, resp.Unknown), resolve.SubjectText(t.As), app.Printable(q.Request), resp.Reason)
 		a.printGrounds("  ", resp.Grants, resp.Asks, resp.Hints)
+		a.printCallRoute(resp.Route)
 		user.Print(a.App, "  ", resp.Unknown)
 		return nil
 	}); err != nil {
@@ -170,7 +174,27 @@ func (a runner) canOffline(q resolve.Query, t *ztv1.Test) (*ztv1.CanResponse, er
 		again, _ := policy.Can(ix, namespace, t, a.Now()) // the test is valid
 		return again
 	})
-	return canResponse(d), nil
+	resp := canResponse(d)
+	resp.Route = policy.CanRoute(ix, namespace, t, a.Now())
+	return resp, nil
+}
+
+// printCallRoute prints where a ServiceRoute sends a request. The route may be nil.
+func (a runner) printCallRoute(route *ztv1.CallRoute) {
+	by := fmt.Sprintf("rule %d of ServiceRoute %s sends", route.GetRule(), route.GetName())
+	if route.GetRule() == 0 {
+		by = fmt.Sprintf("ServiceRoute %s has no matching rule, and sends", route.GetName())
+	}
+	for _, b := range route.GetBackends() {
+		fmt.Fprintf(a.Out, "  %s %.4g%% of these requests to %s: %s\n", by, b.Percent, withSubset(b.Service, b.Subset), app.Verdict(b.Allowed))
+	}
+}
+
+func withSubset(backend, subset string) string {
+	if subset == "" {
+		return backend
+	}
+	return backend + " subset " + subset
 }
 
 func canResponse(d policy.Decision) *ztv1.CanResponse {
@@ -262,6 +286,7 @@ type backendOutput struct {
 	Service string  `json:"service"`
 	Port    string  `json:"port"`
 	Percent float64 `json:"percent"`
+	Subset  string  `json:"subset,omitempty"`
 }
 
 // canVisit implements `ztctl can` for a public URL.
@@ -340,7 +365,7 @@ func newVisitOutput(gateway spec.Ref, v policy.Visit) *visitOutput {
 		}
 	}
 	for _, b := range v.Backends {
-		out.Backends = append(out.Backends, backendOutput{newVerdictOutput(b.Decision), b.Service.String(), b.Port, b.Percent})
+		out.Backends = append(out.Backends, backendOutput{newVerdictOutput(b.Decision), b.Service.String(), b.Port, b.Percent, b.Subset})
 	}
 	return out
 }
@@ -373,7 +398,7 @@ func (a runner) printVisit(v *visitOutput, as *ztv1.Subject, request string) {
 		if b.Unknown {
 			verdict = "unknown"
 		}
-		fmt.Fprintf(a.Out, "  %s sends %.4g%% of these requests to %s:%s: %s\n", by, b.Percent, b.Service, b.Port, verdict)
+		fmt.Fprintf(a.Out, "  %s sends %.4g%% of these requests to %s: %s\n", by, b.Percent, withSubset(b.Service+":"+b.Port, b.Subset), verdict)
 		a.printGrounds("    ", b.Grants, b.Asks, b.Hints)
 	}
 }

@@ -324,7 +324,7 @@ const planAgain = "nothing was changed; create and review a new plan: ztctl plan
 
 // applyPlan applies the files in a plan that `ztctl plan --out` saved. It fails if the cluster's spec has
 // changed since the plan was created. A change in any namespace invalidates the plan, because Segments,
-// Blocks and workloads in other namespaces affect the meaning of the files.
+// Blocks and workloads in other namespaces affect the meaning of the files. The weights of other routes are exempt.
 func (a runner) applyPlan(ctx context.Context, o applyOptions) error {
 	saved, err := loadPlan(o.plan)
 	if err != nil {

@@ -76,6 +76,10 @@ func planMarkdown(p *planOutput) string {
 		b.WriteString("### Routes and listeners\n\n")
 		writeList(&b, lines, maxListSection, asIs)
 	}
+	if lines := p.ServiceRouteLines(inlineCode); lines != nil {
+		b.WriteString("### Routes between services\n\n")
+		writeList(&b, lines, maxWarningsSection, asIs)
+	}
 	if lines := p.RouteWarningLines(inlineCode); lines != nil {
 		b.WriteString("### Warnings about routes\n\n")
 		writeList(&b, lines, maxWarningsSection, asIs)
@@ -215,7 +219,7 @@ func restrictionsMarkdown(r plan.Requests) (lines []string) {
 	if omitted > 0 {
 		lines = append(lines, fmt.Sprintf("**%s not shown here**; %s", phrase.Count(omitted, "more value is", "more values are"), listsAll))
 	}
-	return append(lines, r.Public.Lines(inlineCode)...)
+	return slices.Concat(lines, r.Public.Lines(inlineCode), r.Moved.Lines(inlineCode))
 }
 
 // inlineCode formats text from the spec as Markdown inline code, so that the text cannot inject formatting,
@@ -255,6 +259,11 @@ func (p *planOutput) otherEffects() (out []string) {
 		out = append(out, "publishes a host")
 	} else if len(p.Edge) > 0 {
 		out = append(out, "changes routes or listeners")
+	}
+	if slices.ContainsFunc(p.ServiceRoutes, func(c plan.ServiceRouteChange) bool { return !c.OnlyWeights }) {
+		out = append(out, "changes routes between services")
+	} else if len(p.ServiceRoutes) > 0 {
+		out = append(out, "shifts the weights of a route")
 	}
 	if len(p.Lifted) > 0 {
 		out = append(out, "lifts an egress restriction")

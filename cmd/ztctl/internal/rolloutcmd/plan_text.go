@@ -30,6 +30,7 @@ func (a runner) printPlanText(p *planOutput) {
 	a.printRequests("Becomes denied:", app.Red, "-", p.Denied)
 	a.printLines("Goes to another destination:", p.RerouteLines(app.Printable))
 	a.printLines("Routes and listeners:", p.EdgeLines(app.Printable))
+	a.printLines("Routes between services:", p.ServiceRouteLines(app.Printable))
 	a.printLines("Warnings about routes:", p.RouteWarningLines(app.Printable))
 	a.printLines("Warnings about existing logins:", p.LoginWarningLines(app.Printable))
 	a.printLines("Credentials:", p.CredentialLines(app.Printable))
@@ -135,7 +136,7 @@ func restrictions(r plan.Requests) (lines []string) {
 	if r.Overlaps {
 		lines = append(lines, "may overlap with other sets of this port")
 	}
-	return append(lines, r.Public.Lines(app.Printable)...)
+	return slices.Concat(lines, r.Public.Lines(app.Printable), r.Moved.Lines(app.Printable))
 }
 
 var listItem = regexp.MustCompile(`.+?(, | or |$)`)

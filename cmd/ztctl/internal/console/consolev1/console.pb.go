@@ -1780,7 +1780,9 @@ type GetServiceResponse struct {
 	// Set only for an external service.
 	External *ExternalRoute `protobuf:"bytes,12,opt,name=external,proto3" json:"external,omitempty"`
 	// The routes that divide requests among several backends or name a subset, if the node is involved in them.
-	Splits        []*Split `protobuf:"bytes,13,rep,name=splits,proto3" json:"splits,omitempty"`
+	Splits []*Split `protobuf:"bytes,13,rep,name=splits,proto3" json:"splits,omitempty"`
+	// The ServiceRoutes that distribute the calls to the node, or that name it as a backend.
+	Routes        []*CallRouting `protobuf:"bytes,14,rep,name=routes,proto3" json:"routes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1906,6 +1908,85 @@ func (x *GetServiceResponse) GetSplits() []*Split {
 	return nil
 }
 
+func (x *GetServiceResponse) GetRoutes() []*CallRouting {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
+// CallRouting describes a ServiceRoute.
+type CallRouting struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ServiceRoute, as namespace/name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The calls that the route applies to, such as "the calls to shop/reviews at port http".
+	Calls string `protobuf:"bytes,2,opt,name=calls,proto3" json:"calls,omitempty"`
+	// A description of each rule, in order.
+	Rules         []string `protobuf:"bytes,3,rep,name=rules,proto3" json:"rules,omitempty"`
+	Yaml          string   `protobuf:"bytes,4,opt,name=yaml,proto3" json:"yaml,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallRouting) Reset() {
+	*x = CallRouting{}
+	mi := &file_zt_console_v1_console_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallRouting) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallRouting) ProtoMessage() {}
+
+func (x *CallRouting) ProtoReflect() protoreflect.Message {
+	mi := &file_zt_console_v1_console_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallRouting.ProtoReflect.Descriptor instead.
+func (*CallRouting) Descriptor() ([]byte, []int) {
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *CallRouting) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CallRouting) GetCalls() string {
+	if x != nil {
+		return x.Calls
+	}
+	return ""
+}
+
+func (x *CallRouting) GetRules() []string {
+	if x != nil {
+		return x.Rules
+	}
+	return nil
+}
+
+func (x *CallRouting) GetYaml() string {
+	if x != nil {
+		return x.Yaml
+	}
+	return ""
+}
+
 // Split compares the backends of a ServiceRoute or an EdgeRoute.
 type Split struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1919,7 +2000,7 @@ type Split struct {
 
 func (x *Split) Reset() {
 	*x = Split{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[21]
+	mi := &file_zt_console_v1_console_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1931,7 +2012,7 @@ func (x *Split) String() string {
 func (*Split) ProtoMessage() {}
 
 func (x *Split) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[21]
+	mi := &file_zt_console_v1_console_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1944,7 +2025,7 @@ func (x *Split) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Split.ProtoReflect.Descriptor instead.
 func (*Split) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{21}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Split) GetKind() string {
@@ -1987,7 +2068,7 @@ type SplitBackend struct {
 
 func (x *SplitBackend) Reset() {
 	*x = SplitBackend{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[22]
+	mi := &file_zt_console_v1_console_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1999,7 +2080,7 @@ func (x *SplitBackend) String() string {
 func (*SplitBackend) ProtoMessage() {}
 
 func (x *SplitBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[22]
+	mi := &file_zt_console_v1_console_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2012,7 +2093,7 @@ func (x *SplitBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitBackend.ProtoReflect.Descriptor instead.
 func (*SplitBackend) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{22}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SplitBackend) GetService() string {
@@ -2062,7 +2143,7 @@ type SplitWeight struct {
 
 func (x *SplitWeight) Reset() {
 	*x = SplitWeight{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[23]
+	mi := &file_zt_console_v1_console_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2074,7 +2155,7 @@ func (x *SplitWeight) String() string {
 func (*SplitWeight) ProtoMessage() {}
 
 func (x *SplitWeight) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[23]
+	mi := &file_zt_console_v1_console_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2087,7 +2168,7 @@ func (x *SplitWeight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitWeight.ProtoReflect.Descriptor instead.
 func (*SplitWeight) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{23}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SplitWeight) GetMatch() string {
@@ -2125,7 +2206,7 @@ type ExternalRoute struct {
 
 func (x *ExternalRoute) Reset() {
 	*x = ExternalRoute{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[24]
+	mi := &file_zt_console_v1_console_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2137,7 +2218,7 @@ func (x *ExternalRoute) String() string {
 func (*ExternalRoute) ProtoMessage() {}
 
 func (x *ExternalRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[24]
+	mi := &file_zt_console_v1_console_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2150,7 +2231,7 @@ func (x *ExternalRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalRoute.ProtoReflect.Descriptor instead.
 func (*ExternalRoute) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{24}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ExternalRoute) GetDestinations() []string {
@@ -2210,7 +2291,7 @@ type ServicePort struct {
 
 func (x *ServicePort) Reset() {
 	*x = ServicePort{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[25]
+	mi := &file_zt_console_v1_console_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2222,7 +2303,7 @@ func (x *ServicePort) String() string {
 func (*ServicePort) ProtoMessage() {}
 
 func (x *ServicePort) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[25]
+	mi := &file_zt_console_v1_console_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2235,7 +2316,7 @@ func (x *ServicePort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
 func (*ServicePort) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{25}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ServicePort) GetName() string {
@@ -2291,7 +2372,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[26]
+	mi := &file_zt_console_v1_console_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2303,7 +2384,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[26]
+	mi := &file_zt_console_v1_console_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2316,7 +2397,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{26}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Instance) GetProxy() *v1alpha1.Proxy {
@@ -2364,7 +2445,7 @@ type GetGatewayRequest struct {
 
 func (x *GetGatewayRequest) Reset() {
 	*x = GetGatewayRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[27]
+	mi := &file_zt_console_v1_console_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2376,7 +2457,7 @@ func (x *GetGatewayRequest) String() string {
 func (*GetGatewayRequest) ProtoMessage() {}
 
 func (x *GetGatewayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[27]
+	mi := &file_zt_console_v1_console_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2389,7 +2470,7 @@ func (x *GetGatewayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGatewayRequest.ProtoReflect.Descriptor instead.
 func (*GetGatewayRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{27}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetGatewayRequest) GetName() string {
@@ -2426,7 +2507,7 @@ type GetGatewayResponse struct {
 
 func (x *GetGatewayResponse) Reset() {
 	*x = GetGatewayResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[28]
+	mi := &file_zt_console_v1_console_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2519,7 @@ func (x *GetGatewayResponse) String() string {
 func (*GetGatewayResponse) ProtoMessage() {}
 
 func (x *GetGatewayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[28]
+	mi := &file_zt_console_v1_console_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2532,7 @@ func (x *GetGatewayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGatewayResponse.ProtoReflect.Descriptor instead.
 func (*GetGatewayResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{28}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetGatewayResponse) GetNames() []string {
@@ -2555,7 +2636,7 @@ type GatewayRoute struct {
 
 func (x *GatewayRoute) Reset() {
 	*x = GatewayRoute{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[29]
+	mi := &file_zt_console_v1_console_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2567,7 +2648,7 @@ func (x *GatewayRoute) String() string {
 func (*GatewayRoute) ProtoMessage() {}
 
 func (x *GatewayRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[29]
+	mi := &file_zt_console_v1_console_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2580,7 +2661,7 @@ func (x *GatewayRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayRoute.ProtoReflect.Descriptor instead.
 func (*GatewayRoute) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{29}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GatewayRoute) GetName() string {
@@ -2631,7 +2712,7 @@ type GatewayRule struct {
 
 func (x *GatewayRule) Reset() {
 	*x = GatewayRule{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[30]
+	mi := &file_zt_console_v1_console_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2643,7 +2724,7 @@ func (x *GatewayRule) String() string {
 func (*GatewayRule) ProtoMessage() {}
 
 func (x *GatewayRule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[30]
+	mi := &file_zt_console_v1_console_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2656,7 +2737,7 @@ func (x *GatewayRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayRule.ProtoReflect.Descriptor instead.
 func (*GatewayRule) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{30}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GatewayRule) GetMatch() string {
@@ -2702,7 +2783,7 @@ type GatewayBackend struct {
 
 func (x *GatewayBackend) Reset() {
 	*x = GatewayBackend{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[31]
+	mi := &file_zt_console_v1_console_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2714,7 +2795,7 @@ func (x *GatewayBackend) String() string {
 func (*GatewayBackend) ProtoMessage() {}
 
 func (x *GatewayBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[31]
+	mi := &file_zt_console_v1_console_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2727,7 +2808,7 @@ func (x *GatewayBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayBackend.ProtoReflect.Descriptor instead.
 func (*GatewayBackend) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{31}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GatewayBackend) GetService() string {
@@ -2795,7 +2876,7 @@ type GatewayGrant struct {
 
 func (x *GatewayGrant) Reset() {
 	*x = GatewayGrant{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[32]
+	mi := &file_zt_console_v1_console_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2807,7 +2888,7 @@ func (x *GatewayGrant) String() string {
 func (*GatewayGrant) ProtoMessage() {}
 
 func (x *GatewayGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[32]
+	mi := &file_zt_console_v1_console_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2820,7 +2901,7 @@ func (x *GatewayGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayGrant.ProtoReflect.Descriptor instead.
 func (*GatewayGrant) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{32}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GatewayGrant) GetName() string {
@@ -2866,7 +2947,7 @@ type ListPeopleRequest struct {
 
 func (x *ListPeopleRequest) Reset() {
 	*x = ListPeopleRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[33]
+	mi := &file_zt_console_v1_console_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2878,7 +2959,7 @@ func (x *ListPeopleRequest) String() string {
 func (*ListPeopleRequest) ProtoMessage() {}
 
 func (x *ListPeopleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[33]
+	mi := &file_zt_console_v1_console_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2891,7 +2972,7 @@ func (x *ListPeopleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPeopleRequest.ProtoReflect.Descriptor instead.
 func (*ListPeopleRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{33}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{34}
 }
 
 type ListPeopleResponse struct {
@@ -2906,7 +2987,7 @@ type ListPeopleResponse struct {
 
 func (x *ListPeopleResponse) Reset() {
 	*x = ListPeopleResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[34]
+	mi := &file_zt_console_v1_console_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2918,7 +2999,7 @@ func (x *ListPeopleResponse) String() string {
 func (*ListPeopleResponse) ProtoMessage() {}
 
 func (x *ListPeopleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[34]
+	mi := &file_zt_console_v1_console_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2931,7 +3012,7 @@ func (x *ListPeopleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPeopleResponse.ProtoReflect.Descriptor instead.
 func (*ListPeopleResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{34}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListPeopleResponse) GetPeople() []*v1alpha1.PersonName {
@@ -2962,7 +3043,7 @@ type DescribePersonRequest struct {
 
 func (x *DescribePersonRequest) Reset() {
 	*x = DescribePersonRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[35]
+	mi := &file_zt_console_v1_console_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2974,7 +3055,7 @@ func (x *DescribePersonRequest) String() string {
 func (*DescribePersonRequest) ProtoMessage() {}
 
 func (x *DescribePersonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[35]
+	mi := &file_zt_console_v1_console_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2987,7 +3068,7 @@ func (x *DescribePersonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribePersonRequest.ProtoReflect.Descriptor instead.
 func (*DescribePersonRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{35}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DescribePersonRequest) GetName() string {
@@ -3037,7 +3118,7 @@ type DescribePersonResponse struct {
 
 func (x *DescribePersonResponse) Reset() {
 	*x = DescribePersonResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[36]
+	mi := &file_zt_console_v1_console_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3049,7 +3130,7 @@ func (x *DescribePersonResponse) String() string {
 func (*DescribePersonResponse) ProtoMessage() {}
 
 func (x *DescribePersonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[36]
+	mi := &file_zt_console_v1_console_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3062,7 +3143,7 @@ func (x *DescribePersonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribePersonResponse.ProtoReflect.Descriptor instead.
 func (*DescribePersonResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{36}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DescribePersonResponse) GetFound() *v1alpha1.GetPersonResponse {
@@ -3120,7 +3201,7 @@ type PersonDenial struct {
 
 func (x *PersonDenial) Reset() {
 	*x = PersonDenial{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[37]
+	mi := &file_zt_console_v1_console_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3132,7 +3213,7 @@ func (x *PersonDenial) String() string {
 func (*PersonDenial) ProtoMessage() {}
 
 func (x *PersonDenial) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[37]
+	mi := &file_zt_console_v1_console_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3145,7 +3226,7 @@ func (x *PersonDenial) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PersonDenial.ProtoReflect.Descriptor instead.
 func (*PersonDenial) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{37}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PersonDenial) GetRecord() *v1alpha1.DecisionRecord {
@@ -3178,7 +3259,7 @@ type ListRequestsRequest struct {
 
 func (x *ListRequestsRequest) Reset() {
 	*x = ListRequestsRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[38]
+	mi := &file_zt_console_v1_console_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3190,7 +3271,7 @@ func (x *ListRequestsRequest) String() string {
 func (*ListRequestsRequest) ProtoMessage() {}
 
 func (x *ListRequestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[38]
+	mi := &file_zt_console_v1_console_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3203,7 +3284,7 @@ func (x *ListRequestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequestsRequest.ProtoReflect.Descriptor instead.
 func (*ListRequestsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{38}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListRequestsRequest) GetCaller() string {
@@ -3255,7 +3336,7 @@ type ListRequestsResponse struct {
 
 func (x *ListRequestsResponse) Reset() {
 	*x = ListRequestsResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[39]
+	mi := &file_zt_console_v1_console_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3267,7 +3348,7 @@ func (x *ListRequestsResponse) String() string {
 func (*ListRequestsResponse) ProtoMessage() {}
 
 func (x *ListRequestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[39]
+	mi := &file_zt_console_v1_console_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3280,7 +3361,7 @@ func (x *ListRequestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequestsResponse.ProtoReflect.Descriptor instead.
 func (*ListRequestsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{39}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListRequestsResponse) GetRecords() []*v1alpha1.DecisionRecord {
@@ -3326,7 +3407,7 @@ type ExplainDenialRequest struct {
 
 func (x *ExplainDenialRequest) Reset() {
 	*x = ExplainDenialRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[40]
+	mi := &file_zt_console_v1_console_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3338,7 +3419,7 @@ func (x *ExplainDenialRequest) String() string {
 func (*ExplainDenialRequest) ProtoMessage() {}
 
 func (x *ExplainDenialRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[40]
+	mi := &file_zt_console_v1_console_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3351,7 +3432,7 @@ func (x *ExplainDenialRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainDenialRequest.ProtoReflect.Descriptor instead.
 func (*ExplainDenialRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{40}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ExplainDenialRequest) GetCaller() string {
@@ -3460,7 +3541,7 @@ type ExplainDenialResponse struct {
 
 func (x *ExplainDenialResponse) Reset() {
 	*x = ExplainDenialResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[41]
+	mi := &file_zt_console_v1_console_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3472,7 +3553,7 @@ func (x *ExplainDenialResponse) String() string {
 func (*ExplainDenialResponse) ProtoMessage() {}
 
 func (x *ExplainDenialResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[41]
+	mi := &file_zt_console_v1_console_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3485,7 +3566,7 @@ func (x *ExplainDenialResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainDenialResponse.ProtoReflect.Descriptor instead.
 func (*ExplainDenialResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{41}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ExplainDenialResponse) GetRecord() *v1alpha1.DecisionRecord {
@@ -3576,7 +3657,7 @@ type NearGrant struct {
 
 func (x *NearGrant) Reset() {
 	*x = NearGrant{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[42]
+	mi := &file_zt_console_v1_console_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3588,7 +3669,7 @@ func (x *NearGrant) String() string {
 func (*NearGrant) ProtoMessage() {}
 
 func (x *NearGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[42]
+	mi := &file_zt_console_v1_console_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3601,7 +3682,7 @@ func (x *NearGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NearGrant.ProtoReflect.Descriptor instead.
 func (*NearGrant) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{42}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *NearGrant) GetGrant() string {
@@ -3635,7 +3716,7 @@ type FailedField struct {
 
 func (x *FailedField) Reset() {
 	*x = FailedField{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[43]
+	mi := &file_zt_console_v1_console_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3647,7 +3728,7 @@ func (x *FailedField) String() string {
 func (*FailedField) ProtoMessage() {}
 
 func (x *FailedField) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[43]
+	mi := &file_zt_console_v1_console_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3660,7 +3741,7 @@ func (x *FailedField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedField.ProtoReflect.Descriptor instead.
 func (*FailedField) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{43}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *FailedField) GetField() string {
@@ -3699,7 +3780,7 @@ type ListNamesRequest struct {
 
 func (x *ListNamesRequest) Reset() {
 	*x = ListNamesRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[44]
+	mi := &file_zt_console_v1_console_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3711,7 +3792,7 @@ func (x *ListNamesRequest) String() string {
 func (*ListNamesRequest) ProtoMessage() {}
 
 func (x *ListNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[44]
+	mi := &file_zt_console_v1_console_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3724,7 +3805,7 @@ func (x *ListNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamesRequest.ProtoReflect.Descriptor instead.
 func (*ListNamesRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{44}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{45}
 }
 
 type ListNamesResponse struct {
@@ -3745,7 +3826,7 @@ type ListNamesResponse struct {
 
 func (x *ListNamesResponse) Reset() {
 	*x = ListNamesResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[45]
+	mi := &file_zt_console_v1_console_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3757,7 +3838,7 @@ func (x *ListNamesResponse) String() string {
 func (*ListNamesResponse) ProtoMessage() {}
 
 func (x *ListNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[45]
+	mi := &file_zt_console_v1_console_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3770,7 +3851,7 @@ func (x *ListNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamesResponse.ProtoReflect.Descriptor instead.
 func (*ListNamesResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{45}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListNamesResponse) GetNamespaces() []string {
@@ -3826,7 +3907,7 @@ type Callee struct {
 
 func (x *Callee) Reset() {
 	*x = Callee{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[46]
+	mi := &file_zt_console_v1_console_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3838,7 +3919,7 @@ func (x *Callee) String() string {
 func (*Callee) ProtoMessage() {}
 
 func (x *Callee) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[46]
+	mi := &file_zt_console_v1_console_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3851,7 +3932,7 @@ func (x *Callee) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Callee.ProtoReflect.Descriptor instead.
 func (*Callee) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{46}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Callee) GetName() string {
@@ -3888,7 +3969,7 @@ type CheckAccessRequest struct {
 
 func (x *CheckAccessRequest) Reset() {
 	*x = CheckAccessRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[47]
+	mi := &file_zt_console_v1_console_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3900,7 +3981,7 @@ func (x *CheckAccessRequest) String() string {
 func (*CheckAccessRequest) ProtoMessage() {}
 
 func (x *CheckAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[47]
+	mi := &file_zt_console_v1_console_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3913,7 +3994,7 @@ func (x *CheckAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAccessRequest.ProtoReflect.Descriptor instead.
 func (*CheckAccessRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{47}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *CheckAccessRequest) GetQuestion() string {
@@ -3978,7 +4059,7 @@ type CheckAccessResponse struct {
 
 func (x *CheckAccessResponse) Reset() {
 	*x = CheckAccessResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[48]
+	mi := &file_zt_console_v1_console_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3990,7 +4071,7 @@ func (x *CheckAccessResponse) String() string {
 func (*CheckAccessResponse) ProtoMessage() {}
 
 func (x *CheckAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[48]
+	mi := &file_zt_console_v1_console_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4003,7 +4084,7 @@ func (x *CheckAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAccessResponse.ProtoReflect.Descriptor instead.
 func (*CheckAccessResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{48}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CheckAccessResponse) GetCan() *v1alpha1.CanResponse {
@@ -4071,7 +4152,7 @@ type GetChangeRequest struct {
 
 func (x *GetChangeRequest) Reset() {
 	*x = GetChangeRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[49]
+	mi := &file_zt_console_v1_console_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4083,7 +4164,7 @@ func (x *GetChangeRequest) String() string {
 func (*GetChangeRequest) ProtoMessage() {}
 
 func (x *GetChangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[49]
+	mi := &file_zt_console_v1_console_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4096,7 +4177,7 @@ func (x *GetChangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangeRequest.ProtoReflect.Descriptor instead.
 func (*GetChangeRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{49}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GetChangeRequest) GetRevision() uint64 {
@@ -4131,7 +4212,7 @@ type GetChangeResponse struct {
 
 func (x *GetChangeResponse) Reset() {
 	*x = GetChangeResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[50]
+	mi := &file_zt_console_v1_console_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4143,7 +4224,7 @@ func (x *GetChangeResponse) String() string {
 func (*GetChangeResponse) ProtoMessage() {}
 
 func (x *GetChangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[50]
+	mi := &file_zt_console_v1_console_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4156,7 +4237,7 @@ func (x *GetChangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangeResponse.ProtoReflect.Descriptor instead.
 func (*GetChangeResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{50}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *GetChangeResponse) GetRevision() uint64 {
@@ -4258,7 +4339,7 @@ type DocumentDiff struct {
 
 func (x *DocumentDiff) Reset() {
 	*x = DocumentDiff{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[51]
+	mi := &file_zt_console_v1_console_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4270,7 +4351,7 @@ func (x *DocumentDiff) String() string {
 func (*DocumentDiff) ProtoMessage() {}
 
 func (x *DocumentDiff) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[51]
+	mi := &file_zt_console_v1_console_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4283,7 +4364,7 @@ func (x *DocumentDiff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DocumentDiff.ProtoReflect.Descriptor instead.
 func (*DocumentDiff) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{51}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DocumentDiff) GetAction() string {
@@ -4332,7 +4413,7 @@ type DiffLine struct {
 
 func (x *DiffLine) Reset() {
 	*x = DiffLine{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[52]
+	mi := &file_zt_console_v1_console_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4344,7 +4425,7 @@ func (x *DiffLine) String() string {
 func (*DiffLine) ProtoMessage() {}
 
 func (x *DiffLine) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[52]
+	mi := &file_zt_console_v1_console_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4357,7 +4438,7 @@ func (x *DiffLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffLine.ProtoReflect.Descriptor instead.
 func (*DiffLine) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{52}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DiffLine) GetOp() string {
@@ -4394,7 +4475,7 @@ type AccessChange struct {
 
 func (x *AccessChange) Reset() {
 	*x = AccessChange{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[53]
+	mi := &file_zt_console_v1_console_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4406,7 +4487,7 @@ func (x *AccessChange) String() string {
 func (*AccessChange) ProtoMessage() {}
 
 func (x *AccessChange) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[53]
+	mi := &file_zt_console_v1_console_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4419,7 +4500,7 @@ func (x *AccessChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessChange.ProtoReflect.Descriptor instead.
 func (*AccessChange) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{53}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *AccessChange) GetCallers() []string {
@@ -4479,7 +4560,7 @@ type ListFindingsRequest struct {
 
 func (x *ListFindingsRequest) Reset() {
 	*x = ListFindingsRequest{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[54]
+	mi := &file_zt_console_v1_console_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4491,7 +4572,7 @@ func (x *ListFindingsRequest) String() string {
 func (*ListFindingsRequest) ProtoMessage() {}
 
 func (x *ListFindingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[54]
+	mi := &file_zt_console_v1_console_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4504,7 +4585,7 @@ func (x *ListFindingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFindingsRequest.ProtoReflect.Descriptor instead.
 func (*ListFindingsRequest) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{54}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{55}
 }
 
 type ListFindingsResponse struct {
@@ -4525,7 +4606,7 @@ type ListFindingsResponse struct {
 
 func (x *ListFindingsResponse) Reset() {
 	*x = ListFindingsResponse{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[55]
+	mi := &file_zt_console_v1_console_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4537,7 +4618,7 @@ func (x *ListFindingsResponse) String() string {
 func (*ListFindingsResponse) ProtoMessage() {}
 
 func (x *ListFindingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[55]
+	mi := &file_zt_console_v1_console_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4550,7 +4631,7 @@ func (x *ListFindingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFindingsResponse.ProtoReflect.Descriptor instead.
 func (*ListFindingsResponse) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{55}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListFindingsResponse) GetRules() []*Rule {
@@ -4615,7 +4696,7 @@ type Rule struct {
 
 func (x *Rule) Reset() {
 	*x = Rule{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[56]
+	mi := &file_zt_console_v1_console_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4627,7 +4708,7 @@ func (x *Rule) String() string {
 func (*Rule) ProtoMessage() {}
 
 func (x *Rule) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[56]
+	mi := &file_zt_console_v1_console_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4640,7 +4721,7 @@ func (x *Rule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rule.ProtoReflect.Descriptor instead.
 func (*Rule) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{56}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Rule) GetId() string {
@@ -4711,7 +4792,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[57]
+	mi := &file_zt_console_v1_console_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4723,7 +4804,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[57]
+	mi := &file_zt_console_v1_console_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4736,7 +4817,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{57}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Finding) GetFingerprint() string {
@@ -4799,7 +4880,7 @@ type NotChecked struct {
 
 func (x *NotChecked) Reset() {
 	*x = NotChecked{}
-	mi := &file_zt_console_v1_console_proto_msgTypes[58]
+	mi := &file_zt_console_v1_console_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4811,7 +4892,7 @@ func (x *NotChecked) String() string {
 func (*NotChecked) ProtoMessage() {}
 
 func (x *NotChecked) ProtoReflect() protoreflect.Message {
-	mi := &file_zt_console_v1_console_proto_msgTypes[58]
+	mi := &file_zt_console_v1_console_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4824,7 +4905,7 @@ func (x *NotChecked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotChecked.ProtoReflect.Descriptor instead.
 func (*NotChecked) Descriptor() ([]byte, []int) {
-	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{58}
+	return file_zt_console_v1_console_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *NotChecked) GetRules() []string {
@@ -4987,7 +5068,7 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	"\x11GetServiceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\x06window\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06window\x12\x12\n" +
-	"\x04port\x18\x03 \x01(\tR\x04port\"\xde\x04\n" +
+	"\x04port\x18\x03 \x01(\tR\x04port\"\x92\x05\n" +
 	"\x12GetServiceResponse\x12'\n" +
 	"\x04node\x18\x01 \x01(\v2\x13.zt.console.v1.NodeR\x04node\x12\x1c\n" +
 	"\tworkloads\x18\x02 \x03(\tR\tworkloads\x120\n" +
@@ -5002,7 +5083,13 @@ const file_zt_console_v1_console_proto_rawDesc = "" +
 	" \x01(\v2\x17.zt.console.v1.CoverageR\bcoverage\x124\n" +
 	"\tstaleness\x18\v \x01(\v2\x16.zt.v1alpha1.StalenessR\tstaleness\x128\n" +
 	"\bexternal\x18\f \x01(\v2\x1c.zt.console.v1.ExternalRouteR\bexternal\x12,\n" +
-	"\x06splits\x18\r \x03(\v2\x14.zt.console.v1.SplitR\x06splits\"h\n" +
+	"\x06splits\x18\r \x03(\v2\x14.zt.console.v1.SplitR\x06splits\x122\n" +
+	"\x06routes\x18\x0e \x03(\v2\x1a.zt.console.v1.CallRoutingR\x06routes\"a\n" +
+	"\vCallRouting\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05calls\x18\x02 \x01(\tR\x05calls\x12\x14\n" +
+	"\x05rules\x18\x03 \x03(\tR\x05rules\x12\x12\n" +
+	"\x04yaml\x18\x04 \x01(\tR\x04yaml\"h\n" +
 	"\x05Split\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x127\n" +
@@ -5277,7 +5364,7 @@ func file_zt_console_v1_console_proto_rawDescGZIP() []byte {
 	return file_zt_console_v1_console_proto_rawDescData
 }
 
-var file_zt_console_v1_console_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
+var file_zt_console_v1_console_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_zt_console_v1_console_proto_goTypes = []any{
 	(*Error)(nil),                         // 0: zt.console.v1.Error
 	(*GetSessionRequest)(nil),             // 1: zt.console.v1.GetSessionRequest
@@ -5300,200 +5387,202 @@ var file_zt_console_v1_console_proto_goTypes = []any{
 	(*Fix)(nil),                           // 18: zt.console.v1.Fix
 	(*GetServiceRequest)(nil),             // 19: zt.console.v1.GetServiceRequest
 	(*GetServiceResponse)(nil),            // 20: zt.console.v1.GetServiceResponse
-	(*Split)(nil),                         // 21: zt.console.v1.Split
-	(*SplitBackend)(nil),                  // 22: zt.console.v1.SplitBackend
-	(*SplitWeight)(nil),                   // 23: zt.console.v1.SplitWeight
-	(*ExternalRoute)(nil),                 // 24: zt.console.v1.ExternalRoute
-	(*ServicePort)(nil),                   // 25: zt.console.v1.ServicePort
-	(*Instance)(nil),                      // 26: zt.console.v1.Instance
-	(*GetGatewayRequest)(nil),             // 27: zt.console.v1.GetGatewayRequest
-	(*GetGatewayResponse)(nil),            // 28: zt.console.v1.GetGatewayResponse
-	(*GatewayRoute)(nil),                  // 29: zt.console.v1.GatewayRoute
-	(*GatewayRule)(nil),                   // 30: zt.console.v1.GatewayRule
-	(*GatewayBackend)(nil),                // 31: zt.console.v1.GatewayBackend
-	(*GatewayGrant)(nil),                  // 32: zt.console.v1.GatewayGrant
-	(*ListPeopleRequest)(nil),             // 33: zt.console.v1.ListPeopleRequest
-	(*ListPeopleResponse)(nil),            // 34: zt.console.v1.ListPeopleResponse
-	(*DescribePersonRequest)(nil),         // 35: zt.console.v1.DescribePersonRequest
-	(*DescribePersonResponse)(nil),        // 36: zt.console.v1.DescribePersonResponse
-	(*PersonDenial)(nil),                  // 37: zt.console.v1.PersonDenial
-	(*ListRequestsRequest)(nil),           // 38: zt.console.v1.ListRequestsRequest
-	(*ListRequestsResponse)(nil),          // 39: zt.console.v1.ListRequestsResponse
-	(*ExplainDenialRequest)(nil),          // 40: zt.console.v1.ExplainDenialRequest
-	(*ExplainDenialResponse)(nil),         // 41: zt.console.v1.ExplainDenialResponse
-	(*NearGrant)(nil),                     // 42: zt.console.v1.NearGrant
-	(*FailedField)(nil),                   // 43: zt.console.v1.FailedField
-	(*ListNamesRequest)(nil),              // 44: zt.console.v1.ListNamesRequest
-	(*ListNamesResponse)(nil),             // 45: zt.console.v1.ListNamesResponse
-	(*Callee)(nil),                        // 46: zt.console.v1.Callee
-	(*CheckAccessRequest)(nil),            // 47: zt.console.v1.CheckAccessRequest
-	(*CheckAccessResponse)(nil),           // 48: zt.console.v1.CheckAccessResponse
-	(*GetChangeRequest)(nil),              // 49: zt.console.v1.GetChangeRequest
-	(*GetChangeResponse)(nil),             // 50: zt.console.v1.GetChangeResponse
-	(*DocumentDiff)(nil),                  // 51: zt.console.v1.DocumentDiff
-	(*DiffLine)(nil),                      // 52: zt.console.v1.DiffLine
-	(*AccessChange)(nil),                  // 53: zt.console.v1.AccessChange
-	(*ListFindingsRequest)(nil),           // 54: zt.console.v1.ListFindingsRequest
-	(*ListFindingsResponse)(nil),          // 55: zt.console.v1.ListFindingsResponse
-	(*Rule)(nil),                          // 56: zt.console.v1.Rule
-	(*Finding)(nil),                       // 57: zt.console.v1.Finding
-	(*NotChecked)(nil),                    // 58: zt.console.v1.NotChecked
-	nil,                                   // 59: zt.console.v1.CheckAccessRequest.HeadersEntry
-	(*timestamppb.Timestamp)(nil),         // 60: google.protobuf.Timestamp
-	(*v1alpha1.Staleness)(nil),            // 61: zt.v1alpha1.Staleness
-	(*durationpb.Duration)(nil),           // 62: google.protobuf.Duration
-	(*v1alpha1.TrafficGap)(nil),           // 63: zt.v1alpha1.TrafficGap
-	(*v1alpha1.Denial)(nil),               // 64: zt.v1alpha1.Denial
-	(*v1alpha1.CredentialStatus)(nil),     // 65: zt.v1alpha1.CredentialStatus
-	(*v1alpha1.Proxy)(nil),                // 66: zt.v1alpha1.Proxy
-	(*v1alpha1.GatewayListener)(nil),      // 67: zt.v1alpha1.GatewayListener
-	(*v1alpha1.GatewayCertificate)(nil),   // 68: zt.v1alpha1.GatewayCertificate
-	(*v1alpha1.PersonName)(nil),           // 69: zt.v1alpha1.PersonName
-	(*v1alpha1.GetPersonResponse)(nil),    // 70: zt.v1alpha1.GetPersonResponse
-	(*v1alpha1.DecisionRecord)(nil),       // 71: zt.v1alpha1.DecisionRecord
-	(v1alpha1.Verdict)(0),                 // 72: zt.v1alpha1.Verdict
-	(*v1alpha1.PersonClaims)(nil),         // 73: zt.v1alpha1.PersonClaims
-	(*v1alpha1.User)(nil),                 // 74: zt.v1alpha1.User
-	(*v1alpha1.CanResponse)(nil),          // 75: zt.v1alpha1.CanResponse
-	(*v1alpha1.WhoCanResponse)(nil),       // 76: zt.v1alpha1.WhoCanResponse
-	(*v1alpha1.WhatCanResponse)(nil),      // 77: zt.v1alpha1.WhatCanResponse
-	(*v1alpha1.WhyResponse)(nil),          // 78: zt.v1alpha1.WhyResponse
-	(*v1alpha1.WatchReceiptResponse)(nil), // 79: zt.v1alpha1.WatchReceiptResponse
+	(*CallRouting)(nil),                   // 21: zt.console.v1.CallRouting
+	(*Split)(nil),                         // 22: zt.console.v1.Split
+	(*SplitBackend)(nil),                  // 23: zt.console.v1.SplitBackend
+	(*SplitWeight)(nil),                   // 24: zt.console.v1.SplitWeight
+	(*ExternalRoute)(nil),                 // 25: zt.console.v1.ExternalRoute
+	(*ServicePort)(nil),                   // 26: zt.console.v1.ServicePort
+	(*Instance)(nil),                      // 27: zt.console.v1.Instance
+	(*GetGatewayRequest)(nil),             // 28: zt.console.v1.GetGatewayRequest
+	(*GetGatewayResponse)(nil),            // 29: zt.console.v1.GetGatewayResponse
+	(*GatewayRoute)(nil),                  // 30: zt.console.v1.GatewayRoute
+	(*GatewayRule)(nil),                   // 31: zt.console.v1.GatewayRule
+	(*GatewayBackend)(nil),                // 32: zt.console.v1.GatewayBackend
+	(*GatewayGrant)(nil),                  // 33: zt.console.v1.GatewayGrant
+	(*ListPeopleRequest)(nil),             // 34: zt.console.v1.ListPeopleRequest
+	(*ListPeopleResponse)(nil),            // 35: zt.console.v1.ListPeopleResponse
+	(*DescribePersonRequest)(nil),         // 36: zt.console.v1.DescribePersonRequest
+	(*DescribePersonResponse)(nil),        // 37: zt.console.v1.DescribePersonResponse
+	(*PersonDenial)(nil),                  // 38: zt.console.v1.PersonDenial
+	(*ListRequestsRequest)(nil),           // 39: zt.console.v1.ListRequestsRequest
+	(*ListRequestsResponse)(nil),          // 40: zt.console.v1.ListRequestsResponse
+	(*ExplainDenialRequest)(nil),          // 41: zt.console.v1.ExplainDenialRequest
+	(*ExplainDenialResponse)(nil),         // 42: zt.console.v1.ExplainDenialResponse
+	(*NearGrant)(nil),                     // 43: zt.console.v1.NearGrant
+	(*FailedField)(nil),                   // 44: zt.console.v1.FailedField
+	(*ListNamesRequest)(nil),              // 45: zt.console.v1.ListNamesRequest
+	(*ListNamesResponse)(nil),             // 46: zt.console.v1.ListNamesResponse
+	(*Callee)(nil),                        // 47: zt.console.v1.Callee
+	(*CheckAccessRequest)(nil),            // 48: zt.console.v1.CheckAccessRequest
+	(*CheckAccessResponse)(nil),           // 49: zt.console.v1.CheckAccessResponse
+	(*GetChangeRequest)(nil),              // 50: zt.console.v1.GetChangeRequest
+	(*GetChangeResponse)(nil),             // 51: zt.console.v1.GetChangeResponse
+	(*DocumentDiff)(nil),                  // 52: zt.console.v1.DocumentDiff
+	(*DiffLine)(nil),                      // 53: zt.console.v1.DiffLine
+	(*AccessChange)(nil),                  // 54: zt.console.v1.AccessChange
+	(*ListFindingsRequest)(nil),           // 55: zt.console.v1.ListFindingsRequest
+	(*ListFindingsResponse)(nil),          // 56: zt.console.v1.ListFindingsResponse
+	(*Rule)(nil),                          // 57: zt.console.v1.Rule
+	(*Finding)(nil),                       // 58: zt.console.v1.Finding
+	(*NotChecked)(nil),                    // 59: zt.console.v1.NotChecked
+	nil,                                   // 60: zt.console.v1.CheckAccessRequest.HeadersEntry
+	(*timestamppb.Timestamp)(nil),         // 61: google.protobuf.Timestamp
+	(*v1alpha1.Staleness)(nil),            // 62: zt.v1alpha1.Staleness
+	(*durationpb.Duration)(nil),           // 63: google.protobuf.Duration
+	(*v1alpha1.TrafficGap)(nil),           // 64: zt.v1alpha1.TrafficGap
+	(*v1alpha1.Denial)(nil),               // 65: zt.v1alpha1.Denial
+	(*v1alpha1.CredentialStatus)(nil),     // 66: zt.v1alpha1.CredentialStatus
+	(*v1alpha1.Proxy)(nil),                // 67: zt.v1alpha1.Proxy
+	(*v1alpha1.GatewayListener)(nil),      // 68: zt.v1alpha1.GatewayListener
+	(*v1alpha1.GatewayCertificate)(nil),   // 69: zt.v1alpha1.GatewayCertificate
+	(*v1alpha1.PersonName)(nil),           // 70: zt.v1alpha1.PersonName
+	(*v1alpha1.GetPersonResponse)(nil),    // 71: zt.v1alpha1.GetPersonResponse
+	(*v1alpha1.DecisionRecord)(nil),       // 72: zt.v1alpha1.DecisionRecord
+	(v1alpha1.Verdict)(0),                 // 73: zt.v1alpha1.Verdict
+	(*v1alpha1.PersonClaims)(nil),         // 74: zt.v1alpha1.PersonClaims
+	(*v1alpha1.User)(nil),                 // 75: zt.v1alpha1.User
+	(*v1alpha1.CanResponse)(nil),          // 76: zt.v1alpha1.CanResponse
+	(*v1alpha1.WhoCanResponse)(nil),       // 77: zt.v1alpha1.WhoCanResponse
+	(*v1alpha1.WhatCanResponse)(nil),      // 78: zt.v1alpha1.WhatCanResponse
+	(*v1alpha1.WhyResponse)(nil),          // 79: zt.v1alpha1.WhyResponse
+	(*v1alpha1.WatchReceiptResponse)(nil), // 80: zt.v1alpha1.WatchReceiptResponse
 }
 var file_zt_console_v1_console_proto_depIdxs = []int32{
-	60,  // 0: zt.console.v1.GetSessionResponse.expires:type_name -> google.protobuf.Timestamp
-	61,  // 1: zt.console.v1.GetSessionResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	62,  // 2: zt.console.v1.GetMapRequest.window:type_name -> google.protobuf.Duration
+	61,  // 0: zt.console.v1.GetSessionResponse.expires:type_name -> google.protobuf.Timestamp
+	62,  // 1: zt.console.v1.GetSessionResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	63,  // 2: zt.console.v1.GetMapRequest.window:type_name -> google.protobuf.Duration
 	6,   // 3: zt.console.v1.GetMapResponse.nodes:type_name -> zt.console.v1.Node
 	8,   // 4: zt.console.v1.GetMapResponse.edges:type_name -> zt.console.v1.Edge
 	5,   // 5: zt.console.v1.GetMapResponse.coverage:type_name -> zt.console.v1.Coverage
-	61,  // 6: zt.console.v1.GetMapResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	60,  // 7: zt.console.v1.Coverage.from:type_name -> google.protobuf.Timestamp
-	60,  // 8: zt.console.v1.Coverage.until:type_name -> google.protobuf.Timestamp
-	60,  // 9: zt.console.v1.Coverage.usage_since:type_name -> google.protobuf.Timestamp
-	63,  // 10: zt.console.v1.Coverage.gaps:type_name -> zt.v1alpha1.TrafficGap
+	62,  // 6: zt.console.v1.GetMapResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	61,  // 7: zt.console.v1.Coverage.from:type_name -> google.protobuf.Timestamp
+	61,  // 8: zt.console.v1.Coverage.until:type_name -> google.protobuf.Timestamp
+	61,  // 9: zt.console.v1.Coverage.usage_since:type_name -> google.protobuf.Timestamp
+	64,  // 10: zt.console.v1.Coverage.gaps:type_name -> zt.v1alpha1.TrafficGap
 	9,   // 11: zt.console.v1.Node.rates:type_name -> zt.console.v1.Rates
 	7,   // 12: zt.console.v1.Node.blocks:type_name -> zt.console.v1.ActiveBlock
-	60,  // 13: zt.console.v1.ActiveBlock.until:type_name -> google.protobuf.Timestamp
+	61,  // 13: zt.console.v1.ActiveBlock.until:type_name -> google.protobuf.Timestamp
 	9,   // 14: zt.console.v1.Edge.rates:type_name -> zt.console.v1.Rates
 	7,   // 15: zt.console.v1.Edge.blocks:type_name -> zt.console.v1.ActiveBlock
 	13,  // 16: zt.console.v1.GetReachResponse.chains:type_name -> zt.console.v1.ReachChain
 	12,  // 17: zt.console.v1.GetReachResponse.edges:type_name -> zt.console.v1.ReachEdge
-	61,  // 18: zt.console.v1.GetReachResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	62,  // 18: zt.console.v1.GetReachResponse.staleness:type_name -> zt.v1alpha1.Staleness
 	14,  // 19: zt.console.v1.ReachChain.hops:type_name -> zt.console.v1.ReachHop
-	62,  // 20: zt.console.v1.GetEdgeRequest.window:type_name -> google.protobuf.Duration
+	63,  // 20: zt.console.v1.GetEdgeRequest.window:type_name -> google.protobuf.Duration
 	8,   // 21: zt.console.v1.GetEdgeResponse.edge:type_name -> zt.console.v1.Edge
 	17,  // 22: zt.console.v1.GetEdgeResponse.permissions:type_name -> zt.console.v1.Permission
-	64,  // 23: zt.console.v1.GetEdgeResponse.denials:type_name -> zt.v1alpha1.Denial
+	65,  // 23: zt.console.v1.GetEdgeResponse.denials:type_name -> zt.v1alpha1.Denial
 	5,   // 24: zt.console.v1.GetEdgeResponse.coverage:type_name -> zt.console.v1.Coverage
-	61,  // 25: zt.console.v1.GetEdgeResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	60,  // 26: zt.console.v1.Permission.until:type_name -> google.protobuf.Timestamp
+	62,  // 25: zt.console.v1.GetEdgeResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	61,  // 26: zt.console.v1.Permission.until:type_name -> google.protobuf.Timestamp
 	18,  // 27: zt.console.v1.Permission.removal:type_name -> zt.console.v1.Fix
-	62,  // 28: zt.console.v1.GetServiceRequest.window:type_name -> google.protobuf.Duration
+	63,  // 28: zt.console.v1.GetServiceRequest.window:type_name -> google.protobuf.Duration
 	6,   // 29: zt.console.v1.GetServiceResponse.node:type_name -> zt.console.v1.Node
-	25,  // 30: zt.console.v1.GetServiceResponse.ports:type_name -> zt.console.v1.ServicePort
+	26,  // 30: zt.console.v1.GetServiceResponse.ports:type_name -> zt.console.v1.ServicePort
 	8,   // 31: zt.console.v1.GetServiceResponse.callers:type_name -> zt.console.v1.Edge
 	8,   // 32: zt.console.v1.GetServiceResponse.calls:type_name -> zt.console.v1.Edge
 	17,  // 33: zt.console.v1.GetServiceResponse.permissions:type_name -> zt.console.v1.Permission
-	26,  // 34: zt.console.v1.GetServiceResponse.instances:type_name -> zt.console.v1.Instance
+	27,  // 34: zt.console.v1.GetServiceResponse.instances:type_name -> zt.console.v1.Instance
 	5,   // 35: zt.console.v1.GetServiceResponse.coverage:type_name -> zt.console.v1.Coverage
-	61,  // 36: zt.console.v1.GetServiceResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	24,  // 37: zt.console.v1.GetServiceResponse.external:type_name -> zt.console.v1.ExternalRoute
-	21,  // 38: zt.console.v1.GetServiceResponse.splits:type_name -> zt.console.v1.Split
-	22,  // 39: zt.console.v1.Split.backends:type_name -> zt.console.v1.SplitBackend
-	23,  // 40: zt.console.v1.SplitBackend.weights:type_name -> zt.console.v1.SplitWeight
-	9,   // 41: zt.console.v1.SplitBackend.rates:type_name -> zt.console.v1.Rates
-	65,  // 42: zt.console.v1.ExternalRoute.credential:type_name -> zt.v1alpha1.CredentialStatus
-	66,  // 43: zt.console.v1.Instance.proxy:type_name -> zt.v1alpha1.Proxy
-	60,  // 44: zt.console.v1.Instance.certificate_expires:type_name -> google.protobuf.Timestamp
-	6,   // 45: zt.console.v1.GetGatewayResponse.node:type_name -> zt.console.v1.Node
-	67,  // 46: zt.console.v1.GetGatewayResponse.listeners:type_name -> zt.v1alpha1.GatewayListener
-	29,  // 47: zt.console.v1.GetGatewayResponse.routes:type_name -> zt.console.v1.GatewayRoute
-	31,  // 48: zt.console.v1.GetGatewayResponse.tunnels:type_name -> zt.console.v1.GatewayBackend
-	68,  // 49: zt.console.v1.GetGatewayResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
-	61,  // 50: zt.console.v1.GetGatewayResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	30,  // 51: zt.console.v1.GatewayRoute.rules:type_name -> zt.console.v1.GatewayRule
-	31,  // 52: zt.console.v1.GatewayRule.backends:type_name -> zt.console.v1.GatewayBackend
-	32,  // 53: zt.console.v1.GatewayBackend.grants:type_name -> zt.console.v1.GatewayGrant
-	7,   // 54: zt.console.v1.GatewayBackend.blocks:type_name -> zt.console.v1.ActiveBlock
-	69,  // 55: zt.console.v1.ListPeopleResponse.people:type_name -> zt.v1alpha1.PersonName
-	60,  // 56: zt.console.v1.DescribePersonRequest.since:type_name -> google.protobuf.Timestamp
-	60,  // 57: zt.console.v1.DescribePersonRequest.until:type_name -> google.protobuf.Timestamp
-	70,  // 58: zt.console.v1.DescribePersonResponse.found:type_name -> zt.v1alpha1.GetPersonResponse
-	71,  // 59: zt.console.v1.DescribePersonResponse.use:type_name -> zt.v1alpha1.DecisionRecord
-	71,  // 60: zt.console.v1.DescribePersonResponse.connections:type_name -> zt.v1alpha1.DecisionRecord
-	71,  // 61: zt.console.v1.DescribePersonResponse.logins:type_name -> zt.v1alpha1.DecisionRecord
-	37,  // 62: zt.console.v1.DescribePersonResponse.denials:type_name -> zt.console.v1.PersonDenial
-	71,  // 63: zt.console.v1.PersonDenial.record:type_name -> zt.v1alpha1.DecisionRecord
-	72,  // 64: zt.console.v1.ListRequestsRequest.verdict:type_name -> zt.v1alpha1.Verdict
-	62,  // 65: zt.console.v1.ListRequestsRequest.window:type_name -> google.protobuf.Duration
-	71,  // 66: zt.console.v1.ListRequestsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
-	71,  // 67: zt.console.v1.ExplainDenialResponse.record:type_name -> zt.v1alpha1.DecisionRecord
-	42,  // 68: zt.console.v1.ExplainDenialResponse.nearest:type_name -> zt.console.v1.NearGrant
-	18,  // 69: zt.console.v1.ExplainDenialResponse.fix:type_name -> zt.console.v1.Fix
-	47,  // 70: zt.console.v1.ExplainDenialResponse.check:type_name -> zt.console.v1.CheckAccessRequest
-	61,  // 71: zt.console.v1.ExplainDenialResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	69,  // 72: zt.console.v1.ExplainDenialResponse.person:type_name -> zt.v1alpha1.PersonName
-	73,  // 73: zt.console.v1.ExplainDenialResponse.claims:type_name -> zt.v1alpha1.PersonClaims
-	43,  // 74: zt.console.v1.NearGrant.failed:type_name -> zt.console.v1.FailedField
-	46,  // 75: zt.console.v1.ListNamesResponse.services:type_name -> zt.console.v1.Callee
-	61,  // 76: zt.console.v1.ListNamesResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	25,  // 77: zt.console.v1.Callee.ports:type_name -> zt.console.v1.ServicePort
-	74,  // 78: zt.console.v1.CheckAccessRequest.user:type_name -> zt.v1alpha1.User
-	59,  // 79: zt.console.v1.CheckAccessRequest.headers:type_name -> zt.console.v1.CheckAccessRequest.HeadersEntry
-	75,  // 80: zt.console.v1.CheckAccessResponse.can:type_name -> zt.v1alpha1.CanResponse
-	76,  // 81: zt.console.v1.CheckAccessResponse.who_can:type_name -> zt.v1alpha1.WhoCanResponse
-	77,  // 82: zt.console.v1.CheckAccessResponse.what_can:type_name -> zt.v1alpha1.WhatCanResponse
-	78,  // 83: zt.console.v1.CheckAccessResponse.why:type_name -> zt.v1alpha1.WhyResponse
-	18,  // 84: zt.console.v1.CheckAccessResponse.fix:type_name -> zt.console.v1.Fix
-	61,  // 85: zt.console.v1.CheckAccessResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	60,  // 86: zt.console.v1.GetChangeResponse.when:type_name -> google.protobuf.Timestamp
-	51,  // 87: zt.console.v1.GetChangeResponse.documents:type_name -> zt.console.v1.DocumentDiff
-	53,  // 88: zt.console.v1.GetChangeResponse.gained:type_name -> zt.console.v1.AccessChange
-	53,  // 89: zt.console.v1.GetChangeResponse.lost:type_name -> zt.console.v1.AccessChange
-	79,  // 90: zt.console.v1.GetChangeResponse.rollout:type_name -> zt.v1alpha1.WatchReceiptResponse
-	18,  // 91: zt.console.v1.GetChangeResponse.undo:type_name -> zt.console.v1.Fix
-	61,  // 92: zt.console.v1.GetChangeResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	52,  // 93: zt.console.v1.DocumentDiff.lines:type_name -> zt.console.v1.DiffLine
-	56,  // 94: zt.console.v1.ListFindingsResponse.rules:type_name -> zt.console.v1.Rule
-	58,  // 95: zt.console.v1.ListFindingsResponse.not_checked:type_name -> zt.console.v1.NotChecked
-	60,  // 96: zt.console.v1.ListFindingsResponse.audited:type_name -> google.protobuf.Timestamp
-	61,  // 97: zt.console.v1.ListFindingsResponse.staleness:type_name -> zt.v1alpha1.Staleness
-	57,  // 98: zt.console.v1.Rule.findings:type_name -> zt.console.v1.Finding
-	18,  // 99: zt.console.v1.Finding.fix:type_name -> zt.console.v1.Fix
-	1,   // 100: zt.console.v1.ConsoleService.GetSession:input_type -> zt.console.v1.GetSessionRequest
-	3,   // 101: zt.console.v1.ConsoleService.GetMap:input_type -> zt.console.v1.GetMapRequest
-	15,  // 102: zt.console.v1.ConsoleService.GetEdge:input_type -> zt.console.v1.GetEdgeRequest
-	10,  // 103: zt.console.v1.ConsoleService.GetReach:input_type -> zt.console.v1.GetReachRequest
-	19,  // 104: zt.console.v1.ConsoleService.GetService:input_type -> zt.console.v1.GetServiceRequest
-	27,  // 105: zt.console.v1.ConsoleService.GetGateway:input_type -> zt.console.v1.GetGatewayRequest
-	33,  // 106: zt.console.v1.ConsoleService.ListPeople:input_type -> zt.console.v1.ListPeopleRequest
-	35,  // 107: zt.console.v1.ConsoleService.DescribePerson:input_type -> zt.console.v1.DescribePersonRequest
-	38,  // 108: zt.console.v1.ConsoleService.ListRequests:input_type -> zt.console.v1.ListRequestsRequest
-	40,  // 109: zt.console.v1.ConsoleService.ExplainDenial:input_type -> zt.console.v1.ExplainDenialRequest
-	44,  // 110: zt.console.v1.ConsoleService.ListNames:input_type -> zt.console.v1.ListNamesRequest
-	47,  // 111: zt.console.v1.ConsoleService.CheckAccess:input_type -> zt.console.v1.CheckAccessRequest
-	49,  // 112: zt.console.v1.ConsoleService.GetChange:input_type -> zt.console.v1.GetChangeRequest
-	54,  // 113: zt.console.v1.ConsoleService.ListFindings:input_type -> zt.console.v1.ListFindingsRequest
-	2,   // 114: zt.console.v1.ConsoleService.GetSession:output_type -> zt.console.v1.GetSessionResponse
-	4,   // 115: zt.console.v1.ConsoleService.GetMap:output_type -> zt.console.v1.GetMapResponse
-	16,  // 116: zt.console.v1.ConsoleService.GetEdge:output_type -> zt.console.v1.GetEdgeResponse
-	11,  // 117: zt.console.v1.ConsoleService.GetReach:output_type -> zt.console.v1.GetReachResponse
-	20,  // 118: zt.console.v1.ConsoleService.GetService:output_type -> zt.console.v1.GetServiceResponse
-	28,  // 119: zt.console.v1.ConsoleService.GetGateway:output_type -> zt.console.v1.GetGatewayResponse
-	34,  // 120: zt.console.v1.ConsoleService.ListPeople:output_type -> zt.console.v1.ListPeopleResponse
-	36,  // 121: zt.console.v1.ConsoleService.DescribePerson:output_type -> zt.console.v1.DescribePersonResponse
-	39,  // 122: zt.console.v1.ConsoleService.ListRequests:output_type -> zt.console.v1.ListRequestsResponse
-	41,  // 123: zt.console.v1.ConsoleService.ExplainDenial:output_type -> zt.console.v1.ExplainDenialResponse
-	45,  // 124: zt.console.v1.ConsoleService.ListNames:output_type -> zt.console.v1.ListNamesResponse
-	48,  // 125: zt.console.v1.ConsoleService.CheckAccess:output_type -> zt.console.v1.CheckAccessResponse
-	50,  // 126: zt.console.v1.ConsoleService.GetChange:output_type -> zt.console.v1.GetChangeResponse
-	55,  // 127: zt.console.v1.ConsoleService.ListFindings:output_type -> zt.console.v1.ListFindingsResponse
-	114, // [114:128] is the sub-list for method output_type
-	100, // [100:114] is the sub-list for method input_type
-	100, // [100:100] is the sub-list for extension type_name
-	100, // [100:100] is the sub-list for extension extendee
-	0,   // [0:100] is the sub-list for field type_name
+	62,  // 36: zt.console.v1.GetServiceResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	25,  // 37: zt.console.v1.GetServiceResponse.external:type_name -> zt.console.v1.ExternalRoute
+	22,  // 38: zt.console.v1.GetServiceResponse.splits:type_name -> zt.console.v1.Split
+	21,  // 39: zt.console.v1.GetServiceResponse.routes:type_name -> zt.console.v1.CallRouting
+	23,  // 40: zt.console.v1.Split.backends:type_name -> zt.console.v1.SplitBackend
+	24,  // 41: zt.console.v1.SplitBackend.weights:type_name -> zt.console.v1.SplitWeight
+	9,   // 42: zt.console.v1.SplitBackend.rates:type_name -> zt.console.v1.Rates
+	66,  // 43: zt.console.v1.ExternalRoute.credential:type_name -> zt.v1alpha1.CredentialStatus
+	67,  // 44: zt.console.v1.Instance.proxy:type_name -> zt.v1alpha1.Proxy
+	61,  // 45: zt.console.v1.Instance.certificate_expires:type_name -> google.protobuf.Timestamp
+	6,   // 46: zt.console.v1.GetGatewayResponse.node:type_name -> zt.console.v1.Node
+	68,  // 47: zt.console.v1.GetGatewayResponse.listeners:type_name -> zt.v1alpha1.GatewayListener
+	30,  // 48: zt.console.v1.GetGatewayResponse.routes:type_name -> zt.console.v1.GatewayRoute
+	32,  // 49: zt.console.v1.GetGatewayResponse.tunnels:type_name -> zt.console.v1.GatewayBackend
+	69,  // 50: zt.console.v1.GetGatewayResponse.certificates:type_name -> zt.v1alpha1.GatewayCertificate
+	62,  // 51: zt.console.v1.GetGatewayResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	31,  // 52: zt.console.v1.GatewayRoute.rules:type_name -> zt.console.v1.GatewayRule
+	32,  // 53: zt.console.v1.GatewayRule.backends:type_name -> zt.console.v1.GatewayBackend
+	33,  // 54: zt.console.v1.GatewayBackend.grants:type_name -> zt.console.v1.GatewayGrant
+	7,   // 55: zt.console.v1.GatewayBackend.blocks:type_name -> zt.console.v1.ActiveBlock
+	70,  // 56: zt.console.v1.ListPeopleResponse.people:type_name -> zt.v1alpha1.PersonName
+	61,  // 57: zt.console.v1.DescribePersonRequest.since:type_name -> google.protobuf.Timestamp
+	61,  // 58: zt.console.v1.DescribePersonRequest.until:type_name -> google.protobuf.Timestamp
+	71,  // 59: zt.console.v1.DescribePersonResponse.found:type_name -> zt.v1alpha1.GetPersonResponse
+	72,  // 60: zt.console.v1.DescribePersonResponse.use:type_name -> zt.v1alpha1.DecisionRecord
+	72,  // 61: zt.console.v1.DescribePersonResponse.connections:type_name -> zt.v1alpha1.DecisionRecord
+	72,  // 62: zt.console.v1.DescribePersonResponse.logins:type_name -> zt.v1alpha1.DecisionRecord
+	38,  // 63: zt.console.v1.DescribePersonResponse.denials:type_name -> zt.console.v1.PersonDenial
+	72,  // 64: zt.console.v1.PersonDenial.record:type_name -> zt.v1alpha1.DecisionRecord
+	73,  // 65: zt.console.v1.ListRequestsRequest.verdict:type_name -> zt.v1alpha1.Verdict
+	63,  // 66: zt.console.v1.ListRequestsRequest.window:type_name -> google.protobuf.Duration
+	72,  // 67: zt.console.v1.ListRequestsResponse.records:type_name -> zt.v1alpha1.DecisionRecord
+	72,  // 68: zt.console.v1.ExplainDenialResponse.record:type_name -> zt.v1alpha1.DecisionRecord
+	43,  // 69: zt.console.v1.ExplainDenialResponse.nearest:type_name -> zt.console.v1.NearGrant
+	18,  // 70: zt.console.v1.ExplainDenialResponse.fix:type_name -> zt.console.v1.Fix
+	48,  // 71: zt.console.v1.ExplainDenialResponse.check:type_name -> zt.console.v1.CheckAccessRequest
+	62,  // 72: zt.console.v1.ExplainDenialResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	70,  // 73: zt.console.v1.ExplainDenialResponse.person:type_name -> zt.v1alpha1.PersonName
+	74,  // 74: zt.console.v1.ExplainDenialResponse.claims:type_name -> zt.v1alpha1.PersonClaims
+	44,  // 75: zt.console.v1.NearGrant.failed:type_name -> zt.console.v1.FailedField
+	47,  // 76: zt.console.v1.ListNamesResponse.services:type_name -> zt.console.v1.Callee
+	62,  // 77: zt.console.v1.ListNamesResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	26,  // 78: zt.console.v1.Callee.ports:type_name -> zt.console.v1.ServicePort
+	75,  // 79: zt.console.v1.CheckAccessRequest.user:type_name -> zt.v1alpha1.User
+	60,  // 80: zt.console.v1.CheckAccessRequest.headers:type_name -> zt.console.v1.CheckAccessRequest.HeadersEntry
+	76,  // 81: zt.console.v1.CheckAccessResponse.can:type_name -> zt.v1alpha1.CanResponse
+	77,  // 82: zt.console.v1.CheckAccessResponse.who_can:type_name -> zt.v1alpha1.WhoCanResponse
+	78,  // 83: zt.console.v1.CheckAccessResponse.what_can:type_name -> zt.v1alpha1.WhatCanResponse
+	79,  // 84: zt.console.v1.CheckAccessResponse.why:type_name -> zt.v1alpha1.WhyResponse
+	18,  // 85: zt.console.v1.CheckAccessResponse.fix:type_name -> zt.console.v1.Fix
+	62,  // 86: zt.console.v1.CheckAccessResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	61,  // 87: zt.console.v1.GetChangeResponse.when:type_name -> google.protobuf.Timestamp
+	52,  // 88: zt.console.v1.GetChangeResponse.documents:type_name -> zt.console.v1.DocumentDiff
+	54,  // 89: zt.console.v1.GetChangeResponse.gained:type_name -> zt.console.v1.AccessChange
+	54,  // 90: zt.console.v1.GetChangeResponse.lost:type_name -> zt.console.v1.AccessChange
+	80,  // 91: zt.console.v1.GetChangeResponse.rollout:type_name -> zt.v1alpha1.WatchReceiptResponse
+	18,  // 92: zt.console.v1.GetChangeResponse.undo:type_name -> zt.console.v1.Fix
+	62,  // 93: zt.console.v1.GetChangeResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	53,  // 94: zt.console.v1.DocumentDiff.lines:type_name -> zt.console.v1.DiffLine
+	57,  // 95: zt.console.v1.ListFindingsResponse.rules:type_name -> zt.console.v1.Rule
+	59,  // 96: zt.console.v1.ListFindingsResponse.not_checked:type_name -> zt.console.v1.NotChecked
+	61,  // 97: zt.console.v1.ListFindingsResponse.audited:type_name -> google.protobuf.Timestamp
+	62,  // 98: zt.console.v1.ListFindingsResponse.staleness:type_name -> zt.v1alpha1.Staleness
+	58,  // 99: zt.console.v1.Rule.findings:type_name -> zt.console.v1.Finding
+	18,  // 100: zt.console.v1.Finding.fix:type_name -> zt.console.v1.Fix
+	1,   // 101: zt.console.v1.ConsoleService.GetSession:input_type -> zt.console.v1.GetSessionRequest
+	3,   // 102: zt.console.v1.ConsoleService.GetMap:input_type -> zt.console.v1.GetMapRequest
+	15,  // 103: zt.console.v1.ConsoleService.GetEdge:input_type -> zt.console.v1.GetEdgeRequest
+	10,  // 104: zt.console.v1.ConsoleService.GetReach:input_type -> zt.console.v1.GetReachRequest
+	19,  // 105: zt.console.v1.ConsoleService.GetService:input_type -> zt.console.v1.GetServiceRequest
+	28,  // 106: zt.console.v1.ConsoleService.GetGateway:input_type -> zt.console.v1.GetGatewayRequest
+	34,  // 107: zt.console.v1.ConsoleService.ListPeople:input_type -> zt.console.v1.ListPeopleRequest
+	36,  // 108: zt.console.v1.ConsoleService.DescribePerson:input_type -> zt.console.v1.DescribePersonRequest
+	39,  // 109: zt.console.v1.ConsoleService.ListRequests:input_type -> zt.console.v1.ListRequestsRequest
+	41,  // 110: zt.console.v1.ConsoleService.ExplainDenial:input_type -> zt.console.v1.ExplainDenialRequest
+	45,  // 111: zt.console.v1.ConsoleService.ListNames:input_type -> zt.console.v1.ListNamesRequest
+	48,  // 112: zt.console.v1.ConsoleService.CheckAccess:input_type -> zt.console.v1.CheckAccessRequest
+	50,  // 113: zt.console.v1.ConsoleService.GetChange:input_type -> zt.console.v1.GetChangeRequest
+	55,  // 114: zt.console.v1.ConsoleService.ListFindings:input_type -> zt.console.v1.ListFindingsRequest
+	2,   // 115: zt.console.v1.ConsoleService.GetSession:output_type -> zt.console.v1.GetSessionResponse
+	4,   // 116: zt.console.v1.ConsoleService.GetMap:output_type -> zt.console.v1.GetMapResponse
+	16,  // 117: zt.console.v1.ConsoleService.GetEdge:output_type -> zt.console.v1.GetEdgeResponse
+	11,  // 118: zt.console.v1.ConsoleService.GetReach:output_type -> zt.console.v1.GetReachResponse
+	20,  // 119: zt.console.v1.ConsoleService.GetService:output_type -> zt.console.v1.GetServiceResponse
+	29,  // 120: zt.console.v1.ConsoleService.GetGateway:output_type -> zt.console.v1.GetGatewayResponse
+	35,  // 121: zt.console.v1.ConsoleService.ListPeople:output_type -> zt.console.v1.ListPeopleResponse
+	37,  // 122: zt.console.v1.ConsoleService.DescribePerson:output_type -> zt.console.v1.DescribePersonResponse
+	40,  // 123: zt.console.v1.ConsoleService.ListRequests:output_type -> zt.console.v1.ListRequestsResponse
+	42,  // 124: zt.console.v1.ConsoleService.ExplainDenial:output_type -> zt.console.v1.ExplainDenialResponse
+	46,  // 125: zt.console.v1.ConsoleService.ListNames:output_type -> zt.console.v1.ListNamesResponse
+	49,  // 126: zt.console.v1.ConsoleService.CheckAccess:output_type -> zt.console.v1.CheckAccessResponse
+	51,  // 127: zt.console.v1.ConsoleService.GetChange:output_type -> zt.console.v1.GetChangeResponse
+	56,  // 128: zt.console.v1.ConsoleService.ListFindings:output_type -> zt.console.v1.ListFindingsResponse
+	115, // [115:129] is the sub-list for method output_type
+	101, // [101:115] is the sub-list for method input_type
+	101, // [101:101] is the sub-list for extension type_name
+	101, // [101:101] is the sub-list for extension extendee
+	0,   // [0:101] is the sub-list for field type_name
 }
 
 func init() { file_zt_console_v1_console_proto_init() }
@@ -5501,14 +5590,14 @@ func file_zt_console_v1_console_proto_init() {
 	if File_zt_console_v1_console_proto != nil {
 		return
 	}
-	file_zt_console_v1_console_proto_msgTypes[22].OneofWrappers = []any{}
+	file_zt_console_v1_console_proto_msgTypes[23].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_zt_console_v1_console_proto_rawDesc), len(file_zt_console_v1_console_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   60,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,0 +1,171 @@
+package policy
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/ztmesh/ztmesh/controlplane/spec"
+)
+
+// The serviceRoute method warns about a ServiceRoute, and about the EdgeRoutes that lead around it.
+func (l *linter) serviceRoute(written *ServiceRoute) bool {
+	var ports []string
+	reported := map[[2]spec.Ref]bool{}
+	for _, p := range l.ix.portsBy(written.Service) {
+		if r := l.ix.RouteOfPort(written.Service, p.Name, written.KubernetesService); r != nil && r.Ref == written.Ref {
+			l.differentGrants(r, p.Name, reported)
+			ports = append(ports, p.Name)
+		}
+	}
+	for i, rule := range written.Rules {
+		var backends []RouteBackend
+		for _, b := range rule.Backends {
+			for _, b.Port = range ports {
+				backends = append(backends, b)
+			}
+		}
+		l.ruleTimeout(spec.KindServiceRoute, written.Ref, i, rule.Timeout, backends)
+	}
+	l.sharedCanary(written)
+	walk(l.ix.routesByService, key(written.Service), func(r *route) bool {
+		l.unfollowedRoutes(r)
+		return true
+	})
+	return true
+}
+
+// differentGrants warns about the rules that divide requests among workloads with different grants. Backends with the weight
+// 0 count, so that the warning comes before a canary receives requests.
+func (l *linter) differentGrants(r *ServiceRoute, port string, reported map[[2]spec.Ref]bool) {
+	granted, compared := map[spec.Ref][]*allowance{}, 0
+	rules := r.ruleList().all
+	for i, rule := range r.Rules {
+		if !slices.ContainsFunc(rule.Backends, func(b RouteBackend) bool { return b.Service != r.Service }) {
+			continue // the same workloads would share the requests without the route
+		}
+		workloads := l.ix.workloadsBehind(rule.Backends, port, true)
+		relevant := func(w spec.Ref) string {
+			if _, known := granted[w]; !known {
+				granted[w] = l.ix.grantedThroughService(r.Service, w, port)
+			}
+			compared += stepsOfClause * len(anyPath(rule.Paths)) * len(granted[w])
+			return allowancesKey(slices.DeleteFunc(slices.Clone(granted[w]), func(al *allowance) bool {
+				return !al.Where.mayOverlap(rules[i].match) || slices.ContainsFunc(rules[:i], func(earlier *listedRule) bool { return earlier.covers(matchAsRule(al.Where)) })
+			}))
+		}
+		for j := 1; j < len(workloads) && compared < maxCounted; j++ {
+			if pair := [2]spec.Ref{workloads[0], workloads[j]}; !reported[pair] && relevant(pair[0]) != relevant(pair[1]) {
+				reported[pair] = true
+				l.add(spec.WarnRoutedSplit, spec.KindServiceRoute, r.Ref, fmt.Sprintf("spec.rules[%d].to", i),
+					fmt.Sprintf("%s and %s have different grants for the rule's requests at port %s, so a verdict can depend on which one receives a request", pair[0], pair[1], port),
+					fmt.Sprintf("Give the workloads the same Grants, for example by naming the Service %s in to.services instead of its workloads.", r.Service.Name))
+			}
+		}
+	}
+}
+
+// grantedThroughService returns what a workload's port allows from the callers that may call a Service. The ID of each
+// allowance includes its callers. A grant for other callers, such as a monitor of one workload, does not concern a route.
+func (ix *Index) grantedThroughService(service, workload spec.Ref, port string) (out []*allowance) {
+	rules := ix.Rules(workload, port)
+	var callers Callers
+	for _, r := range rules {
+		if g, _ := ix.grants.Get(key(r.Grant)); g.wide() || slices.Contains(g.services, service) {
+			callers = callers.union(r.Callers)
+		}
+	}
+	_, p := ix.port(workload, port)
+	for _, r := range rules {
+		both := r.Callers.intersect(callers)
+		if both.Gateways = nil; !both.empty() {
+			al := side{ix, "", ix}.ruleAllowance(p, &r)
+			al.id += strings.Join(both.items(), ",")
+			out = append(out, al)
+		}
+	}
+	return out
+}
+
+// sharedCanary warns about a route that selects a workload by a header, although that workload also receives its share of
+// the requests without the header. The route is not a mistake if it says where those requests go, or if it names every
+// workload, as a route does that lets callers choose a version.
+func (l *linter) sharedCanary(r *ServiceRoute) {
+	var named []spec.Ref
+	for _, rule := range r.Rules {
+		for _, b := range rule.Backends {
+			named = append(named, b.Service)
+		}
+	}
+	members := l.ix.Resolve(r.Service)
+	stable := slices.IndexFunc(members, func(m spec.Ref) bool { return !slices.Contains(named, m) })
+	rules := r.ruleList().all
+	for i, rule := range r.Rules {
+		canary := slices.IndexFunc(rule.Backends, func(b RouteBackend) bool { return b.Service != r.Service && b.Subset == "" })
+		if stable < 0 || canary < 0 || rule.Headers == nil {
+			continue
+		}
+		decides := func(other *listedRule) bool {
+			return r.Rules[other.index].Headers == nil && !slices.Contains(r.unlisted, other.index) && other.match.mayOverlap(rules[i].match)
+		}
+		if !slices.ContainsFunc(rules[i:], decides) {
+			l.add(spec.WarnSharedCanary, spec.KindServiceRoute, r.Ref, fmt.Sprintf("spec.rules[%d]", i),
+				fmt.Sprintf("%s also receives requests without header %s, because the requests that no rule sends elsewhere go to all workloads of %s",
+					rule.Backends[canary].Service, rule.Headers[0].Name, r.Service),
+				fmt.Sprintf("Add a last rule with \"to: [{service: %s}]\". If all workloads should share those requests, name %s in that rule instead.", members[stable].Name, r.Service.Name))
+			return
+		}
+	}
+}
+
+// unfollowedRoutes warns about the backends of an EdgeRoute whose ServiceRoute would treat the requests differently.
+func (l *linter) unfollowedRoutes(r *route) {
+	if l.ix.routedServices.Len() == 0 || l.edgeRoutes[r] {
+		return
+	}
+	if l.edgeRoutes == nil {
+		l.edgeRoutes = map[*route]bool{}
+	}
+	l.edgeRoutes[r] = true
+	named, reported := map[RouteBackend]bool{}, map[spec.Ref]bool{}
+	for i := range r.rules {
+		for _, b := range r.listedBackends(i) {
+			named[RouteBackend{Service: b.Service, Subset: b.Subset}] = true
+		}
+	}
+	for i, rule := range r.rules {
+		for _, b := range r.listedBackends(i) {
+			port, _ := l.ix.backendPort(b)
+			other := l.ix.RouteOfPort(b.Service, port, "")
+			if other == nil || b.Subset != "" || reported[other.Ref] {
+				continue
+			}
+			if effect, hint := other.missedBy(rule, named); effect != "" {
+				reported[other.Ref] = true
+				l.add(spec.WarnUnfollowedRoute, spec.KindEdgeRoute, r.ref, fmt.Sprintf("spec.rules[%d].to", i),
+					fmt.Sprintf("gateways do not follow ServiceRoute %s, so %s", other.Ref, effect), hint)
+			}
+		}
+	}
+}
+
+// missedBy describes the first difference between r and a rule of an EdgeRoute that leads to r's service, or returns "". The
+// map has the services and subsets that the EdgeRoute names.
+func (r *ServiceRoute) missedBy(edge RouteRule, named map[RouteBackend]bool) (effect, hint string) {
+	for _, rule := range r.Rules {
+		for _, b := range rule.Backends {
+			switch {
+			case b.Service != r.Service:
+				return fmt.Sprintf("the rule's requests go to all workloads of %s, whatever their weights are in that route", r.Service),
+					"List the workloads and their weights as the backends of this rule."
+			case b.Subset != "" && !named[RouteBackend{Service: b.Service, Subset: b.Subset}]:
+				return fmt.Sprintf("the instances of %s in subset %s get a full share of the rule's requests", r.Service, b.Subset),
+					fmt.Sprintf("Add the backend {service: %s, subset: %s} to this rule, with the weight 0 if it should get no requests.", r.Service.Name, b.Subset)
+			}
+		}
+	}
+	if edge.Timeout == 0 && edge.Retry == nil && slices.ContainsFunc(r.Rules, func(rule RouteRule) bool { return rule.Timeout > 0 || rule.Retry != nil }) {
+		return "its timeouts and retries do not apply to the rule's requests", "Set timeout or retry in this rule."
+	}
+	return "", ""
+}
