@@ -25,6 +25,9 @@ func (w *trace) checkCallerProxies() {
 
 // checkCallees checks the proxies and applications that the call may reach.
 func (w *trace) checkCallees() {
+	if !w.checkSubset() {
+		return
+	}
 	running := slices.ContainsFunc(w.callees, func(c calledWorkload) bool { return len(c.instances) > 0 })
 	ready := slices.ContainsFunc(w.callees, calledWorkload.isReady)
 	for _, c := range w.callees {

@@ -11,6 +11,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
+	"github.com/ztmesh/ztmesh/xds"
 )
 
 // entersMesh reports whether the call arrives through an EdgeGateway. If a non-mesh caller dials a gateway's host, entersMesh
@@ -83,9 +84,11 @@ func (w *trace) enterByURL(g *policy.Gateway) (paths []path, err error) {
 		w.addDenial("route", v.Hints)
 	}
 	for _, b := range v.Backends {
-		w.add("route", ok, "", "rule %d of EdgeRoute %s sends %.4g%% of these requests to %s:%s", v.Rule+1, v.Route, b.Percent, b.Service, b.Port)
+		w.add("route", ok, "", "rule %d of EdgeRoute %s sends %.4g%% of these requests to %s%s:%s",
+			v.Rule+1, v.Route, b.Percent, prefixed("the subset ", b.Subset, " of "), b.Service, b.Port)
 		p := to(explicit, b.Service, b.Port)
-		p.entered = &b
+		p.entered, p.backend = &b, backend{subset: b.Subset, without: b.Without}
+		p.cluster = xds.Backend{Service: b.Service.String(), Port: b.Port, Subset: b.Subset, Without: b.Without}.Cluster()
 		paths = append(paths, p)
 	}
 	return paths, nil

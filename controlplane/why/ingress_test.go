@@ -57,6 +57,9 @@ func TestIngress(t *testing.T) {
 		{url, "", unusable(true), "login", "wrong", `"finding: reserved-address", "subject: mesh/corp"`},
 		{"https://shop.example/old", "", unusable(true), "login", "ok", "people log in"}, // the request needs no login
 		{url, "ada", func(f *fleet) { f.proxies["public"] = nil }, "gateway", "wrong", "on the gateway's host"},
+		{url, "ada", func(f *fleet) {
+			f.put("EdgeRoute", "r", strings.Replace(route, "{service: orders}", "{service: orders}, {service: orders, subset: canary}", 1))
+		}, "callee", "partly", "shop/orders has no instance in the subset canary"},
 		{url, "ada", func(f *fleet) { f.proxies["orders"] = nil }, "callee", "wrong", "shop/orders has no proxy"},
 		{url, "ada", func(f *fleet) {
 			f.put("Workload", "next", "serves: [{name: http, port: 8080, protocol: http}]")

@@ -63,6 +63,9 @@ type path struct {
 	// denies the call, the result is omitted, because the denial explains it better.
 	route finding
 
+	backend      backend
+	inKubernetes bool // the application has dialed a Kubernetes Service
+
 	entered *policy.BackendVisit // the callee's decision; set only if the caller is a gateway
 
 	selects   bool // the call reaches only the instances in the "only" field

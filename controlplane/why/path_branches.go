@@ -25,6 +25,7 @@ func (w *trace) branches() (out []branch) {
 		transport       transport
 		service         spec.Ref
 		port, authority string
+		backend         backend
 	}
 	type key struct {
 		destination
@@ -41,8 +42,8 @@ func (w *trace) branches() (out []branch) {
 	followed := callers[:min(len(callers), maxAsked)]
 	for _, from := range followed {
 		verdicts := map[destination]string{}
-		for _, p := range w.pathsFrom(from) {
-			dest := destination{p.transport, p.service, p.portName, p.authority}
+		for _, p := range w.pathsThroughRoutes(w.pathsFrom(from), from) {
+			dest := destination{p.transport, p.service, p.portName, p.authority, p.backend}
 			if _, decided := verdicts[dest]; !decided && p.service != (spec.Ref{}) {
 				d, _ := w.decide(w.Index, p, from) // checkPolicy reports the error
 				verdicts[dest] = d.Reason

@@ -81,7 +81,7 @@ func (w *trace) pathsToKubernetes(from *Instance, s *logv1.KubernetesService, po
 		if s.NodeLocal {
 			node = from.Record.GetPod().GetNode()
 		}
-		return w.pathsOfCall(from, s, port, call, node)
+		return w.routeKubernetesCall(w.pathsOfCall(from, s, port, call, node), from, s, call)
 	}
 	clusterIP, _ := netip.ParseAddr(s.Address) // the servers have validated the address
 	stopped := slices.Concat(w.config.Kubernetes.HTTP, w.config.Kubernetes.TCP)
@@ -213,6 +213,21 @@ func (w *trace) pathsOfCall(from *Instance, s *logv1.KubernetesService, port *lo
 			p.cluster = call.Name
 		}
 		paths[i] = p.says(ok, "", "the call is intercepted, and port %d of %s leads to port %s of %s", port.Port, nameOf(s), p.portName, p.service)
+	}
+	return paths
+}
+
+// routeKubernetesCall applies the ServiceRoute of a call to a Kubernetes Service, if there is one.
+func (w *trace) routeKubernetesCall(paths []path, from *Instance, s *logv1.KubernetesService, call *xds.KubernetesCall) []path {
+	if len(call.To.Routes) > 0 {
+		route := &call.To.Routes[0]
+		paths = w.pathsToBackends(paths, from, route, s.Name)
+		for i := 0; i < len(paths) && call.Host == route.Host; i++ {
+			paths[i].authority = "" // the proxy replaces the Host
+		}
+	}
+	for i := range paths {
+		paths[i].inKubernetes = true
 	}
 	return paths
 }

@@ -128,6 +128,9 @@ func (w *trace) follow() error {
 	}
 	w.external, _ = w.Index.External(w.service)
 	w.findCallees()
+	if w.backend.rule != "" {
+		w.add("route", ok, "", "%s", w.backend.rule)
+	}
 	if err := w.checkPolicy(); err != nil {
 		return err
 	}
@@ -220,6 +223,7 @@ func (w *trace) findCallees() {
 	} else if len(w.only) > 0 {
 		w.callees = []calledWorkload{{w.service, w.only}}
 	}
+	w.selectInstances()
 	if w.plainPods > 0 { // proxies prefer these pods to instances that are not ready
 		w.callees = slices.DeleteFunc(w.callees, func(c calledWorkload) bool { return !c.isReady() })
 	}
@@ -227,6 +231,9 @@ func (w *trace) findCallees() {
 
 // members returns the workloads that serve the port at the end of a path.
 func (w *trace) members(p path) []spec.Ref {
+	if p.backend.member != (spec.Ref{}) {
+		return []spec.Ref{p.backend.member}
+	}
 	for _, b := range w.Index.Backends(p.service) {
 		if b.Port == p.portName {
 			return b.Workloads
