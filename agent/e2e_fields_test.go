@@ -698,7 +698,8 @@ func TestEveryField(t *testing.T) {
 	t.Parallel()
 	fields := slices.DeleteFunc(fieldsOf((&ztv1.Document{}).ProtoReflect().Descriptor()), func(name protoreflect.FullName) bool {
 		_, ofIngress := ingressEdits[name]
-		return ofIngress || slices.Contains(serverFields, name)
+		_, ofRoutes := routeEdits[name]
+		return ofIngress || ofRoutes || slices.Contains(serverFields, name)
 	})
 	changeEachField(t, everyKind, fields, edits, "shop/web", "shop/orders", "ops/vault", "edge/out")
 }

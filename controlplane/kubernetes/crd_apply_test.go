@@ -42,6 +42,9 @@ type documentRig struct {
 	validate   func(ctx context.Context, files []string) ([]*ztv1.Problem, error)
 	beforeList func(ctx context.Context, namespace string)
 	beforeFind func(revision uint64)
+	// missing is a resource that is not installed, and missingStatus is the status of the requests for it.
+	missing       string
+	missingStatus int
 
 	mu      sync.Mutex // guards the fields below
 	st      *state.State
@@ -61,6 +64,9 @@ func newDocumentRig(t *testing.T) *documentRig {
 	}
 	c := &cluster{name: "main", client: client, cfg: Config{Log: r, Views: view.NewCache(), Now: time.Now, Logger: slog.New(slog.DiscardHandler)}}
 	c.documents.Signal = broadcast.New()
+	if c.documents.discovery, err = rest.UnversionedRESTClientFor(dynamic.ConfigFor(&rest.Config{Host: "http://kubernetes.invalid", Transport: r, QPS: -1})); err != nil {
+		t.Fatal(err)
+	}
 	c.services.store = cache.NewStore(cache.MetaNamespaceKeyFunc)
 	c.services.store.Add(&serviceObject{ObjectMeta: metav1.ObjectMeta{Namespace: "default", Name: "kubernetes", UID: "1"}})
 	for _, kind := range spec.Kinds() {
@@ -127,7 +133,10 @@ func (r *documentRig) Progress(revision uint64) (func() (int, int), error) {
 
 // RoundTrip lists objects and patches their status.
 func (r *documentRig) RoundTrip(req *http.Request) (*http.Response, error) {
-	_, tail, _ := strings.Cut(req.URL.Path, "/namespaces/")
+	_, tail, namespaced := strings.Cut(req.URL.Path, "/namespaces/")
+	if !namespaced || path.Base(tail) == r.missing {
+		return r.discover(namespaced), nil
+	}
 	parts := strings.Split(tail, "/") // the namespace, the resource, and optionally a name
 	kind := r.applier.kinds[slices.IndexFunc(r.applier.kinds, func(o objects[document]) bool { return o.resource.Resource == parts[1] })]
 	items := []any{}
@@ -149,6 +158,36 @@ func (r *documentRig) RoundTrip(req *http.Request) (*http.Response, error) {
 	w.Header().Set("Content-Type", "application/json")
 	json.NewEncoder(w).Encode(map[string]any{"apiVersion": spec.APIVersion, "kind": "List", "items": items})
 	return w.Result(), req.Context().Err()
+}
+
+// discover lists the installed resources, or rejects a request for the missing one.
+func (r *documentRig) discover(forMissing bool) *http.Response {
+	w := httptest.NewRecorder()
+	if w.Header().Set("Content-Type", "application/json"); forMissing {
+		w.WriteHeader(r.missingStatus)
+		return w.Result()
+	}
+	var list metav1.APIResourceList
+	for _, kind := range r.applier.kinds {
+		if kind.resource.Resource != r.missing {
+			list.APIResources = append(list.APIResources, metav1.APIResource{Name: kind.resource.Resource})
+		}
+	}
+	json.NewEncoder(w).Encode(list)
+	return w.Result()
+}
+
+// TestKindWithoutCRD checks that the other kinds are applied while a cluster lacks the CRD of a new kind. The status
+// depends on whether the servers already have the new chart's permissions.
+func TestKindWithoutCRD(t *testing.T) {
+	for _, status := range []int{http.StatusNotFound, http.StatusForbidden} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newDocumentRig(t)
+			r.missing, r.missingStatus = "serviceroutes", status
+			r.create(promptly, "Workload shop/web")
+			r.wantApplied("Workload shop/web")
+		})
+	}
 }
 
 // locate parses a key such as "Workload shop/web".

@@ -290,20 +290,45 @@ func sampleAPIHosts(t testing.TB) *cluster {
 	return sampleDocument6(t, &ztv1.Document{Kind: "EdgeRoute", Spec: &ztv1.Document_EdgeRoute{EdgeRoute: &ztv1.EdgeRoute{ApiHosts: []string{"api.example"}}}})
 }
 
+// sampleRoutes returns a cluster with a ServiceRoute, and with the fields of format 6 in an EdgeRoute and a listener.
+func sampleRoutes(t testing.TB) *cluster {
+	shared := &ztv1.RouteRule{
+		Query: map[string]*ztv1.Strings{"v": {Values: []string{"2"}}}, To: []*ztv1.RouteBackend{{Service: "db", Subset: "canary"}}, Timeout: durationpb.New(time.Minute),
+		Retry: &ztv1.RouteRetry{
+			Attempts: new(uint32(3)), Statuses: []uint32{503}, GrpcStatuses: []string{"internal"}, AttemptTimeout: durationpb.New(time.Second),
+			Backoff: durationpb.New(time.Millisecond), NonIdempotent: true, BudgetPercent: 10,
+		},
+	}
+	return sampleDocument6(t, &ztv1.Document{Kind: "ServiceRoute", Spec: &ztv1.Document_ServiceRoute{ServiceRoute: &ztv1.ServiceRoute{
+		Service: "db", Ports: []string{"http"}, KubernetesService: "db", Rules: []*ztv1.RouteRule{shared},
+	}}}, &ztv1.Document{Kind: "EdgeRoute", Spec: &ztv1.Document_EdgeRoute{EdgeRoute: &ztv1.EdgeRoute{
+		Gateways: []string{"db"}, Hosts: []string{"**.shop.example"}, Schemes: []string{"http"}, Rules: []*ztv1.RouteRule{
+			{Paths: []string{"/a/**"}, Redirect: &ztv1.RouteRedirect{Prefix: "/b", Scheme: "http"}},
+			{Paths: []string{"/b/**"}, Rewrite: &ztv1.RouteRewrite{Prefix: "/"}, To: shared.To},
+			{Paths: []string{"/c"}, Rewrite: &ztv1.RouteRewrite{Path: "/d"}, To: shared.To},
+			shared,
+		},
+	}}}, &ztv1.Document{Kind: "EdgeGateway", Spec: &ztv1.Document_EdgeGateway{EdgeGateway: &ztv1.EdgeGateway{
+		Listeners: []*ztv1.GatewayListener{{Host: "*", Scheme: "http"}},
+	}}})
+}
+
 func sampleWorkload6(t testing.TB, w *ztv1.Workload) *cluster {
 	return sampleDocument6(t, &ztv1.Document{Kind: "Workload", Spec: &ztv1.Document_Workload{Workload: w}})
 }
 
-func sampleDocument6(t testing.TB, d *ztv1.Document) *cluster {
-	d.ApiVersion, d.Metadata = "ztmesh.dev/v1alpha1", &ztv1.Metadata{Namespace: "shop", Name: "db"}
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(d)
-	if err != nil {
-		t.Fatal(err)
-	}
+func sampleDocument6(t testing.TB, docs ...*ztv1.Document) *cluster {
 	c := sampleIntercepts(t)
-	e := c.put(doc(d.Kind, "shop", "db", string(b)))
-	e.GetApply().DocumentsFormat = 6
-	c.must(e)
+	for _, d := range docs {
+		d.ApiVersion, d.Metadata = "ztmesh.dev/v1alpha1", &ztv1.Metadata{Namespace: "shop", Name: "db"}
+		b, err := proto.MarshalOptions{Deterministic: true}.Marshal(d)
+		if err != nil {
+			t.Fatal(err)
+		}
+		e := c.put(doc(d.Kind, "shop", "db", string(b)))
+		e.GetApply().DocumentsFormat = 6
+		c.must(e)
+	}
 	return c
 }
 

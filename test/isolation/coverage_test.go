@@ -38,12 +38,14 @@ const (
 	claimCertificate = "certificate of a listener"
 	claimGateway     = "gateway that a grant names"
 	claimEgress      = "gateway that a service names"
+	claimRouted      = "name of a routed service"
+	claimSubset      = "subset that a route names"
 )
 
 var claimCategories = []string{
 	claimName, claimHost, claimShortName, claimDomain, claimGrantee, claimAccount, claimCA, claimSubject, claimSPIRE,
 	claimMachine, claimAddress, claimFurther, claimKey, claimPodName, claimService, claimReleased, claimPod, claimSource, claimCredential,
-	claimPublicHost, claimCertificate, claimGateway, claimEgress,
+	claimPublicHost, claimCertificate, claimGateway, claimEgress, claimRouted, claimSubset,
 }
 
 // claimLog records whether "shop" and the rival have used each claim in a step that was accepted.

@@ -28,6 +28,7 @@ var kinds = map[string]struct {
 	spec.KindAssertion:        {3, 3, []string{"a1", "a2"}, (*generator).assertion},
 	spec.KindEdgeGateway:      {3, 0, []string{egressName, egressName, ingressName}, (*generator).gateway},
 	spec.KindEdgeRoute:        {8, 0, []string{"r1", "r2"}, (*generator).publicRoute},
+	spec.KindServiceRoute:     {4, 0, []string{"web", "web", "api", "front"}, (*generator).serviceRoute},
 	spec.KindCredential:       {4, 0, []string{"key", "key", "key", "key", certificateName, clientName}, (*generator).credential},
 	spec.KindException:        {3, 0, []string{"e1", "e2"}, (*generator).exception},
 }

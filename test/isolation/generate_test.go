@@ -138,6 +138,7 @@ func (g *generator) addGrants() {
 	for _, name := range kinds[spec.KindGrant].names[:3] {
 		g.write(spec.KindGrant, name)
 	}
+	g.write(spec.KindServiceRoute, "web")
 }
 
 // act adds a random step.

@@ -21,7 +21,8 @@ func rulesOf(fd protoreflect.FieldDescriptor) *validate.FieldRules {
 // fieldName returns a name such as "grant.to.paths". It returns false if the field is exempt or has a fixed list of values.
 func fieldName(parent string, fd protoreflect.FieldDescriptor) (string, bool) {
 	name := strings.TrimPrefix(parent+"."+fd.JSONName(), ".")
-	return name, exempt[name] == "" && len(rulesOf(fd).GetString().GetIn()) == 0
+	rules := rulesOf(fd)
+	return name, exempt[name] == "" && len(rules.GetString().GetIn())+len(rules.GetRepeated().GetItems().GetString().GetIn()) == 0
 }
 
 // stringFields returns the names of all strings that a message can contain.

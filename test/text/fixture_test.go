@@ -40,11 +40,19 @@ var exempt = map[string]string{
 	"identityProvider.loginClientSecret": onlyServers,
 	"identityProvider.loginRedirect":     onlyServers,
 
+	"serviceRoute.rules.redirect":       onlyEdgeRoutes,
+	"serviceRoute.rules.requestHeaders": onlyEdgeRoutes,
+	"serviceRoute.rules.rewrite":        onlyEdgeRoutes,
+	"serviceRoute.rules.to.port":        onlyEdgeRoutes,
+
 	"mesh.trustDomain": "It cannot change, and has the form of mesh.federation.trustDomain.",
 	"mesh.kubernetes":  "Its names are DNS names, which reach proxies only together with a cluster's Services.",
 }
 
-const onlyServers = "It is in no proxy's configuration."
+const (
+	onlyServers    = "It is in no proxy's configuration."
+	onlyEdgeRoutes = "Validation rejects it in a ServiceRoute."
+)
 
 // marker shows where a value of the fixture takes hostile text. A value without it takes the text at its end.
 const marker = "zz"
@@ -84,7 +92,12 @@ var fixture = zttest.Documents{
 		rules: [{paths: [/old], redirect: {host: zz.new.test, path: /new}},
 		{paths: [/azz/*/**], methods: [GET], headers: {x-c: [v]}, to: [{service: wiki, port: http}], requestsPerMinute: 10, maxBodyBytes: 10,
 			requestHeaders: {set: {x-d: v}, add: {x-e: v}, remove: [x-f]}, responseHeaders: {set: {x-g: v}, add: {x-h: v}, remove: [x-i]}},
+		{paths: [/fromzz/**], redirect: {prefix: /tozz}}, {paths: [/whole], rewrite: {path: /pathzz}, to: [{service: wiki, port: http}]},
+		{paths: [/partzz/**], query: {qzz: [v]}, rewrite: {prefix: /prefixzz}, to: [{service: wiki, port: http, subset: zz}], retry: {grpcStatuses: [unavailable], nonIdempotent: true}},
 		{to: [{service: wiki, port: http}]}]}`,
+	"ServiceRoute wiki/$LONG": `{service: wiki, ports: [http], rules: [{paths: [/szz/*/**], methods: [GET], headers: {x-o: [v]}, query: {qzz: [v]},
+		to: [{service: wiki, subset: zz}], retry: {grpcStatuses: [unavailable], nonIdempotent: true}, responseHeaders: {set: {x-p: v}, add: {x-q: v}, remove: [x-r]}}]}`,
+	"ServiceRoute wiki/pods": "{service: wiki, kubernetesService: zz, ports: [http], rules: [{timeout: 1s}]}",
 
 	"Workload " + caller: `{tcpCalls: [{service: "wiki:db", localPort: 15432}], acceptExternal: [wiki/api], addressCIDRs: [127.0.0.0/8],
 		instanceCA: {additionalRoots: $CA}, terminateTLS: [wiki/api],
