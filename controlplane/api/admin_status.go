@@ -76,7 +76,7 @@ func (q *whyQuery) status() (*ztv1.GetStatusResponse, map[string][]*why.Instance
 func (s *Server) proxies(st *state.State, v *view.View) (out []*ztv1.Proxy) {
 	for i := range st.Instances() {
 		p := s.proxy(i)
-		p.Secrets = secretSource(v.Index, i, p)
+		p.Secrets, p.Subsets = secretSource(v.Index, i, p), subsetsOf(v.Index, i)
 		if p.Connected && !p.CutsSilent && !p.Proxyless {
 			p.TcpConnectionAge = tcpAge(v.Index, i.Workload)
 		}
@@ -97,10 +97,7 @@ func (s *Server) proxy(i *logv1.Instance) *ztv1.Proxy {
 	p.Instance, p.Workload, p.Address, p.Withdrawn = i.Id, i.Workload, state.DialAddress(i), !state.Serving(i)
 	p.Zone, p.Weight, p.Intercepts = i.Zone, cmp.Or(i.Weight, 100), i.Intercepts
 	p.Proxyless, p.Network = i.Proxyless, s.networks().NameOf(i)
-	p.FurtherAddresses, p.Subsets = nil, nil
-	if i.Subset != "" {
-		p.Subsets = []string{i.Subset}
-	}
+	p.FurtherAddresses = nil
 	for _, a := range i.FurtherAddresses {
 		p.FurtherAddresses = append(p.FurtherAddresses, a.Address)
 	}

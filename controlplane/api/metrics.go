@@ -14,6 +14,7 @@ import (
 	"github.com/ztmesh/ztmesh/controlplane/policy"
 	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/controlplane/view"
+	"github.com/ztmesh/ztmesh/controlplane/why"
 	"github.com/ztmesh/ztmesh/store/state"
 )
 
@@ -24,7 +25,7 @@ var warningCodes = []string{
 	"quota", "virtual-range", "instance-conflict", warnCredentialMissing, warnRoutingByName, warnOldAgents, warnGatewayUnusable, warnGatewayDown,
 	warnNoConsent, warnUnreachable, warnForeignAddress, warnNoInstanceCA, warnNoPortRanges, warnOldEnvoy, warnNoTargets,
 	logins.WarnUnchecked, logins.WarnFailing, logins.WarnRefused, warnGrantExpires, warnExceptionExpires, warnSocketLoadBalancing,
-	warnSourceFailing, warnTokensRevoked, warnCredentialExpiring, warnCredentialExpired,
+	warnSourceFailing, warnTokensRevoked, warnCredentialExpiring, warnCredentialExpired, why.WarnBackendEmpty, why.WarnBackendDown,
 }
 
 // stateSampler returns a collector that derives metrics from this server's state. The collector has no series while

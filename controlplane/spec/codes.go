@@ -332,6 +332,7 @@ const (
 	WarnRoutedSplit     = "ZT3056"
 	WarnSharedCanary    = "ZT3057"
 	WarnUnfollowedRoute = "ZT3058"
+	WarnEmptyBackend    = "ZT3059"
 
 	WarnLoginAudience  = "ZT3017"
 	WarnNotHolder      = "ZT3024"
@@ -366,6 +367,7 @@ const (
 	CodeSegmentGateway = "ZT4015"
 	CodeUntrustedCA    = "ZT4016"
 	CodeHTTPSLost      = "ZT4017"
+	CodeRequestsFail   = "ZT4018"
 )
 
 // codeGroups lists every ztmesh problem code. docs/reference/problems.md is generated from this table.
@@ -669,6 +671,7 @@ var codeGroups = []codeGroup{
 		{WarnSharedCanary, "A workload that a ServiceRoute selects by a header also receives the other requests", "Add a last rule that says where the other requests go."},
 		{WarnUnfollowedRoute, "An EdgeRoute leads to a service with a ServiceRoute, which gateways do not follow", "Repeat the ServiceRoute's backends, timeout and retries in the EdgeRoute."},
 		{WarnAPIHost, "Only one of two routes agrees that a page's login covers an API host", "List the API's host in apiHosts of the page's route. List the page's origin in cors.origins of the API's route, and set cors.credentials."},
+		{WarnEmptyBackend, "A route's backend has a positive weight, but no ready instance", "Only a plan against a cluster and an apply report this. Correct the subset's name, start an instance, or give the backend the weight 0."},
 	}},
 	{"Conflicts with stored state", "`ztctl apply`", []codeInfo{
 		{CodeNameReserved, "The name belonged to a deleted workload whose certificates may still be valid", "Choose another name, or apply the workload after the old certificates expire."},
@@ -686,6 +689,7 @@ var codeGroups = []codeGroup{
 		{CodeSegmentGateway, "The change lets a gateway into a Segment, or alters its access, although no Segment names the gateway", "Ask an administrator to add the gateway to the workloads of its Segment."},
 		{CodeUntrustedCA, "The change terminates TLS with a CA that the running applications cannot trust yet (a warning that does not reject the change)", "Apply instanceCA alone, restart the applications, and then add terminateTLS."},
 		{CodeHTTPSLost, "A change to terminateTLS denies https:// or wss:// calls that were allowed (a warning that does not reject the change)", "Keep the service in terminateTLS unless the application calls it with http://, and add a Grant with upgrades for WebSockets."},
+		{CodeRequestsFail, "The change sends requests that can be served now to a backend without a ready instance (a warning that does not reject the change)", "Start the backend's instances first, and wait until `ztctl status` shows them. Until then, give the backend the weight 0."},
 	}},
 }
 

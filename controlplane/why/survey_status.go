@@ -9,10 +9,18 @@ import (
 	ztv1 "github.com/ztmesh/ztmesh/proto/zt/v1alpha1"
 )
 
+// The codes of the status warnings about a route's backend that has no ready instance.
+const (
+	// WarnBackendEmpty means that the route could send the requests to ready instances instead.
+	WarnBackendEmpty = "backend-empty"
+	// WarnBackendDown means that the route has no alternative. The checks of instances and links report the cause.
+	WarnBackendDown = "backend-down"
+)
+
 // failingWarnings lists the codes of the status warnings that mean that calls are failing now.
 var failingWarnings = []string{
 	"certificate-expired", "certificate-missing", "credential-expired", "credential-missing", "gateway-down", "gateway-unusable", "instance-conflict",
-	"login-failing", "socket-load-balancing",
+	"login-failing", "socket-load-balancing", WarnBackendEmpty,
 }
 
 // StatusProblems returns the problems in a status, apart from those of its proxies.
@@ -24,7 +32,7 @@ func StatusProblems(st *ztv1.GetStatusResponse) (out []*ztv1.Diagnosis) {
 	for _, w := range st.Warnings {
 		if slices.Contains(failingWarnings, w.Code) {
 			add(SeverityError, w.Code, w.Subject, w.Message, w.Hint)
-		} else {
+		} else if w.Code != WarnBackendDown {
 			add(SeverityWarning, w.Code, w.Subject, w.Message, w.Hint)
 		}
 	}

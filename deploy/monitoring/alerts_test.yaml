@@ -238,6 +238,20 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="ZtmeshGatewayCertificateUnusable", alertstate="firing", severity="critical", mesh="shop"}', value: 1}
 
+  - name: A canary stops while it has a weight, and the canary of another mesh only restarts
+    interval: 1m
+    input_series:
+      - {series: 'zt_api_status_warnings{instance="1", mesh="shop", code="backend-empty"}', values: 1x20}
+      - {series: 'zt_api_status_warnings{instance="1", mesh="bank", code="backend-empty"}', values: 0 1 0x18}
+    promql_expr_test:
+      - expr: ALERTS{alertname=~"ZtmeshRoute.*|ZtmeshStatusWarning", alertstate="firing"}
+        eval_time: 2m
+        exp_samples: &emptyBackend
+          - {labels: 'ALERTS{alertname="ZtmeshRouteBackendEmpty", alertstate="firing", severity="critical", mesh="shop"}', value: 1}
+      - expr: ALERTS{alertname=~"ZtmeshRoute.*|ZtmeshStatusWarning", alertstate="firing"}
+        eval_time: 20m
+        exp_samples: *emptyBackend
+
   - name: A disk fills up
     interval: 1m
     input_series:

@@ -116,6 +116,7 @@ var table = map[string]row{
 		"controlplane/internal/acme", "controlplane/internal/ca", "controlplane/internal/claims",
 		"controlplane/internal/credentials", "controlplane/internal/locate", "controlplane/internal/logins",
 		"controlplane/internal/meter", "controlplane/internal/sources", "controlplane/internal/vault", "controlplane/jwtkeys",
+		"controlplane/internal/splits",
 		"controlplane/keys", "controlplane/kubernetes", "controlplane/policy", "controlplane/proxies",
 		"controlplane/reconcile", "controlplane/records", "controlplane/recovery", "controlplane/refusals",
 		"controlplane/resolve", "controlplane/spec", "controlplane/spire", "controlplane/tokens", "controlplane/upstream",
@@ -127,7 +128,7 @@ var table = map[string]row{
 	"controlplane/api": {imports: []string{
 		"controlplane/internal/acme", "controlplane/internal/networks", "controlplane/internal/personquery", "internal/wire/noderelay",
 		"controlplane/admission", "controlplane/apierr", "controlplane/apply", "controlplane/attest", "controlplane/budget",
-		"controlplane/decisions",
+		"controlplane/decisions", "controlplane/internal/splits",
 		"controlplane/federation", "controlplane/fetch", "controlplane/internal/claims", "controlplane/internal/credentials",
 		"controlplane/internal/leases", "controlplane/internal/logins", "controlplane/internal/meter",
 		"controlplane/internal/quota", "controlplane/internal/sockets", "controlplane/policy", "controlplane/refusals",
@@ -137,7 +138,7 @@ var table = map[string]row{
 	}},
 	"controlplane/apierr": {imports: []string{"controlplane/spec", "store/state"}},
 	"controlplane/apply": {imports: []string{
-		"controlplane/internal/networks",
+		"controlplane/internal/networks", "controlplane/internal/splits",
 		"controlplane/apierr", "controlplane/compile", "controlplane/internal/credentials", "controlplane/internal/quota",
 		"controlplane/internal/mergehint", "controlplane/policy", "controlplane/spec", "controlplane/view", "internal/failpoint", "internal/people",
 		"internal/util/parallel", "internal/util/phrase", "store/state", "xds",
@@ -225,6 +226,7 @@ var table = map[string]row{
 	"controlplane/internal/networks": {pure: true, imports: []string{
 		"controlplane/policy", "controlplane/spec", "internal/util/phrase", "store/state", "xds",
 	}},
+	"controlplane/internal/splits": {pure: true, imports: []string{"controlplane/policy", "controlplane/spec", "internal/util/phrase", "store/state"}},
 	"controlplane/kubernetes": {imports: []string{
 		"agent/pod", "controlplane/apierr", "controlplane/attest", "controlplane/internal/quota", "controlplane/policy",
 		"controlplane/spec", "controlplane/view", "identity", "identity/names", "internal/util/broadcast",
@@ -369,7 +371,7 @@ var table = map[string]row{
 	}},
 	"cmd/ztctl/internal/clustercmd": {imports: []string{
 		"agent/nodeclient", "client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/proxywait", "controlplane/spec",
-		"identity", "internal/disk/privatefile", "internal/disk/textfile", "internal/net/reach", "internal/preflight",
+		"identity", "identity/names", "internal/disk/privatefile", "internal/disk/textfile", "internal/net/reach", "internal/preflight",
 		"internal/util/phrase", "internal/util/wait", "internal/wire/heaplimit", "xds",
 	}},
 	"cmd/ztctl/internal/clusterread": {imports: []string{
@@ -394,7 +396,7 @@ var table = map[string]row{
 	"cmd/ztctl/internal/observecmd": {imports: []string{
 		"client", "cmd/cli", "cmd/ztctl/internal/app", "cmd/ztctl/internal/clusterread", "cmd/ztctl/internal/console",
 		"cmd/ztctl/internal/proxywait", "cmd/ztctl/internal/resolve", "cmd/ztctl/internal/trafficread", "controlplane/explain",
-		"cmd/ztctl/internal/shell",
+		"cmd/ztctl/internal/shell", "identity/names",
 		"controlplane/policy", "controlplane/records", "controlplane/spec", "internal/util/phrase", "internal/util/wait",
 		"controlplane/why", "internal/disk/privatefile", "internal/people", "internal/version", "internal/wire/trafficstats", "xds",
 	}},

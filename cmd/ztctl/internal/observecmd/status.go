@@ -146,6 +146,10 @@ func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 	if networks {
 		header += " NETWORK"
 	}
+	subsets := slices.ContainsFunc(st.Proxies, func(p *ztv1.Proxy) bool { return len(p.Subsets) > 0 })
+	if subsets {
+		header += " SUBSET"
+	}
 	if pods {
 		header += " POD"
 	}
@@ -156,6 +160,9 @@ func (a runner) printProxies(st *ztv1.GetStatusResponse) error {
 		})
 		if networks {
 			rows[len(rows)-1] = append(rows[len(rows)-1], p.Network)
+		}
+		if subsets {
+			rows[len(rows)-1] = append(rows[len(rows)-1], strings.Join(p.Subsets, ","))
 		}
 		if pods {
 			rows[len(rows)-1] = append(rows[len(rows)-1], p.Pod)

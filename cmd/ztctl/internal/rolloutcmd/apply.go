@@ -57,10 +57,11 @@ only adds and updates documents.
 
 apply warns you if the change removes a workload that has running instances,
 removes that workload's access to a service that it calls, takes namespaces from
-a Kubernetes cluster, or erases a secret, which no rollback restores. In a
-terminal, apply also asks for confirmation unless you pass --yes. It does not ask
-if standard input is not a terminal (with "-f -", if standard error is not). It
-asks about a secret only if standard error is a terminal too.
+a Kubernetes cluster, sends requests to a route's backend that has no ready
+instance, or erases a secret, which no rollback restores. In a terminal, apply
+also asks for confirmation unless you pass --yes. It does not ask if standard
+input is not a terminal (with "-f -", if standard error is not). It asks about a
+secret only if standard error is a terminal too.
 
 Namespaces that do not appear in the files are left unchanged. apply prints a
 note if a namespace was applied from the same directory before but is missing
@@ -430,6 +431,7 @@ func (a runner) checkOnboarded(ctx context.Context, c *client.Client, files []sp
 //
 //   - empty a namespace,
 //   - take namespaces from a Kubernetes cluster,
+//   - send requests to a backend without a ready instance,
 //   - remove the workload of running instances, or
 //   - remove a running instance's access to a service.
 //
@@ -462,7 +464,7 @@ func (a runner) confirmApply(ctx context.Context, c *client.Client, req *ztv1.Ap
 	}
 	harm := ""
 	if !o.reviewed && o.idempotencyKey == "" {
-		if harm = takenText(plan.Warnings); !o.merge {
+		if harm = harmText(plan.Warnings); !o.merge {
 			harm += emptiedText(plan, o.emptied) + lossesText(plan.Losses)
 		}
 	}
@@ -473,10 +475,11 @@ func (a runner) confirmApply(ctx context.Context, c *client.Client, req *ztv1.Ap
 	return plan, a.confirmPlan(ctx, app.ReadWriter(terminal), plan, harm, dryRun)
 }
 
-// takenText returns one line for each Kubernetes cluster that a change takes namespaces from.
-func takenText(warnings []*ztv1.Problem) (text string) {
+// harmText returns one line for each Kubernetes cluster that a change takes namespaces from, and for each backend without
+// instances that the change sends requests to.
+func harmText(warnings []*ztv1.Problem) (text string) {
 	for _, w := range warnings {
-		if w.Code == spec.CodeNamespaceTaken {
+		if w.Code == spec.CodeNamespaceTaken || w.Code == spec.CodeRequestsFail {
 			text += w.Message + "\n"
 		}
 	}

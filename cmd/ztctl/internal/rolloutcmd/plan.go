@@ -39,10 +39,11 @@ type planOptions struct {
 // planOutput is a plan plus the information that the plan command adds to it.
 type planOutput struct {
 	*plan.Plan
-	Revision   uint64         `json:"revision,omitempty"` // revision of the cluster's spec
-	Proxies    []string       `json:"proxies,omitzero"`   // instances whose configuration changes; nil if no server checked the plan
-	LeftBehind []string       `json:"leftBehind"`         // namespaces that are missing from the files but remain active
-	Erased     []plan.Warning `json:"erased,omitempty"`   // secrets that the change erases; only a server knows them
+	Revision   uint64         `json:"revision,omitempty"`      // revision of the cluster's spec
+	Proxies    []string       `json:"proxies,omitzero"`        // instances whose configuration changes; nil if no server checked the plan
+	LeftBehind []string       `json:"leftBehind"`              // namespaces that are missing from the files but remain active
+	Erased     []plan.Warning `json:"erased,omitempty"`        // secrets that the change erases; only a server knows them
+	Empty      []plan.Warning `json:"emptyBackends,omitempty"` // backends without a ready instance; only a server knows them
 	Replay     *replayResult  `json:"replay,omitempty"`
 	Apply      *plan.Saved    `json:"apply,omitempty"` // set only in the file that --out writes
 }
@@ -233,6 +234,10 @@ func (a runner) planOnCluster(ctx context.Context, c *client.Client, change *pla
 	for _, w := range app.ProblemsFromProto(resp.Warnings) {
 		if slices.ContainsFunc(out.RouteWarnings, func(own plan.RouteWarning) bool { return own.Code == w.Code && own.Message == w.Message }) ||
 			slices.Contains(out.LoginWarnings, plan.Warning{Code: w.Code, Message: w.Message, Hint: w.Hint}) {
+			continue
+		}
+		if w.Code == spec.CodeRequestsFail || w.Code == spec.WarnEmptyBackend {
+			out.Empty = append(out.Empty, plan.Warning{Code: w.Code, Message: w.Message, Hint: w.Hint})
 			continue
 		}
 		if taken := (plan.Warning{Code: w.Code, Message: w.Message, Hint: w.Hint}); w.Code != spec.CodeNamespaceTaken {

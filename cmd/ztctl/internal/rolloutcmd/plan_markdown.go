@@ -8,6 +8,7 @@ import (
 
 	"github.com/ztmesh/ztmesh/cmd/ztctl/internal/app"
 	"github.com/ztmesh/ztmesh/controlplane/plan"
+	"github.com/ztmesh/ztmesh/controlplane/spec"
 	"github.com/ztmesh/ztmesh/internal/util/phrase"
 )
 
@@ -39,6 +40,10 @@ func planMarkdown(p *planOutput) string {
 	if len(p.Taken) > 0 {
 		b.WriteString("### Takes namespaces from a Kubernetes cluster\n\n")
 		writeList(&b, p.Taken, maxListSection, func(w plan.Warning) string { return w.Code + ": " + inlineCode(w.Message) + " " + w.Hint })
+	}
+	if len(p.Empty) > 0 {
+		b.WriteString("### Backends without a ready instance\n\n")
+		writeList(&b, p.Empty, maxWarningsSection, func(w plan.Warning) string { return w.Code + ": " + inlineCode(w.Message) + " " + inlineCode(w.Hint) })
 	}
 	asIs := func(line string) string { return line }
 	if lines := p.RemovedAssertionLines(inlineCode); lines != nil {
@@ -276,6 +281,9 @@ func (p *planOutput) otherEffects() (out []string) {
 	}
 	if len(p.Erased) > 0 {
 		out = append(out, "erases a secret")
+	}
+	if slices.ContainsFunc(p.Empty, func(w plan.Warning) bool { return w.Code == spec.CodeRequestsFail }) {
+		out = append(out, "sends requests to a backend without instances")
 	}
 	if len(p.Taken) > 0 {
 		out = append(out, "takes namespaces from a cluster")

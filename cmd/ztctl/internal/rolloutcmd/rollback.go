@@ -173,7 +173,7 @@ func (a runner) confirmRollback(ctx context.Context, c *client.Client, terminal 
 	if err != nil {
 		return err
 	}
-	harm := takenText(plan.Warnings) + emptiedText(plan, emptied) + lossesText(plan.Losses)
+	harm := harmText(plan.Warnings) + emptiedText(plan, emptied) + lossesText(plan.Losses)
 	return a.confirmPlan(ctx, terminal, plan, harm, func() (impact, error) { return app.Mutate(ctx, a.App, c.Rollback, req) })
 }
 

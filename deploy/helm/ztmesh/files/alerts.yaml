@@ -77,7 +77,7 @@ groups:
       - alert: ZtmeshStatusWarning
         expr: |
           max by (mesh, code) (
-            zt_api_status_warnings{code!~"root-expires|root-prepared|old-root-expires|bundle-expires|routing-by-name|certificate-.*|grant-expires|exception-expires"}
+            zt_api_status_warnings{code!~"root-expires|root-prepared|old-root-expires|bundle-expires|routing-by-name|certificate-.*|grant-expires|exception-expires|backend-empty"}
           ) > 0
         for: 15m
         labels: {severity: warning}
@@ -348,6 +348,17 @@ groups:
             No instance of {{ $labels.service }} in mesh {{ $labels.mesh }} is connected and included in load
             balancing.
           runbook_url: https://github.com/ztmesh/ztmesh/blob/main/docs/operations/alerts.md#ztmeshservicewithoutinstances
+
+      - alert: ZtmeshRouteBackendEmpty
+        expr: max by (mesh) (zt_api_status_warnings{code="backend-empty"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: A ztmesh route sends requests to a backend without a ready instance.
+          description: >-
+            In mesh {{ $labels.mesh }}, {{ $value }} of the routes' backends, such as a canary, receive requests but have no
+            ready instance. Run "ztctl status" for the routes.
+          runbook_url: https://github.com/ztmesh/ztmesh/blob/main/docs/operations/alerts.md#ztmeshroutebackendempty
 
       # The first threshold is a rate per second, which keeps a few errors of an idle service from triggering the alert.
       - alert: ZtmeshHighErrorRate
